@@ -11,12 +11,12 @@ const OBJECTS: [(&str, &str); 2] =
 fn main() {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
     // Debian keeps <asm/types.h> in the multiarch folder, which the bpf target does not search.
-    // The host's also serves a cross build, because the programs only use fixed-size types from it.
+    // The host's copy also works for a cross build, because the programs only use fixed-size types from it.
     let multiarch = format!("/usr/include/{}-linux-gnu", env::consts::ARCH);
     for (source, skeleton) in OBJECTS {
         let result = SkeletonBuilder::new()
             .source(source)
-            // v3: compare-and-swap and 32-bit ALU.
+            // BPF CPU v3 provides compare-and-swap and 32-bit ALU instructions.
             .clang_args(["-mcpu=v3", "-Wall", "-Werror", "-Wno-unused-function", "-idirafter", &multiarch])
             .build_and_generate(out.join(skeleton));
         if let Err(error) = result {

@@ -1,4 +1,4 @@
-//! Defines two configuration options:
+//! The build script, which defines two `cfg` options:
 //!
 //! - `ebpf`: the feature of that name is enabled, and the target is Linux.
 //! - `portable`: Linux's socket extensions are not used. `ELECTRODE_PORTABLE=1` selects this on Linux, for `scripts/targets`.

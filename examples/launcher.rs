@@ -32,7 +32,7 @@ struct Options {
 /// An HTTP status and its explanation.
 pub type Failure = (StatusCode, String);
 
-/// Only a write with an unknown outcome is unsafe to retry.
+/// Maps a write error to an HTTP status. Only 504, an unknown outcome, is unsafe to retry.
 pub fn write_failure(error: WriteError) -> Failure {
     let status = match error {
         WriteError::NotApplied(Reason::TooLong { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
@@ -42,7 +42,7 @@ pub fn write_failure(error: WriteError) -> Failure {
     (status, error.to_string())
 }
 
-/// A read is always safe to retry.
+/// Maps a read error to status 503, because a read is always safe to retry.
 pub fn read_failure(reason: Reason) -> Failure {
     (StatusCode::SERVICE_UNAVAILABLE, reason.to_string())
 }
@@ -73,7 +73,7 @@ async fn serve<N: From<RawNode>>(
             let addresses = (first_port..first_port + 3).map(|port| ([127, 0, 0, 1], port).into());
             let mut group = Group::new(first_port.into(), addresses.collect());
             group.durability = Durability::Disk;
-            // This is safe only because one directory holds the whole group.
+            // Inferring a first start is safe only because one directory holds the whole group.
             (group, 0..=2, (0..3).all(|id| !options.dir.join(id.to_string()).exists()))
         }
     };

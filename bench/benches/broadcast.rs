@@ -8,7 +8,8 @@ use bench::{Comparison, Effort, Group, Testbed};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
 
-/// Broadcasts between two drains. All their copies fit into the peers' sockets and the kernel's queue.
+/// Number of broadcasts sent before the peers' sockets are drained. It is small enough that all copies fit
+/// into those sockets and the kernel's queue.
 const CHUNK: u64 = 32;
 
 fn broadcast(criterion: &mut Criterion) {

@@ -13,28 +13,28 @@ use electrode::config::Offloads;
 const FOLLOWER: usize = 1;
 
 #[derive(Copy, Clone)]
-enum Part {
+enum TimedPhase {
     AppendAndPoll,
     Poll,
 }
 
 fn log(criterion: &mut Criterion) {
     let testbed = Testbed::new(2);
-    for (part, name, effort) in [
-        (Part::AppendAndPoll, "append_and_poll", Effort::Normal),
-        (Part::Poll, "poll", Effort::MostlyPreparation),
+    for (phase, name, effort) in [
+        (TimedPhase::AppendAndPoll, "append_and_poll", Effort::Normal),
+        (TimedPhase::Poll, "poll", Effort::SetupHeavy),
     ] {
         for (ops, payload_bytes) in [(1, 64), (64, 64), (64, 1350)] {
             let name = format!("log/{name}_{ops}_ops_{payload_bytes}_bytes");
             let comparison = Comparison::new(criterion, name, effort);
-            let routine = |group: &mut Group, iterations| run(group, part, ops, iterations);
+            let routine = |group: &mut Group, iterations| run(group, phase, ops, iterations);
             comparison.backends(&testbed, Offloads::ALL, payload_bytes, routine);
         }
     }
 }
 
 /// Times `iterations` ops, sent and polled in batches of `ops`.
-fn run(group: &mut Group, part: Part, ops: u64, iterations: u64) -> Duration {
+fn run(group: &mut Group, phase: TimedPhase, ops: u64, iterations: u64) -> Duration {
     let mut elapsed = Duration::ZERO;
     let mut left = iterations;
     while left > 0 {
@@ -44,10 +44,10 @@ fn run(group: &mut Group, part: Part, ops: u64, iterations: u64) -> Duration {
             group.queue();
         }
         group.flush();
-        if matches!(part, Part::Poll) {
+        if matches!(phase, TimedPhase::Poll) {
             start = Instant::now();
         }
-        group.until_logged(FOLLOWER);
+        group.wait_until_logged(FOLLOWER);
         elapsed += start.elapsed();
         group.settle();
         left -= batch;

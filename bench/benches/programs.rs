@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use bench::frames::{self, Checksum, FOLLOWER, LEADER};
 use bench::programs::{Hook, Programs};
-use bench::run_stats::{Attached, Direction, RunStats, Runs};
-use bench::{Comparison, Effort, Group, GroupConfig, Testbed, skipped};
+use bench::run_stats::{AttachedProgram, Direction, RunCounters, RunStats};
+use bench::{Comparison, Effort, Group, GroupConfig, Testbed, report_skipped};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, Offloads};
 
 const INGRESS: [Hook; 2] = [Hook::Tc, Hook::Xdp];
 const CHECKSUMS: [(&str, Checksum); 2] = [("partial", Checksum::Partial), ("full", Checksum::Full)];
-/// Rounds in flight, as in `broadcast`.
+/// Number of broadcasts sent before the peers' sockets are drained, as in the `broadcast` benchmark.
 const CHUNK: u64 = 32;
 
 fn in_isolation(criterion: &mut Criterion) {
@@ -29,7 +29,7 @@ fn bench_follower(criterion: &mut Criterion, authenticated: bool) {
     let prefix = if authenticated { "keyed_" } else { "" };
     let programs = match Programs::load(FOLLOWER, authenticated) {
         Ok(programs) => programs,
-        Err(e) => return skipped(&format!("cost of the follower's programs: {e}")),
+        Err(e) => return report_skipped(&format!("cost of the follower's programs: {e}")),
     };
     let clock = INGRESS.map(|hook| programs.clock_overhead_ns(hook));
     println!("reading the clock takes {clock:?} ns at {INGRESS:?}, which the figures exclude\n");
@@ -66,7 +66,7 @@ fn bench_leader(criterion: &mut Criterion, authenticated: bool) {
     let prefix = if authenticated { "keyed_" } else { "" };
     let programs = match Programs::load(LEADER, authenticated) {
         Ok(programs) => programs,
-        Err(e) => return skipped(&format!("cost of the leader's programs: {e}")),
+        Err(e) => return report_skipped(&format!("cost of the leader's programs: {e}")),
     };
     let op = Cell::new(0);
     let next_ack = |programs: &Programs, checksum| {
@@ -95,11 +95,11 @@ fn measure(
     hooks: &[Hook],
     next_frame: impl Fn(&Programs) -> Vec<u8>,
 ) {
-    let mut comparison = Comparison::new(criterion, format!("programs/{name}"), Effort::MostlyPreparation);
+    let mut comparison = Comparison::new(criterion, format!("programs/{name}"), Effort::SetupHeavy);
     for &hook in hooks {
         comparison.variant(hook.name(), |count| programs.run(hook, verdict, count, &next_frame));
     }
-    comparison.finish_list();
+    comparison.finish_without_baseline();
 }
 
 fn in_traffic(criterion: &mut Criterion) {
@@ -109,10 +109,10 @@ fn in_traffic(criterion: &mut Criterion) {
     }
     let _stats = match RunStats::enable() {
         Ok(stats) => stats,
-        Err(e) => return skipped(&format!("cost of programs in traffic: {e}")),
+        Err(e) => return report_skipped(&format!("cost of programs in traffic: {e}")),
     };
     if let Err(e) = rounds(criterion, &testbed).and_then(|()| broadcasts(criterion)) {
-        skipped(&format!("cost of programs in traffic: {e}"));
+        report_skipped(&format!("cost of programs in traffic: {e}"));
     }
 }
 
@@ -120,7 +120,7 @@ fn in_traffic(criterion: &mut Criterion) {
 fn rounds(criterion: &mut Criterion, testbed: &Testbed) -> io::Result<()> {
     for payload_bytes in [64, 512, 1350] {
         let name = format!("programs/in_traffic_{payload_bytes}_bytes");
-        let mut comparison = Comparison::new(criterion, name, Effort::MostlyPreparation);
+        let mut comparison = Comparison::new(criterion, name, Effort::SetupHeavy);
         for (name, member) in [("new_op", FOLLOWER), ("vote", LEADER)] {
             let offloads = Offloads::ALL;
             let config = GroupConfig { members: 3, backend: Backend::Ebpf, offloads, payload_bytes };
@@ -136,16 +136,18 @@ fn rounds(criterion: &mut Criterion, testbed: &Testbed) -> io::Result<()> {
             });
             group.verify();
         }
-        comparison.finish_list();
+        comparison.finish_without_baseline();
     }
     Ok(())
 }
 
-/// Measures the egress program on broadcast templates. Each clone passes the hook again within the template's
-/// run, so the kernel counts its time twice. The result corrects for that.
+/// Measures the egress program on broadcast templates, the datagrams that it clones for each peer.
+///
+/// Each clone passes the hook while the program is still running on the template, so the kernel counts the
+/// clone's time twice. The result corrects for that.
 fn broadcasts(criterion: &mut Criterion) -> io::Result<()> {
     let name = "programs/in_traffic_broadcast_64_bytes".to_owned();
-    let mut comparison = Comparison::new(criterion, name, Effort::MostlyPreparation);
+    let mut comparison = Comparison::new(criterion, name, Effort::SetupHeavy);
     for peers in [2, 4, 6] {
         let testbed = Testbed::new(peers + 1);
         let offloads = Offloads { broadcast: true, ..Offloads::NONE };
@@ -170,16 +172,16 @@ fn broadcasts(criterion: &mut Criterion) -> io::Result<()> {
         });
         group.verify();
     }
-    comparison.finish_list();
+    comparison.finish_without_baseline();
     Ok(())
 }
 
-fn attached(testbed: &Testbed, member: usize, direction: Direction) -> io::Result<Attached> {
+fn attached(testbed: &Testbed, member: usize, direction: Direction) -> io::Result<AttachedProgram> {
     let fabric = testbed.fabric().expect("kernel programs run on virtual hosts");
-    Attached::find(fabric.host(member), direction)
+    AttachedProgram::find(fabric.host(member), direction)
 }
 
-fn runs_during(program: &Attached, work: impl FnOnce()) -> Runs {
+fn runs_during(program: &AttachedProgram, work: impl FnOnce()) -> RunCounters {
     let runs = || program.runs().expect("an open program's counters are readable");
     let before = runs();
     work();

@@ -1,6 +1,7 @@
 //! Benchmarks a raft-rs proposal until it commits, with five members and in-memory logs.
 //!
-//! The result includes the followers' work. They step every 64 rounds with kernel acks, and otherwise in every round.
+//! The result includes the followers' work. With kernel acks, the followers' event loops run once every 64
+//! rounds. Otherwise they run in every round.
 
 use std::time::{Duration, Instant};
 

@@ -13,8 +13,9 @@ use crate::{Group, GroupConfig, Testbed};
 pub enum Effort {
     /// For routines that time nearly all of their work.
     Normal,
-    /// For routines that are mostly untimed setup. Criterion's budget counts only the timed part, so it must be short.
-    MostlyPreparation,
+    /// For routines that spend most of their time in untimed setup. Criterion counts only the timed part
+    /// towards its time budget, so these routines get a much smaller budget.
+    SetupHeavy,
 }
 
 /// A set of benchmark variants. The first is the baseline of [`Comparison::finish`].
@@ -24,7 +25,7 @@ pub struct Comparison<'a> {
     medians_ns: Vec<(String, f64)>,
 }
 
-/// Samples needed to report a median. Criterion's `--test` takes only one.
+/// Minimum number of samples for reporting a median. With `--test`, criterion takes only one sample.
 const SAMPLES_MIN: usize = 5;
 
 impl<'a> Comparison<'a> {
@@ -33,7 +34,7 @@ impl<'a> Comparison<'a> {
         let mut group = criterion.benchmark_group(name.clone());
         let (warm_up_ms, measure_ms) = match effort {
             Effort::Normal => (150, 600),
-            Effort::MostlyPreparation => (2, 10),
+            Effort::SetupHeavy => (2, 10),
         };
         group
             .sample_size(20)
@@ -82,7 +83,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Prints the summary without speed-ups, for variants that do different work.
-    pub fn finish_list(self) {
+    pub fn finish_without_baseline(self) {
         self.finish_against(None);
     }
 
@@ -101,11 +102,11 @@ fn median(samples: &mut [f64]) -> f64 {
 
 /// Formats each median with its speed-up over the baseline.
 fn summary(medians_ns: &[(String, f64)], baseline_ns: Option<f64>) -> String {
-    let figure = |(name, ns): &(String, f64)| match baseline_ns {
+    let format_median = |(name, ns): &(String, f64)| match baseline_ns {
         Some(baseline_ns) => format!("{name} {} (x{:.2})", format_ns(*ns), baseline_ns / ns),
         None => format!("{name} {}", format_ns(*ns)),
     };
-    medians_ns.iter().map(figure).collect::<Vec<_>>().join(", ")
+    medians_ns.iter().map(format_median).collect::<Vec<_>>().join(", ")
 }
 
 fn format_ns(ns: f64) -> String {

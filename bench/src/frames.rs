@@ -18,7 +18,7 @@ pub const FOLLOWER: ReplicaId = ReplicaId(1);
 pub const EPOCH: Epoch = Epoch(1);
 /// The incarnation of all members.
 pub const INCARNATION: u32 = 1;
-/// The group's key. Programs without a key ignore the tag.
+/// The group's secret key. Programs that were loaded without a key ignore the authentication tag.
 pub const SECRET: [u8; SECRET_BYTES] = [0x5e; SECRET_BYTES];
 /// The group ID.
 pub const GROUP: u32 = 1;
@@ -87,7 +87,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the model's verdict, which needs no privileges.
+    /// Returns the verdict of the user-space model of the programs, which runs without privileges.
     fn verdict(me: ReplicaId, frame: &[u8]) -> Verdict {
         let verdicts = [false, true].map(|authenticated| verdict_with(me, frame, authenticated));
         assert_eq!(verdicts[0], verdicts[1], "a key makes no difference");

@@ -10,7 +10,7 @@ use electrode::{Endpoint, Event, Round};
 
 use crate::Testbed;
 
-/// A wait this long means that a packet was lost.
+/// Timeout of every wait. Exceeding it means that a packet was lost.
 const DEADLINE: Duration = Duration::from_secs(20);
 /// With kernel acks, followers drain their log after this many ops, as they do with `WakePolicy::Batch`.
 const DRAIN_EVERY: u64 = 64;
@@ -21,24 +21,24 @@ const LOG_SLOTS: u32 = 1024;
 /// The settings of a [`Group`].
 #[derive(Copy, Clone, Debug)]
 pub struct GroupConfig {
-    /// Members, the leader included.
+    /// Number of members, including the leader.
     pub members: usize,
     /// The backend of all members.
     pub backend: Backend,
     /// The offloads of the eBPF backend.
     pub offloads: Offloads,
-    /// Payload of each Prepare.
+    /// Payload size of each Prepare.
     pub payload_bytes: usize,
 }
 
-/// A leader (member 0) and its followers, gates open in view 0.
+/// A leader (member 0) and its followers, all active in view 0.
 pub struct Group {
     config: GroupConfig,
     endpoints: Vec<Endpoint>,
     payload: Vec<u8>,
     /// Last op sent.
     op: u64,
-    /// Last op that has its quorum.
+    /// Last op that a quorum has acknowledged.
     committed: u64,
     /// Last op delivered to each follower, indexed by member.
     logged: Vec<u64>,
@@ -61,9 +61,12 @@ impl Group {
             testbed.open(endpoint).unwrap_or_else(|e| panic!("member {member} of {config:?}: {e}"))
         };
         let mut endpoints: Vec<_> = (0..config.members).map(open).collect();
-        endpoints[0].gate().lead(View(0), OpNumber(0)).expect("a fresh leader leads");
+        endpoints[0].gate().lead(View(0), OpNumber(0)).expect("a new endpoint's gate can be opened");
         for follower in &mut endpoints[1..] {
-            follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).expect("a fresh follower follows");
+            follower
+                .gate()
+                .follow(View(0), ReplicaId(0), OpNumber(0))
+                .expect("a new endpoint's gate can be opened");
         }
         let logged = vec![0; config.members];
         Self { config, endpoints, payload: vec![0xa5; config.payload_bytes], op: 0, committed: 0, logged }
@@ -83,7 +86,9 @@ impl Group {
             threshold: (self.config.members / 2) as u32,
             independent: false,
         };
-        self.endpoints[0].elec_broadcast(&round, &self.payload).expect("a round in the window");
+        self.endpoints[0]
+            .elec_broadcast(&round, &self.payload)
+            .expect("the quorum window has room for the round");
     }
 
     /// Sends the leader's queued datagrams.
@@ -117,7 +122,7 @@ impl Group {
     }
 
     /// Polls a follower until it holds the last op.
-    pub fn until_logged(&mut self, member: usize) {
+    pub fn wait_until_logged(&mut self, member: usize) {
         let mut spin = SpinWait::default();
         while self.poll_follower(member) < self.op {
             spin.poll(|| format!("member {member} does not hold op {}", self.op), self);
@@ -125,7 +130,7 @@ impl Group {
     }
 
     /// Polls the members until the last op has its quorum.
-    pub fn until_quorum(&mut self) {
+    pub fn wait_for_quorum(&mut self) {
         let user_space_acks = !self.kernel_acknowledges();
         let mut spin = SpinWait::default();
         while self.committed < self.op {
@@ -146,7 +151,7 @@ impl Group {
         for _ in 0..count {
             self.queue();
             self.flush();
-            self.until_quorum();
+            self.wait_for_quorum();
         }
         start.elapsed()
     }
@@ -232,7 +237,8 @@ struct SpinWait {
 }
 
 impl SpinWait {
-    /// Records one poll. The first few skip the clock and the yield, because one poll is normally enough.
+    /// Counts one poll, yields the CPU and checks the deadline. The first few calls only count, because one
+    /// poll is normally enough.
     fn poll(&mut self, describe: impl Fn() -> String, group: &Group) {
         self.polls += 1;
         if self.polls < 16 {

@@ -1,5 +1,5 @@
-//! The harness of the OmniPaxos and raft-rs nodes: the command line, client protocol and store of `paxos-demo
-//! replica`. The same code can thus start, load and check all of them.
+//! The harness of the OmniPaxos and raft-rs nodes. It gives them the command line, client protocol and store
+//! of `paxos-demo replica`, so that the same code can start, load and check every system.
 
 mod frontend;
 
@@ -57,7 +57,7 @@ impl Process {
     }
 }
 
-/// The `main` of a node.
+/// Parses a node's command line, sets up its process and calls `run`.
 pub fn main(run: impl FnOnce(Process) -> Result<()>) -> ExitCode {
     let refuse = |reason: &str| {
         eprintln!("error: {reason}");
@@ -79,12 +79,15 @@ pub fn main(run: impl FnOnce(Process) -> Result<()>) -> ExitCode {
     crate::exit(Process::start(&args, backend).and_then(run).map(|()| 0))
 }
 
-/// Both libraries number their members from 1.
+/// Converts a node ID of OmniPaxos or raft-rs, which start at 1, to a replica ID, which starts at 0.
 pub(crate) fn member_of(id: u64) -> Option<ReplicaId> {
     id.checked_sub(1).and_then(|index| u8::try_from(index).ok()).map(ReplicaId)
 }
 
-/// Sends a library's message over the sockets, without acks. A large message takes the reliable stream, and later ones queue behind it.
+/// Sends a consensus library's message without reordering it.
+///
+/// Messages normally travel as unacknowledged datagrams. Large ones use the reliable stream, and so do later
+/// messages until that stream has drained.
 pub(crate) fn send_in_order(transport: &mut electrode::transport::Transport, to: ReplicaId, message: &[u8]) {
     match transport.queued_bytes(to) {
         0 => transport.send_unreliable(to, message),

@@ -44,7 +44,7 @@ pub mod versus;
 pub mod visits;
 pub use comparison::{Comparison, Effort};
 pub use group::{Group, GroupConfig};
-pub use testbed::{Testbed, skipped};
+pub use testbed::{Testbed, report_skipped};
 
 /// Converts a program's result to its exit code, and prints the error if there is one.
 pub fn exit(result: Result<u8, Box<dyn std::error::Error>>) -> std::process::ExitCode {

@@ -41,7 +41,7 @@ struct Get {
     response: Vec<u8>,
 }
 
-fn framed(number: usize, text: &str) -> Vec<u8> {
+fn with_udp_header(number: usize, text: &str) -> Vec<u8> {
     [&(number as u16).to_be_bytes()[..], &[0, 0, 0, 1, 0, 0], text.as_bytes()].concat()
 }
 
@@ -72,19 +72,19 @@ pub fn gets_per_second(params: &RunParams, no_gso: bool, stop: &Stop) -> Result<
     let gets = (0..params.clients * KEYS).map(|number| store(&socket, number, params.payload_bytes));
     let gets = gets.collect::<io::Result<Vec<_>>>()?;
     let socket = BatchSocket::new(socket, params.clients);
-    Ok(load(if no_gso { socket.without_gso() } else { socket }, &gets, params.seconds, stop)?)
+    Ok(run_load(if no_gso { socket.without_gso() } else { socket }, &gets, params.seconds, stop)?)
 }
 
 /// Writes a key and returns the GET for it.
 fn store(socket: &UdpSocket, number: usize, bytes: usize) -> io::Result<Get> {
     let (key, value) = (format!("key{number:05}"), format!("{number:0bytes$}"));
     let (set, mut reply) =
-        (framed(number, &format!("set {key} 0 0 {}\r\n{value}\r\n", value.len())), [0; 64]);
+        (with_udp_header(number, &format!("set {key} 0 0 {}\r\n{value}\r\n", value.len())), [0; 64]);
     for _ in 0..TRIES {
         match socket.send(&set).and_then(|_| socket.recv(&mut reply)) {
-            Ok(length) if reply[..length] == framed(number, "STORED\r\n") => {
+            Ok(length) if reply[..length] == with_udp_header(number, "STORED\r\n") => {
                 let response = format!("VALUE {key} 0 {}\r\n{value}\r\nEND\r\n", value.len()).into_bytes();
-                return Ok(Get { request: framed(number, &format!("get {key}\r\n")), response });
+                return Ok(Get { request: with_udp_header(number, &format!("get {key}\r\n")), response });
             }
             _ => std::thread::sleep(TIMEOUT),
         }
@@ -93,7 +93,7 @@ fn store(socket: &UdpSocket, number: usize, bytes: usize) -> io::Result<Get> {
 }
 
 /// Runs the closed-loop sessions and returns the GETs per second.
-fn load(mut socket: BatchSocket, gets: &[Get], seconds: f64, stop: &Stop) -> io::Result<f64> {
+fn run_load(mut socket: BatchSocket, gets: &[Get], seconds: f64, stop: &Stop) -> io::Result<f64> {
     let mut next: Vec<usize> = (0..gets.len()).step_by(KEYS).collect();
     let (start, mut completed) = (Instant::now() + WARM_UP, 0_u32);
     while start.elapsed().as_secs_f64() < seconds {
@@ -130,8 +130,10 @@ mod tests {
         client.connect(server.local_addr().unwrap()).unwrap();
         client.set_read_timeout(Some(TIMEOUT)).unwrap();
         server.set_read_timeout(Some(TIMEOUT * TRIES as u32)).unwrap();
-        let get =
-            |number| Get { request: framed(number, "get"), response: format!("value {number}").into_bytes() };
+        let get = |number| Get {
+            request: with_udp_header(number, "get"),
+            response: format!("value {number}").into_bytes(),
+        };
         let gets: Vec<Get> = (0..KEYS).map(get).collect();
         let error = std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -140,10 +142,10 @@ mod tests {
                     let (length, from) = server.recv_from(&mut request).unwrap();
                     assert_eq!(request[..length], gets[number].request);
                     let value = if nth < 3 * KEYS { number } else { number + 1 };
-                    server.send_to(&framed(number, &format!("value {value}")), from).unwrap();
+                    server.send_to(&with_udp_header(number, &format!("value {value}")), from).unwrap();
                 }
             });
-            load(BatchSocket::new(client, 1), &gets, 60.0, &Stop::default()).unwrap_err()
+            run_load(BatchSocket::new(client, 1), &gets, 60.0, &Stop::default()).unwrap_err()
         });
         assert_eq!(error.to_string(), "memcached returned value 1");
     }

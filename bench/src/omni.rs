@@ -1,5 +1,5 @@
-//! A replica over [OmniPaxos](https://docs.rs/omnipaxos), for `scripts/bench --peers`: another library's consensus under
-//! the same clients, the same state machine and the same sockets as our own replica.
+//! An [OmniPaxos](https://docs.rs/omnipaxos) replica for `scripts/bench --peers`. It uses the same clients,
+//! state machine and sockets as Electrode's replica, so only the consensus library differs.
 //!
 //! It is tuned for speed, so that the comparison is fair:
 //!

@@ -10,7 +10,8 @@
 //! | `etcd` | Debian's etcd package, over gRPC (`peers/etcd.rs`, feature `etcd`) |
 //! | `openraft` | a store on that library, with pipelined replication over TCP (`peers/openraft.rs`, feature `openraft`) |
 //!
-//! Within one repeat the systems run back to back, in rotating order. A ratio is the median over such pairs ([`ratio`]).
+//! In each repetition the systems run back to back, in rotating order. The reported ratio of two systems is
+//! the median of their per-repetition ratios ([`ratio`]).
 
 #[cfg(feature = "etcd")]
 pub mod etcd;
@@ -128,9 +129,9 @@ impl System {
 /// The parameters shared by the runs of one comparison.
 #[derive(Copy, Clone, Debug)]
 pub struct RunParams {
-    /// Members of the group.
+    /// Number of members in the group.
     pub replicas: usize,
-    /// Closed-loop clients.
+    /// Number of closed-loop clients.
     pub clients: usize,
     /// Size of the values.
     pub payload_bytes: usize,
@@ -163,15 +164,15 @@ impl Default for RunParams {
 pub struct PeerRun {
     /// The measured system.
     pub system: System,
-    /// Members of the group.
+    /// Number of members in the group.
     pub replicas: usize,
-    /// Closed-loop clients.
+    /// Number of closed-loop clients.
     pub clients: usize,
     /// Size of the values.
     pub payload_bytes: usize,
     /// Requests per replication message.
     pub batch: Batch,
-    /// Number of the repeat, from 0: runs of one repeat were interleaved.
+    /// Index of the repetition, from 0. Runs with the same index ran back to back.
     pub repeat: usize,
     /// Length of the measured window.
     pub seconds: f64,
@@ -189,7 +190,7 @@ pub struct PeerRun {
 
 impl PeerRun {
     /// Converts a result of [`paxos_demo::lab::bench::run::measure`].
-    pub fn of(system: System, run: &Run) -> Self {
+    pub fn from_run(system: System, run: &Run) -> Self {
         Self {
             system,
             replicas: run.setting.replicas,
@@ -209,7 +210,7 @@ impl PeerRun {
 
 /// The result of checking a run's responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckResult {
     /// The number of checked responses.
     pub checked: u64,
     /// Descriptions of wrong and missing responses.

@@ -20,7 +20,7 @@ use libbpf_rs::{MapCore, MapFlags};
 
 use crate::frames::{self, EPOCH, INCARNATION, LEADER};
 
-/// The endpoint's default, so that appends miss the cache as often as in production.
+/// Number of log slots. It equals the endpoint's default, so that appends miss the CPU cache as often as in production.
 const SLOTS: u32 = 16 * 1024;
 const WINDOW: u32 = 16 * 1024;
 /// Samples taken to measure the clock overhead.
@@ -48,7 +48,7 @@ impl Hook {
     }
 }
 
-/// The programs of one member, with its gate open.
+/// The loaded programs of one member, enabled for view 0.
 pub struct Programs {
     skel: ElectrodeSkel<'static>,
     /// The reported duration of an empty program at TC and at XDP, in nanoseconds.
@@ -81,7 +81,7 @@ impl Programs {
         let maps = &self.skel.maps;
         let mut config = elec_config { leader: LEADER.0.into(), ..Default::default() };
         for (raw, member) in config.members.iter_mut().zip(frames::members()) {
-            (raw.addr, raw.port_be) = (mapped(member.ip()), member.port().to_be());
+            (raw.addr, raw.port_be) = (ipv6_mapped_octets(member.ip()), member.port().to_be());
         }
         put(&maps.elec_config, 0, bytes_of(&config));
         let state = if me == LEADER { GateState::Lead } else { GateState::Follow };
@@ -100,7 +100,7 @@ impl Programs {
         put(&maps.elec_keys, 0, bytes_of(&elec_keys { key: [key, elec_key::default()] }));
     }
 
-    /// L1: publishes a round that needs two acks.
+    /// Publishes a round that needs two acks, as the leader does before a broadcast (L1).
     pub fn begin_round(&self, op: u64) {
         let round = elec_round {
             vote: words::vote_word(EPOCH, OpNumber(op)),
@@ -170,13 +170,13 @@ fn params(me: ReplicaId) -> elec_params {
         offload_broadcast: 1,
         offload_fast_ack: 1,
         offload_quorum: 1,
-        addr: mapped(own.ip()),
-        template_addr: mapped([239, 192, 69, 67].into()),
+        addr: ipv6_mapped_octets(own.ip()),
+        template_addr: ipv6_mapped_octets([239, 192, 69, 67].into()),
         ..Default::default()
     }
 }
 
-fn mapped(ip: std::net::IpAddr) -> [u8; 16] {
+fn ipv6_mapped_octets(ip: std::net::IpAddr) -> [u8; 16] {
     match ip {
         std::net::IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
         std::net::IpAddr::V6(v6) => v6.octets(),
@@ -192,14 +192,14 @@ fn test_run(program: BorrowedFd<'_>, frame: &[u8]) -> io::Result<u32> {
         repeat: 1,
         ..Default::default()
     };
-    // SAFETY: an open descriptor, and options that point to a live frame of the size they state.
+    // SAFETY: `program` is an open descriptor, and `options` holds the address and length of `frame`, which outlives the call.
     let result = unsafe { libbpf_sys::bpf_prog_test_run_opts(program.as_raw_fd(), &raw mut options) };
     if result < 0 { Err(io::Error::from_raw_os_error(-result)) } else { Ok(options.duration) }
 }
 
 /// Measures the reported duration of an empty program.
 fn clock_ns(kind: libbpf_sys::bpf_prog_type) -> io::Result<f64> {
-    /// `BPF_ALU64 | BPF_MOV | BPF_K`, `BPF_JMP | BPF_EXIT`.
+    /// The opcodes of `r0 = 0; exit`: `BPF_ALU64 | BPF_MOV | BPF_K` and `BPF_JMP | BPF_EXIT`.
     const RETURN_ZERO: [u8; 2] = [0xb7, 0x95];
     let program = RETURN_ZERO.map(|code| libbpf_sys::bpf_insn { code, ..Default::default() });
     // SAFETY: the names are static C strings, and the count matches the instruction array.
@@ -213,7 +213,7 @@ fn clock_ns(kind: libbpf_sys::bpf_prog_type) -> io::Result<f64> {
             std::ptr::null_mut(),
         )
     };
-    let program = crate::run_stats::owned(fd)?;
+    let program = crate::run_stats::into_owned_fd(fd)?;
     let frame = frames::foreign(64);
     let run = |_| test_run(program.as_fd(), &frame);
     let mut runs = (0..CLOCK_RUNS).map(run).collect::<io::Result<Vec<_>>>()?;

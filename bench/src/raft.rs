@@ -30,7 +30,7 @@ openraft::declare_raft_types!(
 
 pub type Member<M> = Raft<Types, state::State<M>>;
 
-/// The log, the replication streams and the state machine share a command without copying it.
+/// An encoded command, which the log, the replication streams and the state machine share without copying.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Command(pub Bytes);
 
@@ -40,7 +40,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// The settings that both benchmarks change. docs/performance.md lists them.
+/// Returns the openraft configuration common to both benchmarks. docs/performance.md lists the non-default settings.
 pub fn config() -> Config {
     Config {
         // With all CPUs busy, the default timeouts would cause elections.
@@ -48,7 +48,7 @@ pub fn config() -> Config {
         election_timeout_min: 1000,
         election_timeout_max: 2000,
         install_snapshot_timeout: 10_000,
-        // The log also limits a request's bytes.
+        // In addition to this entry limit, `log.rs` limits the bytes per AppendEntries request.
         max_payload_entries: 4096,
         ..Config::default()
     }

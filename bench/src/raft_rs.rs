@@ -1,7 +1,7 @@
 //! A replica over raft-rs, for `scripts/bench --peers` and the fault tests. One `Ready` loop runs over three networks.
 //!
-//! The baselines get every optimisation that applies to them: the requests of one poll share a proposal, the messages of one `Ready`
-//! share a system call, and `skip_bcast_commit` is on.
+//! The UDP and TCP baselines get every optimisation that applies to them: the requests of one poll share a
+//! proposal, the messages of one `Ready` share a system call, and `skip_bcast_commit` is on.
 //!
 //! | durability | the log | acks of `electrode-raft` |
 //! |---|---|---|
@@ -23,7 +23,7 @@ use electrode_replica::Durability;
 use raft::RawNode;
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use self::plain::Plain;
+use self::plain::SocketNode;
 use self::storage::Log;
 use crate::harness::{Frontend, Process, Progress, Result, member_of};
 
@@ -46,7 +46,7 @@ pub enum Network {
 
 enum Node {
     Electrode(Box<electrode_raft::Node<Log>>),
-    Plain(Box<Plain>),
+    Plain(Box<SocketNode>),
 }
 
 /// Calls a method that both kinds of node have.
@@ -66,7 +66,7 @@ pub struct Member {
     proposals: Vec<Entry>,
     /// Over UDP, each proposal's `MsgAppend` must fit in a datagram.
     proposal_bytes_max: usize,
-    /// Holds the pinned log if the caller gives no `pin_dir`.
+    /// A temporary BPF file system for pinning the kernel's log, used if the caller gives no `pin_dir`.
     _bpf_fs: Option<BpfFs>,
 }
 
@@ -102,7 +102,7 @@ impl Member {
             Node::Electrode(electrode_raft::Node::new(&raft, log, &logger, config)?.into())
         } else {
             Node::Plain(
-                Plain::open(RawNode::new(&raft, log, &logger)?, endpoint, dir, network == Network::Tcp)?
+                SocketNode::open(RawNode::new(&raft, log, &logger)?, endpoint, dir, network == Network::Tcp)?
                     .into(),
             )
         };
@@ -135,7 +135,8 @@ impl Member {
         call!(self.tick());
     }
 
-    /// Queues an entry for the next [`Self::step`]: a client, a request number and a command. With client 0, it changes nothing.
+    /// Queues an entry for the next [`Self::step`]. `data` holds a client ID, a request number and a command.
+    /// An entry with client ID 0 is a no-op.
     pub fn propose(&mut self, data: Bytes) {
         self.proposals.push(Entry { data, ..Entry::default() });
     }
@@ -173,11 +174,11 @@ impl Member {
         }
         while !self.proposals.is_empty() {
             let mut bytes = MESSAGE_OVERHEAD_BYTES;
-            let fitting = self.proposals.iter().take_while(|entry| {
+            let batch = self.proposals.iter().take_while(|entry| {
                 bytes += ENTRY_OVERHEAD_BYTES + entry.data.len();
                 bytes <= self.proposal_bytes_max
             });
-            let entries = self.proposals.drain(..fitting.count().max(1)).collect();
+            let entries = self.proposals.drain(..batch.count().max(1)).collect();
             let message = Message {
                 msg_type: MessageType::MsgPropose,
                 from: self.raft().id,

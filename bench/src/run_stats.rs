@@ -1,7 +1,8 @@
 //! Measures attached programs under real traffic with the kernel's accounting (`BPF_ENABLE_STATS`).
 //!
-//! `BPF_PROG_TEST_RUN` cannot measure a broadcast: the program recognises a template by its socket, and each
-//! test run has a new one. The accounting adds two clock readings per run, which the results include.
+//! `BPF_PROG_TEST_RUN` cannot measure a broadcast: the egress program recognises the datagram to clone by its
+//! sending socket, and each test run uses a new socket. The accounting adds two clock readings per run, which
+//! the results include.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -21,23 +22,23 @@ impl RunStats {
     pub fn enable() -> io::Result<Self> {
         // SAFETY: the call takes no pointers.
         let fd = unsafe { libbpf_sys::bpf_enable_stats(libbpf_sys::BPF_STATS_RUN_TIME) };
-        Ok(Self { _fd: owned(fd)? })
+        Ok(Self { _fd: into_owned_fd(fd)? })
     }
 }
 
 /// A handle to an attached program.
-pub struct Attached(OwnedFd);
+pub struct AttachedProgram(OwnedFd);
 
 /// A program's run-time counters. They advance only while accounting is enabled.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Runs {
+pub struct RunCounters {
     /// The number of runs.
     pub count: u64,
     /// Their total duration.
     pub ns: u64,
 }
 
-impl Runs {
+impl RunCounters {
     /// Returns the increase since `before`.
     #[must_use]
     pub fn since(self, before: Self) -> Self {
@@ -50,7 +51,7 @@ impl Runs {
     }
 }
 
-impl Attached {
+impl AttachedProgram {
     /// Finds the single tcx program in `direction` on the host's interface.
     pub fn find(host: &Host, direction: Direction) -> io::Result<Self> {
         let found = host.netns().run(|| inspect::on_interface(&Interface::find(host.addr(), None)?));
@@ -63,7 +64,7 @@ impl Attached {
     }
 
     /// Returns the current counters.
-    pub fn runs(&self) -> io::Result<Runs> {
+    pub fn runs(&self) -> io::Result<RunCounters> {
         let mut info = libbpf_sys::bpf_prog_info::default();
         let mut bytes = size_of_val(&info) as u32;
         // SAFETY: the descriptor is open, and `bytes` is the size of `info`.
@@ -72,11 +73,11 @@ impl Attached {
         if result < 0 {
             return Err(io::Error::from_raw_os_error(-result));
         }
-        Ok(Runs { count: info.run_cnt, ns: info.run_time_ns })
+        Ok(RunCounters { count: info.run_cnt, ns: info.run_time_ns })
     }
 }
 
-pub(crate) fn owned(fd: i32) -> io::Result<OwnedFd> {
+pub(crate) fn into_owned_fd(fd: i32) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::from_raw_os_error(-fd));
     }

@@ -21,10 +21,12 @@ impl Testbed {
     /// Creates the hosts. Use exactly one per member, because the bridge floods multicast to all of them.
     pub fn new(hosts: usize) -> Self {
         let mut testbed = Self { hosts, fabric: None, ebpf: false };
-        match quiet_fabric(hosts) {
+        match fabric_without_arp(hosts) {
             Ok(fabric) => testbed.fabric = Some(fabric),
             Err(e) => {
-                skipped(&format!("eBPF and multicast, no virtual hosts ({e}); sockets run on loopback"));
+                report_skipped(&format!(
+                    "eBPF and multicast, no virtual hosts ({e}); sockets run on loopback"
+                ));
                 return testbed;
             }
         }
@@ -32,12 +34,12 @@ impl Testbed {
         config.backend = Backend::Ebpf;
         match testbed.open(config) {
             Ok(_) => testbed.ebpf = true,
-            Err(e) => skipped(&format!("eBPF, {e}")),
+            Err(e) => report_skipped(&format!("eBPF, {e}")),
         }
         testbed
     }
 
-    /// Returns the available backends, with the paper's baseline first and eBPF last.
+    /// Returns the available backends. The first is `sendto`, the baseline of the Electrode paper, and eBPF is last.
     pub fn backends(&self) -> Vec<Backend> {
         let mut backends = vec![Backend::Udp(UdpSend::Sendto), Backend::Udp(UdpSend::Mmsg)];
         if self.fabric.is_some() {
@@ -82,14 +84,18 @@ impl Testbed {
     /// Runs `work` in the network namespace of a host.
     pub fn on_host<T: Send>(&self, host: usize, work: impl FnOnce() -> T + Send) -> T {
         match &self.fabric {
-            Some(fabric) => fabric.host(host).netns().run(work).expect("this process has made the namespace"),
+            Some(fabric) => fabric
+                .host(host)
+                .netns()
+                .run(work)
+                .expect("the process can enter a namespace that it created"),
             None => work(),
         }
     }
 }
 
 /// Creates a fabric with static neighbour entries, so that ARP cannot disturb a measurement.
-fn quiet_fabric(hosts: usize) -> Result<Fabric, FabricError> {
+fn fabric_without_arp(hosts: usize) -> Result<Fabric, FabricError> {
     let fabric = Fabric::new(FabricConfig { hosts, ..FabricConfig::default() })?.with_multicast_routes()?;
     (0..hosts).try_for_each(|host| fabric.pin_neighbours(host))?;
     Ok(fabric)
@@ -99,6 +105,6 @@ fn quiet_fabric(hosts: usize) -> Result<Fabric, FabricError> {
 ///
 /// # Panics
 /// Under `ELECTRODE_REQUIRE_EBPF=1`.
-pub fn skipped(reason: &str) {
+pub fn report_skipped(reason: &str) {
     electrode_testkit::skip("benchmarks", reason);
 }

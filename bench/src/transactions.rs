@@ -31,9 +31,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Transaction workloads.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
-    /// Accounts; most transactions write.
+    /// Bank accounts; most transactions write.
     Smallbank,
-    /// Subscribers; most transactions read one row.
+    /// Mobile phone subscribers; most transactions read one row.
     Tatp,
 }
 
@@ -71,17 +71,17 @@ pub struct Spec {
     pub system: System,
     /// The transaction mix.
     pub workload: Workload,
-    /// Members of the group.
+    /// Number of members in the group.
     pub members: usize,
     /// Concurrent transactions.
     pub clients: usize,
-    /// Customers or subscribers, at least one.
+    /// Number of row owners: customers in SmallBank, subscribers in TATP. Must be at least 1.
     pub owners: u64,
     /// Transactions per client.
     pub per_client: u64,
     /// Whether commits validate their read set. Tests disable this to show that the serializability check can fail.
     pub validate: bool,
-    /// Number of the repeat, from 0.
+    /// Index of the repetition, from 0.
     pub repeat: usize,
 }
 
@@ -133,13 +133,13 @@ pub fn measure(spec: &Spec, stop: &Stop) -> Result<Run, Box<dyn Error>> {
 
     let mut history = runtime.block_on(populate(&client, spec))?;
     let start = Instant::now();
-    let done = runtime.block_on(load(&client, spec, stop))?;
-    let (transactions, seconds) = (done.len() as u64, start.elapsed().as_secs_f64());
-    let aborts = done.iter().map(|done| done.aborts).sum();
+    let committed = runtime.block_on(run_load(&client, spec, stop))?;
+    let (transactions, seconds) = (committed.len() as u64, start.elapsed().as_secs_f64());
+    let aborts = committed.iter().map(|committed| committed.aborts).sum();
     let statuses = status_client.statuses(STATUS_TIMEOUT)?;
     let kernel_reads =
         statuses.iter().flatten().filter_map(|status| status.node.verdicts.get("tx_answer")).sum();
-    history.extend(done);
+    history.extend(committed);
     let problem = runtime.block_on(check(&client, &mut history)).err();
     Ok(Run {
         spec: *spec,
@@ -153,46 +153,46 @@ pub fn measure(spec: &Spec, stop: &Stop) -> Result<Run, Box<dyn Error>> {
 
 /// Writes the initial rows.
 async fn populate(client: &Client<Rows>, spec: &Spec) -> Result<Vec<Committed>, String> {
-    let (mut rng, mut done) = (Rng::with_seed(0), Vec::new());
+    let (mut rng, mut committed) = (Rng::with_seed(0), Vec::new());
     for owner in 0..spec.owners {
         let rows = spec.workload.rows(owner, &mut rng);
         let procedure: Procedure = Box::new(move |txn| {
             rows.iter().for_each(|(key, value)| txn.set(*key, Some(*value)));
             Ok(0)
         });
-        done.push(transact(client, procedure, true).await?);
+        committed.push(transact(client, procedure, true).await?);
     }
-    Ok(done)
+    Ok(committed)
 }
 
-async fn load(client: &Client<Rows>, spec: &Spec, stop: &Stop) -> Result<Vec<Committed>, Box<dyn Error>> {
+async fn run_load(client: &Client<Rows>, spec: &Spec, stop: &Stop) -> Result<Vec<Committed>, Box<dyn Error>> {
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..spec.clients {
         let (client, spec, stop) = (client.clone(), *spec, stop.clone());
         tasks.spawn(async move {
-            let (mut rng, mut done) = (Rng::with_seed((spec.repeat << 16 | number) as u64), Vec::new());
+            let (mut rng, mut committed) = (Rng::with_seed((spec.repeat << 16 | number) as u64), Vec::new());
             for _ in 0..spec.per_client {
                 if stop.requested() {
                     return Err("interrupted; all temporary resources were removed".to_owned());
                 }
-                done.push(
+                committed.push(
                     transact(&client, spec.workload.random_transaction(spec.owners, &mut rng), spec.validate)
                         .await?,
                 );
             }
-            Ok(done)
+            Ok(committed)
         });
     }
-    let mut done = Vec::new();
+    let mut committed = Vec::new();
     while let Some(result) = tasks.join_next().await {
-        done.extend(result??);
+        committed.extend(result??);
     }
-    Ok(done)
+    Ok(committed)
 }
 
 /// Compares all results and rows with a serial replay.
-async fn check(client: &Client<Rows>, done: &mut [Committed]) -> Result<(), String> {
-    for (key, expected) in serial::replay(done)? {
+async fn check(client: &Client<Rows>, committed: &mut [Committed]) -> Result<(), String> {
+    for (key, expected) in serial::replay(committed)? {
         let row = read(client, key).await?;
         if row != expected {
             return Err(format!("row {key} is {row:?}; the replay leaves {expected:?}"));

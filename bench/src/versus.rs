@@ -13,7 +13,7 @@ pub const SCHEMA: u32 = 1;
 /// The headings of the last five [`cells`].
 pub const RATIO_COLUMNS: [&str; 5] = ["ebpf / system", "quartiles", "p50 x", "p99 x", "CPU ratio"];
 
-/// Reads a run's throughput, median latency, p99 latency and CPU time per request.
+/// Accessors for a run's throughput, median latency, p99 latency and CPU time per request.
 pub type Metrics<R> = [fn(&R) -> f64; 4];
 
 /// Returns the systems rotated by `repeat`, so that none always runs first.
@@ -23,14 +23,14 @@ pub fn rotated<S: Clone>(systems: &[S], repeat: usize) -> Vec<S> {
     order
 }
 
-/// eBPF / another system, over pairs of adjacent runs.
+/// The results of eBPF divided by those of another system, computed over pairs of runs from the same repetition.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Ratios {
     /// The number of repeats with a run of both systems.
     pub pairs: usize,
     /// Median ratio of requests per second; above 1 is better for eBPF.
     pub throughput: f64,
-    /// Its quartiles.
+    /// Lower and upper quartile of the throughput ratio.
     pub throughput_quartiles: [f64; 2],
     /// Median ratio of the median latencies; below 1 is better for eBPF.
     pub p50: f64,
@@ -41,7 +41,7 @@ pub struct Ratios {
 }
 
 impl Ratios {
-    /// Returns `None` if there are no pairs.
+    /// Computes the ratios, or returns `None` if there are no pairs.
     pub fn of<R: Repeat>(pairs: &Pairs<'_, R>, [throughput, p50, p99, cpu]: Metrics<R>) -> Option<Self> {
         Some(Self {
             pairs: pairs.count(),
@@ -70,7 +70,7 @@ pub fn cells<R>(runs: &[&R], metrics: Metrics<R>, ratios: Option<&Ratios>) -> im
 /// The report that `--json` writes.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report<Run, Ratio> {
-    /// [`SCHEMA`].
+    /// The schema version, [`SCHEMA`].
     pub schema: u32,
     /// The machine that ran the benchmark.
     pub host: Host,
@@ -83,7 +83,8 @@ pub struct Report<Run, Ratio> {
 }
 
 impl<Run: Serialize, Ratio: Serialize> Report<Run, Ratio> {
-    /// Prints and writes the report. Returns the exit code for `errors` among `checked` responses.
+    /// Prints the report, and writes it to `json` if given. Returns the exit code, which signals failure if
+    /// any response was wrong or missing.
     pub fn publish(
         &self,
         table: &Table,

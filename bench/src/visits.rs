@@ -140,7 +140,7 @@ pub enum WriteTarget {
 pub struct Spec {
     /// The system to measure.
     pub system: System,
-    /// Members of the group.
+    /// Number of members in the group.
     pub members: usize,
     /// Writer tasks.
     pub writers: usize,
@@ -148,7 +148,7 @@ pub struct Spec {
     pub at: WriteTarget,
     /// Length of the measured window.
     pub seconds: f64,
-    /// Number of the repeat, from 0.
+    /// Index of the repetition, from 0.
     pub repeat: usize,
 }
 
@@ -175,7 +175,7 @@ pub enum VisitsError {
         /// The underlying error.
         source: OpenError,
     },
-    /// The group does not serve.
+    /// The group did not become ready to serve requests.
     #[error("{} is unavailable: {reason}", system.as_str())]
     NotReady {
         /// The affected system.

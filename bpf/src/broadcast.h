@@ -72,7 +72,7 @@ static __always_inline long elec_readdress(struct __sk_buff *skb, const struct e
 	__u8 *data, *end;
 	__u64 addresses;
 
-	/* Also makes the headers private to this copy: a clone still shares them. */
+	/* The checksum helper also unshares the headers, which the previous clone may still reference. */
 	if (elec_params.ipv6) {
 		__u32 diff = bpf_csum_diff((__be32 *)old, 16, (__be32 *)new, 16, 0);
 
@@ -187,7 +187,7 @@ static __always_inline int elec_broadcast(struct __sk_buff *skb)
 	tmpl.view = l4.hdr.view;
 	tmpl.last = l4.hdr.last;
 	tmpl.dest.port_be = l4.udp.dest;
-	/* Word by word: without `volatile` the compiler would take the constants for zero. */
+	/* Copy through a volatile pointer. Otherwise the compiler assumes that the load-time constants are zero. */
 	for (int i = 0; i < 4; i++)
 		((__u32 *)tmpl.dest.addr)[i] = ((const volatile __u32 *)elec_params.template_addr)[i];
 

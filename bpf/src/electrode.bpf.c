@@ -2,10 +2,9 @@
 /*
  * The entry points of Electrode's kernel programs:
  *
- *   elec_tx       TC egress: copies a broadcast template to each peer         broadcast.h
- *                 long messages get departure times                           pace.h
- *   elec_rx_tc    TC ingress  } the same logic at two hooks: a follower's     ingress.h
- *   elec_rx_xdp   XDP         } log and ack, a leader's votes and read cache
+ *   elec_tx       TC egress: copies a broadcast to each peer (broadcast.h), and paces long messages (pace.h).
+ *   elec_rx_tc    TC ingress: logs and acks Prepares, counts acks and serves cached reads (ingress.h).
+ *   elec_rx_xdp   XDP: runs the same logic as elec_rx_tc.
  *
  * IDs such as F7 refer to paper-notes/rules.md. One object serves one endpoint; several may share an interface.
  */
@@ -32,7 +31,7 @@ int elec_rx_tc(struct __sk_buff *skb)
 	case ELEC_ACTION_REPLY:
 		return bpf_redirect(skb->ifindex, 0);
 	default:
-		/* TCX_NEXT, so that other programs still run. */
+		/* This equals TCX_NEXT, so other programs still run. */
 		return TC_ACT_UNSPEC;
 	}
 }

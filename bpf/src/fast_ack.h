@@ -55,12 +55,12 @@ static __always_inline int elec_duplicate(void *ctx, bool xdp, struct elec_frame
 	return elec_ack(ctx, xdp, f, ELEC_TX_ACK_REPEATED);
 }
 
-/* Releases the log without publishing. User space may have changed the other bits. */
+/* Unlocks the log without advancing its tail. User space may have changed the gate's other bits. */
 static __always_inline void elec_clear_busy(struct elec_control *c)
 {
 	__u64 old = __sync_fetch_and_and(&c->gate, ~ELEC_BUSY);
 
-	/* With the result unused the compiler would take the form without a barrier. */
+	/* If the result were unused, the compiler would emit the atomic instruction that has no memory barrier. */
 	asm volatile("" : : "r"(old));
 }
 
@@ -84,7 +84,7 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 	__u32 index, n = h->payload_bytes;
 	struct elec_slot *slot;
 
-	/* F7: another CPU holds the busy bit only for one copy, so spin briefly. */
+	/* F7: another CPU holds the busy bit only while it copies one payload, so spin briefly. */
 	for (int i = 0; i < ELEC_BUSY_TRIES && gate & ELEC_BUSY; i++) {
 		__u64 now = elec_load(&c->gate);
 

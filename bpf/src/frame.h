@@ -35,15 +35,15 @@ struct elec_auth {
 };
 
 struct elec_frame {
-	__u32 bytes; /* of the whole frame */
-	__u32 payload_at; /* offset in the frame */
-	__u16 body_bytes; /* the payload and its padding */
+	__u32 bytes; /* length of the whole frame */
+	__u32 payload_at; /* offset of the payload in the frame */
+	__u16 body_bytes; /* length of the payload and its padding */
 	__u8 other_segments; /* other datagrams in the GSO batch (F12) */
 	__u8 remaining; /* datagrams after this one */
 	bool partial; /* the UDP checksum covers only the pseudo-header, as from a virtual device */
 	struct elec_l3 l3;
 	struct elec_l4 l4;
-	struct elec_auth auth; /* of the incoming packet, then of the ack */
+	struct elec_auth auth; /* used to verify the incoming packet, then to tag the ack */
 };
 
 static __always_inline long elec_read(void *ctx, bool xdp, __u32 off, void *to, __u32 bytes)
@@ -65,7 +65,7 @@ static __always_inline __u32 elec_fold(__u64 sum)
 	return sum;
 }
 
-/* Sum of a memory area whose size is a multiple of 4. Helpers of 6.1 take at most 512 bytes. */
+/* Returns the ones' complement sum of a buffer. `bytes` must be a multiple of 4, and at most 512 on Linux 6.1. */
 static __always_inline __u64 elec_sum(void *from, __u32 bytes)
 {
 	return (__u32)bpf_csum_diff(0, 0, from, bytes, 0);
@@ -89,7 +89,7 @@ static __always_inline __u64 elec_sum_pseudo(struct elec_frame *f)
 	return sum + f->l3.v4.saddr + f->l3.v4.daddr;
 }
 
-/* An IPv4 address is the last word of its mapped form. */
+/* Returns whether the frame is for our IP address. An IPv4 address is the last word of its IPv6-mapped form. */
 static __always_inline bool elec_is_own_address(struct elec_frame *f)
 {
 	const volatile __u32 *own = (const volatile __u32 *)elec_params.addr;
@@ -101,7 +101,7 @@ static __always_inline bool elec_is_own_address(struct elec_frame *f)
 	return dst[0] == own[0] && dst[1] == own[1] && dst[2] == own[2] && dst[3] == own[3];
 }
 
-/* The stack's PACKET_HOST check, which XDP precedes. Broadcast and promiscuously received frames get no ack. */
+/* Repeats the stack's PACKET_HOST check, which runs after XDP. Broadcast and promiscuous frames must get no ack. */
 static __always_inline bool elec_is_own_mac(struct elec_frame *f, struct elec_control *c)
 {
 	const __u8 *to = f->l3.eth.h_dest;
@@ -228,7 +228,7 @@ static __always_inline int elec_admit_checksum(void *ctx, bool xdp, struct elec_
 	f->partial = f->l4.udp.check == elec_fold(pseudo);
 	if (f->partial)
 		return -1;
-	/* The device has verified it. */
+	/* The device has already verified the checksum. */
 	if (!xdp && bpf_csum_level(ctx, BPF_CSUM_LEVEL_QUERY) >= 0)
 		return -1;
 	/* The datagrams of a batch have no individual checksums. */

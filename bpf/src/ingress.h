@@ -78,13 +78,13 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 		return vote ? ELEC_DROP_VOTE_STRANGER : ELEC_DROP_SOURCE;
 	if (vote && from == elec_params.self)
 		return ELEC_DROP_VOTE_STRANGER;
-	/* Too long for any slot and for the checksum loop. The stack verifies it, and user space logs it. */
+	/* The payload fits neither a slot nor the checksum loop. The stack verifies it, and user space logs it. */
 	if (h->payload_bytes > elec_payload_max() || f->body_bytes > elec_payload_max())
 		return ELEC_PASS_TOO_LARGE;
 	verdict = elec_admit_checksum(ctx, xdp, f);
 	if (verdict >= 0)
 		return verdict;
-	/* No state has changed and nothing has been sent before this check. */
+	/* Authenticate the packet before changing any state or sending a reply. */
 	verdict = elec_admit_tag(ctx, xdp, f);
 	if (verdict >= 0)
 		return verdict;
@@ -129,7 +129,7 @@ static __always_inline enum elec_action elec_action_of(int verdict)
 	}
 }
 
-/* A result packs a datagram's verdict with the number of datagrams after it, in the high bits. */
+/* elec_process returns the verdict in the low bits, and the number of remaining datagrams above this shift. */
 #define ELEC_REMAINING_SHIFT 8
 
 static __always_inline int elec_process(void *ctx, bool xdp, __u32 bytes, __u32 nth)
@@ -157,7 +157,7 @@ __noinline int elec_process_tc(struct __sk_buff *skb, __u32 nth)
 	return skb->vlan_present ? ELEC_PASS_FOREIGN : elec_process(skb, false, skb->len, nth);
 }
 
-/* Counts a datagram's result, and returns the action for the frame. Global for the same reason. */
+/* Counts a datagram's verdict, and returns the action for the frame. Global, so that it is verified once. */
 __noinline int elec_count_result(__u32 result, __u32 nth)
 {
 	__u32 remaining = result >> ELEC_REMAINING_SHIFT;

@@ -21,7 +21,7 @@
 #error "the wire format is little-endian and so are the programs"
 #endif
 
-/* Constants of this endpoint; the verifier knows their values and prunes by them. */
+/* Load-time constants of this endpoint. The verifier knows their values, and prunes dead branches. */
 const volatile struct elec_params elec_params;
 
 /* Exports these types through BTF, so that user space can check its layouts. Never read. */
@@ -51,7 +51,7 @@ struct {
 	__type(value, struct elec_config);
 } elec_config SEC(".maps");
 
-/* Gate, doorbells, per-peer words. */
+/* The control page: the gate, the doorbells and per-peer state. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -78,7 +78,7 @@ struct {
 	__type(value, struct elec_round);
 } elec_rounds SEC(".maps");
 
-/* A follower's doorbell. A record wakes user space. */
+/* A follower's doorbell: writing a record to this ring buffer wakes user space. */
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);
 	__uint(max_entries, 4096);
@@ -124,7 +124,7 @@ struct {
 } elec_counters SEC(".maps");
 
 /* The scratch buffer holds a payload while its checksum or tag is computed. */
-#define ELEC_SUM_BYTES 512 /* bpf_csum_diff takes no more on 6.1 */
+#define ELEC_SUM_BYTES 512 /* the limit of bpf_csum_diff on Linux 6.1 */
 #define ELEC_SUM_CHUNKS ((ELEC_JUMBO_BYTES_MAX + ELEC_SUM_BYTES - 1) / ELEC_SUM_BYTES)
 
 /* Bounds a word index in a read batch without a branch, which in a loop would multiply the verifier's work. */
@@ -133,7 +133,7 @@ _Static_assert(ELEC_BATCH_WORDS <= ELEC_BATCH_MASK, "the mask covers a whole rea
 
 struct elec_scratch {
 	__u8 payload[ELEC_SUM_CHUNKS * ELEC_SUM_BYTES];
-	/* A client's request, while `payload` receives the response. A query fits after any masked index. */
+	/* A client's request; the response is built in `payload`. Sized so that a query fits at any masked index. */
 	__u64 request[ELEC_BATCH_MASK + ELEC_QUERY_HDR_WORDS + ELEC_QUERY_WORDS];
 } __attribute__((aligned(8)));
 

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * TC egress: gives long messages to members earliest departure times, which an fq qdisc enforces. A state transfer
- * is thus sent evenly, and builds no queue in front of Prepares and replies.
+ * TC egress: paces long messages between members by setting their earliest departure time (EDT), which an fq qdisc
+ * enforces. A state transfer is thus sent evenly, and builds no queue in front of Prepares and replies.
  */
 #ifndef ELEC_PACE_H
 #define ELEC_PACE_H

@@ -36,7 +36,7 @@ static __always_inline int elec_vote(struct elec_frame *f, struct elec_control *
 	vote = elec_load(&round->vote);
 	if (vote >> ELEC_VOTE_EPOCH_SHIFT != epoch || round->op < h->last)
 		return ELEC_DROP_VOTE_STALE;
-	/* The match index rises even if the round is over, and covers earlier acks that were lost. */
+	/* Raise the match index even if the round is complete. Acks are cumulative, so this makes up for lost ones. */
 	if (elec_raise(&c->acked[elec_clamp(0, peer, ELEC_MEMBERS_MAX - 1)], epoch, h->last) < 0)
 		return ELEC_PASS_CONTENDED;
 

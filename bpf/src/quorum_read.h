@@ -12,7 +12,7 @@
 static __always_inline int elec_reply_tail(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
 					  __u64 gate)
 {
-	/* F0: the view that the caller compared may belong to a later epoch. */
+	/* F0: reload the gate. If it was frozen or reopened meanwhile, the caller's view check is invalid. */
 	__u64 current = elec_load(&c->gate);
 
 	if (elec_state_of(current ^ gate) || elec_epoch_of(current ^ gate))

@@ -21,7 +21,7 @@ static __always_inline __u64 elec_mix(__u64 hash, __u64 word)
 	return hash ^ hash >> 32;
 }
 
-/* Includes time in suspend, because the other members' clocks keep running. */
+/* Returns CLOCK_BOOTTIME. Leases must count time in suspend, because the other members' clocks keep running. */
 static __always_inline __u64 elec_boot_now(struct elec_control *c)
 {
 	return elec_params.virtual_clock ? c->virtual_now_ns : bpf_ktime_get_boot_ns();
@@ -237,7 +237,7 @@ static __always_inline int elec_build_response(__u32 n)
 		bytes = elec_cache_lookup_batch(n / 8);
 		response->desc = ELEC_BATCH_RESPONSE_DESC(query->desc);
 	} else {
-		/* The body must follow the header, so the descriptor lands in the header's last word and is moved. */
+		/* The lookup writes the descriptor just before the body, into `request`. Move it to `desc`. */
 		bytes = elec_cache_lookup(0, words, ELEC_RESPONSE_HDR_WORDS - 1, ELEC_RESPONSE_WORDS);
 		response->desc = response->request;
 	}

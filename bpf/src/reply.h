@@ -10,7 +10,7 @@
 
 #define ELEC_ACK_TTL 64
 
-/* Addresses the header copies to the sender, for a payload of this length. */
+/* Swaps source and destination in the copied headers, and sets their lengths for a reply of `payload_bytes`. */
 static __always_inline void elec_reverse_headers(struct elec_frame *f, __u32 payload_bytes)
 {
 	__u16 bytes = ELEC_L4_BYTES + payload_bytes;

@@ -13,7 +13,7 @@
 #define ELEC_SWAP_TRIES 8
 #define ELEC_BUSY_TRIES 32
 
-/* Loads with acquire ordering. x86 loads have it, and other CPUs use a full-barrier read-modify-write. */
+/* Loads with acquire ordering. A plain load suffices on x86; other CPUs use a full-barrier read-modify-write. */
 static __always_inline __u64 elec_load(__u64 *word)
 {
 #if defined(__TARGET_ARCH_x86)

@@ -44,12 +44,12 @@ pub fn run(fabric: Result<Fabric, FabricError>, out: &mut dyn Write) -> Result<(
     let endpoints = match &fabric {
         Ok(fabric) => {
             writeln!(out, "{MEMBERS} virtual hosts, each in its own network namespace")?;
-            on_hosts(fabric)?
+            open_on_hosts(fabric)?
         }
         Err(reason) => {
             writeln!(out, "cannot create virtual hosts: {reason}")?;
             writeln!(out, "using {MEMBERS} ports of this host instead")?;
-            on_loopback()?
+            open_on_loopback()?
         }
     };
     let choice = endpoints[0].choice();
@@ -57,15 +57,15 @@ pub fn run(fabric: Result<Fabric, FabricError>, out: &mut dyn Write) -> Result<(
     if let Some(reason) = &choice.reason {
         writeln!(out, "  because {reason}")?;
     }
-    let events = one_round(endpoints, out)?;
+    let events = run_round(endpoints, out)?;
     if events.quorums != 1 || events.logged.len() != MEMBERS - 1 {
         return Err(format!("expected one quorum event and three peers with the op: {events:?}").into());
     }
     Ok(())
 }
 
-/// Opens each endpoint in its host's network namespace, where its socket and programs then stay.
-fn on_hosts(fabric: &Fabric) -> Result<Vec<Endpoint>, Box<dyn Error>> {
+/// Opens each endpoint in its host's network namespace. Its socket and eBPF programs stay in that namespace.
+fn open_on_hosts(fabric: &Fabric) -> Result<Vec<Endpoint>, Box<dyn Error>> {
     let members: Vec<SocketAddr> = fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect();
     let mut endpoints = Vec::new();
     for (i, host) in fabric.hosts().iter().enumerate() {
@@ -75,7 +75,7 @@ fn on_hosts(fabric: &Fabric) -> Result<Vec<Endpoint>, Box<dyn Error>> {
     Ok(endpoints)
 }
 
-fn on_loopback() -> Result<Vec<Endpoint>, Box<dyn Error>> {
+fn open_on_loopback() -> Result<Vec<Endpoint>, Box<dyn Error>> {
     let sockets = (0..MEMBERS).map(|_| std::net::UdpSocket::bind("127.0.0.1:0"));
     let sockets = sockets.collect::<io::Result<Vec<_>>>()?;
     let members = sockets.iter().map(|s| s.local_addr()).collect::<io::Result<Vec<_>>>()?;
@@ -84,7 +84,7 @@ fn on_loopback() -> Result<Vec<Endpoint>, Box<dyn Error>> {
     (0..MEMBERS).map(open).collect()
 }
 
-fn one_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<RoundEvents, Box<dyn Error>> {
+fn run_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<RoundEvents, Box<dyn Error>> {
     let peers = ReplicaSet::all(MEMBERS).without(LEADER);
     for (i, endpoint) in endpoints.iter_mut().enumerate() {
         if i == LEADER.index() {
@@ -93,8 +93,8 @@ fn one_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<RoundE
             endpoint.gate().follow(View(0), LEADER, OpNumber(0))?;
         }
     }
-    // The kernel copies a packet only to peers with a known MAC address, and these first unicasts resolve
-    // them. Broadcasting right away would also work, but without the offload.
+    // The kernel copies a packet only to peers with a known MAC address, so send unicasts first to resolve
+    // those addresses. Broadcasting right away would also work, but without the offload.
     if endpoints[0].choice().backend == "ebpf" {
         endpoints[0].send_commit(OpNumber(0), peers)?;
         let started = Instant::now();
@@ -140,10 +140,10 @@ fn one_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<RoundE
     }
     for (i, endpoint) in endpoints.iter().enumerate() {
         let stats = endpoint.stats()?;
-        let counted: Vec<_> =
+        let counters: Vec<_> =
             stats.kernel.iter().filter(|(_, n)| *n > 0).map(|(v, n)| format!("{} {n}", v.name())).collect();
-        if !counted.is_empty() {
-            writeln!(out, "kernel of member {i}: {}", counted.join(", "))?;
+        if !counters.is_empty() {
+            writeln!(out, "kernel of member {i}: {}", counters.join(", "))?;
         }
     }
     Ok(events)

@@ -11,15 +11,15 @@ pub use crate::compat::abi::*;
 
 /// The maximum number of members in a group. A voter set is a 32-bit mask.
 pub const MEMBERS_MAX: usize = 32;
-/// Bits of an op in a tagged word.
+/// Width of the op number in a packed `{epoch, op}` word.
 pub const OP_BITS: u32 = 48;
-/// Bits of an epoch.
+/// Width of a gate epoch, in bits.
 pub const EPOCH_BITS: u32 = 13;
 /// Position of the gate word's busy bit.
 pub const BUSY_SHIFT: u32 = 61;
 /// Position of the gate word's state.
 pub const STATE_SHIFT: u32 = 62;
-/// Low bits of the op kept in a vote word.
+/// The number of low op bits in a vote word, which records a round's acks as `{epoch, op, ack bitmap}`.
 pub const VOTE_OP_BITS: u32 = 19;
 /// Position of the op in a vote word.
 pub const VOTE_OP_SHIFT: u32 = 32;
@@ -31,7 +31,7 @@ pub const MAC_VALID: u64 = 1 << 48;
 pub const HEADER_BYTES: usize = 80;
 /// Largest payload that an MTU of 1500 holds over IPv4; IPv6 holds 20 bytes less.
 pub const PAYLOAD_BYTES_MAX: usize = 1392;
-/// The MTU of jumbo frames, the largest that is used.
+/// The MTU of jumbo frames, which is the largest supported MTU.
 pub const JUMBO_MTU: usize = 9000;
 /// Largest payload that a jumbo frame holds over IPv4.
 pub const JUMBO_BYTES_MAX: usize = 8892;
@@ -113,7 +113,7 @@ pub struct Header {
     pub view: U64,
     /// First op of the batch.
     pub first: U64,
-    /// Last op of the batch; in a PrepareOk the op acknowledged, cumulative.
+    /// Last op of the batch. A PrepareOk acknowledges all ops up to this one.
     pub last: U64,
     /// Highest committed op that the sender knows.
     pub commit: U64,
@@ -125,7 +125,7 @@ pub struct Header {
     pub leader_epoch: U16,
     /// Length of the payload.
     pub payload_bytes: U16,
-    /// [`crate::auth::tag`]; zero and unread in a group without keys.
+    /// The [authentication tag](crate::auth::tag). It is zero and ignored in a group without keys.
     pub auth_tag: U64,
 }
 
@@ -152,73 +152,73 @@ macro_rules! verdicts {
 }
 
 verdicts! {
-    /// Not for this endpoint.
+    /// The packet is not for this endpoint.
     PassForeign = "pass_foreign",
-    /// For this endpoint, but fragmented, with IP options or otherwise left to the stack.
+    /// The packet is fragmented, has IP options or is otherwise framed in a way that only the stack handles.
     PassFraming = "pass_framing",
-    /// F1: magic, version, kind or lengths.
+    /// F1: the magic, version, kind or a length is invalid.
     PassMalformed = "pass_malformed",
-    /// F1: another group or configuration hash.
+    /// F1: the group or configuration hash differs from ours.
     PassConfig = "pass_config",
-    /// For the application.
+    /// The packet is an application message.
     PassMessage = "pass_message",
     /// The offload for this kind is switched off.
     PassOffloadOff = "pass_offload_off",
-    /// F2: gate not open for this kind.
+    /// F2: the gate is not open for this kind of packet.
     PassFrozen = "pass_frozen",
-    /// F2: gate lease ran out.
+    /// F2: the gate's lease has expired.
     PassLease = "pass_lease",
-    /// F3: higher view.
+    /// F3: the packet's view is newer than ours.
     PassViewNew = "pass_view_new",
-    /// F5: `first > tail + 1`.
+    /// F5: the batch would leave a gap in the log (`first > tail + 1`).
     PassGap = "pass_gap",
-    /// F5: partly new.
+    /// F5: the batch partly overlaps the log.
     PassOverlap = "pass_overlap",
-    /// F6: slot not released.
+    /// F6: user space has not released the log slot yet.
     PassLogFull = "pass_log_full",
     /// F6: payload exceeds the slot.
     PassTooLarge = "pass_too_large",
-    /// F7: another CPU holds the log.
+    /// F7: another CPU is appending to the log.
     PassBusy = "pass_busy",
-    /// F7: frozen while the slot was filled.
+    /// F7: the gate was frozen while the packet was being processed.
     PassRaced = "pass_raced",
-    /// L2: compare-and-swap lost too often.
+    /// L2: a compare-and-swap failed too often.
     PassContended = "pass_contended",
     /// F1: UDP checksum wrong.
     DropChecksum = "drop_checksum",
-    /// F3: lower view.
+    /// F3: the packet's view is older than ours.
     DropViewOld = "drop_view_old",
     /// F4, L2: the source address or incarnation is not the sender's.
     DropSource = "drop_source",
-    /// F4: the tag was made for other members.
+    /// F4: this member is not among the packet's targets.
     DropTarget = "drop_target",
-    /// F4: made with a key that is not accepted here.
+    /// F4: the packet selects a key that is not installed.
     DropKey = "drop_key",
-    /// F4: the tag is wrong.
+    /// F4: the authentication tag is wrong.
     DropTag = "drop_tag",
     /// F8: a duplicate of an op that is not yet durable, in `disk` mode.
     DropNotDurable = "drop_not_durable",
-    /// Logged, acked later: with the rest of its burst, or (`disk`) by user space.
+    /// The Prepare was logged. A later cumulative ack covers it or, in `disk` mode, user space acknowledges it.
     DropLogged = "drop_logged",
     /// Logged, but the ack could not be built. The leader will resend.
     DropAckFailed = "drop_ack_failed",
     /// F10: commit number recorded.
     DropCommit = "drop_commit",
-    /// L2: vote counted, quorum not complete.
+    /// L2: the ack was counted, but the quorum is not complete yet.
     DropVote = "drop_vote",
-    /// L2: counted before, or the round was complete.
+    /// L2: the ack is a duplicate, or its round does not need it.
     DropVoteRepeated = "drop_vote_repeated",
-    /// L2: another leader epoch, round or an op not in flight.
+    /// L2: the ack's leader epoch, round tag or op matches no round in flight.
     DropVoteStale = "drop_vote_stale",
-    /// L2: unexpected incarnation, or self.
+    /// L2: the ack is from an unexpected incarnation, or claims to be from this member.
     DropVoteStranger = "drop_vote_stranger",
     /// L3: quorum complete, and user space requested no wake-up.
     DropQuorumQuiet = "drop_quorum_quiet",
     /// L3: quorum complete, this packet wakes user space.
     PassQuorum = "pass_quorum",
-    /// F7: logged and acked.
+    /// F7: the Prepare was logged and acknowledged.
     TxAck = "tx_ack",
-    /// F8: duplicate, acked again.
+    /// F8: a duplicate Prepare was acknowledged again.
     TxAckRepeated = "tx_ack_repeated",
     /// The egress program processed a broadcast template.
     Carrier = "carrier",
@@ -230,7 +230,7 @@ verdicts! {
     CloneFailed = "clone_failed",
     /// L7: no next hop for this peer.
     CloneUnresolved = "clone_unresolved",
-    /// A doorbell was rung.
+    /// A program rang a doorbell to wake user space.
     Rang = "rang",
     /// The IP address is the endpoint's, but the destination MAC address is not.
     PassHardwareAddress = "pass_hardware_address",

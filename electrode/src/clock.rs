@@ -14,8 +14,8 @@ const YIELD_CONTENDED: Duration = Duration::from_micros(5);
 
 /// Allowance for the lag of the kernel programs' coarse clock behind [`monotonic_ns`].
 ///
-/// The coarse clock is updated once per tick, and only by whole ticks, so it lags by up to two. This covers two ticks at `HZ=100`
-/// while the clock is slewed.
+/// The coarse clock is updated once per tick, and only by whole ticks, so it lags by up to two ticks. The
+/// value covers two ticks at `HZ=100`, with a margin for clock slewing.
 pub const COARSE_LAG_NS: u64 = 25_000_000;
 
 /// Returns `CLOCK_MONOTONIC` in nanoseconds.

@@ -71,7 +71,7 @@ impl std::str::FromStr for Backend {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Hook {
-    /// TC ingress, on every device.
+    /// Chooses TC ingress, regardless of the device.
     #[default]
     Auto,
     /// Native XDP. It affects all traffic of the interface: many drivers reset their rings at each attach and detach, and
@@ -238,7 +238,7 @@ pub struct EndpointConfig {
     pub tc: TcMechanism,
     /// When a follower acknowledges logged ops.
     pub acks: Acks,
-    /// Slots of the kernel log, a power of two. The default and the default slot size take 24 MiB.
+    /// The number of slots in the kernel log, a power of two. With the defaults, the log takes 24 MiB.
     pub log_slots: u32,
     /// The largest payload in bytes, up to the capacity of a jumbo frame. With `None`, it is derived from the
     /// interface's MTU (capped at 1500) when the endpoint opens.
@@ -396,8 +396,11 @@ pub fn reachable(addr: &SocketAddr) -> std::result::Result<(), String> {
     }
 }
 
-/// An address for a member whose real one is not known yet: a privileged, unassigned port at the endpoint's `own` address.
-/// Packets for it never leave the host. Unlike a local member, it does not rule out the eBPF backend.
+/// Returns a placeholder for a member whose address is not known yet: the endpoint's own IP address with a
+/// privileged, unassigned port.
+///
+/// Packets for a placeholder never leave the host. Unlike a real member on this host, it does not prevent the
+/// use of the eBPF backend.
 #[doc(hidden)]
 pub fn placeholder(mut own: SocketAddr, member: usize) -> SocketAddr {
     own.set_port(916 + member as u16);

@@ -91,12 +91,12 @@ mod tests {
 
     use super::*;
 
-    /// Returns the number of yields in `slices` slices of work, if each yield lasts for `taken`.
-    fn yields(slices: u32, taken: Duration) -> u64 {
+    /// Returns the number of yields in `slices` slices of work, if each yield lasts for `yield_duration`.
+    fn yields(slices: u32, yield_duration: Duration) -> u64 {
         let (mut cpu_yield, now) = (CpuYield::default(), Cell::new(Instant::now()));
         for _ in 0..slices * 5 {
             now.set(now.get() + SLICE / 5);
-            cpu_yield.step(|| now.get(), || now.set(now.get() + taken));
+            cpu_yield.step(|| now.get(), || now.set(now.get() + yield_duration));
         }
         cpu_yield.yields
     }

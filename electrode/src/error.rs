@@ -77,8 +77,8 @@ pub enum Error {
         /// Why the round was rejected.
         reason: &'static str,
     },
-    /// The caller did not confirm an [`Event::Keep`](crate::Event::Keep), so the entries that awaited it are
-    /// not acknowledged. The gate is frozen.
+    /// The caller did not confirm a request to persist entries ([`Event::Keep`](crate::Event::Keep)). Those
+    /// entries are not acknowledged, and the gate is frozen.
     #[error("logged entries were not persisted and are not acknowledged: stop this replica")]
     NotKept,
     /// The directory of a [`Transport`](crate::transport::Transport) cannot be used.

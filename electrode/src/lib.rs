@@ -107,7 +107,8 @@
 //! - By default, an ack means that the op is in memory. With [`Endpoint::pin_log`], it survives a process
 //!   crash. With [`Acks::ByCaller`](config::Acks::ByCaller), you can sync it to disk first.
 //! - Without keys ([`auth`]), only source addresses are checked, so the network must prevent spoofing. Keys
-//!   authenticate members, and [`config::EndpointConfig::client_keys`] clients. Keys can also [encrypt](auth#encryption).
+//!   authenticate members, and [`config::EndpointConfig::client_keys`] authenticate clients. Keys can also
+//!   [encrypt](auth#encryption).
 //! - The library does not elect leaders. An [`Endpoint`] does not retransmit: use [`transport`], or let [`flow`] tell you when to.
 
 pub mod config;

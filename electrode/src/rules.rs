@@ -108,7 +108,7 @@ pub fn same_address(a: SocketAddr, b: SocketAddr) -> bool {
 /// The fields of a slot that decide whether it can be reused.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SlotTag {
-    /// Gate epoch under which it was written, 0 for never.
+    /// The gate epoch in which the slot was written, or 0 if it never was.
     pub epoch: Epoch,
     /// Last op of the batch in it.
     pub last: OpNumber,
@@ -130,7 +130,7 @@ pub struct Incoming {
 pub struct LogState {
     /// The gate word: epoch and tail.
     pub gate: GateWord,
-    /// Slot `first mod N`.
+    /// The log slot that the batch would use, at index `first` modulo the number of slots.
     pub slot: SlotTag,
     /// Slots of ops up to here may be reused.
     pub released: OpNumber,
@@ -151,7 +151,7 @@ pub enum Append {
     NotDurable,
     /// F5: ops before it are missing.
     Gap,
-    /// F5: partly new. Batches are never split.
+    /// F5: the batch partly overlaps the log. Batches are never split.
     Overlap,
     /// F6: the payload exceeds the slot.
     TooLarge,
@@ -211,7 +211,7 @@ pub fn still_open(loaded: GateWord, current: GateWord) -> bool {
     current.state == GateState::Follow && loaded.epoch == current.epoch
 }
 
-/// Returns the tagged word for `epoch` and `op` if it is greater than `word` (F10, L2).
+/// Packs `epoch` and `op` into a word, and returns it if it is greater than `word` (F10, L2).
 ///
 /// The epoch is in the high bits, so a stalled program of an older epoch can neither overwrite nor block a
 /// newer one. When the epoch wraps, user space zeroes the words after a grace period (U1).
@@ -220,7 +220,8 @@ pub fn merge_max(word: u64, epoch: Epoch, op: OpNumber) -> Option<u64> {
     (merged > word).then_some(merged)
 }
 
-/// Returns the progress that a leader's packet shows. It counts as a heartbeat only if that is a new maximum (U9).
+/// Returns the op or sequence number of a packet from the leader. The packet counts as a heartbeat only if
+/// this number is a new maximum (U9).
 pub fn progress(header: &Header) -> Progress {
     match header.kind() {
         Some(Kind::Commit) => Progress::Count(header.round_tag.get()),
@@ -256,7 +257,7 @@ pub fn was_sent(vote: u64, round_op: OpNumber, epoch: Epoch, last: OpNumber) -> 
 /// A copy of the round in slot `last mod window`.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RoundState {
-    /// `{epoch, op, voters}`.
+    /// The vote word: `{epoch, op, bitmap of the peers that have acknowledged}`.
     pub vote: u64,
     /// The full op number. The vote word holds only its low 19 bits.
     pub op: OpNumber,
@@ -270,10 +271,10 @@ pub struct RoundState {
     pub threshold: u32,
 }
 
-/// A vote that counts, if the compare-and-swap from [`RoundState::vote`] to `word` succeeds.
+/// A valid ack. It counts once the compare-and-swap from [`RoundState::vote`] to `word` succeeds.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Vote {
-    /// The word with the vote in it.
+    /// The vote word with the sender's bit set.
     pub word: u64,
     /// The vote's effect on the round (L3).
     pub tally: Tally,

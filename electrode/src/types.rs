@@ -60,7 +60,7 @@ impl ReplicaId {
     }
 }
 
-/// Set of members, one bit each: voters of a round, targets of a broadcast.
+/// A set of members, stored as a bitmap, such as the voters of a round or the targets of a broadcast.
 #[derive(Copy, Clone, Default, PartialEq, Eq, Hash)]
 pub struct ReplicaSet(BitArray<[u32; 1], Lsb0>);
 

@@ -12,7 +12,7 @@
 //! In a member's Commit or Message, `round_tag` is a sequence number for replay protection (U9). In a
 //! response from the kernel read cache, `leader_epoch` is [`FROM_KERNEL`](crate::read_cache::FROM_KERNEL).
 //!
-//! [`parse`] rejects ops of more than 48 bits, which a tagged word would truncate.
+//! [`parse`] rejects ops of more than 48 bits, because shared memory packs an op and an epoch into one 64-bit word.
 
 use thiserror::Error;
 use zerocopy::FromBytes;
@@ -255,7 +255,7 @@ pub enum WireError {
         /// `last` of the header.
         last: OpNumber,
     },
-    /// A number does not fit in a tagged word.
+    /// An op or sequence number does not fit in 48 bits.
     #[error("op {0} does not fit in {bits} bits", bits = abi::OP_BITS)]
     OpTooLarge(OpNumber),
 }
@@ -297,7 +297,7 @@ pub fn check(header: &Header, payload_bytes: usize) -> Result<Kind, WireError> {
     } else if payload_bytes != 0 {
         return Err(WireError::UnexpectedPayload(kind));
     }
-    // A Commit's sequence number must also fit in a tagged word (U9).
+    // A Commit's sequence number must also fit in 48 bits (U9).
     let seq = if kind == Kind::Commit { header.round_tag.get() } else { 0 };
     for op in [header.last(), header.commit(), OpNumber(seq)] {
         if op.0 >> abi::OP_BITS != 0 {

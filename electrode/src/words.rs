@@ -19,15 +19,15 @@ pub fn mac_word(mac: Option<[u8; 6]>) -> u64 {
     mac.map_or(0, |m| abi::MAC_VALID | u64::from_le_bytes([m[0], m[1], m[2], m[3], m[4], m[5], 0, 0]))
 }
 
-/// What the kernel may do for an endpoint.
+/// The state of an endpoint's gate, which determines what the kernel programs may do.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum GateState {
-    /// Nothing: every packet goes to user space. The zero value (D1).
+    /// The programs pass every packet to user space. This is the zero value (D1).
     Frozen = 0,
-    /// Log and acknowledge Prepares.
+    /// The programs log and acknowledge Prepares.
     Follow = 1,
-    /// Count acknowledgements.
+    /// The programs count acknowledgements.
     Lead = 2,
 }
 
@@ -80,17 +80,18 @@ pub fn op_in_epoch(word: u64, epoch: Epoch) -> OpNumber {
     if word >> abi::OP_BITS == u64::from(epoch.0) { OpNumber(word & OP_MASK) } else { OpNumber(0) }
 }
 
-/// Returns a vote word without votes.
+/// Returns the initial vote word of a round: its epoch and op, with an empty bitmap of acks.
 pub fn vote_word(epoch: Epoch, op: OpNumber) -> u64 {
     (u64::from(epoch.0) & EPOCH_MASK) << abi::VOTE_EPOCH_SHIFT | (op.0 & VOTE_OP_MASK) << abi::VOTE_OP_SHIFT
 }
 
-/// Returns the members that have voted.
+/// Returns the members whose acks are recorded in a vote word.
 pub fn voters_of(vote: u64) -> ReplicaSet {
     ReplicaSet::from_mask(vote as u32)
 }
 
-/// Returns whether a vote word is for this epoch and op (L2). It compares 19 bits of the op, which covers any window.
+/// Returns whether a vote word is for this epoch and op (L2). Comparing 19 bits of the op suffices, because
+/// fewer than 2^19 ops can be in flight.
 pub fn vote_is_for(vote: u64, epoch: Epoch, op: OpNumber) -> bool {
     vote & !0xffff_ffff == vote_word(epoch, op)
 }

@@ -43,7 +43,8 @@ async fn counts(State(node): State<Node<Queue>>) -> Result<Outcome, Failure> {
     node.read(()).await.map_err(read_failure)
 }
 
-/// A waiting worker causes no traffic: it writes again only when this member's state has a job.
+/// Leases a job, waiting up to `wait_ms` for one. Waiting causes no traffic, because the handler retries the
+/// write only when this member's state has a ready job.
 async fn lease(
     State(node): State<Node<Queue>>,
     Json(request): Json<LeaseRequest>,

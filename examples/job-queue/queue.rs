@@ -12,7 +12,7 @@ const JOB_BYTES: u64 = 256;
 pub struct Job {
     id: u64,
     payload: String,
-    /// Counts the leases. It is the fencing token of the current one.
+    /// The number of times the job has been leased. It is also the current lease's fencing token.
     attempt: u64,
     expires_ms: Option<u64>,
 }

@@ -19,8 +19,9 @@ const FILE: &str = "data.sqlite";
 const COPIES: &str = "copies";
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const QUERY_TIME_MAX: Duration = Duration::from_secs(1);
-/// These depend on the host or on the connection's history. Their replacements take the same numbers of arguments, or a client could
-/// store a schema that other connections cannot load.
+/// SQL functions that depend on the host or the connection's history, by argument count. They are overridden
+/// with stubs that fail. The counts must match, or a client could store a schema that other connections
+/// cannot load.
 const NON_DETERMINISTIC: [(i32, &str); 4] = [
     (
         0,
@@ -31,7 +32,7 @@ const NON_DETERMINISTIC: [(i32, &str); 4] = [
     (-1, "date time datetime julianday unixepoch strftime"),
 ];
 
-/// Each is `[sql, parameter, ...]`.
+/// A list of SQL statements, each of the form `[sql, parameter, ...]`.
 pub type Statements = Vec<Vec<Value>>;
 
 #[derive(Serialize, Deserialize)]
@@ -48,7 +49,7 @@ pub struct Database {
     dir: PathBuf,
     writer: Connection,
     reader: Connection,
-    /// A client's statement is running.
+    /// Set while a client's statement runs, so that the authorizer checks it.
     is_restricted: Arc<AtomicBool>,
     time_ms: Arc<AtomicI64>,
     /// The successful commands of the current batch.
@@ -61,7 +62,7 @@ impl Database {
         fs::create_dir_all(dir.join(COPIES))?;
         fs::read_dir(dir.join(COPIES))?.try_for_each(|copy| fs::remove_file(copy?.path()))?;
         let writer = Connection::open(dir.join(FILE))?;
-        // A deferred foreign key would fail the whole batch.
+        // Foreign keys are off, because a deferred violation would fail the whole batch at commit.
         writer.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 4000; PRAGMA foreign_keys = OFF;
              CREATE TABLE IF NOT EXISTS _batches (op INTEGER PRIMARY KEY, record BLOB)",
@@ -81,12 +82,12 @@ impl Database {
             })?;
         }
         let reader = Connection::open_with_flags(dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        for (connection, writes) in [(&writer, true), (&reader, false)] {
+        for (connection, is_writer) in [(&writer, true), (&reader, false)] {
             // A command that needs a temporary file would stop every member that cannot create one.
             connection.execute_batch("PRAGMA temp_store = MEMORY")?;
             let is_restricted = Arc::clone(&is_restricted);
             connection.authorizer(Some(move |context: AuthContext<'_>| {
-                if is_restricted.load(Relaxed) && is_denied(&context, writes) {
+                if is_restricted.load(Relaxed) && is_denied(&context, is_writer) {
                     Authorization::Deny
                 } else {
                     Authorization::Allow
@@ -128,7 +129,7 @@ impl Database {
     }
 
     /// Starts a read transaction on a new connection. Also returns the database's size.
-    fn pin(&self) -> rusqlite::Result<(Connection, i64)> {
+    fn begin_read(&self) -> rusqlite::Result<(Connection, i64)> {
         let pinned = Connection::open_with_flags(self.dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         pinned.execute_batch("BEGIN")?;
         let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
@@ -143,7 +144,7 @@ impl Api for Database {
     type Response = Response;
     const ENCODING: Encoding = Encoding::Json;
 
-    /// Older logs hold malformed requests. They fail like an empty statement.
+    /// Converts a malformed request from an older log into an empty statement, which fails.
     fn convert_command(_: u32, _: &[u8]) -> Result<Statements, RestoreError> {
         Ok(vec![Vec::new()])
     }
@@ -206,9 +207,10 @@ impl DiskApp for Database {
     }
 
     fn snapshot(&self) -> Result<Image, MachineError> {
-        let (pinned, bytes) = self.pin()?;
+        let (pinned, bytes) = self.begin_read()?;
         let path = self.dir.join(COPIES).join(self.snapshots.fetch_add(1, Relaxed).to_string());
-        // The read transaction makes SQLite's WAL grow, so it lasts only for a local copy and not for the transfer.
+        // An open read transaction makes SQLite's WAL grow. So copy the database to a local file, end the
+        // transaction, and transfer the copy.
         let state = Mutex::new((Some(pinned), None));
         let image = Image::new(0, move |out| {
             let (pinned, copy) = &mut *state.lock().expect("no writer panicked");
@@ -232,18 +234,19 @@ impl DiskApp for Database {
     }
 
     fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
-        let (pinned, _) = self.pin()?;
+        let (pinned, _) = self.begin_read()?;
         Ok(Some(StateDigest::new(0, move |hasher| crate::digest::scan(&pinned, hasher))))
     }
 }
 
-/// Clients must not end the batch, keep state in the connection, see what differs between members, or write for ever.
-fn is_denied(context: &AuthContext<'_>, writes: bool) -> bool {
+/// Returns whether clients are denied this action. They must not end the batch's transaction, keep state in
+/// the connection, read data that differs between members, or run an endless write.
+fn is_denied(context: &AuthContext<'_>, is_writer: bool) -> bool {
     use AuthAction::*;
     match context.action {
         // ALTER TABLE runs this itself.
         Pragma { pragma_name: "quick_check", .. } => false,
-        // An exhausted AUTOINCREMENT looks like a full disk.
+        // Deny AUTOINCREMENT: when exhausted, it reports the same error as a full disk.
         CreateTable { table_name } => table_name == "sqlite_sequence",
         Transaction { .. }
         | Savepoint { .. }
@@ -251,7 +254,7 @@ fn is_denied(context: &AuthContext<'_>, writes: bool) -> bool {
         | Attach { .. }
         | Analyze { .. }
         | CreateVtable { .. } => true,
-        Recursive => writes,
+        Recursive => is_writer,
         Insert { .. } if context.database_name == Some("temp") => true,
         Read { table_name, .. }
         | Insert { table_name }

@@ -5,7 +5,7 @@ use fastrand::Rng;
 use crate::Target;
 
 /// Boundary values of integer fields.
-const EDGES: [u64; 16] = [
+const BOUNDARY_VALUES: [u64; 16] = [
     0,
     1,
     2,
@@ -68,8 +68,8 @@ impl<'a> Mutator<'a> {
             }
             3 => {
                 let bytes = 1 << self.rng.u32(..4);
-                let edge = EDGES[self.rng.usize(..EDGES.len())].to_le_bytes();
-                let mut number = edge[..bytes].to_vec();
+                let boundary = BOUNDARY_VALUES[self.rng.usize(..BOUNDARY_VALUES.len())].to_le_bytes();
+                let mut number = boundary[..bytes].to_vec();
                 if self.rng.bool() {
                     number.reverse();
                 }

@@ -44,6 +44,7 @@ pub struct Cli {
 #[derive(Debug, Parser)]
 #[command(name = "paxos-demo", version, arg_required_else_help = true)]
 enum Program {
+    // The subcommands in the public `Command` enum.
     #[command(flatten)]
     Released(Box<Command>),
     /// Resume a group from its best log, after a majority has lost power (durability `process`), log entries or disks.

@@ -46,12 +46,13 @@ use electrode_replica::{Health, Probes};
 /// How long the replica's run loop may take to respond. A slow disk can stall it.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Further connections wait. These descriptors come from the reserve that the Redis listener leaves.
+/// Maximum number of concurrent HTTP connections; further ones wait. Their file descriptors come from those
+/// that the Redis listener keeps in reserve.
 const CONNECTIONS_MAX: usize = 64;
-/// Frees the slot of a connection that sends no request.
+/// How long a connection may take to send its request headers before it is closed.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
-/// Pause after a failed accept: without descriptors it fails again at once.
+/// Pause after a failed `accept`. If the process is out of file descriptors, an immediate retry would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves `listener` until the process ends. The group is reached from the network namespace of the calling thread.
@@ -72,7 +73,7 @@ pub fn serve_probes(listener: TcpListener, probes: Probes) -> io::Result<SocketA
 /// The state of the probed node.
 #[derive(Clone)]
 pub(crate) enum Phase {
-    /// There is no node yet, for this reason.
+    /// The node has not started yet. The string says what it is waiting for.
     Starting(String),
     Running(Probes),
 }
@@ -83,7 +84,7 @@ pub(crate) fn serve_phases(listener: TcpListener, phase: watch::Receiver<Phase>)
     listener.set_nonblocking(true)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::Builder::new().name("metrics".into()).spawn(move || {
-        // The process may still hold capabilities for its endpoint.
+        // The process may still hold capabilities in order to load its eBPF programs. This thread needs none.
         let none = CapabilitySet::empty();
         if let Err(error) =
             set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })
@@ -129,7 +130,7 @@ async fn respond(
     phase: Phase,
     stop_check_lock: Arc<Mutex<()>>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    // One safe-to-stop check runs at a time, and the others wait without a thread.
+    // Only one safe-to-stop check runs at a time. Other requests wait on the async lock, so that they occupy no blocking thread.
     let guard =
         if request.uri().path() == "/safe-to-stop" { Some(stop_check_lock.lock_owned().await) } else { None };
     let response = tokio::task::spawn_blocking(move || {

@@ -69,14 +69,14 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
-use self::closing::Closing;
+use self::closing::ShutdownState;
 use self::connection::{Connection, Socket};
 use self::listeners::{Accepted, Listeners};
 pub use self::listeners::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use self::local::{Client, Shared};
 use self::optimistic::Scheduler;
 use self::pipeline::Pipeline;
-use self::presence::Presence;
+use self::presence::DisconnectDetector;
 use self::remote::{Remote, ReplyBudget};
 use self::scripts::Scripts;
 use crate::store::session::Group;
@@ -89,10 +89,12 @@ pub use crate::compat::renamed::redis::*;
 const RESERVED_DESCRIPTORS: u64 = 256;
 /// How many excess connections may be receiving an error reply at once. Further ones are just closed.
 const REJECTING_MAX: usize = 64;
-/// How many connections are read before the leader runs. Reading all at once would leave the clients and this
-/// thread idle in turn.
+/// How many connections this thread reads from before it lets the local leader process their requests. With
+/// no limit, the clients and this thread would take turns to wait for each other instead of working in
+/// parallel.
 const EVENTS_PER_TICK: usize = 16;
-/// Task polls after which the runtime checks for I/O regardless. This is more than one tick's events need.
+/// The number of task polls after which the runtime checks for I/O even if tasks are still ready. It is more
+/// than handling `EVENTS_PER_TICK` events takes.
 const POLLS_MAX: u32 = 256;
 /// Pause after a failed accept, which would fail again at once if descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -104,7 +106,7 @@ const KEEPALIVE: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
-    closing: Arc<Closing>,
+    closing: Arc<ShutdownState>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -131,7 +133,7 @@ impl Server {
         let runtime =
             runtime.thread_name("script").thread_stack_size(lua::STACK_BYTES).enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
-        let closing = Arc::<Closing>::default();
+        let closing = Arc::<ShutdownState>::default();
         let shared = Arc::clone(&closing);
         let thread = std::thread::Builder::new().name("resp".into()).spawn(move || {
             runtime.block_on(async {
@@ -179,7 +181,7 @@ async fn accept(
     address: SocketAddr,
     (group, transport): (Group, Option<LocalTransport>),
     target: usize,
-    closing: Arc<Closing>,
+    closing: Arc<ShutdownState>,
 ) -> io::Result<()> {
     let passwords = std::mem::take(&mut listeners.passwords);
     let limits = listeners.limits;
@@ -200,6 +202,7 @@ async fn accept(
             served: AtomicU64::new(0),
             commands: AtomicU64::new(0),
             errors: Mutex::default(),
+            // The cached status of the replica.
             said: Mutex::default(),
             started: Instant::now(),
             replica: target,
@@ -281,12 +284,13 @@ struct Context {
     group: Arc<Group>,
     transport: Option<LocalTransport>,
     budget: Arc<Semaphore>,
-    /// Separate from `budget`, so that long pipelines do not block large requests.
+    /// The memory budget for reading pipelined requests ahead. It is separate from `budget`, so that long
+    /// pipelines do not block large requests.
     pipeline_budget: Arc<Semaphore>,
     argument_bytes_max: usize,
     reply_budget: ReplyBudget,
     scheduler: Arc<Scheduler>,
-    closing: Arc<Closing>,
+    closing: Arc<ShutdownState>,
     shared: Arc<Shared>,
 }
 
@@ -310,7 +314,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             return;
         }
     };
-    remote.client = Presence::new(descriptor);
+    remote.client = DisconnectDetector::new(descriptor);
     shared.clients.fetch_add(1, Ordering::Relaxed);
     shared.served.fetch_add(1, Ordering::Relaxed);
     let client = Client::new(Arc::clone(&shared), client_id);

@@ -11,11 +11,12 @@ use electrode::types::ReplicaId;
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Acks {
-    /// After your `Ready` loop has persisted them, as Raft requires.
+    /// The follower acknowledges entries after your `Ready` loop has persisted them, as Raft requires.
     #[default]
     AfterSync,
-    /// At once, in the kernel. The entries survive a crash of the process, but not of the host. After a host crash,
-    /// the member [does not vote](crate::Node::is_recovering) until a leader has brought it up to date.
+    /// The eBPF program acknowledges entries as they arrive. They survive a crash of the process, but not of
+    /// the host. After a host crash, the member [does not vote](crate::Node::is_recovering) until a leader
+    /// has brought it up to date.
     Kernel,
 }
 
@@ -31,8 +32,9 @@ pub struct Config {
     pub acks: Acks,
     /// Where [`Acks::Kernel`] pins the kernel log: a directory on a BPF file system, by default `/sys/fs/bpf/electrode`.
     pub pin_dir: PathBuf,
-    /// With [`Acks::Kernel`], how long a busy follower lets entries collect before it persists and applies them; 5 ms by default.
-    /// This does not apply while it forwards proposals or reads. Zero wakes it for every entry.
+    /// With [`Acks::Kernel`], how long a busy follower batches entries in the kernel log before it persists
+    /// and applies them; 5 ms by default. A follower that is forwarding proposals or reads does not batch.
+    /// Zero wakes the follower for every entry.
     pub drain_interval: Duration,
     /// The backend, group number, keys and tuning. The node overrides `members`, `me`, `may_grow`, `acks` and the incarnations.
     pub endpoint: EndpointConfig,

@@ -1,4 +1,4 @@
-//! Maps Raft IDs to the positions by which the transport knows the members.
+//! Maps Raft IDs to positions in the member list, which the transport uses as replica IDs.
 
 use std::net::SocketAddr;
 

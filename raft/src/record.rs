@@ -1,17 +1,20 @@
-//! Encodes consecutive entries of one term as a record of the transport, which carries that term and the last index.
+//! Encodes consecutive Raft entries of one term as a record, the unit that the transport broadcasts. The
+//! transport itself carries the term and the last entry's index.
 //!
-//! Each entry is a byte with its type and `sync_log`, then its context and its data, each after a length as a little-endian `u32`.
+//! Each entry is encoded as one byte for its type and `sync_log` flag, followed by its context and its data.
+//! Both have a little-endian `u32` length prefix.
 
 use bytes::{Buf, BufMut, Bytes};
 use electrode::transport::Record;
 use protobuf::ProtobufEnum;
 use raft::eraftpb::{Entry, EntryType};
 
-/// A record ends at this size, because its entries commit together.
+/// The size at which a record takes no more entries. Its entries are acknowledged together, so a larger
+/// record would delay their commit.
 const RECORD_BYTES: usize = 64 << 10;
 const SYNC_LOG: u8 = 0x80;
 
-/// Takes entries from the front. Returns the last one's index and their record.
+/// Removes entries from the front of `entries` and encodes them as one record. Returns the last entry's index and the record.
 pub(crate) fn encode(entries: &mut &[Entry]) -> Option<(u64, Vec<u8>)> {
     let (mut index, mut bytes) = (entries.first()?.index, Vec::with_capacity(1024));
     while bytes.len() < RECORD_BYTES

@@ -1,4 +1,4 @@
-//! Lets other threads end a node's wait.
+//! A waker with which other threads interrupt a node that is sleeping in `wait`.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Wake;
 
 pub(crate) struct Doorbell {
-    /// Saves the system calls of repeated wake-ups.
+    /// Whether a wake-up is pending. Further wake-ups then skip the system call.
     is_rung: AtomicBool,
     sender: UnixDatagram,
     receiver: UnixDatagram,
@@ -25,7 +25,8 @@ impl Doorbell {
         self.receiver.as_fd()
     }
 
-    /// The caller then sees what the waking threads did before they rang.
+    /// Consumes a pending wake-up. Everything that the waking threads wrote before they called `wake` is then
+    /// visible to the caller.
     pub fn clear(&self) {
         if self.is_rung.load(Ordering::Acquire) && self.receiver.recv(&mut [0]).is_ok() {
             self.is_rung.swap(false, Ordering::AcqRel);

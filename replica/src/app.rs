@@ -111,8 +111,9 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
 
     /// Handles and removes the timers that are due at `at.time_ms()`. The rules of [`Self::apply`] hold here too.
     ///
-    /// Every member calls this at each op whose time has reached [`Self::next_timer_ms`], before that op's command. An idle leader orders
-    /// an op for the purpose. Reads see the effect from that op on, as they see a write. Each call clears the kernel read cache.
+    /// Every member calls this at each op whose time has reached [`Self::next_timer_ms`], before that op's
+    /// command. An idle leader appends a no-op when a timer is due. Reads see the effect from that op on, as
+    /// they see a write. Each call clears the kernel read cache.
     ///
     /// # Examples
     ///
@@ -189,7 +190,8 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
         unpack(&mut &*old)
     }
 
-    // The names of earlier releases. Their successors use them by default, so existing implementations keep working.
+    // The names that earlier releases used for `RESPONSE_BYTES_MAX`, `cache_key` and `invalidations`. The new
+    // items default to these, so existing implementations keep working.
 
     #[doc(hidden)]
     const ANSWER_BYTES_MAX: usize = crate::machine::RESPONSE_BYTES_MAX;

@@ -70,7 +70,7 @@ pub(crate) mod core {
 }
 
 pub(crate) mod core_large {
-    pub use crate::core::large::WINDOW_FRAGMENTS as WINDOW_PARTS;
+    pub use crate::core::large::{ReassemblyBuffers as Assemblies, WINDOW_FRAGMENTS as WINDOW_PARTS};
 }
 
 pub(crate) mod core_reply_counters {

@@ -29,7 +29,7 @@ pub(crate) use self::file::timeout_fields;
 use crate::machine::RESPONSE_BYTES_MAX;
 use crate::wire::message::COMMAND_OVERHEAD;
 
-/// Ops that may be in flight by default.
+/// Default limit on the number of ops in flight.
 pub const WINDOW_OPS: u64 = 4096;
 /// Default number of log slots. With [`PAYLOAD_BYTES_MAX_DEFAULT`], they take just under 24 MiB per replica.
 pub const LOG_SLOTS_DEFAULT: u32 = 16_384;
@@ -151,7 +151,7 @@ pub struct ClusterConfig {
     pub timeouts: Timeouts,
     /// Slots of a replica's log, a power of two.
     pub log_slots: u32,
-    /// Longest payload of a client's datagram, and without jumbo frames of a Prepare.
+    /// Maximum payload of a client's datagram. Without jumbo frames, it is also the maximum payload of a Prepare.
     pub payload_bytes_max: u32,
     /// The MTU. Above [`MTU_DEFAULT`], Prepares use jumbo frames if every member enables them and the path MTU allows it.
     pub mtu: u32,
@@ -334,7 +334,7 @@ impl ClusterConfig {
     pub fn save(&self, path: &Path) -> Result<(), ConfigError> {
         let (mut config, dir) = (self.clone(), path.parent().unwrap_or(path));
         for file in [&mut config.key_file, &mut config.client_key_file].into_iter().flatten() {
-            // `load` prepended the directory.
+            // Strip the directory that `load` prepended.
             if let Ok(written) = file.strip_prefix(dir)
                 && file.is_relative()
             {

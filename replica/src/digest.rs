@@ -55,8 +55,9 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
-/// A chain of hashed words and byte strings. Each step is a bijection of the old state for a given input
-/// and of the input for a given old state, so a difference cannot be absorbed by what follows it.
+/// A hash chain over words and byte strings. Each step is a bijection of the old state for a given input, and
+/// of the input for a given old state. Two chains that differ therefore still differ after the same input is
+/// appended to both.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chain(u64);
 
@@ -159,7 +160,7 @@ mod tests {
         }
 
         #[test]
-        fn a_difference_is_never_absorbed(a: u64, b: u64, tail in proptest::collection::vec(any::<u64>(), 0..20)) {
+        fn different_chains_stay_different(a: u64, b: u64, tail in proptest::collection::vec(any::<u64>(), 0..20)) {
             prop_assume!(a != b);
             let end = |start: u64| tail.iter().fold(Chain::default().word(start), |c, w| c.word(*w));
             prop_assert_ne!(end(a).value(), end(b).value());

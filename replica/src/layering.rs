@@ -14,7 +14,7 @@ fn rank(module: &str) -> Option<usize> {
     LAYERS.split(' ').position(|layer| layer == module)
 }
 
-/// Checks the path segment after each `prefix` in the files under `path`.
+/// Asserts that `is_allowed` accepts the module name after each occurrence of `prefix` in the files under `path`.
 fn check(path: &Path, prefix: &str, is_allowed: &dyn Fn(&str) -> bool) {
     if path.file_stem().is_some_and(|stem| stem == "tests") {
         return;
@@ -48,7 +48,7 @@ fn modules_import_only_lower_layers() {
         let module = path.file_stem().unwrap().to_str().unwrap();
         if !module.starts_with('.') {
             let layer = rank(module).unwrap_or_else(|| panic!("add `{module}` to LAYERS"));
-            // The crate root re-exports items of the layers up to `node`.
+            // An import from the crate root ranks as `node`, the highest layer whose items the root re-exports.
             check(&path, "crate::", &|import| {
                 import == "compat" || rank(import).or(rank("node")) <= Some(layer)
             });

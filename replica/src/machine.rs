@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 
 /// The default size limit of a write's response. Every member stores the last response of each session.
 pub const RESPONSE_BYTES_MAX: usize = 1024;
-/// The most that [`StateMachine::response_bytes_max`] can allow. Snapshots limit each stored response to a little more.
+/// The upper bound on [`StateMachine::response_bytes_max`]. The snapshot format's limit on a stored response is slightly higher.
 pub(crate) const LARGE_RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The stack size of threads that run application code. It matches a main thread's, because serde recurses.
 pub(crate) const STACK_BYTES: usize = 8 << 20;
@@ -32,8 +32,9 @@ pub(crate) const STACK_BYTES: usize = 8 << 20;
 /// ten leader timeouts, 3 s by default. The methods that classify a request or describe the state, such as
 /// [`Self::check`] and [`Self::stats`], run within the protocol and must take microseconds.
 ///
-/// **Do not panic.** A panic in [`Self::apply`] stops this member with an error, but the same command panics on every member and
-/// at every restart. A panic in a query, a snapshot or the validation of a request fails only that.
+/// **Do not panic.** A panic in [`Self::apply`] stops this member with an error, but the same command panics
+/// on every member and at every restart. A panic in a query, a snapshot or the validation of a request fails
+/// only that operation.
 ///
 /// # Examples
 ///
@@ -109,8 +110,8 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Pins the state for the background divergence check, for a machine that keeps no running [`Stats::digest`]. After the first
-    /// `None`, the node does not ask again.
+    /// Captures a point-in-time view of the state for the background divergence check, for a machine that
+    /// keeps no running [`Stats::digest`]. Once this returns `None`, the node does not call it again.
     fn state_digest(&self) -> Option<StateDigest> {
         None
     }
@@ -133,9 +134,10 @@ pub trait StateMachine: Send + 'static {
     /// Whether a new machine may be made and restored on another thread while its snapshot arrives. Otherwise the receiver of a state
     /// transfer holds the whole encoded snapshot in memory first, and does not respond while it restores it.
     ///
-    /// The old machine is still in use meanwhile, so the two must share no state. The checksum is verified last, so [`Self::restore`]
-    /// must not allocate by a length in the image without a limit. If the snapshot is corrupt or its transfer is abandoned, reads may
-    /// fail and the new machine is dropped.
+    /// The old machine is still in use meanwhile, so the two must share no state. The checksum is verified
+    /// last, so [`Self::restore`] must bound any length that it reads from the snapshot before allocating. If
+    /// the snapshot is corrupt or its transfer is abandoned, reading the snapshot may fail and the new
+    /// machine is dropped.
     fn restores_concurrently(&self) -> bool {
         false
     }
@@ -167,14 +169,15 @@ pub trait StateMachine: Send + 'static {
         true
     }
 
-    /// Whether a write fits a size limit of the state machine's own, once up to `pending_bytes` of earlier commands are
-    /// applied. If not, the leader refuses it as it does when the state is full.
+    /// Returns whether a write stays within the state machine's own size limits, assuming that up to
+    /// `pending_bytes` of earlier commands are applied first. If not, the leader refuses it as it does when
+    /// the state is full.
     fn has_room_for(&self, _command: &[u8], _pending_bytes: usize) -> bool {
         true
     }
 
-    /// About how many calls of [`Self::advance`] it takes to free what has expired at `time_ms`. An idle leader orders
-    /// no-ops until this is 0.
+    /// Estimates how many calls of [`Self::advance`] it takes to free the items that have expired by
+    /// `time_ms`. An idle leader appends no-ops until this is 0.
     fn reclaim_ops(&self, _time_ms: u64) -> u64 {
         0
     }
@@ -236,12 +239,14 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Whether a logged command has this machine's format, regardless of the state. This identifies a directory without a name.
+    /// Returns whether a logged command has this machine's format, regardless of the state. The node uses
+    /// this to check that a data directory without a recorded machine name belongs to this machine.
     fn recognizes_command(&self, _command: &[u8]) -> bool {
         true
     }
 
-    // The names of earlier releases. Their successors call them by default, so existing implementations keep working.
+    // The method names of earlier releases. The renamed methods above call them by default, so existing
+    // implementations keep working.
 
     #[doc(hidden)]
     fn answer_bytes_max(&self) -> usize {
@@ -282,7 +287,7 @@ pub(crate) fn begin_op(machine: &mut impl StateMachine, at: At) -> bool {
 /// Calls [`StateMachine::expires_at_ms`]. After a panic the response counts as expired, which is always safe.
 #[inline]
 pub(crate) fn expiry_ms(machine: &impl StateMachine, query: &[u8]) -> Option<u64> {
-    guarded(|| machine.expires_at_ms(query)).unwrap_or(Some(0))
+    catch_app_panic(|| machine.expires_at_ms(query)).unwrap_or(Some(0))
 }
 
 /// A command's log position and cluster time, which are the same on every member.
@@ -371,7 +376,7 @@ impl Invalidations {
     }
 }
 
-/// A collision only causes an unnecessary invalidation.
+/// Hashes the name of a cache key. A collision only causes an unnecessary invalidation.
 fn hash(name: &[u8]) -> u64 {
     Chain::seeded(0x6772_6f75_6e64).bytes(name).value()
 }
@@ -433,13 +438,14 @@ pub struct Image {
     pub(crate) bytes_hint: usize,
     /// The number of items, for snapshot format 2, which stores it in the header.
     pub(crate) counted: Option<u64>,
-    /// Later commands cannot change it, so two encodings need not be compared.
+    /// Whether later commands cannot change the image, so that two encodings need not be compared.
     pub(crate) is_immutable: bool,
     pub(crate) write: Arc<WriteImage>,
     pub(crate) verifier: Option<Arc<VerifyImage>>,
 }
 
-// Released types that hold an image are unwind safe. Writing an image does not change it.
+// Public types that hold an image must stay unwind safe for compatibility. This is sound, because writing an
+// image does not change it.
 impl std::panic::UnwindSafe for Image {}
 impl std::panic::RefUnwindSafe for Image {}
 
@@ -468,7 +474,7 @@ impl Image {
 
     /// Takes a machine's image. A panic fails only this snapshot.
     pub(crate) fn take(machine: &(impl StateMachine + ?Sized)) -> Self {
-        guarded(|| machine.image()).unwrap_or_else(Self::failed)
+        catch_app_panic(|| machine.image()).unwrap_or_else(Self::failed)
     }
 
     /// Verifies that the stored snapshot decodes before the log is compacted. If it does not, the member
@@ -579,7 +585,8 @@ impl StateMachine for Box<dyn StateMachine> {
 /// A factory for state machines in their initial state.
 pub struct Factory<M>(Arc<dyn Fn() -> M + Send + Sync>);
 
-// `Replica` was released as unwind safe. Each call makes a new state machine.
+// `Replica` holds a factory and must stay unwind safe for compatibility. This is sound, because each call
+// makes a new state machine.
 impl<M> std::panic::UnwindSafe for Factory<M> {}
 impl<M> std::panic::RefUnwindSafe for Factory<M> {}
 
@@ -596,7 +603,7 @@ impl<M> Factory<M> {
 }
 
 impl<M: Send + 'static> Factory<M> {
-    /// Returns a factory that yields `first` first, so that inspecting a machine does not create an extra one.
+    /// Returns a factory whose first call returns the given machine, so that a machine that was created for inspection is reused.
     pub(crate) fn starting_with(self, first: M) -> Self {
         let first = Mutex::new(Some(first));
         Self::new(move || first.lock().ok().and_then(|mut first| first.take()).unwrap_or_else(|| self.make()))
@@ -623,7 +630,7 @@ impl<M> fmt::Debug for Factory<M> {
 
 /// Runs application code, and turns a panic into an error message.
 #[inline]
-pub(crate) fn guarded<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+pub(crate) fn catch_app_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run))
         .map_err(|panic| format!("the application panicked: {}", panic_message(&*panic)))
 }

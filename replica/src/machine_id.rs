@@ -1,12 +1,12 @@
 //! The identity of a state machine, as data directories and snapshots record it.
 
-/// A [`StateMachine`](crate::StateMachine) that does not name itself. It may wrap any other.
+/// The ID of a [`StateMachine`](crate::StateMachine) without a name. Such a machine may be a wrapper around any other machine.
 pub(crate) const UNNAMED: &str = "custom";
-/// An [`App`](crate::App) that does not name itself.
+/// The ID of an [`App`](crate::App) without a name.
 const APP: &str = "app";
 /// The upper half of an application's snapshot tag.
 const APP_MAGIC: u64 = u32::from_be_bytes(*b"eApp") as u64;
-/// The same for a raw state machine.
+/// The upper half of a raw state machine's snapshot tag.
 const RAW_MAGIC: u64 = u32::from_be_bytes(*b"eRaw") as u64;
 
 pub(crate) fn of_app(name: &str) -> String {
@@ -17,8 +17,8 @@ pub(crate) fn is_app(id: &str) -> bool {
     id.split(':').next() == Some(APP)
 }
 
-/// Whether `recorded` may be what the machine `id` was called before it had a name.
-pub(crate) fn may_become(recorded: &str, id: &str) -> bool {
+/// Returns whether `recorded` is a default ID that the machine `id` may have used before it was given a name.
+pub(crate) fn is_unnamed_predecessor(recorded: &str, id: &str) -> bool {
     recorded == UNNAMED || recorded == APP && is_app(id)
 }
 
@@ -37,7 +37,8 @@ pub(crate) fn is_tag(word: u64) -> bool {
     is_app_tag(word) || word >> 32 == RAW_MAGIC
 }
 
-/// Whether a machine with the tag `own` may load a backup that holds `recorded`. As with a directory, a name can only be added.
+/// Returns whether a machine with the tag `own` may load a backup tagged `recorded`. A named machine may load
+/// an unnamed machine's backup, but not the reverse.
 pub(crate) fn may_load(recorded: u64, own: u64) -> bool {
     !is_tag(recorded) || recorded == own || Some(recorded) == snapshot_tag(APP) && is_app_tag(own)
 }
@@ -47,7 +48,8 @@ pub(crate) fn tags_conflict(old: u64, new: u64) -> bool {
     is_tag(new) && !may_load(old, new)
 }
 
-/// Whether the machine `id` may restore a snapshot with this tag. Members with and without a name meet in a rolling upgrade.
+/// Returns whether the machine `id` may restore a snapshot with this tag. Named and unnamed applications
+/// accept each other's snapshots, because both run during a rolling upgrade that adds the name.
 pub(crate) fn accepts_tag(id: &str, tag: u64) -> bool {
     id == UNNAMED || id == APP || is_app(id) && [id, APP].map(snapshot_tag).contains(&Some(tag))
 }

@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn depth_limit_ignores_length() {
-        // Each level is a variant and its fields.
+        // Each tree level nests twice: a map for the variant and an array for its fields.
         assert!(is_shallow(&packed(63)));
         assert!(!is_shallow(&packed(64)));
         assert!(is_shallow(&packed(2).repeat(1000)), "consecutive values are not nested");

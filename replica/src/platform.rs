@@ -26,7 +26,7 @@ mod os {
         let _ = rustix::process::setpriority_process(None, NICE);
     }
 
-    /// Fails with `InvalidInput` if the file has no direct I/O.
+    /// Enables or disables direct I/O. Fails with `InvalidInput` if the file does not support it.
     pub fn set_direct_io(file: &File, direct: bool) -> io::Result<()> {
         if electrode::sys::PORTABLE {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -44,7 +44,7 @@ mod os {
     use std::fs::File;
     use std::io;
 
-    /// A nice value would apply to the whole process.
+    /// Lowers the thread's QoS class, because on macOS a nice value would apply to the whole process.
     pub fn lower_thread_priority() {
         // SAFETY: the call takes no pointers.
         unsafe { libc::pthread_set_qos_class_self_np(libc::qos_class_t::QOS_CLASS_UTILITY, 0) };

@@ -23,7 +23,7 @@ pub use crate::compat::testing::*;
 
 /// Each copy is restored from a snapshot once in this many commands.
 const SNAPSHOT_EVERY: usize = 3;
-/// Two `HashMap`s with two keys have the same order half of the time, so one copy is not enough.
+/// The number of copies to compare. One is not enough, because two `HashMap`s with two keys have the same order half of the time.
 const COPIES: usize = 10;
 /// The delay before the copies run, so that a millisecond clock has advanced.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -1,4 +1,5 @@
-//! The memory that a state transfer, a backup, a restore and a restart take. This test has its own program because it counts the allocations of all threads.
+//! Tests the peak memory use of a state transfer, a backup, a restore and a restart. This is a separate test
+//! binary because it counts the allocations of all threads.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -9,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const MIB: usize = 1 << 20;
 const SNAPSHOT_BYTES: usize = 40 * MIB;
-/// The documented bounds of the receiver and the donor, and room for datagrams.
+/// The documented memory bounds of the snapshot's receiver (13 MiB) and sender (6 MiB), plus 9 MiB for datagrams.
 const TRANSFER_BYTES_MAX: usize = (13 + 6 + 9) * MIB;
 const PAGE_BYTES: usize = 32 << 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,7 +38,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Takes no memory until it is encoded.
+/// A zero-sized value that encodes to `PAGE_BYTES` bytes, so that a large snapshot needs no large state.
 #[derive(Clone)]
 struct Page;
 

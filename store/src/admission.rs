@@ -7,11 +7,14 @@ use super::scan::{self, STEP_COST_MAX};
 use super::scripting::FINISH;
 use super::{COMMAND_HEADER_BYTES, Command, KvStore, Strings, VALUE_BYTES_MAX};
 
+#[doc(hidden)]
+pub use crate::compat::admission::*;
+
 /// The work that all SCANs of one request may take in the worst case.
 const SCAN_COST_MAX: usize = 2 * STEP_COST_MAX;
 
 /// Whether the SCANs among these commands could stall a replica.
-pub fn scans_too_much(commands: Strings<'_>) -> bool {
+pub fn exceeds_scan_limit(commands: Strings<'_>) -> bool {
     let scans = commands.iter().filter(|command| command.first() == Some(&SCAN));
     let costs = scans.map(|command| match Command::parse(command) {
         Ok(Command::Scan { count, pattern, .. }) => scan::worst_cost(count, pattern),
@@ -21,10 +24,12 @@ pub fn scans_too_much(commands: Strings<'_>) -> bool {
 }
 
 impl KvStore {
-    /// Returns `false` for a transaction that could reach the store's size limit halfway, after
-    /// `pending_bytes` of other commands.
-    pub(super) fn fits_whole(&self, command: &[u8], pending_bytes: usize) -> bool {
-        // A command is longer than what it adds, and has at least a header's length per pair. APPEND needs room for the whole value.
+    /// Returns `false` if `command` is a transaction that could hit the store's size limit partway through.
+    /// `pending_bytes` is the size of the commands that will be applied before it.
+    pub(super) fn has_room_for_transaction(&self, command: &[u8], pending_bytes: usize) -> bool {
+        // Use upper bounds: a command stores fewer bytes than its own length, and at most one pair per
+        // `COMMAND_HEADER_BYTES`. Add one value of maximum size, because APPEND's size check counts the whole
+        // resulting value.
         let bytes = pending_bytes + command.len();
         !matches!(command.first(), Some(&(MANY | IF_UNCHANGED | COMMIT | FINISH)))
             || !self.is_full(bytes + VALUE_BYTES_MAX, bytes / COMMAND_HEADER_BYTES)

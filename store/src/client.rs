@@ -131,7 +131,7 @@ impl Client {
         self.status_client()?.statuses(timeout)
     }
 
-    /// A status client on the same socket, and so in the same network namespace.
+    /// Returns a status client that shares this client's socket, and therefore its network namespace.
     #[doc(hidden)]
     pub fn status_client(&mut self) -> io::Result<StatusClient> {
         Ok(StatusClient::over(self.socket.try_clone()?, self.group.clone()))

@@ -2,7 +2,7 @@
 
 use super::Strings;
 
-/// The most commands in a `Many`. This exceeds what one datagram holds, and still keeps an op fast.
+/// The maximum number of commands in a `Many`. It is more than fit in one datagram, but few enough to apply quickly.
 pub const COMMANDS_MAX: usize = 256;
 /// The encoded size of a GET, DEL or plain SET, excluding its key and value.
 pub const COMMAND_HEADER_BYTES: usize = 6;
@@ -76,7 +76,7 @@ pub enum Command<'a> {
         /// The key.
         key: &'a [u8],
     },
-    /// Sets a key's deadline. Returns the `Integer` 1 if it was set, and 0 otherwise.
+    /// Sets a key's deadline, the time at which it expires. Returns the `Integer` 1 if it was set, and 0 otherwise.
     Expire {
         /// The key.
         key: &'a [u8],
@@ -195,13 +195,13 @@ pub enum Expiry {
 pub enum ExpiryCondition {
     /// Only if the key has no deadline.
     None = 1,
-    /// Only if it has one.
+    /// Only if the key has a deadline.
     Some = 2,
     /// Only if the new deadline is later. A missing deadline counts as infinite.
     Later = 3,
     /// Only if the new deadline is earlier. A missing deadline counts as infinite.
     Earlier = 4,
-    /// Only if it has one, and the new one is earlier.
+    /// Only if the key has a deadline, and the new one is earlier.
     EarlierThanSome = 5,
 }
 
@@ -253,7 +253,7 @@ impl Command<'_> {
         }
     }
 
-    /// Whether the result is a few bytes long, whatever is stored.
+    /// Returns whether the result is always just a few bytes long, regardless of the stored data.
     pub fn has_short_result(&self) -> bool {
         match self {
             Self::Get { .. }

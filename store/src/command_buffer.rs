@@ -41,7 +41,8 @@ impl CommandBuffer {
         &self.0[command]
     }
 
-    /// Returns the `count` commands in `range` as one command. Its header overwrites the preceding commands.
+    /// Returns the `count` commands in `range` as one command. The `Many` header is written in place just
+    /// before `range`, so earlier commands must no longer be needed.
     pub fn join(&mut self, range: Range<usize>, count: usize) -> &[u8] {
         if count == 1 {
             return self.get(range);

@@ -16,14 +16,20 @@ pub(crate) mod workload {
 
 pub(crate) mod root {
     pub use crate::command_buffer as gathering;
+    pub use crate::enforce_size_limit as fitting;
 }
 
 pub(crate) mod command_buffer {
     pub use crate::command_buffer::CommandBuffer as Gathering;
 }
 
+pub(crate) mod admission {
+    pub use crate::admission::exceeds_scan_limit as scans_too_much;
+}
+
 pub(crate) mod outcome {
     pub use crate::outcome::SHORT_ENTRY_BYTES as SHORT_SHARE_BYTES;
+    pub use crate::outcome::enforce_size_limit as fitting;
 }
 
 #[doc(hidden)]

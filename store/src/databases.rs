@@ -1,7 +1,7 @@
 //! The sixteen databases that Redis clients choose from (SELECT).
 //!
-//! They share one keyspace. Keys of database 0 are stored unchanged. Other keys are prefixed with an unlikely
-//! marker and the database number.
+//! All databases share one key namespace. Keys of database 0 are stored unchanged. Other keys are prefixed
+//! with a marker that real keys are unlikely to start with, and the database number.
 
 use std::borrow::Cow;
 

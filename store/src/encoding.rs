@@ -171,7 +171,7 @@ impl<'a> Command<'a> {
         for (at, command) in commands.iter().enumerate() {
             match command.first() {
                 Some(&(SET | DEL | EXPIRE | PERSIST)) => {}
-                // A flush can be slow, so their number is limited.
+                // A flush can be slow, so only the first `DATABASES` commands may be flushes.
                 Some(&FLUSH) if at < DATABASES => {}
                 _ => return Err(CommandError::Nested),
             }

@@ -24,8 +24,8 @@ impl KvStore {
             {
                 Outcome::Absent.encode(result);
             }
-            // Check the size limit first, to stay atomic. The client has validated the commands, but cannot
-            // know the store's size.
+            // Check the size limit up front, so that the transaction cannot fail halfway. The client has
+            // validated the commands, but cannot know the store's size.
             Ok(Command::IfUnchanged { commands, .. } | Command::Commit { commands, .. })
                 if self.lacks_room(commands) =>
             {
@@ -50,12 +50,13 @@ impl KvStore {
     fn lacks_room(&self, commands: Strings<'_>) -> bool {
         let growing =
             commands.iter().filter(|command| Command::parse(command).is_ok_and(|command| command.grows()));
-        // A command is longer than what it stores, and has at least six bytes per pair.
+        // Use upper bounds: a command stores fewer bytes than its own length, and at most one pair per `COMMAND_HEADER_BYTES`.
         let bytes: usize = growing.map(<[u8]>::len).sum();
         bytes > 0 && self.is_full(bytes, bytes / COMMAND_HEADER_BYTES)
     }
 
-    /// Reserves space for a short result of every later command, so that none executes without room for its result.
+    /// Applies the commands in order. Each must leave space in `result` for a short result of every later
+    /// command, so that no command executes without room for its result.
     fn apply_many(&mut self, commands: Strings<'_>, result: &mut Vec<u8>) {
         let mut remaining = commands.len();
         if remaining > SHORT_COMMANDS_MAX {
@@ -87,7 +88,8 @@ impl KvStore {
         self.read_at(command, self.clock_ms(), result);
     }
 
-    /// Like [`Self::read`], with TTLs counted from `time_ms`. Keys still expire only by ops.
+    /// Like [`Self::read`], but computes remaining TTLs relative to `time_ms`. Whether a key has expired
+    /// still depends on the store's clock, which only ops advance.
     pub(super) fn read_at(&self, command: &[u8], time_ms: u64, result: &mut Vec<u8>) {
         match Command::parse(command) {
             Ok(Command::IfUnchanged { watched, .. }) if self.watches.have_changed(watched) => {
@@ -232,12 +234,12 @@ impl KvStore {
         // Encode the old value before it is overwritten. A failure replaces this result.
         let start = result.len();
         outcome.encode(result);
-        let holds = match condition {
+        let condition_holds = match condition {
             None => true,
             Some(SetCondition::Absent) => old.is_none(),
             Some(SetCondition::Present) => old.is_some(),
         };
-        let done = if holds {
+        let done = if condition_holds {
             let deadline_ms = match expiry {
                 Expiry::Never => Ok(None),
                 Expiry::Keep => Ok(old.and_then(|pair| pair.deadline_ms)),
@@ -271,7 +273,7 @@ impl KvStore {
     ) -> Result<bool, Failure> {
         let at = self.deadline(ms, absolute)?;
         let Some(pair) = self.get(key) else { return Ok(false) };
-        let holds = match (condition, pair.deadline_ms) {
+        let condition_holds = match (condition, pair.deadline_ms) {
             (None, _) => true,
             (Some(ExpiryCondition::None), old) => old.is_none(),
             (Some(ExpiryCondition::Some), old) => old.is_some(),
@@ -279,10 +281,10 @@ impl KvStore {
             (Some(ExpiryCondition::Earlier), old) => old.is_none_or(|old| at < old),
             (Some(ExpiryCondition::EarlierThanSome), old) => old.is_some_and(|old| at < old),
         };
-        if holds {
+        if condition_holds {
             self.set_deadline(key, Some(at));
         }
-        Ok(holds)
+        Ok(condition_holds)
     }
 
     fn persist(&mut self, key: &[u8]) -> bool {

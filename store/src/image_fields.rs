@@ -1,4 +1,5 @@
-//! Numbers and strings in a snapshot. A number is a little-endian `u64`, and a string follows its length.
+//! The encoding of numbers and strings in a snapshot. A number is a little-endian `u64`, and a string is
+//! prefixed with its length.
 
 use std::io::{self, Read, Write};
 

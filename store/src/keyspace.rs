@@ -1,4 +1,4 @@
-//! One database: its pairs, an expiry index and a running digest.
+//! One database: its key-value pairs, an expiry index and an incrementally updated digest.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::key::KeyRef;
 use super::pair_map::PairMap;
 use super::pairs::{PAIR_OVERHEAD_BYTES, Pair};
 
-/// A flush of more pairs frees them on a background thread.
+/// A database with more pairs than this is freed on a background thread when it is flushed.
 const BACKGROUND_DROP_PAIRS: usize = 10_000;
 
 /// A database. `pairs` is copy-on-write, so taking a snapshot is cheap at any size.

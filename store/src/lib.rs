@@ -12,7 +12,8 @@
 //! [`KvStore`] implements [`electrode_replica::StateMachine`]. It is deterministic: a result depends only on
 //! the command, the previous state and the cluster time in the log.
 //!
-//! Every request to `paxos-demo` passes through this crate. It is separate so that it can be optimised while the rest is not.
+//! Every request to `paxos-demo` passes through this crate. It is a separate crate so that it can be compiled
+//! with optimisations even when `paxos-demo` is not.
 
 #[doc(hidden)]
 pub mod admission;
@@ -48,7 +49,7 @@ pub use command::{
 };
 pub use databases::DATABASES;
 pub use execute::{KEPT_RESULT_BYTES_MAX, READ_RESULT_BYTES_MAX, SHORT_COMMANDS_MAX, integer};
-pub use outcome::{Failure, Outcome, fitting};
+pub use outcome::{Failure, Outcome, enforce_size_limit};
 pub use pairs::{KvStore, PAIR_MEMORY_BYTES, Pair, Pairs};
 pub use scan::SCAN_KEYS_MAX;
 pub use strings::Strings;
@@ -61,7 +62,7 @@ use thiserror::Error;
 pub use crate::compat::root::*;
 
 /// Returns a builder for member `id` of a group that replicates the store.
-#[inline(never)] // The replica is compiled here, so it is optimised even if the caller is not.
+#[inline(never)] // The generic replica code is instantiated in this crate, so it is optimised even if the caller is not.
 pub fn node_builder(group: Group, id: u8) -> Builder<RawNode> {
     RawNode::builder(group, id, KvStore::default)
 }

@@ -173,7 +173,7 @@ impl<'a> Results<'a> {
         Self(out)
     }
 
-    /// Appends what `write` appends as one result.
+    /// Appends one length-prefixed result, whose bytes `write` produces.
     pub(super) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.0.len();
         self.0.extend_from_slice(&[0; 4]);
@@ -191,7 +191,7 @@ fn next_value<'a>(fields: &mut Fields<'a>) -> Result<Option<&'a [u8]>, CommandEr
 }
 
 /// Returns `result` if it fits `bytes_max`, and an encoded [`Failure::ResultTooLong`] otherwise.
-pub fn fitting(result: &[u8], bytes_max: usize) -> &[u8] {
+pub fn enforce_size_limit(result: &[u8], bytes_max: usize) -> &[u8] {
     const TOO_LONG: [u8; 2] = [FAILURE, Failure::ResultTooLong as u8];
     if result.len() <= bytes_max { result } else { &TOO_LONG }
 }

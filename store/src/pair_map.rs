@@ -1,15 +1,18 @@
-//! The pairs of a database, in the order of their keys' hashes.
+//! A copy-on-write map of a database's key-value pairs, ordered by key hash.
 //!
-//! A search spends most of its time on mispredicted comparisons. So a map that has grown is split by the top bits of the hash, which
-//! replace that many comparisons. A clone shares all nodes.
+//! A tree lookup spends most of its time on branch mispredictions in comparisons. Larger maps are therefore
+//! sharded by the top bits of the hash, and each bit saves one comparison. A clone shares all tree nodes with
+//! the original.
 
 use super::key::{Key, KeyRef};
 use super::pairs::Pair;
 
-/// At each of these sizes, a map grows to twice as many shards as pairs. A small map thus stays cheap to create and to clone.
+/// The numbers of pairs at which a map is resharded, into twice that number of shards. Small maps have few
+/// shards, so they stay cheap to create and to clone.
 const SPLIT_PAIRS: [usize; 3] = [8, 32, 256];
 
-/// A write checks at each level that no snapshot shares the node. Without weak references, that check is a plain load.
+/// One shard's tree. A write checks at each level that no snapshot shares the node. `ArcTK` has no weak
+/// references, which makes that check a plain load.
 type Shard = imbl::GenericOrdMap<Key, Pair, archery::ArcTK>;
 
 #[derive(Clone, Debug)]
@@ -71,7 +74,7 @@ impl PairMap {
         self.shards.iter().flatten()
     }
 
-    /// The pairs whose keys have at least this hash.
+    /// Iterates in order over the pairs whose key hash is at least `hash`.
     pub fn iter_from(&self, hash: u64) -> impl Iterator<Item = (&Key, &Pair)> {
         let index = self.index(hash);
         self.shards[index].range(KeyRef::lower_bound(hash)..).chain(self.shards[index + 1..].iter().flatten())
@@ -83,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_split_keeps_the_order_and_leaves_clones_alone() {
+    fn resharding_preserves_order_and_clones() {
         let keys: Vec<_> = (0..1000).map(usize::to_le_bytes).collect();
         let (mut map, mut clones) = (PairMap::default(), Vec::new());
         for chunk in keys.chunks(5) {

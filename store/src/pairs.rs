@@ -1,4 +1,4 @@
-//! The store's state: key-value pairs, their deadlines and the clock.
+//! The store's state: key-value pairs, their deadlines (expiry times) and the clock.
 //!
 //! The clock is the highest cluster time of any applied batch. A pair becomes invisible as soon as the clock
 //! reaches its deadline. Each op then frees a few expired pairs in deadline order, which keeps ops short and
@@ -108,7 +108,8 @@ impl KvStore {
         self.keyspaces.iter().filter_map(|keyspace| keyspace.next_deadline(self.clock_ms)).min()
     }
 
-    /// Returns a lower bound on the sweeps that free all pairs expired at `time_ms`. It is 0 only if there are none.
+    /// Returns a lower bound on the number of sweeps needed to free all pairs that have expired by `time_ms`.
+    /// It is 0 only if there are no such pairs.
     pub(super) fn sweeps_needed(&self, time_ms: u64) -> u64 {
         let expired = |keyspace: &Keyspace| {
             keyspace.expired.max(keyspace.deadlines.first().is_some_and(|(at, _)| *at <= time_ms).into())
@@ -200,7 +201,8 @@ impl KvStore {
             let clock_ms = self.clock_ms;
             let is_live = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > clock_ms);
             let has_live_key = |hash| keyspace.pairs.get_by_hash(hash).is_some_and(is_live);
-            // Walk the smaller set, so that repeated flushes in one transaction stay cheap.
+            // Mark the watched keys that are being deleted as changed. Iterate over the pairs or the watched
+            // keys, whichever are fewer, so that repeated flushes in one transaction stay cheap.
             if keyspace.pairs.len() < self.watches.key_count() {
                 let hashes = keyspace.pairs.iter().map(|(key, _)| key.hash());
                 hashes.filter(|hash| has_live_key(*hash)).for_each(|hash| self.watches.touch(hash));

@@ -1,7 +1,7 @@
 //! Redis glob patterns: `*`, `?`, `[a-z]`, `[^a]` and `\` escapes, compiled so that a comparison takes constant time.
 //!
-//! The number of comparisons decides where a SCAN stops, and a SCAN in a transaction is replicated. All releases must
-//! therefore count alike.
+//! A SCAN stops after a fixed number of comparisons, and every replica executes a SCAN that is part of a
+//! writing transaction. All releases must therefore count comparisons identically, or replicas would diverge.
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 enum Token {
@@ -17,7 +17,8 @@ enum Token {
 struct Class([u64; 4]);
 
 impl Class {
-    /// Parses what follows `[`, and returns the rest. An unclosed class ends with the pattern.
+    /// Parses a character class from the text after `[`, and returns it with the rest of the pattern. An
+    /// unclosed class extends to the end of the pattern.
     fn parse(text: &[u8]) -> (Self, &[u8]) {
         let negated = text.strip_prefix(b"^");
         let (mut class, mut text) = (Self::default(), negated.unwrap_or(text));
@@ -78,7 +79,7 @@ impl Pattern {
         Self { tokens, classes, stars_from }
     }
 
-    /// Whether `key` matches, or `None` if that takes more comparisons than are left.
+    /// Returns whether `key` matches, and deducts the work from the `comparisons` budget. Returns `None` if the budget runs out.
     pub fn matches(&self, key: &[u8], comparisons: &mut usize) -> Option<bool> {
         let (mut at, mut next) = (0, 0);
         // The token after the last star, and where in the key that star ends. Only the last star backtracks.

@@ -16,7 +16,7 @@ impl KvStore {
         }
     }
 
-    /// Returns the next deadline that can change a query's result.
+    /// Returns the earliest time at which a key's expiry can change the result of `query`.
     pub(super) fn result_deadline(&self, query: &[u8]) -> Option<u64> {
         let next = self.next_deadline()?;
         match Command::parse(query) {

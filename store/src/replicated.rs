@@ -15,7 +15,7 @@ use electrode_replica::{
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::admission::scans_too_much;
+use super::admission::exceeds_scan_limit;
 use super::pair_map::PairMap;
 use super::pairs::PAIR_OVERHEAD_BYTES;
 use super::scripting::{ScriptCommand, Scripting, inner_command};
@@ -53,7 +53,7 @@ impl StateMachine for KvStore {
         let (keyspaces, watches, scripting) = (self.snapshot(), self.watches.clone(), self.scripting.clone());
         let count = keyspaces.iter().map(PairMap::len).sum::<usize>() as u64;
         let version = image_version(&watches, &scripting);
-        // An exact size saves encoding the image twice.
+        // Compute the exact size here. The replica would otherwise encode the snapshot an extra time to measure it.
         let bytes = (self.bytes() - count * (PAIR_OVERHEAD_BYTES - size_of::<PairHeader>() as u64)) as usize
             + if version >= 1 { size_of_val(&count) + watches.image_bytes() } else { 0 }
             + if version >= 2 { watches.patterns.image_bytes() + scripting.image_bytes() } else { 0 };
@@ -104,7 +104,7 @@ impl StateMachine for KvStore {
     fn check(&self, request: &[u8], requested: RequestKind) -> Option<RequestKind> {
         match Command::parse(request) {
             Ok(Command::Many { commands } | Command::IfUnchanged { commands, .. })
-                if scans_too_much(commands) =>
+                if exceeds_scan_limit(commands) =>
             {
                 None
             }
@@ -131,7 +131,7 @@ impl StateMachine for KvStore {
     }
 
     fn has_room_for(&self, command: &[u8], pending_bytes: usize) -> bool {
-        self.fits_whole(command, pending_bytes)
+        self.has_room_for_transaction(command, pending_bytes)
     }
 
     fn reclaim_ops(&self, time_ms: u64) -> u64 {
@@ -168,7 +168,8 @@ impl StateMachine for KvStore {
         Stats { bytes: Some(self.memory_bytes()), items: Some(self.len() as u64), digest: self.contents() }
     }
 
-    // Wrappers written for earlier releases forward only the old names.
+    // These are the former names of four methods above. Wrapper state machines that were written for earlier
+    // releases forward only these.
     fn is_recent(&self, command: &[u8]) -> bool {
         self.is_version_gated(command)
     }
@@ -186,7 +187,7 @@ impl StateMachine for KvStore {
     }
 }
 
-/// The oldest version that can hold this state.
+/// Returns the oldest snapshot format version that can represent this state.
 fn image_version(watches: &Watches, scripting: &Scripting) -> u32 {
     if watches.patterns.is_empty() && scripting.is_empty() { (!watches.is_empty()).into() } else { 2 }
 }

@@ -15,11 +15,12 @@ const CURSOR_SHIFT: u32 = 11;
 const COMPARISONS_MAX: usize = 10_000_000;
 /// Visiting a key takes about as long as this many comparisons.
 const KEY_COST: usize = 32;
-/// The greatest [`worst_cost`].
+/// The maximum that [`worst_cost`] can return.
 pub(super) const STEP_COST_MAX: usize = SCAN_KEYS_MAX * KEY_COST + COMPARISONS_MAX;
 
 impl KvStore {
-    /// Returns the next cursor and the matching keys from `cursor` up to it. Their encoding fits `bytes_max`.
+    /// Runs one scan step from `cursor`. Returns the next cursor (0 at the end) and the matching keys, whose
+    /// encoding fits `bytes_max`.
     #[doc(hidden)]
     pub fn scan(
         &self,
@@ -57,7 +58,7 @@ impl KvStore {
             };
             match remaining {
                 Ok(rest) => available = rest,
-                // The next step begins here.
+                // A limit is reached, but this step has made progress. Leave the keys at this position to the next step.
                 Err(_) if key_cursor > cursor => {
                     found.truncate(position_start);
                     return Ok((key_cursor, found));
@@ -75,7 +76,7 @@ pub fn cursor_of(name: &[u8]) -> u64 {
     super::key::hash(name) >> CURSOR_SHIFT
 }
 
-/// An upper bound on the work of one step, in comparisons, whatever is stored.
+/// Returns an upper bound on the work of one step, in comparisons. It holds for any stored data.
 pub(super) fn worst_cost(count: u32, pattern: &[u8]) -> usize {
     let keys = (count as usize).clamp(1, SCAN_KEYS_MAX);
     // Without backtracking the work per key does not depend on the key's length.
@@ -122,7 +123,7 @@ mod tests {
         assert_eq!(store.scan(0, first, 1, pattern.as_bytes(), 1 << 20), Err(Failure::PatternTooHard));
     }
 
-    /// Reading the pattern again for each byte or key would take hours here.
+    /// Parsing the pattern again for each byte or key would make this test take hours.
     #[test]
     fn a_long_pattern_is_read_once_per_step() {
         let mut store = KvStore::default();

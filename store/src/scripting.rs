@@ -1,4 +1,8 @@
-//! The commands of protocol version 3, with which the Redis front end executes scripts. [`Command`] is released and cannot gain variants.
+//! The commands with which the Redis front end executes scripts, added in protocol version 3.
+//!
+//! The front end runs scripts optimistically, in *rounds*. A round watches and reads keys with `Begin`, runs
+//! a batch of scripts on the copies, and commits their writes with `Finish`. These commands are not variants
+//! of [`Command`], because extending that enum would break its public API.
 //!
 //! A command is an operation byte followed by its fields in order. Numbers are little-endian, and a list is a `u32` count and [`Strings`].
 
@@ -20,7 +24,7 @@ pub use self::reservations::KEYS_MAX as RESERVED_KEYS_MAX;
 pub use super::scan::cursor_of;
 pub use super::watches::patterns::listing_name;
 
-// These continue the operations of `encoding`.
+// These operation codes follow those in `encoding`.
 const BEGIN: u8 = 22;
 pub(super) const FINISH: u8 = 23;
 const LOAD: u8 = 24;
@@ -29,7 +33,7 @@ const SOURCE: u8 = 26;
 
 /// The bytes that [`ScriptCommand::Finish`] adds to its commit.
 pub const FINISH_HEADER_BYTES: usize = 9;
-/// The longest script. Compiling cannot be interrupted, and takes quadratic time at worst.
+/// The maximum size of a script. It is limited because compilation cannot be interrupted, and takes quadratic time at worst.
 pub const SOURCE_BYTES_MAX: usize = 128 << 10;
 
 /// The SHA-1 of a script in lowercase hexadecimal. The store does not verify it.
@@ -41,7 +45,7 @@ pub type Sha = [u8; 40];
 pub enum Reserve {
     /// Only if it has to wait for another round.
     IfContended = 0,
-    /// In any case.
+    /// Even if no other round has reserved the keys.
     Always = 1,
     /// Without waiting. Other reservations of the keys are cancelled.
     Preempt = 2,
@@ -51,8 +55,9 @@ pub enum Reserve {
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ScriptCommand<'a> {
-    /// Watches and reads keys. If earlier rounds have reserved one, returns their count as an `Integer`: the
-    /// round is queued and must poll.
+    /// Starts a round by watching and reading keys. If earlier rounds have reserved any of the keys, returns
+    /// the number of those rounds as an `Integer`. The round is then queued, and must poll by repeating this
+    /// command.
     ///
     /// Otherwise returns `Results`: the watch's sequence number, 1 if the round holds a reservation, the
     /// clock, and the results of `Get` and `ExpireTime` for as many names as fit.
@@ -68,7 +73,8 @@ pub enum ScriptCommand<'a> {
     },
     /// Executes a commit and releases the round's reservation.
     Finish {
-        /// 0 for a round without a reservation. Its commit also fails if a watched key is reserved.
+        /// The round's ID, or 0 if it holds no reservation. With 0, the commit also fails if another round
+        /// has reserved a watched key.
         round: u64,
         /// An encoded [`Command::Commit`].
         commit: &'a [u8],
@@ -90,7 +96,7 @@ pub enum ScriptCommand<'a> {
 }
 
 impl<'a> ScriptCommand<'a> {
-    /// Whether `command` has one of these operations.
+    /// Returns whether `command` starts with the operation code of a script command.
     #[inline]
     pub fn is_script_command(command: &[u8]) -> bool {
         matches!(command, [BEGIN..=SOURCE, ..])
@@ -154,7 +160,7 @@ impl<'a> ScriptCommand<'a> {
     }
 }
 
-/// The commit within a `Finish`, or else the command itself.
+/// Returns the nested commit if `command` is a `Finish`, and `command` itself otherwise.
 pub(super) fn inner_command(command: &[u8]) -> &[u8] {
     match command {
         [FINISH, ..] => command.get(FINISH_HEADER_BYTES..).unwrap_or_default(),

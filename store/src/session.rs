@@ -13,6 +13,7 @@ use super::{Command, KvStore};
 pub type Session = session::Session<KvStore>;
 
 impl Commands for KvStore {
+    /// Classifies a command as a read or a write.
     fn verb(command: &[u8]) -> RequestKind {
         let reads = match Command::parse(command) {
             Ok(command) => command.is_read(),

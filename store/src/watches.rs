@@ -4,8 +4,10 @@
 //! number. Only watched keys use memory, and they need not exist. Clients never unregister, so the least
 //! recently watched keys are evicted and then count as changed.
 //!
-//! A snapshot holds the sequence number and both generations. Each generation is a count followed by `hash,
-//! sequence number` in hash order. All are little-endian `u64`s.
+//! Eviction uses two generations of keys: when the recent one is full, it replaces the older one.
+//!
+//! A snapshot holds the sequence number and both generations. Each generation is a count followed by pairs of
+//! a key hash and a sequence number, in hash order. All are little-endian `u64`s.
 
 pub mod patterns;
 
@@ -18,11 +20,12 @@ use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
-/// The size of a generation: a key survives at least this many newer ones. All replicas must use the same number.
+/// The size of a generation. A key is not evicted until at least this many other keys have been watched. All
+/// replicas must use the same number.
 const WATCHED_KEYS: usize = 65_536;
 
-/// Maps a key's hash to the sequence number of its last change, or to the one before it was watched. A hash
-/// collision only causes a spurious retry.
+/// Maps a key's hash to the sequence number of its last change. A newly watched key starts with the preceding
+/// sequence number. A hash collision only causes a spurious retry.
 type Generation = OrdMap<u64, u64>;
 
 /// The keys that one client watches.
@@ -67,9 +70,9 @@ impl Watched {
 pub(super) struct Watches {
     seq: u64,
     recent: Generation,
-    /// The previous generation. No key is in both.
+    /// The previous generation, which shares no key with `recent`.
     older: Generation,
-    /// Stored separately in a snapshot.
+    /// The watched key patterns. A snapshot stores them in a separate section.
     pub patterns: Patterns,
 }
 
@@ -108,8 +111,8 @@ impl Watches {
         }
     }
 
-    /// Tracks the patterns among `names`. Call this after [`Self::watch`], so that the new watch also sees an
-    /// eviction as a change.
+    /// Starts tracking the patterns among `names`. Call this after [`Self::watch`], so that if one of the new
+    /// watch's own patterns is evicted here, that watch sees it as changed.
     pub fn track_patterns<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, now_ms: u64) {
         let evicted: Vec<u64> = names.filter_map(|name| self.patterns.track(name, now_ms)).collect();
         evicted.into_iter().for_each(|listing| self.touch(listing));

@@ -202,13 +202,14 @@ struct Run<'a> {
     by_id: HashMap<u64, usize, ahash::RandomState>,
     /// Sessions whose packet is to be sent.
     outbox: Vec<usize>,
-    /// The datagrams of large commands and results. They are copied, because each ack replaces what a session has to send.
+    /// Outgoing datagrams for fragmented commands and results. They are copied here, because a session
+    /// overwrites its outgoing packets whenever it processes an ack.
     fragments: Vec<Vec<u8>>,
     command: Vec<u8>,
     phase: Phase,
     window_start: Option<Instant>,
-    seconds: Option<P99PerSecond>,
-    /// Not yet reported to `control`.
+    p99_per_second: Option<P99PerSecond>,
+    /// The bytes of written values that have not been reported to `control` yet.
     written_bytes: u64,
     outcome: Outcome,
 }
@@ -244,7 +245,7 @@ impl<'a> Run<'a> {
             command: Vec::new(),
             phase: Phase::WarmUp,
             window_start: None,
-            seconds: None,
+            p99_per_second: None,
             written_bytes: 0,
             outcome: Outcome::default(),
         }
@@ -317,7 +318,7 @@ impl<'a> Run<'a> {
         match (self.phase, phase) {
             (_, Phase::Measure) => {
                 self.window_start = Some(now);
-                self.seconds = self.load.rate.map(|_| P99PerSecond::new(now));
+                self.p99_per_second = self.load.rate.map(|_| P99PerSecond::new(now));
             }
             (Phase::Measure, _) => self.end_window(now),
             _ => {}
@@ -333,7 +334,8 @@ impl<'a> Run<'a> {
     fn end_window(&mut self, now: Instant) {
         let start = self.window_start.unwrap_or(now);
         self.outcome.seconds = now.saturating_duration_since(start).as_secs_f64();
-        self.outcome.p99_by_second = self.seconds.take().map(|seconds| seconds.p99).unwrap_or_default();
+        self.outcome.p99_by_second =
+            self.p99_per_second.take().map(|seconds| seconds.p99).unwrap_or_default();
         let busy = self.clients.iter().filter(|client| client.session.is_busy()).map(|client| client.arrived);
         let waiting = busy.chain(self.arrivals.iter().flat_map(Arrivals::waiting));
         let policy = if self.arrivals.is_some() { Unanswered::All } else { Unanswered::SlowerThanAnswers };
@@ -362,6 +364,7 @@ impl<'a> Run<'a> {
     fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) {
         let (id, is_transfer) = match packet {
             Packet::Reply(reply) => (reply.client, reply.status == ReplyStatus::Large),
+            // An ack for fragments of a large command, or a fragment of a large result.
             Packet::Have(ack) => (ack.client, true),
             Packet::Part(fragment) => (fragment.client, true),
             _ => return,
@@ -370,7 +373,7 @@ impl<'a> Run<'a> {
         let client = &mut self.clients[index];
         match client.session.on_packet(self.group, packet, now) {
             Step::Wait(_) => {}
-            // The next window of a large command or result is not a retry.
+            // Continuing a fragmented transfer does not count as a retry.
             Step::Send if is_transfer => self.fragments.extend(client.session.packets().map(<[u8]>::to_vec)),
             Step::Send => self.retry(index),
             Step::Done => {
@@ -380,7 +383,7 @@ impl<'a> Run<'a> {
                 self.outcome.checked += 1;
                 if self.phase == Phase::Measure {
                     self.outcome.requests += 1;
-                    self.seconds.iter_mut().for_each(|seconds| seconds.record(now, latency));
+                    self.p99_per_second.iter_mut().for_each(|seconds| seconds.record(now, latency));
                     self.outcome.latency.saturating_record(latency.as_nanos() as u64);
                 }
                 if let Err(mut text) = verdict {
@@ -424,7 +427,8 @@ impl<'a> Run<'a> {
         }
         match client.session.on_time(self.group, now) {
             Step::Send => {
-                // One lost packet is no reason to leave a leader that answers the other sessions.
+                // Stay with the current leader if it has recently answered any session. The timeout was then
+                // probably a lost packet.
                 if now.saturating_duration_since(self.last_reply_at) < self.group.retry() * 2 {
                     client.session.set_target(self.leader);
                 }
@@ -477,10 +481,10 @@ impl<'a> Run<'a> {
         if self.outbox.is_empty() {
             return Ok(());
         }
-        // All sessions follow the one that was redirected last.
-        let moved =
+        // The sessions share one connected socket, so all of them switch to the target of the most recent redirect.
+        let new_leader =
             self.outbox.iter().rev().map(|&i| self.clients[i].session.target()).find(|&t| t != self.leader);
-        if let Some(leader) = moved {
+        if let Some(leader) = new_leader {
             self.leader = leader;
             link.socket.connect(self.group.members()[leader])?;
             self.switch_leader(leader);

@@ -1,4 +1,6 @@
 //! Test tiers, skips and process isolation for the tests of this workspace. See `CONTRIBUTING.md`.
+//!
+//! The default tier is the quick test run. The full tier (`scripts/test --full`) adds slow tests and uses larger sizes.
 
 use std::env;
 use std::fmt::Display;
@@ -8,9 +10,10 @@ use std::process::{Command, Stdio};
 
 /// Set to 1 by `scripts/test --full`.
 const FULL: &str = "ELECTRODE_TEST_FULL";
-/// Set to 1 where a skipped test must fail.
+/// Environment variable that, when set to 1, turns every skipped test into a failure.
 const REQUIRE: &str = "ELECTRODE_REQUIRE_EBPF";
-/// A file that collects the skips, because cargo-nextest hides the output of tests that pass.
+/// Environment variable with the path of a file that collects the skips. It exists because cargo-nextest
+/// hides the output of tests that pass.
 const SKIP_LOG: &str = "ELECTRODE_TEST_SKIP_LOG";
 /// Set to 1 in the child that [`isolated`] starts.
 const ISOLATED: &str = "ELECTRODE_TEST_ISOLATED";
@@ -57,7 +60,7 @@ macro_rules! require_root {
     };
 }
 
-/// Returns the full name of the calling test, which the harness gives to the test's thread.
+/// Returns the full name of the calling test. This relies on the test harness naming each thread after its test.
 pub fn test_name() -> String {
     std::thread::current().name().expect("not called from the test's own thread").to_owned()
 }
@@ -69,8 +72,9 @@ pub fn only(test: &str) -> [String; 4] {
 
 /// Gives the calling test a process of its own. Begin the test with `if !isolated() { return; }`.
 ///
-/// A test needs this if it counts the threads, descriptors, children or memory of its process. It also needs it if a
-/// descriptor must be closed at once: a child that another test forks holds a copy until it calls `exec`.
+/// A test needs isolation if it counts the threads, descriptors, children or memory of its process, or if
+/// closing a descriptor must take effect at once. In a shared process, a child forked by another test holds a
+/// copy of the descriptor until it calls `exec`.
 ///
 /// cargo-nextest isolates every test, so this returns true. Under `cargo test` it runs the test in a child process and
 /// returns false.

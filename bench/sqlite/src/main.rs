@@ -1,4 +1,4 @@
-//! Single-row inserts of 64 bytes, each acknowledged after a sync. Prints a Markdown table.
+//! Benchmarks single-row SQLite inserts of 64 bytes, each acknowledged after an fsync, and prints a Markdown table.
 //!
 //! Every run is a new process that holds all three members and the clients, which call the leader. The members communicate over
 //! loopback, without eBPF. The files are in `TMPDIR`.
@@ -25,7 +25,7 @@ const CREATE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, value TEXT)";
 const INSERT: &str = "INSERT INTO t (value) VALUES ($1)";
 const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-/// The leader is first in each list.
+/// A running system under test. In the replicated systems, the first list element is the leader.
 #[derive(Clone)]
 enum System {
     Electrode(Vec<RawNode>),
@@ -75,7 +75,7 @@ impl System {
         Ok(Self::Hiqlite(clients.into()))
     }
 
-    /// Concurrent inserts share a transaction and its sync, as they do in the example.
+    /// Starts unreplicated SQLite. Concurrent inserts share a transaction and its fsync, as they do in `examples/sqlite`.
     fn sqlite(dir: &Path) -> Result<Self, MachineError> {
         let mut connection = rusqlite::Connection::open(dir.join("data.sqlite"))?;
         connection

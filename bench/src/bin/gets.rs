@@ -48,16 +48,16 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
             progress.begin(&format!("clients: {clients}"));
             let mut spec = System::Ebpf.run_spec(&params, repeat, program.clone());
             spec.setting.apart = args.apart;
-            let theirs = || memcached::gets_per_second(&params, args.apart, &stop);
+            let baseline = || memcached::gets_per_second(&params, args.apart, &stop);
             // Alternate the order, so that neither system always runs first.
-            let before = (repeat % 2 == 0).then(theirs).transpose()?;
+            let earlier_baseline = (repeat % 2 == 0).then(baseline).transpose()?;
             let ours = run::measure(&spec, &stop, &mut progress)?;
             if let Some(problem) = ours.problems.first() {
                 return Err(format!("wrong response: {problem}").into());
             }
-            let (ours, theirs) = (ours.run.throughput_rps, before.map_or_else(theirs, Ok)?);
-            progress.end(&format!("{} and {} GETs/s", grouped(ours), grouped(theirs)));
-            pairs.push([ours, theirs, ours / theirs]);
+            let (ours, baseline) = (ours.run.throughput_rps, earlier_baseline.map_or_else(baseline, Ok)?);
+            progress.end(&format!("{} and {} GETs/s", grouped(ours), grouped(baseline)));
+            pairs.push([ours, baseline, ours / baseline]);
         }
         let column_quantile = |column: usize, q| {
             quantile(&pairs.iter().map(|pair| pair[column]).collect::<Vec<_>>(), q).unwrap_or(0.0)

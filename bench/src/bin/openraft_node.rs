@@ -3,7 +3,7 @@
 use bench::peers::openraft::node;
 use clap::Parser;
 
-/// The allocator of `paxos-demo`.
+/// The same allocator as in `paxos-demo`, for a fair comparison.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

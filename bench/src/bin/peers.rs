@@ -17,7 +17,7 @@ use paxos_demo::lab::report::{Batch, jumbo};
 use paxos_demo::lab::stop::Stop;
 use paxos_demo::store::VALUE_BYTES_MAX;
 
-/// The harness of OmniPaxos and raft-rs does not fragment commands.
+/// Maximum value size for OmniPaxos and raft-rs, whose harness does not fragment commands.
 const HARNESS_VALUE_BYTES_MAX: u32 = 1024;
 
 /// Compare Electrode with other systems in interleaved runs, with the same namespaces and closed-loop clients.
@@ -75,7 +75,7 @@ struct ReportedRun {
     traffic: Traffic,
     durability: Durability,
     links: LinkArgs,
-    /// Measured once, before the first run.
+    /// The disk's performance without replication, measured once before the first run.
     #[serde(skip_serializing_if = "Option::is_none")]
     raw_disk: Option<RawDisk>,
 }
@@ -113,7 +113,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
     notes.iter().for_each(|note| println!("{note}"));
 
     let mut progress = Progress::new(systems.len() * args.clients.len() * usize::from(args.repeat));
-    let mut ours: Vec<Measured> = Vec::new();
+    let mut lab_runs: Vec<Measured> = Vec::new();
     let mut runs: Vec<PeerRun> = Vec::new();
     let mut traffic = Vec::new();
     let mut checked = 0;
@@ -146,9 +146,9 @@ fn compare(args: &Args) -> Result<u8, Error> {
                     traffic.push((title, bytes));
                     progress.end(&one_line(&measured.run));
                     checked += measured.checked;
-                    runs.push(PeerRun::of(system, &measured.run));
+                    runs.push(PeerRun::from_run(system, &measured.run));
                     let problems = measured.problems.clone();
-                    ours.push(measured);
+                    lab_runs.push(measured);
                     problems
                 };
                 problems.iter().for_each(|problem| progress.note(&format!("    wrong: {problem}")));
@@ -156,7 +156,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
         }
     }
     progress.finish();
-    let host = paxos_demo::lab::bench::report(&ours).host;
+    let host = paxos_demo::lab::bench::report(&lab_runs).host;
     let ratios = ratio::ratios(&runs);
     let report = PeersReport { schema: versus::SCHEMA, host, notes, runs, ratios };
     let errors = report.runs.iter().map(|run| run.errors).sum();
@@ -215,7 +215,7 @@ fn measure_server(
     args: &Args,
     repeat: usize,
     stop: &Stop,
-) -> Result<(PeerRun, peers::Checked, Traffic), Error> {
+) -> Result<(PeerRun, peers::CheckResult, Traffic), Error> {
     let on_disk = args.durability == Durability::Disk;
     match system {
         #[cfg(feature = "etcd")]

@@ -1,4 +1,4 @@
-//! `scripts/bench --transactions`: SmallBank and TATP ([`bench::transactions`]).
+//! `scripts/bench --transactions`: runs the SmallBank and TATP benchmarks ([`bench::transactions`]).
 
 use std::error::Error;
 use std::process::ExitCode;

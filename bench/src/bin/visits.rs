@@ -40,7 +40,7 @@ struct Args {
     json: Option<PathBuf>,
 }
 
-/// Bounds memory use: all responses are kept for the check at the end of a run.
+/// Maximum duration of a run. It bounds memory use, because all responses are kept for the final check.
 const SECONDS_MAX: f64 = 60.0;
 
 fn seconds(text: &str) -> Result<f64, String> {

@@ -16,11 +16,11 @@ use electrode_replica::wire::message::{ClientReply, ClientRequest, Packet, Reply
 use paxos_demo::replica::CLIENT_SESSIONS_MAX;
 use paxos_demo::service::Service;
 use paxos_demo::store::session::READ;
-use paxos_demo::store::{Command, fitting};
+use paxos_demo::store::{Command, enforce_size_limit};
 
 use super::Result;
 
-/// The consensus library's role and log.
+/// The consensus library's current view, leader and log indexes.
 #[derive(Copy, Clone, Default)]
 pub struct Progress {
     pub view: u64,
@@ -30,7 +30,7 @@ pub struct Progress {
     pub commit: u64,
 }
 
-/// A pending read. It adds no log entry, and waits for the first one proposed after it arrived.
+/// A pending read. It is not logged, but waits until the first entry proposed after its arrival has been applied.
 struct Read {
     index: u64,
     to: SocketAddr,
@@ -90,7 +90,9 @@ impl Frontend {
         self.progress.leader == Some(self.me)
     }
 
-    /// Call this before entries are applied, and after they are proposed. The clients of a deposed leader retry.
+    /// Records the library's state. Call this before applying entries and after proposing them.
+    ///
+    /// A change of view or leader drops the pending requests, which their clients will retry.
     pub fn set_progress(&mut self, progress: Progress) {
         if (progress.view, progress.leader) != (self.progress.view, self.progress.leader) {
             (self.in_flight, self.reads) = Default::default();
@@ -98,7 +100,7 @@ impl Frontend {
         self.progress = progress;
     }
 
-    /// Returns a write that the caller must propose.
+    /// Handles a client's datagram. Returns the request if it is a new write, which the caller must propose.
     pub fn on_datagram<'a>(&mut self, from: SocketAddr, payload: &'a [u8]) -> Option<ClientRequest<'a>> {
         match Packet::parse(payload) {
             Ok(Packet::Request(request)) => match self.admit(from, &request) {
@@ -120,7 +122,7 @@ impl Frontend {
         None
     }
 
-    /// Returns whether the request is a new write, or else the reply that it gets at once.
+    /// Returns whether the request is a new write. `Err` holds a reply to send immediately.
     fn admit(
         &mut self,
         from: SocketAddr,
@@ -146,7 +148,8 @@ impl Frontend {
             InFlightLookup::Newer => {}
             InFlightLookup::Duplicate | InFlightLookup::Stale => return Ok(false),
             InFlightLookup::Absent => match self.service.lookup(client, number) {
-                // A new leader may not have applied the session's first write yet, and the benchmarks evict no session.
+                // An unknown session is accepted: a new leader may not have applied its first write yet, and
+                // the benchmarks never evict sessions.
                 Lookup::New | Lookup::Unknown => {}
                 Lookup::Stale => return Ok(false),
                 Lookup::Cached(result) => return Err((ReplyStatus::Ok, result.to_vec())),
@@ -156,7 +159,7 @@ impl Frontend {
         Ok(true)
     }
 
-    /// Whether a read waits for an entry beyond `last`, so that the caller must propose an empty one.
+    /// Returns whether a read waits for an entry beyond `last`. If so, the caller must propose an empty entry.
     pub fn needs_entry(&self, last: u64) -> bool {
         self.reads.back().is_some_and(|read| read.index > last)
     }
@@ -173,7 +176,7 @@ impl Frontend {
         for read in self.reads.drain(..due) {
             let mut result = Vec::new();
             self.service.read(&read.command, &mut result);
-            let result = fitting(&result, part_bytes_max(self.datagram_bytes_max));
+            let result = enforce_size_limit(&result, part_bytes_max(self.datagram_bytes_max));
             self.replies.push(read.to, |out| ok_reply(self.me, read.id, result).encode(out));
         }
     }

@@ -1,4 +1,4 @@
-//! One member: OmniPaxos, its transport and the store. The caller provides the clock.
+//! One member of an OmniPaxos group: the library's node, its transport and the store. The caller provides the clock.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,19 +23,19 @@ use crate::harness::{Frontend, Progress, Result, member_of, send_in_order};
 const MESSAGE_OVERHEAD_BYTES: usize = 80;
 /// The log is trimmed whenever it has grown by this many entries.
 const TRIM_ENTRIES: usize = 1024;
-/// Entries that a follower applies between two readings of the clock.
-const STEP_ENTRIES: u64 = 16;
-/// A follower that applies more entries in one iteration is lagging. It does not yield in the next, so that
-/// the kernel log does not fill.
-const BEHIND_ENTRIES: u64 = 2048;
-/// Datagrams that the kernel logs for a follower before it is woken.
+/// Number of entries that a follower applies between two checks of whether to yield the CPU. Each check reads the clock.
+const YIELD_CHECK_ENTRIES: u64 = 16;
+/// A follower that applies more than this many entries in one iteration is lagging. It then does not yield
+/// the CPU in the next iteration, so that the kernel log does not fill up.
+const LAG_THRESHOLD_ENTRIES: u64 = 2048;
+/// Number of datagrams that the kernel logs before it wakes the follower's process.
 const BATCH_DATAGRAMS: u64 = 64;
 
 pub struct Core {
     paxos: Paxos,
     transport: Transport,
     frontend: Frontend,
-    fast: Option<FastPath>,
+    fast_path: Option<FastPath>,
     /// Yields the CPU periodically. Set only on a follower that is not lagging.
     cpu_yield: Option<CpuYield>,
     proposals: Vec<Op>,
@@ -61,7 +61,7 @@ impl Core {
         };
         let cluster = ClusterConfig { configuration_id: 1, nodes, ..ClusterConfig::default() };
         let paxos = cluster.build_for_server(server, MemoryStorage::default())?;
-        let fast = (endpoint.backend == Backend::Ebpf).then(|| FastPath::new(endpoint.peers()));
+        let fast_path = (endpoint.backend == Backend::Ebpf).then(|| FastPath::new(endpoint.peers()));
         let mut config = Config::new(endpoint, dir);
         config.durability = Durability::Memory;
         let transport = Transport::open(config)?;
@@ -71,7 +71,7 @@ impl Core {
             paxos,
             transport,
             frontend,
-            fast,
+            fast_path,
             cpu_yield,
             proposals,
             incoming,
@@ -98,8 +98,8 @@ impl Core {
 
     /// Advances the library's clock.
     pub fn tick(&mut self) -> Result<()> {
-        match &mut self.fast {
-            Some(fast) => fast.tick(&mut self.paxos, &mut self.transport)?,
+        match &mut self.fast_path {
+            Some(fast_path) => fast_path.tick(&mut self.paxos, &mut self.transport)?,
             None => self.paxos.tick(),
         }
         Ok(())
@@ -109,11 +109,11 @@ impl Core {
     pub fn step(&mut self) -> Result<()> {
         let applied_before = self.frontend.applied();
         self.propose();
-        if let Some(fast) = &mut self.fast {
+        if let Some(fast_path) = &mut self.fast_path {
             let after_each = &mut || self.cpu_yield.iter_mut().for_each(CpuYield::after_step);
-            fast.append_records(&mut self.paxos, &mut self.transport, after_each)?;
-            fast.update_role(&mut self.paxos, &mut self.transport)?;
-            fast.count_acks(&mut self.paxos, &mut self.transport);
+            fast_path.append_records(&mut self.paxos, &mut self.transport, after_each)?;
+            fast_path.update_role(&mut self.paxos, &mut self.transport)?;
+            fast_path.count_acks(&mut self.paxos, &mut self.transport);
         }
         for message in std::mem::take(&mut self.incoming) {
             if let Some(trimmed) = trim_index(&message) {
@@ -124,15 +124,15 @@ impl Core {
                     continue;
                 }
             }
-            match &mut self.fast {
-                Some(fast) => fast.step(message, &mut self.paxos, &mut self.transport)?,
+            match &mut self.fast_path {
+                Some(fast_path) => fast_path.step(message, &mut self.paxos, &mut self.transport)?,
                 None => self.paxos.handle_incoming(message),
             }
         }
         self.apply();
         self.trim();
         self.take_outgoing();
-        let is_behind = self.frontend.applied() - applied_before > BEHIND_ENTRIES;
+        let is_behind = self.frontend.applied() - applied_before > LAG_THRESHOLD_ENTRIES;
         self.cpu_yield = (self.transport.following().is_some() && !is_behind).then(CpuYield::default);
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Core {
             (self.transport.endpoint().payload_bytes_max() - MESSAGE_OVERHEAD_BYTES, 0);
         for op in std::mem::take(&mut self.proposals) {
             let size = op.command.len() + Op::OVERHEAD_BYTES;
-            if self.fast.is_none() && bytes + size > capacity {
+            if self.fast_path.is_none() && bytes + size > capacity {
                 self.take_outgoing();
                 bytes = 0;
             }
@@ -160,7 +160,7 @@ impl Core {
     fn take_outgoing(&mut self) {
         let mut new = Vec::new();
         self.paxos.take_outgoing_messages(&mut new);
-        if self.fast.is_some() {
+        if self.fast_path.is_some() {
             FastPath::intercept(&mut new, &self.paxos, &mut self.transport);
         }
         self.outgoing.extend(new);
@@ -171,7 +171,7 @@ impl Core {
         let length = self.paxos.get_accepted_idx();
         if length >= self.trim_at && self.frontend.is_leader() {
             self.trim_at = length + TRIM_ENTRIES;
-            // This fails while a member lacks decided entries. The next trim makes up for it.
+            // This fails while a member lacks decided entries. A later trim then removes these entries too.
             let _ = self.paxos.trim(None);
         }
     }
@@ -186,7 +186,7 @@ impl Core {
             commit: paxos.get_decided_idx() as u64,
         });
         for entry in paxos.read_decided_suffix(frontend.applied() as usize).unwrap_or_default() {
-            if frontend.applied().is_multiple_of(STEP_ENTRIES) {
+            if frontend.applied().is_multiple_of(YIELD_CHECK_ENTRIES) {
                 self.cpu_yield.iter_mut().for_each(CpuYield::after_step);
             }
             let LogEntry::Decided(op) = entry else {
@@ -198,7 +198,8 @@ impl Core {
 
     /// Sends replies and urgent messages, or all messages if `all` is set. Returns whether any remain unsent.
     pub fn send(&mut self, all: bool) -> Result<bool> {
-        let receiver = |message: &Message<Op>| member_of(message.get_receiver()).expect("IDs are positions");
+        let receiver =
+            |message: &Message<Op>| member_of(message.get_receiver()).expect("node IDs map to replica IDs");
         let urgent: ReplicaSet =
             self.outgoing.iter().filter(|message| all || !can_wait(message)).map(receiver).collect();
         let mut bytes = Vec::new();

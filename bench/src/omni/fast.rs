@@ -1,4 +1,5 @@
-//! The adapter that puts OmniPaxos on the fast path. The numbers in brackets are the duties in `docs/protocol.md`.
+//! The adapter that puts OmniPaxos on the fast path. Numbers in brackets refer to the list of an adapter's
+//! duties in `docs/protocol.md`.
 //!
 //! | the library's message | what replaces it |
 //! |---|---|
@@ -6,7 +7,8 @@
 //! | `Accepted` from each | the acks that the kernels send and count |
 //! | `Decide` to each | the commit index of the next broadcast |
 //!
-//! Elections, catch-up and trimming remain the library's own messages. A ballot is a view, and the length of the log is its index.
+//! Elections, catch-up and trimming still use the library's own messages. An OmniPaxos ballot maps to the
+//! transport's view, and the log length to the transport's index.
 
 use electrode::Result;
 use electrode::transport::{PeerState, Record, Transport};
@@ -26,9 +28,10 @@ pub type Paxos = OmniPaxos<Op, MemoryStorage<Op>>;
 
 pub struct FastPath {
     peers: ReplicaSet,
-    /// Leader: the index that the library knows for each member.
+    /// On the leader, the match index last reported to the library for each member.
     matched: [u64; electrode::MEMBERS_MAX],
-    /// Follower: the library numbers its leader's messages, and accepts them only in order.
+    /// On a follower, the sequence number of the last leader message passed to the library, which accepts
+    /// only consecutive numbers.
     sequence: SequenceNumber,
 }
 
@@ -62,26 +65,28 @@ impl FastPath {
                 transport.invite(peer);
             }
         }
-        // The last announcement may have been lost.
+        // Resend the commit index, in case its last announcement was lost.
         transport.announce_commit()?;
         let is_behind = |index: u64| index > paxos.get_accepted_idx() as u64;
-        if transport
-            .invitation()
-            .is_some_and(|new| Some(new.view) == accepting_view(paxos) && is_behind(new.index))
-        {
+        if transport.invitation().is_some_and(|invitation| {
+            Some(invitation.view) == accepting_view(paxos) && is_behind(invitation.index)
+        }) {
             paxos.reconnected(paxos.get_promise().pid);
         }
         paxos.tick();
         self.update_role(paxos, transport)
     }
 
-    /// The library gets every acknowledged entry before it can make a promise [4].
+    /// Stops kernel acks and passes all acknowledged entries to the library, which must have them before it
+    /// promises a new ballot [4].
     fn freeze(&mut self, paxos: &mut Paxos, transport: &mut Transport) -> Result<()> {
         transport.freeze()?;
         self.append_records(paxos, transport, &mut || {})
     }
 
-    /// A follower accepts entries only after `AcceptSync` has made its log a prefix of the leader's [2].
+    /// Makes the transport lead or follow, according to the library's current role.
+    ///
+    /// A follower joins the broadcasts only after `AcceptSync` has made its log a prefix of the leader's [2].
     pub fn update_role(&mut self, paxos: &mut Paxos, transport: &mut Transport) -> Result<()> {
         let (view, length) = (accepting_view(paxos), paxos.get_accepted_idx() as u64);
         let current =
@@ -95,7 +100,9 @@ impl FastPath {
                 transport.lead(view, length)
             }
             Some(view)
-                if transport.invitation().is_some_and(|new| new.view == view && new.index <= length) =>
+                if transport
+                    .invitation()
+                    .is_some_and(|invitation| invitation.view == view && invitation.index <= length) =>
             {
                 self.freeze(paxos, transport)?;
                 transport.join().map(drop)
@@ -115,8 +122,8 @@ impl FastPath {
         while let Some(Record { view, index, bytes, .. }) = transport.next_record() {
             let (mut entries, _): (Vec<Op>, _) =
                 bincode::serde::decode_from_slice(&bytes, CODEC).expect("all nodes run one build");
-            let new = (index as usize).saturating_sub(paxos.get_accepted_idx());
-            entries.drain(..entries.len() - new);
+            let new_entries = (index as usize).saturating_sub(paxos.get_accepted_idx());
+            entries.drain(..entries.len() - new_entries);
             self.step_from_leader(paxos, |n, seq_num| {
                 PaxosMsg::AcceptDecide(AcceptDecide { n, seq_num, decided_idx, entries })
             });

@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_millis(100);
 pub fn run(process: Process) -> Result<()> {
     let mut core = Core::open(process.endpoint.clone(), &process.dir)?;
     let commit_delay = Duration::from_millis(process.cluster.timeouts.commit_notice_delay_ms);
-    // Plain sockets return one datagram per poll. Without further polls, each request would travel alone.
+    // Plain sockets return one datagram per poll, so poll repeatedly to let requests be batched.
     let polls = if process.endpoint.backend == Backend::Udp(UdpSend::Sendto) { POLL_BUDGET } else { 1 };
     let (mut tick_at, mut send_all_at) = (Instant::now() + TICK, None);
     while process.is_running() {

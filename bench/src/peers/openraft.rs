@@ -20,7 +20,7 @@ const SNAPSHOT_INTERVAL_BYTES: usize = 64 << 20;
 /// The approximate memory of a log entry without its value.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// Requests and responses are preceded by the number of their session.
+/// A client request. On the wire, each request and response is preceded by its session number.
 #[derive(Serialize, Deserialize)]
 enum Request {
     /// Forms the group, and responds once this member leads it.

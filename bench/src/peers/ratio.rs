@@ -1,4 +1,4 @@
-//! Ratios of eBPF to each other system, computed from pairs of runs in the same repeat.
+//! Performance ratios of Electrode with eBPF to each other system, computed from pairs of runs in the same repetition.
 
 use paxos_demo::lab::report::{Pairs, Repeat};
 use serde::Serialize;
@@ -115,7 +115,7 @@ pub(super) mod tests {
             run(System::Etcd, 16, 0, 10.0),
         ];
         let ratios = ratios(&runs);
-        assert_eq!(ratios.len(), 1, "etcd ran with other clients");
+        assert_eq!(ratios.len(), 1, "etcd ran with a different client count");
         assert_eq!((ratios[0].ratios.pairs, ratios[0].ratios.throughput), (1, 3.0));
         assert_eq!(ratios[0].ratios.throughput_quartiles, [3.0, 3.0]);
     }

@@ -22,7 +22,7 @@ use paxos_demo::lab::workload::{Control, Phase};
 
 use self::load::Outcome;
 use self::members::Members;
-use super::{Checked, PeerRun, RunParams, System};
+use super::{CheckResult, PeerRun, RunParams, System};
 
 /// How long a group may take to elect a leader, or to converge after the load.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,12 +34,12 @@ pub type ClientError = Box<dyn std::error::Error + Send + Sync>;
 
 /// How to start a system's members and send them requests. The futures run in the clients' network namespace.
 pub trait Server {
-    /// The system in reports.
+    /// The system under which the results are reported.
     const SYSTEM: System;
     /// A client with one request in flight.
     type Session: 'static;
 
-    /// The command line of member `id`. It may create `data`.
+    /// Returns the command line of member `id`. The member may store its data at the path `data`.
     fn command(&self, hosts: &[IpAddr], id: usize, data: &Path) -> Command;
 
     /// Finds the leader. The caller retries on errors.
@@ -58,7 +58,7 @@ pub trait Server {
         result: &mut Vec<u8>,
     ) -> impl Future<Output = Result<(), ClientError>>;
 
-    /// Checks that all members have the same state, if the harness can. The caller retries on errors.
+    /// Checks that all members have the same state. The default implementation checks nothing. The caller retries on errors.
     fn compare_states(_hosts: &[IpAddr]) -> impl Future<Output = Result<(), ClientError>> {
         async { Ok(()) }
     }
@@ -124,7 +124,7 @@ pub fn measure<S: Server>(
     links: &LinkArgs,
     repeat: usize,
     stop: &Stop,
-) -> Result<(PeerRun, Checked, Traffic), ServerError> {
+) -> Result<(PeerRun, CheckResult, Traffic), ServerError> {
     let fabric = Fabric::new(FabricConfig { hosts: params.replicas + 1, ..FabricConfig::default() })?;
     let _links = links.apply(&fabric, params.replicas)?;
     let hosts: Vec<IpAddr> = (0..params.replicas).map(|id| fabric.host(id).addr()).collect();
@@ -219,7 +219,7 @@ fn report(
     repeat: usize,
     window: &Window,
     outcome: &Outcome,
-) -> (PeerRun, Checked) {
+) -> (PeerRun, CheckResult) {
     let rate = if outcome.seconds > 0.0 { outcome.requests as f64 / outcome.seconds } else { 0.0 };
     let run = PeerRun {
         system,
@@ -235,5 +235,5 @@ fn report(
         latency_us: Latency::of(&outcome.latency),
         cpu_us_per_request: round(window.busy.as_secs_f64() * 1e6 / window.requests.max(1) as f64, 2),
     };
-    (run, Checked { checked: outcome.checked, problems: outcome.error_samples.clone() })
+    (run, CheckResult { checked: outcome.checked, problems: outcome.error_samples.clone() })
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-/// Messages share a system call up to this size.
+/// Size of the read and write buffers. Messages are coalesced into one system call up to this many bytes.
 const BUFFER_BYTES: usize = 256 << 10;
 
 pub fn split(stream: TcpStream) -> io::Result<(Reader, Writer)> {

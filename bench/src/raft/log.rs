@@ -13,7 +13,8 @@ use openraft::{EntryPayload, LogIdOptionExt, RaftLogReader};
 use super::Types;
 use super::wal::{Record, Wal};
 
-/// An AppendEntries request ends with the entry that reaches this size, so that a follower syncs while more entries arrive.
+/// Soft size limit of an AppendEntries request, which its last entry may exceed. The limit lets a follower
+/// sync one request while the next arrives.
 const REQUEST_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Default)]
@@ -31,7 +32,7 @@ struct Memory {
 }
 
 impl Memory {
-    /// The number of entries before `index`.
+    /// Converts a log index to a position in `entries`, clamped to its length.
     fn position(&self, index: u64) -> usize {
         (index.saturating_sub(self.purged.next_index()) as usize).min(self.entries.len())
     }

@@ -37,8 +37,8 @@ type RpcResult<T> = Result<T, RPCError<Types>>;
 #[derive(Clone)]
 pub enum Network<M: Machine> {
     Tcp(Dial),
-    /// All members, which must be set before the first election.
-    Calls(Arc<OnceLock<Vec<Member<M>>>>),
+    /// Direct function calls within one process. The list of members must be set before the first election.
+    InProcess(Arc<OnceLock<Vec<Member<M>>>>),
 }
 
 impl<M: Machine> RaftNetworkFactory<Types> for Network<M> {
@@ -50,14 +50,16 @@ impl<M: Machine> RaftNetworkFactory<Types> for Network<M> {
             Self::Tcp(dial) => {
                 Peer::Remote(Link { dial: Arc::clone(dial), target, connection: None, is_idle: false })
             }
-            Self::Calls(members) => Peer::Local(members.get().expect("the members are set")[target].clone()),
+            Self::InProcess(members) => {
+                Peer::Local(members.get().expect("the members are set")[target].clone())
+            }
         }
     }
 }
 
 /// The first message on a connection.
 #[derive(Serialize, Deserialize)]
-enum Open {
+enum FirstMessage {
     /// AppendEntries requests follow.
     Append,
     Vote(VoteRequest<Types>),
@@ -74,20 +76,22 @@ pub async fn serve<M: Machine>(listener: TcpListener, member: Member<M>) {
 async fn serve_connection<M: Machine>(stream: TcpStream, member: Member<M>) -> io::Result<()> {
     let (mut reader, mut writer) = frames::split(stream)?;
     match reader.receive().await? {
-        Open::Append => {
+        FirstMessage::Append => {
             let results =
                 member.stream_append(reader.into_stream()).filter_map(|result| ready(result.ok())).boxed();
             writer.send_all(results).await
         }
-        Open::Vote(request) => writer.send(member.vote(request).await.map_err(io::Error::other)?).await,
-        Open::Snapshot(vote, meta, snapshot) => {
+        FirstMessage::Vote(request) => {
+            writer.send(member.vote(request).await.map_err(io::Error::other)?).await
+        }
+        FirstMessage::Snapshot(vote, meta, snapshot) => {
             let response = member.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
             writer.send(response.map_err(io::Error::other)?).await
         }
     }
 }
 
-/// The client side of TCP to one member. openraft creates separate ones for replication and for heartbeats.
+/// A TCP client for one member. openraft creates separate clients for replication and for heartbeats.
 pub struct Link {
     dial: Dial,
     target: usize,
@@ -97,13 +101,13 @@ pub struct Link {
 }
 
 impl Link {
-    async fn open(&self, message: Open) -> io::Result<(Reader, Writer)> {
+    async fn open(&self, message: FirstMessage) -> io::Result<(Reader, Writer)> {
         let (reader, mut writer) = frames::split((self.dial)(self.target).await?)?;
         writer.send(message).await?;
         Ok((reader, writer))
     }
 
-    async fn call<T: DeserializeOwned>(&self, message: Open) -> io::Result<T> {
+    async fn call<T: DeserializeOwned>(&self, message: FirstMessage) -> io::Result<T> {
         self.open(message).await?.0.receive().await
     }
 
@@ -113,7 +117,7 @@ impl Link {
     ) -> io::Result<BoxStream<'_, RpcResult<StreamAppendResult<Types>>>> {
         let connection = match (self.connection.take(), std::mem::take(&mut self.is_idle)) {
             (Some(connection), true) => connection,
-            _ => self.open(Open::Append).await?,
+            _ => self.open(FirstMessage::Append).await?,
         };
         let (reader, writer) = self.connection.insert(connection);
         // The channel holds one token per request that awaits its response.
@@ -165,7 +169,7 @@ impl<M: Machine> NetStreamAppend<Types> for Peer<M> {
 impl<M: Machine> NetVote<Types> for Peer<M> {
     async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> RpcResult<VoteResponse<Types>> {
         match self {
-            Self::Remote(link) => link.call(Open::Vote(request)).await.map_err(unreachable),
+            Self::Remote(link) => link.call(FirstMessage::Vote(request)).await.map_err(unreachable),
             Self::Local(member) => member.vote(request).await.map_err(unreachable),
         }
     }
@@ -182,9 +186,10 @@ impl<M: Machine> NetSnapshot<Types> for Peer<M> {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         match self {
-            Self::Remote(link) => {
-                link.call(Open::Snapshot(vote, snapshot.meta, snapshot.snapshot)).await.map_err(unreachable)
-            }
+            Self::Remote(link) => link
+                .call(FirstMessage::Snapshot(vote, snapshot.meta, snapshot.snapshot))
+                .await
+                .map_err(unreachable),
             Self::Local(member) => member.install_full_snapshot(vote, snapshot).await.map_err(unreachable),
         }
     }

@@ -1,7 +1,8 @@
 //! A write-ahead log with group commit: a thread writes all queued records and then calls `fdatasync` once.
 //!
-//! Like Electrode's log, it has checksums, uses direct I/O, and writes zeros ahead of small groups so that their syncs change no
-//! metadata. The file is never compacted, so snapshots need not reach the disk.
+//! Like Electrode's log, it has checksums and uses direct I/O. It also preallocates the file with zeros, so
+//! that syncing a small group of records needs no metadata update. The file is never compacted, so snapshots
+//! need not reach the disk.
 
 use std::fs::File;
 use std::io;
@@ -17,7 +18,8 @@ use super::frames::encode_frame;
 
 const BLOCK_BYTES: usize = 4096;
 const PREALLOCATE_BYTES: usize = 256 << 10;
-/// Larger groups do not preallocate, because they would write most blocks twice.
+/// Maximum size of a group commit that preallocates. With larger ones, most blocks would be written twice:
+/// first as zeros, then as data.
 const SMALL_GROUP_BYTES: usize = PREALLOCATE_BYTES / 4;
 
 #[derive(Serialize, Deserialize)]
@@ -63,7 +65,8 @@ impl Wal {
 
 struct Writer {
     file: File,
-    /// `buffer[start..]` is aligned in memory and belongs at `offset`. Between groups, it holds the last partial block.
+    /// The write buffer. `buffer[start..]` is block-aligned for direct I/O, and is written at the file
+    /// position `offset`. Between commits, it holds the file's last partial block.
     buffer: Vec<u8>,
     start: usize,
     offset: usize,

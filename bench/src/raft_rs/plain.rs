@@ -1,4 +1,5 @@
-//! The baselines: a `RawNode` whose messages all travel over sockets. The methods match those of `electrode_raft::Node`.
+//! The baseline node without offloads: a `RawNode` whose messages all travel over UDP or TCP sockets. Its
+//! methods match those of `electrode_raft::Node`.
 
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
@@ -16,14 +17,14 @@ use super::storage::Log;
 use super::tcp::Mesh;
 use crate::harness::{Result, member_of, send_in_order};
 
-pub struct Plain {
+pub struct SocketNode {
     raw: RawNode<Log>,
     transport: Transport,
     tcp: Option<Mesh>,
     buffer: Vec<u8>,
 }
 
-impl Plain {
+impl SocketNode {
     pub fn open(raw: RawNode<Log>, endpoint: EndpointConfig, dir: &Path, uses_tcp: bool) -> Result<Self> {
         let tcp = uses_tcp.then(|| Mesh::connect(&endpoint.members, endpoint.me)).transpose()?;
         let mut transport = Transport::open(Config::new(endpoint, dir))?;
@@ -33,7 +34,7 @@ impl Plain {
 
     pub fn send(&mut self, messages: Vec<Message>) {
         for message in &messages {
-            let to = member_of(message.to).expect("IDs are positions");
+            let to = member_of(message.to).expect("node IDs map to replica IDs");
             self.buffer.clear();
             message.write_to_vec(&mut self.buffer).expect("a message has no required fields");
             match &mut self.tcp {
@@ -76,7 +77,7 @@ impl Plain {
     }
 }
 
-impl Deref for Plain {
+impl Deref for SocketNode {
     type Target = RawNode<Log>;
 
     fn deref(&self) -> &RawNode<Log> {
@@ -84,7 +85,7 @@ impl Deref for Plain {
     }
 }
 
-impl DerefMut for Plain {
+impl DerefMut for SocketNode {
     fn deref_mut(&mut self) -> &mut RawNode<Log> {
         &mut self.raw
     }

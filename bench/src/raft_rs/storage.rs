@@ -19,10 +19,10 @@ const SNAPSHOT_ENTRIES: u64 = 8192;
 pub struct Log {
     state: RaftState,
     snapshot: Snapshot,
-    /// The first entry only gives the index and term before the log.
+    /// The log. As in etcd, the first entry is a dummy that holds the index and term of the last compacted entry.
     entries: VecDeque<Entry>,
     file: Option<File>,
-    syncs: bool,
+    sync_writes: bool,
 }
 
 pub fn put_frame(out: &mut Vec<u8>, body: &[u8]) {
@@ -41,8 +41,8 @@ pub fn take_frame(input: &mut BytesMut) -> Option<Bytes> {
 impl Log {
     pub fn open(dir: &Path, durability: Durability, voters: u64) -> Result<Self> {
         let state = RaftState::new(HardState::default(), (1..=voters, []).into());
-        let (entries, syncs) = ([Entry::default()].into(), durability == Durability::Disk);
-        let mut log = Self { state, snapshot: Snapshot::default(), entries, file: None, syncs };
+        let (entries, sync_writes) = ([Entry::default()].into(), durability == Durability::Disk);
+        let mut log = Self { state, snapshot: Snapshot::default(), entries, file: None, sync_writes };
         if durability != Durability::Memory {
             let path = dir.join("raft-log");
             let file = File::options().create(true).append(true).open(&path)?;
@@ -60,7 +60,7 @@ impl Log {
         &self.snapshot
     }
 
-    /// Stores a `Ready` as one frame. A `Message` serves as its container, with the vote in `to`.
+    /// Stores a `Ready` as one frame. The frame reuses the protobuf type `Message`, whose `to` field holds the vote.
     pub fn persist(&mut self, ready: &mut Ready) -> Result<()> {
         let HardState { term, vote, commit, .. } = *ready.hs().unwrap_or(&self.state.hard_state);
         let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().clone()).into();
@@ -76,7 +76,7 @@ impl Log {
             let mut frame = Vec::new();
             put_frame(&mut frame, &change.write_to_bytes()?);
             file.write_all(&frame)?;
-            if self.syncs {
+            if self.sync_writes {
                 file.sync_data()?;
             }
         }

@@ -26,7 +26,7 @@ pub struct Mesh {
 }
 
 impl Mesh {
-    /// Connects to the earlier members and accepts the later ones.
+    /// Connects to the members with lower IDs, and accepts connections from those with higher IDs.
     pub fn connect(members: &[SocketAddr], me: ReplicaId) -> io::Result<Self> {
         let (listener, since) = (TcpListener::bind(members[me.index()])?, Instant::now());
         let mut connections = Vec::new();

@@ -67,8 +67,9 @@ pub struct Committed {
     pub procedure: Procedure,
     /// Its return value.
     pub result: i64,
-    /// Its position in the serial order: the number of commits up to and including its own, if it wrote.
-    pub commits: u64,
+    /// The position in the serial order: the sequence number of this commit or, for a read-only transaction,
+    /// of the last commit that it observed.
+    pub commit_seq: u64,
     /// Whether it wrote any row.
     pub wrote: bool,
     /// Earlier attempts that failed validation.
@@ -104,8 +105,8 @@ pub async fn transact(
             Response::Committed(read.values().next().map_or(0, |row| row.version))
         };
         match response {
-            Response::Committed(commits) => {
-                return Ok(Committed { procedure, result, commits, wrote, aborts });
+            Response::Committed(commit_seq) => {
+                return Ok(Committed { procedure, result, commit_seq, wrote, aborts });
             }
             Response::Aborted => aborts += 1,
             Response::Row(_) => return Err("expected a commit result, got a row".to_owned()),

@@ -1,4 +1,5 @@
-//! SmallBank (Alomari, Cahill, Fekete and Röhm, ICDE 2008), with H-Store's payments and mix: 15 % of the transactions only read.
+//! The SmallBank workload (Alomari, Cahill, Fekete and Röhm, ICDE 2008), with H-Store's SendPayment
+//! transaction and transaction mix. 15 % of the transactions are read-only.
 
 use fastrand::Rng;
 
@@ -41,7 +42,7 @@ pub(super) fn random_transaction(customers: u64, rng: &mut Rng) -> Procedure {
             rows.set(checking(owner), Some(0));
             rows.add(checking(payee), total)
         }),
-        // WriteCheck: an overdraft costs one more.
+        // WriteCheck, with a penalty of 1 for an overdraft.
         60..75 => {
             Box::new(move |rows| rows.add(checking(owner), -amount - i64::from(balance(rows)? < amount)))
         }

@@ -6,12 +6,12 @@ use fastrand::Rng;
 use super::procedure::Procedure;
 use super::rows::Key;
 
-/// Kinds of access data, and of special facilities.
+/// Number of access data types, and also of special facility types.
 const KINDS: u64 = 4;
-/// Calls are forwarded from 0, 8 or 16 o'clock.
-const STARTS: u64 = 3;
+/// Number of start times for call forwarding: 0, 8 or 16 o'clock.
+const START_TIMES: u64 = 3;
 
-/// The row holds a flag in its lowest bit and the location in the others.
+/// Returns the key of a subscriber row, which holds a flag in its lowest bit and the location in the other bits.
 fn subscriber(id: u64) -> Key {
     id << 8
 }
@@ -20,12 +20,12 @@ fn access(id: u64, kind: u64) -> Key {
     id << 8 | 0x10 | kind
 }
 
-/// The row's lowest bit marks the facility as active.
+/// Returns the key of a special facility row, whose lowest bit marks the facility as active.
 fn facility(id: u64, kind: u64) -> Key {
     id << 8 | 0x20 | kind
 }
 
-/// The row holds the destination phone number.
+/// Returns the key of a call forwarding row, which holds the destination phone number.
 fn forwarding(id: u64, kind: u64, start: u64) -> Key {
     id << 8 | 0x40 | kind << 2 | start
 }
@@ -36,16 +36,19 @@ pub(super) fn rows(id: u64, rng: &mut Rng) -> Vec<(Key, i64)> {
     rows.extend((0..rng.u64(1..=KINDS)).map(|kind| (access(id, kind), rng.i64(0..256))));
     for kind in 0..rng.u64(1..=KINDS) {
         rows.push((facility(id, kind), (rng.u8(0..100) < 85).into()));
-        rows.extend((0..rng.u64(0..=STARTS)).map(|start| (forwarding(id, kind, start), rng.i64(0..1 << 32))));
+        rows.extend(
+            (0..rng.u64(0..=START_TIMES)).map(|start| (forwarding(id, kind, start), rng.i64(0..1 << 32))),
+        );
     }
     rows
 }
 
-/// The transaction returns -1 if a required row is missing or an inserted row exists.
+/// Picks a transaction from the TATP mix. The transaction returns -1 if a required row is missing, or if the
+/// row to insert already exists.
 pub(super) fn random_transaction(subscribers: u64, rng: &mut Rng) -> Procedure {
     // The OR skews the distribution of subscribers.
     let id = (rng.u64(0..subscribers.next_power_of_two()) | rng.u64(0..subscribers)) % subscribers;
-    let (kind, start, number) = (rng.u64(0..KINDS), rng.u64(0..STARTS), rng.i64(0..1 << 31));
+    let (kind, start, number) = (rng.u64(0..KINDS), rng.u64(0..START_TIMES), rng.i64(0..1 << 31));
     let (subscriber, facility, forwarded) = (subscriber(id), facility(id, kind), forwarding(id, kind, start));
     match rng.u8(0..100) {
         // GetSubscriberData, GetAccessData, GetNewDestination.

@@ -1,4 +1,4 @@
-//! The same service on openraft ([`crate::raft`]), with all members in this process and their logs in memory.
+//! The visit counter service on openraft ([`crate::raft`]), with all members in this process and their logs in memory.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -45,7 +45,7 @@ impl Service for RaftGroup {
     }
 }
 
-/// Starts the members, and returns once the first leads.
+/// Starts the members and waits until member 0 is the leader.
 pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<RaftGroup, VisitsError> {
     let fabric = match spec.system {
         System::OpenraftMemory => None,
@@ -60,7 +60,7 @@ async fn form_group(size: usize, fabric: Option<Arc<Fabric>>) -> Result<RaftGrou
     let (mut members, mut states) = (Vec::new(), Vec::new());
     for id in 0..size {
         let network =
-            fabric.clone().map_or_else(|| Network::Calls(Arc::clone(&local)), |fabric| tcp(fabric, id));
+            fabric.clone().map_or_else(|| Network::InProcess(Arc::clone(&local)), |fabric| tcp(fabric, id));
         let state = State::default();
         let member =
             Raft::new(id as u64, Arc::clone(&config), network, Log::default(), state.clone()).await?;
@@ -76,7 +76,7 @@ async fn form_group(size: usize, fabric: Option<Arc<Fabric>>) -> Result<RaftGrou
     members[0].initialize(BTreeSet::from_iter(0..size as u64)).await?;
     members[0].wait(Some(LEADER_TIMEOUT)).applied_index_at_least(Some(1), "the first member leads").await?;
     let group = RaftGroup { members, states };
-    // As with Electrode's nodes, a write to a page that is not counted opens the connections.
+    // A warm-up write opens the connections, as in `nodes.rs`. The final check ignores this page.
     group.write("/".into()).await?;
     Ok(group)
 }

@@ -20,13 +20,13 @@ const METRICS: Metrics<Run> = [
 pub struct Run {
     /// The measured system.
     pub system: System,
-    /// Members of the group.
+    /// Number of members in the group.
     pub members: usize,
     /// Writer tasks.
     pub writers: usize,
     /// The node that received the writes.
     pub at: WriteTarget,
-    /// Number of the repeat, from 0: runs of one repeat were interleaved.
+    /// Index of the repetition, from 0. Runs with the same index ran back to back.
     pub repeat: usize,
     /// Length of the measured window.
     pub seconds: f64,

@@ -105,7 +105,7 @@ fn acked_writes_survive_failovers() {
     assert!(survivors.iter().map(|status| status.node.verdicts["tx_ack"]).sum::<u64>() > 1000);
 }
 
-/// `sendmmsg`, `recvmmsg` or GSO would make the system calls fewer than the datagrams.
+/// If the node used `sendmmsg`, `recvmmsg` or GSO, it would make fewer system calls than it sends and receives datagrams.
 #[test]
 fn plain_node_makes_one_syscall_per_datagram() {
     require_root!();

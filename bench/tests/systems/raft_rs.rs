@@ -1,4 +1,4 @@
-//! Processes that run raft-rs: the benchmark's three networks, and `electrode-raft` under faults.
+//! Tests of the raft-rs nodes: correctness over each of the benchmark's three networks, and `electrode-raft` under faults.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ fn each_network_is_correct() {
     }
 }
 
-/// X4: the followers' processes never see the write, and the leader never returns.
+/// The followers are paused, so only their kernels log and acknowledge the write. All members are then
+/// killed, and only the followers restart. They must recover the write from their pinned kernel logs (X4).
 #[test]
 fn write_survives_kill_between_ack_and_drain() {
     require_root!();
@@ -49,7 +50,8 @@ fn write_survives_kill_between_ack_and_drain() {
     assert_eq!(client.get(b"key").unwrap().as_deref(), Some(&b"new"[..]));
 }
 
-/// Each fault lasts for a number of responses, on a network that loses, duplicates and reorders packets.
+/// Checks linearizability under kills, partitions and pauses, on a network that loses, duplicates and
+/// reorders packets. Each fault lasts until the clients have received a fixed number of responses.
 fn stays_linearizable(backend: BackendChoice, durability: Durability) {
     const MEMBERS: usize = 5;
     require_root!();
@@ -70,7 +72,8 @@ fn stays_linearizable(backend: BackendChoice, durability: Durability) {
         let (minority, majority) = members.split_at(2);
         match round % 5 {
             0 | 1 => {
-                // If all die, the next leader has some entries only from its journal and pinned log.
+                // If all members are killed, the next leader must recover some entries from the transport's
+                // journal and the pinned kernel log.
                 let others = if round % 5 == 0 { &[] } else { majority };
                 others.iter().chain(minority).for_each(|id| cluster.kill(*id).unwrap());
                 others.iter().for_each(|id| cluster.restart(*id).unwrap());

@@ -3,16 +3,16 @@
 #ifndef ELEC_ABI_LIMITS_H
 #define ELEC_ABI_LIMITS_H
 
-/* Members of one group: a voter set is one 32-bit mask, in the header and in the vote word. */
+/* The maximum group size. The header and a round's ack bitmap each store a set of members in 32 bits. */
 #define ELEC_MEMBERS_MAX 32
 
-/* Bits of the tagged words. Gate word: {state:2, busy:1, epoch:13, op:48}. */
+/* Layout of the gate word, {state:2, busy:1, epoch:13, op:48}, and of ops that are tagged with an epoch. */
 #define ELEC_OP_BITS 48
 #define ELEC_EPOCH_BITS 13
 #define ELEC_BUSY_SHIFT 61
 #define ELEC_STATE_SHIFT 62
 
-/* Vote word: {epoch:13, op:19, voters:32}. The window must stay below 2^19 ops. */
+/* Layout of a round's ack bitmap, the vote word: {epoch:13, op:19, voters:32}. Under 2^19 ops may be in flight. */
 #define ELEC_VOTE_OP_BITS 19
 #define ELEC_VOTE_OP_SHIFT 32
 #define ELEC_VOTE_EPOCH_SHIFT 51
@@ -24,10 +24,10 @@
 #define ELEC_HDR_BYTES 80
 #define ELEC_PAYLOAD_BYTES_MAX 1392
 
-/* The same in a jumbo frame, with an MTU of 9000. */
+/* The payload that fits a jumbo frame, with an MTU of 9000. */
 #define ELEC_JUMBO_BYTES_MAX 8892
 
-/* Prepares per GSO batch. This bounds the cost of a lost packet and the program's run time. */
+/* The maximum number of Prepares per GSO batch. It bounds the cost of a lost packet and the program's run time. */
 #define ELEC_GSO_SEGMENTS_MAX 16
 
 /* Header of a log slot; the payload follows it. */

@@ -17,11 +17,11 @@ enum elec_state {
 /* Load-time constants of one endpoint (.rodata). The verifier prunes the code of disabled features. */
 struct elec_params {
 	__u64 config_hash;
-	__u64 socket_cookie; /* identifies broadcast templates; cannot be forged */
+	__u64 socket_cookie; /* identifies our socket's packets; cannot be forged */
 	__u32 group;
-	__u32 slots; /* power of two */
+	__u32 slots; /* number of log slots, a power of two */
 	__u32 slot_payload_bytes; /* payload capacity of one slot */
-	__u32 window; /* quorum slots, power of two */
+	__u32 window; /* number of round slots, a power of two */
 	__u32 incarnation;
 	__u32 ifindex; /* the interface that leads to the members */
 	__u16 port_be; /* own UDP port, network order */
@@ -71,12 +71,12 @@ struct elec_key {
 };
 
 struct elec_keys {
-	struct elec_key key[2]; /* by ELEC_FLAG_KEY_1 */
+	struct elec_key key[2]; /* indexed by the header's ELEC_FLAG_KEY_1 bit */
 };
 
 /* The control page. Words are grouped into cache lines by their writer. */
 struct elec_control {
-	/* line 0: the gate */
+	/* line 0: the gate, through which user space enables and freezes the programs */
 	__u64 gate;
 	__u64 pad0[7];
 	/* line 1: stored by user space while the gate may be open */
@@ -98,7 +98,7 @@ struct elec_control {
 	__u64 last_leader_ns; /* time of the leader's last packet that was not a duplicate (U9) */
 	__u64 templates; /* broadcast templates that reached the egress program */
 	__u64 leader_op; /* tagged {epoch, op}: highest op in the leader's Prepares (U9) */
-	__u64 leader_seq; /* tagged {epoch, seq}: highest sequence number in its Commits (U9) */
+	__u64 leader_seq; /* tagged {epoch, seq}: highest sequence number in the leader's Commits (U9) */
 	__u64 cache_hit; /* the read cache had a hit since user space cleared this */
 	__u64 next_departure_ns; /* CLOCK_MONOTONIC at which the next long message may leave */
 	__u64 pad3;
@@ -108,14 +108,14 @@ struct elec_control {
 	__u64 next_hop[ELEC_MEMBERS_MAX]; /* {valid:16, mac:48}, fed from the neighbour table */
 };
 
-/* Quorum round, index `last mod window`. Written by user space before the Prepare leaves (L1). */
+/* One broadcast and its acks, at index `last mod window`. User space writes it before sending the Prepare (L1). */
 struct elec_round {
-	__u64 vote; /* {epoch:13, op:19, voters:32}, compare-and-swap only */
+	__u64 vote; /* ack bitmap, {epoch:13, op:19, voters:32}; compare-and-swap only */
 	__u64 op; /* last op of the round */
 	__u64 view;
 	__u64 round_tag;
 	__u32 voters; /* mask of the peers whose acks count */
-	__u32 threshold; /* how many votes complete the round */
+	__u32 threshold; /* how many acks complete the round */
 	__u32 missed; /* peers whose clone failed, set by the broadcast program (L7) */
 	__u32 pad[5];
 };
@@ -137,9 +137,9 @@ struct elec_slot {
 /* A read cache entry. User space writes it under a seqlock: `version` is odd during a write. */
 struct elec_cache_entry {
 	__u64 version; /* 0: never written */
-	__u64 hash; /* of the query */
+	__u64 hash; /* hash of the query */
 	__u32 bytes; /* length of the response; 0 if the slot is empty */
-	__u32 used; /* set by the program; user space clears it */
+	__u32 used; /* set by the program on a hit; user space clears it */
 	/* The masked descriptor, the query's body, and the response with its header, each zero-padded to words. */
 	__u64 words[1 + ELEC_QUERY_WORDS + ELEC_RESPONSE_WORDS];
 };
@@ -154,34 +154,34 @@ _Static_assert(sizeof(struct elec_round) == 64, "one cache line per round");
 enum elec_verdict {
 	ELEC_PASS_FOREIGN, /* not for this endpoint */
 	ELEC_PASS_FRAMING, /* fragments, IP options, unsupported GSO batches or no checksum */
-	ELEC_PASS_MALFORMED, /* F1: magic, version, kind or lengths */
+	ELEC_PASS_MALFORMED, /* F1: invalid magic, version, kind or length */
 	ELEC_PASS_CONFIG, /* F1: another group or configuration hash */
 	ELEC_PASS_MESSAGE, /* for the application */
 	ELEC_PASS_OFFLOAD_OFF, /* the offload for this kind is switched off */
 	ELEC_PASS_FROZEN, /* F2: gate not open for this kind */
-	ELEC_PASS_LEASE, /* F2: gate lease ran out */
-	ELEC_PASS_VIEW_NEW, /* F3 */
+	ELEC_PASS_LEASE, /* F2: the gate's lease has expired */
+	ELEC_PASS_VIEW_NEW, /* F3: the packet's view is newer than ours */
 	ELEC_PASS_GAP, /* F5: first > tail + 1 */
-	ELEC_PASS_OVERLAP, /* F5: partly new */
-	ELEC_PASS_LOG_FULL, /* F6: slot not released */
+	ELEC_PASS_OVERLAP, /* F5: the batch partly overlaps the log */
+	ELEC_PASS_LOG_FULL, /* F6: user space has not released the log slot */
 	ELEC_PASS_TOO_LARGE, /* F6: payload exceeds the slot */
-	ELEC_PASS_BUSY, /* F7: another CPU holds the log */
-	ELEC_PASS_RACED, /* F7: frozen while the slot was filled */
-	ELEC_PASS_CONTENDED, /* L2: compare-and-swap lost too often */
+	ELEC_PASS_BUSY, /* F7: another CPU is appending to the log */
+	ELEC_PASS_RACED, /* F7: the gate was frozen during processing */
+	ELEC_PASS_CONTENDED, /* L2: compare-and-swap failed too often */
 	ELEC_DROP_CHECKSUM, /* F1: UDP checksum wrong */
-	ELEC_DROP_VIEW_OLD, /* F3 */
+	ELEC_DROP_VIEW_OLD, /* F3: the packet's view is older than ours */
 	ELEC_DROP_SOURCE, /* F4, L2: wrong source address or incarnation */
-	ELEC_DROP_TARGET, /* F4: the tag was made for other members */
-	ELEC_DROP_KEY, /* F4: made with a key that is not accepted here */
-	ELEC_DROP_TAG, /* F4: the tag is wrong */
-	ELEC_DROP_NOT_DURABLE, /* F8: `disk`, duplicate above durable */
-	ELEC_DROP_LOGGED, /* logged, acked later: with the rest of its burst, or (`disk`) by user space */
+	ELEC_DROP_TARGET, /* F4: this member is not among the packet's targets */
+	ELEC_DROP_KEY, /* F4: the packet selects a key that is not installed */
+	ELEC_DROP_TAG, /* F4: the authentication tag is wrong */
+	ELEC_DROP_NOT_DURABLE, /* F8: duplicate of an op that is not yet synced, in `disk` mode */
+	ELEC_DROP_LOGGED, /* logged; a later cumulative ack, or user space in `disk` mode, acks it */
 	ELEC_DROP_ACK_FAILED, /* logged, but the ack could not be built; the leader will resend */
 	ELEC_DROP_COMMIT, /* F10: commit number recorded */
-	ELEC_DROP_VOTE, /* L2: vote counted, quorum not complete */
-	ELEC_DROP_VOTE_REPEATED, /* L2: counted before, or the round was complete */
-	ELEC_DROP_VOTE_STALE, /* L2: another leader epoch, round or an op not in flight */
-	ELEC_DROP_VOTE_STRANGER, /* L2: unexpected incarnation, or self */
+	ELEC_DROP_VOTE, /* L2: ack counted, quorum not complete */
+	ELEC_DROP_VOTE_REPEATED, /* L2: the ack is a duplicate, or its round does not need it */
+	ELEC_DROP_VOTE_STALE, /* L2: the ack matches no round in flight */
+	ELEC_DROP_VOTE_STRANGER, /* L2: the ack is from an unexpected incarnation, or from this member */
 	ELEC_DROP_QUORUM_QUIET, /* L3: quorum complete, no wake-up requested */
 	ELEC_PASS_QUORUM, /* L3: quorum complete, this packet wakes user space */
 	ELEC_TX_ACK, /* F7: logged and acked */
@@ -189,7 +189,7 @@ enum elec_verdict {
 	ELEC_CARRIER, /* the egress program processed a broadcast template */
 	ELEC_CARRIER_MALFORMED, /* a malformed template from our socket was dropped */
 	ELEC_CLONE_SENT,
-	ELEC_CLONE_FAILED, /* L7 */
+	ELEC_CLONE_FAILED, /* L7: a copy could not be sent */
 	ELEC_CLONE_UNRESOLVED, /* L7: no next hop for this peer */
 	ELEC_RANG, /* a doorbell woke user space */
 	ELEC_PASS_HARDWARE_ADDRESS, /* our IP address, but not our MAC address */

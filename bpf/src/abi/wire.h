@@ -47,7 +47,7 @@ struct elec_hdr {
 	__u8 sender; /* replica index, ELEC_SENDER_CLIENT if none */
 	__u8 flags; /* ELEC_FLAG_* */
 	__u32 group;
-	__u32 targets; /* bit i: for member i; the broadcast program makes it a copy */
+	__u32 targets; /* bitmap of recipients; the broadcast program sends each a copy */
 	__u64 config_hash;
 	__u64 view;
 	__u64 first;
@@ -55,7 +55,7 @@ struct elec_hdr {
 	__u64 commit; /* highest committed op that the sender knows */
 	/* Prepare: chosen by the caller, echoed in the ack. Commit and Message: a sequence number (U9). */
 	__u64 round_tag;
-	__u32 incarnation; /* of the sender */
+	__u32 incarnation; /* incarnation of the sender */
 	__u16 leader_epoch; /* gate epoch of the leader, echoed in the ack */
 	__u16 payload_bytes;
 	__u64 auth_tag; /* SipHash-2-4 of the preceding fields and the payload; 0 without keys */
@@ -65,7 +65,7 @@ _Static_assert(sizeof(struct elec_hdr) == ELEC_HDR_BYTES, "header has no implici
 
 /* The headers of a cacheable client request and of its response. The application's bytes follow each. */
 struct elec_query_hdr {
-	__u64 desc; /* defined by the application; the bits in ELEC_DESC_MASK are part of the query */
+	__u64 desc; /* application-defined descriptor; the bits in ELEC_DESC_MASK are part of the cache key */
 	__u64 client;
 	__u64 request; /* the request number, with an ELEC_*_MARK in its two highest bits */
 };
@@ -73,17 +73,17 @@ struct elec_query_hdr {
 struct elec_response_hdr {
 	__u64 desc;
 	__u64 view;
-	__u64 client; /* both echo the query */
+	__u64 client; /* `client` and `request` echo the query */
 	__u64 request;
 };
 
-/* All but bytes 4 and 5, which hold the attempt number. */
+/* Selects all of a descriptor except bytes 4 and 5, which hold the attempt number. */
 #define ELEC_DESC_MASK 0xffff0000ffffffffull
-/* Retries go to user space, because the kernel's response may have been undeliverable. */
+/* The attempt number. Retries go to user space, because the kernel's response may have been undeliverable. */
 #define ELEC_DESC_ATTEMPT(desc) ((desc) >> 32 & 0xffff)
-/* A linearizable read. Mark 3, a stale read, is never cached. */
+/* Marks a request as a linearizable read. The value 3 marks a stale read, which is never cached. */
 #define ELEC_READ_MARK 2
-/* At a follower, all writes of one kind map to one query without a body, whose response is a redirect. */
+/* Marks a write. A follower looks up all writes of one kind under ELEC_WRITE_DESC, which caches a redirect. */
 #define ELEC_WRITE_MARK 0
 #define ELEC_WRITE_DESC(desc) (((desc) & 0xffff) | 1ull << 63)
 

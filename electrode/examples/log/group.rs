@@ -16,16 +16,16 @@ const PORT: u16 = 7000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Group {
-    /// `None` where a member was killed.
+    /// The members by ID. A killed member's entry is `None`.
     replicas: Vec<Option<Replica>>,
     /// The lines that were reported to the client as committed.
     pub acknowledged: Vec<String>,
-    written: usize,
+    lines_written: usize,
     members: Vec<SocketAddr>,
     seed: u64,
     loss: f64,
     started: Instant,
-    disks: TempDir,
+    data_dir: TempDir,
     fabric: Option<Fabric>,
 }
 
@@ -39,23 +39,23 @@ impl Group {
         let mut group = Self {
             replicas: vec![],
             acknowledged: vec![],
-            written: 0,
+            lines_written: 0,
             members,
             seed,
             loss,
             started: Instant::now(),
-            disks: TempDir::new()?,
+            data_dir: TempDir::new()?,
             fabric,
         };
         for i in 0..group.members.len() {
-            let hard_state = HardState::create(&group.disks.path().join(i.to_string()))?;
+            let hard_state = HardState::create(&group.data_dir.path().join(i.to_string()))?;
             let replica = group.open(i, hard_state)?;
             group.replicas.push(Some(replica));
         }
         Ok(group)
     }
 
-    /// Opens member `i` in its host's network namespace, where its socket and programs then stay.
+    /// Opens member `i` in its host's network namespace. Its socket and eBPF programs stay in that namespace.
     fn open(&mut self, i: usize, hard_state: HardState) -> Result<Replica> {
         let config = EndpointConfig::new(self.members.clone(), ReplicaId(i as u8));
         self.seed += 1;
@@ -70,7 +70,7 @@ impl Group {
         self.replicas.iter().flatten().next().map_or("none", |replica| replica.endpoint().choice().backend)
     }
 
-    /// Polls each member once. With a thread each, the members would block instead.
+    /// Polls each member once. The polls must not block, because all members share this thread.
     fn step(&mut self) -> Result {
         if self.started.elapsed() > TIMEOUT {
             return Err(format!("timed out after {TIMEOUT:?}").into());
@@ -112,11 +112,11 @@ impl Group {
     }
 
     fn new_line(&mut self) -> String {
-        self.written += 1;
-        format!("line {}", self.written)
+        self.lines_written += 1;
+        format!("line {}", self.lines_written)
     }
 
-    /// Kills member `i`, which loses its log, just after it has broadcast five lines.
+    /// Lets member `i` broadcast five lines, then kills it. The member loses its log.
     pub fn kill_during_writes(&mut self, i: usize) -> Result {
         let lines: Vec<_> = (0..5).map(|_| self.new_line()).collect();
         if let Some(mut replica) = self.replicas[i].take() {
@@ -128,7 +128,7 @@ impl Group {
 
     /// Starts a killed member again and waits until it has a log.
     pub fn restart(&mut self, i: usize) -> Result {
-        let hard_state = HardState::reopen(&self.disks.path().join(i.to_string()))?;
+        let hard_state = HardState::reopen(&self.data_dir.path().join(i.to_string()))?;
         self.replicas[i] = Some(self.open(i, hard_state)?);
         while self.replicas[i].as_ref().is_some_and(|replica| replica.log().is_empty()) {
             self.step()?;
@@ -137,7 +137,7 @@ impl Group {
     }
 
     /// Waits until every member has committed everything, and returns their logs.
-    pub fn settle(&mut self) -> Result<Vec<Vec<String>>> {
+    pub fn wait_for_convergence(&mut self) -> Result<Vec<Vec<String>>> {
         loop {
             let replicas = || self.replicas.iter().flatten();
             let longest = replicas().map(|replica| replica.log().len()).max().unwrap_or(0);
@@ -149,7 +149,7 @@ impl Group {
     }
 }
 
-/// Ports that were free a moment ago.
+/// Returns `n` loopback addresses with unused ports. The ports are not reserved.
 fn free_ports(n: usize) -> Result<Vec<SocketAddr>> {
     let sockets = (0..n).map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<std::io::Result<Vec<_>>>()?;
     Ok(sockets.iter().map(UdpSocket::local_addr).collect::<std::io::Result<_>>()?)

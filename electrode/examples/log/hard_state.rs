@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct HardState {
     #[serde(skip)]
     path: PathBuf,
-    /// Increases with every start.
+    /// The number of times that the member has started.
     #[serde(rename = "life")]
     pub incarnation: u32,
     /// The highest view that the member has entered. It never decreases.
@@ -19,7 +19,8 @@ pub struct HardState {
 }
 
 impl HardState {
-    /// Creates the state at the first start. Refuses to overwrite a file, because that would lose its promises.
+    /// Creates the state at the first start. Fails if the file exists, because the member must not forget the
+    /// view that it has promised.
     pub fn create(path: &Path) -> io::Result<Self> {
         if path.exists() {
             return Err(io::Error::new(
@@ -32,7 +33,8 @@ impl HardState {
         Ok(state)
     }
 
-    /// Loads the state and increments the incarnation. A missing file is an error, because its promises are unknown.
+    /// Loads the state and increments the incarnation. Fails if the file is missing, because the member would
+    /// not know which view it has promised.
     pub fn reopen(path: &Path) -> io::Result<Self> {
         let previous: Self = serde_json::from_slice(&fs::read(path)?)?;
         let state = Self { path: path.into(), incarnation: previous.incarnation + 1, view: previous.view };

@@ -1,11 +1,12 @@
-//! A replicated log on `electrode` alone: elections, resends, and members that come back without their log.
+//! A replicated log that uses only the `electrode` crate. It shows elections, resends, and the recovery of
+//! members that restart without their log.
 //!
 //! ```text
 //! cargo run -p electrode --features fabric --example log
 //! ```
 //!
-//! Three members run on virtual hosts as root, and on loopback otherwise. A client writes lines while a tenth
-//! of all packets are lost and leaders are killed. Start reading in `replica.rs`.
+//! With root privileges, the three members run on virtual hosts. Otherwise they run on loopback. A client
+//! writes lines while a tenth of all packets are lost and leaders are killed. Start reading in `replica.rs`.
 
 mod group;
 mod hard_state;
@@ -68,7 +69,7 @@ pub fn run(
         }
         group.restart(leader)?;
     }
-    let logs = group.settle()?;
+    let logs = group.wait_for_convergence()?;
     let equal = logs.windows(2).all(|pair| pair[0] == pair[1]);
     writeln!(out, "{} logs of {} lines, all equal: {equal}", logs.len(), logs[0].len())?;
     Ok(Outcome { acknowledged: group.acknowledged, logs })

@@ -1,5 +1,5 @@
-//! One member of the group. Electrode broadcasts, logs, acknowledges and counts. This module adds elections,
-//! catching up and resends.
+//! One member of the group. Electrode broadcasts ops, logs and acknowledges them, and counts the acks. This
+//! module adds elections, catching up and resends.
 //!
 //! ```text
 //!  Follow ── leader timeout ──> ViewChange ── majority of votes ──> Lead
@@ -34,7 +34,8 @@ enum Role {
         inherited: OpNumber,
     },
     Follow,
-    /// The gate is frozen. The old log stays unchanged until the new one is complete [12].
+    /// The gate is frozen, so the kernel acknowledges nothing. The member keeps its old log until it has
+    /// fetched all of the new leader's log [12].
     ViewChange {
         votes: ReplicaSet,
         /// The leader's lines after this member's commit number.
@@ -50,7 +51,7 @@ pub struct Replica {
     members: usize,
     hard_state: HardState,
     role: Role,
-    /// Op n is line n - 1.
+    /// The lines of the log. Op n is at index n - 1.
     log: Vec<String>,
     /// The last view in which this member led or followed. The last op may be from an earlier view.
     log_view: View,
@@ -68,7 +69,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// `config.incarnation` is taken from `hard_state`.
+    /// Opens the member's endpoint. Overrides `config.incarnation` with the value in `hard_state`.
     pub fn open(
         mut config: EndpointConfig,
         hard_state: HardState,
@@ -101,7 +102,7 @@ impl Replica {
         Ok(replica)
     }
 
-    /// The view that this member leads, if it does.
+    /// Returns the current view if this member is the leader.
     pub fn leading_view(&self) -> Option<View> {
         matches!(self.role, Role::Lead { .. }).then_some(self.hard_state.view)
     }
@@ -138,13 +139,13 @@ impl Replica {
     pub fn step(&mut self, timeout: Duration) -> Result {
         self.endpoint.wait(timeout, WakePolicy::Eager)?;
         let (log, known_commit) = (&mut self.log, &mut self.known_commit);
-        let (mut messages, mut newest) = (vec![], View(0));
+        let (mut messages, mut highest_view) = (vec![], View(0));
         self.endpoint.elec_poll_message(64, &mut |event| match event {
-            Event::Logged { payload, .. } => log.push(line(payload)),
+            Event::Logged { payload, .. } => log.push(decode_line(payload)),
             Event::Quorum { last: op, .. } | Event::Commit { commit: op, .. } => {
                 *known_commit = op.max(*known_commit);
             }
-            Event::NewerView { view, .. } => newest = newest.max(view),
+            Event::NewerView { view, .. } => highest_view = highest_view.max(view),
             Event::Message { sender: Some(sender), incarnation, payload, .. } => {
                 messages.push((sender, incarnation, payload.to_vec()));
             }
@@ -162,8 +163,8 @@ impl Replica {
                 self.on_message(sender, message)?;
             }
         }
-        if newest > self.hard_state.view {
-            self.enter_view(newest)?;
+        if highest_view > self.hard_state.view {
+            self.enter_view(highest_view)?;
         }
         let now = self.endpoint.now_ns();
         if now > self.tick_ns + ELECTION_TIMEOUT_NS / 2 {
@@ -220,7 +221,7 @@ impl Replica {
         let log = &mut self.log;
         self.endpoint.gate().freeze(&mut |event| {
             if let Event::Logged { payload, .. } = event {
-                log.push(line(payload)); // [10]
+                log.push(decode_line(payload)); // [10]
             }
         })?;
         self.hard_state.promise(view)?; // [11]
@@ -302,9 +303,9 @@ impl Replica {
     /// Handles retransmissions and the election timeout.
     fn tick(&mut self) -> Result {
         let (view, now) = (self.hard_state.view, self.endpoint.now_ns());
-        let contact_ns = match self.role {
+        let last_contact_ns = match self.role {
             Role::Lead { inherited } => return self.resend(inherited),
-            // The kernel consumes most of the leader's packets, so ask the endpoint [8].
+            // The kernel consumes most of the leader's packets, so only the endpoint knows when the last one arrived [8].
             Role::Follow => self.endpoint.last_leader_ns().max(self.timer_start_ns),
             Role::ViewChange { .. } => self.timer_start_ns,
         };
@@ -312,7 +313,7 @@ impl Replica {
             0 => self.members,
             rank => rank,
         };
-        if self.has_log && now.saturating_sub(contact_ns) > ELECTION_TIMEOUT_NS * rank as u64 {
+        if self.has_log && now.saturating_sub(last_contact_ns) > ELECTION_TIMEOUT_NS * rank as u64 {
             self.campaign(view)
         } else if matches!(self.role, Role::Follow) {
             Ok(())
@@ -368,6 +369,6 @@ impl Replica {
     }
 }
 
-fn line(payload: &[u8]) -> String {
+fn decode_line(payload: &[u8]) -> String {
     String::from_utf8_lossy(payload).into_owned()
 }

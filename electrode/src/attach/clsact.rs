@@ -1,4 +1,4 @@
-//! A filter on a clsact qdisc, for kernels before tcx (6.6).
+//! Attaches TC programs as filters on a clsact qdisc, for kernels that lack tcx (before 6.6).
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -16,10 +16,10 @@ use crate::net::{Direction, FilterId, QdiscLock};
 const ATTEMPTS: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// The qdiscs that this process uses; the lock also serialises making and removing them.
+/// The qdiscs that this process uses. The lock also serialises their creation and removal.
 static QDISCS: Mutex<Vec<(InterfaceId, Weak<Qdisc>)>> = Mutex::new(Vec::new());
 
-/// Inode of the network namespace, and the interface in it.
+/// The inode of a network namespace, and the index of an interface in that namespace.
 type InterfaceId = (u64, u32);
 
 fn qdiscs() -> MutexGuard<'static, Vec<(InterfaceId, Weak<Qdisc>)>> {
@@ -29,25 +29,26 @@ fn qdiscs() -> MutexGuard<'static, Vec<(InterfaceId, Weak<Qdisc>)>> {
 /// An interface's clsact qdisc, shared by all of this process's filters. Dropping it removes the qdisc if
 /// this process created it and it is unused.
 struct Qdisc {
-    /// Runs in the interface's namespace. The last reference may be dropped in another one, where the index
-    /// means a different interface. `None` only during `drop`.
+    /// The helper process that removes the qdisc. It runs in the interface's network namespace, whereas this
+    /// value may be dropped in another namespace, where the same index refers to a different interface.
+    /// `None` only during `drop`.
     guard: Option<Guard>,
 }
 
 impl Qdisc {
-    /// The qdisc of an interface in this thread's namespace.
-    fn get_or_create(known: &mut Vec<(InterfaceId, Weak<Self>)>, ifindex: u32) -> io::Result<Arc<Self>> {
+    /// Returns the qdisc of an interface in this thread's namespace, creating it if necessary.
+    fn get_or_create(registry: &mut Vec<(InterfaceId, Weak<Self>)>, ifindex: u32) -> io::Result<Arc<Self>> {
         let interface = (std::fs::metadata("/proc/thread-self/ns/net")?.ino(), ifindex);
-        known.retain(|(_, qdisc)| qdisc.strong_count() > 0);
+        registry.retain(|(_, qdisc)| qdisc.strong_count() > 0);
         // Upgrade only the matching entry. Releasing the last reference to another one here would deadlock,
         // because its `drop` takes the same lock.
         if let Some(qdisc) =
-            known.iter().find(|(id, _)| *id == interface).and_then(|(_, qdisc)| qdisc.upgrade())
+            registry.iter().find(|(id, _)| *id == interface).and_then(|(_, qdisc)| qdisc.upgrade())
         {
             return Ok(qdisc);
         }
         let qdisc = Arc::new(Self { guard: Some(Guard::start(ifindex)?) });
-        known.push((interface, Arc::downgrade(&qdisc)));
+        registry.push((interface, Arc::downgrade(&qdisc)));
         Ok(qdisc)
     }
 
@@ -63,10 +64,10 @@ impl Drop for Qdisc {
     }
 }
 
-/// Our filter; dropping it removes it.
+/// An attached clsact filter, which is removed on drop.
 pub(crate) struct Filter {
     qdisc: Arc<Qdisc>,
-    location: FilterId,
+    filter_id: FilterId,
 }
 
 impl Filter {
@@ -80,27 +81,28 @@ impl Filter {
             },
             ..Default::default()
         };
-        let (mut tries, mut held) = (1, None);
-        let (qdisc, location) = loop {
-            // The first lock keeps this process from removing the qdisc before the filter is attached, and
-            // the second keeps out the guards of killed processes. Both must be released before `qdisc` can
-            // be dropped.
-            let mut known = qdiscs();
+        let (mut tries, mut retained_qdisc) = (1, None);
+        let (qdisc, filter_id) = loop {
+            // The mutex keeps this process from removing the qdisc before the filter is attached. `QdiscLock`
+            // keeps the guard processes of killed owners from doing so. Both locks must be released before
+            // `qdisc` can be dropped.
+            let mut registry = qdiscs();
             let lock = QdiscLock::acquire(ifindex);
-            let qdisc = held.take().map_or_else(|| Qdisc::get_or_create(&mut known, ifindex), Ok)?;
+            let qdisc =
+                retained_qdisc.take().map_or_else(|| Qdisc::get_or_create(&mut registry, ifindex), Ok)?;
             let attached = attach(program, &hook)
                 .map(|(handle, priority, id)| FilterId::new(ifindex, direction, handle, priority, id))
-                // A failed query does not show that the filter is missing.
-                .and_then(|location| {
-                    if qdisc.guard().has_filter(location).unwrap_or(true) {
-                        Ok(location)
+                // Verify that the filter is attached. If the query fails, assume that it is.
+                .and_then(|filter_id| {
+                    if qdisc.guard().has_filter(filter_id).unwrap_or(true) {
+                        Ok(filter_id)
                     } else {
                         Err(not_found())
                     }
                 });
-            drop((lock, known));
+            drop((lock, registry));
             match attached {
-                Ok(location) => break (qdisc, location),
+                Ok(filter_id) => break (qdisc, filter_id),
                 // The qdisc is missing. The error code depends on the kernel version.
                 Err(e)
                     if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::EINVAL)) && tries < ATTEMPTS =>
@@ -108,19 +110,19 @@ impl Filter {
                     tries += 1;
                     std::thread::sleep(RETRY_DELAY);
                     qdisc.guard().make_qdisc()?;
-                    held = Some(qdisc);
+                    retained_qdisc = Some(qdisc);
                 }
                 Err(e) => return Err(e),
             }
         };
-        let filter = Self { qdisc, location };
+        let filter = Self { qdisc, filter_id };
         // If registration fails, dropping `filter` detaches it.
-        filter.qdisc.guard().register(location)?;
+        filter.qdisc.guard().register(filter_id)?;
         Ok(filter)
     }
 
     pub(super) fn is_detached(&self) -> bool {
-        matches!(self.qdisc.guard().has_filter(self.location), Ok(false))
+        matches!(self.qdisc.guard().has_filter(self.filter_id), Ok(false))
     }
 }
 
@@ -143,6 +145,6 @@ fn attach(program: BorrowedFd<'_>, hook: &bpf_tc_hook) -> io::Result<(u32, u32, 
 impl Drop for Filter {
     fn drop(&mut self) {
         // `drop` cannot report an error.
-        let _ = self.qdisc.guard().remove(self.location);
+        let _ = self.qdisc.guard().remove(self.filter_id);
     }
 }

@@ -9,14 +9,14 @@ use crate::net::Direction;
 const XDP_FLAGS_SKB_MODE: u32 = 1 << 1;
 const XDP_FLAGS_DRV_MODE: u32 = 1 << 2;
 
-/// Without a relative program, this flag attaches before all other programs.
+/// Attaches before a given program, or before all programs if none is given.
 const BPF_F_BEFORE: u32 = 1 << 3;
 
 /// An attached program. Dropping the link detaches it.
 pub(crate) struct Link(OwnedFd);
 
 impl Link {
-    /// A link reports index 0 once it has been detached or its interface has been deleted.
+    /// Returns whether the link was detached or its interface was deleted. In both cases it reports interface index 0.
     pub(super) fn is_detached(&self) -> bool {
         let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", self.0.as_raw_fd()));
         let has_no_interface =
@@ -28,8 +28,8 @@ impl Link {
 impl Drop for Link {
     fn drop(&mut self) {
         // Closing alone would leave the program attached while a newly forked child has the descriptor.
-        // Kernels that cannot detach this kind of link do so on close.
-        // SAFETY: takes the descriptor of a link.
+        // The error is ignored: a kernel that cannot detach this kind of link explicitly detaches it on close.
+        // SAFETY: `self.0` is the open descriptor of a link.
         let _ = unsafe { libbpf_sys::bpf_link_detach(self.0.as_raw_fd()) };
     }
 }
@@ -40,16 +40,19 @@ fn create(program: BorrowedFd<'_>, ifindex: u32, kind: u32, flags: u32) -> io::R
         flags,
         ..Default::default()
     };
-    // SAFETY: a valid program descriptor and options of the size that they state.
+    // SAFETY: `program` is a valid descriptor, and `opts.sz` is the size of `opts`.
     let fd =
         unsafe { libbpf_sys::bpf_link_create(program.as_raw_fd(), ifindex as i32, kind, &raw const opts) };
     // SAFETY: the descriptor is new and has no other owner.
     unsafe { owned_fd(fd) }.map(Link)
 }
 
-/// Attaches with tcx. At egress the program runs first, because an earlier program that ends the chain would
-/// let broadcast templates escape. Later programs still see every copy. At ingress it runs after the other
-/// tcx programs, but before clsact filters and the firewall.
+/// Attaches with tcx.
+///
+/// At egress, our program runs first. Otherwise an earlier program could end the chain, and a broadcast
+/// template (the packet that we clone for each peer) would be sent as it is. Later programs still see every
+/// clone. At ingress, our program runs after the other tcx programs, but before clsact filters and the
+/// firewall.
 pub(super) fn tcx(program: BorrowedFd<'_>, ifindex: u32, direction: Direction) -> io::Result<Link> {
     let (kind, flags) = match direction {
         Direction::Ingress => (libbpf_sys::BPF_TCX_INGRESS, 0),

@@ -42,7 +42,7 @@ pub(crate) fn tc(
     if mechanism != TcMechanism::Clsact {
         match link::tcx(program, ifindex, direction) {
             Ok(fd) => return Ok(Attached::Link(fd)),
-            // EINVAL: an attach type that this kernel does not know.
+            // EINVAL means that this kernel lacks tcx, so fall back to clsact.
             Err(e) if mechanism == TcMechanism::Auto && e.raw_os_error() == Some(libc::EINVAL) => {}
             Err(e) => return Err(attach_error("attach to tcx", &e)),
         }

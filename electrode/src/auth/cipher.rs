@@ -18,7 +18,7 @@ use crate::types::{OpNumber, View};
 pub const PREPARE_OVERHEAD_BYTES: usize = size_of::<Envelope>();
 
 const TAG_BYTES: usize = 16;
-/// The header fields that a Message does not need, which hold its envelope.
+/// The header bytes that hold a Message's nonce and tag. Messages do not otherwise need these fields.
 const MESSAGE_ENVELOPE: Range<usize> = offset_of!(Header, view)..offset_of!(Header, round_tag);
 
 #[derive(Copy, Clone, Default, FromBytes, IntoBytes, Immutable)]
@@ -55,7 +55,7 @@ struct Envelope {
 
 /// Encrypts and decrypts with one [`Key`]. An [`Endpoint`](crate::Endpoint) has its own; clients use this type directly.
 ///
-/// It counts nonces, so it cannot be cloned, and only one side of a `fork` may use it.
+/// A cipher holds a nonce counter. To prevent nonce reuse, it cannot be cloned, and only one side of a `fork` may use it.
 ///
 /// # Examples
 ///
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(&payload, b"hello");
     }
 
-    /// Each new cipher is a process that restarts from the same files.
+    /// Each new cipher simulates a process that restarts from the same files.
     #[test]
     fn e1_nonces_are_unique_across_restarts_and_exhausted_counters() {
         Plant::FixedSalt.assert_violates(|| {

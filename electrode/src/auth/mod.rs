@@ -57,7 +57,8 @@ pub const SECRET_BYTES: usize = 16;
 pub struct Key {
     id: u32,
     secret: Zeroizing<[u8; SECRET_BYTES]>,
-    /// The secret for tags. A key that encrypts derives it, so that a member that expects plaintext accepts no ciphertext.
+    /// The secret for tags. For an encrypting key it differs from `secret`, so a member that expects
+    /// plaintext rejects ciphertext.
     tag_secret: Zeroizing<[u8; SECRET_BYTES]>,
     encrypts: bool,
 }
@@ -90,8 +91,8 @@ impl Key {
         Ok(Self { id, tag_secret: secret.clone(), secret, encrypts: false })
     }
 
-    /// Makes this key [encrypt](self#encryption) as well as authenticate. All its holders must agree on that: each kind rejects the
-    /// other's tags.
+    /// Makes this key [encrypt](self#encryption) as well as authenticate. All holders of the key must use the
+    /// same setting, or they reject each other's tags.
     #[must_use]
     pub fn with_encryption(self) -> Self {
         Self { tag_secret: derive(&self.secret, "encrypt"), encrypts: true, ..self }

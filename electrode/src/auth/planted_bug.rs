@@ -1,4 +1,4 @@
-//! Planted bugs for the encryption rules. They exist only in unit tests.
+//! Deliberate bugs that show that the tests detect violations of the encryption rules. They exist only in unit tests.
 
 use std::cell::Cell;
 
@@ -12,7 +12,7 @@ pub(crate) enum Plant {
     FixedSalt,
     /// E2: a key is forgotten while the kernel log still needs it.
     ForgetKey,
-    /// E3: replies use the member's sending key.
+    /// E3: replies use the member's sending key instead of the key of the client's request.
     ReplyWithOwnKey,
 }
 

@@ -38,11 +38,11 @@ pub struct Opening {
     pub view: View,
     /// The view's leader.
     pub leader: ReplicaId,
-    /// Last op that user space holds: the kernel's tail.
+    /// The last op that user space holds, which becomes the tail of the kernel log.
     pub tail: OpNumber,
     /// Whether more than the tail has changed, so that the configuration and rounds must be reset.
     pub fresh: bool,
-    /// The leader's progress so far.
+    /// The highest op and Commit sequence number received from the leader so far.
     pub heard: LeaderProgress,
 }
 
@@ -64,11 +64,11 @@ pub struct Logged<'a> {
     pub first: OpNumber,
     /// Last op.
     pub last: OpNumber,
-    /// Round tag, for an ack by the caller.
+    /// The Prepare's round tag, which the application echoes if it sends the ack itself.
     pub round_tag: u64,
-    /// Leader epoch, for an ack by the caller.
+    /// The Prepare's leader epoch, which the application echoes if it sends the ack itself.
     pub leader_epoch: Epoch,
-    /// The batch.
+    /// The batch's payload.
     pub payload: &'a [u8],
 }
 
@@ -78,7 +78,7 @@ impl Logged<'_> {
     }
 }
 
-/// A round as the kernel counts it (L1).
+/// The parameters with which the kernel counts the acks of one broadcast (L1).
 #[derive(Copy, Clone, Debug)]
 #[cfg_attr(
     not(any(ebpf, feature = "simulation", test)),
@@ -102,11 +102,11 @@ pub struct RoundSlot {
 /// The conditions that wake user space. The default is none.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wake {
-    /// When this op, or a later one, is logged.
+    /// Wake when this op, or a later one, is logged.
     pub at_op: Option<OpNumber>,
-    /// When a commit number of at least this is seen.
+    /// Wake when the commit number reaches this op.
     pub at_commit: Option<OpNumber>,
-    /// When a round completes.
+    /// Wake when a round completes.
     pub on_quorum: bool,
 }
 

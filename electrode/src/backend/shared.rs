@@ -13,16 +13,16 @@ use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::{self, GateState, GateWord};
 
 const BUSY: u64 = 1 << abi::BUSY_SHIFT;
-/// Zero in these bits is `Frozen` (D1).
+/// The gate word's state bits. Zero means `Frozen` (D1).
 const STATE: u64 = 0b11 << abi::STATE_SHIFT;
 
-/// A word that both sides change.
+/// An atomic word that both the kernel programs and user space modify.
 pub(crate) trait Word {
     fn load(&self, order: Ordering) -> u64;
     fn store(&self, value: u64, order: Ordering);
-    /// Acquires and, on success, releases. `Err` holds the actual value.
+    /// Compares and swaps, with `AcqRel` ordering on success and `Acquire` on failure. `Err` holds the actual value.
     fn cas(&self, expected: u64, new: u64) -> Result<u64, u64>;
-    /// Acquires and releases.
+    /// Applies a bitwise AND, with `AcqRel` ordering.
     fn and(&self, mask: u64);
 }
 
@@ -58,11 +58,11 @@ pub(crate) enum WordId {
     RingOnQuorum,
     /// A peer's match index (L2).
     Acked(ReplicaId),
-    /// The vote word of the round that ends with this op.
+    /// The vote word (ack bitmap) of the round that ends with this op.
     Vote(OpNumber),
 }
 
-/// A published slot as read.
+/// The contents of a published log slot.
 pub(crate) struct Slot<'a> {
     pub epoch: u64,
     pub batch: Logged<'a>,
@@ -84,7 +84,7 @@ pub(crate) trait Log {
 
 /// All memory that an endpoint shares with its programs.
 pub(crate) trait Memory: Log {
-    /// Writes the round's other fields. Its vote word must be invalid.
+    /// Writes all fields of a round except its vote word, which the caller must have invalidated.
     fn write_round(&self, round: &RoundSlot);
 
     /// Returns the number of round slots.
@@ -173,7 +173,7 @@ pub(crate) fn open(memory: &impl Memory, frozen: GateWord, opening: &Opening) {
     memory.word(WordId::Released).store(opening.tail.0, Relaxed);
     memory.word(WordId::Commit).store(0, Relaxed);
     memory.word(WordId::Durable).store(0, Relaxed);
-    // Tagged with the new epoch, so that a stalled program of an older epoch cannot overwrite them.
+    // Tag the leader's progress with the new epoch, so that a stalled program of an older epoch cannot overwrite it.
     let LeaderProgress { op, count } = opening.heard;
     memory.word(WordId::LeaderOp).store(words::tagged(epoch, op), Relaxed);
     memory.word(WordId::LeaderSeq).store(words::tagged(epoch, OpNumber(count)), Relaxed);
@@ -202,7 +202,8 @@ pub(crate) fn release(memory: &impl Memory, op: OpNumber) {
     memory.word(WordId::Released).store(op.0, Release);
 }
 
-/// Invalidates, writes and publishes a round (L1). A program that still votes in the old round fails its CAS.
+/// Invalidates, writes and publishes a round (L1). A program that is still counting an ack for the slot's
+/// previous round fails its CAS.
 pub(crate) fn begin_round(memory: &impl Memory, round: &RoundSlot) {
     let vote = memory.word(WordId::Vote(round.op));
     vote.store(0, Relaxed);

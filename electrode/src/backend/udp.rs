@@ -9,7 +9,7 @@ use crate::auth::Keys;
 use crate::error::Result;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
 
-/// The group that `udp-multicast` sends to; its port is the members' own.
+/// The multicast group that the `udp-multicast` backend sends to, on the same port that the members use for unicast.
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(239, 192, 69, 76);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0, 0x454c, 0x4543);
 
@@ -73,6 +73,7 @@ impl FastPath for Udp {
         0
     }
 
+    /// Returns the leader's progress as seen by the kernel, which sees none.
     fn heard(&self, _: Epoch) -> LeaderProgress {
         LeaderProgress::default()
     }
@@ -85,6 +86,7 @@ impl FastPath for Udp {
         Ok(())
     }
 
+    /// Returns the address to which broadcasts are sent.
     fn carrier(&self) -> Option<SocketAddr> {
         self.multicast
     }
@@ -93,6 +95,7 @@ impl FastPath for Udp {
         if self.multicast.is_some() { targets } else { ReplicaSet::EMPTY }
     }
 
+    /// Returns `None`, because there is no egress program to count broadcasts.
     fn carriers_met(&self) -> Option<u64> {
         None
     }

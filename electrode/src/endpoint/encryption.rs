@@ -1,4 +1,4 @@
-//! Chooses the cipher for each datagram of an endpoint, also while its keys change (E2, E3).
+//! Selects the cipher for each datagram of an endpoint, including during key rotation (E2, E3).
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -34,9 +34,10 @@ impl Ciphers {
 pub(super) struct Encryption {
     members: Ciphers,
     clients: Ciphers,
-    /// E2: replaced ciphers, until the kernel log has been drained.
+    /// The ciphers of replaced keys. They are kept until the kernel log, which may hold their ciphertext, has been drained (E2).
     retired: Vec<Cipher>,
-    /// E3: the key slot of each client's latest request. It exists while clients have two keys, of which at least one encrypts.
+    /// The key slot of each client's latest request, so that the reply uses the same key (E3). `None` unless
+    /// there are two client keys and at least one of them encrypts.
     client_slots: Option<HashMap<SocketAddr, usize>>,
     is_on: bool,
     /// Scratch space for one payload.
@@ -97,12 +98,14 @@ impl Encryption {
         }
     }
 
-    /// Returns whether clients must encrypt with the key that this header names. The cipher then authenticates them.
+    /// Returns whether the client key that `header` selects is an encrypting key. If so, decryption also
+    /// authenticates the client.
     pub fn is_required_of_client(&self, header: &Header) -> bool {
         self.clients.by_slot[header.key_slot()].is_some()
     }
 
-    /// Returns the plaintext of an incoming datagram, and updates its header. Every tag that it needs has been verified.
+    /// Returns the plaintext of an incoming datagram, and updates its header. The caller must have verified
+    /// the datagram's SipHash tag, if it needs one.
     pub fn decrypt<'a>(
         &mut self,
         header: &mut Header,
@@ -133,7 +136,7 @@ impl Encryption {
         Ok(plaintext)
     }
 
-    /// Decrypts a batch of the kernel log, which does not record the key slot.
+    /// Decrypts a batch from the kernel log. It tries every cipher, because the log does not record the key slot.
     pub fn decrypt_logged(&mut self, position: Position, payload: &[u8]) -> Option<&[u8]> {
         let mut ciphers = self.members.by_slot.iter().flatten().chain(&self.retired);
         ciphers
@@ -153,7 +156,7 @@ mod tests {
     use crate::types::{ReplicaId, ReplicaSet, View};
     use crate::wire::Origin;
 
-    /// Key 1 only authenticates.
+    /// Returns a test key. Key 1 only authenticates, and all others also encrypt.
     fn key(id: u32) -> Key {
         let key = Key::new(id, [id as u8; 16]).unwrap();
         if id == 1 { key } else { key.with_encryption() }
@@ -193,11 +196,12 @@ mod tests {
 
     #[test]
     fn e3_reply_uses_key_of_request() {
-        for [sends, accepts] in [[1, 2], [2, 1], [2, 3], [3, 2]] {
+        for [sending_id, secondary_id] in [[1, 2], [2, 1], [2, 3], [3, 2]] {
             Plant::ReplyWithOwnKey.assert_violates(|| {
-                let mut member = Encryption::new(&config(Keys::new(key(sends)).with(key(accepts)).unwrap()));
+                let mut member =
+                    Encryption::new(&config(Keys::new(key(sending_id)).with(key(secondary_id)).unwrap()));
                 member.for_client(address(9)).is_some()
-                    && [sends, accepts].into_iter().all(|id| {
+                    && [sending_id, secondary_id].into_iter().all(|id| {
                         let (key, from) = (key(id).for_clients(), address(id as u16));
                         let (mut client, mut request, mut reply) = (Cipher::new(&key), message(), message());
                         match key.encrypts() {

@@ -1,4 +1,5 @@
-//! The gate: freeze, drain, open (U1, U2, U6).
+//! The gate, which enables and freezes the kernel fast path. A view change freezes it, drains the kernel log
+//! and reopens it (U1, U2, U6).
 
 use super::{Endpoint, Event, Leader};
 use crate::backend::Opening;
@@ -36,7 +37,7 @@ impl GateControl {
         self.epoch
     }
 
-    /// Refuses the operation `what` unless the gate is in `state`.
+    /// Returns an error that names the operation `what` unless the gate is in `state`.
     pub fn require(&self, state: GateState, what: &'static str) -> Result<()> {
         if self.state == state { Ok(()) } else { Err(self.role_error(what, role_names(state).0)) }
     }
@@ -46,7 +47,7 @@ impl GateControl {
     }
 }
 
-/// Returns a state's wording in [`Error::Role`], as the required and as the actual state.
+/// Returns how [`Error::Role`] describes a state: first as the required state, then as the actual one.
 fn role_names(state: GateState) -> (&'static str, &'static str) {
     match state {
         GateState::Frozen => ("be frozen", "frozen"),
@@ -82,10 +83,10 @@ impl Gate<'_> {
     ///
     /// # Errors
     ///
-    /// [`Error::NotKept`] if `f` does not confirm an [`Event::Keep`].
+    /// [`Error::NotKept`] if `f` does not confirm a request to persist entries ([`Event::Keep`]).
     pub fn freeze(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<OpNumber> {
         let endpoint = &mut *self.0;
-        // L14: another member may become leader after the freeze.
+        // L14: stop serving cached reads, because another member may become leader after the freeze.
         endpoint.clear_read_cache();
         endpoint.path.freeze()?;
         endpoint.drain(f)?;

@@ -1,4 +1,5 @@
-//! The leader's rounds in flight. Only the recount in this module completes a round (L4).
+//! The leader's broadcasts that await a quorum, called rounds. A round completes only after user space has
+//! recounted its acks (L4).
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -86,7 +87,7 @@ impl<P: FastPath + ?Sized> KernelAcks for P {
 
 struct InFlight {
     round: Round,
-    /// Votes that arrived in user space.
+    /// The peers whose acks were received in user space rather than counted by the kernel.
     votes: ReplicaSet,
 }
 
@@ -156,7 +157,7 @@ impl Leader {
         self.sent
     }
 
-    /// Records an ack that passed L2's checks in user space.
+    /// Records an ack that user space has received and validated (L2).
     pub fn on_ack(&mut self, peer: ReplicaId, header: &Header) {
         self.ack_arrived = true;
         if header.last() > self.sent {

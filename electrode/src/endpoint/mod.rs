@@ -125,8 +125,9 @@ pub enum Event<'a> {
         sender: Option<ReplicaId>,
         /// The sender's incarnation.
         incarnation: u32,
-        /// Whether this member's message is neither replayed nor overtaken by a newer one (U9). It can be
-        /// from the expected incarnation or from a later, unknown one. In the latter case it does not prove
+        /// Whether the message is from a member, and is neither a replay nor older than one already received (U9).
+        ///
+        /// A message from an incarnation later than the expected one can also be fresh, but does not prove
         /// that the sender is alive. If `sender` is `None`, this can be true only for a new member that is
         /// not listed yet ([`EndpointConfig::may_grow`]).
         fresh: bool,
@@ -223,7 +224,8 @@ pub struct Endpoint {
     monitor: PathMonitor,
     read_cache: CacheIndex,
     encryption: Encryption,
-    /// Counted across polls, because an unbatched socket needs many polls for one burst.
+    /// The number of events delivered since the last wait. It spans polls, because an unbatched socket needs
+    /// many polls for one burst.
     events_since_wait: usize,
     /// The time at which clsact filters left by a previous incarnation stop acknowledging (D4).
     orphaned_filters_expiry_ns: u64,
@@ -289,7 +291,7 @@ impl Endpoint {
         self.config.client_keys.is_some()
     }
 
-    /// The largest Prepare that stays within [`Self::payload_bytes_max`] if a rotation enables encryption.
+    /// Returns the maximum payload length of a Prepare, leaving room for encryption in case a key rotation enables it.
     pub(crate) fn prepare_bytes_max(&self) -> usize {
         self.payload_bytes_max - self.config.keys.as_ref().map_or(0, |_| PREPARE_OVERHEAD_BYTES)
     }
@@ -301,8 +303,8 @@ impl Endpoint {
         self.leader.acked(&*self.path, peer)
     }
 
-    /// Returns whether the kernel logs a follower's Prepares until the next poll. Otherwise they arrive on
-    /// the socket and wake the process.
+    /// Returns whether the kernel logs a follower's Prepares and holds them for the next poll. Otherwise they
+    /// arrive on the socket and wake the process.
     pub fn logs_in_kernel(&self) -> bool {
         self.path.appends()
     }
@@ -338,7 +340,7 @@ impl Endpoint {
         Ok(events)
     }
 
-    /// Planted bugs are compiled out without the feature `simulation`.
+    /// Returns the enabled planted bugs. They are compiled out without the feature `simulation`.
     fn planted_bugs(&self) -> Plants {
         if cfg!(feature = "simulation") { self.planted_bugs } else { Plants::default() }
     }

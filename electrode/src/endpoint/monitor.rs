@@ -50,9 +50,9 @@ impl PathMonitor {
     pub(super) fn refresh_mtu(&mut self, config: &EndpointConfig) {
         let Some(mtu) = &self.mtu else { return };
         // A member without a route receives nothing, so it sets no limit.
-        let known =
+        let min_mtu =
             self.peers(config).iter().filter_map(|peer| mtu.to(config.members[peer.index()]).ok()).min();
-        self.payload_bytes = config.jumbo_room(known.unwrap_or(1500));
+        self.payload_bytes = config.jumbo_room(min_mtu.unwrap_or(1500));
     }
 
     /// Returns the targets that need `payload` in fragments, and the size of a fragment.
@@ -67,10 +67,10 @@ impl PathMonitor {
 impl Endpoint {
     /// Sets the members that have left the group, replacing the previous set.
     ///
-    /// Broadcasts, retransmissions and quorum reads skip them from now on, so their addresses are not resolved
-    /// either, and their path MTU no longer counts. [`Endpoint::send_message`] and [`Endpoint::send_to_member`]
-    /// still reach them. Their own requests get a response until you [expect](Endpoint::expect_incarnation)
-    /// incarnation 0 from them.
+    /// Broadcasts, retransmissions and quorum reads skip removed members, so they cause no neighbour
+    /// resolution, and their path MTU is ignored. [`Endpoint::send_message`] and [`Endpoint::send_to_member`]
+    /// still reach them. To stop responding to their requests as well, call [`Endpoint::expect_incarnation`]
+    /// with incarnation 0.
     pub fn set_removed(&mut self, removed: ReplicaSet) {
         if self.monitor.removed != removed {
             self.queue_gso_batch();
@@ -85,9 +85,13 @@ impl Endpoint {
     /// fast path.
     #[doc(alias = "path_mtu")]
     pub fn path_payload_bytes(&self) -> usize {
-        let known = self.monitor.payload_bytes.min(self.payload_bytes_max);
+        let path_limit = self.monitor.payload_bytes.min(self.payload_bytes_max);
         let (black_holes, bytes) = self.monitor.black_holes;
-        if black_holes.difference(self.monitor.removed).is_empty() { known } else { known.min(bytes) }
+        if black_holes.difference(self.monitor.removed).is_empty() {
+            path_limit
+        } else {
+            path_limit.min(bytes)
+        }
     }
 
     /// Sets the members behind a path MTU black hole, replacing the previous set.
@@ -107,7 +111,7 @@ impl Endpoint {
             self.monitor.check_at_ns = now + CHECK_INTERVAL_NS;
             self.monitor.refresh_mtu(&self.config);
             self.check_bypass();
-            // A simulated network has no filters.
+            // Skip this in a simulation, which has no TC filters that could intercept broadcasts.
             if self.poller.is_some() {
                 self.sender.probe_filters();
             }

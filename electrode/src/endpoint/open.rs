@@ -72,7 +72,8 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// Opens on the interface that `find` returns. `log` is validated if the kernel will log.
+    /// Opens an endpoint on the interface that `find` returns. `log` is the pinned log's directory, which is
+    /// checked if the kernel will log Prepares.
     fn open_on(
         config: EndpointConfig,
         log: Option<&Path>,
@@ -80,17 +81,17 @@ impl Endpoint {
     ) -> Result<Self> {
         config.validate()?;
         let addr = config.addr();
-        let calls = match config.backend {
+        let syscall_mode = match config.backend {
             Backend::Udp(UdpSend::Sendto) => SyscallMode::Single,
             _ => SyscallMode::Batched,
         };
-        let mut socket = bind(addr, calls)?;
+        let mut socket = bind(addr, syscall_mode)?;
         let interface = find(&config)?;
         let capacity = config.payload_room(interface.mtu as usize);
         let payload_bytes_max = config.payload_bytes_max.unwrap_or(capacity);
         let monitor = PathMonitor::open(&config)?;
 
-        // This must precede attaching our own filters.
+        // Look for orphaned filters before attaching our own, which would be mistaken for them.
         let orphaned_filters_expiry_ns = orphaned_filters_expiry_ns();
         // An unusable log directory is a configuration error, and no reason to fall back to UDP.
         let mut may_fall_back = config.backend == Backend::Auto;
@@ -192,15 +193,15 @@ impl Endpoint {
 }
 
 /// Binds a socket. Retries while an IPv6 address is tentative, during duplicate address detection.
-fn bind(addr: SocketAddr, calls: SyscallMode) -> Result<BatchSocket> {
-    const TENTATIVE: Duration = Duration::from_secs(3);
+fn bind(addr: SocketAddr, syscall_mode: SyscallMode) -> Result<BatchSocket> {
+    const DAD_TIMEOUT: Duration = Duration::from_secs(3);
     let start = Instant::now();
     loop {
-        match BatchSocket::bind(addr, calls) {
+        match BatchSocket::bind(addr, syscall_mode) {
             Err(e)
                 if e.kind() == io::ErrorKind::AddrNotAvailable
                     && addr.is_ipv6()
-                    && start.elapsed() < TENTATIVE
+                    && start.elapsed() < DAD_TIMEOUT
                     && interfaces_with_address(addr.ip()).is_ok_and(|holders| !holders.is_empty()) =>
             {
                 std::thread::sleep(Duration::from_millis(50));
@@ -406,7 +407,7 @@ mod tests {
         for (id, hook, expected) in [(0, Hook::Auto, ("tc", 0)), (1, Hook::Xdp, ("xdp", 1))] {
             let mut config = EndpointConfig::new(members.clone(), ReplicaId(id));
             (config.backend, config.hook) = (Backend::Ebpf, hook);
-            // A veth has native XDP, and without its kind it looks like hardware.
+            // A veth supports native XDP, so clearing its link kind makes it look like a physical NIC.
             let nic = |config: &_| Ok(Interface { kind: None, ..Interface::for_endpoint(config)? });
             let open = || {
                 let endpoint = Endpoint::open_on(config, None, nic).unwrap();
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn gro_is_never_enabled_before_a_program() {
+    fn gro_is_disabled_if_it_would_precede_ingress_program() {
         for hook in [Hook::Tc, Hook::XdpGeneric] {
             assert!(!may_enable_gro(hook.name(), true), "{hook:?}");
             assert!(may_enable_gro(hook.name(), false), "{hook:?}");

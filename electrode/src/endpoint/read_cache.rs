@@ -7,7 +7,7 @@ use super::Endpoint;
 use crate::backend::CacheTable;
 use crate::read_cache::{CacheEntry, ClientHash, Query, slots};
 
-/// Buckets of the index by cache key.
+/// The number of hash buckets in the index from cache keys to slots.
 const BUCKETS: usize = 4096;
 
 /// The cache key and expiry time of a cached response.
@@ -20,8 +20,8 @@ pub struct Validity {
     pub until: Option<u64>,
 }
 
-/// Refreshes a cache entry: appends the current response to a query and returns its cache key, or `None` to
-/// drop the entry.
+/// A callback that refreshes a cache entry. Given the query, it appends the current response to the buffer
+/// and returns the response's cache key and expiry. Returning `None` drops the entry.
 pub type Refresh<'a> = dyn FnMut(&[u8], &mut Vec<u8>) -> Option<Validity> + 'a;
 
 /// The user-space index of the kernel's entries.
@@ -65,8 +65,8 @@ pub struct ReadCache<'a> {
 }
 
 impl Endpoint {
-    /// Returns the kernel read cache, or `None` if it is unavailable or disabled
-    /// ([`crate::config::EndpointConfig::answers`]), or while a key encrypts.
+    /// Returns the kernel read cache, or `None` if it is unavailable, its size
+    /// ([`crate::config::EndpointConfig::answers`]) is 0, or encryption is enabled.
     pub fn read_cache(&mut self) -> Option<ReadCache<'_>> {
         let kernel = self.path.answering().filter(|_| !self.encryption.is_on())?;
         Some(ReadCache { index: &mut self.read_cache, kernel })
@@ -115,13 +115,14 @@ impl ReadCache<'_> {
         self.kernel.admit(client);
     }
 
-    /// Caches `response` for `request`. Returns `true` if the query had neither an existing slot nor a free one.
+    /// Caches `response` for `request`. Returns `true` if other queries occupied both of its candidate slots.
     ///
-    /// In that case it evicts a colliding entry that had no hit since the last eviction scan. If there is
-    /// none, the next insertion evicts one.
+    /// In that case it evicts one of them that had no hit since it was last considered for eviction. If both
+    /// had hits, their hit flags are cleared and the response is not cached.
     pub fn insert(&mut self, request: &[u8], response: &[u8], validity: Validity) -> bool {
         let Some(query) = Query::of_any(request) else { return false };
         let Some(encoded) = CacheEntry::new(self.kernel.seed(), &query, response) else { return false };
+        // `places` is the number of slots in the kernel table.
         self.index.allocate(self.kernel.places());
         let candidates = slots(encoded.hash, self.kernel.places());
         let has_query = |slot: &u32| {

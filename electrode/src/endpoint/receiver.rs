@@ -37,7 +37,7 @@ pub(super) struct Receiver {
     is_log_pinned: bool,
     /// The caller has yet to persist some delivered entries.
     must_persist: bool,
-    /// U8: this poll has frozen the kernel in order to append in user space.
+    /// Whether this poll has frozen the kernel log in order to append in user space (U8).
     owns_log: bool,
 }
 
@@ -76,7 +76,7 @@ impl Endpoint {
         while taken < budget {
             let received = self.receive_batch(f)?;
             taken += received.datagrams;
-            // U8: while the kernel is frozen, Prepares arrive on the socket, so read until it is empty.
+            // U8: while the kernel log is frozen, Prepares arrive on the socket, so read until the socket is empty.
             if received.datagrams == 0 || !(received.more || self.receiver.owns_log) {
                 break;
             }
@@ -84,14 +84,14 @@ impl Endpoint {
         self.close_gap(f)?;
         self.persist(f)?;
         if self.receiver.owns_log {
-            // U8: the kernel appends again. Prepares that are still in the socket wait for the next poll.
+            // U8: hand the log back to the kernel. Prepares that are still in the socket wait for the next poll.
             self.reopen(false)?;
         }
         self.send_acks();
         Ok(())
     }
 
-    /// Reports a commit number that is new since the gate opened (F10), and a new gap.
+    /// Reports the commit number if it has advanced (F10), and any unreported gap in the log.
     pub(super) fn report_commit_and_gap(&mut self, f: &mut dyn FnMut(Event<'_>)) {
         let Receiver { follower, commit_reported, .. } = &mut self.receiver;
         follower.commit = follower.commit.max(self.path.commit_seen(self.gate.epoch()));
@@ -144,7 +144,8 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Has the caller persist the delivered entries. This must precede any ack, slot reuse or new epoch.
+    /// Asks the caller, through `Event::Keep`, to persist the delivered entries. This must precede any ack,
+    /// slot reuse or new epoch.
     pub(super) fn persist(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
         if !std::mem::take(&mut self.receiver.must_persist) {
             return Ok(());
@@ -252,7 +253,7 @@ impl Endpoint {
             }
             let (incarnation, seq) = (header.incarnation.get(), header.round_tag.get());
             if sender.is_some() && seq >> OP_BITS != 0 {
-                // Messages share their sequence numbers with Commits, which must fit in a tagged word (U9).
+                // Messages and Commits share one sequence, and the kernel stores its numbers in 48 bits (U9).
                 self.stats.count_refused(Verdict::PassMalformed);
                 return Ok(());
             }
@@ -325,7 +326,8 @@ impl Endpoint {
         }
     }
 
-    /// In a group that may grow, an unlisted sender can be a member, and has to authenticate as one.
+    /// Returns whether the header claims to be from a client. In a group that may grow, an unlisted sender
+    /// can be a new member, and must authenticate as a member.
     fn is_from_client(&self, header: &Header) -> bool {
         usize::from(header.sender)
             >= if self.config.may_grow { MEMBERS_MAX } else { self.config.members.len() }
@@ -335,7 +337,7 @@ impl Endpoint {
         self.config.members.get(member.index()).is_some_and(|addr| rules::same_address(*addr, from))
     }
 
-    /// F4: rejects our own reflected packets, and checks the tags of members and clients that have keys.
+    /// Rejects packets that claim to be from this member, and verifies the authentication tag if the sender needs one (F4).
     fn authenticate(&self, header: &Header, payload: &[u8]) -> std::result::Result<(), Verdict> {
         if self.is_from_client(header) {
             let keys =
@@ -348,7 +350,8 @@ impl Endpoint {
         self.config.keys.as_ref().map_or(Ok(()), |keys| keys.admit(self.config.me, header, payload))
     }
 
-    /// Checks F2 to F4 and L2, and records the leader's commit number and heartbeat.
+    /// Validates a packet's view and sender and the gate's state (F2 to F4, L2). Also records the leader's
+    /// commit number and heartbeat.
     fn admit(
         &mut self,
         kind: Kind,
@@ -385,6 +388,7 @@ impl Endpoint {
         } else {
             rules::admit_leader(self.gate.leader(), members, expected, header, from)?;
             self.receiver.follower.commit = self.receiver.follower.commit.max(header.commit());
+            // Include the highest op and sequence number that the kernel has received from the leader.
             self.receiver.replay.merge(self.path.heard(self.gate.epoch()));
             if self.receiver.replay.is_new_from_leader(header) {
                 self.receiver.last_leader_ns = self.clock.now_ns();
@@ -397,7 +401,7 @@ impl Endpoint {
         self.drain(f)?;
         if self.receiver.follower.on_prepare(header, payload) == Arrival::Next {
             self.acquire_log(f)?;
-            // The kernel may have logged it between the check and the freeze.
+            // Check again: the kernel may have logged this batch between the first check and the freeze.
             if self.receiver.follower.on_prepare(header, payload) == Arrival::Next {
                 self.append(header, payload, f);
             }
@@ -434,7 +438,7 @@ impl Endpoint {
             return Ok(());
         }
         self.drain(f)?;
-        while let Some((header, payload)) = self.receiver.follower.next_early() {
+        while let Some((header, payload)) = self.receiver.follower.take_next_buffered() {
             self.acquire_log(f)?;
             if header.first() == self.receiver.follower.last_op.next() {
                 self.append(&header, &payload, f);
@@ -443,13 +447,13 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Takes the next range of missing ops after the first one, which [`Event::Gap`] reports. Each is returned once. Reporting
-    /// them to the leader after a poll lets it repair all losses in one round trip.
+    /// Takes the next gap in the log beyond the first gap, which [`Event::Gap`] reports. Each gap is returned
+    /// once. Reporting all gaps to the leader after a poll lets the leader repair them in one round trip.
     pub fn take_later_gap(&mut self) -> Option<std::ops::RangeInclusive<OpNumber>> {
         self.receiver.follower.take_later_gap()
     }
 
-    /// Returns the last op delivered in [`Event::Logged`], or the op with which the gate was opened since.
+    /// Returns the last op delivered in [`Event::Logged`], or the gate's starting op if the gate was reopened later.
     pub fn last_op(&self) -> OpNumber {
         self.receiver.follower.last_op
     }
@@ -518,7 +522,8 @@ impl Endpoint {
         self.receiver.follower.make_durable(op);
         self.publish_durable();
         if !self.receiver.last_batch.is_in_view(self.gate.view()) {
-            // There is no Prepare of this view to echo yet. The leader's resend will be acknowledged as a durable duplicate (F8).
+            // An ack must echo fields of a Prepare, and none has arrived in this view. The ack is sent when
+            // the leader retransmits (F8).
             return Ok(());
         }
         let ack =
@@ -543,7 +548,7 @@ impl Endpoint {
         }
     }
 
-    /// F10, U9: copies the kernel's commit number and replay state, which end with the epoch.
+    /// Copies the kernel's commit number and replay protection state, because a new epoch resets them (F10, U9).
     pub(super) fn save_kernel_progress(&mut self) {
         self.receiver.follower.commit =
             self.receiver.follower.commit.max(self.path.commit_seen(self.gate.epoch()));

@@ -33,13 +33,14 @@ use crate::words::GateState;
 /// A burst stops growing at this many Prepares, which limits how many ops one lost ack delays.
 const BURST_MAX: usize = 16;
 
-/// The ranges of one broadcast in the socket's arena: the template and the unicast version. Either may be empty.
-type Staged = [Range<usize>; 2];
+/// The byte ranges of one broadcast in the socket's send buffer: the template, which the egress program
+/// copies to peers, and the unicast version. Either may be empty.
+type StagedRanges = [Range<usize>; 2];
 
 /// Consecutive Prepares in one flush that share an ack.
 struct Burst {
-    /// The last Prepare.
-    staged: Staged,
+    /// The location of the burst's last Prepare in the send buffer.
+    staged: StagedRanges,
     last: OpNumber,
     targets: ReplicaSet,
     count: usize,
@@ -53,7 +54,8 @@ pub(super) struct Sender {
     gso: GsoBatch,
     /// U9: the number of Commits and messages sent in this incarnation.
     sequence: u64,
-    /// Messages to members are not coalesced, because each gets a departure time (`bpf/src/pace.h`).
+    /// Whether pacing is on. Messages to members are then not coalesced, because each gets its own departure
+    /// time (`bpf/src/pace.h`).
     is_paced: bool,
 }
 
@@ -140,9 +142,9 @@ impl Endpoint {
         uses_template
     }
 
-    /// Adds `count` Prepares to the burst, of which `staged` is the last. The previous Prepare then needs no
-    /// ack of its own, provided that all its targets also get these.
-    fn join_burst(&mut self, round: &Round, mut count: usize, staged: Staged) {
+    /// Adds `count` Prepares to the burst; `staged` locates the last of them. The burst's previous Prepare
+    /// then needs no ack of its own, provided that all its targets also receive the new Prepares.
+    fn join_burst(&mut self, round: &Round, mut count: usize, staged: StagedRanges) {
         if let Some(previous) = self.sender.burst.take()
             && !round.independent
             && previous.count < BURST_MAX
@@ -333,7 +335,7 @@ impl Endpoint {
 
     /// Queues a broadcast template for the targets that it reaches, and unicasts for the rest. A unicast
     /// makes the stack resolve the neighbour (L7), and fragment the packet if needed.
-    fn queue_broadcast(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Staged {
+    fn queue_broadcast(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> StagedRanges {
         self.queue_gso_batch();
         let targets = targets.intersection(self.monitor.peers(&self.config));
         let Some((to, reached)) = self.template_for(targets, max_payload_len(datagrams)) else {
@@ -342,6 +344,7 @@ impl Endpoint {
         let packet = self.stage_packet(datagrams, reached);
         self.socket.queue_gso_batch(&packet.all, packet.segment_len, to);
         self.sender.templates.add_sent(datagrams.len() - 1);
+        // `carriers` counts broadcast templates, and `carried` the copies to be made from them.
         self.stats.carriers += datagrams.len() as u64;
         self.stats.carried += (datagrams.len() * reached.len()) as u64;
         [packet.last, self.queue_unicast(datagrams, targets.difference(reached))]
@@ -358,15 +361,16 @@ impl Endpoint {
         (reached.len() > 1 && self.sender.templates.may_send()).then_some((to, reached))
     }
 
-    /// Queues a unicast of one shared packet to each target, and returns the range of its last datagram. It
-    /// cannot be shared with a template, because the egress program copies to every member in the header's
-    /// `targets`.
+    /// Stages one packet, queues a unicast of it to each target, and returns the range of its last datagram.
+    ///
+    /// A broadcast template cannot reuse this packet, because the egress program copies a template to every
+    /// member in the header's `targets`.
     pub(super) fn queue_unicast(
         &mut self,
         datagrams: &[Datagram<'_>],
         mut targets: ReplicaSet,
     ) -> Range<usize> {
-        // GSO batches always fit the path MTU.
+        // Only a single datagram can need fragmenting, because the segments of a GSO batch always fit the path MTU.
         if let [(header, payload)] = datagrams {
             let (black_holes, bytes) = self.monitor.too_long_for(payload, targets);
             if !black_holes.is_empty() {
@@ -412,6 +416,7 @@ impl Endpoint {
             self.socket.flush().map_err(Error::io("sendmmsg"))?;
             self.sender.refusals.on_flush(&self.config.members, self.socket.refused());
             self.collect_missed();
+            // Detect templates that did not reach the egress program.
             if let Some(seen) = self.path.carriers_met() {
                 self.stats.carriers_lost += self.sender.templates.on_flush(seen);
             }

@@ -1,4 +1,5 @@
-//! Waiting for events, by busy-polling or by arming the doorbells and sleeping.
+//! Waiting for events, by busy-polling or by sleeping. Before it sleeps, the endpoint arms the doorbells:
+//! shared words that ask the kernel programs for a wake-up.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -11,8 +12,8 @@ use crate::error::{Error, Result};
 use crate::sys::Poller;
 use crate::words::GateState;
 
-/// The most events per wake-up at which busy-polling pays off without kernel acks. Under higher load,
-/// sleeping builds larger batches, which saves wake-ups of followers.
+/// Without kernel acks, the endpoint busy-polls only if it handled at most this many events since the last
+/// wait. Under higher load, sleeping builds larger batches, so followers wake less often.
 const BUSY_POLL_EVENTS_MAX: usize = 4;
 
 /// The wake policy of a sleeping follower. A datagram on the socket always wakes it.
@@ -20,7 +21,7 @@ const BUSY_POLL_EVENTS_MAX: usize = 4;
 pub enum WakePolicy {
     /// Wakes as soon as the kernel logs an op or learns of a commit.
     Eager,
-    /// Wakes once this many ops are logged or a gap is filled. Commits and fewer ops wait for the timeout.
+    /// Wakes once this many ops are logged or a gap is filled. Smaller batches and commits are seen only when the wait times out.
     Batch(u64),
 }
 
@@ -69,7 +70,8 @@ impl Endpoint {
                     },
                     WakePolicy::Batch(ops) => {
                         let threshold = crate::types::OpNumber(self.last_op().0 + ops);
-                        // Buffered batches wait for the gap's last op. Waking earlier would cost more than it saves.
+                        // If batches are buffered behind a gap, wake once the whole gap is filled. Waking
+                        // earlier would cost more than it saves.
                         let threshold = self
                             .receiver
                             .follower()
@@ -86,7 +88,7 @@ impl Endpoint {
         }
         self.path.arm(wake);
         // Earlier changes did not ring the doorbell, so check once more.
-        let due = match self.gate.state() {
+        let has_pending = match self.gate.state() {
             GateState::Lead => self.leader.would_complete(&*self.path),
             _ => {
                 let tail = self.path.tail();
@@ -94,10 +96,10 @@ impl Endpoint {
                     || wake.at_commit.is_some_and(|op| self.path.commit_seen(self.gate.epoch()) >= op)
             }
         };
-        if due {
+        if has_pending {
             self.path.disarm();
         }
-        !due
+        !has_pending
     }
 
     /// Disarms the doorbells that [`Endpoint::arm`] armed.

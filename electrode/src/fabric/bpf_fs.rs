@@ -17,10 +17,10 @@ pub struct BpfFs(OwnedFd);
 impl BpfFs {
     /// Creates the file system. Needs CAP_SYS_ADMIN.
     pub fn new() -> io::Result<Self> {
-        // SAFETY: a static name.
+        // SAFETY: the only pointer is to a static C string.
         let context = descriptor(unsafe { libc::syscall(libc::SYS_fsopen, c"bpf".as_ptr(), 1) })?;
         let (null, context_fd) = (std::ptr::null::<u8>(), context.as_raw_fd());
-        // SAFETY: an open descriptor, and a command that takes nothing else.
+        // SAFETY: `context_fd` is open, and this command takes no key or value.
         checked(unsafe {
             libc::syscall(libc::SYS_fsconfig, context_fd, FSCONFIG_CMD_CREATE, null, null, 0)
         })?;

@@ -1,7 +1,7 @@
-//! Builds a fabric: first the namespaces, then the veth pairs between them, then the addresses.
+//! Builds a fabric of virtual hosts: first the namespaces, then the veth pairs between them, then the addresses.
 //!
 //! One short-lived thread enters each new namespace and opens a netlink socket there. A socket stays in its
-//! namespace, so the thread can then configure all of them without moving again.
+//! namespace, so the thread can then configure every namespace without entering it again.
 
 use std::io;
 use std::path::Path;
@@ -105,7 +105,8 @@ fn switch_namespace() -> Result<(NetNs, Netlink), FabricError> {
     Ok((netns, Netlink::open()?))
 }
 
-/// Sets a sysctl in this thread's namespace, if it exists. Those of IPv6 and bridge netfilter need their modules.
+/// Sets a sysctl in this thread's namespace. Ignores a missing sysctl, because the IPv6 and bridge netfilter
+/// modules may not be loaded.
 fn set_sysctl(name: &str, value: &str) -> Result<(), FabricError> {
     let path = Path::new("/proc/sys").join(name);
     match std::fs::write(&path, value) {

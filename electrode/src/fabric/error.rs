@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// Why virtual hosts could not be made or changed.
+/// An error from creating or changing virtual hosts.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FabricError {

@@ -1,8 +1,9 @@
 //! Fault injection on a fabric's links: one-way partitions, loss, duplication, and delay with reordering.
 //!
-//! Many kernels lack netem, so a program on the switch's ports decides at random for each frame
-//! (`bpf/src/faults.bpf.c`). It redirects delayed frames through a separate veth pair to a thread, while
-//! later frames overtake them. The programs under test are on the hosts' interfaces and see only the effects.
+//! Many kernels lack netem, so an eBPF program on the switch's ports picks a random fault for each frame
+//! (`bpf/src/faults.bpf.c`). To delay a frame, the program redirects it through a separate veth pair to a
+//! thread, so that later frames overtake it. The programs under test are on the hosts' interfaces and see
+//! only the effects.
 //!
 //! ```no_run
 //! use electrode::fabric::{Fabric, FabricConfig, LinkFaults};
@@ -25,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::delay::DelayRange;
-use self::object::Object;
+use self::object::FaultPrograms;
 use super::relay::RelayThread;
 use super::{Fabric, FabricError, netlink, port_name};
 use crate::attach::{self, Attached};
@@ -58,11 +59,11 @@ pub struct LinkFaults {
 pub struct FaultCounts {
     /// Frames forwarded without delay.
     pub passed: u64,
-    /// Frames dropped by a cut.
+    /// Frames dropped by a partition ([`LinkFaults::cut`]).
     pub cut: u64,
     /// Frames dropped at random.
     pub lost: u64,
-    /// Copies made.
+    /// Frames duplicated.
     pub duplicated: u64,
     /// Frames delayed, excluding copies.
     pub delayed: u64,
@@ -70,13 +71,13 @@ pub struct FaultCounts {
     pub released: u64,
 }
 
-/// A fabric's fault injector. It starts without faults, and dropping it ends them all.
+/// A fabric's fault injector. No faults are active at first, and dropping the injector removes all faults.
 ///
 /// It keeps the switch's namespace alive, so drop it before the fabric, or soon after.
 pub struct Faults {
     // Drop order matters: the programs must stop redirecting frames before the delay thread ends.
     _attached: Vec<Attached>,
-    object: Object,
+    object: FaultPrograms,
     delay: Arc<DelayRange>,
     _delay_thread: RelayThread,
     hosts: usize,
@@ -101,13 +102,13 @@ impl Fabric {
                 "fault injection on {hosts} hosts: at most {FAULT_HOSTS_MAX} are supported"
             )));
         }
-        self.switch.run(|| Faults::prepare(hosts, self.config.mtu))?
+        self.switch.run(|| Faults::install(hosts, self.config.mtu))?
     }
 }
 
 impl Faults {
-    /// Must run in the switch's namespace.
-    fn prepare(hosts: usize, mtu: Option<u32>) -> Result<Self, FabricError> {
+    /// Attaches the programs and starts the delay thread. Must run in the switch's namespace.
+    fn install(hosts: usize, mtu: Option<u32>) -> Result<Self, FabricError> {
         let netlink = netlink::Netlink::open()?;
         netlink.add_pair(DELAY_VETH, mtu)?;
         // With offload, frames would reach the delay thread with incomplete checksums.
@@ -118,7 +119,7 @@ impl Faults {
         let (delay_in, delay_out) = (delay_in?, delay_out?);
         super::await_link(0, || Ok(netlink.is_up(DELAY_VETH[0])? && netlink.is_up(DELAY_VETH[1])?))?;
 
-        let object = Object::load(delay_in)?;
+        let object = FaultPrograms::load(delay_in)?;
         let delay = Arc::new(DelayRange::new(DEFAULT_DELAY));
         let delay_thread = delay::start(delay_out, Arc::clone(&delay))?;
         let mut attached =

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use self::port::{FRAME_BYTES_MAX, Port, VNET_HEADER_BYTES};
 use self::uplink::Uplink;
 use super::netlink::Netlink;
-use super::relay::{self, RelayThread, STOP_CHECK};
+use super::relay::{self, RelayThread, STOP_CHECK_INTERVAL};
 use super::{Fabric, FabricError, port_name};
 
 /// Frames read from one port before the relay turns to the next.
@@ -64,11 +64,11 @@ pub struct EmulatedLinks {
     relay: Option<RelayThread>,
 }
 
-// Only `drop` uses the thread handle. Released types that hold the links are unwind safe.
+// Released types that contain `EmulatedLinks` must stay unwind safe. This holds because only `drop` uses the thread handle.
 impl std::panic::UnwindSafe for EmulatedLinks {}
 impl std::panic::RefUnwindSafe for EmulatedLinks {}
 
-// The released API includes this impl.
+// The field would be dropped anyway. This impl remains because it is part of the released API.
 impl Drop for EmulatedLinks {
     fn drop(&mut self) {
         self.relay = None;
@@ -89,8 +89,9 @@ impl Fabric {
     /// Applies `profile` to the traffic among the first `hosts` hosts. The remaining hosts still reach every host
     /// directly, which suits a load generator.
     ///
-    /// With loss or a rate limit, the hosts segment their GSO batches from now on ([`Fabric::disable_gso`]), so that both
-    /// apply to single packets. Run one emulation per fabric at a time, and do not combine it with fault injection.
+    /// If the profile has loss or a rate limit, this also calls [`Fabric::disable_gso`] for these hosts, so
+    /// that packets are dropped and paced individually. Run one emulation per fabric at a time, and do not
+    /// combine it with fault injection.
     pub fn emulate_links(&self, hosts: usize, profile: LinkProfile) -> Result<EmulatedLinks, FabricError> {
         profile.check()?;
         self.check_host(hosts.saturating_sub(1))?;
@@ -124,20 +125,20 @@ impl Fabric {
 
 fn run(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
     let delay = profile.rtt / 2;
-    // Frames that are due within 1 % of the delay share a wake-up.
+    // Sleep 1 % of the delay longer than necessary, so that one wake-up delivers several frames.
     let slack = delay / 100;
     prioritize_thread();
     let mut uplinks: Vec<_> = (0..ports.len()).map(|i| Uplink::new(profile, i as u64)).collect();
     let mut buffer = vec![0; FRAME_BYTES_MAX];
     while !stop.load(Ordering::Relaxed) {
-        let polled = Instant::now();
+        let polled_at = Instant::now();
         let mut backlog = false;
         for (from, uplink) in uplinks.iter_mut().enumerate() {
             let mut read = 0;
             while read < BURST
-                && let Some((frame, sent)) = ports[from].receive(&mut buffer)
+                && let Some((frame, sent_at)) = ports[from].receive(&mut buffer)
             {
-                uplink.push(frame, frame.len() - VNET_HEADER_BYTES, sent);
+                uplink.push(frame, frame.len() - VNET_HEADER_BYTES, sent_at);
                 read += 1;
             }
             backlog |= read == BURST;
@@ -151,11 +152,12 @@ fn run(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
             }
         }
         let due = uplinks.iter().filter_map(Uplink::next_due).min();
-        let wait = due.map_or(STOP_CHECK, |due| {
-            (due + slack).saturating_duration_since(Instant::now()).min(STOP_CHECK)
+        let wait = due.map_or(STOP_CHECK_INTERVAL, |due| {
+            (due + slack).saturating_duration_since(Instant::now()).min(STOP_CHECK_INTERVAL)
         });
-        if !backlog && due.is_some_and(|due| due <= polled + delay) {
-            // No new frame can be due earlier, and the kernel timestamps them, so they need not wake this thread.
+        if !backlog && due.is_some_and(|due| due <= polled_at + delay) {
+            // New frames need not wake this thread: none can be due before the next queued frame, and the
+            // kernel records their arrival times.
             thread::sleep(wait);
         } else {
             relay::wait(ports.iter().map(|port| &port.socket), wait);
@@ -170,7 +172,7 @@ fn prioritize_thread() {
         let mut parameters: libc::sched_param = std::mem::zeroed();
         parameters.sched_priority = 1;
         libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const parameters);
-        // These take effect where real-time scheduling is refused, as in many containers.
+        // These two calls are the fallback if real-time scheduling is refused, as in many containers.
         libc::prctl(libc::PR_SET_TIMERSLACK, 1 as libc::c_ulong, 0, 0, 0);
         libc::setpriority(libc::PRIO_PROCESS, 0, -15);
     }

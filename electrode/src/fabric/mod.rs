@@ -60,7 +60,7 @@ const INTERFACE: &str = "eth0";
 /// Name of the bridge, in the namespace of the switch.
 const BRIDGE: &str = "switch0";
 
-/// A link comes up in about a millisecond on an idle machine.
+/// The time limit for a link to come up. On an idle machine, this takes about a millisecond.
 const LINK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const LINK_UP_POLL: Duration = Duration::from_micros(200);
 
@@ -214,7 +214,7 @@ impl Fabric {
     }
 
     /// Gives every host a multicast route, like `ip route add 224.0.0.0/4 dev eth0`. IPv6 already has one.
-    /// Broadcasts work without it, but the kernel then allocates and frees a route for each.
+    /// Broadcasts work without this route, but the kernel then allocates and frees a route for every broadcast.
     pub fn with_multicast_routes(self) -> Result<Self, FabricError> {
         if self.config.family == Family::V4 {
             let route = |netlink: &Netlink| netlink.route_multicast(netlink.index_of(INTERFACE)?);
@@ -291,7 +291,7 @@ fn host_addr(family: Family, i: usize) -> (IpAddr, u8) {
     }
 }
 
-/// Whether a host's interface takes packets and its addresses can be used.
+/// Returns whether a host's interface is up and its addresses are usable.
 fn host_is_ready(netlink: &Netlink) -> Result<bool, FabricError> {
     Ok(netlink.is_up(INTERFACE)? && netlink.addresses_are_ready(INTERFACE)?)
 }

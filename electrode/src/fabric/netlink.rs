@@ -20,7 +20,7 @@ use super::{FabricError, NetNs};
 const CREATE: u16 = NLM_F_CREATE | NLM_F_EXCL;
 const REPLACE: u16 = NLM_F_CREATE | NLM_F_REPLACE;
 
-/// The loopback interface is the first of every namespace.
+/// The index of the loopback interface, which is the same in every namespace.
 pub(super) const LOOPBACK_INDEX: u32 = 1;
 
 pub(super) type Mac = [u8; 6];
@@ -37,7 +37,7 @@ pub(super) struct VethPair<'a> {
     pub queues: Option<u32>,
 }
 
-/// A netlink socket. It stays in the namespace where it was opened, even if its thread moves on.
+/// A netlink socket. It stays in the namespace where it was opened, even if the thread enters another namespace.
 pub(super) struct Netlink(RefCell<crate::net::Netlink>);
 
 impl Netlink {
@@ -65,26 +65,27 @@ impl Netlink {
         added.map(drop).map_err(|e| FabricError::link(format!("add {module} {name}"), module, e))
     }
 
-    /// Adds a bridge that forwards at once, floods multicast and takes part in no protocol.
+    /// Adds a bridge without STP, forwarding delay or multicast snooping, and returns its index.
     pub fn add_bridge(&self, name: &str, mac: Mac) -> Result<u32, FabricError> {
         let options = vec![
             InfoBridge::StpState(BridgeStpState::Disabled),
             InfoBridge::ForwardDelay(0),
             InfoBridge::MulticastSnooping(false),
         ];
-        // Without an address of its own, a bridge takes the smallest one among its current ports.
-        let bridge = named(name, [LinkAttribute::Address(mac.to_vec())]);
+        // Set the MAC address explicitly. Otherwise the bridge adopts the lowest MAC address of its ports.
+        let bridge = link_message(name, [LinkAttribute::Address(mac.to_vec())]);
         self.add_link(name, with_state(bridge, true), InfoData::Bridge(options))?;
         self.index_of(name)
     }
 
-    /// Adds a veth pair in one request, so that neither end is ever in a third namespace. Only the switch's
-    /// end is up, because the kernel opens no end before both exist.
+    /// Adds a veth pair in one request, so that each end is created in its final namespace. Only the switch's
+    /// end is set up here, because the kernel creates the host's end first and cannot bring it up without a
+    /// peer.
     pub fn connect_host(&self, pair: &VethPair<'_>) -> Result<(), FabricError> {
         use LinkAttribute::{Address, Controller, Mtu, NetNsFd, NumRxQueues, NumTxQueues};
         let end = |name, mac: Mac, location| {
             let sizes = [pair.mtu.map(Mtu), pair.queues.map(NumTxQueues), pair.queues.map(NumRxQueues)];
-            named(name, sizes.into_iter().flatten().chain([Address(mac.to_vec()), location]))
+            link_message(name, sizes.into_iter().flatten().chain([Address(mac.to_vec()), location]))
         };
         let host = end(pair.interface, pair.host_mac, NetNsFd(pair.host.as_fd().as_raw_fd()));
         let port = end(pair.port, pair.port_mac, Controller(pair.bridge));
@@ -94,7 +95,7 @@ impl Netlink {
     /// Adds a veth pair with both ends in this namespace, both up.
     #[cfg(ebpf)]
     pub fn add_pair(&self, names: [&str; 2], mtu: Option<u32>) -> Result<(), FabricError> {
-        let [near, far] = names.map(|name| named(name, mtu.map(LinkAttribute::Mtu)));
+        let [near, far] = names.map(|name| link_message(name, mtu.map(LinkAttribute::Mtu)));
         self.add_link(names[0], near, InfoData::Veth(InfoVeth::Peer(far)))?;
         names.into_iter().try_for_each(|name| self.set_link(self.index_of(name)?, true))
     }
@@ -110,9 +111,9 @@ impl Netlink {
         )
     }
 
-    /// Has the stack segment GSO batches of more than `segments` before they reach the interface.
+    /// Sets `gso_max_segs`. The kernel splits larger GSO batches before they reach the interface.
     pub fn set_gso_max(&self, name: &str, segments: u32) -> Result<(), FabricError> {
-        let link = named(name, [LinkAttribute::GsoMaxSegs(segments)]);
+        let link = link_message(name, [LinkAttribute::GsoMaxSegs(segments)]);
         self.change(Message::SetLink(link), 0, &format!("set the GSO limit of {name} to {segments} segments"))
     }
 
@@ -127,7 +128,7 @@ impl Netlink {
         self.change(Message::NewLink(link), 0, &format!("isolate bridge port {index}"))
     }
 
-    /// The bytes that an interface has received and sent.
+    /// Returns the numbers of bytes that an interface has received and sent.
     pub fn rx_tx_bytes(&self, name: &str) -> Result<Option<(u64, u64)>, FabricError> {
         Ok(self.link(name)?.attributes.iter().find_map(|attribute| match attribute {
             LinkAttribute::Stats64(stats) => Some((stats.rx_bytes, stats.tx_bytes)),
@@ -146,7 +147,7 @@ impl Netlink {
                 let broadcast = ip | Ipv4Addr::from(u32::MAX >> prefix_len);
                 entry.attributes.push(AddressAttribute::Broadcast(broadcast));
             }
-            // Otherwise it stays tentative for a second of duplicate address detection.
+            // Skip duplicate address detection, which would keep the address tentative for one second.
             IpAddr::V6(_) => entry.header.flags |= AddressHeaderFlags::Nodad,
         }
         self.change(Message::NewAddress(entry), CREATE, &format!("add address {address}/{prefix_len}"))
@@ -172,13 +173,13 @@ impl Netlink {
         Ok(self.link(name)?.header.index)
     }
 
-    /// Whether an interface has come up with a carrier, so that its queues take packets.
+    /// Returns whether an interface is operationally up, and can therefore transmit.
     pub fn is_up(&self, name: &str) -> Result<bool, FabricError> {
         let link = self.link(name)?;
         Ok(link.attributes.iter().any(|a| matches!(a, LinkAttribute::OperState(State::Up))))
     }
 
-    /// Whether a port of a bridge is up and forwards.
+    /// Returns whether a bridge port is in the forwarding state.
     pub fn port_forwards(&self, name: &str) -> Result<bool, FabricError> {
         let link = self.link(name)?;
         let infos = link.attributes.iter().filter_map(|a| match a {
@@ -193,8 +194,8 @@ impl Netlink {
         }))
     }
 
-    /// Whether an interface has addresses and all of them can be used: even without duplicate address
-    /// detection an IPv6 address is tentative until the kernel's work queue has looked at it.
+    /// Returns whether an interface has addresses and none is tentative. Even without duplicate address
+    /// detection, an IPv6 address is tentative until the kernel's work queue has processed it.
     pub fn addresses_are_ready(&self, name: &str) -> Result<bool, FabricError> {
         let index = self.index_of(name)?;
         let all = self.query(Message::GetAddress(Default::default()), NLM_F_DUMP, "list addresses")?;
@@ -234,14 +235,14 @@ impl Netlink {
 
     fn link(&self, name: &str) -> Result<LinkMessage, FabricError> {
         let action = format!("find link {name}");
-        match self.query(Message::GetLink(named(name, [])), 0, &action)?.pop() {
+        match self.query(Message::GetLink(link_message(name, [])), 0, &action)?.pop() {
             Some(Message::NewLink(link)) => Ok(link),
             _ => Err(FabricError::kernel(action, io::Error::from_raw_os_error(libc::ENODEV))),
         }
     }
 }
 
-fn named(name: &str, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
+fn link_message(name: &str, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
     let mut link = LinkMessage::default();
     link.attributes = attributes.into_iter().chain([LinkAttribute::IfName(name.into())]).collect();
     link

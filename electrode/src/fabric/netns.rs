@@ -17,16 +17,16 @@ use std::thread;
 
 use super::FabricError;
 
-/// The namespace of the thread that opens it, unlike `/proc/self`, which is the main thread's.
+/// The path of the calling thread's namespace. `/proc/self` would refer to the main thread's namespace.
 const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 
-/// A network namespace, held open.
+/// An open handle to a network namespace.
 ///
 /// Dropping it releases the namespace. The kernel destroys the namespace and its links once there is no other
 /// reference. The descriptor is close-on-exec, so children do not keep it by accident.
 #[derive(Debug)]
 pub struct NetNs {
-    // Shared only with commands that are still to be spawned (`confine`).
+    // Shared only with the commands that were passed to `confine`.
     file: Arc<OwnedFd>,
 }
 
@@ -41,18 +41,18 @@ impl NetNs {
         Self::open(Path::new(THREAD_NETNS))
     }
 
-    /// Opens the namespace behind a path such as [`NetNs::path`] of another process or `/proc/<pid>/ns/net`.
+    /// Opens the namespace at `path`, such as `/proc/<pid>/ns/net` or another process's [`NetNs::path`].
     pub fn open(path: &Path) -> Result<Self, FabricError> {
         let file =
             File::open(path).map_err(|e| FabricError::kernel(format!("open {}", path.display()), e))?;
         Ok(Self { file: Arc::new(file.into()) })
     }
 
-    /// Moves the calling thread into a new namespace and returns that.
+    /// Moves the calling thread into a new namespace, and returns the namespace.
     ///
-    /// For short-lived threads only: the thread never comes back.
+    /// Use this only on short-lived threads, because the thread's original namespace is not restored.
     pub(super) fn unshare_current_thread() -> Result<Self, FabricError> {
-        // SAFETY: no pointers; changes nothing but the calling thread's network namespace.
+        // SAFETY: the call takes no pointers, and changes only the calling thread's network namespace.
         if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
             return Err(FabricError::kernel("create a network namespace", io::Error::last_os_error()));
         }
@@ -81,17 +81,17 @@ impl NetNs {
         enter(self.file.as_fd()).map_err(|e| FabricError::kernel("enter a network namespace", e))
     }
 
-    /// Returns a path for [`enter_path`] or `nsenter --net=`. It is valid while this value lives, for
-    /// processes that may inspect this one.
+    /// Returns a path for [`enter_path`] or `nsenter --net=`. The path is valid while this value lives.
+    /// Opening it needs permission to read this process's `/proc/<pid>/fd`.
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd()))
     }
 
-    /// The namespace's inode number: `readlink /proc/<pid>/ns/net` shows it for the processes inside.
+    /// Returns the namespace's inode number, as shown by `readlink /proc/<pid>/ns/net`.
     pub fn inode(&self) -> Result<u64, FabricError> {
-        let describe = |e| FabricError::kernel("inspect a network namespace", e);
-        let file = File::from(self.file.try_clone().map_err(describe)?);
-        Ok(file.metadata().map_err(describe)?.ino())
+        let to_error = |e| FabricError::kernel("inspect a network namespace", e);
+        let file = File::from(self.file.try_clone().map_err(to_error)?);
+        Ok(file.metadata().map_err(to_error)?.ino())
     }
 
     /// Returns a command that runs `program` inside the namespace and dies with this process. See [`NetNs::confine`].
@@ -109,19 +109,18 @@ impl NetNs {
     /// executes a setuid program loses the signal. Do not set the user or group of the [`Command`], because
     /// they take effect before the child enters the namespace.
     ///
-    /// The command holds the namespace open until it is dropped. The child sees the file systems of its
-    /// parent, `/sys` included: there `/sys/class/net` shows the parent's interfaces. Use netlink,
-    /// or `/proc/net`.
+    /// The command holds the namespace open until it is dropped. The child shares its parent's mounts, so
+    /// `/sys/class/net` shows the parent's interfaces. The child should use netlink or `/proc/net` instead.
     pub fn confine(&self, command: &mut Command) {
         let file = Arc::clone(&self.file);
         let parent = std::process::id();
-        let inside = move || {
+        let pre_exec = move || {
             die_with_parent(parent)?;
             enter(file.as_fd())
         };
-        // SAFETY: between fork and exec only prctl, getppid and setns are called, all async-signal-safe;
-        // nothing allocates (an `io::Error` of an error number does not either).
-        unsafe { command.pre_exec(inside) };
+        // SAFETY: the closure calls only prctl, getppid and setns, which are async-signal-safe. It does not
+        // allocate, not even to create an `io::Error` from an error number.
+        unsafe { command.pre_exec(pre_exec) };
     }
 }
 
@@ -131,15 +130,15 @@ impl AsFd for NetNs {
     }
 }
 
-/// Moves the calling thread into the namespace behind `path`: for a child that was given
-/// [`NetNs::path`] of its parent. Call it before starting other threads.
+/// Moves the calling thread into the namespace at `path`. This is meant for a child process that received a
+/// [`NetNs::path`] from its parent. Call it before starting other threads.
 pub fn enter_path(path: &Path) -> Result<(), FabricError> {
     NetNs::open(path)?.enter_current_thread()
 }
 
-/// `setns`, restricted to network namespaces: any other descriptor is refused. Async-signal-safe.
+/// Calls `setns`, and fails if the descriptor is not a network namespace. Async-signal-safe.
 fn enter(namespace: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: no pointers; the descriptor is open as long as it is borrowed.
+    // SAFETY: the call takes no pointers, and the borrowed descriptor is open.
     if unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) } != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -152,15 +151,15 @@ fn die_with_parent(parent: u32) -> io::Result<()> {
     if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong, 0, 0, 0) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    // The parent may have died before the request: then no signal ever comes.
-    // SAFETY: takes nothing and cannot fail.
+    // If the parent died before the `prctl` call, no signal will arrive, so fail instead.
+    // SAFETY: `getppid` has no preconditions.
     if unsafe { libc::getppid() } as u32 != parent {
         return Err(io::Error::from_raw_os_error(libc::ESRCH));
     }
     Ok(())
 }
 
-/// Runs `work` on a scoped thread, so that what it does to its namespace ends with the thread.
+/// Runs `work` on a scoped thread, so that it can switch namespaces without affecting the caller.
 pub(super) fn on_thread<T, F>(name: &str, work: F) -> Result<T, FabricError>
 where
     F: FnOnce() -> Result<T, FabricError> + Send,

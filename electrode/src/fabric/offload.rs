@@ -1,7 +1,7 @@
 //! Gets and sets checksum offload, with the ioctl that `ethtool -K` uses.
 //!
 //! Packets usually cross a veth pair with an incomplete checksum (CHECKSUM_PARTIAL). Programs that build or
-//! rewrite packets must handle both cases.
+//! rewrite packets must handle both complete and incomplete checksums.
 
 use std::io;
 

@@ -14,9 +14,9 @@ use crate::sys::checked;
 use crate::sys::socket::set_option;
 
 /// The longest time that a relay may take to notice that it should stop.
-pub(super) const STOP_CHECK: Duration = Duration::from_millis(20);
+pub(super) const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Dropping this sets the thread's stop flag and joins it.
+/// A thread that forwards frames. Dropping the handle stops and joins the thread.
 #[derive(Debug)]
 pub(super) struct RelayThread {
     stop: Arc<AtomicBool>,

@@ -10,8 +10,8 @@
 //! [RFC 9002](https://www.rfc-editor.org/rfc/rfc9002), with these differences:
 //!
 //! - A retransmission keeps its number, so it gives no RTT sample (Karn's algorithm, RFC 6298).
-//! - The caller chooses the smallest window, which is also the initial one. A loss with no more than that in flight is not
-//!   taken for congestion.
+//! - The caller chooses the minimum window, which is also the initial one. A loss does not count as congestion
+//!   if the bytes in flight are within that minimum.
 //! - Three timeouts in a row mean that the peer was unreachable. The window is then reset, as on a new path
 //!   (section 9.4 of RFC 9000).
 //! - Packets are not paced.

@@ -14,18 +14,18 @@ struct Request {
     /// The first position that has not arrived.
     start: u64,
     bytes: u64,
-    /// Counts transmissions across all requests.
+    /// The sequence number of this request's latest transmission. All requests share one sequence.
     number: u64,
     sent_at: u64,
-    /// A response may not belong to the transmission at `sent_at`.
+    /// Whether the response time is unusable as an RTT sample, for example because the request was retransmitted.
     is_ambiguous: bool,
 }
 
 /// Decides which ranges of a transfer to request, and when. Positions can be bytes, ops or any other unit.
 ///
 /// Call [`Self::next_request`] until it returns `None`: at the start, after [`Self::on_received`] and at [`Self::deadline`].
-/// Besides reacting to loss, the window stops growing while queues double the round-trip time, so that a transfer delays other traffic
-/// little.
+/// The window shrinks on loss. It also stops growing while queueing has doubled the round-trip time, which
+/// limits the delay that a transfer causes for other traffic.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Requester {
@@ -34,19 +34,20 @@ pub struct Requester {
     window: Window,
     /// The first position that was never requested.
     next: u64,
-    /// Incomplete requests by their end. Each is either in flight, listed by its number, or lost.
-    open: BTreeMap<u64, Request>,
+    /// Incomplete requests, keyed by end position. Each is also in `in_flight` (transmission number to end
+    /// position) or in `lost`.
+    pending: BTreeMap<u64, Request>,
     in_flight: BTreeMap<u64, u64>,
     lost: BTreeSet<u64>,
-    /// Responses that have overtaken an earlier part of their request: the end of each by its start.
-    early: BTreeMap<u64, u64>,
-    bytes: u64,
+    /// Ranges that arrived before an earlier part of the same request, as a map from start to end position.
+    out_of_order: BTreeMap<u64, u64>,
+    bytes_in_flight: u64,
     transmissions: u64,
-    /// The highest transmission that is known to be answered.
-    answered: u64,
+    /// The highest transmission number that is known to have received a response.
+    highest_answered: u64,
     timer_start: u64,
     timeouts: u32,
-    /// The number of the last probe, until a request that was sent only once gets a response.
+    /// The transmission number of the last timeout probe. Cleared when a request that was sent only once gets a response.
     probe: Option<u64>,
     ack_elicited_at: u64,
 }
@@ -59,13 +60,13 @@ impl Requester {
             rtt: Rtt::default(),
             window: Window::new(limits, 0),
             next: start,
-            open: BTreeMap::new(),
+            pending: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             lost: BTreeSet::new(),
-            bytes: 0,
-            early: BTreeMap::new(),
+            bytes_in_flight: 0,
+            out_of_order: BTreeMap::new(),
             transmissions: 0,
-            answered: 0,
+            highest_answered: 0,
             timer_start: 0,
             timeouts: 0,
             probe: None,
@@ -75,18 +76,18 @@ impl Requester {
 
     /// Returns the position before which everything has arrived.
     pub fn received(&self) -> u64 {
-        self.open.values().next().map_or(self.next, |request| request.start)
+        self.pending.values().next().map_or(self.next, |request| request.start)
     }
 
     /// Returns the time of the next retransmission, or `None` if no request is in flight.
     pub fn deadline(&self) -> Option<u64> {
-        let oldest = &self.open[self.in_flight.values().next()?];
+        let oldest = &self.pending[self.in_flight.values().next()?];
         Some(self.probe_at()?.min(self.lost_at(oldest)))
     }
 
     /// Returns when a request counts as lost because later ones were answered.
     fn lost_at(&self, request: &Request) -> u64 {
-        match self.answered.saturating_sub(request.number) {
+        match self.highest_answered.saturating_sub(request.number) {
             0 => u64::MAX,
             1..REORDERING_MAX => request.sent_at.saturating_add(self.rtt.loss_delay_ns()),
             _ => 0,
@@ -98,13 +99,16 @@ impl Requester {
         (!self.in_flight.is_empty()).then(|| self.timer_start.saturating_add(timeout))
     }
 
-    /// Takes the next range to request. A new one has up to `length` positions before `end`, and its response has about `bytes`.
+    /// Returns the next range to request, if the window allows one. Lost ranges come first.
+    ///
+    /// A new range covers at most `length` positions and does not extend past `end`. `bytes` is the expected
+    /// size of its response.
     pub fn next_request(&mut self, now: u64, end: u64, length: u64, bytes: u32) -> Option<Range<u64>> {
         self.mark_lost(now, 0);
         if self.probe_at().is_some_and(|at| now >= at) {
             return self.on_timeout(now);
         }
-        if self.bytes >= self.window.bytes() {
+        if self.bytes_in_flight >= self.window.bytes() {
             return None;
         }
         if let Some(end) = self.lost.pop_first() {
@@ -115,7 +119,7 @@ impl Requester {
             return None;
         }
         self.next = end;
-        self.open.insert(
+        self.pending.insert(
             end,
             Request { start, bytes: bytes.into(), number: 0, sent_at: now, is_ambiguous: false },
         );
@@ -123,7 +127,7 @@ impl Requester {
     }
 
     fn transmit(&mut self, now: u64, end: u64) -> Option<Range<u64>> {
-        let request = self.open.get_mut(&end)?;
+        let request = self.pending.get_mut(&end)?;
         if self.in_flight.is_empty() {
             self.timer_start = now;
         }
@@ -131,22 +135,22 @@ impl Requester {
         (request.is_ambiguous, request.number, request.sent_at) =
             (request.number > 0, self.transmissions, now);
         self.in_flight.insert(request.number, end);
-        self.bytes += request.bytes;
-        self.window.on_sent(self.bytes);
+        self.bytes_in_flight += request.bytes;
+        self.window.on_sent(self.bytes_in_flight);
         Some(request.start..end)
     }
 
-    /// Repeats only the oldest request, because the peer may only be slow.
+    /// Retransmits only the oldest request, because the peer may merely be slow.
     fn on_timeout(&mut self, now: u64) -> Option<Range<u64>> {
         if let Some(probe) = self.probe.filter(|probe| !self.in_flight.contains_key(probe)) {
-            // The peer has answered the last probe, and nothing that was sent before it.
+            // The peer responded to the last probe, so unanswered requests from before that probe are lost.
             self.mark_lost(now, probe);
         }
         (self.timer_start, self.timeouts) = (now, self.timeouts.saturating_add(1));
         if self.timeouts == PERSISTENT_TIMEOUTS && self.rtt.smoothed_ns().is_some() {
             self.window = Window::new(self.limits, now);
         }
-        let end = *self.open.keys().next()?;
+        let end = *self.pending.keys().next()?;
         self.withdraw(end);
         self.probe = Some(self.transmissions + 1);
         self.transmit(now, end)
@@ -154,17 +158,17 @@ impl Requester {
 
     /// Removes an open request from `in_flight` and `lost`.
     fn withdraw(&mut self, end: u64) {
-        let request = &self.open[&end];
-        self.bytes -= self.in_flight.remove(&request.number).map_or(0, |_| request.bytes);
+        let request = &self.pending[&end];
+        self.bytes_in_flight -= self.in_flight.remove(&request.number).map_or(0, |_| request.bytes);
         self.lost.remove(&end);
     }
 
-    /// Marks the requests that are overdue, and all with a number below `before`.
+    /// Marks as lost the overdue requests, and all whose transmission number is below `before`.
     fn mark_lost(&mut self, now: u64, before: u64) {
         while let Some((&number, &end)) = self.in_flight.first_key_value()
-            && (number < before || now >= self.lost_at(&self.open[&end]))
+            && (number < before || now >= self.lost_at(&self.pending[&end]))
         {
-            self.window.on_loss(now, self.open[&end].sent_at, self.bytes);
+            self.window.on_loss(now, self.pending[&end].sent_at, self.bytes_in_flight);
             self.withdraw(end);
             self.lost.insert(end);
         }
@@ -173,7 +177,7 @@ impl Requester {
     /// Records that the peer is still preparing its response. This restarts the timer without backoff, and
     /// the oldest request gives no RTT sample.
     pub fn on_keepalive(&mut self, now: u64) {
-        self.open.values_mut().take(1).for_each(|oldest| oldest.is_ambiguous = true);
+        self.pending.values_mut().take(1).for_each(|oldest| oldest.is_ambiguous = true);
         (self.timer_start, self.timeouts) = (now, 0);
     }
 
@@ -183,25 +187,27 @@ impl Requester {
         self.ack_elicited_at = now;
     }
 
-    /// Records a response for `range`. Returns whether it adds to an open request, in which case the caller must keep it.
+    /// Records a response for `range`. Returns whether it has new data for an incomplete request, in which
+    /// case the caller must store the data.
     pub fn on_received(&mut self, now: u64, range: Range<u64>) -> bool {
         let (mut position, mut is_useful) = (range.start, false);
         while position < range.end
-            && let Some((&end, request)) = self.open.range_mut(position + 1..).next()
+            && let Some((&end, request)) = self.pending.range_mut(position + 1..).next()
         {
             position = end;
             if request.start >= range.end {
                 break;
             }
             let start = request.start.max(range.start);
-            if self.early.get(&start).is_some_and(|known| *known >= range.end) {
+            if self.out_of_order.get(&start).is_some_and(|known| *known >= range.end) {
                 continue;
             }
-            self.early.insert(start, range.end);
+            self.out_of_order.insert(start, range.end);
             let first = request.start;
-            while let Some((&start, &early_end)) = self.early.range(first..=request.start.min(end - 1)).next()
+            while let Some((&start, &early_end)) =
+                self.out_of_order.range(first..=request.start.min(end - 1)).next()
             {
-                self.early.remove(&start);
+                self.out_of_order.remove(&start);
                 request.start = request.start.max(early_end);
             }
             is_useful = true;
@@ -219,14 +225,15 @@ impl Requester {
 
     fn complete(&mut self, now: u64, end: u64) {
         self.withdraw(end);
-        let Some(done) = self.open.remove(&end) else { return };
+        let Some(done) = self.pending.remove(&end) else { return };
         if !done.is_ambiguous {
             let [longest, shortest] =
                 [done.sent_at, done.sent_at.max(self.ack_elicited_at)].map(|at| now.saturating_sub(at));
             self.rtt.record(self.rtt.smoothed_ns().unwrap_or(longest).clamp(shortest, longest));
-            self.answered = self.answered.max(done.number);
+            self.highest_answered = self.highest_answered.max(done.number);
         }
-        // Two requests must fit, because the oldest one may be repeated every time, and then gives no sample.
+        // Despite queueing delay, grow the window until two requests fit. A single request might be
+        // retransmitted every time, and would never give a new RTT sample.
         if !self.rtt.is_inflated() || self.window.bytes() <= done.bytes {
             self.window.on_ack(done.sent_at, done.bytes);
         }

@@ -2,14 +2,14 @@
 
 /// The timer granularity.
 const GRANULARITY_NS: u64 = 1_000_000;
-/// Longer samples are cut to this, which keeps the arithmetic from overflowing.
+/// Samples are clamped to this value, which keeps the arithmetic from overflowing.
 const SAMPLE_MAX_NS: u64 = u64::MAX / 16;
 
 /// A round-trip time estimator.
 #[derive(Copy, Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Rtt {
-    /// 0 before the first sample.
+    /// The smoothed RTT, or 0 before the first sample.
     smoothed: u64,
     variation: u64,
     latest: u64,
@@ -42,12 +42,12 @@ impl Rtt {
         Some(self.smoothed_ns()? + (4 * self.variation).max(GRANULARITY_NS))
     }
 
-    /// A packet that is still missing at this age is lost (section 6.1.2).
+    /// Returns the age at which a missing packet counts as lost (section 6.1.2).
     pub(super) fn loss_delay_ns(&self) -> u64 {
         (self.smoothed.max(self.latest) * 9 / 8).max(GRANULARITY_NS)
     }
 
-    /// Returns whether packets spend longer in queues than on the path.
+    /// Returns whether queueing has more than doubled the minimum round-trip time.
     pub(super) fn is_inflated(&self) -> bool {
         self.latest > 2 * self.min + GRANULARITY_NS
     }

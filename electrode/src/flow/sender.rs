@@ -6,15 +6,16 @@ use std::ops::{Range, RangeInclusive};
 use super::window::Window;
 use super::{Limits, PERSISTENT_TIMEOUTS, Rtt};
 
-/// The backoff that is kept until the next RTT sample, in case the round trip has outgrown the timeout.
-const KEPT_DOUBLINGS_MAX: u32 = 4;
+/// The maximum backoff exponent after an ack that gives no RTT sample. Some backoff is kept in case the round
+/// trip now exceeds the timeout.
+const RETAINED_BACKOFF_MAX: u32 = 4;
 
 #[derive(Clone, Debug)]
 struct Packet {
     number: u64,
     bytes: u64,
     sent_at: u64,
-    /// A retransmission of it is in flight.
+    /// Whether a retransmission of this packet is in flight.
     is_resent: bool,
 }
 
@@ -33,11 +34,11 @@ pub struct Sender {
     bytes: u64,
     lost: BTreeSet<u64>,
     resent_bytes: u64,
-    /// The acks of packets up to this number may have waited for a retransmission.
+    /// Packets up to this number give no RTT sample, because their cumulative ack may have waited for a retransmission.
     ambiguous_upto: Option<u64>,
     acked_at: u64,
     timeouts: u32,
-    doublings: u32,
+    backoff_exponent: u32,
 }
 
 impl Sender {
@@ -54,7 +55,7 @@ impl Sender {
             ambiguous_upto: None,
             acked_at: 0,
             timeouts: 0,
-            doublings: 0,
+            backoff_exponent: 0,
         }
     }
 
@@ -90,7 +91,7 @@ impl Sender {
 
     /// Returns how long to wait for progress, including the backoff.
     pub fn timeout_ns(&self) -> u64 {
-        self.limits.timeout_ns(&self.rtt, self.doublings)
+        self.limits.timeout_ns(&self.rtt, self.backoff_exponent)
     }
 
     /// Returns the number of timeouts since the peer last responded.
@@ -122,10 +123,11 @@ impl Sender {
             self.window.on_ack(packet.sent_at, packet.bytes);
             newest = (!is_ambiguous).then_some(packet);
         }
-        (self.acked_at, self.timeouts, self.doublings) = (now, 0, self.doublings.min(KEPT_DOUBLINGS_MAX));
+        (self.acked_at, self.timeouts, self.backoff_exponent) =
+            (now, 0, self.backoff_exponent.min(RETAINED_BACKOFF_MAX));
         if let Some(packet) = newest.filter(|packet| Some(packet.number) > self.ambiguous_upto) {
             self.rtt.record(now.saturating_sub(packet.sent_at));
-            self.doublings = 0;
+            self.backoff_exponent = 0;
         }
     }
 
@@ -136,14 +138,15 @@ impl Sender {
             let Packet { sent_at, is_resent, .. } = self.packets[index];
             if (!is_resent || self.is_overdue(now, sent_at)) && self.mark_lost(index) {
                 self.window.on_loss(now, sent_at, self.bytes);
-                (self.ambiguous_upto, self.doublings) = (self.newest(), 0);
+                (self.ambiguous_upto, self.backoff_exponent) = (self.newest(), 0);
             }
         }
     }
 
-    /// Records that the peer is waiting for these packets, which may only be delayed. After a round trip
-    /// without progress, the first and the last are retransmitted to elicit a gap report. So are any that
-    /// were retransmitted before.
+    /// Records that the peer is waiting for these packets, which may only be delayed.
+    ///
+    /// After a round trip without progress, the first and last of them are retransmitted to elicit a gap
+    /// report. Packets in the range that were already retransmitted are sent again too.
     pub fn on_missing(&mut self, now: u64, numbers: RangeInclusive<u64>) {
         let indexes = self.indexes(numbers);
         for index in indexes.clone() {
@@ -164,7 +167,7 @@ impl Sender {
         now.saturating_sub(since) >= self.rtt.loss_delay_ns()
     }
 
-    /// Returns whether the packet was not marked before.
+    /// Marks a packet as lost. Returns `false` if it was already marked.
     fn mark_lost(&mut self, index: usize) -> bool {
         let packet = &mut self.packets[index];
         self.resent_bytes -= if std::mem::take(&mut packet.is_resent) { packet.bytes } else { 0 };
@@ -190,8 +193,10 @@ impl Sender {
 
     /// Records a timeout. This declares nothing lost, because the peer may only be slow.
     pub fn on_timeout(&mut self, now: u64) {
-        (self.timeouts, self.doublings) = (self.timeouts.saturating_add(1), self.doublings.saturating_add(1));
-        // For a first estimate, an upper bound is better than none.
+        (self.timeouts, self.backoff_exponent) =
+            (self.timeouts.saturating_add(1), self.backoff_exponent.saturating_add(1));
+        // After a timeout, acks normally give no RTT sample. Allow one if there is no estimate yet, because
+        // an overestimate is better than none.
         if self.rtt.smoothed_ns().is_some() || self.timeouts > PERSISTENT_TIMEOUTS {
             self.ambiguous_upto = self.newest();
         }

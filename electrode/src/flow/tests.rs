@@ -13,7 +13,7 @@ fn limits() -> Limits {
     Limits::new(1000, 10_000..=4_000_000, 5 * MS..=1000 * MS)
 }
 
-/// A bottleneck with a drop-tail queue. The whole round trip is spent on the way to the receiver.
+/// A bottleneck link with a drop-tail queue. Data packets are delayed by the whole RTT, and acks arrive instantly.
 #[derive(Clone, Debug)]
 struct Link {
     rtt_ns: u64,
@@ -63,26 +63,26 @@ fn run(mut is_done: impl FnMut(u64) -> bool) -> u64 {
 }
 
 fn push(link: &mut Link) -> u64 {
-    let (mut sender, mut early) = (Sender::new(limits()), BTreeSet::new());
-    let (mut sent, mut have, mut timer_start) = (0, 0, 0);
+    let (mut sender, mut out_of_order) = (Sender::new(limits()), BTreeSet::new());
+    let (mut sent, mut acked, mut timer_start) = (0, 0, 0);
     run(|now| {
         while let Some(number) = link.receive(now) {
-            early.extend((number > have).then_some(number));
-            while early.remove(&(have + 1)) {
-                (have, timer_start) = (have + 1, now);
-                sender.on_ack(now, have);
+            out_of_order.extend((number > acked).then_some(number));
+            while out_of_order.remove(&(acked + 1)) {
+                (acked, timer_start) = (acked + 1, now);
+                sender.on_ack(now, acked);
                 // Closing one gap reports the next.
-                sender.on_gap(now, have + 1..=early.first().map_or(have, |next| next - 1));
+                sender.on_gap(now, acked + 1..=out_of_order.first().map_or(acked, |next| next - 1));
             }
-            sender.on_gap(now, early.range(..number).next_back().unwrap_or(&have) + 1..=number - 1);
+            sender.on_gap(now, out_of_order.range(..number).next_back().unwrap_or(&acked) + 1..=number - 1);
         }
-        if let Some(next) = early.first().filter(|_| now % (5 * MS) == 0) {
-            sender.on_missing(now, have + 1..=next - 1);
+        if let Some(next) = out_of_order.first().filter(|_| now % (5 * MS) == 0) {
+            sender.on_missing(now, acked + 1..=next - 1);
         }
         if now >= timer_start + sender.timeout_ns() {
             sender.on_timeout(now);
             timer_start = now;
-            [have + 1, sent].into_iter().for_each(|number| link.send(now, number));
+            [acked + 1, sent].into_iter().for_each(|number| link.send(now, number));
         }
         while let Some(number) = sender.next_retransmission(now) {
             link.send(now, number);
@@ -93,22 +93,22 @@ fn push(link: &mut Link) -> u64 {
             link.send(now, sent);
         }
         assert!(sender.bytes_in_flight() <= 4_000_000);
-        have == PACKETS
+        acked == PACKETS
     })
 }
 
 fn pull(link: &mut Link) -> u64 {
-    let (mut requester, mut kept) = (Requester::new(limits(), 0), BTreeSet::new());
+    let (mut requester, mut received) = (Requester::new(limits(), 0), BTreeSet::new());
     let ms = run(|now| {
         while let Some(number) = link.receive(now) {
-            kept.extend(requester.on_received(now, number..number + 1).then_some(number));
+            received.extend(requester.on_received(now, number..number + 1).then_some(number));
         }
         while let Some(range) = requester.next_request(now, PACKETS, 4, 4 * BYTES) {
             range.for_each(|number| link.send(now, number));
         }
         requester.received() == PACKETS
     });
-    assert_eq!(kept.len() as u64, PACKETS);
+    assert_eq!(received.len() as u64, PACKETS);
     ms
 }
 
@@ -125,12 +125,12 @@ fn transfers_fill_link_with_few_retransmissions() {
         (Link::new(1, 100, 10_000, 20), 20_000, 20_000),
     ] {
         for (name, transfer) in [("push", push as fn(&mut Link) -> u64), ("pull", pull)] {
-            let mut used = link.clone();
-            let ms = transfer(&mut used);
+            let mut test_link = link.clone();
+            let ms = transfer(&mut test_link);
             assert!(
-                ms <= ms_max && used.sent <= sent_max,
+                ms <= ms_max && test_link.sent <= sent_max,
                 "{name}: {ms} ms, {} packets on {link:?}",
-                used.sent
+                test_link.sent
             );
         }
     }
@@ -176,7 +176,7 @@ fn the_losses_of_one_round_trip_halve_the_window_once() {
 }
 
 #[test]
-fn a_round_trip_that_outgrows_the_timeout_is_learned() {
+fn timeout_adapts_to_longer_rtt() {
     let mut sender = warm_sender();
     [8, 18].into_iter().for_each(|ms| sender.on_timeout(ms * MS));
     sender.on_ack(21 * MS, 150);
@@ -191,7 +191,7 @@ fn a_round_trip_that_outgrows_the_timeout_is_learned() {
 }
 
 #[test]
-fn a_growing_queue_is_not_taken_for_loss() {
+fn queueing_delay_is_not_treated_as_loss() {
     let mut sender = warm_sender();
     sender.on_missing(10 * MS, 71..=150);
     assert_eq!(std::iter::from_fn(|| sender.next_retransmission(10 * MS)).collect::<Vec<_>>(), [71, 150]);

@@ -36,7 +36,8 @@ impl Window {
     }
 
     pub fn on_ack(&mut self, sent_at: u64, bytes: u64) {
-        // A window that is not used says nothing about the path (section 7.8).
+        // Do not grow during recovery, or while the window is underutilised, which reveals nothing about the
+        // path's capacity (section 7.8).
         if sent_at < self.recovery_start || self.bytes >= 2 * self.peak {
             return;
         }

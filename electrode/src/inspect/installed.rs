@@ -26,10 +26,10 @@ pub struct Installed {
     pub owners: Owners,
     /// The endpoint's identity, or `None` if another version of the library loaded it.
     pub identity: Option<Identity>,
-    /// The state of the gate, or `None` for another version.
+    /// The state of the gate, or `None` if another version of the library loaded the endpoint.
     pub gate: Option<Gate>,
-    /// Verdict counters summed over all CPUs, or empty for another version.
-    #[serde(serialize_with = "by_name")]
+    /// Packet counts by outcome, summed over all CPUs. Empty if another version of the library loaded the endpoint.
+    #[serde(serialize_with = "serialize_counters")]
     pub counters: Vec<(Verdict, u64)>,
 }
 
@@ -52,7 +52,7 @@ pub struct Identity {
     pub offloads: Offloads,
 }
 
-/// The state of a gate.
+/// The state of a gate, the shared word through which user space enables and freezes the programs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Gate {
     /// `frozen`, `follow` or `lead`.
@@ -65,7 +65,8 @@ pub struct Gate {
     pub leader: u8,
     /// The tail, which is the last op in the kernel log.
     pub op: u64,
-    /// Milliseconds until the gate lease expires (F2). Negative once it has expired, and `None` if no lease is needed.
+    /// Milliseconds until the programs disable themselves unless their owner renews the gate lease (F2).
+    /// Negative once the lease has expired, and `None` if no lease is needed.
     pub lease_ms: Option<i64>,
 }
 
@@ -111,17 +112,17 @@ pub fn installed() -> Result<Vec<Installed>> {
 
 fn describe(maps: &Maps) -> Installed {
     let params = maps.params();
-    // `params.members` is a capacity, which may exceed the current number.
+    // Count the configured members, because `params.members` is only the capacity.
     let members =
         maps.config().map(|config| config.members.iter().filter(|member| member.port_be != 0).count() as u8);
-    let leased = params.as_ref().is_some_and(|p| p.lease_required != 0);
+    let lease_required = params.as_ref().is_some_and(|p| p.lease_required != 0);
     Installed {
         attachments: Vec::new(),
         owners: Owners::default(),
         gate: params
             .as_ref()
             .and(maps.control().zip(maps.config()))
-            .map(|(control, config)| gate(&control, &config, leased, monotonic_ns())),
+            .map(|(control, config)| gate(&control, &config, lease_required, monotonic_ns())),
         identity: params
             .as_ref()
             .map(identity)
@@ -147,7 +148,7 @@ fn identity(params: &elec_params) -> Identity {
     }
 }
 
-fn gate(control: &elec_control, config: &elec_config, leased: bool, now_ns: u64) -> Gate {
+fn gate(control: &elec_control, config: &elec_config, lease_required: bool, now_ns: u64) -> Gate {
     let word = GateWord::unpack(control.gate);
     Gate {
         state: match word.state {
@@ -159,11 +160,11 @@ fn gate(control: &elec_control, config: &elec_config, leased: bool, now_ns: u64)
         view: config.view,
         leader: config.leader as u8,
         op: word.op.0,
-        lease_ms: leased.then(|| (control.lease_ns.wrapping_sub(now_ns) as i64) / 1_000_000),
+        lease_ms: lease_required.then(|| (control.lease_ns.wrapping_sub(now_ns) as i64) / 1_000_000),
     }
 }
 
-fn by_name<S: Serializer>(
+fn serialize_counters<S: Serializer>(
     counters: &[(Verdict, u64)],
     serializer: S,
 ) -> std::result::Result<S::Ok, S::Error> {
@@ -197,7 +198,7 @@ mod tests {
         let word = GateWord { state: GateState::Follow, busy: false, epoch: Epoch(4), op: OpNumber(9) };
         let control = elec_control { gate: word.pack(), lease_ns: 5_000_000_000, ..Default::default() };
         let config = elec_config { view: 12, leader: 2, ..Default::default() };
-        let read = |leased, now| gate(&control, &config, leased, now);
+        let read = |lease_required, now| gate(&control, &config, lease_required, now);
         assert_eq!(read(true, 4_000_000_000).lease_ms, Some(1000));
         assert_eq!(read(true, 7_000_000_000).lease_ms, Some(-2000));
         assert_eq!(read(false, 0).lease_ms, None);

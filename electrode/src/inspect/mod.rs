@@ -36,13 +36,13 @@ use crate::net::{ClsactFilter, Direction, Interface, Netlink, XdpMode, clsact_fi
 pub enum AttachedTo {
     /// XDP in the driver.
     Xdp,
-    /// XDP in the stack.
+    /// Generic XDP, in the network stack.
     XdpGeneric,
     /// XDP on the NIC.
     XdpOffload,
-    /// TC by a tcx link (or program).
+    /// TC, attached through tcx.
     Tcx,
-    /// TC by a filter on a clsact qdisc.
+    /// TC, attached as a filter on a clsact qdisc.
     Clsact,
 }
 
@@ -68,7 +68,7 @@ pub struct Attachment {
     pub ifindex: u32,
     /// The hook.
     pub hook: AttachedTo,
-    /// Which packets it sees.
+    /// Whether the program runs at ingress or egress.
     pub direction: Direction,
     /// Program id, as `bpftool prog` lists it.
     pub program_id: u32,

@@ -12,13 +12,13 @@ use crate::libbpf::{check, owned_fd};
 
 /// Programs that this library attaches.
 const PROGRAMS: [&str; 3] = ["elec_tx", "elec_rx_tc", "elec_rx_xdp"];
-/// All of these programs use this map, so its ID identifies the endpoint.
+/// The name of the control map. All of an endpoint's programs share this map, so its ID identifies the endpoint.
 const CONTROL: &str = "elec_control";
 const CONFIG: &str = "elec_config";
 const COUNTERS: &str = "elec_counters";
-/// The kernel cuts names after 15 bytes.
+/// The name of the read-only data map, shortened to the kernel's limit of 15 bytes.
 const CONSTANTS: &str = "electrod.rodata";
-/// More maps than a program of ours has.
+/// An upper bound on the number of maps that an Electrode program uses.
 const MAPS_MAX: usize = 32;
 
 /// A loaded program.
@@ -45,7 +45,7 @@ impl Program {
     }
 }
 
-/// A kind of object that the kernel gives ids to.
+/// A kind of BPF object.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum ObjectKind {
     /// A program.
@@ -83,7 +83,8 @@ pub fn still_loaded(kind: ObjectKind, ids: impl IntoIterator<Item = u32>) -> io:
     Ok(found)
 }
 
-/// Also checks for the control map, because an unrelated program could have the same name.
+/// Returns whether `program` is Electrode's. An unrelated program could have the same name, so this also
+/// checks for the control map.
 pub(super) fn is_electrode(program: &Program) -> bool {
     PROGRAMS.contains(&program.name.as_str()) && Maps::of(program).is_some()
 }
@@ -99,7 +100,7 @@ pub(super) struct Maps {
 }
 
 impl Maps {
-    /// The maps of a program; `None` if it has no control map.
+    /// Opens a program's maps. Returns `None` if it has no control map.
     pub fn of(program: &Program) -> Option<Self> {
         let (mut control, mut config, mut counters, mut constants) = (None, None, None, None);
         for &id in &program.map_ids {
@@ -116,7 +117,7 @@ impl Maps {
         Some(Self { control_id, control, config, counters, constants })
     }
 
-    /// The endpoint's constants; `None` if another version of the library laid them out.
+    /// Returns the endpoint's load-time constants, or `None` if they have the layout of another library version.
     pub fn params(&self) -> Option<elec_params> {
         let bytes = first_value(self.constants.as_ref()?)?;
         (bytes.len() == size_of::<rodata>())

@@ -21,7 +21,7 @@ pub struct Process {
 pub struct Owners {
     /// Processes that hold one of its maps, programs or links.
     pub processes: Vec<Process>,
-    /// Processes whose descriptors could not be read: the owner may be among them.
+    /// The number of processes whose descriptors could not be read. The owner may be one of them.
     pub unreadable: usize,
 }
 
@@ -66,7 +66,7 @@ impl Holders {
                 pid,
                 name: fs::read_to_string(dir.join("comm")).unwrap_or_default().trim().to_owned(),
             });
-            // A link names its program, too.
+            // The fdinfo of a link also has a `prog_id` field, so this covers links too.
             let tables = [("prog_id", &mut self.by_program), ("map_id", &mut self.by_map)];
             for (field, table) in tables {
                 if let Some(id) = parse_field(&info, field) {

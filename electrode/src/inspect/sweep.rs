@@ -6,7 +6,7 @@ use super::{AttachedTo, Attachment, Gate, Installed, Owners, installed};
 use crate::error::{Error, Result};
 use crate::net::{FilterId, RawTc};
 
-/// What [`sweep`] did.
+/// The result of [`sweep`].
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Sweep {
     /// The orphaned filters that were removed.
@@ -67,7 +67,8 @@ fn check_orphaned(hook: AttachedTo, owners: &Owners, gate: Option<&Gate>) -> std
     let Some(gate) = gate else {
         return Err("another version of Electrode loaded it; use that version's elecctl".into());
     };
-    // An owner that is invisible here, for example in another PID namespace, still renews its gate lease (F2).
+    // A live owner keeps renewing the gate lease (F2), even if /proc does not show the process, for example
+    // because it runs in another PID namespace.
     if gate.lease_ms.is_some_and(|left| left > 0) {
         return Err(
             "its lease has not expired: the owner may still be running but not visible from here".into()

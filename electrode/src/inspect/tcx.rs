@@ -10,7 +10,7 @@ use crate::net::Direction;
 /// The kernel's limit per hook.
 const PROGRAMS_MAX: usize = 64;
 
-/// Ids in the order in which the programs run.
+/// Returns the IDs of the attached programs, in the order in which they run.
 pub(super) fn programs(ifindex: u32, direction: Direction) -> io::Result<Vec<u32>> {
     let hook = match direction {
         Direction::Ingress => libbpf_sys::BPF_TCX_INGRESS,
@@ -23,9 +23,9 @@ pub(super) fn programs(ifindex: u32, direction: Direction) -> io::Result<Vec<u32
         ..Default::default()
     };
     opts.__bindgen_anon_1.count = PROGRAMS_MAX as u32;
-    // SAFETY: initialised options whose array has as many elements as they state.
+    // SAFETY: `opts` is initialised, and `prog_ids` points to `count` elements.
     check(unsafe { libbpf_sys::bpf_prog_query_opts(ifindex as i32, hook, &raw mut opts) })?;
-    // SAFETY: both fields of the union are the same number.
+    // SAFETY: both fields of the union are `u32`.
     let count = unsafe { opts.__bindgen_anon_1.count } as usize;
     Ok(ids[..count.min(PROGRAMS_MAX)].to_vec())
 }

@@ -13,7 +13,8 @@ use crate::wire;
 use crate::words;
 
 impl Run {
-    /// Runs steps 1 to 5, which read only the packet and constants.
+    /// Checks the framing, header and configuration, and that the offload is enabled (steps 1 to 5). This
+    /// reads only the packet and constants.
     pub(super) fn start(&mut self, kernel: &Kernel) -> Next {
         let params = &kernel.params;
         let datagram = frame::parse(&self.frame, params.own)?;
@@ -34,7 +35,8 @@ impl Run {
         Ok(Pc::LoadGate)
     }
 
-    /// Runs step 4. User space validates every passed packet again, including those too long to authenticate here.
+    /// Handles an application message or a Tail (step 4). User space validates every passed packet again,
+    /// including those too long to authenticate here.
     fn start_message(&mut self, datagram: Datagram, kernel: &Kernel) -> Next {
         self.datagram = Some(datagram);
         let (header, payload) = self.packet();
@@ -48,7 +50,7 @@ impl Run {
         Ok(Pc::CheckTag)
     }
 
-    /// Runs step 11.
+    /// Verifies the target, key and authentication tag (step 11).
     pub(super) fn check_tag(&mut self, kernel: &Kernel) -> Result<(), Verdict> {
         let (header, payload) = self.packet();
         let key = |slot: usize| kernel.keys[slot].as_ref();
@@ -73,7 +75,7 @@ impl Run {
         }
     }
 
-    /// Runs steps 10 and 11, the last checks.
+    /// Verifies the checksum, then proceeds to authentication if the group has keys (steps 10 and 11).
     fn verify(&mut self, kernel: &Kernel) -> Next {
         self.verify_checksum(kernel)?;
         if kernel.params.authenticated { Ok(Pc::CheckTag) } else { self.dispatch() }
@@ -108,7 +110,7 @@ impl Run {
         self.verify(kernel)
     }
 
-    /// Runs step 10.
+    /// Checks the size and the UDP checksum (step 10).
     fn verify_checksum(&self, kernel: &Kernel) -> Result<(), Verdict> {
         // The checksum also covers a Prepare's padding.
         if self.datagram().payload(&self.frame).len() - HEADER_BYTES > kernel.params.payload_max() {

@@ -10,7 +10,7 @@ use crate::rules::{self, Append, SlotTag};
 use crate::types::{Epoch, OpNumber};
 use crate::words::{self, GateState, GateWord};
 
-/// Steps of the append.
+/// The program counter of an append: the next step to run. The `*Bell` steps handle a doorbell, which wakes user space.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pc {
     Spin {
@@ -24,7 +24,7 @@ pub(super) enum Pc {
         released: OpNumber,
     },
     TakeBusy,
-    /// Only with [`super::Plants::shared_scratch`] or `stale_scratch`.
+    /// Runs only with the planted bugs [`super::Plants::shared_scratch`] and `stale_scratch`.
     StoreScratch,
     FillPayload,
     FillHeader,
@@ -55,11 +55,11 @@ impl Pc {
 impl Run {
     /// Compares the batch with the tail (F5). Waits first if the log is busy, because another CPU may be
     /// appending the preceding batch.
-    pub(super) fn decide(&mut self, kernel: &Kernel) -> Next {
-        self.decide_or_spin(kernel.params.busy_tries, kernel)
+    pub(super) fn check_position(&mut self, kernel: &Kernel) -> Next {
+        self.check_position_or_spin(kernel.params.busy_tries, kernel)
     }
 
-    fn decide_or_spin(&mut self, tries: u32, kernel: &Kernel) -> Next {
+    fn check_position_or_spin(&mut self, tries: u32, kernel: &Kernel) -> Next {
         if self.gate.busy && tries > 0 {
             return Pc::Spin { tries: tries - 1 }.next();
         }
@@ -80,14 +80,14 @@ impl Run {
 
     pub(super) fn append(&mut self, pc: Pc, kernel: &mut Kernel) -> Next {
         match pc {
-            // The configuration that admitted the batch is valid only in this epoch.
+            // Stop if the gate was frozen or reopened, because the batch was validated against this epoch's configuration.
             Pc::Spin { tries } => {
                 let current = kernel.gate();
                 if !rules::still_open(self.gate, current) {
                     return Err(Verdict::PassRaced);
                 }
                 self.gate = current;
-                self.decide_or_spin(tries, kernel)
+                self.check_position_or_spin(tries, kernel)
             }
             Pc::LoadDurable => {
                 let durable = words::op_in_epoch(kernel.control.durable, self.gate.epoch);

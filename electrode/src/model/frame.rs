@@ -40,7 +40,7 @@ pub struct Datagram {
 pub enum Checksum {
     /// The complete checksum, as on a physical link.
     Full,
-    /// The pseudo-header's sum, not complemented (CHECKSUM_PARTIAL): a device would have done the rest.
+    /// The pseudo-header's sum, not complemented, as left for checksum offload to complete (CHECKSUM_PARTIAL).
     Partial,
     /// None (allowed over IPv4).
     Zero,

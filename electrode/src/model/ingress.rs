@@ -42,7 +42,8 @@ pub enum Step {
 /// The next program counter, or the verdict that ends the run.
 pub(super) type Next = Result<Pc, Verdict>;
 
-/// Program counter: what the next step does. Each but `Start` makes one access to shared memory.
+/// The program counter, which names the next step. Every step except `Start` accesses shared memory once. The
+/// `*Bell` steps handle a doorbell, which wakes user space.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pc {
     Start,
@@ -52,7 +53,7 @@ pub(super) enum Pc {
     AdmitLeader,
     AdmitVoter,
     AdmitPeer,
-    /// With keys only.
+    /// Runs only if the group has keys.
     CheckTag,
     LoadTail,
     LoadProgress,
@@ -82,7 +83,7 @@ pub(super) enum Pc {
 pub struct Run {
     pub(super) frame: Arc<[u8]>,
     pub(super) pc: Pc,
-    /// Gate word as loaded in step 6; after spinning on a busy log, as loaded last.
+    /// The gate word as this run last loaded it: in step 6, or later, for example while spinning on a busy log.
     pub(super) gate: GateWord,
     pub(super) datagram: Option<Datagram>,
     /// The key that authenticated the frame, and will tag its ack.
@@ -90,7 +91,7 @@ pub struct Run {
     /// The response from the read cache.
     pub(super) response: Option<Vec<u8>>,
     cpu: u32,
-    rang: bool,
+    rang_doorbell: bool,
 }
 
 impl Run {
@@ -104,7 +105,7 @@ impl Run {
             key: None,
             response: None,
             cpu,
-            rang: false,
+            rang_doorbell: false,
         }
     }
 
@@ -239,7 +240,8 @@ impl Run {
         }
     }
 
-    /// Returns the leader progress word that this packet may raise (U9).
+    /// Returns the shared word that this packet may raise: the highest op, or the highest Commit sequence
+    /// number, received from the leader (U9).
     fn progress_word<'k>(&self, kernel: &'k mut Kernel) -> &'k mut u64 {
         match rules::progress(self.header()) {
             Progress::Op(_) => &mut kernel.control.heard_op,
@@ -247,7 +249,7 @@ impl Run {
         }
     }
 
-    /// Returns this packet's value for that word.
+    /// Returns this packet's last op or, for a Commit, its sequence number.
     fn progress(&self) -> OpNumber {
         match rules::progress(self.header()) {
             Progress::Op(op) => op,
@@ -255,7 +257,8 @@ impl Run {
         }
     }
 
-    /// Raises the progress word (U9). Giving up is harmless, because each lost CAS means that another packet raised it.
+    /// Raises the progress word (U9). Running out of retries is harmless, because each failed CAS means that
+    /// another packet raised the word.
     fn merge_progress(&self, found: u64, tries: u32) -> Pc {
         match rules::merge_max(found, self.gate.epoch, self.progress()) {
             Some(_) if tries > 0 => Pc::SwapProgress { expected: found, tries: tries - 1 },
@@ -263,8 +266,8 @@ impl Run {
         }
     }
 
-    /// Raises the commit word (F10). Giving up is harmless, because the next packet repeats the number. Only
-    /// the run that raises the word checks the doorbell.
+    /// Raises the commit word (F10). Running out of retries is harmless, because the next packet repeats the
+    /// commit number. Only the run that raises the word checks the doorbell.
     fn merge_commit(&mut self, found: u64, tries: u32, kernel: &Kernel) -> Next {
         match rules::merge_max(found, self.gate.epoch, self.header().commit()) {
             Some(_) if tries > 0 => Ok(Pc::SwapCommit { expected: found, tries: tries - 1 }),
@@ -273,13 +276,13 @@ impl Run {
     }
 
     fn after_commit(&mut self, kernel: &Kernel) -> Next {
-        if self.kind() == Kind::Commit { Err(Verdict::DropCommit) } else { self.decide(kernel) }
+        if self.kind() == Kind::Commit { Err(Verdict::DropCommit) } else { self.check_position(kernel) }
     }
 
     /// Rings the doorbell if this run claimed it.
     pub(super) fn ring(&mut self, kernel: &mut Kernel, claimed: bool) {
         if claimed {
-            self.rang = true;
+            self.rang_doorbell = true;
             kernel.count(Verdict::Rang);
         }
     }
@@ -297,7 +300,7 @@ impl Run {
             _ => (verdict, Action::Drop),
         };
         kernel.count(verdict);
-        Outcome { verdict, action, rang: self.rang }
+        Outcome { verdict, action, rang: self.rang_doorbell }
     }
 
     /// Builds the ack, from this packet alone (A2).

@@ -105,9 +105,9 @@ pub struct Kernel {
     pub counters: [u64; Verdict::ALL.len()],
     /// The planted bugs.
     pub plants: Plants,
-    /// Fault: the packet cannot be made into an ack (`DropAckFailed`).
+    /// Injects a fault: rewriting a packet into an ack fails (`DropAckFailed`).
     pub ack_fails: bool,
-    /// [`Plants::shared_scratch`], [`Plants::stale_scratch`]: the op to acknowledge.
+    /// The op to acknowledge, used only by the planted bugs [`Plants::shared_scratch`] and [`Plants::stale_scratch`].
     scratch: u64,
 }
 

@@ -26,11 +26,11 @@ pub struct Params {
     pub own: SocketAddr,
     /// Our own index (`self`).
     pub me: ReplicaId,
-    /// Acknowledge Prepares and absorb Commits.
+    /// Whether the program logs and acknowledges Prepares, and records Commits.
     pub offload_fast_ack: bool,
-    /// Count acks.
+    /// Whether the program counts acks.
     pub offload_quorum: bool,
-    /// `disk`: log here, acknowledge from user space after an fsync.
+    /// Whether the program only logs, and user space acknowledges after an fsync (`disk` mode).
     pub log_only: bool,
     /// Whether packets are passed to user space once the gate lease has expired (F2).
     pub lease_required: bool,
@@ -57,10 +57,10 @@ impl Params {
 
 /// Retries on a busy log before the packet is passed to user space (`ELEC_BUSY_TRIES`).
 pub const BUSY_TRIES: u32 = 32;
-/// Compare-and-swaps lost to other CPUs before a packet is given to user space (`ELEC_SWAP_TRIES`).
+/// The number of failed compare-and-swaps after which a packet is passed to user space (`ELEC_SWAP_TRIES`).
 pub const SWAP_TRIES: u32 = 8;
 
-/// Changed by user space only while the gate is frozen (`struct elec_config`, F0).
+/// The view, leader and members (`struct elec_config`). User space changes them only while the gate is frozen (F0).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Config {
     /// The view.
@@ -78,7 +78,7 @@ pub struct Control {
     pub gate: u64,
     /// Slots of ops up to here may be reused (F6).
     pub released: u64,
-    /// Tagged: acknowledged by user space after fsync (F8).
+    /// The last op that user space acknowledged after fsync, tagged with the epoch (F8).
     pub durable: u64,
     /// Expiry time of the gate lease (F2).
     pub lease_ns: u64,
@@ -90,21 +90,21 @@ pub struct Control {
     pub ring_at_op: u64,
     /// The doorbell rings when a commit number >= this is seen. Zero disarms it.
     pub ring_at_commit: u64,
-    /// Non-zero: pass the packet that completes a quorum.
+    /// If non-zero, the ack that completes a quorum is passed to user space to wake it.
     pub ring_on_quorum: u64,
-    /// Tagged: highest commit number seen (F10).
+    /// The highest commit number seen, tagged with the epoch (F10).
     pub commit: u64,
     /// Time of the leader's last packet that was not a duplicate (U9).
     pub last_leader_ns: u64,
-    /// Tagged: highest op in the leader's Prepares (U9).
+    /// The highest op in the leader's Prepares, tagged with the epoch (U9).
     pub heard_op: u64,
-    /// Tagged: highest sequence number in the leader's Commits (U9).
+    /// The highest sequence number in the leader's Commits, tagged with the epoch (U9).
     pub heard_count: u64,
     /// Time until which the read cache may respond (L14).
     pub answer_until_ns: u64,
     /// Non-zero if the read cache had a hit (L14).
     pub answered: u64,
-    /// Tagged: each peer's match index (L2).
+    /// Each peer's match index, tagged with the epoch (L2).
     pub acked: [u64; abi::MEMBERS_MAX],
     /// Each peer's expected incarnation. Zero matches none.
     pub incarnation: [u64; abi::MEMBERS_MAX],
@@ -113,7 +113,7 @@ pub struct Control {
 /// A quorum round, index `last mod window` (`struct elec_round`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Round {
-    /// `{epoch, op, voters}`, compare-and-swap only.
+    /// The vote word, `{epoch, op, bitmap of acks}`. Programs change it only by compare-and-swap.
     pub vote: u64,
     /// Last op of the round.
     pub op: u64,

@@ -15,7 +15,8 @@ use crate::types::{ReplicaSet, View};
 use crate::wire::Origin;
 use crate::words::GateState;
 
-/// The steps of a cache lookup.
+/// The program counter of a cache lookup. In the model's state, `answers` names the cache's slots, and
+/// `callers` its client allowlist.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pc {
     LoadGate,
@@ -25,7 +26,7 @@ pub(super) enum Pc {
     ReadSlot {
         /// The query's offset in a read batch.
         offset: usize,
-        second: bool,
+        is_second_slot: bool,
     },
     MarkUsed {
         slot: u32,
@@ -63,9 +64,9 @@ impl Run {
                 if !is_known || !self.datagram().checksum_is_right(&self.frame) {
                     return pass;
                 }
-                Pc::ReadSlot { offset: QUERY_HEADER_BYTES, second: false }
+                Pc::ReadSlot { offset: QUERY_HEADER_BYTES, is_second_slot: false }
             }
-            Pc::ReadSlot { offset, second } => {
+            Pc::ReadSlot { offset, is_second_slot } => {
                 let responses = self.response.take();
                 let (_, payload) = self.packet();
                 let is_leader = self.gate.state == GateState::Lead;
@@ -74,12 +75,12 @@ impl Run {
                 let Some((message, next)) = current else { return pass };
                 let query = if is_leader { Query::of(message) } else { Query::of_write(message) };
                 let Some(query) = query else { return pass };
-                let slot = slots(query.hash(seed), kernel.params.answers)[usize::from(second)];
+                let slot = slots(query.hash(seed), kernel.params.answers)[usize::from(is_second_slot)];
                 let response =
                     kernel.answers[slot as usize].as_ref().and_then(|entry| entry.respond_to(message));
                 let (response, pc) = match (response, batch) {
-                    (None, _) if second => return pass,
-                    (None, _) => (responses, Pc::ReadSlot { offset, second: true }),
+                    (None, _) if is_second_slot => return pass,
+                    (None, _) => (responses, Pc::ReadSlot { offset, is_second_slot: true }),
                     (Some(response), None) => (Some(response), Pc::MarkUsed { slot, next }),
                     (Some(response), Some(batch)) => {
                         match batch.append_response(responses.unwrap_or_default(), &response) {
@@ -97,7 +98,7 @@ impl Run {
                     kernel.control.answered = 1;
                     return Err(Verdict::TxAnswer);
                 };
-                Pc::ReadSlot { offset, second: false }
+                Pc::ReadSlot { offset, is_second_slot: false }
             }
             Pc::LoadDeadline => return pass,
         };

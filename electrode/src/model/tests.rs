@@ -228,19 +228,19 @@ proptest! {
         order in proptest::collection::vec((1u64..12, 0u64..3), 1..60),
     ) {
         let mut kernel = kernel(1, false);
-        for (first, more) in order {
+        for (first, extra_ops) in order {
             let tail = kernel.gate().op.0;
             kernel.control.released = tail.saturating_sub(2);
-            let (first, last) = (first, first + more);
+            let (first, last) = (first, first + extra_ops);
             let outcome = kernel.process(&prepare_frame(&prepare(3, first, last), 0, b"x"));
-            let now = kernel.gate().op.0;
+            let new_tail = kernel.gate().op.0;
             match acked_op(&outcome) {
                 Some(acked) => {
                     prop_assert_eq!(acked, last);
-                    prop_assert!(now >= last);
-                    prop_assert!(now == tail || (first == tail + 1 && now == last));
+                    prop_assert!(new_tail >= last);
+                    prop_assert!(new_tail == tail || (first == tail + 1 && new_tail == last));
                 }
-                None => prop_assert_eq!(now, tail),
+                None => prop_assert_eq!(new_tail, tail),
             }
         }
     }

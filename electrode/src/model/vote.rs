@@ -9,7 +9,8 @@ use crate::abi::Verdict;
 use crate::rules::{self, RoundState, Tally};
 use crate::types::{Epoch, OpNumber, ReplicaSet, View};
 
-/// Steps of a vote; `tries` counts the compare-and-swaps left.
+/// The program counter for counting one ack, or vote. `tries` is the number of compare-and-swap attempts
+/// left. The `*Bell` steps handle a doorbell, which wakes user space.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pc {
     LoadVote,
@@ -50,7 +51,8 @@ impl Run {
                 }
             }
             Pc::LoadVote => Pc::ReadRound { vote: self.round(kernel).vote }.next(),
-            // The round's fields match the vote word if the later CAS succeeds (L1).
+            // These reads may race with a reuse of the slot. The later CAS succeeds only if they were
+            // consistent with the vote word (L1).
             Pc::ReadRound { vote } => {
                 let round = self.round(kernel);
                 let state = RoundState {

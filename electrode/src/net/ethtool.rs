@@ -30,8 +30,8 @@ pub(crate) fn ethtool(interface: &str, command: u32, data: u32) -> io::Result<u3
         *to = from as libc::c_char;
     }
     request.ifr_ifru.ifru_data = (&raw mut value).cast();
-    // SAFETY: the request, whose name ends with a zero, and the value that it points to outlive the call, and these
-    // commands read and write no more than an `ethtool_value`.
+    // SAFETY: `request` and `value` outlive the call, and the interface name is NUL-terminated. The commands
+    // that we use access only an `ethtool_value`.
     if unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL as _, &raw mut request) } != 0 {
         return Err(io::Error::last_os_error());
     }

@@ -40,7 +40,7 @@ pub(crate) struct FilterProgram {
 const CLSACT: u16 = 0xffff;
 const MINORS: [(Direction, u16); 2] = [(Direction::Ingress, 0xfff2), (Direction::Egress, 0xfff3)];
 
-/// All filters on the interface's clsact qdisc; none if it has no such qdisc.
+/// Returns the filters on the interface's clsact qdisc, or an empty list if it has no such qdisc.
 pub(crate) fn clsact_filters(netlink: &mut Netlink, ifindex: u32) -> io::Result<Vec<ClsactFilter>> {
     let mut filters = Vec::new();
     for (direction, minor) in MINORS {
@@ -71,7 +71,7 @@ fn from_message(direction: Direction, message: &TcMessage) -> ClsactFilter {
     ClsactFilter {
         direction,
         handle: u32::from(message.header.handle),
-        // tcm_info is priority and protocol.
+        // The upper half of `tcm_info` is the priority, and the lower half is the protocol.
         priority: message.header.info >> 16,
         program: id.map(|id| FilterProgram { id, name }),
     }

@@ -34,22 +34,22 @@ pub enum XdpMode {
 pub struct XdpProgram {
     /// Where the XDP program runs.
     pub mode: XdpMode,
-    /// Its id, as `bpftool prog` lists it.
+    /// The program ID, as listed by `bpftool prog`.
     pub id: u32,
 }
 
 /// A network interface of this namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interface {
-    /// Kernel index.
+    /// The interface index.
     pub index: u32,
-    /// Name.
+    /// The interface name.
     pub name: String,
     /// Largest IP packet in bytes.
     pub mtu: u32,
-    /// Frames carry an Ethernet header.
+    /// Whether frames have an Ethernet header.
     pub ethernet: bool,
-    /// The loopback device.
+    /// Whether this is the loopback device.
     pub loopback: bool,
     /// Kind of a software device (`veth`, `bridge`, ...); `None` for hardware.
     pub kind: Option<String>,
@@ -69,11 +69,12 @@ impl Interface {
         source::all()
     }
 
-    /// Checks by index, so an interface that was recreated under the same name does not count.
+    /// Returns whether the interface still exists. It is looked up by index, so a new interface with the same
+    /// name does not count.
     #[cfg(ebpf)]
     pub(crate) fn exists(&self) -> bool {
         let mut name: [libc::c_char; libc::IF_NAMESIZE] = [0; libc::IF_NAMESIZE];
-        // SAFETY: room for the longest name.
+        // SAFETY: `name` has the required `IF_NAMESIZE` bytes.
         let found = unsafe { libc::if_indextoname(self.index, name.as_mut_ptr()) };
         !found.is_null()
     }
@@ -84,8 +85,9 @@ impl Interface {
         self.loopback || self.kind.as_deref() == Some("dummy")
     }
 
-    /// Finds the interface called `name`, or else the one that has `addr`. They can differ: an address may be
-    /// assigned to `lo` while its packets arrive on another interface.
+    /// Finds the interface called `name` or, if no name is given, the interface that has `addr`. The named
+    /// interface need not have `addr`: an address may be assigned to `lo` while its packets arrive on another
+    /// interface.
     ///
     /// # Errors
     ///

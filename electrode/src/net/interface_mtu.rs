@@ -1,4 +1,4 @@
-//! Replaces `path_mtu.rs` where the kernel has no `IP_MTU`. The local interface's MTU serves as the path MTU.
+//! A substitute for `path_mtu.rs` on kernels without `IP_MTU`. It uses the local interface's MTU as the path MTU.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

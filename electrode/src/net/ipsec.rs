@@ -1,5 +1,6 @@
-//! Tracks the host's IPsec policies, as set by `ip xfrm policy` or strongSwan. The egress program's copies
-//! bypass these policies, so packets that they cover must go through the stack.
+//! Tracks the host's IPsec policies, as set by `ip xfrm policy` or strongSwan. Packets that the egress
+//! program clones for a broadcast bypass IPsec, so traffic that matches a policy must be sent through the
+//! network stack instead.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,10 +18,10 @@ use super::Netlink;
 /// The outbound policies. They are updated from netlink notifications, because they cannot be listed again
 /// after privileges are dropped.
 pub(super) struct Policies {
-    /// `None`: this kernel has no IPsec.
+    /// The socket for policy notifications, or `None` if this kernel has no IPsec.
     events: Option<Netlink<XfrmMessage>>,
     outbound: Vec<Policy>,
-    /// Set after notifications were lost. All traffic is then assumed to be covered.
+    /// Whether notifications were lost. All traffic is then assumed to match a policy.
     is_stale: bool,
 }
 
@@ -53,7 +54,7 @@ impl Policies {
 
     /// Applies the pending notifications.
     pub(super) fn update(&mut self) {
-        match self.events.as_mut().map(Netlink::changes) {
+        match self.events.as_mut().map(Netlink::receive_notifications) {
             Some(Ok(Some(changes))) => changes.into_iter().for_each(|change| self.apply(change)),
             Some(Ok(None) | Err(_)) => self.is_stale = true,
             None => {}
@@ -77,7 +78,7 @@ impl Policies {
                     let info = &policy.info;
                     info.direction == id.direction && (info.index == id.index || info.selector == id.selector)
                 };
-                // If several policies match, keep them all. That costs only performance.
+                // If it is ambiguous which policy was deleted, keep all that match. A stale policy only costs performance.
                 if self.outbound.iter().filter(|policy| matches_id(policy)).count() == 1 {
                     self.outbound.retain(|policy| !matches_id(policy));
                 }
@@ -94,13 +95,13 @@ impl Policies {
 
     /// Returns whether a datagram must go through the stack. The matching policy with the lowest priority value decides.
     pub(super) fn covers(&self, from: SocketAddr, to: SocketAddr) -> bool {
-        let applies = |policy: &&Policy| selects(&policy.info.selector, from, to);
+        let applies = |policy: &&Policy| selector_matches(&policy.info.selector, from, to);
         let first = self.outbound.iter().filter(applies).min_by_key(|policy| policy.info.priority);
         self.is_stale || first.is_some_and(|policy| policy.protects)
     }
 }
 
-fn selects(selector: &Selector, from: SocketAddr, to: SocketAddr) -> bool {
+fn selector_matches(selector: &Selector, from: SocketAddr, to: SocketAddr) -> bool {
     let family = if to.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
     let port = |port: u16, wanted: u16, mask: u16| (port ^ wanted) & mask == 0;
     // Zero is a wildcard.
@@ -165,11 +166,12 @@ mod tests {
 
     #[test]
     fn selector_matches_port_and_protocol() {
-        let of_port = |port, mask| Selector { dport: port, dport_mask: mask, ..selector([10, 0, 0, 2], 32) };
-        let all = policies(&[(of_port(7100, u16::MAX), 0, true)]);
+        let port_selector =
+            |port, mask| Selector { dport: port, dport_mask: mask, ..selector([10, 0, 0, 2], 32) };
+        let all = policies(&[(port_selector(7100, u16::MAX), 0, true)]);
         assert_eq!(["10.0.0.2:7100", "10.0.0.2:7101"].map(|to| protects(&all, to)), [true, false]);
-        let of_tcp = Selector { proto: libc::IPPROTO_TCP as u8, ..selector([10, 0, 0, 2], 32) };
-        assert!(!protects(&policies(&[(of_tcp, 0, true)]), "10.0.0.2:7100"));
+        let tcp_selector = Selector { proto: libc::IPPROTO_TCP as u8, ..selector([10, 0, 0, 2], 32) };
+        assert!(!protects(&policies(&[(tcp_selector, 0, true)]), "10.0.0.2:7100"));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use netlink_packet_core::{
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 
-/// The number of attempts at a dump that concurrent changes keep interrupting.
+/// The maximum number of attempts at a dump. A concurrent change to the table invalidates an attempt.
 const DUMPS_MAX: usize = 10;
 
 /// A netlink socket in the namespace of the thread that opened it. `M` is the protocol's message type.
@@ -93,7 +93,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
     /// must read the tables again. The queued notifications are then discarded, because they predate that
     /// read.
     #[cfg(ebpf)]
-    pub(crate) fn changes(&mut self) -> io::Result<Option<Vec<M>>> {
+    pub(crate) fn receive_notifications(&mut self) -> io::Result<Option<Vec<M>>> {
         match self.socket.recv_from_full() {
             Ok((datagram, _)) => Ok(Some(
                 split(&datagram)?
@@ -112,7 +112,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
         }
     }
 
-    /// Empties the queue, however often it overflows meanwhile.
+    /// Discards all queued notifications, ignoring further overflow errors.
     #[cfg(ebpf)]
     fn discard_queued(&mut self) {
         loop {
@@ -206,8 +206,8 @@ mod tests {
         let changes = (0..5000).map(|n| format!("link set lo mtu {}\n", 2000 + n % 2));
         std::fs::write(&file, changes.collect::<String>()).unwrap();
         assert!(netns.command("ip").arg("-batch").arg(file.path()).status().unwrap().success());
-        assert!(events.changes().unwrap().is_none(), "some were lost");
+        assert!(events.receive_notifications().unwrap().is_none(), "some were lost");
         events.socket.set_non_blocking(true).unwrap();
-        assert_eq!(events.changes().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(events.receive_notifications().unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }
 }

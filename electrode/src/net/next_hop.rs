@@ -1,8 +1,9 @@
-//! Keeps the programs' MAC addresses in sync with the kernel's tables.
+//! Keeps the MAC addresses that the eBPF programs use in sync with the kernel's link, route and neighbour tables.
 //!
-//! The egress program addresses its copies itself, so it needs each peer's next hop. The ingress programs
-//! reply only to frames sent to the interface's own address. A background thread follows netlink
-//! notifications, so that the endpoint's thread never waits for a query.
+//! The egress program writes the Ethernet header of each packet that it clones, so it needs the MAC address
+//! of each peer's next hop. The ingress programs need the interface's own MAC address, because they reply
+//! only to frames sent to it. A background thread follows netlink notifications, so that the endpoint's
+//! thread never waits for a query.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -17,7 +18,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 
 use super::Netlink;
 use super::ipsec::Policies;
-use super::tables::{Neighbour, neighbour_of};
+use super::tables::{Neighbour, parse_neighbour};
 use crate::error::{Error, Result};
 use crate::words::mac_word;
 
@@ -59,8 +60,8 @@ struct Shared {
     wakeup: File,
     stop: AtomicBool,
     /// Pending changes of peer addresses.
-    moved: Mutex<Vec<(usize, SocketAddr)>>,
-    /// The interface that carries the endpoint.
+    address_changes: Mutex<Vec<(usize, SocketAddr)>>,
+    /// The interface that the endpoint uses.
     ifindex: AtomicU32,
     /// Set by the thread if the interface is the parent of a VLAN device.
     has_vlans: AtomicBool,
@@ -78,7 +79,7 @@ impl Shared {
         Ok(Self {
             wakeup,
             stop: AtomicBool::new(false),
-            moved: Mutex::default(),
+            address_changes: Mutex::default(),
             ifindex: AtomicU32::new(ifindex),
             has_vlans: AtomicBool::new(false),
         })
@@ -88,9 +89,9 @@ impl Shared {
         let _ = (&self.wakeup).write(&1u64.to_ne_bytes());
     }
 
-    fn take_moved(&self) -> Vec<(usize, SocketAddr)> {
+    fn take_address_changes(&self) -> Vec<(usize, SocketAddr)> {
         let _ = (&self.wakeup).read(&mut [0; 8]);
-        std::mem::take(&mut *self.moved.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.address_changes.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -109,13 +110,14 @@ struct Table {
 impl Table {
     fn refresh(&mut self) -> io::Result<()> {
         self.sink.set_ipsec_active(self.policies.covers_any());
-        // Refresh both, even if one fails.
+        // Refresh the next hops even if the interface's own address cannot be read.
         let own = self.netlink.mac_address(self.ifindex).map(|mac| self.sink.set_own(mac_word(mac)));
         let hops = self.refresh_hops();
         own.and(hops)
     }
 
-    /// Keeps the previous value on error, so that a failed query does not move the program to another hook.
+    /// Updates `has_vlans`. Keeps the previous value on error, because a change makes the endpoint reattach
+    /// its ingress program to another hook.
     fn refresh_vlans(&mut self, shared: &Shared) {
         if self.watch_vlans
             && let Ok(has_vlans) = self.netlink.has_vlans(self.ifindex)
@@ -190,8 +192,8 @@ impl Watcher {
     }
 
     /// Adds a peer or changes its address.
-    pub(crate) fn move_peer(&self, peer: usize, to: SocketAddr) {
-        self.shared.moved.lock().unwrap_or_else(PoisonError::into_inner).push((peer, to));
+    pub(crate) fn set_peer_address(&self, peer: usize, to: SocketAddr) {
+        self.shared.address_changes.lock().unwrap_or_else(PoisonError::into_inner).push((peer, to));
         self.shared.wake();
     }
 
@@ -201,7 +203,7 @@ impl Watcher {
     }
 
     /// Switches to another interface.
-    pub(crate) fn follow_interface(&self, ifindex: u32) {
+    pub(crate) fn set_interface(&self, ifindex: u32) {
         self.shared.ifindex.store(ifindex, Ordering::Relaxed);
         self.shared.wake();
     }
@@ -224,9 +226,9 @@ fn run(mut table: Table, mut events: Netlink, shared: &Shared) {
             continue;
         }
         let woken = fds[1].revents != 0;
-        let moved = if woken { shared.take_moved() } else { Vec::new() };
+        let address_changes = if woken { shared.take_address_changes() } else { Vec::new() };
         table.ifindex = shared.ifindex.load(Ordering::Relaxed);
-        for (peer, to) in &moved {
+        for (peer, to) in &address_changes {
             match table.peers.iter_mut().find(|(known, _)| known == peer) {
                 Some((_, addr)) => *addr = *to,
                 None => {
@@ -240,9 +242,9 @@ fn run(mut table: Table, mut events: Netlink, shared: &Shared) {
             table.policies.update();
         }
         let changed = fds[0].revents != 0
-            && match events.changes() {
+            && match events.receive_notifications() {
                 Ok(Some(changes)) => {
-                    changes.iter().filter_map(neighbour_of).for_each(|n| table.update_neighbour(n));
+                    changes.iter().filter_map(parse_neighbour).for_each(|n| table.update_neighbour(n));
                     changes.iter().any(|m| {
                         use RouteNetlinkMessage::{DelNeighbour, NewNeighbour};
                         !matches!(m, NewNeighbour(_) | DelNeighbour(_))

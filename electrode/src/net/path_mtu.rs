@@ -7,11 +7,12 @@ use std::os::fd::AsRawFd;
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// Looks up path MTUs without sending anything. They reflect the interface, the route and ICMP reports.
+/// A socket for looking up path MTUs, which sends no packets. The kernel derives a path MTU from the
+/// interface, the route and ICMP reports.
 pub(crate) struct PathMtu(Socket);
 
 impl PathMtu {
-    /// Uses the routes for the source address `own`.
+    /// Opens a socket for paths from the local address `own`.
     pub(crate) fn from(own: IpAddr) -> io::Result<Self> {
         let own = SocketAddr::new(own, 0);
         let socket = Socket::new(Domain::for_address(own), Type::DGRAM, Some(Protocol::UDP))?;
@@ -19,7 +20,7 @@ impl PathMtu {
         Ok(Self(socket))
     }
 
-    /// The MTU towards `to`.
+    /// Returns the path MTU to a destination.
     pub(crate) fn to(&self, to: SocketAddr) -> io::Result<usize> {
         // Connect every time, because that is when the kernel looks up the route.
         self.0.connect(&to.into())?;
@@ -29,7 +30,7 @@ impl PathMtu {
         };
         let mut mtu: libc::c_int = 0;
         let mut length = size_of_val(&mtu) as libc::socklen_t;
-        // SAFETY: an open socket, and room for what the option holds.
+        // SAFETY: the socket is open, and `length` is the size of `mtu`.
         let read = unsafe {
             libc::getsockopt(self.0.as_raw_fd(), level, option, (&raw mut mtu).cast(), &raw mut length)
         };

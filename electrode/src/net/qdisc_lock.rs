@@ -1,10 +1,12 @@
 //! A cross-process lock on an interface's clsact qdisc.
 //!
-//! The kernel cannot atomically remove a qdisc only if it is empty. Without the lock, the guard of a killed
-//! process could remove the qdisc just after a new process has attached filters to it.
+//! The kernel has no atomic way to remove a qdisc only if it is empty. The guard, a child process, cleans up
+//! after its parent was killed. Without the lock, it could remove the qdisc just after a new process has
+//! attached filters to it.
 //!
-//! The lock is an abstract Unix socket address. Such an address is exclusive within a network namespace, and
-//! is released when its process dies. The guard uses this module, so it must not allocate.
+//! Taking the lock means binding an abstract Unix socket address. Such an address is exclusive within a
+//! network namespace, and is released when its process dies. This module must not allocate, because the guard
+//! calls it after a fork.
 
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
@@ -13,14 +15,14 @@ const TRIES: u32 = 1000;
 static RETRY_DELAY: libc::timespec = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000 };
 const NAME: &[u8] = b"electrode-clsact-";
 
-/// Held until it is dropped.
+/// An acquired lock, which is released on drop.
 pub(crate) struct QdiscLock {
     _socket: OwnedFd,
 }
 
 impl QdiscLock {
-    /// Locks the qdisc of an interface in this thread's namespace. Returns `None` after a second, and the
-    /// caller proceeds without the lock.
+    /// Locks the qdisc of an interface in this thread's namespace. Returns `None` if that fails or takes more
+    /// than one second. The caller then proceeds without the lock.
     pub(crate) fn acquire(ifindex: u32) -> Option<Self> {
         // SAFETY: the call takes no pointers.
         let fd = unsafe { libc::socket(libc::AF_UNIX, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };

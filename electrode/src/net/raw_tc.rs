@@ -1,5 +1,6 @@
-//! Manages clsact qdiscs and filters without allocating, for the guard, which is forked from a multi-threaded
-//! process. Errors are `errno` values.
+//! Manages clsact qdiscs and filters over raw netlink. Errors are `errno` values.
+//!
+//! This module must not allocate, because it runs in the guard, a cleanup process that is forked from a multi-threaded parent.
 
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
@@ -10,7 +11,7 @@ use super::{Direction, QdiscLock};
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FilterId {
     pub ifindex: u32,
-    /// TC_H_MIN_INGRESS or TC_H_MIN_EGRESS, under the major of clsact.
+    /// The parent handle: TC_H_MIN_INGRESS or TC_H_MIN_EGRESS, combined with clsact's major number.
     parent: u32,
     pub handle: u32,
     pub priority: u32,
@@ -74,7 +75,8 @@ const NAME_PREFIX: &[u8] = b"elec_";
 const REQUEST: u16 = libc::NLM_F_REQUEST as u16;
 const ACK: u16 = libc::NLM_F_ACK as u16;
 const DUMP: u16 = libc::NLM_F_DUMP as u16;
-/// The kernel sizes its datagrams to the last receive buffer, starting with 8 KiB.
+/// The size of the receive buffer. The kernel limits dump datagrams to the buffer size of earlier receive
+/// calls, and to 8 KiB at first.
 const BUFFER_BYTES: usize = 16 << 10;
 
 impl Request {
@@ -123,7 +125,7 @@ impl RawTc {
         self.socket.as_raw_fd()
     }
 
-    /// Makes the interface's clsact qdisc; false if it has one already.
+    /// Creates the interface's clsact qdisc. Returns false if it already exists.
     pub(crate) fn make_qdisc(&mut self, ifindex: u32) -> Result<bool, i32> {
         let flags = ACK | (libc::NLM_F_CREATE | libc::NLM_F_EXCL) as u16;
         let request = Request::new(libc::RTM_NEWQDISC, flags, ifindex, TC_H_CLSACT).with_kind(b"clsact\0");
@@ -216,7 +218,7 @@ impl RawTc {
     fn call(&mut self, request: Request, visit: &mut dyn FnMut(u16, &[u8])) -> Result<(), i32> {
         self.sequence = self.sequence.wrapping_add(1);
         let request = Request { sequence: self.sequence, ..request };
-        // SAFETY: the message is not longer than the struct.
+        // SAFETY: `request.bytes` does not exceed the size of `request`.
         let sent =
             unsafe { libc::send(self.as_raw_fd(), (&raw const request).cast(), request.bytes as usize, 0) };
         if sent < 0 {
@@ -224,7 +226,7 @@ impl RawTc {
         }
         let mut buffer = [0u8; BUFFER_BYTES];
         loop {
-            // SAFETY: a buffer of the length that is given.
+            // SAFETY: the pointer and the length describe `buffer`.
             let received =
                 unsafe { libc::recv(self.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
             if received < 0 {
@@ -260,7 +262,7 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_ne_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// Kind, sequence number and content of the first message, and what follows it.
+/// Parses the first netlink message. Returns its type, sequence number and payload, and the remaining bytes.
 fn message(bytes: &[u8]) -> Option<(u16, u32, &[u8], &[u8])> {
     let length = u32_at(bytes, 0)? as usize;
     let content = bytes.get(HEADER_BYTES..length)?;
@@ -340,7 +342,7 @@ mod tests {
                 state ^= state << 13;
                 state ^= state >> 7;
                 state ^= state << 17;
-                // Small numbers are plausible lengths.
+                // Prefer small values, so that length fields are often valid.
                 *byte = if state & 0x300 == 0 { state as u8 } else { state as u8 & 0x1f };
             }
             let mut rest = &bytes[..(seed % 65) as usize];

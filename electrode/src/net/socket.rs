@@ -1,5 +1,5 @@
-//! A UDP socket that sends and receives in batches (sendmmsg, recvmmsg), or one by one as the paper's
-//! baseline does.
+//! A UDP socket that sends and receives in batches (sendmmsg, recvmmsg). It can also make one system call per
+//! datagram, like the baseline in the Electrode paper.
 
 #[cfg_attr(portable, path = "socket/no_offload.rs")]
 pub mod control;
@@ -27,7 +27,7 @@ use crate::sys::socket::Buffer;
 
 /// The most messages per system call. A message is one datagram, or a GSO or GRO batch.
 pub const BATCH: usize = 64;
-/// Room for one datagram; larger ones are dropped and counted.
+/// The size limit for received datagrams. Larger ones are dropped and counted.
 const DATAGRAM_BYTES_MAX: usize = crate::abi::JUMBO_MTU;
 /// The buffer size requested for each direction. An unprivileged process may get less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
@@ -38,7 +38,7 @@ pub enum SyscallMode {
     /// One system call for many datagrams.
     #[default]
     Batched,
-    /// One system call for each: the paper's baseline.
+    /// One system call per datagram, like the baseline in the Electrode paper.
     Single,
 }
 
@@ -141,7 +141,7 @@ impl BatchSocket {
         self.tx.outbox.queue(staged, to, GsoGroup::None);
     }
 
-    /// Like [`Self::queue`], but the datagram may form a GSO batch with its neighbours for the same destination.
+    /// Like [`Self::queue`], but the datagram may form a GSO batch with adjacent datagrams for the same destination.
     pub fn queue_batchable(&mut self, staged: &Range<usize>, to: SocketAddr) {
         self.tx.outbox.queue(staged, to, GsoGroup::Messages);
     }
@@ -167,13 +167,13 @@ impl BatchSocket {
         self.tx_thread.iter_mut().for_each(|tx_thread| tx_thread.queue().outbox.each_staged(&mut f));
     }
 
-    /// Whether anything waits to be sent.
+    /// Returns whether any datagram is queued for sending.
     pub fn has_queued(&self) -> bool {
         !self.tx.outbox.is_empty()
     }
 
-    /// Sends what is queued. A datagram that the kernel refuses is counted and skipped: it is lost like any
-    /// other on a network. Only a broken socket is an error.
+    /// Sends the queued datagrams. A datagram that the kernel refuses is counted and treated as packet loss.
+    /// Fails only if the socket is unusable.
     pub fn flush(&mut self) -> io::Result<()> {
         self.tx.refused.clear();
         match &mut self.io {
@@ -205,12 +205,13 @@ impl BatchSocket {
     }
 
     /// Returns whether there is a TX thread, and at least `packets` packets are queued for the selected addresses.
-    pub(crate) fn can_split(&self, packets: usize, selects: impl Fn(SocketAddr) -> bool) -> bool {
-        self.tx_thread.is_some() && self.tx.outbox.packets().filter(|to| selects(*to)).count() >= packets
+    pub(crate) fn can_split(&self, packets: usize, filter: impl Fn(SocketAddr) -> bool) -> bool {
+        self.tx_thread.is_some() && self.tx.outbox.packets().filter(|to| filter(*to)).count() >= packets
     }
 
-    /// Splits the queue with the TX thread. The callback gets each datagram's destination, the datagram and
-    /// the TX thread's copy. It may modify both, and returns which of the two to send.
+    /// Divides the queued datagrams between this thread and the TX thread. `assign` receives each datagram's
+    /// destination, the datagram, and a copy for the TX thread. It may modify the datagram and the copy, and
+    /// returns for each of them whether to send it.
     pub(crate) fn split(&mut self, assign: impl FnMut(SocketAddr, &mut [u8], &mut [u8]) -> [bool; 2]) {
         if let Some(tx_thread) = &mut self.tx_thread {
             self.tx.outbox.split(&mut tx_thread.queue().outbox, assign);
@@ -251,7 +252,7 @@ impl BatchSocket {
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
                 Ok(Received::default())
             }
-            // Errors of earlier sends that the kernel reports late say nothing about this socket.
+            // These are delayed error reports for earlier sends. The socket is still usable.
             Err(e)
                 if matches!(
                     e.raw_os_error(),
@@ -277,7 +278,8 @@ impl BatchSocket {
                     SyscallMode::Single => self.ring.receive::<1>(fd)?,
                 };
                 if PORTABLE && self.syscall_mode == SyscallMode::Batched {
-                    // The emulation makes a call per message, and one that finds the socket empty.
+                    // The portable emulation of recvmmsg makes one system call per message, and a final call
+                    // that finds the socket empty.
                     self.tx.stats.syscalls += messages.min(BATCH - 1) as u64;
                 }
                 self.tx.stats.oversized += oversized;
@@ -287,7 +289,7 @@ impl BatchSocket {
         Ok(Received { datagrams: self.ring.len(), more: messages == BATCH })
     }
 
-    /// Datagram `i` of the last [`BatchSocket::receive`] and where it came from; empty if it was too large.
+    /// Returns datagram `i` of the last [`BatchSocket::receive`], and its source. An oversized datagram is returned as empty.
     #[cfg(test)]
     pub fn datagram(&self, i: usize) -> (&[u8], SocketAddr) {
         self.ring.datagram(i)

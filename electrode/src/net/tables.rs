@@ -17,10 +17,10 @@ const RTA_IP_PROTO: u16 = 27;
 const RTA_SPORT: u16 = 28;
 const RTA_DPORT: u16 = 29;
 
-/// How the kernel would send to an address.
+/// The result of a route lookup.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
-    /// The address is one of this host's own.
+    /// Whether the destination is an address of this host.
     pub local: bool,
     /// The outgoing interface.
     pub ifindex: u32,
@@ -28,7 +28,7 @@ pub(crate) struct Route {
     pub next_hop: IpAddr,
 }
 
-/// A neighbour table entry that can be used, or its removal (`mac: None`).
+/// A neighbour table entry. `mac` is `None` if the entry is unusable or was deleted.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Neighbour {
     pub ifindex: u32,
@@ -90,16 +90,16 @@ impl Netlink {
         }))
     }
 
-    /// The whole neighbour table.
+    /// Returns the whole neighbour table.
     pub(crate) fn neighbours(&mut self) -> io::Result<Vec<Neighbour>> {
         let responses =
             self.request(RouteNetlinkMessage::GetNeighbour(NeighbourMessage::default()), NLM_F_DUMP)?;
-        Ok(responses.iter().filter_map(neighbour_of).collect())
+        Ok(responses.iter().filter_map(parse_neighbour).collect())
     }
 }
 
 /// Parses a neighbour message.
-pub(crate) fn neighbour_of(message: &RouteNetlinkMessage) -> Option<Neighbour> {
+pub(crate) fn parse_neighbour(message: &RouteNetlinkMessage) -> Option<Neighbour> {
     let (entry, deleted) = match message {
         RouteNetlinkMessage::NewNeighbour(entry) => (entry, false),
         RouteNetlinkMessage::DelNeighbour(entry) => (entry, true),
@@ -128,7 +128,7 @@ pub(crate) fn neighbour_of(message: &RouteNetlinkMessage) -> Option<Neighbour> {
     addr.map(|addr| Neighbour { ifindex: entry.header.ifindex, addr, mac })
 }
 
-/// Returns whether packets between these addresses use `lo`, and so bypass the hooks.
+/// Returns whether packets between these addresses use `lo`, and so bypass the eBPF programs.
 pub(crate) fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
     to.ip().is_loopback() || Netlink::open().and_then(|mut n| n.route(from, to)).is_ok_and(|r| r.local)
 }

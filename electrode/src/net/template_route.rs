@@ -1,4 +1,6 @@
 //! The destination address of broadcast templates, and the check for a route to it.
+//!
+//! A broadcast template is the single datagram that the leader sends and the egress program clones for each peer.
 
 use std::net::Ipv4Addr;
 
@@ -9,7 +11,8 @@ use super::Netlink;
 
 /// The IPv4 destination of broadcast templates. The egress program rewrites it, so it never appears on the wire (L7).
 pub(crate) const TEMPLATE_ADDR_V4: Ipv4Addr = Ipv4Addr::new(239, 192, 69, 67);
-/// The kernel does not cache a multicast route that it found by a shorter prefix, such as the default route.
+/// The minimum prefix length of a cacheable multicast route. The kernel does not cache a lookup that matched
+/// a shorter prefix, such as the default route.
 const PREFIX_BITS_MIN: u8 = 4;
 
 /// Returns whether the kernel caches the templates' route on this interface, instead of allocating one per packet.

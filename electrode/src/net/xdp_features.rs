@@ -17,7 +17,7 @@ const ACT_BASIC: u64 = 1;
 
 const NLM_F_REQUEST: u16 = 1;
 const NLMSG_ERROR: u16 = 2;
-/// struct nlmsghdr and struct genlmsghdr.
+/// The combined size of `struct nlmsghdr` and `struct genlmsghdr`.
 const HEADERS_BYTES: usize = 16 + 4;
 
 /// Returns whether the driver supports native XDP, or `None` if the kernel does not report it.
@@ -28,17 +28,17 @@ pub(crate) fn native_xdp(ifindex: u32) -> Option<bool> {
         socket.connect(&SocketAddr::new(0, 0))?;
         let response =
             call(&socket, &request(GENL_ID_CTRL, CTRL_CMD_GETFAMILY, CTRL_ATTR_FAMILY_NAME, b"netdev\0"))?;
-        let Some(family) = number(&response, CTRL_ATTR_FAMILY_ID) else { return Ok(None) };
+        let Some(family) = integer_attribute(&response, CTRL_ATTR_FAMILY_ID) else { return Ok(None) };
         let response = call(
             &socket,
             &request(family as u16, NETDEV_CMD_DEV_GET, NETDEV_A_DEV_IFINDEX, &ifindex.to_ne_bytes()),
         )?;
-        Ok(number(&response, NETDEV_A_DEV_XDP_FEATURES))
+        Ok(integer_attribute(&response, NETDEV_A_DEV_XDP_FEATURES))
     };
     features().ok().flatten().map(|features| features & ACT_BASIC != 0)
 }
 
-/// A request with one attribute.
+/// Builds a request with one attribute.
 fn request(family: u16, command: u8, attribute: u16, value: &[u8]) -> Vec<u8> {
     let attribute_bytes = 4 + value.len();
     let bytes = HEADERS_BYTES + attribute_bytes.next_multiple_of(4);
@@ -66,8 +66,8 @@ fn call(socket: &Socket, request: &[u8]) -> io::Result<Vec<u8>> {
     Ok(response[HEADERS_BYTES..].to_vec())
 }
 
-/// Value of an integer attribute of two to eight bytes.
-fn number(attributes: &[u8], wanted: u16) -> Option<u64> {
+/// Returns the value of an integer attribute of two, four or eight bytes.
+fn integer_attribute(attributes: &[u8], wanted: u16) -> Option<u64> {
     let found = NlasIterator::new(attributes)
         .filter_map(Result::ok)
         .find(|nla: &NlaBuffer<&[u8]>| nla.kind() == wanted)?;
@@ -100,8 +100,8 @@ mod tests {
             attributes.extend(kind.to_ne_bytes());
             attributes.extend(value);
         }
-        assert_eq!(number(&attributes, NETDEV_A_DEV_XDP_FEATURES), Some(67));
-        assert_eq!(number(&attributes, 9), None);
+        assert_eq!(integer_attribute(&attributes, NETDEV_A_DEV_XDP_FEATURES), Some(67));
+        assert_eq!(integer_attribute(&attributes, 9), None);
     }
 
     #[test]

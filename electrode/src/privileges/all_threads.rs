@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::{failed, limit_to};
+use super::{capability_error, limit_to};
 use crate::error::{Error, Result};
 
 const SCAN_INTERVAL: Duration = Duration::from_micros(200);
@@ -20,7 +20,8 @@ const CLEAN_SCANS: u32 = 3;
 /// How long to wait for a thread that is in an uninterruptible system call or blocks signals. Every thread
 /// blocks them briefly while it starts.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout also requires this many scans, because elapsed time means little on an overloaded machine.
+/// The minimum number of scans before timing out. On an overloaded machine, `TIMEOUT` can elapse while the
+/// threads have hardly run.
 const TIMEOUT_SCANS: u32 = 1000;
 
 /// Serialises calls, because signal handlers are process-wide.
@@ -52,34 +53,34 @@ pub(super) fn drop_all() -> Result<()> {
     let _lock = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     HANDLER_ERRNO.store(0, Ordering::Relaxed);
     // Threads spawned by this one inherit the empty sets from now on.
-    limit_to(0).map_err(|errno| failed("drop all capabilities", errno))?;
+    limit_to(0).map_err(|errno| capability_error("drop all capabilities", errno))?;
     let signal = libc::SIGRTMAX();
-    let before = install_handler(signal, on_signal as *const () as libc::sighandler_t)?;
+    let previous_action = install_handler(signal, on_signal as *const () as libc::sighandler_t)?;
     // On failure the handler stays installed, because a pending signal would otherwise kill the process.
-    broadcast(signal)?;
-    // SAFETY: `before` was filled in by `sigaction`.
-    unsafe { libc::sigaction(signal, &raw const before, std::ptr::null_mut()) };
+    signal_privileged_threads(signal)?;
+    // SAFETY: `previous_action` was filled in by `sigaction`.
+    unsafe { libc::sigaction(signal, &raw const previous_action, std::ptr::null_mut()) };
     Ok(())
 }
 
 fn install_handler(signal: libc::c_int, handler: libc::sighandler_t) -> Result<libc::sigaction> {
     // SAFETY: all-zero is a valid sigaction, filled in before use; the handler is async-signal-safe.
-    let (before, result) = unsafe {
+    let (previous_action, result) = unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handler;
         action.sa_flags = libc::SA_RESTART | libc::SA_ONSTACK;
         libc::sigemptyset(&raw mut action.sa_mask);
-        let mut before: libc::sigaction = std::mem::zeroed();
-        let result = libc::sigaction(signal, &raw const action, &raw mut before);
-        (before, result)
+        let mut previous_action: libc::sigaction = std::mem::zeroed();
+        let result = libc::sigaction(signal, &raw const action, &raw mut previous_action);
+        (previous_action, result)
     };
     if result != 0 {
         return Err(Error::io("sigaction")(io::Error::last_os_error()));
     }
-    Ok(before)
+    Ok(previous_action)
 }
 
-fn broadcast(signal: libc::c_int) -> Result<()> {
+fn signal_privileged_threads(signal: libc::c_int) -> Result<()> {
     let (started, mut signalled) = (Instant::now(), BTreeSet::new());
     // One scan is not enough: the listing can skip threads while others exit, and a thread may spawn a child
     // just before it is signalled. The threads in `clean` are unprivileged, and so are their future children.
@@ -120,7 +121,7 @@ fn broadcast(signal: libc::c_int) -> Result<()> {
         }
         match HANDLER_ERRNO.load(Ordering::Relaxed) {
             0 => std::thread::sleep(SCAN_INTERVAL),
-            errno => return Err(failed("drop all capabilities", errno)),
+            errno => return Err(capability_error("drop all capabilities", errno)),
         }
     }
 }
@@ -144,14 +145,14 @@ fn threads(signal: libc::c_int) -> Result<(Vec<Thread>, bool)> {
             };
             match parse(id, &status, signal) {
                 Some(thread) => threads.push(thread),
-                // The main thread may have ended before the others and stays listed.
+                // A main thread that has exited stays listed as a zombie, so it does not make the list incomplete.
                 None if id == std::process::id() as i32 => {}
                 // An exiting thread may have spawned a child that the listing missed.
                 None => vanished = true,
             }
         }
-        let counted = thread_count(&fs::read_to_string("/proc/self/status")?);
-        Ok((threads, !vanished && counted == Some(listed)))
+        let kernel_count = thread_count(&fs::read_to_string("/proc/self/status")?);
+        Ok((threads, !vanished && kernel_count == Some(listed)))
     };
     read().map_err(Error::io("reading /proc/self/task, to find all threads"))
 }

@@ -1,4 +1,4 @@
-//! Effective capabilities of this thread, by name.
+//! Reports which of the required capabilities the calling thread has.
 
 use std::fmt;
 use std::fs;
@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use crate::privileges::{Capability, NEEDED, SYS_ADMIN};
 
-/// The calling thread's capabilities. Those held in a user namespace look the same but do not permit loading
-/// programs, which only a trial load reveals.
+/// The calling thread's effective capabilities. Capabilities held in a user namespace are listed too,
+/// although they do not permit loading BPF programs. Only trying to load a program detects that case.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Capabilities {
     /// The names of the relevant capabilities that are held.
@@ -19,7 +19,7 @@ pub struct Capabilities {
     pub missing: Vec<&'static str>,
 }
 
-/// A capability that is needed.
+/// A required capability, and whether the thread holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Need {
     /// The capability and its purpose.
@@ -32,10 +32,10 @@ pub struct Need {
 impl Capabilities {
     pub(crate) fn probe() -> Self {
         let status = fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
-        Self::of(effective(&status).unwrap_or(0))
+        Self::from_mask(effective(&status).unwrap_or(0))
     }
 
-    pub(crate) fn of(effective: u64) -> Self {
+    pub(crate) fn from_mask(effective: u64) -> Self {
         let has = |bit: u32| effective >> bit & 1 == 1;
         let mut held: Vec<_> = NEEDED.iter().filter(|c| has(c.number)).map(|c| c.name).collect();
         if has(SYS_ADMIN) {
@@ -55,7 +55,7 @@ impl fmt::Display for Need {
     }
 }
 
-/// The bits of CapEff in `/proc/<pid>/status`.
+/// Parses the `CapEff` mask in the text of `/proc/<pid>/status`.
 fn effective(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
     u64::from_str_radix(line.trim(), 16).ok()
@@ -75,19 +75,19 @@ mod tests {
 
     #[test]
     fn full_and_empty_sets() {
-        assert!(Capabilities::of(u64::MAX).missing.is_empty());
-        let none = Capabilities::of(0);
+        assert!(Capabilities::from_mask(u64::MAX).missing.is_empty());
+        let none = Capabilities::from_mask(0);
         assert!(none.held.is_empty());
         assert_eq!(none.missing.len(), 3);
     }
 
     #[test]
     fn sys_admin_substitutes_for_bpf_and_perfmon() {
-        let old = Capabilities::of(1 << SYS_ADMIN | NET_ADMIN.bit());
+        let old = Capabilities::from_mask(1 << SYS_ADMIN | NET_ADMIN.bit());
         assert!(old.missing.is_empty(), "{old:?}");
-        let new = Capabilities::of(BPF.bit() | PERFMON.bit() | NET_ADMIN.bit());
+        let new = Capabilities::from_mask(BPF.bit() | PERFMON.bit() | NET_ADMIN.bit());
         assert!(new.missing.is_empty(), "{new:?}");
-        assert_eq!(Capabilities::of(1 << SYS_ADMIN).missing, ["CAP_NET_ADMIN"]);
-        assert_eq!(Capabilities::of(BPF.bit() | NET_ADMIN.bit()).missing, ["CAP_PERFMON"]);
+        assert_eq!(Capabilities::from_mask(1 << SYS_ADMIN).missing, ["CAP_NET_ADMIN"]);
+        assert_eq!(Capabilities::from_mask(BPF.bit() | NET_ADMIN.bit()).missing, ["CAP_PERFMON"]);
     }
 }

@@ -82,11 +82,11 @@ pub(crate) const SYS_ADMIN: u32 = 21;
 
 /// Returns the capabilities in `held` that opening an endpoint needs.
 #[cfg(target_os = "linux")]
-fn needed_of(held: u64) -> u64 {
+fn needed_subset(held: u64) -> u64 {
     let needed = NEEDED.iter().fold(0, |set, c| set | c.bit());
-    let split_off = NEEDED.iter().filter(|c| c.in_sys_admin).fold(0, |set, c| set | c.bit());
+    let implied_by_sys_admin = NEEDED.iter().filter(|c| c.in_sys_admin).fold(0, |set, c| set | c.bit());
     // CAP_SYS_ADMIN substitutes for a missing CAP_BPF or CAP_PERFMON.
-    let substitute = if held & split_off == split_off { 0 } else { 1 << SYS_ADMIN };
+    let substitute = if held & implied_by_sys_admin == implied_by_sys_admin { 0 } else { 1 << SYS_ADMIN };
     held & (needed | substitute)
 }
 
@@ -98,9 +98,9 @@ fn needed_of(held: u64) -> u64 {
 pub fn keep_needed() -> Result<()> {
     #[cfg(target_os = "linux")]
     thread::permitted()
-        .map(needed_of)
+        .map(needed_subset)
         .and_then(limit_to)
-        .map_err(|errno| failed("drop unneeded capabilities", errno))?;
+        .map_err(|errno| capability_error("drop unneeded capabilities", errno))?;
     Ok(())
 }
 
@@ -122,7 +122,7 @@ pub fn drop_all() -> Result<()> {
 }
 
 #[cfg(target_os = "linux")]
-fn failed(what: &str, errno: i32) -> crate::Error {
+fn capability_error(what: &str, errno: i32) -> crate::Error {
     crate::Error::Kernel {
         what: what.into(),
         reason: std::io::Error::from_raw_os_error(errno).to_string(),
@@ -137,12 +137,12 @@ mod tests {
     #[test]
     fn only_needed_capabilities_are_kept() {
         let needed = BPF.bit() | NET_ADMIN.bit() | PERFMON.bit();
-        assert_eq!(needed_of(u64::MAX), needed);
-        assert_eq!(needed_of(needed), needed);
-        assert_eq!(needed_of(0), 0);
+        assert_eq!(needed_subset(u64::MAX), needed);
+        assert_eq!(needed_subset(needed), needed);
+        assert_eq!(needed_subset(0), 0);
         // CAP_SYS_ADMIN is kept only while it substitutes for another capability.
         let old = NET_ADMIN.bit() | 1 << SYS_ADMIN;
-        assert_eq!(needed_of(old | 1), old);
-        assert_eq!(needed_of(old | BPF.bit()), old | BPF.bit());
+        assert_eq!(needed_subset(old | 1), old);
+        assert_eq!(needed_subset(old | BPF.bit()), old | BPF.bit());
     }
 }

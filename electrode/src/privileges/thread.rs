@@ -5,15 +5,15 @@ use std::ptr;
 
 /// `_LINUX_CAPABILITY_VERSION_3`, in which each set has two 32-bit words.
 const VERSION_3: u32 = 0x2008_0522;
-/// An upper bound. The kernel rejects the numbers that it does not know.
+/// An upper bound on capability numbers. The kernel rejects the numbers that it does not know.
 const CAPABILITIES_MAX: libc::c_ulong = 64;
-/// A mask for the lower word.
+/// The bit of CAP_SETPCAP in the lower 32-bit word of a set.
 const CAP_SETPCAP: u32 = 1 << 8;
 
 #[repr(C)]
 struct Header {
     version: u32,
-    /// 0: the calling thread.
+    /// The thread ID, or 0 for the calling thread.
     pid: i32,
 }
 
@@ -53,11 +53,11 @@ pub(super) fn permitted() -> Result<u64, i32> {
     Ok(u64::from(words[0].permitted) | u64::from(words[1].permitted) << 32)
 }
 
-/// Makes `set` the effective and permitted set, and empties the others as far as this thread may.
+/// Limits the effective and permitted sets to `set`. Clears the inheritable and ambient sets and, if allowed, the bounding set.
 pub(crate) fn limit_to(set: u64) -> Result<(), i32> {
-    // Clear the bounding set first, because that needs CAP_SETPCAP. After a change of user, it is permitted
-    // but not effective. A failure is harmless, since `no_new_privs` also keeps `exec` from granting
-    // capabilities.
+    // Clear the bounding set first, because that needs CAP_SETPCAP. After a UID change, CAP_SETPCAP is
+    // permitted but not effective, so raise it. Failing to clear the bounding set is harmless, since
+    // `no_new_privs` also keeps `exec` from granting capabilities.
     let mut words = read()?;
     if words[0].permitted & CAP_SETPCAP != 0 {
         words[0].effective |= CAP_SETPCAP;

@@ -5,18 +5,18 @@ use serde::Serialize;
 use crate::inspect::{self, Attachment};
 use crate::net::{Interface, Netlink, XdpMode, has_template_route, native_xdp};
 
-/// One interface as `auto` would see it.
+/// An interface's properties, and the hook that the `auto` setting would choose for it.
 #[derive(Clone, Debug, Serialize)]
 pub struct InterfaceReport {
-    /// Name.
+    /// The interface name.
     pub name: String,
-    /// Kernel index.
+    /// The interface index.
     pub index: u32,
     /// Kind of a software device; `None` for hardware and loopback.
     pub kind: Option<String>,
     /// Largest IP packet in bytes.
     pub mtu: u32,
-    /// Frames carry an Ethernet header.
+    /// Whether frames have an Ethernet header.
     pub ethernet: bool,
     /// Whether the interface is up.
     pub up: bool,
@@ -28,7 +28,8 @@ pub struct InterfaceReport {
     pub hook: &'static str,
     /// The reason for choosing that hook.
     pub reason: String,
-    /// Whether the interface has a route for IPv4 broadcast templates. Broadcasts are slightly slower without one.
+    /// Whether the interface has a route for IPv4 broadcast templates ("carriers"), the datagrams that the
+    /// egress program clones for each peer. Broadcasts are slightly slower without such a route.
     pub carrier_route: bool,
 }
 
@@ -68,7 +69,7 @@ impl InterfaceReport {
     }
 }
 
-/// The choice of `auto` for the ingress program, and whether XDP is an alternative.
+/// Returns the ingress hook that the `auto` setting would choose, and the reason.
 fn choose_hook(interface: &Interface, native_xdp: Option<bool>) -> (&'static str, String) {
     if !interface.ethernet {
         return ("none", "not an Ethernet interface, so only UDP sockets work here".into());

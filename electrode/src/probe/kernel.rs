@@ -7,17 +7,17 @@ use serde::Serialize;
 
 use super::trial::{self, Trial};
 
-/// Oldest kernel for the fast path: compare-and-swap, `bpf_xdp_load_bytes`, links.
+/// The minimum kernel version for the fast path, which needs BPF compare-and-swap, `bpf_xdp_load_bytes` and BPF links.
 pub const FLOOR: (u32, u32) = (6, 1);
-/// Oldest kernel with tcx links; before it TC programs are filters on a clsact qdisc.
+/// The first kernel version with tcx links. On older kernels, TC programs attach as filters on a clsact qdisc.
 pub const TCX: (u32, u32) = (6, 6);
 
 /// The running kernel.
 #[derive(Clone, Debug, Serialize)]
 pub struct Kernel {
-    /// As `uname -r` prints it.
+    /// The release string, as printed by `uname -r`.
     pub release: String,
-    /// Major and minor, if the release could be read.
+    /// The major and minor version, or `None` if the release could not be parsed.
     pub version: Option<(u32, u32)>,
     /// Whether the version is at least [`FLOOR`].
     pub new_enough: bool,
@@ -25,13 +25,13 @@ pub struct Kernel {
     pub tc: &'static str,
     /// Whether the kernel has BTF. The programs do not need it, but debugging tools do.
     pub btf: bool,
-    /// `net.core.bpf_jit_enable`; `None`: not readable here.
+    /// The sysctl `net.core.bpf_jit_enable`, or `None` if it is not readable.
     pub jit: Option<u32>,
-    /// `kernel.unprivileged_bpf_disabled`; `None`: not readable here.
+    /// The sysctl `kernel.unprivileged_bpf_disabled`, or `None` if it is not readable.
     pub unprivileged_bpf_disabled: Option<u32>,
-    /// RLIMIT_MEMLOCK in bytes, `None`: unlimited. Maps have not counted against it since 5.11.
+    /// RLIMIT_MEMLOCK in bytes, or `None` if unlimited. Since Linux 5.11, the limit does not apply to BPF maps.
     pub memlock_bytes: Option<u64>,
-    /// Whether a program of two instructions loads.
+    /// The result of trying to load a trivial BPF program.
     pub trial: Trial,
 }
 
@@ -54,11 +54,11 @@ impl Kernel {
 
     /// Returns the report's labels and texts.
     pub(super) fn lines(&self) -> Vec<(&'static str, String)> {
-        let floor = format!("{}.{}", FLOOR.0, FLOOR.1);
+        let min_version = format!("{}.{}", FLOOR.0, FLOOR.1);
         let version = match (self.version, self.new_enough) {
-            (None, _) => format!("{}: unrecognised version; {floor} or later is needed", self.release),
-            (_, false) => format!("{}: too old, {floor} or later is needed", self.release),
-            (_, true) => format!("{} ({floor} or later is needed)", self.release),
+            (None, _) => format!("{}: unrecognised version; {min_version} or later is needed", self.release),
+            (_, false) => format!("{}: too old, {min_version} or later is needed", self.release),
+            (_, true) => format!("{} ({min_version} or later is needed)", self.release),
         };
         let tc = match self.tc {
             "tcx" => "tcx links, which detach when their process exits".to_owned(),
@@ -105,7 +105,7 @@ pub fn kernel_version() -> Option<(u32, u32)> {
     parse_version(&release())
 }
 
-/// Major and minor of a release such as `6.1.0-18-amd64` or `6.18-rc1`.
+/// Parses the major and minor version from a release string such as `6.1.0-18-amd64` or `6.18-rc1`.
 fn parse_version(release: &str) -> Option<(u32, u32)> {
     let (major, rest) = release.split_once('.')?;
     let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
@@ -118,7 +118,7 @@ fn read_number(path: &str) -> Option<u32> {
 
 fn memlock_bytes() -> Option<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: a valid pointer to a struct of the right kind.
+    // SAFETY: the pointer refers to a valid `rlimit`.
     let result = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) };
     (result == 0 && limit.rlim_cur != libc::RLIM_INFINITY).then_some(limit.rlim_cur)
 }

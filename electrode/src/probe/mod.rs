@@ -22,10 +22,10 @@ pub use crate::privileges::capabilities::{Capabilities, Need};
 use crate::error::{Error, Result};
 use crate::net::{Interface, TEMPLATE_ADDR_V4};
 
-/// What [`probe`] found. Its JSON carries `"schema": 1`.
+/// The result of [`probe`].
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Version of this layout.
+    /// The version of the report's JSON schema, currently 1.
     pub schema: u32,
     /// Whether this build has kernel programs (feature `ebpf`).
     pub kernel_programs: bool,
@@ -35,7 +35,7 @@ pub struct Report {
     pub capabilities: Capabilities,
     /// Interfaces of this thread's network namespace.
     pub interfaces: Vec<InterfaceReport>,
-    /// What `auto` would choose: `ebpf` or `udp`.
+    /// The backend that the `auto` setting would choose: `ebpf` or `udp`.
     pub backend: &'static str,
     /// The reasons for that choice, starting with the problem to fix first.
     pub reasons: Vec<String>,
@@ -58,7 +58,7 @@ pub fn probe() -> Report {
         backend: "udp",
         reasons: Vec::new(),
     };
-    report.choose();
+    report.choose_backend();
     report.reasons.extend(failure);
     report
 }
@@ -74,24 +74,25 @@ impl Report {
             )));
         }
         self.interfaces.retain(|i| i.name == name);
-        self.choose();
+        self.choose_backend();
         Ok(self)
     }
 
-    /// The interfaces that have a hook to use.
-    fn hooks(&self) -> impl Iterator<Item = &InterfaceReport> {
+    /// Returns the interfaces that are up and support a hook.
+    fn usable_interfaces(&self) -> impl Iterator<Item = &InterfaceReport> {
         self.interfaces.iter().filter(|i| i.hook != "none" && i.up)
     }
 
-    fn choose(&mut self) {
+    fn choose_backend(&mut self) {
         let problems = problems(self.kernel_programs, &self.kernel, &self.capabilities);
-        let hooks: Vec<_> = self.hooks().collect();
+        let usable_interfaces: Vec<_> = self.usable_interfaces().collect();
         (self.backend, self.reasons) = if !problems.is_empty() {
             ("udp", problems.into_iter().map(|o| format!("{}; {}", o.reason, o.hint)).collect())
-        } else if hooks.is_empty() {
+        } else if usable_interfaces.is_empty() {
             ("udp", vec!["no Ethernet interface is up, so no hook is available".into()])
         } else {
-            let names: Vec<_> = hooks.iter().map(|i| format!("{} ({})", i.name, i.hook)).collect();
+            let names: Vec<_> =
+                usable_interfaces.iter().map(|i| format!("{} ({})", i.name, i.hook)).collect();
             let reason = format!("all requirements are met, and a hook is available on {}", names.join(", "));
             let condition = "members must be on separate hosts or in separate network namespaces: local traffic uses \
                  lo and bypasses the hooks";
@@ -130,10 +131,14 @@ impl fmt::Display for Report {
         for (i, reason) in self.reasons.iter().enumerate() {
             line(f, if i == 0 { "because" } else { "" }, reason)?;
         }
-        // Suggest a route for broadcast templates only if no interface has one, because the replica's interface is unknown.
-        let hooks: Vec<_> = self.hooks().collect();
-        if self.kernel_programs && !hooks.is_empty() && !hooks.iter().any(|i| i.carrier_route) {
-            let name = if let [only] = hooks[..] { &only.name } else { "INTERFACE" };
+        // Broadcasts are faster with a multicast route (`carrier_route`). We do not know which interface the
+        // replica will use, so suggest the route only if no interface has it.
+        let usable_interfaces: Vec<_> = self.usable_interfaces().collect();
+        if self.kernel_programs
+            && !usable_interfaces.is_empty()
+            && !usable_interfaces.iter().any(|i| i.carrier_route)
+        {
+            let name = if let [only] = usable_interfaces[..] { &only.name } else { "INTERFACE" };
             let advice = format!(
                 "IPv4 broadcasts, if you add a route on the replica's interface: `ip route append \
                  {TEMPLATE_ADDR_V4} dev {name}`"
@@ -177,7 +182,7 @@ fn problems(has_ebpf: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec
             "run as root, or grant them (`setcap cap_bpf,cap_net_admin,cap_perfmon+ep` on the program)",
         );
     } else if let Some(error) = &kernel.trial.error {
-        // With missing capabilities, this error would be redundant.
+        // Report the load error only if no capability is missing, because it would otherwise be redundant.
         add(format!("the kernel refuses a BPF program: {error}"), kernel.trial.hint());
     }
     found
@@ -190,7 +195,7 @@ pub(crate) fn kernel_at_least(version: (u32, u32)) -> bool {
 }
 
 /// Returns why the eBPF backend is unavailable, as far as that is known without attaching.
-pub(crate) fn missing() -> Option<Error> {
+pub(crate) fn unavailable_reason() -> Option<Error> {
     let first = problems(HAS_EBPF, &Kernel::probe(), &Capabilities::probe()).into_iter().next()?;
     Some(Error::Unavailable { reason: first.reason, hint: first.hint })
 }
@@ -233,7 +238,7 @@ mod tests {
 
     fn capabilities(missing: &[&'static str]) -> Capabilities {
         let held = crate::privileges::NEEDED.iter().filter(|c| !missing.contains(&c.name));
-        Capabilities::of(held.fold(0, |set, c| set | c.bit()))
+        Capabilities::from_mask(held.fold(0, |set, c| set | c.bit()))
     }
 
     fn report(
@@ -251,11 +256,11 @@ mod tests {
             backend: "",
             reasons: Vec::new(),
         };
-        report.choose();
+        report.choose_backend();
         report
     }
 
-    fn good() -> Kernel {
+    fn supported_kernel() -> Kernel {
         kernel("6.12.1", (6, 12), Ok(()))
     }
 
@@ -264,19 +269,23 @@ mod tests {
         let eth = || vec![interface("lo", "none", true), interface("eth0", "xdp", true)];
         let refused = || Err(io::Error::from_raw_os_error(libc::EPERM));
         let table = [
-            (report(true, good(), &[], eth()), "ebpf", "a hook is available on eth0 (xdp)"),
+            (report(true, supported_kernel(), &[], eth()), "ebpf", "a hook is available on eth0 (xdp)"),
             (report(true, kernel("6.1.9", (6, 1), Ok(())), &[], eth()), "ebpf", "all requirements are met"),
             (
                 report(true, kernel("5.10.0", (5, 10), Ok(())), &[], eth()),
                 "udp",
                 "kernel 5.10.0 is older than 6.1",
             ),
-            (report(false, good(), &[], eth()), "udp", "no kernel programs"),
-            (report(true, good(), &["CAP_NET_ADMIN"], eth()), "udp", "lacks CAP_NET_ADMIN"),
+            (report(false, supported_kernel(), &[], eth()), "udp", "no kernel programs"),
+            (report(true, supported_kernel(), &["CAP_NET_ADMIN"], eth()), "udp", "lacks CAP_NET_ADMIN"),
             (report(true, kernel("6.8.0", (6, 8), refused()), &[], eth()), "udp", "refuses a BPF program"),
-            (report(true, good(), &[], vec![interface("lo", "none", true)]), "udp", "no Ethernet interface"),
             (
-                report(true, good(), &[], vec![interface("eth0", "tc", false)]),
+                report(true, supported_kernel(), &[], vec![interface("lo", "none", true)]),
+                "udp",
+                "no Ethernet interface",
+            ),
+            (
+                report(true, supported_kernel(), &[], vec![interface("eth0", "tc", false)]),
                 "udp",
                 "no Ethernet interface is up",
             ),
@@ -298,7 +307,7 @@ mod tests {
     #[test]
     fn report_can_be_restricted_to_one_interface() {
         let all = vec![interface("lo", "none", true), interface("eth0", "tc", true)];
-        let report = report(true, good(), &[], all);
+        let report = report(true, supported_kernel(), &[], all);
         assert_eq!(report.clone().only("eth0").unwrap().backend, "ebpf");
         assert_eq!(report.clone().only("lo").unwrap().backend, "udp");
         let error = report.only("eth7").unwrap_err().to_string();
@@ -317,7 +326,7 @@ mod tests {
     #[test]
     fn one_template_route_suppresses_the_advice() {
         let two = vec![interface("docker0", "tc", true), interface("eth0", "tc", true)];
-        let mut report = report(true, good(), &["CAP_BPF"], two);
+        let mut report = report(true, supported_kernel(), &["CAP_BPF"], two);
         assert!(report.to_string().contains("dev INTERFACE`"), "{report}");
         report.interfaces[1].carrier_route = true;
         assert!(!report.to_string().contains("ip route"), "{report}");
@@ -331,7 +340,7 @@ mod tests {
         assert!(report.interfaces.iter().any(|i| i.name == "lo" && i.hook == "none"));
         assert_eq!(
             report.backend == "ebpf",
-            missing().is_none() && report.interfaces.iter().any(|i| i.hook != "none" && i.up)
+            unavailable_reason().is_none() && report.interfaces.iter().any(|i| i.hook != "none" && i.up)
         );
     }
 }

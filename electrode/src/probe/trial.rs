@@ -1,5 +1,5 @@
-//! Loads a trivial program to test whether BPF is permitted. Checking capabilities is not enough: those of a
-//! user namespace do not count, and containers may filter the system call.
+//! Loads a trivial program to test whether BPF is permitted. Checking capabilities is not enough:
+//! capabilities held in a user namespace do not permit it, and containers may filter the system call.
 
 use std::fmt;
 use std::io;
@@ -60,7 +60,7 @@ struct Instruction {
     immediate: i32,
 }
 
-/// The head of `union bpf_attr` for BPF_PROG_LOAD: the kernel takes the rest to be zero.
+/// The leading fields of `union bpf_attr` for BPF_PROG_LOAD. The kernel treats the remaining fields as zero.
 #[derive(Default)]
 #[repr(C)]
 struct LoadAttributes {
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(size_of::<Instruction>(), 8);
     }
 
-    /// Any other error would be a bug in the program or its attributes.
+    /// Loading may fail only for lack of permission or BPF support. Any other error is a bug in the program or its attributes.
     #[test]
     fn trial_program_is_valid() {
         let trial = load();

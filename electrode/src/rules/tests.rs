@@ -28,7 +28,7 @@ fn round(last: u64, bits: u32, voters: u32, threshold: u32) -> RoundState {
 }
 
 #[test]
-fn f2_each_kind_has_its_state() {
+fn f2_gate_state_determines_admitted_kinds() {
     use GateState::{Follow, Frozen, Lead};
     let admitted = |kind| [Frozen, Follow, Lead].map(|state| admit_gate(kind, state).is_ok());
     assert_eq!(admitted(Kind::Prepare), [false, true, false]);
@@ -124,7 +124,7 @@ proptest! {
         prop_assert_eq!(position(OpNumber(tail), OpNumber(first), OpNumber(last)), expected);
     }
 
-    /// Merging is a maximum: any order of the same packets gives the same word, older epochs never win.
+    /// Merging takes the maximum, so the order of packets does not matter, and an older epoch never overwrites a newer one.
     #[test]
     fn merge_is_order_independent(seen in proptest::collection::vec((1u16..4, 0u64..9), 1..8), start in 0usize..8) {
         let merge = |word: u64, &(e, op): &(u16, u64)| {
@@ -138,7 +138,7 @@ proptest! {
         prop_assert_eq!(forwards, words::tagged(Epoch(newest.0), OpNumber(newest.1)));
     }
 
-    /// However acks arrive, a round is completed once, by the vote that reaches the threshold.
+    /// For any sequence of acks, only the ack that reaches the threshold completes the round.
     #[test]
     fn a_round_completes_once(senders in proptest::collection::vec(0u8..6, 0..20), threshold in 1u32..5) {
         let mut state = round(7, 0, 0b111110, threshold);

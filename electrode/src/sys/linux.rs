@@ -5,7 +5,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 
 use super::{Poller, checked, timespec};
-pub(crate) use crate::probe::missing as ebpf_unavailable;
+pub(crate) use crate::probe::unavailable_reason as ebpf_unavailable;
 
 pub const CLOCK_AWAKE: libc::clockid_t = libc::CLOCK_MONOTONIC;
 pub const CLOCK_WITH_SLEEP: libc::clockid_t = libc::CLOCK_BOOTTIME;
@@ -38,7 +38,8 @@ impl Poller {
         // SAFETY: all-zero is a valid epoll_event.
         let mut events: [libc::epoll_event; 4] = unsafe { std::mem::zeroed() };
         let (fd, spec) = (self.as_raw_fd(), timespec(timeout));
-        // epoll_pwait2 has nanoseconds (Linux 5.11). Older kernels do not know it, and older container runtimes do not allow it.
+        // Prefer epoll_pwait2 (Linux 5.11), whose timeout has nanosecond resolution. Fall back to epoll_wait
+        // if the kernel lacks it or an older container runtime blocks it.
         // SAFETY: pointers to initialised values, no signal mask.
         let n = unsafe {
             libc::syscall(

@@ -7,7 +7,8 @@ use std::{io, mem, ptr};
 
 use super::{Poller, checked, timespec};
 
-// Unlike on Linux, the monotonic clocks count sleep. These two run at the same rate, so only sleep changes their difference.
+// Unlike on Linux, the monotonic clocks keep running while the system is suspended. The two clocks below run
+// at the same rate, so their difference changes only during a suspend.
 pub const CLOCK_AWAKE: libc::clockid_t = libc::CLOCK_UPTIME_RAW;
 pub const CLOCK_WITH_SLEEP: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
 
@@ -44,7 +45,7 @@ impl Poller {
             data: 0,
             udata: ptr::null_mut(),
         };
-        // SAFETY: there is one change. Without an event list, the call returns at once.
+        // SAFETY: the change list points to one valid `kevent`. The event list is empty, so the call does not block.
         checked(unsafe {
             libc::kevent(self.as_raw_fd(), &raw const change, 1, ptr::null_mut(), 0, ptr::null())
         })

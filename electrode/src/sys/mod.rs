@@ -1,4 +1,5 @@
-//! System calls that differ between Linux and macOS. This workspace shares them; they have no stable interface.
+//! Wrappers for system calls that differ between Linux and macOS. They are public only for the other crates
+//! of this workspace, and are not a stable API.
 
 #[cfg_attr(target_os = "linux", path = "linux.rs")]
 #[cfg_attr(target_os = "macos", path = "macos.rs")]

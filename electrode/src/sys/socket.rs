@@ -59,7 +59,8 @@ impl Buffer {
     }
 }
 
-/// Linux caps an excessive size, whereas macOS can reject it (`kern.ipc.maxsockbuf`).
+/// Calls `set`, halving the size until it is accepted. Linux caps an excessive buffer size, but macOS can
+/// reject it (`kern.ipc.maxsockbuf`).
 fn shrink_until_accepted(mut bytes: usize, mut set: impl FnMut(usize) -> io::Result<()>) -> io::Result<()> {
     const BYTES_MIN: usize = 64 << 10;
     loop {

@@ -11,8 +11,9 @@ pub enum Durability {
     /// The caller has [persisted](super::Transport::set_persisted) the record.
     #[default]
     Synced,
-    /// The record survives a crash of the process. The kernel acknowledges it, and its log is pinned. After a crash of the host,
-    /// the member [is recovering](super::Transport::is_recovering).
+    /// The record survives a crash of the process. The kernel acknowledges it and keeps it in a log that is
+    /// pinned on a BPF file system. A crash of the host can lose the record, so the member then restarts [in
+    /// recovery](super::Transport::is_recovering).
     Process,
     /// The record is in memory. The kernel acknowledges it. This is for protocols that have no storage.
     Memory,
@@ -24,13 +25,14 @@ pub enum Durability {
 pub struct Config {
     /// The members, backend and keys. The transport overrides `acks`, `incarnation` and `peer_incarnation`.
     pub endpoint: EndpointConfig,
-    /// A directory for this member alone, which must last as long as its log.
+    /// The transport's data directory. Each member needs its own, and must keep it for as long as it keeps its log.
     pub dir: PathBuf,
     /// What this member's acknowledgements guarantee.
     pub durability: Durability,
     /// Where [`Durability::Process`] pins the kernel log: a directory on a BPF file system, by default [`crate::pinned_log::DIR`].
     pub pin_dir: PathBuf,
-    /// Whether the caller has a log from an earlier run. [`Durability::Process`] then treats an empty `dir` as lost.
+    /// Whether the caller has a log from an earlier run. If so, [`Durability::Process`] takes an empty `dir`
+    /// to mean that acknowledged records may be lost.
     pub has_log: bool,
 }
 

@@ -1,4 +1,5 @@
-//! The frames between this process and one incarnation of a peer: a reliable stream in each direction, and unreliable datagrams. No I/O.
+//! A connection to one incarnation of a peer, as a state machine without I/O. It carries frames in a reliable
+//! stream in each direction, and in unreliable datagrams.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,12 +10,13 @@ use super::wire::{
 
 pub(super) struct Connection {
     id: u64,
-    /// Unknown until the peer's first datagram. A peer responds to a datagram for the wrong identity with an ack.
+    /// The peer's identity, which is zero until its first datagram arrives. A peer that receives a datagram
+    /// addressed to the wrong identity responds with an ack, from which the sender learns the right one.
     peer: Identity,
     payload_bytes: usize,
     /// The datagrams to send.
     output: Vec<Vec<u8>>,
-    /// The stream packets that are not acknowledged, sent or not.
+    /// The unacknowledged stream packets, including those not yet sent.
     packets: VecDeque<Vec<u8>>,
     queued_bytes: usize,
     in_flight: InFlight,
@@ -50,7 +52,8 @@ impl Connection {
         self.peer
     }
 
-    /// Returns whether this replaces an earlier identity, whose frames are discarded.
+    /// Sets the peer's identity. Returns whether the peer has restarted, in which case all frames to and from
+    /// its previous incarnation are discarded.
     pub fn set_peer(&mut self, peer: Identity) -> bool {
         let is_restart = self.peer != Identity::default();
         if is_restart {

@@ -18,17 +18,17 @@ use crate::{Error, Event, Result, pinned_log};
 const STATE_FILE: &str = "transport.toml";
 const SCHEMA: u32 = 1;
 
-/// Where the acknowledged records are.
+/// The location of the records that this member has acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
-enum Acknowledged {
-    /// The caller has persisted all of them.
+enum AckedRecords {
+    /// The caller has persisted all acknowledged records.
     Persisted,
     /// The unpersisted records are in the journal, which is synced and ends at this op.
     Journaled { op: u64 },
     /// The unpersisted records are in the journal and, with eBPF, the pinned log. A reboot loses them.
     Volatile { boot_id: String, is_pinned: bool },
-    /// Some may be lost.
+    /// Some acknowledged records may have been lost.
     Incomplete,
 }
 
@@ -37,7 +37,7 @@ struct State {
     schema: u32,
     incarnation: u32,
     pinned_log: Option<PathBuf>,
-    acknowledged: Acknowledged,
+    acknowledged: AckedRecords,
 }
 
 pub(super) struct Directory {
@@ -48,27 +48,28 @@ pub(super) struct Directory {
     journal: Journal,
 }
 
-fn failure(path: &Path) -> impl Fn(io::Error) -> Error {
+fn directory_error(path: &Path) -> impl Fn(io::Error) -> Error {
     move |source| Error::Directory { path: path.into(), source }
 }
 
 impl Directory {
     /// Starts the next incarnation. Returns the records that the previous one acknowledged and may not have persisted.
     pub fn open(config: &Config) -> Result<(Self, Vec<Record>)> {
-        let mut directory = Self::load(config).map_err(failure(&config.dir))?;
+        let mut directory = Self::load(config).map_err(directory_error(&config.dir))?;
         let mut records = Vec::new();
         let acknowledged = directory.recover(&mut records)?;
-        if acknowledged == Acknowledged::Incomplete {
+        if acknowledged == AckedRecords::Incomplete {
             records.clear();
         }
-        // The clock keeps incarnations apart if the directory is new, as when a member takes the place of another.
+        // Use at least the current time, so that the incarnation increases even with a new directory, as when
+        // a member is replaced.
         let now = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs() as u32);
         directory.state.incarnation = now.max(directory.state.incarnation.saturating_add(1));
         let name = format!("transport-{:016x}", RandomState::new().hash_one(now));
         let pinned_log = (config.durability == Durability::Process).then(|| config.pin_dir.join(name));
         let previous = std::mem::replace(&mut directory.state.pinned_log, pinned_log);
         directory.store(acknowledged)?;
-        // The old pinned log is no longer needed, and this process may not be permitted to remove it.
+        // The old pinned log is no longer needed. Ignore errors, because this process may lack permission to remove it.
         let _ = previous.as_deref().map(pinned_log::remove);
         Ok((directory, records))
     }
@@ -87,7 +88,7 @@ impl Directory {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 File::open(path.parent().unwrap_or(&path))?.sync_all()?;
                 let is_lost = config.has_log && config.durability == Durability::Process;
-                let acknowledged = if is_lost { Acknowledged::Incomplete } else { Acknowledged::Persisted };
+                let acknowledged = if is_lost { AckedRecords::Incomplete } else { AckedRecords::Persisted };
                 State { schema: SCHEMA, incarnation: 0, pinned_log: None, acknowledged }
             }
             bytes => toml::from_slice(&bytes?)
@@ -99,23 +100,25 @@ impl Directory {
         Ok(Self { journal: Journal::open(&path)?, path, handle, state })
     }
 
-    /// Moves the pinned log into the journal and syncs that.
-    fn recover(&mut self, records: &mut Vec<Record>) -> Result<Acknowledged> {
-        let (journal, failed) = (&mut self.journal, failure(&self.path));
+    /// Collects the records in the journal and the pinned log, copies the pinned log into the journal, and
+    /// syncs the journal. Returns the new location of the acknowledged records.
+    fn recover(&mut self, records: &mut Vec<Record>) -> Result<AckedRecords> {
+        let (journal, to_error) = (&mut self.journal, directory_error(&self.path));
         let (is_pinned, op_min) = match &self.state.acknowledged {
-            Acknowledged::Persisted => return Ok(Acknowledged::Persisted),
-            Acknowledged::Journaled { op } => (false, *op),
-            Acknowledged::Volatile { boot_id: stored, is_pinned } if *stored == boot_id()? => (*is_pinned, 0),
-            _ => return Ok(Acknowledged::Incomplete),
+            AckedRecords::Persisted => return Ok(AckedRecords::Persisted),
+            AckedRecords::Journaled { op } => (false, *op),
+            AckedRecords::Volatile { boot_id: stored, is_pinned } if *stored == boot_id()? => (*is_pinned, 0),
+            _ => return Ok(AckedRecords::Incomplete),
         };
         let mut assembler = Assembler::default();
         let mut visit = |view: View, payload: &[u8]| records.extend(assembler.push(view, payload));
-        let Some((view, mut op)) = journal.read(&mut visit).map_err(&failed)?.filter(|(_, op)| *op >= op_min)
+        let Some((view, mut op)) =
+            journal.read(&mut visit).map_err(&to_error)?.filter(|(_, op)| *op >= op_min)
         else {
-            return Ok(Acknowledged::Incomplete);
+            return Ok(AckedRecords::Incomplete);
         };
         if let Some(log) = self.state.pinned_log.as_ref().filter(|_| is_pinned) {
-            journal.start_segment(view, op).map_err(&failed)?;
+            journal.start_segment(view, op).map_err(&to_error)?;
             let is_complete = pinned_log::take(log, OpNumber(op), view, &mut |event| {
                 if let Event::Logged { last, payload, .. } = event {
                     op = last.0;
@@ -124,16 +127,16 @@ impl Directory {
                 }
             })?;
             if !is_complete {
-                return Ok(Acknowledged::Incomplete);
+                return Ok(AckedRecords::Incomplete);
             }
         }
-        journal.sync().map_err(failed)?;
-        Ok(Acknowledged::Journaled { op })
+        journal.sync().map_err(to_error)?;
+        Ok(AckedRecords::Journaled { op })
     }
 
-    fn store(&mut self, acknowledged: Acknowledged) -> Result<()> {
+    fn store(&mut self, acknowledged: AckedRecords) -> Result<()> {
         self.state.acknowledged = acknowledged;
-        self.write_state().map_err(failure(&self.path))
+        self.write_state().map_err(directory_error(&self.path))
     }
 
     fn write_state(&mut self) -> io::Result<()> {
@@ -147,7 +150,7 @@ impl Directory {
     }
 
     fn needs_journal(&self) -> bool {
-        matches!(self.state.acknowledged, Acknowledged::Journaled { .. } | Acknowledged::Volatile { .. })
+        matches!(self.state.acknowledged, AckedRecords::Journaled { .. } | AckedRecords::Volatile { .. })
     }
 
     pub fn incarnation(&self) -> u32 {
@@ -159,21 +162,22 @@ impl Directory {
     }
 
     pub fn is_incomplete(&self) -> bool {
-        self.state.acknowledged == Acknowledged::Incomplete
+        self.state.acknowledged == AckedRecords::Incomplete
     }
 
     pub fn end_recovery(&mut self) -> Result<()> {
-        if self.is_incomplete() { self.store(Acknowledged::Persisted) } else { Ok(()) }
+        if self.is_incomplete() { self.store(AckedRecords::Persisted) } else { Ok(()) }
     }
 
-    /// Call before the gate opens at `op`, with all earlier records persisted.
+    /// Prepares the journal for broadcasts that follow `op`. Call this before the kernel starts acknowledging
+    /// them. All earlier records must be persisted.
     pub fn prepare_join(&mut self, view: View, op: u64, is_pinned: bool) -> Result<()> {
         self.release_all()?;
         if self.state.pinned_log.is_none() {
             return self.end_recovery();
         }
-        self.journal.start_segment(view, op).map_err(failure(&self.path))?;
-        self.store(Acknowledged::Volatile { boot_id: boot_id()?, is_pinned })
+        self.journal.start_segment(view, op).map_err(directory_error(&self.path))?;
+        self.store(AckedRecords::Volatile { boot_id: boot_id()?, is_pinned })
     }
 
     /// Buffers a Prepare for the journal. If the Prepare completes a record, `index` is that record's index.
@@ -182,25 +186,28 @@ impl Directory {
             return Ok(());
         }
         self.journal.buffer(view, op, payload);
-        index.map_or(Ok(()), |index| self.journal.end_record(view, op, index)).map_err(failure(&self.path))
+        index
+            .map_or(Ok(()), |index| self.journal.end_record(view, op, index))
+            .map_err(directory_error(&self.path))
     }
 
     pub fn flush(&mut self) -> Result<()> {
-        self.journal.flush().map_err(failure(&self.path))
+        self.journal.flush().map_err(directory_error(&self.path))
     }
 
     pub fn release(&mut self, upto: (View, u64)) -> Result<()> {
-        self.journal.release(upto).map_err(failure(&self.path))
+        self.journal.release(upto).map_err(directory_error(&self.path))
     }
 
-    /// Call when the member has left the broadcasts and all records are persisted.
+    /// Deletes the journal. The member must have stopped receiving broadcasts, and all records must be persisted.
     pub fn release_all(&mut self) -> Result<()> {
-        if self.needs_journal() { self.store(Acknowledged::Persisted) } else { Ok(()) }
+        if self.needs_journal() { self.store(AckedRecords::Persisted) } else { Ok(()) }
     }
 
-    /// Makes the journal survive a reboot. The gate is frozen and drained.
+    /// Syncs the journal so that it survives a reboot, and removes the pinned log. The caller must have
+    /// frozen the gate and drained the kernel log.
     pub fn close(&mut self) -> Result<()> {
-        if let Acknowledged::Volatile { is_pinned, .. } = &mut self.state.acknowledged {
+        if let AckedRecords::Volatile { is_pinned, .. } = &mut self.state.acknowledged {
             *is_pinned = false;
             let acknowledged = self.recover(&mut Vec::new())?;
             self.store(acknowledged)?;

@@ -1,4 +1,4 @@
-//! The follower's half: reassembles the broadcast records, and tracks which of them the caller has persisted.
+//! The follower side of reliable broadcast. It reassembles the records, and tracks which of them the caller has persisted.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -21,7 +21,7 @@ struct Unpersisted {
 
 #[derive(Default)]
 pub(super) struct Follower {
-    /// The invitation that the gate was last opened for, until the follower leaves.
+    /// The leader's invitation that this follower has accepted, or `None` if it is not receiving broadcasts.
     joined: Option<Invitation>,
     assembler: Assembler,
     records: VecDeque<Record>,
@@ -64,7 +64,8 @@ impl Follower {
         self.joined.take()
     }
 
-    /// Reopening the gate discards the endpoint's durable op and the Prepares after a gap.
+    /// Resets the ack and gap state when the gate is frozen. On reopening, the endpoint forgets which op was
+    /// acknowledged as durable, and discards the Prepares buffered after a gap.
     pub fn on_frozen(&mut self) {
         (self.acknowledged, self.gap) = (0, None);
     }
@@ -76,7 +77,8 @@ impl Follower {
                 directory.append(view, last.0, payload, record.as_ref().map(|record| record.index))?;
                 record.into_iter().for_each(|record| self.push(record, last.0));
             }
-            // The endpoint needs the drained Prepares stored before it reuses their slots (X4).
+            // `Keep` requests that the drained Prepares be stored, so that the endpoint can reuse their slots
+            // in the pinned log (X4).
             Event::Keep(request) => directory.flush().map(|()| request.done())?,
             Event::Commit { commit, .. } => self.commit = self.commit.max(commit.0),
             Event::Gap { missing, .. } => self.gap = Some((missing.0, 0)),
@@ -105,7 +107,8 @@ impl Follower {
         self.unpersisted.is_empty()
     }
 
-    /// Returns the position of the last newly persisted record. Ignores records that the caller has not taken yet.
+    /// Marks the records up to `upto` as persisted, except those that the caller has not taken yet. Returns
+    /// the position of the last record that it marked.
     pub fn set_persisted(&mut self, upto: (View, u64)) -> Option<(View, u64)> {
         let taken = self.unpersisted.len() - self.records.len();
         let covered = self.unpersisted.partition_point(|record| record.position <= upto).min(taken);
@@ -113,7 +116,9 @@ impl Follower {
         self.unpersisted.drain(..covered).next_back().map(|record| record.position)
     }
 
-    /// The op to acknowledge, if it has grown. Only a record's last fragment waits for the sync, so a record may exceed the window.
+    /// Returns the op to acknowledge, if it has advanced. Only the ack of a record's last fragment waits
+    /// until the record is persisted. Otherwise a record larger than the leader's congestion window could
+    /// never be completed.
     pub fn take_ack(&mut self, tail: OpNumber) -> Option<OpNumber> {
         let op = self.unpersisted.front().map_or(tail.0, |record| record.last_op - 1);
         (op > std::mem::replace(&mut self.acknowledged, op)).then_some(OpNumber(op))

@@ -8,11 +8,11 @@ use crate::flow::{Limits, Sender};
 const DATAGRAM_BYTES: u64 = 1500;
 const WINDOW_BYTES: RangeInclusive<u64> = 32 << 10..=4 << 20;
 const TIMEOUT_NS: RangeInclusive<u64> = 10_000_000..=500_000_000;
-/// A receiver buffers this many packets behind a gap.
+/// The maximum number of packets in flight. A receiver buffers this many out-of-order packets.
 pub(super) const PACKETS_MAX: u64 = 4096;
 /// A peer counts as unreachable after this many timeouts in a row.
 const UNREACHABLE_TIMEOUTS: u32 = 3;
-/// A leader gives up on a follower after this many, which take a few seconds.
+/// A leader excludes a follower from its broadcasts after this many timeouts in a row, which take a few seconds.
 const ABANDON_TIMEOUTS: u32 = 10;
 
 pub(super) struct InFlight {
@@ -23,7 +23,7 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    /// The peer has the packets up to `acked`.
+    /// Creates the state for a peer that already has the packets up to `acked`.
     pub fn new(acked: u64) -> Self {
         let sender = Sender::new(Limits::new(DATAGRAM_BYTES, WINDOW_BYTES, TIMEOUT_NS));
         Self { sender, acked, sent: acked, timer_started: 0 }
@@ -76,7 +76,8 @@ impl InFlight {
         (self.acked < self.sent).then(|| self.timer_started + self.sender.timeout_ns())
     }
 
-    /// The packets to send again: lost ones, and probes if the timer has expired.
+    /// Returns the packets to retransmit. These are the lost packets and, if the timer has expired, the first
+    /// and last unacknowledged packets as probes.
     pub fn take_retransmissions(&mut self, now: u64) -> Vec<u64> {
         let mut numbers: Vec<u64> = std::iter::from_fn(|| self.sender.next_retransmission(now)).collect();
         if self.deadline().is_some_and(|at| at <= now) {

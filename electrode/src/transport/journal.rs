@@ -1,7 +1,9 @@
-//! Holds acknowledged Prepares from the moment they leave the pinned log until the caller has persisted them (X4).
+//! The journal, which holds acknowledged Prepares after they are drained from the kernel's pinned log and
+//! until the caller has persisted them (X4).
 //!
-//! The journal is synced only at startup and shutdown. Like the pinned log, it survives the process but not the host.
-//! A segment `journal-N` is a series of frames: checksum, payload length, view and op as little-endian `u64`, then the payload.
+//! The journal is synced only at startup and shutdown. Like the pinned log, it survives a process crash but
+//! not a host crash. Each segment file, `journal-N`, is a series of frames. A frame has the checksum, payload
+//! length, view and op as little-endian `u64`, followed by the payload.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -14,7 +16,7 @@ use super::wire::take_word;
 use crate::abi::JUMBO_BYTES_MAX;
 use crate::types::View;
 
-/// Under load, segments of this size are deleted before the kernel writes them back.
+/// The segment size. It is small enough that, under load, a segment is deleted before the kernel writes it to disk.
 const SEGMENT_BYTES: usize = 1 << 20;
 const NAME_PREFIX: &str = "journal-";
 const AFTER_ALL_RECORDS: (View, u64) = (View(u64::MAX), u64::MAX);
@@ -69,7 +71,7 @@ impl Journal {
         Ok(end)
     }
 
-    /// Starts a segment whose first Prepare follows `op`. A frame without a payload records that.
+    /// Starts a segment for the Prepares after `op`. Its first frame has no payload, and records only `view` and `op`.
     pub fn start_segment(&mut self, view: View, op: u64) -> io::Result<()> {
         self.flush()?;
         let number = self.segments.back().map_or(0, |(number, _)| number + 1);
@@ -87,7 +89,8 @@ impl Journal {
         checksum.copy_from_slice(&SipHasher13::new().hash(frame).to_le_bytes());
     }
 
-    /// The Prepare `op` has completed the record `index`, so a full segment can end here.
+    /// Marks Prepare `op` as the end of record `index`, and starts a new segment if the current one is full.
+    /// Segments are rotated only between records.
     pub fn end_record(&mut self, view: View, op: u64, index: u64) -> io::Result<()> {
         match self.segments.back_mut() {
             Some((_, last)) if self.file_bytes + self.buffer.len() >= SEGMENT_BYTES => {

@@ -1,4 +1,5 @@
-//! The leader's half: broadcasts records to the members that have joined, and retains them until each has acknowledged them.
+//! The leader side of reliable broadcast. It sends records to the members that have joined, and retains each
+//! record until all of them have acknowledged it.
 
 use std::collections::VecDeque;
 
@@ -8,12 +9,12 @@ use super::{BACKLOG_BYTES_MAX, PeerState};
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::{Endpoint, Result, Round};
 
-/// Only the ack that reaches the threshold wakes the leader. It polls for the others at this interval (L5).
+/// The interval at which the leader polls for acks. The kernel wakes it only for the ack that completes a quorum (L5).
 const ACK_POLL_NS: u64 = 1_000_000;
 /// The memory that a retained Prepare takes besides its payload.
 const PREPARE_OVERHEAD_BYTES: usize = 64;
 
-/// Each Prepare is one op.
+/// One fragment of a record. Each Prepare has its own op number.
 struct Prepare {
     payload: Vec<u8>,
     /// The index of the last record that ends in this Prepare or before it.
@@ -62,7 +63,7 @@ pub(super) struct Leader {
     view: View,
     backlog: Backlog,
     members: Vec<Member>,
-    /// The last op that was broadcast, or that no member needed.
+    /// The last op that was either broadcast, or skipped because no member needed it.
     sent: u64,
     index: u64,
     announced_commit: OpNumber,
@@ -168,7 +169,9 @@ impl Leader {
             }
         }
         self.trim();
-        // A round only serves to wake the leader, and the caller's quorum may include members that have not joined.
+        // Stop counting acks for committed Prepares. Their rounds may never complete, because the caller's
+        // quorum can include members that receive no broadcasts. This is safe, because a round's only purpose
+        // here is to wake the leader.
         let Backlog { prepares, base, round, .. } = &self.backlog;
         let committed = prepares.partition_point(|prepare| prepare.index < round.commit.0);
         endpoint.abandon_rounds(OpNumber(base + committed as u64));
@@ -188,7 +191,8 @@ impl Leader {
         self.members.iter().filter(|m| m.has_joined && filter(&m.in_flight)).map(|member| member.id).collect()
     }
 
-    /// Broadcasts while the windows of a quorum have room. The other members catch up by unicast.
+    /// Broadcasts queued Prepares while a quorum of members have room in their congestion windows. The other
+    /// members catch up by unicast.
     pub fn send(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<()> {
         for Member { id, in_flight, .. } in self.members.iter_mut().filter(|member| member.has_joined) {
             while in_flight.sent() < self.sent && in_flight.has_room() {

@@ -1,7 +1,8 @@
 //! Reliable messages and reliable broadcast over an [`Endpoint`], for adapting a consensus library.
 //!
-//! A [`Transport`] handles retransmission, congestion control, fragmentation, incarnations and the pinned log. The library keeps its
-//! elections, catch-up and storage, and [sends](Transport::send) its own messages for them.
+//! A [`Transport`] handles retransmission, congestion control, fragmentation, incarnations and the pinned
+//! log. The library remains responsible for elections, catch-up and storage, and [sends](Transport::send) its
+//! own messages for them.
 //!
 //! In the steady state, the leader [broadcasts](Transport::broadcast) *records*. A record holds consecutive log entries in any encoding,
 //! and is identified by the index of the last one. The leader [invites](Transport::invite) each follower at the current index.
@@ -58,13 +59,14 @@ use crate::config::{Acks, EndpointConfig};
 use crate::types::ReplicaId;
 use crate::{Endpoint, Error, Event, Result, WakePolicy};
 
-/// The largest message.
+/// The maximum size of a message.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
-/// The limit on the messages that are queued for one peer, the records that a leader retains, and those that a follower has not persisted.
+/// The size limit for each of three backlogs: the messages queued for one peer, the records that a leader
+/// retains, and the records that a follower has not persisted.
 pub const BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// The headers and a gap report need this much.
+/// The minimum datagram payload size, which fits the transport's headers and one gap report.
 const PAYLOAD_BYTES_MIN: usize = 64;
-/// Datagrams per poll.
+/// The maximum number of datagrams received per poll.
 const POLL_BUDGET: usize = 256;
 
 /// One member's connection to its group. See the [module documentation](self).
@@ -82,7 +84,7 @@ pub struct Transport {
     invitations_sent: u64,
     follower: Follower,
     invitation: Option<Invitation>,
-    /// A write to the journal has failed, so the pinned log holds the only copy of some records.
+    /// Whether a write to the journal has failed. The pinned log then holds the only copy of some records.
     has_failed: bool,
 }
 
@@ -132,7 +134,7 @@ impl Transport {
         })
     }
 
-    /// The endpoint, for its backend and counters.
+    /// Returns the endpoint, for example to inspect its backend and counters.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
@@ -147,13 +149,13 @@ impl Transport {
     }
 
     /// Queues a message that may be lost, duplicated or reordered, such as a heartbeat. It does not wait behind a large transfer.
-    /// A message that does not fit in a datagram goes to [`Self::send`].
+    /// A message that does not fit in a datagram is sent reliably with [`Self::send`].
     pub fn send_unreliable(&mut self, to: ReplicaId, message: &[u8]) -> bool {
         self.peers.get_mut(to).is_some_and(|peer| peer.send_unreliable(wire::MESSAGE, message))
             || self.send(to, message)
     }
 
-    /// The bytes of reliable messages that `peer` has not acknowledged.
+    /// Returns the total size of the reliable messages that `peer` has not acknowledged.
     pub fn queued_bytes(&self, peer: ReplicaId) -> usize {
         self.peers.queued_bytes(peer)
     }
@@ -169,7 +171,7 @@ impl Transport {
     }
 
     /// Receives without blocking, and runs the retransmission timers. Datagrams of non-members go to `on_client`.
-    /// Returns the number of the endpoint's events.
+    /// Returns the number of endpoint events that were handled.
     ///
     /// # Errors
     ///
@@ -186,7 +188,7 @@ impl Transport {
         Ok(events)
     }
 
-    /// Dispatches the events of one call of the endpoint.
+    /// Runs `call` on the endpoint, and dispatches the events that it emits.
     fn receive<T>(
         &mut self,
         on_client: &mut dyn FnMut(SocketAddr, &[u8]),
@@ -218,7 +220,7 @@ impl Transport {
     }
 
     /// Flushes, and blocks until there is something to poll, a timer is due or `timeout` elapses.
-    /// [`WakePolicy::Batch`] counts datagrams.
+    /// The threshold of [`WakePolicy::Batch`] is in datagrams, not records.
     pub fn wait(&mut self, timeout: Duration, policy: WakePolicy) -> Result<()> {
         self.flush()?;
         let now = self.endpoint.now_ns();
@@ -248,7 +250,7 @@ impl Transport {
         Ok(())
     }
 
-    /// Discards the connection to `peer`, because a new member takes its position.
+    /// Discards the connection to `peer`. Call this when a new member takes over that ID.
     pub fn replace_member(&mut self, peer: ReplicaId) -> Result<()> {
         self.peers.reset(&mut self.endpoint, peer);
         self.reset_peer(peer)
@@ -258,7 +260,7 @@ impl Transport {
 impl Drop for Transport {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            // After a failure, the next start treats this as a crash.
+            // Errors are ignored, because the next start then recovers as it would from a crash.
             let _ = self.leave().and_then(|()| self.directory.close()).and_then(|()| self.flush());
         }
     }

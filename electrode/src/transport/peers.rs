@@ -1,5 +1,5 @@
 //! The connections to all peers, and their incarnations (L2). Every datagram identifies both ends, so no
-//! handshake is needed, and a restarted process ignores datagrams for its predecessor.
+//! handshake is needed, and a restarted process ignores datagrams addressed to its previous incarnation.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use crate::rules::same_address;
 use crate::types::{ReplicaId, ReplicaSet};
 use crate::{Endpoint, Error, Result};
 
-/// What a [`Transport`](super::Transport) has received, apart from records.
+/// A message or notification that a [`Transport`](super::Transport) has received. Broadcast records are delivered separately.
 #[derive(Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Incoming {
@@ -18,7 +18,8 @@ pub enum Incoming {
     Message(ReplicaId, Vec<u8>),
     /// This peer has restarted or reset its connection. The messages that were queued for it are discarded, and it is excluded from the broadcasts.
     Restarted(ReplicaId),
-    /// A datagram from this address was dropped. It is malformed, or the sender has another group number, member order or use of keys.
+    /// A datagram from this address was dropped. It is malformed, or the sender's group number, member order
+    /// or authentication setting differs from ours.
     Rejected(SocketAddr),
 }
 
@@ -31,9 +32,9 @@ pub(super) struct Peers {
     incoming: VecDeque<Incoming>,
     controls: VecDeque<(ReplicaId, Control)>,
     /// The peers whose incarnation the endpoint does not know yet, and whether each has restarted.
-    changed: Vec<(ReplicaId, bool)>,
-    /// A later incarnation of this member that a peer knows.
-    successor: Option<u32>,
+    incarnation_changes: Vec<(ReplicaId, bool)>,
+    /// Set if a peer addresses a later incarnation of this member, which means that this process has been superseded.
+    superseded_by: Option<u32>,
 }
 
 impl Peers {
@@ -45,7 +46,8 @@ impl Peers {
 
     pub fn resize(&mut self, endpoint: &Endpoint) {
         self.addresses = endpoint.members().to_vec();
-        // The clock tells apart two processes that started within a second, with a new directory.
+        // The connection ID is the time in milliseconds. It distinguishes two processes that have the same
+        // incarnation because both started with a new directory in the same second.
         self.connections.resize_with(self.addresses.len(), || {
             Connection::new(endpoint.unix_ms(), endpoint.payload_bytes_max())
         });
@@ -87,12 +89,12 @@ impl Peers {
         let receiver = (u32::from_le_bytes(wire::take(&mut bytes)?), wire::take_word(&mut bytes)?);
         let connection = self.connections.get_mut(from.index()).filter(|_| incarnation != 0)?;
         if receiver.0 > self.incarnation {
-            self.successor = Some(receiver.0);
+            self.superseded_by = Some(receiver.0);
             return Some(());
         }
         if sender > connection.peer() {
             let is_restart = connection.set_peer(sender);
-            self.changed.push((from, is_restart));
+            self.incarnation_changes.push((from, is_restart));
             self.controls.retain(|(sender, _)| *sender != from);
             self.incoming.extend(is_restart.then_some(Incoming::Restarted(from)));
         }
@@ -109,13 +111,17 @@ impl Peers {
 
     /// Passes new incarnations to the endpoint, and returns the peers that have restarted.
     pub fn take_restarted(&mut self, endpoint: &mut Endpoint) -> Result<ReplicaSet> {
-        if let Some(known) = self.successor {
+        if let Some(known) = self.superseded_by {
             return Err(Error::Superseded { incarnation: self.incarnation, known });
         }
-        for (peer, _) in &self.changed {
+        for (peer, _) in &self.incarnation_changes {
             endpoint.expect_incarnation(*peer, self.connections[peer.index()].peer().0);
         }
-        Ok(self.changed.drain(..).filter_map(|(peer, is_restart)| is_restart.then_some(peer)).collect())
+        Ok(self
+            .incarnation_changes
+            .drain(..)
+            .filter_map(|(peer, is_restart)| is_restart.then_some(peer))
+            .collect())
     }
 
     pub fn next_incoming(&mut self) -> Option<Incoming> {

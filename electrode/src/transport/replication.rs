@@ -27,7 +27,8 @@ pub struct Invitation {
     pub view: View,
     /// The leader.
     pub leader: ReplicaId,
-    /// The follower must get the entries up to this index from its own protocol.
+    /// The last index that the broadcasts do not cover. The follower must get the entries up to it through
+    /// the consensus library's own replication.
     pub index: u64,
     op: u64,
     serial: u64,
@@ -37,18 +38,19 @@ pub struct Invitation {
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeerState {
-    /// It was not invited, has left or restarted, has not acknowledged for seconds, or has fallen [`BACKLOG_BYTES_MAX`](super::BACKLOG_BYTES_MAX) behind.
+    /// The peer receives no broadcasts. It was not invited, has left or restarted, has not acknowledged
+    /// anything for several seconds, or has fallen [`BACKLOG_BYTES_MAX`](super::BACKLOG_BYTES_MAX) behind.
     Excluded,
-    /// The leader retains the records for it.
+    /// The peer has been invited but has not joined yet. The leader retains the records for it.
     Invited,
-    /// It receives the records.
+    /// The peer receives the broadcasts.
     Joined {
-        /// It has acknowledged the entries up to this index.
+        /// The highest index that the peer has acknowledged.
         matched: u64,
     },
 }
 
-/// Leading. Except for [`Self::lead`], these methods have no effect in another role.
+/// Leader operations. Except for [`Self::lead`], these methods have no effect in another role.
 impl Transport {
     /// Starts to lead `view` with a log that ends at `index`. Every peer is excluded at first.
     ///
@@ -64,12 +66,14 @@ impl Transport {
         Ok(())
     }
 
-    /// The view that this member leads, and the last index that it has broadcast.
+    /// Returns the current view and the last index that was broadcast, or `None` if this member is not the leader.
     pub fn leading(&self) -> Option<(View, u64)> {
         self.leader.as_ref().map(|leader| (leader.view(), leader.index()))
     }
 
-    /// Sets the members whose majority wakes the leader and paces its broadcasts; by default, all. The caller decides what is committed.
+    /// Sets the voters, which are all members by default. The leader is woken when a majority of them have
+    /// acknowledged, and broadcasts as fast as a majority can receive. The caller still decides what is
+    /// committed.
     pub fn set_voters(&mut self, voters: ReplicaSet) {
         if let Some(leader) = &mut self.leader {
             let threshold = majority(voters.len()) as u32 - u32::from(voters.contains(self.me));
@@ -90,14 +94,14 @@ impl Transport {
         self.leader.iter_mut().for_each(|leader| leader.exclude(peer));
     }
 
-    /// Queues a record with the entries after the previous record's, up to `index`.
+    /// Queues a record for broadcast. It must contain the entries that follow the previous record, up to and including `index`.
     pub fn broadcast(&mut self, index: u64, record: Vec<u8>) {
         if let Some(leader) = &mut self.leader {
             leader.append(index, record, self.endpoint.prepare_bytes_max());
         }
     }
 
-    /// The state of `peer` at the last [`Self::poll`] or [`Self::count_acks`].
+    /// Returns the state of `peer` as of the last [`Self::poll`] or [`Self::count_acks`].
     pub fn peer_state(&self, peer: ReplicaId) -> PeerState {
         self.leader.as_ref().map_or(PeerState::Excluded, |leader| leader.state(peer))
     }
@@ -115,7 +119,7 @@ impl Transport {
         self.leader.iter_mut().for_each(|leader| leader.set_commit(index));
     }
 
-    /// Whether a broadcast has carried the commit index.
+    /// Returns whether the current commit index has been sent to the followers.
     pub fn is_commit_announced(&self) -> bool {
         self.leader.as_ref().is_none_or(Leader::is_commit_announced)
     }
@@ -126,9 +130,9 @@ impl Transport {
     }
 }
 
-/// Following.
+/// Follower operations.
 impl Transport {
-    /// The latest invitation that this member has not accepted.
+    /// Returns the latest invitation that this member has not yet accepted.
     pub fn invitation(&self) -> Option<Invitation> {
         self.invitation
     }
@@ -153,7 +157,7 @@ impl Transport {
         Ok(true)
     }
 
-    /// The invitation that this member has accepted, until it leaves.
+    /// Returns the invitation that this member has accepted, or `None` if it is not following a leader.
     pub fn following(&self) -> Option<Invitation> {
         self.follower.joined()
     }
@@ -163,12 +167,15 @@ impl Transport {
         self.follower.next_record()
     }
 
-    /// The commit index of the leader that this member follows, or 0. It can be beyond the records that have arrived.
+    /// Returns the leader's commit index, or 0 if this member is not following a leader. The index can be
+    /// beyond the records that have arrived.
     pub fn commit(&self) -> u64 {
         self.follower.commit()
     }
 
-    /// Reports that the records taken so far are persisted or replaced, up to `index` of `view`. This includes all earlier views.
+    /// Reports that the caller has persisted the records up to `index` of `view`, and all records of earlier
+    /// views. Records that a later leader has overwritten count as persisted. This affects only the records
+    /// that [`Self::next_record`] has returned.
     pub fn set_persisted(&mut self, view: View, index: u64) -> Result<()> {
         if let Some(record) = self.follower.set_persisted((view, index)) {
             self.directory.release(record)?;
@@ -182,8 +189,9 @@ impl Transport {
         self.receive(&mut |_, _| {}, |endpoint, sink| endpoint.elec_poll_message(0, sink).map(drop))
     }
 
-    /// Stops a follower's acknowledgements and drains. **Call this and append the records before you vote, campaign or
-    /// truncate the log** (X2). Then [`resume`](Self::resume) or [`leave`](Self::leave).
+    /// Stops a follower's acknowledgements, and [drains](Self::drain) the acknowledged records. **Call this
+    /// and append the records before you vote, campaign or truncate the log** (X2). Then
+    /// [`resume`](Self::resume) or [`leave`](Self::leave).
     pub fn freeze(&mut self) -> Result<()> {
         if self.leader.is_none() {
             self.receive(&mut |_, _| {}, |endpoint, sink| endpoint.gate().freeze(sink))?;
@@ -192,7 +200,8 @@ impl Transport {
         Ok(())
     }
 
-    /// Continues after [`Self::freeze`]. The caller must still follow the same leader, with all of its entries.
+    /// Resumes acknowledging after [`Self::freeze`]. The caller must still follow the same leader, and must
+    /// not have discarded any of that leader's entries.
     pub fn resume(&mut self) -> Result<()> {
         let tail = self.endpoint.last_op();
         if let Some(Invitation { view, leader, .. }) = self.following().filter(|_| !self.has_failed)
@@ -203,7 +212,7 @@ impl Transport {
         Ok(())
     }
 
-    /// Ends the current role. A follower [freezes](Self::freeze) and tells its leader.
+    /// Ends the current role. A follower [freezes](Self::freeze) and notifies its leader.
     pub fn leave(&mut self) -> Result<()> {
         self.leader = None;
         self.freeze()?;
@@ -213,7 +222,8 @@ impl Transport {
         Ok(())
     }
 
-    /// Whether this member may have lost records that it acknowledged. **It must not vote or campaign** (X5). Joining a leader ends this.
+    /// Returns whether this member may have lost records that it acknowledged. If so, **it must not vote or
+    /// campaign** (X5). Recovery ends when it joins a leader.
     pub fn is_recovering(&self) -> bool {
         self.directory.is_incomplete()
     }
@@ -249,7 +259,8 @@ impl Transport {
             }
         }
         if self.following().is_some() && self.follower.unpersisted_bytes() > super::BACKLOG_BYTES_MAX {
-            // Kernel acks give the leader no backpressure from a slow disk.
+            // Leave the broadcasts to bound the backlog. The kernel acknowledges records on arrival, so a
+            // slow disk does not slow the leader down.
             self.leave()?;
         }
         if let Some(Invitation { leader, serial, .. }) = self.following() {

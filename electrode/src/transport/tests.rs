@@ -1,4 +1,5 @@
-//! Tests of the parts of the transport that need no eBPF. The tests of `electrode-raft` cover the whole, with eBPF and faults.
+//! Tests of the parts of the transport that need no eBPF. The tests of `electrode-raft` cover the whole
+//! transport, with eBPF and faults.
 
 use std::net::UdpSocket;
 use std::time::Instant;

@@ -1,28 +1,29 @@
-//! The transport's formats (`paper-notes/wire-format.md`). Integers are little-endian.
+//! The transport's wire formats (`paper-notes/wire-format.md`). Integers are little-endian.
 
 use std::ops::RangeInclusive;
 
 use super::Record;
 use crate::types::View;
 
-/// The kind of a datagram, its sender's connection ID and its receiver's [`Identity`].
+/// The size of the prefix of every datagram: its kind, the sender's connection ID and the receiver's [`Identity`].
 pub(super) const PREFIX_BYTES: usize = 21;
-/// The prefix and the number of a stream packet.
+/// The size of a stream packet's header: the prefix and the packet number.
 pub(super) const DATA_HEADER_BYTES: usize = PREFIX_BYTES + 8;
-/// The length and the kind of a frame.
+/// The size of a frame's header: its length and its kind.
 pub(super) const FRAME_HEADER_BYTES: usize = 5;
 
-/// Frames that are not retransmitted.
+/// The datagram kind for frames that are not retransmitted.
 pub(super) const UNRELIABLE: u8 = 1;
-/// A numbered part of the stream of frames.
+/// The datagram kind for a numbered packet of the reliable stream.
 pub(super) const DATA: u8 = 2;
-/// The last contiguous stream packet, followed by the missing ranges.
+/// The datagram kind for an ack. It holds the number of the last packet received in order, followed by the missing ranges.
 pub(super) const ACK: u8 = 3;
 
 const FIRST_FRAGMENT: u8 = 1;
 const LAST_FRAGMENT: u8 = 2;
 
-/// One end of a connection: an incarnation, and a connection ID that grows whenever that end starts afresh. Zeros if it is unknown.
+/// The identity of one end of a connection: its incarnation, and a connection ID that increases whenever that
+/// end resets the connection. Both are zero if the identity is unknown.
 pub(super) type Identity = (u32, u64);
 
 pub(super) fn datagram(kind: u8, sender: u64, receiver: Identity, words: &[u64], rest: &[u8]) -> Vec<u8> {
@@ -47,7 +48,7 @@ pub(super) fn take_word(bytes: &mut &[u8]) -> Option<u64> {
 /// The control messages between a leader and its followers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Control {
-    /// The broadcasts after `op` continue a log that ends at `index`.
+    /// Invites a follower to the broadcasts. The Prepares after `op` carry the log entries after `index`.
     Invite {
         serial: u64,
         view: View,
@@ -67,7 +68,7 @@ pub(super) enum Control {
     },
 }
 
-/// The kind of a frame that holds a message of the caller. The others hold a [`Control`].
+/// The frame kind for the caller's own messages. Frames of all other kinds hold a [`Control`].
 pub(super) const MESSAGE: u8 = 0;
 
 impl Control {
@@ -112,7 +113,8 @@ pub(super) fn take_frame<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     Some((kind, body))
 }
 
-/// Splits a record, followed by its index, into the payloads of Prepares. Passes each to `emit`, and whether it is the last.
+/// Appends `index` to a record and splits the result into Prepare payloads. Calls `emit` with each payload
+/// and a flag that marks the last one.
 pub(super) fn fragment(
     index: u64,
     mut record: Vec<u8>,
@@ -120,7 +122,7 @@ pub(super) fn fragment(
     mut emit: impl FnMut(Vec<u8>, bool),
 ) {
     record.extend(index.to_le_bytes());
-    // Fragments of equal length can share a GSO batch.
+    // Split the record evenly, because only fragments of equal length can share a GSO batch.
     let chunks = record.chunks(record.len().div_ceil(record.len().div_ceil(payload_bytes - 1)));
     let last = chunks.len() - 1;
     for (position, chunk) in chunks.enumerate() {
@@ -134,7 +136,8 @@ pub(super) fn fragment(
 pub(super) struct Assembler(Option<Vec<u8>>);
 
 impl Assembler {
-    /// Ignores fragments until the first one of a record.
+    /// Adds a fragment, and returns the record if it is now complete. Ignores the fragments of a record whose
+    /// first fragment was not seen.
     pub fn push(&mut self, view: View, payload: &[u8]) -> Option<Record> {
         let (flags, chunk) = payload.split_first()?;
         if flags & FIRST_FRAGMENT != 0 {

@@ -109,9 +109,9 @@ mod kernel {
             endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
             let to = endpoint.local_addr();
             let mut follower = AsyncEndpoint::new(endpoint).unwrap();
-            let rang = |follower: &Endpoint| follower.stats().unwrap().kernel(Verdict::Rang);
+            let doorbell_rings = |follower: &Endpoint| follower.stats().unwrap().kernel(Verdict::Rang);
             for op in (1..=9).step_by(2) {
-                let before = rang(&follower);
+                let before = doorbell_rings(&follower);
                 // A cancelled wait must disarm the doorbell.
                 assert!(
                     timeout(IDLE_TIME, follower.wait(WakePolicy::Eager)).await.is_err(),
@@ -119,20 +119,20 @@ mod kernel {
                 );
                 leader.prepare_ops(to, [op]);
                 assert_eq!(leader.acks_up_to(op).last(), Some(&op));
-                assert_eq!(rang(&follower), before, "the doorbell stayed armed");
+                assert_eq!(doorbell_rings(&follower), before, "the doorbell stayed armed");
                 follower.wait(WakePolicy::Eager).await.unwrap();
                 follower.elec_poll_message(64, &mut |_| ()).unwrap();
                 assert_eq!(follower.last_op(), OpNumber(op));
 
                 let sender = Arc::clone(&leader);
-                let later = std::thread::spawn(move || {
+                let delayed_send = std::thread::spawn(move || {
                     std::thread::sleep(IDLE_TIME);
                     sender.prepare_ops(to, [op + 1]);
                 });
                 follower.wait(WakePolicy::Eager).await.unwrap();
-                later.join().unwrap();
+                delayed_send.join().unwrap();
                 assert_eq!(leader.acks_up_to(op + 1).last(), Some(&(op + 1)));
-                assert_eq!(rang(&follower), before + 1);
+                assert_eq!(doorbell_rings(&follower), before + 1);
                 follower.elec_poll_message(64, &mut |_| ()).unwrap();
                 assert_eq!(follower.last_op(), OpNumber(op + 1));
             }

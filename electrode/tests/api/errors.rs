@@ -118,7 +118,7 @@ fn invalid_rounds_and_roles_are_rejected() {
         role(endpoint.send_commit(OpNumber(1), ReplicaSet::all(2)).unwrap_err()),
         ("lead", "following")
     );
-    // An open gate is not opened again: what it has acknowledged must be drained first (U6).
+    // Opening an open gate is rejected, because the acknowledged ops must be drained first (U6).
     assert_eq!(role(endpoint.gate().lead(View(1), OpNumber(0)).unwrap_err()), ("be frozen", "following"));
     endpoint.gate().freeze(&mut |_| ()).unwrap();
     assert!(endpoint.gate().follow(View(0), ReplicaId(2), OpNumber(0)).is_err(), "no member 2");
@@ -170,7 +170,7 @@ fn prepare(origin: &Origin, op: u64) -> Vec<u8> {
     origin.prepare(&batch, OpNumber(0), ReplicaSet::EMPTY, 0).as_bytes().to_vec()
 }
 
-/// Checks F1 and F4 in user space.
+/// Checks that user space validates a packet's format, configuration and sender (F1, F4).
 #[test]
 fn follower_accepts_only_its_leader() {
     let (leader, mut config) = peer_and_config();

@@ -1,4 +1,4 @@
-//! Tests of the fabric's connectivity, link control and configuration.
+//! Tests of the fabric, a network of virtual hosts: its connectivity, link control and configuration.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
@@ -58,7 +58,7 @@ fn ipv6_addresses_can_be_used_at_once() {
         fabric.host(1).netns().run(read).unwrap().unwrap()
     };
     check_not_tentative(&table());
-    // After a power cycle as well.
+    // The addresses must also be usable right after the link goes down and up.
     for up in [false, true] {
         fabric.set_host_link(1, up).unwrap();
     }
@@ -151,7 +151,7 @@ fn powered_off_host_receives_nothing() {
             a.send_to(text.as_bytes(), (fabric.host(peer).addr(), PORT)).unwrap();
         }
     };
-    // Otherwise packets would be queued during neighbour resolution, and arrive later.
+    // Use static neighbour entries. Otherwise packets would be queued during neighbour resolution, and arrive later.
     fabric.pin_neighbours(0).unwrap();
     for round in 0..5 {
         send(&format!("both {round}"));

@@ -147,7 +147,7 @@ fn leaked_namespace_loses_its_link() {
         return;
     }
     let fabric = fabric(2, Family::V4);
-    // Keeps its namespace alive, as a process in it would.
+    // This descriptor keeps the namespace alive, as a leftover process would.
     let leaked = NetNs::open(&fabric.host(0).netns().path()).unwrap();
     assert!(has_interface(&leaked, "eth0"));
     drop(fabric);

@@ -54,7 +54,7 @@ impl<'f> Attacker<'f> {
         inject(self.netns(), "eth0", frames);
     }
 
-    /// Sends datagrams from one member to another.
+    /// Sends datagrams to member `to`, spoofed to come from member `from`.
     pub fn send_as(&self, from: usize, to: usize, datagrams: &[Vec<u8>]) {
         let frames: Vec<_> = datagrams.iter().map(|datagram| self.spoof(from, to, datagram)).collect();
         self.send(&frames);
@@ -66,19 +66,19 @@ impl<'f> Attacker<'f> {
 pub fn forgeries(genuine: &[u8]) -> Vec<Vec<u8>> {
     let id = 2 + header(genuine).key_slot() as u32;
     let other = Key::new(id, [0x77; SECRET_BYTES]).unwrap();
-    let retagged = |edit: &dyn Fn(&mut Header, &mut [u8])| {
+    let modified = |edit: &dyn Fn(&mut Header, &mut [u8])| {
         let mut datagram = genuine.to_vec();
         let (header, payload) = Header::mut_from_prefix(&mut datagram).unwrap();
         edit(header, payload);
         datagram
     };
     vec![
-        retagged(&|h, _| h.auth_tag = 0.into()),
-        retagged(&|h, _| h.auth_tag = 0x0123_4567_89ab_cdef.into()),
-        retagged(&|h, _| h.auth_tag = (h.auth_tag.get() ^ 1).into()),
-        retagged(&|h, payload| other.seal(h, payload)),
-        retagged(&|h, _| h.last = (h.last.get() ^ 1).max(h.first.get()).into()),
-        retagged(&|h, _| h.commit = (h.commit.get() + 1).into()),
+        modified(&|h, _| h.auth_tag = 0.into()),
+        modified(&|h, _| h.auth_tag = 0x0123_4567_89ab_cdef.into()),
+        modified(&|h, _| h.auth_tag = (h.auth_tag.get() ^ 1).into()),
+        modified(&|h, payload| other.seal(h, payload)),
+        modified(&|h, _| h.last = (h.last.get() ^ 1).max(h.first.get()).into()),
+        modified(&|h, _| h.commit = (h.commit.get() + 1).into()),
     ]
     .into_iter()
     .filter(|forged| forged != genuine)

@@ -102,7 +102,7 @@ impl BpfObjects {
         let links = match attachment {
             Attachment::Clsact => 0,
             // Without tcx, the egress program is a filter.
-            Attachment::Xdp | Attachment::XdpGeneric if !super::tcx() => 1,
+            Attachment::Xdp | Attachment::XdpGeneric if !super::has_tcx() => 1,
             _ => 2,
         };
         assert_eq!(self.links.len(), links, "{attachment:?}: {self:?}");

@@ -1,4 +1,4 @@
-//! A leader that broadcasts and plain sockets that receive.
+//! A test fixture with a broadcasting leader, and plain UDP sockets in place of its followers.
 
 use std::net::UdpSocket;
 
@@ -12,7 +12,7 @@ use super::group::{PORT, open};
 use super::hosts::{DEADLINE, wait_until};
 use super::mock_peer::{receive, receive_all, socket};
 
-/// A leader at host 0 that only broadcasts, with its gate open.
+/// Opens a leader of view 0 on host 0, with only the broadcast offload enabled.
 pub fn leader(fabric: &Fabric, n: usize) -> Endpoint {
     let mut leader = open(fabric, n, 0, &|c: &mut EndpointConfig| {
         c.backend = Backend::Ebpf;
@@ -49,7 +49,7 @@ pub fn skip_greeting(receivers: &[UdpSocket]) {
     }
 }
 
-/// Returns a leader that has resolved all of its peers, and their empty sockets.
+/// Returns a leader that knows the MAC addresses of all its peers, and the peers' sockets with no pending datagrams.
 pub fn resolved_leader(fabric: &Fabric, n: usize) -> (Endpoint, Vec<UdpSocket>) {
     let (mut leader, receivers) = (leader(fabric, n), receivers(fabric, n));
     resolve(&mut leader, followers_of(n));

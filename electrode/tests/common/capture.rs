@@ -8,7 +8,7 @@ use electrode::fabric::NetNs;
 use electrode::model::frame::{self, Datagram};
 
 use super::hosts::DEADLINE;
-use super::mock_peer::QUIET;
+use super::mock_peer::IDLE_TIMEOUT;
 use super::raw::{check, packet_socket, set_option};
 
 /// Which frames a capture sees.
@@ -27,7 +27,7 @@ pub struct Frame {
     pub bytes: Vec<u8>,
     pub vlan: Option<u16>,
     pub outgoing: bool,
-    /// Its checksum is still to be filled in (CHECKSUM_PARTIAL).
+    /// Whether the checksum has not been computed yet (CHECKSUM_PARTIAL).
     pub partial: bool,
 }
 
@@ -68,7 +68,7 @@ impl Capture {
         Self { socket }
     }
 
-    /// The next frame; `None` if none comes in time.
+    /// Returns the next frame, or `None` on timeout.
     pub fn next(&self, timeout: Duration) -> Option<Frame> {
         let mut poll = libc::pollfd { fd: self.socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
         // SAFETY: one initialised pollfd.
@@ -94,7 +94,7 @@ impl Capture {
         check(received as libc::c_int, "recvmsg");
         bytes.truncate(received as usize);
 
-        // SAFETY: the kernel filled in the control message, which is checked to be the one asked for.
+        // SAFETY: the kernel filled in the control message, and its type is checked before its data is read.
         let aux = unsafe {
             let first = libc::CMSG_FIRSTHDR(&raw const message);
             assert!(!first.is_null() && (*first).cmsg_type == libc::PACKET_AUXDATA, "no auxiliary data");
@@ -109,9 +109,9 @@ impl Capture {
         }
     }
 
-    /// Returns all frames, once the interface has been idle for [`QUIET`].
+    /// Returns all frames, once the interface has been idle for [`IDLE_TIMEOUT`].
     pub fn frames(&self) -> Vec<Frame> {
-        std::iter::from_fn(|| self.next(QUIET)).collect()
+        std::iter::from_fn(|| self.next(IDLE_TIMEOUT)).collect()
     }
 
     /// Waits for `count` matching frames.
@@ -120,7 +120,7 @@ impl Capture {
         let mut found = vec![];
         while found.len() < count {
             assert!(started.elapsed() < DEADLINE, "{} of {count} frames: {found:?}", found.len());
-            found.extend(self.next(QUIET).filter(&matches));
+            found.extend(self.next(IDLE_TIMEOUT).filter(&matches));
         }
         found
     }
@@ -132,7 +132,7 @@ pub fn inject(namespace: &NetNs, interface: &str, frames: &[Vec<u8>]) {
         .run(|| {
             let socket = packet_socket(interface, 0);
             for frame in frames {
-                // SAFETY: a live buffer and its length.
+                // SAFETY: the pointer and the length describe `frame`.
                 let sent = unsafe { libc::send(socket.as_raw_fd(), frame.as_ptr().cast(), frame.len(), 0) };
                 check(sent as libc::c_int, "send");
             }

@@ -5,7 +5,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use electrode::fabric::NetNs;
 use libbpf_sys::{bpf_insn, bpf_tc_hook, bpf_tc_opts};
 
-use super::foreign::{EXIT, MOV64_IMM, MOV64_REG, attach, insn, load, owned, program_id};
+use super::foreign::{EXIT, MOV64_IMM, MOV64_REG, attach, insn, load, owned_fd, program_id};
 use super::raw::ifindex;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -36,23 +36,23 @@ fn counting_program(counts: &OwnedFd, value: i32) -> Vec<bpf_insn> {
     const MAP_LOOKUP: i32 = 1;
     const JEQ_IMM: u8 = 0x15;
     const ATOMIC_DW: u8 = 0xdb;
-    let with = |mut insn: bpf_insn, to: u8, from: u8| {
+    let with_regs = |mut insn: bpf_insn, to: u8, from: u8| {
         insn.set_dst_reg(to);
         insn.set_src_reg(from);
         insn
     };
     vec![
         // Key 0 on the stack, below r10.
-        with(insn(ST_MEM_W, -4, 0), 10, 0),
-        with(insn(MOV64_REG, 0, 0), 2, 10),
-        with(insn(ADD64_IMM, 0, -4), 2, 0),
-        with(insn(LD_IMM64, 0, counts.as_raw_fd()), 1, PSEUDO_MAP_FD),
+        with_regs(insn(ST_MEM_W, -4, 0), 10, 0),
+        with_regs(insn(MOV64_REG, 0, 0), 2, 10),
+        with_regs(insn(ADD64_IMM, 0, -4), 2, 0),
+        with_regs(insn(LD_IMM64, 0, counts.as_raw_fd()), 1, PSEUDO_MAP_FD),
         insn(0, 0, 0),
         insn(CALL, 0, MAP_LOOKUP),
         insn(JEQ_IMM, 2, 0),
-        with(insn(MOV64_IMM, 0, 1), 1, 0),
+        with_regs(insn(MOV64_IMM, 0, 1), 1, 0),
         // *r0 += r1
-        with(insn(ATOMIC_DW, 0, 0), 0, 1),
+        with_regs(insn(ATOMIC_DW, 0, 0), 0, 1),
         insn(MOV64_IMM, 0, value),
         insn(EXIT, 0, 0),
     ]
@@ -63,12 +63,12 @@ impl PacketCounter {
         const XDP_PASS: i32 = 2;
         const TC_NEXT: i32 = -1;
         const SKB_MODE: u32 = 1 << 1;
-        // SAFETY: a static name, sizes, no options.
+        // SAFETY: the name is a static C string, and the options pointer may be null.
         let counts = unsafe {
             let kind = libbpf_sys::BPF_MAP_TYPE_ARRAY;
             libbpf_sys::bpf_map_create(kind, c"foreign_counts".as_ptr(), 4, 8, 1, std::ptr::null())
         };
-        let counts = owned(counts, "make a map");
+        let counts = owned_fd(counts, "make a map");
         let (kind, value) = match point {
             AttachPoint::XdpGeneric => (libbpf_sys::BPF_PROG_TYPE_XDP, XDP_PASS),
             _ => (libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, TC_NEXT),
@@ -80,8 +80,8 @@ impl PacketCounter {
                 AttachPoint::TcxIngress => Some(attach(&program, ifindex, libbpf_sys::BPF_TCX_INGRESS, 0)),
                 AttachPoint::TcxEgress => Some(attach(&program, ifindex, libbpf_sys::BPF_TCX_EGRESS, 0)),
                 AttachPoint::XdpGeneric => Some(attach(&program, ifindex, libbpf_sys::BPF_XDP, SKB_MODE)),
-                AttachPoint::ClsactIngress => filter(&program, ifindex, libbpf_sys::BPF_TC_INGRESS),
-                AttachPoint::ClsactEgress => filter(&program, ifindex, libbpf_sys::BPF_TC_EGRESS),
+                AttachPoint::ClsactIngress => attach_filter(&program, ifindex, libbpf_sys::BPF_TC_INGRESS),
+                AttachPoint::ClsactEgress => attach_filter(&program, ifindex, libbpf_sys::BPF_TC_EGRESS),
             }
         };
         let link = namespace.run(install).unwrap();
@@ -103,7 +103,7 @@ impl PacketCounter {
     }
 }
 
-fn filter(program: &OwnedFd, ifindex: u32, attach_point: u32) -> Option<OwnedFd> {
+fn attach_filter(program: &OwnedFd, ifindex: u32, attach_point: u32) -> Option<OwnedFd> {
     let hook = bpf_tc_hook {
         sz: size_of::<bpf_tc_hook>() as libbpf_sys::size_t,
         ifindex: ifindex as i32,

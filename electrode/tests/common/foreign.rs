@@ -19,15 +19,15 @@ pub enum ForeignHook {
 }
 
 /// A third-party program. Dropping it detaches it.
-pub struct Foreign {
+pub struct ForeignProgram {
     link: OwnedFd,
     pub id: u32,
 }
 
-impl Drop for Foreign {
+impl Drop for ForeignProgram {
     fn drop(&mut self) {
-        // Closing would not be enough while a child that another test has just forked holds the descriptor.
-        // SAFETY: takes the descriptor of a link.
+        // Detach explicitly, because a child that another test has just forked may hold a copy of the descriptor.
+        // SAFETY: `self.link` is the open descriptor of a link.
         unsafe { libbpf_sys::bpf_link_detach(self.link.as_raw_fd()) };
     }
 }
@@ -71,14 +71,14 @@ fn drop_program(to: SocketAddr) -> Vec<bpf_insn> {
     ]
 }
 
-pub(super) fn owned(fd: i32, what: &str) -> OwnedFd {
+pub(super) fn owned_fd(fd: i32, what: &str) -> OwnedFd {
     assert!(fd >= 0, "{what}: {}", io::Error::from_raw_os_error(-fd));
     // SAFETY: the descriptor is new and has no other owner.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
 pub(super) fn load(kind: u32, program: &[bpf_insn]) -> OwnedFd {
-    // SAFETY: static strings, instructions and their number; no options.
+    // SAFETY: the strings are static, the pointer and the length describe `program`, and the options pointer may be null.
     let fd = unsafe {
         libbpf_sys::bpf_prog_load(
             kind,
@@ -89,7 +89,7 @@ pub(super) fn load(kind: u32, program: &[bpf_insn]) -> OwnedFd {
             std::ptr::null_mut(),
         )
     };
-    owned(fd, "load a foreign program")
+    owned_fd(fd, "load a foreign program")
 }
 
 pub(super) fn attach(program: &OwnedFd, ifindex: u32, kind: u32, flags: u32) -> OwnedFd {
@@ -98,15 +98,15 @@ pub(super) fn attach(program: &OwnedFd, ifindex: u32, kind: u32, flags: u32) -> 
         flags,
         ..Default::default()
     };
-    // SAFETY: a program's descriptor and options of the size that they state.
+    // SAFETY: `program` is a valid descriptor, and `opts.sz` is the size of `opts`.
     let fd =
         unsafe { libbpf_sys::bpf_link_create(program.as_raw_fd(), ifindex as i32, kind, &raw const opts) };
-    owned(fd, "attach a foreign program")
+    owned_fd(fd, "attach a foreign program")
 }
 
-impl Foreign {
-    /// Drops datagrams to `to` at TC, behind the programs that are there already.
-    pub fn dropping(namespace: &NetNs, hook: ForeignHook, to: SocketAddr) -> Self {
+impl ForeignProgram {
+    /// Attaches a TC program that drops datagrams to `to`. It runs after the existing programs.
+    pub fn attach_drop(namespace: &NetNs, hook: ForeignHook, to: SocketAddr) -> Self {
         let kind = match hook {
             ForeignHook::TcxIngress => libbpf_sys::BPF_TCX_INGRESS,
             ForeignHook::TcxEgress => libbpf_sys::BPF_TCX_EGRESS,
@@ -116,15 +116,15 @@ impl Foreign {
         Self::install(namespace, &program, kind, 0)
     }
 
-    /// Passes every packet straight to the stack, so that later programs do not run.
-    pub fn ending_the_chain(namespace: &NetNs) -> Self {
+    /// Attaches a TC program that passes every packet straight to the stack, so that later programs do not run.
+    pub fn attach_tcx_pass(namespace: &NetNs) -> Self {
         const TCX_PASS: i32 = 0;
         let program = load(libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, &constant_program(TCX_PASS));
         Self::install(namespace, &program, libbpf_sys::BPF_TCX_INGRESS, 0)
     }
 
-    /// Passes everything at XDP.
-    pub fn passing(namespace: &NetNs, hook: ForeignHook) -> Self {
+    /// Attaches an XDP program that passes every packet.
+    pub fn attach_xdp_pass(namespace: &NetNs, hook: ForeignHook) -> Self {
         const XDP_PASS: i32 = 2;
         let flags = match hook {
             ForeignHook::Xdp => 1 << 2,
@@ -164,7 +164,7 @@ fn query_tcx(hook: ForeignHook) -> [Vec<u32>; 2] {
         ..Default::default()
     };
     opts.__bindgen_anon_1.prog_cnt = programs.len() as u32;
-    // SAFETY: options of the size that they state, with room for as many ids as they say.
+    // SAFETY: `opts.sz` is the size of `opts`, and both ID arrays have `prog_cnt` elements.
     let result = unsafe { libbpf_sys::bpf_prog_query_opts(ifindex("eth0") as i32, kind, &raw mut opts) };
     assert!(result == 0, "query: {}", io::Error::from_raw_os_error(-result));
     // SAFETY: the count is what the kernel filled in.
@@ -172,9 +172,10 @@ fn query_tcx(hook: ForeignHook) -> [Vec<u32>; 2] {
     ids.map(|ids| ids[..count as usize].to_vec())
 }
 
-/// Ids of the programs on a TC hook of `eth0`, in the order in which they run; none where there is no tcx.
+/// Returns the IDs of the programs on a tcx hook of `eth0`, in the order in which they run. The list is empty
+/// on kernels without tcx.
 pub fn tcx_programs(namespace: &NetNs, hook: ForeignHook) -> Vec<u32> {
-    if !super::tcx() {
+    if !super::has_tcx() {
         return Vec::new();
     }
     namespace.run(|| query_tcx(hook)).unwrap()[0].clone()
@@ -184,13 +185,13 @@ pub fn tcx_programs(namespace: &NetNs, hook: ForeignHook) -> Vec<u32> {
 pub fn detach_tcx(namespace: &NetNs, hook: ForeignHook) {
     for id in &namespace.run(|| query_tcx(hook)).unwrap()[1] {
         // SAFETY: the call takes no pointers.
-        let link = owned(unsafe { libbpf_sys::bpf_link_get_fd_by_id(*id) }, "open a link");
+        let link = owned_fd(unsafe { libbpf_sys::bpf_link_get_fd_by_id(*id) }, "open a link");
         // SAFETY: an open descriptor.
         assert_eq!(unsafe { libbpf_sys::bpf_link_detach(link.as_raw_fd()) }, 0);
     }
 }
 
-/// Runs a program of iproute2 in a namespace and returns what it prints.
+/// Runs a command line, such as `ip` or `tc`, in a namespace and returns its standard output.
 pub fn command(namespace: &NetNs, line: &str) -> String {
     let mut words = line.split_whitespace();
     let Output { status, stdout, stderr } = namespace
@@ -202,7 +203,7 @@ pub fn command(namespace: &NetNs, line: &str) -> String {
     String::from_utf8(stdout).unwrap()
 }
 
-/// A classic BPF filter on clsact that drops IPv4 datagrams to one address and port, until it is deleted.
+/// Adds a classic BPF filter to the clsact qdisc that drops IPv4 datagrams to `to`. The filter is not removed automatically.
 pub fn clsact_drop(namespace: &NetNs, direction: &str, to: SocketAddr) {
     let IpAddr::V4(ip) = to.ip() else { panic!("IPv4 only") };
     // ld [30]; jne ip; ldh [36]; jne port; ret TC_ACT_SHOT; ret TC_ACT_UNSPEC

@@ -16,10 +16,10 @@ pub struct ForeignFrame {
 }
 
 impl ForeignFrame {
-    /// Compares with a captured frame. The kernel moves the outer VLAN tag into metadata, and clears it once
-    /// it finds no matching interface.
+    /// Returns whether `captured` is this frame. The outer VLAN tag may be missing: the kernel moves it into
+    /// metadata, and clears it if no VLAN interface matches.
     pub fn matches(&self, captured: &Frame) -> bool {
-        match tag(&self.frame) {
+        match vlan_id(&self.frame) {
             Some(vlan) => {
                 captured.vlan.is_none_or(|captured| captured == vlan)
                     && captured.bytes == [&self.frame[..12], &self.frame[16..]].concat()
@@ -29,7 +29,7 @@ impl ForeignFrame {
     }
 }
 
-fn tag(frame: &[u8]) -> Option<u16> {
+fn vlan_id(frame: &[u8]) -> Option<u16> {
     matches!(frame[12..14], [0x81, 0x00] | [0x88, 0xa8])
         .then(|| u16::from_be_bytes([frame[14], frame[15]]) & 0xfff)
 }
@@ -84,8 +84,8 @@ pub fn foreign_frames(
     let [source, destination] = other_family.map(|a| a.parse().unwrap());
     add("the other IP version", frame::build(macs, source, destination, &prepare, Checksum::Full));
     match to.ip() {
-        IpAddr::V4(_) => ipv4(&valid, &mut add),
-        IpAddr::V6(_) => ipv6(&valid, &mut add),
+        IpAddr::V4(_) => add_ipv4_frames(&valid, &mut add),
+        IpAddr::V6(_) => add_ipv6_frames(&valid, &mut add),
     }
     list
 }
@@ -101,7 +101,7 @@ fn tagged(frame: &[u8], tags: &[u8]) -> Vec<u8> {
     [&frame[..12], tags, &frame[12..]].concat()
 }
 
-fn ipv4(valid: &[u8], add: &mut impl FnMut(&str, Vec<u8>)) {
+fn add_ipv4_frames(valid: &[u8], add: &mut impl FnMut(&str, Vec<u8>)) {
     let mut id = 1;
     let mut edited = |edit: &dyn Fn(&mut [u8])| {
         let mut frame = valid.to_vec();
@@ -120,7 +120,7 @@ fn ipv4(valid: &[u8], add: &mut impl FnMut(&str, Vec<u8>)) {
     for protocol in [1, 2, 4, 6, 47, 132] {
         add(&format!("IP protocol {protocol}"), edited(&|f| f[23] = protocol));
     }
-    // Options: four bytes of "no operation".
+    // Insert four NOP bytes as IP options.
     let mut options = [&valid[..34], &[1; 4], &valid[34..]].concat();
     options[14] = 0x46;
     let total = u16::from_be_bytes([options[16], options[17]]) + 4;
@@ -134,7 +134,7 @@ fn ipv4(valid: &[u8], add: &mut impl FnMut(&str, Vec<u8>)) {
     add("IP options", options);
 }
 
-fn ipv6(valid: &[u8], add: &mut impl FnMut(&str, Vec<u8>)) {
+fn add_ipv6_frames(valid: &[u8], add: &mut impl FnMut(&str, Vec<u8>)) {
     const UDP: u8 = 17;
     let with_header = |next: u8, header: [u8; 8]| {
         let mut frame = [&valid[..54], &header, &valid[54..]].concat();

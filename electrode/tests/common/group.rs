@@ -15,7 +15,7 @@ use super::mock_peer::MockPeer;
 
 pub const PORT: u16 = 7000;
 
-/// Addresses of the first `n` hosts.
+/// Returns the member addresses on the first `n` hosts.
 pub fn members(fabric: &Fabric, n: usize) -> Vec<SocketAddr> {
     (0..n).map(|i| (fabric.host(i).addr(), PORT).into()).collect()
 }
@@ -48,7 +48,7 @@ pub fn pair(adjust: &dyn Fn(&mut EndpointConfig)) -> (Fabric, MockPeer, Endpoint
     (fabric, leader, follower)
 }
 
-/// A leader (member 0) and its followers, gates open in view 0.
+/// Opens `n` endpoints in view 0, with member 0 as the leader and the others as followers.
 pub fn group(fabric: &Fabric, n: usize, adjust: impl Fn(&mut EndpointConfig)) -> Vec<Endpoint> {
     let mut endpoints: Vec<_> = (0..n).map(|i| open(fabric, n, i, &adjust)).collect();
     endpoints[0].gate().lead(View(0), OpNumber(0)).unwrap();
@@ -118,7 +118,7 @@ impl Recorder {
     }
 
     /// Polls until `done`.
-    pub fn until(&mut self, endpoint: &mut Endpoint, what: &str, done: impl Fn(&Self) -> bool) {
+    pub fn poll_until(&mut self, endpoint: &mut Endpoint, what: &str, done: impl Fn(&Self) -> bool) {
         let started = Instant::now();
         while !done(self) {
             assert!(started.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}; seen {self:?}");
@@ -158,7 +158,7 @@ pub fn keys() -> Keys {
 }
 
 /// Broadcasts ops with these payload lengths in one flush, and checks that every follower acknowledges and logs them.
-pub fn commit_together(endpoints: &mut [Endpoint], lengths: &[usize]) {
+pub fn commit_in_one_flush(endpoints: &mut [Endpoint], lengths: &[usize]) {
     let n = endpoints.len();
     let mut seen = vec![Recorder::default(); n];
     poll_all(endpoints, &mut seen);
@@ -174,7 +174,7 @@ pub fn commit_together(endpoints: &mut [Endpoint], lengths: &[usize]) {
     }
 }
 
-/// Returns how often the endpoint's programs gave this verdict.
+/// Returns the number of packets that the endpoint's eBPF programs counted with this outcome.
 pub fn count(endpoint: &Endpoint, verdict: Verdict) -> u64 {
     endpoint.stats().unwrap().kernel(verdict)
 }

@@ -22,7 +22,7 @@ pub fn fabric_with_offload(hosts: usize, family: Family, on_hosts: bool, on_port
     fabric
 }
 
-/// Names of the interfaces in a namespace and the bytes that each has sent.
+/// Returns the name of each interface in a namespace, and the number of bytes that it has sent.
 pub fn interfaces(namespace: &NetNs) -> Vec<(String, u64)> {
     // /sys/class/net would show the namespace in which it was mounted.
     let table = namespace.run(|| std::fs::read_to_string("/proc/thread-self/net/dev")).unwrap().unwrap();
@@ -62,11 +62,11 @@ pub fn cpus() -> &'static [usize] {
     CPUS.get_or_init(|| {
         // SAFETY: all-zero is an empty set.
         let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-        // SAFETY: room for a set, of the size that is stated. The first thread has the process's id.
+        // SAFETY: the pointer and the size describe `set`. The process ID is also the main thread's ID.
         let result =
             unsafe { libc::sched_getaffinity(std::process::id() as i32, size_of_val(&set), &raw mut set) };
         assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
-        // SAFETY: within the set.
+        // SAFETY: `cpu` is below `CPU_SETSIZE`.
         (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
     })
 }
@@ -76,9 +76,9 @@ pub fn pin_to_cpu(index: usize) {
     let cpu = cpus()[index % cpus().len()];
     // SAFETY: all-zero is an empty set.
     let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    // SAFETY: a CPU that is in the set that was read above.
+    // SAFETY: `cpus` returns only values below `CPU_SETSIZE`.
     unsafe { libc::CPU_SET(cpu, &mut set) };
-    // SAFETY: a set of the size that is stated.
+    // SAFETY: the pointer and the size describe `set`.
     let set = unsafe { libc::sched_setaffinity(0, size_of_val(&set), &raw const set) };
     assert_eq!(set, 0, "{}", std::io::Error::last_os_error());
 }

@@ -8,7 +8,7 @@ use electrode_bpf::types::elec_control;
 use libbpf_rs::query::{ProgInfoIter, ProgInfoQueryOptions};
 use libbpf_rs::{MapCore, MapFlags, MapHandle};
 
-/// The counters are excluded, because tests check them separately.
+/// The maps in a snapshot. The counter map is excluded, because tests check it separately.
 const MAPS: [&str; 5] = ["elec_control", "elec_config", "elec_keys", "elec_rounds", "elec_slots"];
 
 /// The maps of the endpoint on a host, by name.

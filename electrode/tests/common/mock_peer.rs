@@ -15,15 +15,15 @@ use super::group::PORT;
 use super::hosts::DEADLINE;
 
 /// How long to wait before concluding that no packet is coming.
-pub const QUIET: Duration = Duration::from_millis(100);
+pub const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A UDP socket on a virtual host.
+/// Binds a UDP socket on a virtual host.
 pub fn socket(host: &Host, port: u16) -> UdpSocket {
     let addr = SocketAddr::new(host.addr(), port);
     host.netns().run(|| UdpSocket::bind(addr)).unwrap().unwrap_or_else(|e| panic!("bind {addr}: {e}"))
 }
 
-/// Waits for one datagram; `None` if none comes in time.
+/// Receives one datagram, or returns `None` on timeout.
 pub fn receive(socket: &UdpSocket, timeout: Duration) -> Option<(Vec<u8>, SocketAddr)> {
     let mut buffer = [0; 4096];
     socket.set_read_timeout(Some(timeout.max(Duration::from_micros(1)))).unwrap();
@@ -39,9 +39,9 @@ pub fn receive(socket: &UdpSocket, timeout: Duration) -> Option<(Vec<u8>, Socket
     }
 }
 
-/// Receives until the socket has been idle for [`QUIET`].
+/// Receives until the socket has been idle for [`IDLE_TIMEOUT`].
 pub fn receive_all(socket: &UdpSocket) -> Vec<Vec<u8>> {
-    std::iter::from_fn(|| receive(socket, QUIET)).map(|(bytes, _)| bytes).collect()
+    std::iter::from_fn(|| receive(socket, IDLE_TIMEOUT)).map(|(bytes, _)| bytes).collect()
 }
 
 /// The fields of a Prepare that tests vary.
@@ -65,7 +65,7 @@ impl Prepare {
     }
 }
 
-/// The payload of [`Prepare::op`].
+/// Returns the payload that [`Prepare::op`] uses for `op`.
 pub fn payload_of(op: u64) -> Vec<u8> {
     format!("payload of op {op}").into_bytes()
 }
@@ -122,7 +122,7 @@ impl MockPeer {
         self.socket.send_to(&self.datagram(p), to).unwrap();
     }
 
-    /// Prepares ops one by one.
+    /// Sends one Prepare per op.
     pub fn prepare_ops(&self, to: SocketAddr, ops: impl IntoIterator<Item = u64>) {
         ops.into_iter().for_each(|op| self.prepare(to, &Prepare::op(op)));
     }
@@ -139,21 +139,21 @@ impl MockPeer {
         self.socket.send_to(&self.ack_datagram(p, last), to).unwrap();
     }
 
-    /// The datagram of the `count`th Commit.
-    pub fn commit_datagram(&self, commit: u64, count: u64) -> Vec<u8> {
+    /// Builds a Commit datagram with the sequence number `commit_seq`.
+    pub fn commit_datagram(&self, commit: u64, commit_seq: u64) -> Vec<u8> {
         let all = ReplicaSet::from_mask(u32::MAX);
         let header = self.origin.commit(View(0), Epoch(1), OpNumber(commit), all);
-        self.sealed(Header { round_tag: count.into(), ..header }.as_bytes().to_vec())
+        self.sealed(Header { round_tag: commit_seq.into(), ..header }.as_bytes().to_vec())
     }
 
-    /// The datagram of a message to all members.
+    /// Builds a Message datagram that targets all members.
     pub fn message_datagram(&self, payload: &[u8]) -> Vec<u8> {
         let all = ReplicaSet::from_mask(u32::MAX);
         let header = self.origin.message(View(0), all, payload.len() as u16);
         self.sealed([header.as_bytes(), payload].concat())
     }
 
-    /// The next acknowledgement; `None` if none comes in time.
+    /// Returns the next ack, or `None` on timeout.
     pub fn next_ack(&self, timeout: Duration) -> Option<Header> {
         let started = Instant::now();
         while let Some(left) = timeout.checked_sub(started.elapsed()) {
@@ -172,7 +172,7 @@ impl MockPeer {
         None
     }
 
-    /// Reads acknowledgements until one reaches `op`; returns the ops of all of them.
+    /// Reads acks until one covers `op`, and returns the op number of each.
     pub fn acks_up_to(&self, op: u64) -> Vec<u64> {
         let mut ops = vec![];
         while ops.last().is_none_or(|last| *last < op) {
@@ -182,8 +182,8 @@ impl MockPeer {
         ops
     }
 
-    /// Returns the acknowledged ops, once the socket has been idle for [`QUIET`].
+    /// Returns the acknowledged ops, once the socket has been idle for [`IDLE_TIMEOUT`].
     pub fn acks_so_far(&self) -> Vec<u64> {
-        std::iter::from_fn(|| self.next_ack(QUIET)).map(|ack| ack.last().0).collect()
+        std::iter::from_fn(|| self.next_ack(IDLE_TIMEOUT)).map(|ack| ack.last().0).collect()
     }
 }

@@ -49,13 +49,13 @@ impl Drop for StopOnDrop<'_> {
 const CAP_NET_ADMIN: u32 = 12;
 const CAP_SYS_ADMIN: u32 = 21;
 
-/// Whether a test that needs root may run: use as `if !privileged("name") { return; }`.
+/// Returns whether this process can run a test that needs root. Use it as `if !privileged("name") { return; }`.
 ///
-/// If it may not, a line `SKIPPED <name>: <reason>` goes to standard error; under
-/// `ELECTRODE_REQUIRE_EBPF=1` the test fails instead.
+/// If it cannot, this prints `SKIPPED <name>: <reason>` to standard error. With `ELECTRODE_REQUIRE_EBPF=1`,
+/// the test fails instead.
 pub fn privileged(test_name: &str) -> bool {
-    static MISSING: OnceLock<Option<String>> = OnceLock::new();
-    match MISSING.get_or_init(missing) {
+    static SKIP_REASON: OnceLock<Option<String>> = OnceLock::new();
+    match SKIP_REASON.get_or_init(skip_reason) {
         None => true,
         Some(reason) => {
             skip(test_name, reason);
@@ -65,17 +65,17 @@ pub fn privileged(test_name: &str) -> bool {
 }
 
 /// Whether the kernel has tcx.
-pub fn tcx() -> bool {
+pub fn has_tcx() -> bool {
     electrode::probe::kernel_version().is_some_and(|version| version >= electrode::probe::TCX)
 }
 
-/// How TC programs can be attached here.
+/// Returns the TC attachment mechanisms that this kernel supports.
 pub fn mechanisms() -> Vec<TcMechanism> {
-    if tcx() { vec![TcMechanism::Tcx, TcMechanism::Clsact] } else { vec![TcMechanism::Clsact] }
+    if has_tcx() { vec![TcMechanism::Tcx, TcMechanism::Clsact] } else { vec![TcMechanism::Clsact] }
 }
 
 /// Returns the reason why privileged tests cannot run, if any.
-fn missing() -> Option<String> {
+fn skip_reason() -> Option<String> {
     let effective = effective_capabilities();
     for (name, bit) in [("CAP_NET_ADMIN", CAP_NET_ADMIN), ("CAP_SYS_ADMIN", CAP_SYS_ADMIN)] {
         if effective & (1 << bit) == 0 {

@@ -13,7 +13,7 @@ use super::hosts::DEADLINE;
 use super::mock_peer::MockPeer;
 use super::raw::set_option;
 
-/// Avoids drops while the reader is descheduled.
+/// Enlarges the receive buffer, to avoid drops while the reader is descheduled.
 pub fn grow_receive_buffer(socket: &UdpSocket) {
     set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, 64 << 20);
 }
@@ -31,14 +31,14 @@ const WINDOW: u64 = 64;
 /// The follower's progress, shared by all senders.
 #[derive(Default)]
 pub struct Progress {
-    /// The view to prepare in and the last op that is acknowledged in it, in one word.
+    /// The current view and its last acknowledged op, packed into one word.
     word: AtomicU64,
     /// Highest op acknowledged in each view.
     acked: Mutex<BTreeMap<u64, u64>>,
 }
 
 /// The Prepare to send next.
-pub struct Next {
+pub struct NextPrepare {
     pub view: u64,
     /// The last op that is acknowledged.
     pub acked: u64,
@@ -48,10 +48,11 @@ pub struct Next {
 impl Progress {
     const OP_BITS: u32 = 40;
 
-    /// Opens and freezes the gate while `proceed(view)` holds, and returns the tail at each view's freeze.
-    /// Each epoch has its own view, so an ack identifies its epoch.
+    /// Repeatedly opens and freezes the follower's gate while `proceed(view)` is true. Returns the last
+    /// logged op at each freeze, by view. Each epoch (one opening of the gate) uses a new view, so an ack's
+    /// view identifies its epoch.
     pub fn cycle_gate(&self, follower: &mut Endpoint, proceed: impl Fn(&u64) -> bool) -> BTreeMap<u64, u64> {
-        let (mut drained, mut tails) = (Drained::default(), BTreeMap::new());
+        let (mut drained, mut tails) = (LogChecker::default(), BTreeMap::new());
         let mut rng = fastrand::Rng::with_seed(1);
         for view in (0..).take_while(proceed) {
             // The deadline is per epoch, because the total time depends on the machine.
@@ -59,7 +60,8 @@ impl Progress {
             follower.gate().follow(View(view), ReplicaId(0), OpNumber(drained.last)).unwrap();
             self.word.store(view << Self::OP_BITS | drained.last, Ordering::SeqCst);
             let base = drained.last;
-            // Mostly user space only drains; sometimes it appends and acknowledges as well (U8).
+            // With a budget of 0, user space only drains the kernel log. In every fourth view it also reads
+            // the socket, and so appends and acknowledges ops itself (U8).
             let budget = if view % 4 == 0 { 64 } else { 0 };
             while drained.last == base {
                 assert!(opened.elapsed() < DEADLINE, "nothing logged in view {view}: {:?}", follower.stats());
@@ -80,14 +82,14 @@ impl Progress {
         }
     }
 
-    /// Advances `last`, which is the view and op of the sender's previous Prepare.
-    pub fn advance(&self, last: &mut (u64, u64)) -> Next {
+    /// Returns the next Prepare to send, and updates `last`, the view and op of the sender's previous Prepare.
+    pub fn advance(&self, last: &mut (u64, u64)) -> NextPrepare {
         let word = self.word.load(Ordering::SeqCst);
         let (view, acked) = (word >> Self::OP_BITS, word & ((1 << Self::OP_BITS) - 1));
         let ahead = last.0 == view && (acked..acked + WINDOW).contains(&last.1);
         let op = if ahead { last.1 + 1 } else { acked + 1 };
         *last = (view, op);
-        Next { view, acked, op }
+        NextPrepare { view, acked, op }
     }
 
     fn record_ack(&self, view: u64, op: u64) {
@@ -135,11 +137,11 @@ fn assert_unique_payload(view: u64, op: u64, payload: &[u8]) {
 
 /// Verifies the follower's log as it is drained (C6).
 #[derive(Default)]
-pub struct Drained {
+pub struct LogChecker {
     pub last: u64,
 }
 
-impl Drained {
+impl LogChecker {
     pub fn record(&mut self, event: &Event<'_>) {
         if let Event::Logged { view, first, last, payload } = event {
             assert_eq!(

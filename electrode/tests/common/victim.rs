@@ -27,13 +27,14 @@ pub const ATTACHMENTS: [Attachment; 4] =
 
 /// Returns the attachments that this kernel supports.
 pub fn attachments() -> Vec<Attachment> {
-    ATTACHMENTS.into_iter().filter(|a| super::tcx() || *a != Attachment::Tcx).collect()
+    ATTACHMENTS.into_iter().filter(|a| super::has_tcx() || *a != Attachment::Tcx).collect()
 }
 
 impl Attachment {
-    /// Clsact filters need a guard. Without tcx, the egress program is always such a filter.
+    /// Returns whether the endpoint forks a guard, the process that removes clsact filters after a crash.
+    /// Without tcx, the egress program is always such a filter.
     pub fn has_guard(self) -> bool {
-        self == Self::Clsact || !super::tcx()
+        self == Self::Clsact || !super::has_tcx()
     }
 }
 
@@ -125,7 +126,7 @@ impl Victim {
 
 impl Drop for Victim {
     fn drop(&mut self) {
-        // Fails only if it is dead already.
+        // This fails only if the child has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -149,8 +150,8 @@ fn guards(pid: u32, include_zombies: bool) -> Vec<u32> {
         let Some((name, rest)) = stat.rsplit_once(") ") else { return false };
         let mut rest = rest.split(' ');
         let (state, parent) = (rest.next(), rest.next());
-        let counts = include_zombies || state != Some("Z");
-        name.ends_with("(elec-guard") && counts && parent == Some(&pid.to_string())
+        let is_included = include_zombies || state != Some("Z");
+        name.ends_with("(elec-guard") && is_included && parent == Some(&pid.to_string())
     };
     ids.filter(is_guard).collect()
 }

@@ -9,7 +9,7 @@ use socket2::SockAddr;
 
 use super::raw::set_option;
 
-/// Enough for any datagram.
+/// The buffer size in 64-bit words, which fits any datagram of these tests.
 const WORDS: usize = 256;
 
 #[repr(align(4096))]
@@ -37,7 +37,7 @@ impl Buffer {
     pub fn send(&self, socket: &UdpSocket, to: SocketAddr, bytes: usize) {
         assert!(bytes <= size_of::<Self>());
         let to = SockAddr::from(to);
-        // SAFETY: that many bytes of live memory, which the kernel reads, and an address of the size that is stated.
+        // SAFETY: the buffer has at least `bytes` bytes, and the address pointer and length describe `to`.
         let sent = unsafe {
             libc::sendto(
                 socket.as_raw_fd(),

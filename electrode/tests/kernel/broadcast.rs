@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 
 use crate::common::broadcaster::{followers_of, payloads, resolve, resolved_leader};
-use crate::common::foreign::{Foreign, ForeignHook, clsact_drop, command};
+use crate::common::foreign::{ForeignHook, ForeignProgram, clsact_drop, command};
 use crate::common::group::{PORT, Recorder, count, group, members, poll_all, poll_all_until, round};
 use crate::common::hosts::fabric;
 use electrode::abi::Verdict;
@@ -14,7 +14,8 @@ use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use electrode::{Endpoint, Round};
 
-/// Uses `elec_broadcast`, because only rounds record the peers that missed their copy.
+/// Broadcasts one op. This uses `elec_broadcast` because, unlike `broadcast_message`, it records the peers
+/// whose copy was dropped.
 fn send_round(leader: &mut Endpoint, n: usize, op: u64, targets: ReplicaSet) -> Round {
     let round = Round { targets, ..round(n, op, 0, 1) };
     leader.elec_broadcast(&round, &op.to_le_bytes()).unwrap();
@@ -22,7 +23,7 @@ fn send_round(leader: &mut Endpoint, n: usize, op: u64, targets: ReplicaSet) -> 
     round
 }
 
-fn every_subset(family: Family) {
+fn check_every_target_subset(family: Family) {
     const N: usize = 5;
     let fabric = fabric(N, family);
     let (mut leader, receivers) = resolved_leader(&fabric, N);
@@ -76,12 +77,15 @@ fn lost_templates_are_detected() {
 #[test]
 fn every_subset_of_targets_over_ipv4_and_ipv6() {
     require!(root);
-    every_subset(Family::V4);
-    every_subset(Family::V6);
+    check_every_target_subset(Family::V4);
+    check_every_target_subset(Family::V6);
 }
 
 /// Checks that a dropped copy is counted and reported by `take_missed`.
-fn failed_clone(block: impl Fn(&Fabric, SocketAddr) -> Option<Foreign>, unblock: impl Fn(&Fabric)) {
+fn check_dropped_copy_is_reported(
+    block: impl Fn(&Fabric, SocketAddr) -> Option<ForeignProgram>,
+    unblock: impl Fn(&Fabric),
+) {
     const N: usize = 5;
     let fabric = fabric(N, Family::V4);
     let (mut leader, receivers) = resolved_leader(&fabric, N);
@@ -110,9 +114,10 @@ fn failed_clone(block: impl Fn(&Fabric, SocketAddr) -> Option<Foreign>, unblock:
 #[test]
 fn copy_dropped_by_foreign_tcx_program_is_reported() {
     require!(root, tcx);
-    let block =
-        |f: &Fabric, victim| Some(Foreign::dropping(f.host(0).netns(), ForeignHook::TcxEgress, victim));
-    failed_clone(block, |_| ());
+    let block = |f: &Fabric, victim| {
+        Some(ForeignProgram::attach_drop(f.host(0).netns(), ForeignHook::TcxEgress, victim))
+    };
+    check_dropped_copy_is_reported(block, |_| ());
 }
 
 #[test]
@@ -124,7 +129,9 @@ fn copy_dropped_by_foreign_clsact_filter_is_reported() {
         clsact_drop(f.host(0).netns(), "egress", victim);
         None
     };
-    failed_clone(block, |f| drop(command(f.host(0).netns(), "tc filter del dev eth0 egress")));
+    check_dropped_copy_is_reported(block, |f| {
+        drop(command(f.host(0).netns(), "tc filter del dev eth0 egress"))
+    });
 }
 
 #[test]
@@ -144,14 +151,14 @@ fn thirty_two_members() {
         endpoints[0].elec_broadcast(&round(N, op, 0, N as u32 - 1), &op.to_le_bytes()).unwrap();
         poll_all_until(&mut endpoints, &mut seen, "a quorum of all 31", |s| s[0].quorums.last() == Some(&op));
     }
-    // Every half second, one broadcast is sent by unicast to detect send errors.
+    // The exact count varies, because every half second one broadcast is sent by unicast to detect send errors.
     let clones = count(&endpoints[0], Verdict::CloneSent);
     assert!(clones > 0 && clones.is_multiple_of(31), "{clones}");
     assert!(count(&endpoints[0], Verdict::DropVote) > 0, "{:?}", endpoints[0].stats());
     for (follower, seen) in endpoints[1..].iter_mut().zip(&mut seen[1..]) {
         seen.poll(follower);
         assert_eq!(seen.log.iter().map(|e| e.first).collect::<Vec<_>>(), [1, 2, 3]);
-        // If the gate lease expired meanwhile, the Prepare took the slow path.
+        // The program acknowledged each Prepare, or passed it to user space if its lease (F2) had expired.
         assert_eq!(count(follower, Verdict::TxAck) + count(follower, Verdict::PassLease), 3);
     }
 }
@@ -162,7 +169,7 @@ fn members_with_different_ports() {
     const N: usize = 5;
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N, family);
-        // The port changes between some consecutive copies, but not all.
+        // Include adjacent members with equal ports and with different ports.
         let ports = [7000, 7001, 7001, 9, 65535];
         let list: Vec<SocketAddr> =
             members(&fabric, N).iter().zip(ports).map(|(m, port)| SocketAddr::new(m.ip(), port)).collect();
@@ -173,7 +180,7 @@ fn members_with_different_ports() {
         let mut seen = Recorder::default();
         for op in 1..=3 {
             endpoints[0].elec_broadcast(&round(N, op, 0, N as u32 - 1), b"x").unwrap();
-            seen.until(&mut endpoints[0], "a quorum of all", |s| s.quorums.last() == Some(&op));
+            seen.poll_until(&mut endpoints[0], "a quorum of all", |s| s.quorums.last() == Some(&op));
         }
         assert_eq!(count(&endpoints[0], Verdict::CloneSent), 3 * (N as u64 - 1));
         endpoints[1..].iter().for_each(|f| assert_eq!(count(f, Verdict::TxAck), 3));

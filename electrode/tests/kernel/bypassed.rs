@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::capture::inject;
-use crate::common::foreign::{Foreign, command};
+use crate::common::foreign::{ForeignProgram, command};
 use crate::common::group::{Recorder, open_follower};
 use crate::common::hosts::{DEADLINE, fabric};
 use crate::common::mock_peer::{MockPeer, Prepare};
@@ -37,7 +37,9 @@ impl<'a> Pair<'a> {
             self.op += 1;
             self.leader.prepare_ops(self.follower.local_addr(), [self.op]);
             let Self { follower, seen, op, .. } = self;
-            self.netns.run(|| seen.until(follower, "the op", |seen| seen.log.len() as u64 == *op)).unwrap();
+            self.netns
+                .run(|| seen.poll_until(follower, "the op", |seen| seen.log.len() as u64 == *op))
+                .unwrap();
         }
     }
 
@@ -57,12 +59,12 @@ impl<'a> Pair<'a> {
 fn earlier_program_ends_tc_chain() {
     require!(root, tcx);
     let fabric = fabric(2, Family::V4);
-    let earlier = Foreign::ending_the_chain(fabric.host(1).netns());
+    let earlier = ForeignProgram::attach_tcx_pass(fabric.host(1).netns());
     Pair::new(&fabric).assert_reported("an earlier program ends the TC chain", || drop(earlier));
 }
 
 /// Moves host 1's address to a macvlan on `eth0`. Returns false if the kernel lacks macvlan.
-fn address_to_macvlan(fabric: &Fabric) -> bool {
+fn move_address_to_macvlan(fabric: &Fabric) -> bool {
     let (netns, addr) = (fabric.host(1).netns(), fabric.host(1).addr());
     let output =
         netns.command("ip").args("link add upper link eth0 type macvlan mode bridge".split(' ')).output();
@@ -87,12 +89,12 @@ fn mac_of(fabric: &Fabric, device: &str) -> String {
     output.split_whitespace().nth(2).unwrap().to_owned()
 }
 
-/// The parent can answer ARP requests for a macvlan's address, and then receives its packets.
+/// A macvlan's parent interface can answer ARP requests for the macvlan's address, and then receives its packets.
 #[test]
 fn packets_arrive_on_macvlan_parent() {
     require!(root);
     let fabric = fabric(2, Family::V4);
-    if !address_to_macvlan(&fabric) {
+    if !move_address_to_macvlan(&fabric) {
         return;
     }
     set_neighbour(&fabric, &mac_of(&fabric, "eth0"));
@@ -100,7 +102,8 @@ fn packets_arrive_on_macvlan_parent() {
     Pair::new(&fabric).assert_reported("arrive on another interface", fix);
 }
 
-/// This happens with some bonds and bridges. The stack accepts such frames, so the program passes them on.
+/// With some bonds and bridges, frames arrive with a destination MAC address other than the interface's. The
+/// stack accepts such frames, so the program passes them on.
 #[test]
 fn frames_for_another_mac_address() {
     require!(root);
@@ -117,7 +120,7 @@ fn programs_follow_address_to_another_interface() {
     let mut pair = Pair::new(&fabric);
     let logged = |follower: &Endpoint| follower.stats().unwrap().logged_by_kernel;
     pair.replicate_until("the fast path", |follower| logged(follower) > 0);
-    if !address_to_macvlan(&fabric) {
+    if !move_address_to_macvlan(&fabric) {
         return;
     }
     set_neighbour(&fabric, &mac_of(&fabric, "upper"));
@@ -147,11 +150,12 @@ fn steady_checksum_drops_are_reported_until_they_stop() {
     pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
 }
 
-/// Coalesced messages must not be reported, because an idle leader receives nothing else.
+/// Coalesced Message packets must not be reported as bypassing the program, because they may be the only
+/// traffic that an idle leader receives.
 #[test]
 fn only_coalesced_prepares_are_reported() {
     require!(root);
-    const THREE_CHECKS: Duration = Duration::from_millis(1600);
+    const THREE_MONITOR_INTERVALS: Duration = Duration::from_millis(1600);
     let fabric = fabric(2, Family::V4);
     let Pair { leader, mut follower, netns, mut seen, .. } = Pair::new(&fabric);
     let to = follower.local_addr();
@@ -162,10 +166,10 @@ fn only_coalesced_prepares_are_reported() {
     };
     let test = || {
         let started = Instant::now();
-        while started.elapsed() < THREE_CHECKS {
+        while started.elapsed() < THREE_MONITOR_INTERVALS {
             send([b"one", b"two"].map(|payload| leader.message_datagram(payload)));
             seen.messages.clear();
-            seen.until(&mut follower, "the messages", |seen| seen.messages.len() == 2);
+            seen.poll_until(&mut follower, "the messages", |seen| seen.messages.len() == 2);
             assert_eq!(follower.bypassed(), None);
         }
         assert!(follower.stats().unwrap().kernel(Verdict::PassFraming) > 0);

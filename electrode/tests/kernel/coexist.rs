@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Instant;
 
 use crate::common::capture::{Capture, Frame, Tap, inject};
-use crate::common::foreign::{Foreign, ForeignHook, clsact_drop, command, detach_tcx, tcx_programs};
+use crate::common::foreign::{ForeignHook, ForeignProgram, clsact_drop, command, detach_tcx, tcx_programs};
 use crate::common::foreign_frames::{ForeignFrame, VLAN_TAGGED, foreign_frames};
 use crate::common::group::{PORT, Recorder, group, members, open_follower, poll_all, poll_all_until, round};
 use crate::common::hosts::{DEADLINE, fabric, pass_stubs};
@@ -17,13 +17,13 @@ use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Error};
 
-/// The ways in which ingress can be attached.
+/// Returns all supported ways to attach the ingress program.
 fn hooks() -> Vec<(Hook, TcMechanism)> {
     let tc = mechanisms().into_iter().map(|tc| (Hook::Tc, tc));
     tc.chain([(Hook::XdpGeneric, TcMechanism::Auto), (Hook::Xdp, TcMechanism::Auto)]).collect()
 }
 
-/// Foreign frames reach the stack unmodified and get no reply (C7).
+/// Checks that unrelated and unsupported frames reach the stack unmodified and get no reply (C7).
 fn foreign_frames_pass(family: Family) {
     for (hook, tc) in hooks() {
         let fabric = fabric(3, family);
@@ -33,7 +33,8 @@ fn foreign_frames_pass(family: Family) {
         let to = follower.local_addr();
         let macs = [fabric.host(2).mac(), fabric.host(1).mac()];
         let mut cases = foreign_frames(&leader, macs, leader_addr(&fabric), to);
-        // XDP cannot see a tag that the kernel or NIC has stripped, so this frame looks valid there.
+        // Skip the VLAN-tagged frame at XDP. XDP cannot see a tag that the kernel or NIC has stripped, so the
+        // frame looks valid there.
         cases.retain(|s| hook == Hook::Tc || s.name != VLAN_TAGGED);
         let netns = fabric.host(1).netns();
 
@@ -70,7 +71,7 @@ fn foreign_frames_pass(family: Family) {
         assert_eq!(leader.acks_up_to(next), [next]);
         let stats = follower.stats().unwrap();
         assert_eq!(stats.kernel(Verdict::TxAck), 1, "{stats:?}");
-        // No foreign frame was mistaken for a broadcast template.
+        // The egress program did not mistake any frame for a broadcast to clone, which `Carrier` would count.
         assert_eq!(stats.kernel(Verdict::Carrier), 0, "{stats:?}");
     }
 }
@@ -170,7 +171,7 @@ fn two_groups_share_interfaces() {
                 assert!(seen.log.iter().all(|e| e.payload == [number as u8; 100]));
                 assert_eq!(seen.misconfigured, 0);
                 let stats = follower.stats().unwrap();
-                // If the gate lease expired meanwhile, the Prepare took the slow path.
+                // The program passes a Prepare to user space if its lease (F2) has expired.
                 let slow_path = stats.kernel(Verdict::PassLease);
                 assert_eq!(stats.kernel(Verdict::TxAck) + slow_path, 10, "{stats:?}");
                 assert_eq!(stats.kernel(Verdict::PassConfig), 0, "{stats:?}");
@@ -199,12 +200,15 @@ fn foreign_programs_keep_running() {
         let fabric = fabric(3, Family::V4);
         let netns = fabric.host(1).netns();
         let local_addr = |port| SocketAddr::new(fabric.host(1).addr(), port);
-        let _early = Foreign::dropping(netns, ForeignHook::TcxIngress, local_addr(11));
-        let _out =
-            Foreign::dropping(netns, ForeignHook::TcxEgress, SocketAddr::new(fabric.host(2).addr(), 12));
+        let _early = ForeignProgram::attach_drop(netns, ForeignHook::TcxIngress, local_addr(11));
+        let _out = ForeignProgram::attach_drop(
+            netns,
+            ForeignHook::TcxEgress,
+            SocketAddr::new(fabric.host(2).addr(), 12),
+        );
         command(netns, "tc qdisc add dev eth0 clsact");
         clsact_drop(netns, "egress", SocketAddr::new(fabric.host(2).addr(), 13));
-        let blocked = || {
+        let assert_filters_run = || {
             assert!(!arrives(&fabric, 2, 1, 11), "the early ingress program does not run");
             assert!(!arrives(&fabric, 1, 2, 12), "the egress program does not run");
             assert!(!arrives(&fabric, 1, 2, 13), "the egress filter does not run");
@@ -217,17 +221,17 @@ fn foreign_programs_keep_running() {
                 ["qdisc show dev eth0", "filter show dev eth0 ingress", "filter show dev eth0 egress"];
             (tcx, commands.map(|what| command(netns, &format!("tc {what}"))))
         };
-        blocked();
+        assert_filters_run();
         let before = state();
         let follower = open_follower(&fabric, 2, &|c| c.tc = tc);
-        blocked();
+        assert_filters_run();
         assert_ne!(state(), before, "our programs are not attached");
         // A program that is attached after ours also runs.
-        let late = Foreign::dropping(netns, ForeignHook::TcxIngress, local_addr(15));
+        let late = ForeignProgram::attach_drop(netns, ForeignHook::TcxIngress, local_addr(15));
         assert!(!arrives(&fabric, 2, 1, 15), "the late ingress program does not run");
         drop(late);
         drop(follower);
-        blocked();
+        assert_filters_run();
         assert_eq!(state(), before, "{tc:?}");
     }
 }
@@ -251,7 +255,9 @@ fn detached_programs_are_reattached() {
             assert!(started.elapsed() < DEADLINE, "{detached:?}: {:?}", follower.bypassed());
             op += 1;
             leader.prepare_ops(to, [op]);
-            netns.run(|| seen.until(&mut follower, "the op", |seen| seen.log.len() as u64 == op)).unwrap();
+            netns
+                .run(|| seen.poll_until(&mut follower, "the op", |seen| seen.log.len() as u64 == op))
+                .unwrap();
         }
     }
 }
@@ -268,7 +274,7 @@ fn foreign_xdp_program_is_not_replaced() {
     for point in [ForeignHook::Xdp, ForeignHook::XdpGeneric] {
         let fabric = fabric(2, Family::V4);
         let netns: &NetNs = fabric.host(1).netns();
-        let foreign = Foreign::passing(netns, point);
+        let foreign = ForeignProgram::attach_xdp_pass(netns, point);
         let attached = || command(netns, "ip -details link show dev eth0");
         let id = format!("prog/xdp id {}", foreign.id);
         assert!(attached().contains(&id));

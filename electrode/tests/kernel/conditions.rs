@@ -9,7 +9,7 @@ pub fn root() -> bool {
 }
 
 pub fn tcx() -> bool {
-    skip_unless(common::tcx(), "no tcx before 6.6")
+    skip_unless(common::has_tcx(), "no tcx before 6.6")
 }
 
 pub fn two_cpus() -> bool {
@@ -23,7 +23,7 @@ fn skip_unless(condition: bool, reason: &str) -> bool {
     condition
 }
 
-/// The harness names each test's thread after the test.
+/// Returns the current test's name, which the harness uses as the thread name.
 fn test_name() -> String {
     std::thread::current().name().unwrap_or_default().to_owned()
 }

@@ -14,7 +14,7 @@ use crate::common::group::members;
 use crate::common::hosts::{DEADLINE, fabric, pass_stubs, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, socket};
 use crate::common::victim::{Attachment, Victim, attachments};
-use crate::common::{StopOnDrop, tcx};
+use crate::common::{StopOnDrop, has_tcx};
 use electrode::fabric::{Fabric, Family};
 use electrode_testkit::by_tier;
 
@@ -27,7 +27,8 @@ const OTHER_PORT: u16 = 9;
 const ACKS: usize = 50;
 const BPFFS: &str = "/sys/fs/bpf";
 
-/// Two hosts for the endpoint. Host 1 has third-party programs on all TC hooks of `eth0`, and host 2 has none there.
+/// A fabric in which the endpoint runs on host 1 or host 2. On `eth0`, host 1 has third-party programs on all
+/// TC hooks, and host 2 has none.
 struct Testbed {
     fabric: Fabric,
     counters: [Vec<PacketCounter>; 2],
@@ -38,11 +39,11 @@ impl Testbed {
         let fabric = fabric(HOSTS, Family::V4);
         (0..HOSTS).for_each(|host| fabric.pin_neighbours(host).unwrap());
         let [netns1, netns2] = [1, 2].map(|host| fabric.host(host).netns());
-        // A root qdisc that is not the default, and a clsact that was there before.
+        // Add a non-default root qdisc and a third-party clsact qdisc. Both must survive every cycle.
         command(netns1, "tc qdisc add dev eth0 root pfifo limit 777");
         command(netns1, "tc qdisc add dev eth0 clsact");
         let mut tc = vec![AttachPoint::ClsactIngress, AttachPoint::ClsactEgress];
-        if tcx() {
+        if has_tcx() {
             tc.extend([AttachPoint::TcxIngress, AttachPoint::TcxEgress]);
         }
         let mut counters1: Vec<_> =
@@ -100,7 +101,7 @@ impl Testbed {
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let end = StopOnDrop(&stop);
-            // The kernel acknowledges every duplicate.
+            // Generate load by repeating one Prepare. The kernel acknowledges every duplicate.
             let load = scope.spawn(|| {
                 let datagram = leader.datagram(&Prepare::op(1));
                 let mut sent = 0u64;
@@ -124,7 +125,8 @@ impl Testbed {
             load.join().unwrap();
         });
 
-        // The guard removes clsact filters. If it was killed, `detach` does so once the gate lease has expired.
+        // The victim's guard process removes its clsact filters. If the guard was killed too, `detach`
+        // removes them once their lease (F2) has expired.
         wait_until(&format!("{name}: everything is as before"), || {
             self.detach(host);
             hook_listing(netns) == before
@@ -137,7 +139,7 @@ impl Testbed {
 
 /// Mounts a BPF file system that only this thread and its children see.
 fn mount_bpffs() {
-    // SAFETY: static strings and numbers; changes this thread's view of the file system alone.
+    // SAFETY: all pointers are null or static C strings. The calls affect only this thread's mount namespace.
     let result = unsafe {
         let none = std::ptr::null();
         match libc::unshare(libc::CLONE_NEWNS) {
@@ -169,7 +171,7 @@ fn repeated_crashes_leave_nothing() {
     for number in 0..cycles {
         let attachment = attachments[number % attachments.len()];
         let host = 1 + number / attachments.len() % 2;
-        // Alternates after each pass over both hosts.
+        // Toggle `kill_guard` after each pass over all attachments on both hosts.
         let kill_guard = (number / (2 * attachments.len())).is_multiple_of(2);
         let name = format!("cycle {number}, {attachment:?} at host {host}, guard killed: {kill_guard}");
         testbed.cycle(host, attachment, kill_guard, &name);

@@ -1,5 +1,5 @@
-//! Tests of the fast path on various kinds of interface. A test prints a note if the kernel lacks its kind.
-//! `scripts/kernels` has kernels with all of them.
+//! Tests of the fast path on various kinds of interface. If the kernel does not support a kind, its test
+//! prints a note and passes. `scripts/kernels` provides kernels that support all of them.
 
 use std::net::SocketAddr;
 
@@ -38,7 +38,7 @@ fn assert_fast_path(fabric: &Fabric, members: &[SocketAddr]) {
     }
 }
 
-/// Moves each host's address to a device of this kind on top of `eth0`.
+/// Moves each host's address to a device of this kind on top of `eth0`, and checks the fast path.
 fn check_upper_device(kind: &str) {
     require!(root);
     let fabric = fabric(N, Family::V4);
@@ -107,7 +107,8 @@ fn bond() {
     assert_fast_path(&fabric, &members);
 }
 
-/// A host that announces its address by BGP has it on `lo` or a dummy device, while the packets use another interface.
+/// Checks the fast path when each member's address is on `device` but its packets use `eth0`. Hosts that
+/// announce their address by BGP are set up this way, with `lo` or a dummy device.
 fn check_routed_address(fabric: &Fabric, device: &str) {
     for host in 0..N {
         let netns = fabric.host(host).netns();
@@ -137,7 +138,7 @@ fn address_on_dummy() {
     }
 }
 
-/// After a boot, an IPv6 address is unusable during a second of duplicate address detection.
+/// After a boot, an IPv6 address is unusable for about one second, during duplicate address detection.
 #[test]
 fn open_waits_for_tentative_address() {
     require!(root);
@@ -150,14 +151,15 @@ fn open_waits_for_tentative_address() {
     let mut config = EndpointConfig::new(vec![own, peer], ReplicaId(0));
     config.backend = Backend::Ebpf;
     let open = || {
-        let refused = std::net::UdpSocket::bind(own).expect_err("it is tentative");
+        let refused = std::net::UdpSocket::bind(own).expect_err("the address is tentative");
         assert_eq!(refused.kind(), std::io::ErrorKind::AddrNotAvailable);
         Endpoint::open(config)
     };
     assert_eq!(netns.run(open).unwrap().unwrap().local_addr(), own);
 }
 
-/// An IPsec policy covers hosts 0 and 1, so the program may copy only to host 2.
+/// An IPsec policy covers the traffic between hosts 0 and 1. Packets that the egress program clones bypass
+/// IPsec, so it may clone the leader's broadcasts only for host 2.
 #[test]
 fn ipsec() {
     require!(root);

@@ -34,7 +34,7 @@ fn pair_with_three_durable(backend: Backend) -> (Fabric, MockPeer, Endpoint, Rec
     let (fabric, leader, mut follower) = pair_with(backend, None);
     let mut seen = Recorder::default();
     leader.prepare_ops(follower.local_addr(), 1..=3);
-    seen.until(&mut follower, "the log", |s| s.log.len() == 3);
+    seen.poll_until(&mut follower, "the log", |s| s.log.len() == 3);
     acknowledge(&mut follower, 3);
     assert_eq!(leader.acks_up_to(3), [3]);
     (fabric, leader, follower, seen)
@@ -58,7 +58,7 @@ fn acks_come_from_the_caller_alone() {
         let (to, mut seen) = (follower.local_addr(), Recorder::default());
         leader.prepare_ops(to, 1..=5);
         assert_eq!(acks_of(&leader, &mut follower, &mut seen), [0u64; 0], "{backend:?}: nothing is durable");
-        seen.until(&mut follower, "the log", |s| s.log.len() == 5);
+        seen.poll_until(&mut follower, "the log", |s| s.log.len() == 5);
         acknowledge(&mut follower, 3);
         assert_eq!(leader.acks_so_far(), [3], "{backend:?}");
         // The leader retransmits, as if the ack were lost. Ops 4 and 5 are not durable yet.
@@ -88,7 +88,8 @@ fn acks_come_from_the_caller_alone() {
     }
 }
 
-/// To close a gap, user space appends to the log and reopens the gate.
+/// To close a gap, user space freezes the gate, appends to the log and reopens the gate. The kernel must
+/// still know afterwards which ops are durable.
 #[test]
 fn durable_op_survives_slow_path_append() {
     require!(root);
@@ -96,9 +97,9 @@ fn durable_op_survives_slow_path_append() {
         let (_fabric, leader, mut follower, mut seen) = pair_with_three_durable(backend);
         let to = follower.local_addr();
         leader.prepare_ops(to, [5]);
-        seen.until(&mut follower, "the gap", |s| s.gaps == [(3, 4)]);
+        seen.poll_until(&mut follower, "the gap", |s| s.gaps == [(3, 4)]);
         leader.prepare_ops(to, [4]);
-        seen.until(&mut follower, "the gap closed", |s| s.log.len() == 5);
+        seen.poll_until(&mut follower, "the gap closed", |s| s.log.len() == 5);
         // `taken_over` counts how often user space froze the gate to append (U8).
         assert_eq!(follower.stats().unwrap().taken_over, u64::from(backend == Backend::Ebpf));
         assert_eq!(acks_of(&leader, &mut follower, &mut seen), [0u64; 0], "{backend:?}");
@@ -128,14 +129,15 @@ fn reopening_resets_durable_op() {
     }
 }
 
-/// The leader retransmits because it is waiting for an ack from user space (F8).
+/// A duplicate of an op that is not durable means that the leader is waiting for an ack from user space, so
+/// it must wake the follower (F8).
 #[test]
 fn duplicate_above_durable_op_wakes_follower() {
     require!(root);
     let (_fabric, leader, mut follower) = pair_with(Backend::Ebpf, None);
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
     leader.prepare_ops(to, 1..=2);
-    seen.until(&mut follower, "the log", |s| s.log.len() == 2);
+    seen.poll_until(&mut follower, "the log", |s| s.log.len() == 2);
     let started = Instant::now();
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -164,16 +166,16 @@ fn rounds_complete_with_caller_acks() {
         }
         endpoints[0].flush().unwrap();
         for (follower, seen) in endpoints[1..].iter_mut().zip(&mut seen[1..]) {
-            seen.until(follower, "the ops", |s| s.log.len() as u64 == op);
+            seen.poll_until(follower, "the ops", |s| s.log.len() as u64 == op);
         }
         seen[0].poll(&mut endpoints[0]);
         assert_eq!(seen[0].quorums.len() as u64, op - 5, "acknowledged before it was durable");
-        // One fsync, one cumulative ack, five ops.
+        // Each follower acknowledges five ops with one cumulative ack, as it would after one fsync.
         endpoints[1..].iter_mut().for_each(|follower| acknowledge(follower, op));
-        seen[0].until(&mut endpoints[0], "five quorums", |s| s.quorums.len() as u64 == op);
+        seen[0].poll_until(&mut endpoints[0], "five quorums", |s| s.quorums.len() as u64 == op);
     }
     let stats = endpoints[0].stats().unwrap();
-    // Each op was sent as one broadcast template.
+    // `Carrier` counts the broadcasts that the egress program cloned. There was one per op.
     assert_eq!(stats.kernel(Verdict::Carrier), 20, "{stats:?}");
     let ack_verdicts = [Verdict::DropVote, Verdict::PassQuorum, Verdict::DropQuorumQuiet];
     assert_eq!(ack_verdicts.map(|v| stats.kernel(v)).iter().sum::<u64>(), 8, "{stats:?}");

@@ -62,7 +62,7 @@ fn status_lists_endpoints() {
     let mut endpoints = group(&fabric, 2, |c| c.backend = Backend::Ebpf);
     let mut seen = Recorder::default();
     endpoints[0].elec_broadcast(&round(2, 1, 0, 1), b"x").unwrap();
-    seen.until(&mut endpoints[0], "a quorum", |s| s.quorums == [1]);
+    seen.poll_until(&mut endpoints[0], "a quorum", |s| s.quorums == [1]);
 
     let output = elecctl_on(&fabric, 1, &["status", "--json"]);
     let status: serde_json::Value =
@@ -117,7 +117,7 @@ fn every_mechanism_is_listed_by_its_name() {
             assert!(output.contains(expected), "{command}: no {expected} in\n{output}");
         }
         drop(endpoint);
-        // Another test that starts a process holds all descriptors for a moment, between fork and exec.
+        // Retry, because a child that another test has just forked holds copies of all descriptors until it calls exec.
         wait_until(&format!("nothing is left after {expected}"), || {
             text(&elecctl_on(&fabric, 1, &["status"])).contains("no Electrode programs")
         });
@@ -125,7 +125,7 @@ fn every_mechanism_is_listed_by_its_name() {
     }
 }
 
-/// Uses a private BPF file system.
+/// The test mounts a private BPF file system, so that it cannot remove real logs.
 #[test]
 fn pinned_logs_are_removed_only_on_request() {
     require!(root);
@@ -161,13 +161,13 @@ fn watch_ends_with_ctrl_c() {
     require!(root);
     let child = Command::new(ELECCTL).arg("watch").stdout(Stdio::piped()).spawn().unwrap();
     let pid = child.id() as i32;
-    // An earlier signal would kill the process.
+    // Wait until `watch` is ready for SIGINT. Before that, the signal would kill it.
     wait_until("watch blocks SIGINT", || {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let blocked = status.lines().find_map(|l| l.strip_prefix("SigBlk:")).unwrap_or("0").trim().to_owned();
         u64::from_str_radix(&blocked, 16).unwrap_or(0) & 2 != 0
     });
-    // SAFETY: a signal to our own child.
+    // SAFETY: `pid` is our child, which has not been reaped.
     unsafe { libc::kill(pid, libc::SIGINT) };
     let output = child.wait_with_output().unwrap();
     assert_eq!((output.status.code(), output.status.signal()), (Some(0), None));
@@ -190,7 +190,7 @@ fn watch_follows_the_counters() {
     let status = loop {
         op += 1;
         endpoints[0].elec_broadcast(&round(2, op, op - 1, 1), b"x").unwrap();
-        seen.until(&mut endpoints[0], "a quorum", |s| s.quorums.last() == Some(&op));
+        seen.poll_until(&mut endpoints[0], "a quorum", |s| s.quorums.last() == Some(&op));
         // Polling frees the follower's log slots.
         seen.poll(&mut endpoints[1]);
         if let Some(status) = child.try_wait().unwrap() {
@@ -266,7 +266,7 @@ fn detach_removes_orphaned_filters() {
     require!(root);
     let fabric = fabric(2, Family::V4);
     crash(&fabric, |pid| {
-        // A living owner's filters stay.
+        // `detach` keeps the filters while their owner is alive.
         let output = elecctl_on(&fabric, 1, &["detach"]);
         assert!(output.status.success());
         assert!(text(&output).contains("nothing to remove"), "{}", text(&output));
@@ -274,7 +274,8 @@ fn detach_removes_orphaned_filters() {
         assert!(status(&fabric).contains("clsact ingress"), "{}", status(&fabric));
     });
     assert!(status(&fabric).contains("none: the process has exited"), "{}", status(&fabric));
-    // `detach` waits for the gate lease, because the owner might be in another PID namespace.
+    // `detach` removes nothing until the filters' lease (F2) has expired, because their owner might be alive
+    // in another PID namespace.
     wait_until("detach", || text(&elecctl_on(&fabric, 1, &["detach"])).contains("removed  "));
     assert!(status(&fabric).contains("no Electrode programs"), "{}", status(&fabric));
     assert!(!tc_shows_clsact(&fabric));
@@ -293,7 +294,7 @@ fn detach_keeps_foreign_filters() {
         "a foreign qdisc stays even if it is empty"
     );
 
-    // `return -1`: go on with the next filter.
+    // The bytecode is `return -1`, which continues with the next filter.
     tc(&fabric, "filter add dev eth0 ingress pref 7 bpf bytecode 1,6\t0\t0\t4294967295");
     let before = tc(&fabric, "filter show dev eth0 ingress");
     crash(&fabric, |_| ());

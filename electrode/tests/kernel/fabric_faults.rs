@@ -22,7 +22,7 @@ fn setup(hosts: usize, family: Family) -> (Fabric, Vec<UdpSocket>) {
 }
 
 fn send(fabric: &Fabric, sockets: &[UdpSocket], from: usize, to: usize, number: u32) {
-    // A nearly full frame would reveal truncation.
+    // Use a nearly full-sized frame, so that truncation would be detected.
     let payload: Vec<u8> = number.to_be_bytes().into_iter().cycle().take(1400).collect();
     sockets[from].send_to(&payload, (fabric.host(to).addr(), PORT)).unwrap();
 }
@@ -80,7 +80,7 @@ fn losses_match_counter() {
     assert!((150..450).contains(&lost), "{lost} of 1000");
 }
 
-fn copies(family: Family) {
+fn check_duplication(family: Family) {
     let (fabric, sockets) = setup(2, family);
     let faults = fabric.faults().unwrap();
     faults.set(0, 1, &LinkFaults { duplication: 1.0, ..LinkFaults::default() }).unwrap();
@@ -97,8 +97,8 @@ fn copies(family: Family) {
 #[test]
 fn duplicates_are_identical_over_ipv4_and_ipv6() {
     require!(root);
-    copies(Family::V4);
-    copies(Family::V6);
+    check_duplication(Family::V4);
+    check_duplication(Family::V6);
 }
 
 fn delay_reorders(family: Family) {

@@ -1,4 +1,5 @@
-//! Stress tests of the gate: two CPUs append while user space freezes, drains and reopens it (U1, U2, U6, U8).
+//! Stress tests of the gate, the shared word that enables and freezes the eBPF programs. Two CPUs append to
+//! the kernel log while user space freezes the gate, drains the log and reopens the gate (U1, U2, U6, U8).
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,17 +8,17 @@ use std::time::Instant;
 use crate::common::StopOnDrop;
 use crate::common::group::{PORT, Recorder, count, open, refused, round};
 use crate::common::hosts::{DEADLINE, fabric, pin_to_cpu};
-use crate::common::mock_peer::{MockPeer, Prepare, QUIET};
-use crate::common::stress::{Drained, Next, Progress, grow_receive_buffer, unique_payload};
+use crate::common::mock_peer::{IDLE_TIMEOUT, MockPeer, Prepare};
+use crate::common::stress::{LogChecker, NextPrepare, Progress, grow_receive_buffer, unique_payload};
 use electrode::Endpoint;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Offloads};
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, View};
 
-/// Enough for the epoch to wrap.
+/// The number of freezes. It is large enough that the epoch, which counts the openings of the gate, wraps around.
 const FREEZES: u64 = 10_000;
-/// Small enough that slots are reused, within and across epochs.
+/// The size of the kernel log. It is small enough that slots are reused, within and across epochs.
 const LOG_SLOTS: u32 = 128;
 
 /// The state shared by the two senders and the thread that collects acks.
@@ -30,11 +31,11 @@ struct Load {
 
 impl Load {
     /// Sends the next ops as fast as possible. Both senders use the same ops with different payloads.
-    fn hammer(&self, sender: u64, reorder: bool) {
+    fn send_prepares(&self, sender: u64, reorder: bool) {
         pin_to_cpu(sender as usize);
         let (mut packet, mut last) = (sender, (0, 0));
         while !self.stop.load(Ordering::Relaxed) {
-            let Next { view, acked, op } = self.progress.advance(&mut last);
+            let NextPrepare { view, acked, op } = self.progress.advance(&mut last);
             // Reversing small groups of ops forces user space to append them.
             let op = if reorder && sender == 1 { acked + 1 + (3 - op % 4) } else { op };
             let payload = unique_payload(view, op, packet);
@@ -50,7 +51,7 @@ impl Load {
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(&self.stop);
             for sender in 0..2 {
-                scope.spawn(move || self.hammer(sender, reorder));
+                scope.spawn(move || self.send_prepares(sender, reorder));
             }
             scope.spawn(|| self.progress.collect_acks(&self.leader, &self.stop));
             test()
@@ -61,7 +62,7 @@ impl Load {
 fn with_loaded_follower(test: impl FnOnce(&Load, &mut Endpoint)) {
     let fabric = fabric(2, Family::V4);
     let leader = MockPeer::new(&fabric, 0);
-    // The last ack of each epoch matters most, so none may be dropped.
+    // The test compares the last ack of each epoch with the drained log, so the socket must not drop acks.
     grow_receive_buffer(&leader.socket);
     let load = Load {
         leader,
@@ -97,7 +98,7 @@ fn drain_covers_every_ack() {
 fn two_appenders_never_overlap() {
     require!(root);
     with_loaded_follower(|load, follower| {
-        let mut drained = Drained::default();
+        let mut drained = LogChecker::default();
         follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
         let mut user_appends = 0;
         load.run_under_load(true, || {
@@ -126,7 +127,7 @@ fn two_appenders_never_overlap() {
     });
 }
 
-/// Covers counting both in the kernel and in user space (L8).
+/// Runs once with acks counted in the kernel, and once with acks counted in user space (L8).
 #[test]
 fn acks_of_earlier_epoch_do_not_count() {
     require!(root);
@@ -141,10 +142,10 @@ fn acks_of_earlier_epoch_do_not_count() {
         let quorums = |leader: &mut Endpoint, expect: &[u64]| {
             let mut seen = Recorder::default();
             if expect.is_empty() {
-                std::thread::sleep(QUIET);
+                std::thread::sleep(IDLE_TIMEOUT);
                 seen.poll(leader);
             }
-            seen.until(leader, "quorum", |s| s.quorums.len() == expect.len());
+            seen.poll_until(leader, "quorum", |s| s.quorums.len() == expect.len());
             assert_eq!(seen.quorums, expect);
         };
 

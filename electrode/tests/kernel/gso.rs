@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 
 use crate::common::broadcaster::{payloads, resolved_leader};
 use crate::common::capture::{Capture, Tap};
-use crate::common::foreign::{Foreign, ForeignHook};
-use crate::common::group::{Recorder, commit_together, count, group, keys, members, open, round};
+use crate::common::foreign::{ForeignHook, ForeignProgram};
+use crate::common::group::{Recorder, commit_in_one_flush, count, group, keys, members, open, round};
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
 use crate::common::raw::set_option;
@@ -27,10 +27,10 @@ fn gso_group(fabric: &Fabric, backend: Backend, has_keys: bool) -> Vec<Endpoint>
     endpoints
 }
 
-/// How many packets with Prepares arrive at member 1 for payloads of these lengths.
-fn packets(fabric: &Fabric, endpoints: &mut [Endpoint], lengths: &[usize]) -> usize {
+/// Commits payloads of these lengths, and returns the number of packets that member 1 received.
+fn commit_and_count_packets(fabric: &Fabric, endpoints: &mut [Endpoint], lengths: &[usize]) -> usize {
     let capture = Capture::new(fabric.host(1).netns(), fabric.host(1).interface(), Tap::Wire);
-    commit_together(endpoints, lengths);
+    commit_in_one_flush(endpoints, lengths);
     capture.frames().iter().filter(|frame| frame.datagram(members(fabric, 3)[1]).is_some()).count()
 }
 
@@ -44,14 +44,18 @@ fn batch_arrives_as_one_packet() {
     ] {
         let fabric = fabric(3, family);
         let mut endpoints = gso_group(&fabric, backend, has_keys);
-        assert_eq!(packets(&fabric, &mut endpoints, &LENGTHS), 1);
-        assert_eq!(packets(&fabric, &mut endpoints, &[300; GSO_SEGMENTS_MAX + 2]), 2);
-        assert_eq!(packets(&fabric, &mut endpoints, &[1000, 500, 1000]), 2, "the padding would be too large");
+        assert_eq!(commit_and_count_packets(&fabric, &mut endpoints, &LENGTHS), 1);
+        assert_eq!(commit_and_count_packets(&fabric, &mut endpoints, &[300; GSO_SEGMENTS_MAX + 2]), 2);
+        assert_eq!(
+            commit_and_count_packets(&fabric, &mut endpoints, &[1000, 500, 1000]),
+            2,
+            "the padding would be too large"
+        );
         endpoints[0].set_gso(false);
-        assert_eq!(packets(&fabric, &mut endpoints, &[300; 3]), 3);
+        assert_eq!(commit_and_count_packets(&fabric, &mut endpoints, &[300; 3]), 3);
 
         let (leader, follower) = (endpoints[0].stats().unwrap(), endpoints[1].stats().unwrap());
-        // `carriers` counts broadcast templates, and `carried` the copies that they request.
+        // `carriers` counts the datagrams sent to the egress program for cloning, and `carried` the clones requested.
         assert_eq!((leader.carriers_lost, leader.kernel(Verdict::Carrier)), (0, leader.carriers));
         assert_eq!(leader.kernel(Verdict::CloneSent), leader.carried);
         assert_eq!(follower.logged_by_user == 0, backend == Backend::Ebpf, "{follower:?}");
@@ -67,8 +71,8 @@ fn segmented_batch_is_logged_by_kernel() {
         // The programs then receive complete checksums, and verify them.
         (1..3).for_each(|host| fabric.set_port_tx_checksum_offload(host, false).unwrap());
         let mut endpoints = gso_group(&fabric, Backend::Ebpf, has_keys);
-        assert_eq!(packets(&fabric, &mut endpoints, &LENGTHS[..4]), 4);
-        commit_together(&mut endpoints, &LENGTHS);
+        assert_eq!(commit_and_count_packets(&fabric, &mut endpoints, &LENGTHS[..4]), 4);
+        commit_in_one_flush(&mut endpoints, &LENGTHS);
         assert_eq!(endpoints[2].stats().unwrap().logged_by_user, 0);
     }
 }
@@ -86,19 +90,20 @@ fn gso_batches_have_valid_checksums_with_and_without_tx_offload() {
         (1..3).for_each(|host| fabric.set_port_tx_checksum_offload(host, false).unwrap());
         let mut endpoints = group(&fabric, 3, |c| {
             (c.backend, c.keys) = (Backend::Ebpf, has_keys.then(keys));
-            // The port is in the full checksum but not in the pseudo-header.
+            // Use a different port for one member, because the port affects the full checksum but not the pseudo-header sum.
             c.members[2].set_port(7123);
         });
         endpoints[0].set_gso(true);
         for offload in [false, true] {
             fabric.set_tx_checksum_offload(0, offload).unwrap();
             let copies = endpoints[0].stats().unwrap().carried;
-            // Now and then a broadcast leaves as unicast packets, to detect output filters.
+            // Repeat until the egress program has cloned a batch. Some broadcasts are sent by unicast
+            // instead, to detect output filters.
             while endpoints[0].stats().unwrap().carried < copies + 2 * LENGTHS.len() as u64 {
-                commit_together(&mut endpoints, &LENGTHS);
+                commit_in_one_flush(&mut endpoints, &LENGTHS);
                 assert!(endpoints[1].last_op().0 < 200, "the broadcast program is not used");
             }
-            commit_together(&mut endpoints, &[64]);
+            commit_in_one_flush(&mut endpoints, &[64]);
         }
         for follower in &endpoints[1..] {
             assert_eq!(count(follower, Verdict::DropChecksum), 0, "{family:?}, keys: {has_keys}");
@@ -114,7 +119,7 @@ fn generic_xdp_passes_batches_to_user_space() {
     let mut endpoints = group(&fabric, 3, |c| (c.backend, c.hook) = (Backend::Ebpf, Hook::XdpGeneric));
     assert!(!endpoints[1].supports_gso());
     endpoints[0].set_gso(true);
-    commit_together(&mut endpoints, &LENGTHS);
+    commit_in_one_flush(&mut endpoints, &LENGTHS);
     assert_eq!(endpoints[1].stats().unwrap().logged_by_user, LENGTHS.len() as u64);
 }
 
@@ -138,7 +143,8 @@ fn dropped_batch_marks_all_its_rounds_missed() {
     require!(root, tcx);
     let fabric = fabric(4, Family::V4);
     let (mut leader, _receivers) = resolved_leader(&fabric, 4);
-    let _filter = Foreign::dropping(fabric.host(0).netns(), ForeignHook::TcxEgress, members(&fabric, 4)[2]);
+    let _filter =
+        ForeignProgram::attach_drop(fabric.host(0).netns(), ForeignHook::TcxEgress, members(&fabric, 4)[2]);
     leader.set_gso(true);
     (1..=3).for_each(|op| leader.elec_broadcast(&round(4, op, 0, 1), b"op").unwrap());
     leader.flush().unwrap();
@@ -179,10 +185,10 @@ impl Pair {
         self.leader.socket.send_to(&segments.concat(), members(&self.fabric, 2)[1]).unwrap();
     }
 
-    /// Polls until `last`, and checks that each op is logged once.
+    /// Polls until op `last` is logged, and checks that each op is logged once.
     fn await_log(&mut self, last: u64) -> Recorder {
         let (first, mut seen) = (self.follower.last_op().0 + 1, Recorder::default());
-        seen.until(&mut self.follower, "the log", |seen| {
+        seen.poll_until(&mut self.follower, "the log", |seen| {
             seen.log.last().is_some_and(|entry| entry.last >= last)
         });
         let log: Vec<_> = seen.log.iter().map(|entry| (entry.first, entry.payload.clone())).collect();

@@ -17,7 +17,7 @@ fn status(pid: u32, field: &str) -> String {
     line.expect("the field").trim().to_owned()
 }
 
-/// Only our own filters and qdisc are removed, without `elecctl detach`.
+/// The guard removes Electrode's filters and qdisc, and keeps those of other software. `elecctl detach` is not needed.
 #[test]
 fn filters_are_removed_after_sigkill() {
     require!(root);
@@ -69,7 +69,7 @@ fn qdisc_with_foreign_filters_stays() {
         ["ingress", "egress"].map(|direction| command(netns, &format!("tc filter show dev eth0 {direction}")))
     };
     wait_until("our filters are removed", || filters().iter().all(|listing| !listing.contains("elec_")));
-    wait_until("the guard exits", || !guard_in(&fabric));
+    wait_until("the guard exits", || !has_running_guard(&fabric));
     assert!(filters()[1].contains(&id), "{:?}", filters());
 }
 
@@ -77,7 +77,7 @@ fn qdisc_with_foreign_filters_stays() {
 #[test]
 fn restarted_process_keeps_its_filters() {
     require!(root);
-    // Emulated machines set a lower number.
+    // Slow emulated machines reduce the number of restarts with `ELECTRODE_CYCLES`.
     let restarts = std::env::var("ELECTRODE_CYCLES").map_or(by_tier(8, 30), |value| value.parse().unwrap());
     let fabric = fabric(2, Family::V4);
     fabric.pin_neighbours(0).unwrap();
@@ -101,11 +101,11 @@ fn restarted_process_keeps_its_filters() {
         let mut now = hook_listing(netns);
         now[0] =
             now[0].lines().filter(|line| !line.contains("clsact")).map(|line| format!("{line}\n")).collect();
-        now == before && !guard_in(&fabric)
+        now == before && !has_running_guard(&fabric)
     });
 }
 
-/// Excludes zombies, which init may take a while to reap.
+/// Returns whether `pid` is a running guard. Zombies do not count, because init may take a while to reap them.
 fn is_guard(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/status"))
         .is_ok_and(|status| status.contains("Name:\telec-guard") && !status.contains("State:\tZ"))
@@ -134,7 +134,7 @@ fn maps_are_not_inherited_by_fork() {
     assert!(inherited <= 2, "{inherited} are inherited; only the doorbell, which libbpf maps, may be");
 }
 
-/// The replacement has the same handle and priority as our filter had.
+/// The guard must not remove a third-party filter that has taken over the handle and priority of ours.
 #[test]
 fn replaced_filter_is_not_removed() {
     require!(root);
@@ -149,20 +149,20 @@ fn replaced_filter_is_not_removed() {
     };
     let selector = format!("dev eth0 ingress pref {} handle {} bpf", after("pref"), after("handle"));
     command(netns, &format!("tc filter del {selector}"));
-    // `return -1`: go on with the next filter.
+    // The bytecode is `return -1`, which continues with the next filter.
     let add: Vec<_> = ["filter", "add"].into_iter().chain(selector.split(' ')).collect();
     let bytecode = ["da", "bytecode", "1,6 0 0 4294967295"];
     let output = netns.command("tc").args(add).args(bytecode).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let theirs = listing();
     victim.kill();
-    wait_until("the guard exits", || !guard_in(&fabric));
+    wait_until("the guard exits", || !has_running_guard(&fabric));
     assert_eq!(listing(), theirs);
     assert_eq!(command(netns, "tc filter show dev eth0 egress"), "");
 }
 
-/// Whether a guard lives in host 1's namespace.
-fn guard_in(fabric: &Fabric) -> bool {
+/// Returns whether a guard is running in host 1's namespace.
+fn has_running_guard(fabric: &Fabric) -> bool {
     let inode = fabric.host(1).netns().inode().unwrap();
     let name = format!("net:[{inode}]");
     let processes = std::fs::read_dir("/proc").unwrap().filter_map(Result::ok);
@@ -196,7 +196,8 @@ fn guard_inherits_nothing() {
     assert_eq!((status(guard, "NoNewPrivs"), status(guard, "Threads")), ("1".into(), "1".into()));
 }
 
-/// A service manager signals all of a service's processes, and Ctrl-C signals the process group.
+/// The guard must outlive its owner even if a service manager signals all of the service's processes, or
+/// Ctrl-C signals the process group.
 #[test]
 fn guard_ignores_termination_signals() {
     require!(root);
@@ -228,10 +229,10 @@ fn guard_exits_with_last_endpoint() {
         config.members.iter_mut().for_each(|member| member.set_port(port));
         netns.run(|| Endpoint::open(config)).unwrap().unwrap()
     };
-    for lose_guard in [false, true] {
+    for kill_guard in [false, true] {
         let [first, second] = [PORT, PORT + 1].map(open);
-        assert!(guard_in(&fabric));
-        if lose_guard {
+        assert!(has_running_guard(&fabric));
+        if kill_guard {
             let guards = guards_of(std::process::id());
             assert!(!guards.is_empty());
             for guard in guards {
@@ -242,8 +243,8 @@ fn guard_exits_with_last_endpoint() {
         drop(first);
         BpfObjects::in_namespace(netns).assert_complete(Attachment::Clsact);
         drop(second);
-        assert_eq!(hook_listing(netns), before, "guard lost: {lose_guard}");
-        assert!(!guard_in(&fabric));
+        assert_eq!(hook_listing(netns), before, "guard lost: {kill_guard}");
+        assert!(!has_running_guard(&fabric));
     }
     assert_eq!(guards_including_zombies(std::process::id()), [0u32; 0], "a child was not waited for");
 }

@@ -54,7 +54,7 @@ fn config_mismatch_is_reported_and_ignored() {
         edited(&prepare, |h| (h.group, h.config_hash) = (2.into(), 1.into())),
     ];
     assert_rejected(&leader, &wrong, &mut endpoint, Verdict::PassConfig, &mut seen);
-    seen.until(&mut endpoint, "the Misconfigured events", |s| s.misconfigured == 3);
+    seen.poll_until(&mut endpoint, "the Misconfigured events", |s| s.misconfigured == 3);
     leader.prepare_ops(endpoint.local_addr(), [1]);
     assert_eq!(leader.acks_up_to(1), [1]);
 }
@@ -67,15 +67,15 @@ fn only_leader_can_prepare() {
         let (leader, mut endpoint, mut seen) =
             (MockPeer::new(&fabric, 0), open_follower(&fabric, N, &|_| {}), Recorder::default());
         let prepare = leader.datagram(&Prepare::op(1));
-        let claims = |sender: u8| edited(&prepare, |h| h.sender = sender);
+        let with_sender = |sender: u8| edited(&prepare, |h| h.sender = sender);
         let commit = leader.origin.commit(View(0), Default::default(), OpNumber(9), ReplicaSet::EMPTY);
         // The leader's address with another sender ID.
-        let others = [1, 2, 3, 4, 31, 32, 0xff].map(claims);
+        let others = [1, 2, 3, 4, 31, 32, 0xff].map(with_sender);
         assert_rejected(&leader, &others, &mut endpoint, Verdict::DropSource, &mut seen);
         // The leader's ID from another host or port, and a member that is not the leader.
         for forger in [MockPeer::new(&fabric, 2), MockPeer::with_socket(socket(fabric.host(0), PORT + 1), 0)]
         {
-            let forged = [prepare.clone(), commit.as_bytes().to_vec(), claims(2)];
+            let forged = [prepare.clone(), commit.as_bytes().to_vec(), with_sender(2)];
             assert_rejected(&forger, &forged, &mut endpoint, Verdict::DropSource, &mut seen);
         }
         assert_eq!(
@@ -128,7 +128,8 @@ fn forged_acks_do_not_count() {
     });
     let mut restarted = MockPeer::with_socket(peer1.socket.try_clone().unwrap(), 1);
     restarted.origin.incarnation = 2;
-    // The leader drops an ack from an unexpected incarnation.
+    // The leader drops an ack from an unexpected incarnation, and counts it as `DropVoteStranger`. In verdict
+    // names, a vote is an ack.
     expect(&mut leader, Verdict::DropVoteStranger, 1, &|| restarted.ack(to, &prepare, 1));
     expect(&mut leader, Verdict::DropVote, 1, &|| peer1.ack(to, &prepare, 1));
     expect(&mut leader, Verdict::DropVoteRepeated, 3, &|| (0..3).for_each(|_| peer1.ack(to, &prepare, 1)));
@@ -142,7 +143,7 @@ fn forged_acks_do_not_count() {
     expect(&mut leader, Verdict::DropVoteStranger, 1, &|| peer2.ack(to, &prepare, 1));
     peer2.origin.incarnation = 7;
     peer2.ack(to, &prepare, 1);
-    seen.until(&mut leader, "the quorum", |s| s.quorums == [1]);
+    seen.poll_until(&mut leader, "the quorum", |s| s.quorums == [1]);
     assert_eq!((leader.acked(ReplicaId(1)).0, leader.acked(ReplicaId(3)).0), (1, 0));
 }
 
@@ -179,14 +180,15 @@ fn small_mtu_limits_payload() {
     let endpoint = open(&fabric, 2, 1, &|c| c.backend = Backend::Ebpf);
     assert_eq!(endpoint.payload_bytes_max(), 600 - 108);
     drop(endpoint);
-    // A peer may have a larger MTU. Its payloads are accepted, and the stack fragments ours.
+    // `payload_bytes_max` may exceed the local MTU, to match a peer with a larger one. The endpoint accepts
+    // that peer's payloads, and the IP stack fragments outgoing ones.
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
     config.payload_bytes_max = Some(1392);
-    let endpoint = open_at(&fabric, config).unwrap();
+    let endpoint = open_on_host_1(&fabric, config).unwrap();
     assert_eq!((endpoint.payload_bytes_max(), endpoint.path_payload_bytes()), (1392, 492));
 }
 
-fn open_at(fabric: &Fabric, config: EndpointConfig) -> electrode::Result<Endpoint> {
+fn open_on_host_1(fabric: &Fabric, config: EndpointConfig) -> electrode::Result<Endpoint> {
     fabric.host(1).netns().run(|| Endpoint::open(config)).unwrap()
 }
 
@@ -196,11 +198,11 @@ fn local_peer_disables_ebpf() {
     let fabric = fabric(2, Family::V4);
     let own = fabric.host(1).addr();
     let config = EndpointConfig::new(vec![(own, PORT).into(), (own, PORT + 1).into()], ReplicaId(0));
-    let choice = open_at(&fabric, config.clone()).unwrap().choice().clone();
+    let choice = open_on_host_1(&fabric, config.clone()).unwrap().choice().clone();
     let reason = choice.reason.expect("a reason");
     assert_eq!(choice.backend, "udp");
     assert!(reason.contains("10.76.0.2:7001 is on this host") && reason.contains("namespaces"), "{reason}");
-    let error = open_at(&fabric, EndpointConfig { backend: Backend::Ebpf, ..config }).err().unwrap();
+    let error = open_on_host_1(&fabric, EndpointConfig { backend: Backend::Ebpf, ..config }).err().unwrap();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
     assert_eq!(error.to_string(), reason);
 }
@@ -212,8 +214,8 @@ fn non_ethernet_interface_is_rejected() {
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
     config.backend = Backend::Ebpf;
     config.interface = Some("lo".into());
-    let text = open_at(&fabric, config.clone()).err().expect("lo is rejected").to_string();
+    let text = open_on_host_1(&fabric, config.clone()).err().expect("lo is rejected").to_string();
     assert!(text.contains("lo is not an Ethernet interface"), "{text}");
     config.interface = Some("eth0".into());
-    assert_eq!(open_at(&fabric, config).unwrap().choice().backend, "ebpf");
+    assert_eq!(open_on_host_1(&fabric, config).unwrap().choice().backend, "ebpf");
 }

@@ -1,13 +1,14 @@
-//! An endpoint leaks nothing after a drop, a failed open or SIGKILL. If a filter must stay, its gate lease disables it (F2).
+//! Tests that an endpoint leaks no kernel objects after a drop, a failed open or SIGKILL. A clsact filter
+//! that is left behind must disable itself when its deadline, the gate lease, expires (F2).
 
 use std::time::{Duration, Instant};
 
 use crate::common::bpf_objects::{BpfObjects, hook_listing};
 use crate::common::foreign::{clsact_drop, command};
 use crate::common::group::{PORT, members};
+use crate::common::has_tcx;
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, socket};
-use crate::common::tcx;
 use crate::common::victim::{Attachment, Victim, config};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, TcMechanism, UdpSend};
@@ -16,10 +17,10 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Error};
 use electrode_testkit::by_tier;
 
-/// The attachments that need no pass stub.
+/// All attachments except native XDP, which on veth needs an extra program on the peer end.
 const ATTACHMENTS: [Attachment; 3] = [Attachment::Tcx, Attachment::Clsact, Attachment::XdpGeneric];
 
-/// Opens member 1's endpoint on host 1 and its gate.
+/// Opens member 1 on host 1, as a follower in view 0.
 fn open(fabric: &Fabric, attachment: Attachment) -> Endpoint {
     let config = config(members(fabric, 2), 1, attachment);
     let mut endpoint = fabric.host(1).netns().run(|| Endpoint::open(config)).unwrap().unwrap();
@@ -77,17 +78,17 @@ fn failed_open_leaves_nothing() {
     // Attaching is the last step, so the programs and maps are loaded when it fails.
     let mut second = config(members(&fabric, 2), 1, Attachment::XdpGeneric);
     second.members.iter_mut().for_each(|m| m.set_port(PORT + 1));
-    let again = second.clone();
+    let retry_config = second.clone();
     netns.run(|| Endpoint::open(second)).unwrap().err().expect("the XDP hook is in use");
     assert_eq!(hook_listing(netns), before);
-    // Its port is free.
+    // The failed endpoint has released its port.
     drop(socket(fabric.host(1), PORT + 1));
     drop(first);
-    netns.run(|| Endpoint::open(again)).unwrap().unwrap();
+    netns.run(|| Endpoint::open(retry_config)).unwrap().unwrap();
 }
 
-/// A clsact filter outlives its process if the guard is killed too. Once its gate lease expires, it passes
-/// everything, and a new endpoint works beside it (F2).
+/// A clsact filter outlives its process if the guard, the cleanup process, is killed too. Once the gate lease
+/// expires, the filter passes all packets, and a new endpoint can use the same interface (F2).
 #[test]
 fn orphaned_clsact_filter_becomes_inert() {
     require!(root);
@@ -137,7 +138,8 @@ fn orphaned_clsact_filter_becomes_inert() {
     assert_eq!(hook_listing(netns), before, "the new endpoint removes only its own filters");
 }
 
-/// An orphaned filter delays recovery, whichever backend the new incarnation uses (D4).
+/// An orphaned filter can acknowledge ops until its lease expires, so the new incarnation must delay its
+/// recovery, whichever backend it uses (D4).
 #[test]
 fn restart_waits_for_orphaned_filter_lease() {
     require!(root);
@@ -159,7 +161,7 @@ fn restart_waits_for_orphaned_filter_lease() {
         }
     };
     let mut setups = vec![(Backend::Udp(UdpSend::Mmsg), TcMechanism::Auto)];
-    if tcx() {
+    if has_tcx() {
         setups.push((Backend::Ebpf, TcMechanism::Tcx));
     }
     for (backend, tc) in &setups {

@@ -14,13 +14,13 @@ use electrode::{Endpoint, attach_pass_stub};
 
 const N: usize = 5;
 
-fn native(config: &mut EndpointConfig) {
+fn use_native_xdp(config: &mut EndpointConfig) {
     (config.backend, config.hook) = (Backend::Ebpf, Hook::Xdp);
 }
 
 /// Runs ten rounds and a commit, and checks that the followers handle them in the kernel.
-fn ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
-    let mut endpoints = group(fabric, N, native);
+fn run_ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
+    let mut endpoints = group(fabric, N, use_native_xdp);
     assert!(endpoints.iter().all(|e| e.choice().hook == "xdp"));
     let peers = ReplicaSet::all(N).without(ReplicaId(0));
     endpoints[0].send_commit(OpNumber(0), peers).unwrap();
@@ -31,7 +31,7 @@ fn ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
     let payload = |op: u64| vec![op as u8; sizes[op as usize % sizes.len()]];
     let mut seen = vec![Recorder::default(); N];
     for op in 1..=10 {
-        // Polling renews the gate leases.
+        // Polling renews the leases that keep the programs enabled (F2).
         poll_all(&mut endpoints, &mut seen);
         endpoints[0].elec_broadcast(&round(N, op, op - 1, N as u32 - 1), &payload(op)).unwrap();
         poll_all_until(&mut endpoints, &mut seen, setting, |s| s[0].quorums.last() == Some(&op));
@@ -39,13 +39,13 @@ fn ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
     endpoints[0].send_commit(OpNumber(10), peers).unwrap();
     endpoints[0].flush().unwrap();
     for (follower, seen) in endpoints[1..].iter_mut().zip(&mut seen[1..]) {
-        seen.until(follower, setting, |s| s.commit == 10);
+        seen.poll_until(follower, setting, |s| s.commit == 10);
         assert_eq!(seen.log.len(), 10);
         for (entry, op) in seen.log.iter().zip(1..) {
             assert_eq!((entry.first, entry.last, &entry.payload), (op, op, &payload(op)));
         }
         let stats = follower.stats().unwrap();
-        // If the gate lease expired anyway, the packet took the slow path.
+        // If a lease expired anyway, the program passed the packet to user space.
         let slow_path = stats.kernel(Verdict::PassLease);
         let fast_path = stats.kernel(Verdict::TxAck) + stats.kernel(Verdict::DropCommit);
         assert_eq!(fast_path + slow_path, 12, "{setting}: {stats:?}");
@@ -66,7 +66,7 @@ fn with_and_without_offload(family: Family) {
         let fabric = fabric_with_offload(N, family, host_offload, port_offload);
         let _stubs = pass_stubs(&fabric);
         let wire = Capture::new(fabric.switch(), "port1", Tap::Wire);
-        let endpoints = ten_rounds(&fabric, &setting);
+        let endpoints = run_ten_rounds(&fabric, &setting);
         // XDP_TX has no checksum offload, so acks must have complete checksums.
         let leader = endpoints[0].local_addr();
         let frames = wire.frames().into_iter().filter(|f| !f.outgoing);
@@ -92,7 +92,7 @@ fn ten_rounds_with_several_queues() {
     let config = FabricConfig { hosts: N, queues: Some(2), ..FabricConfig::default() };
     let fabric = Fabric::new(config).unwrap();
     let _stubs = pass_stubs(&fabric);
-    ten_rounds(&fabric, "two queues");
+    run_ten_rounds(&fabric, "two queues");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn pass_stub_is_exclusive_and_detaches_on_drop() {
 
     let leader = MockPeer::new(&fabric, 0);
     let to = SocketAddr::new(fabric.host(1).addr(), PORT);
-    let _follower = open_follower(&fabric, 2, &native);
+    let _follower = open_follower(&fabric, 2, &use_native_xdp);
     leader.prepare_ops(to, [1]);
     assert_eq!(leader.acks_up_to(1), [1]);
     drop(stub);

@@ -1,5 +1,6 @@
-//! Broadcasts follow the neighbour table. A peer that is down, unresolved or moved does not affect the
-//! others, and gets copies again once it is resolved (L7).
+//! Tests that broadcasts track the kernel's neighbour table. A peer that is down, has an unresolved MAC
+//! address or has moved does not affect the other peers. The egress program resumes copying to it once its
+//! address is resolved (L7).
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -66,7 +67,7 @@ fn unresolved_peer_does_not_block_others() {
             let expected: &[&[u8]] = if i == dead { &[] } else { &[b"hello", b"two"] };
             assert_eq!(payloads(receiver), expected, "member {i} with {dead} off");
         }
-        // One broadcast template was copied to the two resolved peers.
+        // The egress program received one broadcast (`Carrier`), and copied it to the two resolved peers.
         assert_eq!((count(&leader, Verdict::Carrier), count(&leader, Verdict::CloneSent)), (1, 2));
     }
 }
@@ -91,7 +92,7 @@ fn neighbour_gets_unicast_until_resolved() {
             assert_eq!(leader.stats().unwrap().socket.sent, sent + 1, "one send for all");
             receivers.iter().for_each(|receiver| assert_eq!(payloads(receiver), [b"copied"]));
             assert_eq!(count(&leader, Verdict::CloneSent), (iteration + 1) * 3);
-            // As after a long idle period or a link reset.
+            // Empty the neighbour table, as a long idle period or a link reset would.
             fabric.flush_neighbours(0).unwrap();
             wait_until("the next hops are updated", || leader.reached_by_broadcast().is_empty());
         }
@@ -170,7 +171,7 @@ fn failed_neighbour_is_dropped() {
 fn neighbour_lost_before_flush_is_reported() {
     require!(root);
     const N: usize = 5;
-    // The first, one in the middle, the last, and all of them.
+    // Delete the entry of the first peer, a middle peer, the last peer, and all peers.
     for lost in [0b00010u32, 0b00100, 0b10000, 0b11110] {
         let lost = ReplicaSet::from_mask(lost);
         let fabric = fabric(N, Family::V4);
@@ -194,7 +195,7 @@ fn neighbour_lost_before_flush_is_reported() {
     }
 }
 
-/// Hosts with two uplinks use such routing rules.
+/// Hosts with two uplinks use routing rules that match the source address.
 #[test]
 fn source_routing_rule_is_followed() {
     require!(root);

@@ -14,7 +14,7 @@ use electrode::{Endpoint, WakePolicy};
 
 const N: usize = 3;
 const OPS: u64 = 300;
-/// Ops in flight at most.
+/// The maximum number of ops in flight.
 const WINDOW: u64 = 32;
 /// The retransmission timeout.
 const RESEND: Duration = Duration::from_millis(20);
@@ -65,7 +65,7 @@ fn netem_and_fq_lose_nothing() {
         let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
         let mut seen = vec![Recorder::default(); N];
         commit_all(&mut endpoints, &mut seen);
-        // Each follower gets what it still misses.
+        // Retransmit until every follower has all ops.
         let started = Instant::now();
         while seen[1..].iter().any(|s| s.log.len() < OPS as usize) {
             assert!(

@@ -15,7 +15,7 @@ fn ebpf(config: &mut EndpointConfig) {
 }
 
 /// Runs ten rounds of different sizes, and checks that every follower logs and commits them in order.
-fn ten_rounds(n: usize, family: Family, adjust: impl Fn(&mut EndpointConfig)) -> Vec<Stats> {
+fn run_ten_rounds(n: usize, family: Family, adjust: impl Fn(&mut EndpointConfig)) -> Vec<Stats> {
     let fabric = fabric(n, family);
     let mut endpoints = group(&fabric, n, &adjust);
     let peers = ReplicaSet::all(n).without(ReplicaId(0));
@@ -57,10 +57,10 @@ fn configured_offloads(adjust: &impl Fn(&mut EndpointConfig)) -> Offloads {
 }
 
 #[test]
-fn all_three_over_ipv4() {
+fn all_offloads_over_ipv4() {
     require!(root);
-    let stats = ten_rounds(5, Family::V4, ebpf);
-    // Ten Prepares and the last Commit were sent as broadcast templates.
+    let stats = run_ten_rounds(5, Family::V4, ebpf);
+    // `Carrier` counts the broadcasts that the egress program cloned: ten Prepares and the last Commit.
     assert_eq!(stats[0].kernel(Verdict::Carrier), 11, "{:?}", stats[0]);
     assert_eq!(stats[0].kernel(Verdict::CloneSent), 44);
     for follower in &stats[1..] {
@@ -72,9 +72,9 @@ fn all_three_over_ipv4() {
 }
 
 #[test]
-fn all_three_over_ipv6() {
+fn all_offloads_over_ipv6() {
     require!(root);
-    let stats = ten_rounds(3, Family::V6, ebpf);
+    let stats = run_ten_rounds(3, Family::V6, ebpf);
     assert_eq!(stats[0].kernel(Verdict::CloneSent), 22, "{:?}", stats[0]);
     assert!(stats[1..].iter().all(|f| f.kernel(Verdict::TxAck) == 10));
 }
@@ -89,7 +89,7 @@ fn each_offload_alone() {
         Offloads { quorum: true, ..none },
         none,
     ] {
-        let stats = ten_rounds(3, Family::V4, |c| (c.backend, c.offloads) = (Backend::Ebpf, offloads));
+        let stats = run_ten_rounds(3, Family::V4, |c| (c.backend, c.offloads) = (Backend::Ebpf, offloads));
         assert_eq!(stats[0].kernel(Verdict::Carrier) > 0, offloads.broadcast, "{offloads:?}");
         assert_eq!(stats[1].kernel(Verdict::TxAck) > 0, offloads.fast_ack, "{offloads:?}");
         let counted = stats[0].kernel(Verdict::PassQuorum) + stats[0].kernel(Verdict::DropQuorumQuiet);
@@ -101,7 +101,7 @@ fn each_offload_alone() {
 fn clsact_and_generic_xdp() {
     require!(root);
     for (hook, tc) in [(Hook::Auto, TcMechanism::Clsact), (Hook::XdpGeneric, TcMechanism::Auto)] {
-        let stats = ten_rounds(3, Family::V4, |c| (c.backend, c.hook, c.tc) = (Backend::Ebpf, hook, tc));
+        let stats = run_ten_rounds(3, Family::V4, |c| (c.backend, c.hook, c.tc) = (Backend::Ebpf, hook, tc));
         assert_eq!(stats[1].kernel(Verdict::TxAck), 10, "{hook:?}: {:?}", stats[1]);
     }
 }
@@ -111,13 +111,13 @@ fn sockets_alone() {
     require!(root);
     for name in ["udp", "udp-sendto", "udp-multicast"] {
         let backend: Backend = name.parse().unwrap();
-        let stats = ten_rounds(3, Family::V4, |c| c.backend = backend);
+        let stats = run_ten_rounds(3, Family::V4, |c| c.backend = backend);
         assert_eq!(stats[1].logged_by_user, 10, "{name}");
     }
-    ten_rounds(3, Family::V6, |c| c.backend = "udp-multicast".parse().unwrap());
+    run_ten_rounds(3, Family::V6, |c| c.backend = "udp-multicast".parse().unwrap());
 }
 
-/// Cumulative rounds of one flush share an ack per follower, whereas independent rounds need one each.
+/// A follower sends one cumulative ack for all Prepares of a flush. Independent rounds need one ack each.
 #[test]
 fn burst_needs_one_ack() {
     require!(root);
@@ -131,11 +131,11 @@ fn burst_needs_one_ack() {
             let round = electrode::Round { tag, independent, ..round(3, op, 0, 2) };
             endpoints[0].elec_broadcast(&round, b"x").unwrap();
         }
-        leader.until(&mut endpoints[0], "quorum of all", |s| s.quorums.len() == 10);
+        leader.poll_until(&mut endpoints[0], "quorum of all", |s| s.quorums.len() == 10);
         assert_eq!(leader.quorums, (1..=10).collect::<Vec<_>>());
         for follower in &mut endpoints[1..] {
             let mut seen = Recorder::default();
-            seen.until(follower, "the log", |s| s.log.len() == 10);
+            seen.poll_until(follower, "the log", |s| s.log.len() == 10);
             let stats = follower.stats().unwrap();
             assert_eq!(stats.kernel(Verdict::TxAck), acks, "{stats:?}");
             assert_eq!(stats.kernel(Verdict::DropLogged), 10 - acks);
@@ -143,7 +143,7 @@ fn burst_needs_one_ack() {
     }
 }
 
-/// An ack is not deferred to a later Prepare of the burst that goes to another peer.
+/// The leader may ask a follower to defer its ack only if a later Prepare of the same burst also goes to that follower.
 #[test]
 fn burst_to_different_peers_is_acknowledged_by_each() {
     require!(root);
@@ -155,6 +155,6 @@ fn burst_to_different_peers_is_acknowledged_by_each() {
         let round = electrode::Round { targets: only(to), voters: only(to), ..round(3, op, 0, 1) };
         endpoints[0].elec_broadcast(&round, b"x").unwrap();
     }
-    // Op 2 is a gap for its follower, so the ack of op 1 must not be deferred to it.
-    Recorder::default().until(&mut endpoints[0], "quorum of the first", |s| s.quorums == [1]);
+    // Member 1 never receives op 2, so it must acknowledge op 1 without waiting for it.
+    Recorder::default().poll_until(&mut endpoints[0], "quorum of the first", |s| s.quorums == [1]);
 }

@@ -1,4 +1,7 @@
 //! Captures broadcasts and acks, to check that checksums are correct and that no broadcast template leaves the host (L7).
+//!
+//! A broadcast template is the multicast datagram that the egress program clones for each peer.
+//! `Verdict::Carrier` counts these datagrams.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
@@ -17,7 +20,7 @@ use socket2::SockRef;
 
 const N: usize = 4;
 
-/// Resolves the peers with a Commit, which, unlike a message, does not reach the followers' sockets.
+/// Resolves the peers' MAC addresses by sending a Commit. Unlike a Message, a Commit does not reach the followers' sockets.
 fn resolve(leader: &mut Endpoint) {
     leader.send_commit(OpNumber(0), followers_of(N)).unwrap();
     leader.flush().unwrap();
@@ -30,7 +33,7 @@ fn offload_settings() -> impl Iterator<Item = (Family, bool, bool)> {
     [Family::V4, Family::V6].into_iter().flat_map(move |f| settings.map(|(host, port)| (f, host, port)))
 }
 
-/// Plain sockets receive the copies; the kernel drops what has a wrong checksum.
+/// Plain sockets receive the copies, so the kernel would drop any copy with a wrong checksum.
 #[test]
 fn copies_have_valid_checksums() {
     require!(root);
@@ -76,7 +79,7 @@ fn ipv4_header_is_right(frame: &[u8]) -> bool {
     sealed == frame[14..34]
 }
 
-/// Covers the two hooks that work on veth without a pass stub.
+/// Covers TC and generic XDP. `native_xdp.rs` covers native XDP.
 #[test]
 fn acks_have_valid_checksums() {
     require!(root);
@@ -93,7 +96,7 @@ fn acks_have_valid_checksums() {
             for op in 1..=10 {
                 let payload = vec![op as u8; sizes[op as usize % 5]];
                 endpoints[0].elec_broadcast(&round(N, op, 0, 3), &payload).unwrap();
-                seen.until(&mut endpoints[0], &setting, |s| s.quorums.last() == Some(&op));
+                seen.poll_until(&mut endpoints[0], &setting, |s| s.quorums.last() == Some(&op));
             }
             for endpoint in &endpoints {
                 let stats = endpoint.stats().unwrap();
@@ -104,7 +107,7 @@ fn acks_have_valid_checksums() {
             }
             // Check the acks as they leave host 1 and as they reach host 0. The switch may complete their checksums.
             let to = endpoints[0].local_addr();
-            for (wire, outgoing, finished) in
+            for (wire, outgoing, must_be_complete) in
                 [(&sent, false, !host_offload), (&arriving, true, !port_offload)]
             {
                 let frames = wire.frames().into_iter().filter(|f| f.outgoing == outgoing);
@@ -114,7 +117,7 @@ fn acks_have_valid_checksums() {
                     let partial = datagram.checksum_is_partial(&ack.bytes);
                     assert!(datagram.checksum_is_right(&ack.bytes), "{setting}: {ack:?}");
                     assert_eq!(partial, ack.partial, "{setting}: field and kernel disagree: {ack:?}");
-                    assert!(!(finished && partial), "{setting}: {ack:?}");
+                    assert!(!(must_be_complete && partial), "{setting}: {ack:?}");
                 }
             }
         }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::common::foreign::{Foreign, ForeignHook};
+use crate::common::foreign::{ForeignHook, ForeignProgram};
 use crate::common::group::{members, open};
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, payload_of};
@@ -35,7 +35,7 @@ impl Pair {
         self.logs.path().join("1")
     }
 
-    /// Polls once. The flag says whether storing the drained ops succeeds.
+    /// Polls once. `Event::Keep` requests that the drained ops be stored, which succeeds only if `can_store` is true.
     fn poll(&mut self, can_store: bool) -> electrode::Result<usize> {
         let mut logged = Vec::new();
         let stored = &mut self.stored;
@@ -106,7 +106,7 @@ fn acknowledged_ops_survive_the_process() {
     pinned_log::remove(&log).unwrap();
 }
 
-/// Ops from the slow path are acknowledged only once they are stored, and the kernel resumes only then.
+/// Ops that user space logs must be stored before they are acknowledged, and before the kernel resumes logging.
 #[test]
 fn unstored_ops_are_not_acknowledged() {
     require!(root);
@@ -150,20 +150,20 @@ fn pinning_outside_bpffs_fails() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
-/// The XDP hook is taken, so an attempt to attach fails with another error.
+/// Another program occupies the XDP hook, so the error would be a different one if the endpoint attached first.
 #[test]
 fn log_directory_is_validated_before_attaching() {
     require!(root);
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
-    let _foreign = Foreign::passing(netns, ForeignHook::Xdp);
+    let _foreign = ForeignProgram::attach_xdp_pass(netns, ForeignHook::Xdp);
     let (dir, bpffs) = (tempfile::tempdir().unwrap(), BpfFs::new().unwrap());
     let (unusable, usable) = (dir.path().join("1"), bpffs.path().join("1"));
     let mut ports = 7001..;
     let mut open = |backend, hook, log| {
         let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
         (config.backend, config.hook) = (backend, hook);
-        // A process that another test forks can hold the previous socket for a moment.
+        // Use a new port each time, because a child that another test has just forked can briefly keep the previous socket open.
         config.members[1].set_port(ports.next().unwrap());
         netns.run(|| Endpoint::open_with_pinned_log(config, log)).unwrap()
     };

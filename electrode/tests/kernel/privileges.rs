@@ -7,9 +7,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
 use crate::common::group::{Recorder, members};
+use crate::common::has_tcx;
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, Prepare};
-use crate::common::tcx;
 use crate::common::victim::guards_of;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism};
@@ -48,19 +48,19 @@ fn keep_only(capabilities: &[u32]) {
     assert_eq!(result, 0, "capset: {}", std::io::Error::last_os_error());
 }
 
-/// Opens member 1 with these capabilities, then runs `then` on the thread that has them.
+/// Opens member 1 on a thread with only these capabilities, and passes the result to `callback` on that thread.
 fn open_with<T: Send>(
     fabric: &Fabric,
     capabilities: &[u32],
     adjust: impl FnOnce(&mut EndpointConfig),
-    then: impl FnOnce(Result<Endpoint>) -> T + Send,
+    callback: impl FnOnce(Result<Endpoint>) -> T + Send,
 ) -> T {
     let mut config = EndpointConfig::new(members(fabric, 2), ReplicaId(1));
     (config.log_slots, config.quorum_window) = (64, 64);
     adjust(&mut config);
     let work = || {
         keep_only(capabilities);
-        then(Endpoint::open(config))
+        callback(Endpoint::open(config))
     };
     fabric.host(1).netns().run(work).unwrap()
 }
@@ -113,13 +113,13 @@ const ATTACHMENTS: [(&str, Hook, TcMechanism); 3] = [
 
 /// Returns the attachments that this kernel supports.
 fn attachments() -> Vec<(&'static str, Hook, TcMechanism)> {
-    ATTACHMENTS.into_iter().filter(|(.., tc)| tcx() || *tc != TcMechanism::Tcx).collect()
+    ATTACHMENTS.into_iter().filter(|(.., tc)| has_tcx() || *tc != TcMechanism::Tcx).collect()
 }
 
 /// Passes the attachment's name to [`child_that_drops_all`].
 const ATTACHMENT: &str = "ELECTRODE_TEST_ATTACHMENT";
 const NOBODY: u32 = 65534;
-/// Enough for the epoch to wrap.
+/// The number of times to reopen the gate. It is large enough that the epoch counter wraps around.
 const EPOCHS: u64 = 8200;
 
 /// Switches to the user `nobody`, as a service manager would. Only the calling thread keeps the needed capabilities.
@@ -137,8 +137,8 @@ fn become_nobody() {
     assert!(status.contains("CapBnd:\t0000000000000000"), "{status}");
 }
 
-/// A field of each thread's status.
-fn in_all_threads(field: &str) -> Vec<String> {
+/// Returns the value of `field` in each thread's `/proc` status file.
+fn thread_status_values(field: &str) -> Vec<String> {
     let read = |task: std::fs::DirEntry| std::fs::read_to_string(task.path().join("status")).unwrap();
     let tasks = std::fs::read_dir("/proc/self/task").unwrap();
     let value = |status: String| {
@@ -162,13 +162,13 @@ fn child_that_drops_all() {
     (config.log_slots, config.quorum_window) = (64, 64);
     (config.backend, config.hook, config.tc) = (Backend::Ebpf, hook, tc);
     let mut follower = Endpoint::open(config).unwrap();
-    assert!(in_all_threads("CapPrm").len() >= 3, "the test, harness and next-hop threads");
+    assert!(thread_status_values("CapPrm").len() >= 3, "the test, harness and next-hop threads");
     privileges::drop_all().unwrap();
     for set in ["CapEff", "CapPrm", "CapInh", "CapAmb"] {
-        assert!(in_all_threads(set).iter().all(|set| set == "0000000000000000"), "{set}");
+        assert!(thread_status_values(set).iter().all(|set| set == "0000000000000000"), "{set}");
     }
-    assert!(in_all_threads("NoNewPrivs").iter().all(|set| set == "1"));
-    assert!(in_all_threads("Uid").iter().all(|uid| *uid == NOBODY.to_string()));
+    assert!(thread_status_values("NoNewPrivs").iter().all(|set| set == "1"));
+    assert!(thread_status_values("Uid").iter().all(|uid| *uid == NOBODY.to_string()));
     // Dropping twice is allowed, and attaching is now refused.
     privileges::drop_all().unwrap();
     assert!(electrode::attach_pass_stub("eth0").is_err(), "attaching is still permitted");
@@ -182,13 +182,14 @@ fn child_that_drops_all() {
         assert_eq!(leader.acks_up_to(tail.0 + 1).last(), Some(&(tail.0 + 1)));
         // A gap makes user space append to the log.
         leader.prepare(to, &prepare(tail.0 + 3));
-        seen.until(follower, "the gap", |s| s.gaps.last() == Some(&(tail.0 + 1, tail.0 + 2)));
+        seen.poll_until(follower, "the gap", |s| s.gaps.last() == Some(&(tail.0 + 1, tail.0 + 2)));
         leader.prepare(to, &prepare(tail.0 + 2));
-        seen.until(follower, "all", |s| s.log.len() as u64 == tail.0 + 3);
+        seen.poll_until(follower, "all", |s| s.log.len() as u64 == tail.0 + 3);
         follower.gate().freeze(&mut |event| seen.record(&event)).unwrap();
     };
     (0..3).for_each(|view| rounds(&mut follower, view));
-    // Wrapping the epoch waits for a grace period (U1).
+    // When the epoch wraps around, the endpoint waits for all running programs to finish (U1). That must also
+    // work without privileges.
     let (mut last, mut wraps) = (follower.gate().epoch(), 0);
     for view in 3..3 + EPOCHS {
         let tail = follower.last_op();
@@ -207,8 +208,8 @@ fn child_that_drops_all() {
     std::io::stdin().read_line(&mut String::new()).unwrap();
 }
 
-/// The documented capabilities suffice for opening. The rest of the test has none.
-/// It covers appending, draining, freezing, reopening, reading counters and closing.
+/// The documented capabilities suffice to open an endpoint. Appending, draining, freezing, reopening, reading
+/// counters and closing then work without any capabilities.
 #[test]
 fn open_endpoint_needs_no_privileges() {
     require!(isolated, root);

@@ -1,4 +1,4 @@
-//! Tests of the kernel read cache (L14).
+//! Tests of the kernel read cache, from which the leader's ingress program responds to repeated queries (L14).
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use zerocopy::IntoBytes;
 const LEASE_NS: u64 = 60_000_000_000;
 const CACHE_KEY: u64 = 7;
 const VALIDITY: Validity = Validity { on: CACHE_KEY, until: Some(100) };
-/// The kernel responds at once or not at all.
+/// How long to wait for a cached response. The kernel responds immediately or not at all.
 const TIMEOUT: Duration = Duration::from_millis(150);
 
 fn query_message(request: u64, query: &[u8]) -> Vec<u8> {
@@ -90,7 +90,7 @@ fn check_cache_hits(hook: Hook, family: Family) {
     // Covers checksums over odd lengths, and packets that grow and shrink.
     let mut cases = vec![(3, 0), (1, 1), (QUERY_BYTES_MAX, 5), (QUERY_BYTES_MAX - 3, 9)];
     if hook == Hook::Tc {
-        // At XDP, veth packets have no room to grow.
+        // Test long responses only at TC, because veth packets have no room to grow at XDP.
         cases.extend([(8, 77), (5, longest)]);
     }
     let hits = 2 * cases.len() as u64;
@@ -142,7 +142,7 @@ fn stale_entries_are_not_served() {
         Some(Validity { until: None, ..VALIDITY })
     };
 
-    // An invalidation refreshes an entry that has been hit since it was written, and removes any other.
+    // Invalidating an entry refreshes it if it has had a hit since it was written, and removes it otherwise.
     pair.insert(&query, b"old");
     assert_eq!(pair.send(&query), Some(response_to(&query, b"old")));
     pair.leader.read_cache().unwrap().invalidate(CACHE_KEY + 1, &mut refresh);
@@ -178,7 +178,7 @@ fn stale_entries_are_not_served() {
     assert!(pair.misses(&query));
 }
 
-/// The cache must not serve a client that a firewall would block.
+/// The program runs before the firewall, so it may serve only clients that user space has already admitted.
 #[test]
 fn unknown_client_misses_the_cache() {
     require!(root, tcx);

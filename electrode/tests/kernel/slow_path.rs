@@ -29,24 +29,24 @@ fn gap_is_reported_and_filled() {
         let (_fabric, leader, mut follower) = pair(&|c| c.backend = backend);
         let (to, mut seen) = (follower.local_addr(), Recorder::default());
         leader.prepare_ops(to, [1, 2]);
-        seen.until(&mut follower, "two ops", |s| s.log.len() == 2);
+        seen.poll_until(&mut follower, "two ops", |s| s.log.len() == 2);
         assert_eq!(leader.acks_up_to(2).last(), Some(&2));
         // Ops after a gap, in reverse order.
         leader.prepare_ops(to, [6, 5, 4]);
-        seen.until(&mut follower, "a gap", |s| !s.gaps.is_empty());
+        seen.poll_until(&mut follower, "a gap", |s| !s.gaps.is_empty());
         seen.poll(&mut follower);
         assert_eq!(seen.gaps.last(), Some(&(2, 3)));
         assert_eq!(leader.acks_so_far(), [0u64; 0], "nothing is acknowledged over a gap");
         assert_eq!(seen.log.len(), 2);
-        // The missing op releases the buffered ones.
+        // Once the missing op arrives, the buffered ops are logged too.
         leader.prepare_ops(to, [3]);
-        seen.until(&mut follower, "all ops", |s| s.log.len() == 6);
+        seen.poll_until(&mut follower, "all ops", |s| s.log.len() == 6);
         assert_eq!(leader.acks_up_to(6).last(), Some(&6));
         assert_log(&seen, 6);
         // The kernel appends again, without a poll.
         leader.prepare_ops(to, [7]);
         if backend != Backend::Ebpf {
-            seen.until(&mut follower, "the next", |s| s.log.len() == 7);
+            seen.poll_until(&mut follower, "the next", |s| s.log.len() == 7);
         }
         assert_eq!(leader.acks_up_to(7).last(), Some(&7));
         seen.poll(&mut follower);
@@ -114,7 +114,7 @@ fn full_log_overflows_to_user_space() {
         // Without a poll, the acks stop at the first op that finds no slot.
         await_verdict(&follower, Verdict::PassLogFull, iteration + 1);
         assert_eq!(leader.acks_so_far(), (base + 1..=base + SLOTS).collect::<Vec<_>>());
-        seen.until(&mut follower, "all ops", |s| s.log.len() as u64 == base + 50);
+        seen.poll_until(&mut follower, "all ops", |s| s.log.len() as u64 == base + 50);
         assert_eq!(leader.acks_up_to(base + 50).last(), Some(&(base + 50)));
         assert_log(&seen, base + 50);
     }
@@ -130,7 +130,7 @@ fn oversized_batch_is_logged_by_user_space() {
     let sizes = [64, 65, 1, 1392, 1392, 64, 63];
     for (op, size) in (1..).zip(sizes) {
         leader.prepare(to, &Prepare { payload: vec![op as u8; size], ..Prepare::op(op) });
-        seen.until(&mut follower, "the batch", |s| s.log.len() as u64 == op);
+        seen.poll_until(&mut follower, "the batch", |s| s.log.len() as u64 == op);
         assert_eq!(leader.acks_up_to(op), [op]);
         assert_eq!(seen.log.last().unwrap().payload, vec![op as u8; size]);
     }
@@ -139,7 +139,7 @@ fn oversized_batch_is_logged_by_user_space() {
     assert_eq!((stats.logged_by_kernel, stats.logged_by_user), (4, 3), "{stats:?}");
 }
 
-/// The ack of a duplicate names that duplicate's op, whether the kernel or user space logged it (F8).
+/// The ack of a duplicate carries that duplicate's op number, whether the kernel or user space logged the op (F8).
 #[test]
 fn duplicates_are_acknowledged_again() {
     require!(root);
@@ -155,7 +155,7 @@ fn duplicates_are_acknowledged_again() {
     // These ops overflow the kernel log, so user space logs the last ones.
     leader.prepare_ops(to, 5..=10);
     await_verdict(&follower, Verdict::PassLogFull, 1);
-    seen.until(&mut follower, "the overflow", |s| s.log.len() == 10);
+    seen.poll_until(&mut follower, "the overflow", |s| s.log.len() == 10);
     leader.acks_up_to(10);
     leader.acks_so_far();
     let repeated = follower.stats().unwrap().kernel(Verdict::TxAckRepeated);
@@ -171,7 +171,8 @@ fn duplicates_are_acknowledged_again() {
     assert_log(&seen, 10);
 }
 
-/// Programs that can outlive their process stop when it does not renew the gate lease (F2).
+/// Clsact filters can outlive their process, so they stop acknowledging unless the process renews a deadline,
+/// the gate lease, by polling (F2).
 #[test]
 fn gate_lease_expires_without_polling() {
     require!(root);
@@ -190,7 +191,7 @@ fn gate_lease_expires_without_polling() {
         assert_eq!(acks, [0u64; 0], "neither new ops nor duplicates are acknowledged");
         assert_eq!(follower.stats().unwrap().kernel(Verdict::PassLease), 3);
         // The Prepares that arrived meanwhile are waiting in the socket.
-        seen.until(&mut follower, "the queued ops", |s| s.log.len() == 3);
+        seen.poll_until(&mut follower, "the queued ops", |s| s.log.len() == 3);
         assert_eq!(leader.acks_up_to(3).last(), Some(&3));
         leader.prepare_ops(to, [4]);
         assert_eq!(leader.acks_up_to(4), [4]);
@@ -222,9 +223,9 @@ fn starved_follower_catches_up() {
         seen[0].poll(leader);
         seen[1].poll(busy);
     }
-    // Its kernel log holds 64 ops and its socket some more. The rest must be retransmitted.
+    // The starved follower has 64 ops in its kernel log and some more in its socket buffer. The rest must be retransmitted.
     let stuck = leader.acked(ReplicaId(2));
-    assert!(stuck.0 < OPS, "it was not starved");
+    assert!(stuck.0 < OPS, "the follower was not starved");
     while leader.acked(ReplicaId(2)).0 < OPS {
         assert!(
             started.elapsed() < DEADLINE,
@@ -241,7 +242,7 @@ fn starved_follower_catches_up() {
         seen[0].poll(leader);
     }
     for (endpoint, seen) in [busy, starved].into_iter().zip(&mut seen[1..]) {
-        seen.until(endpoint, "the whole log", |s| s.log.len() == OPS as usize);
+        seen.poll_until(endpoint, "the whole log", |s| s.log.len() == OPS as usize);
         assert!((1..).zip(&seen.log).all(|(op, e)| (e.first, &e.payload) == (op, &payload(op))));
     }
     assert_eq!(seen[0].quorums, (1..=OPS).collect::<Vec<_>>());

@@ -1,4 +1,5 @@
-//! The precondition of `Gate::follow`, shown with a Raft follower whose log ends with entries of an earlier term.
+//! Shows why `Gate::follow` requires the follower's log to be a prefix of the leader's, using a Raft follower
+//! whose log ends with entries of an earlier term.
 //!
 //! Both logs agree up to entry 5. The follower also has the uncommitted entries 6 to 10 of term 1, and the leader of term 2
 //! appends its own 6 and 7. The third member is down, so the follower's acknowledgement commits an entry.
@@ -13,7 +14,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 const TERM: u8 = 2;
 const LEADER: ReplicaId = ReplicaId(0);
 const FOLLOWER: ReplicaId = ReplicaId(1);
-/// Each entry is its term.
+/// The leader's log. Each entry is represented by its term.
 const LEADER_LOG: [u8; 7] = [1, 1, 1, 1, 1, TERM, TERM];
 const STALE_LOG: [u8; 10] = [1; 10];
 const BACKENDS: [Backend; 2] = [Backend::Ebpf, Backend::Udp(UdpSend::Mmsg)];
@@ -27,7 +28,8 @@ struct Raft {
 }
 
 impl Raft {
-    /// The leader has broadcast 6 and 7, and the follower's gate is frozen.
+    /// Returns a group in which the leader has broadcast entries 6 and 7. The follower's gate is still
+    /// frozen, so it acknowledges nothing.
     fn new(backend: Backend) -> Self {
         let fabric = fabric(3, Family::V4);
         let [mut leader, follower] = [0, 1].map(|id| open(&fabric, 3, id, &|c| c.backend = backend));
@@ -41,7 +43,8 @@ impl Raft {
         self.follower.gate().follow(View(TERM.into()), LEADER, last_op).unwrap();
     }
 
-    /// The leader retransmits 6 and 7. A message in each direction follows them and their acknowledgements.
+    /// Retransmits entries 6 and 7, then sends a message in each direction. Once these messages arrive, the
+    /// entries and any acks have been processed.
     fn exchange(&mut self) {
         let (mut leader, mut follower) = (Recorder::default(), Recorder::default());
         for op in 6..=7 {
@@ -49,10 +52,10 @@ impl Raft {
         }
         self.leader.send_to_member(FOLLOWER, b"heartbeat").unwrap();
         self.leader.flush().unwrap();
-        follower.until(&mut self.follower, "the heartbeat", |seen| !seen.messages.is_empty());
+        follower.poll_until(&mut self.follower, "the heartbeat", |seen| !seen.messages.is_empty());
         self.follower.send_to_member(LEADER, b"response").unwrap();
         self.follower.flush().unwrap();
-        leader.until(&mut self.leader, "the response", |seen| !seen.messages.is_empty());
+        leader.poll_until(&mut self.leader, "the response", |seen| !seen.messages.is_empty());
         follower.poll(&mut self.follower);
         self.follower_log.extend(follower.log.iter().map(|entry| entry.payload[0]));
         self.commit = leader.quorums.last().copied().unwrap_or(self.commit);

@@ -1,5 +1,5 @@
-//! Drops capabilities while threads start and exit. A new thread inherits the capabilities of its parent,
-//! which may not have been signalled yet.
+//! Tests dropping capabilities while threads start and exit. `drop_all` scans /proc and signals each thread.
+//! A new thread inherits the capabilities of its parent, which may not have been signalled yet.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -10,10 +10,10 @@ use electrode::privileges;
 
 const NONE: &str = "0000000000000000";
 /// The length of the chain in which each thread spawns the next and exits.
-const HOPS: u32 = 5000;
-/// Idle threads slow down each scan, so that the chain's current thread exits during it.
-const BYSTANDERS: usize = 100;
-/// Each process has one chance to hit the race.
+const CHAIN_LENGTH: u32 = 5000;
+/// The number of idle threads. They slow down each scan, so that the chain's current thread exits during the scan.
+const IDLE_THREADS: usize = 100;
+/// The number of child processes to run. A process can drop its capabilities only once, so each has one chance to hit the race.
 const PROCESSES: u32 = 8;
 
 fn permitted() -> String {
@@ -23,20 +23,20 @@ fn permitted() -> String {
 }
 
 static STARTED: AtomicU32 = AtomicU32::new(0);
-/// `drop_all` has returned.
+/// Set once `drop_all` has returned.
 static DROPPED: AtomicBool = AtomicBool::new(false);
 
 /// Spawns the next thread. The last one waits for `drop_all` and reports its capabilities.
-fn relay(hops: u32, sender: Sender<String>) {
+fn spawn_chain(remaining: u32, sender: Sender<String>) {
     STARTED.fetch_add(1, Ordering::Relaxed);
-    if hops == 0 {
+    if remaining == 0 {
         while !DROPPED.load(Ordering::Acquire) {
             std::thread::sleep(Duration::from_millis(1));
         }
         sender.send(permitted()).unwrap();
         return;
     }
-    std::thread::spawn(move || relay(hops - 1, sender));
+    std::thread::spawn(move || spawn_chain(remaining - 1, sender));
 }
 
 #[test]
@@ -45,13 +45,13 @@ fn child_with_thread_churn() {
     if std::env::var_os("ELECTRODE_TEST_CHURN").is_none() {
         return;
     }
-    for _ in 0..BYSTANDERS {
+    for _ in 0..IDLE_THREADS {
         std::thread::spawn(std::thread::park);
     }
     let (sender, receiver) = channel();
-    std::thread::spawn(move || relay(HOPS, sender));
+    std::thread::spawn(move || spawn_chain(CHAIN_LENGTH, sender));
     // The race needs the chain to be running.
-    while STARTED.load(Ordering::Relaxed) < HOPS / 10 {
+    while STARTED.load(Ordering::Relaxed) < CHAIN_LENGTH / 10 {
         std::thread::yield_now();
     }
     privileges::drop_all().unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::common::group::{PORT, commit_together, group, keys};
+use crate::common::group::{PORT, commit_in_one_flush, group, keys};
 use crate::common::hosts::{DEADLINE, fabric};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, UdpSend};
@@ -21,21 +21,21 @@ fn both_threads_send_and_nothing_is_lost_or_doubled() {
         let mut endpoints = group(&fabric, members, |c| (c.backend, c.keys) = (backend, has_keys.then(keys)));
         endpoints[0].send_on_two_threads(true).unwrap();
         endpoints[0].set_gso(gso);
-        // The scheduler decides which thread sends, so repeat until the TX thread has done enough.
+        // The scheduler decides which thread sends, so repeat until the TX thread has sent 1000 datagrams (`sent_beside`).
         let started = Instant::now();
         while endpoints[0].stats().unwrap().socket.sent_beside < 1000 {
             assert!(started.elapsed() < DEADLINE, "{:?}", endpoints[0].stats());
-            commit_together(&mut endpoints, &[900, 1000, 950, 20].repeat(8));
+            commit_in_one_flush(&mut endpoints, &[900, 1000, 950, 20].repeat(8));
         }
 
         let leader = endpoints[0].stats().unwrap();
-        // `carriers` counts broadcast templates, and `carried` the copies that they request.
+        // `carriers` counts the datagrams sent to the egress program for cloning, and `carried` the clones requested.
         assert_eq!((leader.carriers_lost, leader.kernel(Verdict::Carrier)), (0, leader.carriers));
         assert_eq!(leader.kernel(Verdict::CloneSent), leader.carried);
         for follower in &endpoints[1..] {
             let stats = follower.stats().unwrap();
             let by_program = stats.kernel(Verdict::DropLogged) + stats.kernel(Verdict::TxAck);
-            // Each Prepare was received once, by the program or by user space.
+            // Each Prepare was received exactly once, either by the program or by user space (`heard`).
             assert_eq!(by_program + stats.heard.prepares, follower.last_op().0, "{stats:?}");
             assert_eq!(stats.kernel(Verdict::TxAckRepeated) + stats.kernel(Verdict::PassGap), 0);
         }

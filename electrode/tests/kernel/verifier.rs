@@ -1,7 +1,8 @@
 //! Compares the programs' verification cost with the baseline in `verifier.toml`.
 //!
-//! The kernel's limit is a million instructions, and verification delays every start. The project's own limit
-//! is 50,000 on any kernel. With the baseline's kernel and compiler, an increase of over 10 % also fails.
+//! The kernel verifies at most a million instructions per program, and verification delays every start. The
+//! project's own limit is 50,000 on any kernel. With the baseline's kernel and compiler, the test also fails
+//! if the cost rises by more than 10 %.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -105,7 +106,7 @@ fn verification_cost_is_within_baseline() {
     require!(root);
     let mut worst = BTreeMap::new();
     variants().into_iter().for_each(|params| load(params, &mut worst));
-    // `scripts/kernels` parses these lines, and the test harness would capture `println`.
+    // Write directly to stderr, because `scripts/kernels` parses these lines and the test harness would capture `println`.
     for (name, instructions) in &worst {
         writeln!(std::io::stderr(), "VERIFIED {name} {instructions}").unwrap();
     }
@@ -127,7 +128,8 @@ fn verification_cost_is_within_baseline() {
     }
 }
 
-/// With keys, the verifier walks two loops once per word of the payload.
+/// With authentication, the cost grows with the payload size, because the verifier follows two loops through
+/// every word of the payload.
 #[test]
 fn jumbo_frame_variants_stay_below_kernel_limit() {
     require!(root);

@@ -23,7 +23,7 @@ fn resolved_pair() -> (Fabric, MockPeer, Endpoint) {
 }
 
 /// Asserts that `event` wakes the waiting endpoint.
-fn woken_by(endpoint: &mut Endpoint, policy: WakePolicy, event: impl FnOnce() + Send) {
+fn assert_woken_by(endpoint: &mut Endpoint, policy: WakePolicy, event: impl FnOnce() + Send) {
     let started = Instant::now();
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -46,15 +46,16 @@ fn eager_follower_wakes_for_op_and_commit() {
     let (_fabric, leader, mut follower) = resolved_pair();
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
     for op in 2..=5u64 {
-        woken_by(&mut follower, WakePolicy::Eager, || leader.prepare_ops(to, [op]));
+        assert_woken_by(&mut follower, WakePolicy::Eager, || leader.prepare_ops(to, [op]));
         seen.poll(&mut follower);
         assert_eq!(seen.log.last().unwrap().first, op);
-        woken_by(&mut follower, WakePolicy::Eager, || commit(&leader, to, op));
+        assert_woken_by(&mut follower, WakePolicy::Eager, || commit(&leader, to, op));
         seen.poll(&mut follower);
         assert_eq!(seen.commit, op);
     }
     let stats = follower.stats().unwrap();
-    // Each event rings at most once. On a slow machine, it may happen before the doorbell is armed.
+    // `Rang` counts wake-ups by the program. Each event causes at most one, and none if it happens before the
+    // follower starts waiting.
     assert!((1..=8).contains(&stats.kernel(Verdict::Rang)), "{stats:?}");
     assert_eq!(stats.socket.received, 0, "{stats:?}");
 }
@@ -64,13 +65,13 @@ fn batching_follower_sleeps_until_batch_is_full() {
     require!(root);
     let (_fabric, leader, mut follower) = resolved_pair();
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
-    woken_by(&mut follower, WakePolicy::Batch(10), || leader.prepare_ops(to, 2..=20));
-    // The doorbell rings at most once for all of them.
+    assert_woken_by(&mut follower, WakePolicy::Batch(10), || leader.prepare_ops(to, 2..=20));
+    // The program wakes the follower at most once for all of these ops.
     wait_until("all are logged", || follower.stats().unwrap().kernel(Verdict::TxAck) == 20);
     seen.poll(&mut follower);
     assert_eq!(seen.log.len(), 19);
-    let rang = follower.stats().unwrap().kernel(Verdict::Rang);
-    assert!(rang <= 1, "the doorbell rang {rang} times");
+    let wakeups = follower.stats().unwrap().kernel(Verdict::Rang);
+    assert!(wakeups <= 1, "the doorbell rang {wakeups} times");
     // Commits and fewer than ten ops do not wake the follower.
     leader.prepare_ops(to, 21..=25);
     let started = Instant::now();
@@ -81,17 +82,17 @@ fn batching_follower_sleeps_until_batch_is_full() {
     assert!(started.elapsed() >= Duration::from_millis(200), "spurious wake-up");
     seen.poll(&mut follower);
     assert_eq!((seen.log.len(), seen.commit), (24, 25));
-    assert_eq!(follower.stats().unwrap().kernel(Verdict::Rang), rang);
-    // A datagram on the socket always wakes it. Here it is an op after a gap.
-    woken_by(&mut follower, WakePolicy::Batch(10), || leader.prepare_ops(to, [30]));
-    seen.until(&mut follower, "the gap", |s| s.gaps == [(25, 29)]);
-    // So does the op that closes the gap, but no earlier one.
+    assert_eq!(follower.stats().unwrap().kernel(Verdict::Rang), wakeups);
+    // A datagram on the socket always wakes the follower. The program passes op 30 to the socket, because it follows a gap.
+    assert_woken_by(&mut follower, WakePolicy::Batch(10), || leader.prepare_ops(to, [30]));
+    seen.poll_until(&mut follower, "the gap", |s| s.gaps == [(25, 29)]);
+    // The op that closes the gap also wakes the follower, but the ops before it do not.
     assert!(follower.arm(WakePolicy::Batch(10)));
     leader.prepare_ops(to, 26..=28);
     wait_until("they are logged", || follower.stats().unwrap().kernel(Verdict::TxAck) == 28);
-    assert_eq!(follower.stats().unwrap().kernel(Verdict::Rang), rang);
-    woken_by(&mut follower, WakePolicy::Batch(10), || leader.prepare_ops(to, [29]));
-    seen.until(&mut follower, "the buffered op", |s| s.log.last().unwrap().first == 30);
+    assert_eq!(follower.stats().unwrap().kernel(Verdict::Rang), wakeups);
+    assert_woken_by(&mut follower, WakePolicy::Batch(10), || leader.prepare_ops(to, [29]));
+    seen.poll_until(&mut follower, "the buffered op", |s| s.log.last().unwrap().first == 30);
 }
 
 #[test]
@@ -112,7 +113,7 @@ fn wait_returns_at_once_if_events_are_pending() {
     assert_eq!(follower.stats().unwrap().kernel(Verdict::Rang), 0);
 }
 
-/// L3: of all acks only the one that completes the round wakes the leader.
+/// Only the ack that completes the quorum wakes the leader (L3).
 #[test]
 fn leader_wakes_for_quorum_ack() {
     require!(root);
@@ -132,7 +133,7 @@ fn leader_wakes_for_quorum_ack() {
         let started = Instant::now();
         leader.wait(Duration::from_millis(50), WakePolicy::Eager).unwrap();
         assert!(started.elapsed() >= Duration::from_millis(50), "woken before the quorum");
-        woken_by(&mut leader, WakePolicy::Eager, || ack(2));
+        assert_woken_by(&mut leader, WakePolicy::Eager, || ack(2));
         seen.poll(&mut leader);
         assert_eq!(seen.quorums.last(), Some(&op));
         ack(3);
@@ -141,7 +142,7 @@ fn leader_wakes_for_quorum_ack() {
     let (woken, quiet) = (stats.kernel(Verdict::PassQuorum), stats.kernel(Verdict::DropQuorumQuiet));
     assert!(woken > 0 && woken + quiet == 5, "{stats:?}");
     assert_eq!(stats.socket.received, woken, "no other ack reaches the process: {stats:?}");
-    // If the leader is not waiting, the ack is dropped and the recount finds the quorum (L4).
+    // If the leader is not waiting, the program counts and drops the ack. The leader finds the quorum at its next poll (L4).
     leader.elec_broadcast(&round(N, 6, 0, 3), b"x").unwrap();
     leader.flush().unwrap();
     followers.iter().for_each(|f| f.ack(to, &Prepare { leader_epoch: epoch.0, ..Prepare::op(6) }, 6));

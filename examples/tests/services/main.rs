@@ -48,7 +48,7 @@ impl Cluster {
         self.processes.lock().unwrap()[id] = Some(
             command
                 .args(flags)
-                // No file can be created there, as on a read-only root.
+                // No file can be created in /proc, which simulates a read-only root file system.
                 .env("SQLITE_TMPDIR", "/proc")
                 .spawn()
                 .unwrap(),

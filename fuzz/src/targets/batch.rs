@@ -69,10 +69,11 @@ fn run(input: &[u8]) {
     assert_eq!(consumed == input.len(), errors == 0, "no trailing bytes");
     assert_eq!(encode_batch(time_ms, &valid), input[..consumed], "the encoding is canonical");
 
-    let (mut service, mut twin) = (Service::new(SESSIONS), Service::new(SESSIONS));
+    let (mut service, mut second_service) = (Service::new(SESSIONS), Service::new(SESSIONS));
     for (op, entry) in (1..).map(OpNumber).zip(&valid) {
         check_command(entry.command);
-        // The bound covers the stored pairs, and a result that returns all of them for each of several commands.
+        // The allocation limit allows for the stored key-value pairs, and for a multi-command entry in which
+        // every command returns all of them.
         let result =
             bounded(4096 * input.len() + 65536, || service.apply(op, time_ms, *entry).map(<[u8]>::to_vec));
         if let Some(result) = &result {
@@ -80,10 +81,10 @@ fn run(input: &[u8]) {
             assert!(Outcome::parse(result).is_ok(), "the result parses");
             assert!(result.len() <= KEPT_RESULT_BYTES_MAX, "cached results are bounded");
         }
-        assert_eq!(twin.apply(op, time_ms, *entry), result.as_deref(), "apply is deterministic");
-        assert_eq!(service.digest(), twin.digest());
+        assert_eq!(second_service.apply(op, time_ms, *entry), result.as_deref(), "apply is deterministic");
+        assert_eq!(service.digest(), second_service.digest());
         assert_eq!(service.apply(op, time_ms, *entry), None, "a request is executed once");
-        twin.apply(op, time_ms, *entry);
+        second_service.apply(op, time_ms, *entry);
         check_read(&service, entry.command);
     }
     let op = OpNumber(valid.len() as u64);
@@ -94,7 +95,8 @@ fn run(input: &[u8]) {
     assert_eq!(restored.snapshot(op).encode(), bytes, "the encoding is canonical");
 }
 
-/// Checks that a read has a valid result, and that the read path rejects at least part of any other command.
+/// Passes `command` to the read-only path. The result must parse. If the command is not a read, it must be
+/// rejected as invalid, or one of its nested commands must be.
 fn check_read(service: &Service, command: &[u8]) {
     let mut result = Vec::new();
     service.read(command, &mut result);
@@ -108,7 +110,7 @@ fn check_read(service: &Service, command: &[u8]) {
         |result: Option<&[u8]>| result.is_some_and(|result| Outcome::parse(result) == Ok(Outcome::Invalid));
     match parsed {
         Outcome::Results(results) => assert!(results.iter().any(invalid), "{parsed:?}"),
-        // A watched key has changed.
+        // The transaction was aborted because a watched key has changed.
         Outcome::Absent => assert!(matches!(Command::parse(command), Ok(Command::IfUnchanged { .. }))),
         parsed => assert_eq!(parsed, Outcome::Invalid),
     }

@@ -96,6 +96,7 @@ fn seeds() -> Vec<Vec<u8>> {
     add(&|out| ClientReply { result: b"\x06\x03", ..reply }.encode(out));
     add(&|out| ClientReply { status: ReplyStatus::NotLeader, result: b"", ..reply }.encode(out));
     add(&|out| ClientReply { status: ReplyStatus::Large, result: &large, ..reply }.encode(out));
+    // `asks` requests an ack for the fragment, and the ack's `have` is the number of bytes received.
     let fragment =
         Fragment { client: 4, request: 1, attempt: 2, total_bytes: 10, offset: 7, asks: true, bytes: b"abc" };
     add(&|out| fragment.encode(out));
@@ -105,6 +106,7 @@ fn seeds() -> Vec<Vec<u8>> {
     add(&|out| {
         SnapshotChunk { nonce: 9, op: OpNumber(1), total_bytes: 8, offset: 5, bytes: b"abc" }.encode(out)
     });
+    // A membership change and its status reply. `only_tries` selects a dry run.
     let change = ChangeVote { nonce: 9, member: ReplicaId(3), votes: true, only_tries: false };
     add(&|out| change.encode(out));
     add(&|out| ChangeReply { nonce: 9, standing: ChangeStatus::UnderWay, text: "later" }.encode(out));
@@ -144,6 +146,7 @@ fn run(input: &[u8]) {
                 assert_eq!(reply.result, encoded, "no trailing bytes");
             }
         }
+        // A fragment of a large command or result, and its ack.
         Packet::Part(part) => {
             part.encode(&mut written);
             assert!(part.offset as usize + part.bytes.len() <= part.total_bytes as usize);
@@ -157,8 +160,10 @@ fn run(input: &[u8]) {
             assert_eq!(CHANGE_VOTE_BYTES, input.len(), "the request size bounds the reply");
             query.encode(&mut written);
         }
+        // A change of a member's address, and the member list.
         Packet::ChangePlace(change) => change.encode(&mut written),
         Packet::Roster(roster) => roster.encode(&mut written),
+        // A batch of reads, and its reply.
         Packet::Row(batch) => {
             assert!(batch.requests().count() * 80 < input.len(), "each read has a minimum size");
             batch.requests().for_each(|request| check_command(request.command));
@@ -170,6 +175,7 @@ fn run(input: &[u8]) {
         }
         Packet::VoteAnswer(response) => response.encode(&mut written),
         Packet::StatusReply { nonce, json } => encode_status_reply(nonce, json, &mut written),
+        // A snapshot request, and a chunk of the snapshot.
         Packet::GetCopy(query) => {
             assert_eq!(query.bytes, input.len(), "the request size bounds the reply");
             query.encode(&mut written);

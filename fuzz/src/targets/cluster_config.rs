@@ -77,7 +77,7 @@ fn seeds() -> Vec<Vec<u8>> {
 fn run(input: &[u8]) {
     // Invalid UTF-8 is rejected when the file is read, before parsing.
     let text = String::from_utf8_lossy(input);
-    // A value can be as short as two bytes, and takes a few hundred in the document tree.
+    // The allocation limit is large because a TOML value of two bytes takes a few hundred bytes in the parsed document.
     match bounded(512 * text.len() + 65536, || ClusterConfig::parse(&text)) {
         Ok(config) => check(&config),
         Err(ConfigError::Line { path, line, reason }) => {

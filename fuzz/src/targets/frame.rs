@@ -64,6 +64,7 @@ fn kernel(flags: u8) -> Kernel {
         log_only: flags & LOG_ONLY != 0,
         lease_required: false,
         authenticated: false,
+        // The number of slots in the kernel read cache, and its hash seed.
         answers: if flags & LEAD == 0 { 0 } else { 4 },
         answer_seed: 0,
         partial_checksums: false,
@@ -82,6 +83,7 @@ fn kernel(flags: u8) -> Kernel {
     kernel.control.released = 6;
     kernel.control.own_mac = words::mac_word(Some(MACS[1]));
     if flags & LEAD != 0 {
+        // Put one response into the read cache, and register member 1's address as a client that may be served from it.
         let query = Query::of(&cached_query()).expect("a valid query");
         let slot = slots(query.hash(0), 4)[0];
         kernel.answers[slot as usize] = CacheEntry::new(0, &query, &[7; 100]);
@@ -115,9 +117,9 @@ fn seeds() -> Vec<Vec<u8>> {
     }
     let leader = Origin { sender: Some(ReplicaId(0)), incarnation: 20, ..client };
     seeds.push([&[WRAP], leader.ask_tail(View(3), 1, ReplicaSet::all(3)).as_bytes()].concat());
-    for (datagram, leads) in super::wire::seeds().into_iter().zip([0, LEAD, 0, 0]) {
+    for (datagram, role_flag) in super::wire::seeds().into_iter().zip([0, LEAD, 0, 0]) {
         for flags in [0, IPV6, LOG_ONLY, FROZEN] {
-            let flags = flags | leads;
+            let flags = flags | role_flag;
             seeds.push([&[flags | WRAP], &datagram[..]].concat());
             seeds.push([vec![flags], wrap(flags, &datagram)].concat());
         }
@@ -125,7 +127,7 @@ fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Builds a frame that carries `datagram` from the leader to member 1, or back with `LEAD`.
+/// Builds a frame that carries `datagram` from the leader to member 1, or from member 1 to the leader if `LEAD` is set.
 fn wrap(flags: u8, datagram: &[u8]) -> Vec<u8> {
     let members = members(flags);
     let (from, to) = if flags & LEAD == 0 { (members[0], members[1]) } else { (members[1], members[0]) };
@@ -137,12 +139,12 @@ fn run(input: &[u8]) {
     let frame = if flags & WRAP == 0 { rest.to_vec() } else { wrap(flags, rest) };
     let before = kernel(flags);
     let mut after = before.clone();
-    // The bound covers a working copy of the frame, a copy in the log and a reply.
+    // The allocation limit allows for a working copy of the frame, a copy in the log and a reply.
     let outcome = bounded(4 * frame.len() + 4096, || after.process(&frame));
 
-    let counted = |verdict: &Verdict| after.counter(*verdict) - before.counter(*verdict);
-    let raised: Vec<_> = Verdict::ALL.iter().filter(|verdict| counted(verdict) != 0).collect();
-    assert_eq!(raised, [&outcome.verdict], "F11: one counter");
+    let counter_delta = |verdict: &Verdict| after.counter(*verdict) - before.counter(*verdict);
+    let incremented: Vec<_> = Verdict::ALL.iter().filter(|verdict| counter_delta(verdict) != 0).collect();
+    assert_eq!(incremented, [&outcome.verdict], "F11: one counter");
     let name = outcome.verdict.name();
     match &outcome.action {
         Action::Pass => assert!(name.starts_with("pass_"), "{name} passes"),
@@ -160,13 +162,13 @@ fn run(input: &[u8]) {
         (new_gate.state, new_gate.epoch, &after.config)
     );
     assert!(!new_gate.busy, "F7: the busy bit is cleared");
-    let logs = matches!(outcome.verdict, Verdict::TxAck | Verdict::DropLogged);
-    assert_eq!(new_gate.op > old_gate.op, logs, "{name} and the tail");
-    if !logs {
+    let is_logged = matches!(outcome.verdict, Verdict::TxAck | Verdict::DropLogged);
+    assert_eq!(new_gate.op > old_gate.op, is_logged, "{name}: only logging advances the tail");
+    if !is_logged {
         assert_eq!(before.slots, after.slots, "{name} writes no slot");
     }
-    let votes = outcome.verdict == Verdict::DropVote || name.contains("quorum");
-    assert_eq!(before.rounds != after.rounds, votes, "{name} and the rounds");
+    let is_ack_counted = outcome.verdict == Verdict::DropVote || name.contains("quorum");
+    assert_eq!(before.rounds != after.rounds, is_ack_counted, "{name}: only a counted ack changes a round");
 
     // A duplicate frame is neither logged nor counted again.
     let duplicate = after.clone().process(&frame);
@@ -177,7 +179,7 @@ fn run(input: &[u8]) {
         Verdict::DropVote => Verdict::DropVoteRepeated,
         same => same,
     };
-    assert_eq!(duplicate.verdict, repeated, "a second time, after {name}");
+    assert_eq!(duplicate.verdict, repeated, "verdict for a duplicate, after {name}");
     if let (Action::Reply(first), Action::Reply(second)) = (&outcome.action, &duplicate.action) {
         assert_eq!(first, second, "A2: an ack is a function of its packet");
     }

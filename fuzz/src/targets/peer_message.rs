@@ -33,6 +33,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let vote = Vote { last_normal_view: View(6), last_op: op, commit: OpNumber(3) };
     let voters = Voters::initial(5);
     let messages = [
+        // `born` is the sender's storage ID.
         PeerMessage::Hello { config_hash: u64::MAX, born: 3 },
         PeerMessage::Welcome { config_hash: 1, incarnation: u32::MAX, born: 0 },
         PeerMessage::Refused { incarnation: 3, reason: Refusal::Restarted { known: 2 } },
@@ -61,6 +62,7 @@ fn seeds() -> Vec<Vec<u8>> {
         PeerMessage::SnapshotChunk { view, op, total_bytes: 9, offset: 4, bytes },
         PeerMessage::Fingerprint { op, fingerprint: u64::MAX, oldest: OpNumber(1) },
         PeerMessage::AskFingerprint { op },
+        // These two messages serve rollback detection. `life` is an incarnation number.
         PeerMessage::Met { incarnation: 3, life: u32::MAX, in_view: view, held: op },
         PeerMessage::Remembers { life: 2 },
         PeerMessage::Voters { who: voters, members: 5 },
@@ -85,7 +87,7 @@ fn run(input: &[u8]) {
     }
     assert!(codec::decode(&[body, &[0]].concat()).is_err(), "trailing bytes are rejected");
 
-    // A message that is plausible in one view is plausible in all later views.
+    // A message that passes the sanity check in one view also passes it in all later views.
     let plausible: Vec<bool> =
         [0, 5, 1 << 33, u64::MAX].map(|own| message.is_plausible(View(own))).into_iter().collect();
     assert!(plausible.is_sorted(), "{message:?}: {plausible:?}");

@@ -100,7 +100,8 @@ fn parse_chunks<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> (Requests, Option
         let mut consumed = 0;
         loop {
             let (rest, mut text) = (&input[consumed..], Vec::new());
-            // The bound covers the argument list and the decoder's copy: two or three machine words per six bytes of input.
+            // The allocation limit allows for the argument list and the decoder's copy of it: two or three
+            // machine words per six bytes of input.
             let next = bounded(32 * rest.len() + 4096, || wire::next_request(rest, &mut progress, &mut text));
             match next {
                 Ok(Some((arguments, length))) => {

@@ -29,8 +29,8 @@ const LENGTH_PREFIXED: u8 = 3;
 // Header offsets.
 const FORMAT_AT: usize = 8;
 const VERSION_AT: usize = 12;
-const SUM_AT: usize = 16;
-const SUMMED_FROM: usize = 24;
+const CHECKSUM_AT: usize = 16;
+const CHECKSUMMED_FROM: usize = 24;
 const CLOCK_AT: usize = 32;
 const DIGEST_AT: usize = 48;
 const PAIRS_AT: usize = 56;
@@ -66,8 +66,9 @@ pub(super) fn reseal(flags: u8, bytes: &mut [u8]) {
         bytes[DIGEST_AT..][..8].copy_from_slice(&pairs_digest);
     }
     if flags & CHECKSUM != 0 {
-        let sum = Chain::seeded(0x736e_6170_7368_6f74).bytes(&bytes[SUMMED_FROM..]).value().to_le_bytes();
-        bytes[SUM_AT..SUMMED_FROM].copy_from_slice(&sum);
+        let sum =
+            Chain::seeded(0x736e_6170_7368_6f74).bytes(&bytes[CHECKSUMMED_FROM..]).value().to_le_bytes();
+        bytes[CHECKSUM_AT..CHECKSUMMED_FROM].copy_from_slice(&sum);
     }
 }
 
@@ -97,7 +98,7 @@ fn run(input: &[u8]) {
     let Some((&flags, bytes)) = input.split_first() else { return };
     let mut bytes = bytes.to_vec();
     reseal(flags, &mut bytes);
-    // A pair of a few bytes needs one map node and two nodes in the expiry index.
+    // The allocation limit is large because a key-value pair of a few bytes needs one map node and two nodes in the expiry index.
     let restored = bounded(256 * bytes.len() + 65536, || Service::restore(&bytes, SESSIONS));
     let Ok((mut service, op)) = restored else { return };
     // The store never writes a version 0 image in the length-prefixed format, so such input does not round-trip.
@@ -106,15 +107,19 @@ fn run(input: &[u8]) {
     }
     assert!(service.client_sessions() <= SESSIONS);
 
-    let (mut twin, _) = Service::restore(&bytes, SESSIONS).expect("restored once already");
-    assert_eq!(service.digest(), twin.digest());
+    let (mut second_service, _) = Service::restore(&bytes, SESSIONS).expect("restored once already");
+    assert_eq!(service.digest(), second_service.digest());
     let clock_ms = service.clock_ms();
     for (step, command) in (1u64..).zip(&commands()) {
         let (op, entry) = (OpNumber(op.0.wrapping_add(step)), BatchEntry::whole(3, step, command));
         let result = service.apply(op, clock_ms, entry).map(<[u8]>::to_vec);
-        assert_eq!(twin.apply(op, clock_ms, entry).map(<[u8]>::to_vec), result, "restore is deterministic");
+        assert_eq!(
+            second_service.apply(op, clock_ms, entry).map(<[u8]>::to_vec),
+            result,
+            "restore is deterministic"
+        );
     }
-    assert_eq!(service.digest(), twin.digest());
+    assert_eq!(service.digest(), second_service.digest());
 }
 
 #[cfg(test)]
@@ -128,7 +133,7 @@ mod tests {
             let mut bytes = seed[1..].to_vec();
             reseal(CHECKSUM | DIGEST, &mut bytes);
             assert_eq!(bytes, seed[1..]);
-            bytes[SUM_AT] ^= 1;
+            bytes[CHECKSUM_AT] ^= 1;
             bytes[DIGEST_AT] ^= 1;
             reseal(CHECKSUM | DIGEST, &mut bytes);
             assert_eq!(bytes, seed[1..]);

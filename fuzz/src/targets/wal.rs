@@ -43,7 +43,7 @@ type Directory = BTreeMap<String, Vec<u8>>;
 
 const ID: ReplicaId = ReplicaId(2);
 const HASH: u64 = 0x0123_4567_89ab_cdef;
-/// Small, so that segments roll over often.
+/// The segment size limit. It is small so that segments roll over often.
 const SEGMENT_BYTES_MAX: u64 = 600;
 /// Fills the preallocated end of a segment.
 const PADDING: u8 = 0xe7;
@@ -90,7 +90,7 @@ fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Returns the directory with a torn tail, and the same with the highest possible incarnation.
+/// Returns two variants of `directory` whose WAL has a torn tail. The second also has the highest possible incarnation.
 fn edge_cases(directory: Directory) -> impl Iterator<Item = Directory> {
     let mut torn = directory;
     let (_, segment) = torn.iter_mut().rfind(|(name, _)| name.starts_with("wal-")).expect("a segment");
@@ -160,7 +160,8 @@ fn run(input: &[u8]) {
     directory.iter().for_each(|(name, bytes)| files.put(name, bytes.clone()));
     let bytes: usize = directory.values().map(Vec::len).sum();
 
-    // Each file is read, retained and partly rewritten, and a 52-byte record becomes a log entry.
+    // The allocation limit is large because each file is read, retained and partly rewritten, and a 52-byte
+    // record becomes a whole log entry.
     let opened = bounded(64 * bytes + 256 * 1024, || open(&files, flags & BOOTSTRAP != 0));
     let (mut opened, stepper) = match opened {
         Ok(opened) => opened,
@@ -183,6 +184,7 @@ fn run(input: &[u8]) {
     assert_eq!(reopened.snapshot, snapshot);
     let expected: Vec<LogEntry> = log.into_iter().chain(appended.then_some(next)).collect();
     assert_eq!(reopened.log, expected);
+    // `met` holds the storage IDs of the peers.
     assert_eq!((reopened.persisted.view, reopened.persisted.met), (state.view, state.met));
     assert_eq!(reopened.persisted.last_normal_view, state.last_normal_view);
     assert_ne!(reopened.persisted.incarnation, state.incarnation, "each start has a new incarnation");

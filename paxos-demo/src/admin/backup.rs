@@ -123,7 +123,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
         (Some(dir), Some(id)) => rescue(&config, id, dir, args.kernel_logs.as_deref())?,
         (_, from) => {
             connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
-            // An unusable key file gets its own error and hint.
+            // Load the key first, so that an unusable key file is reported with a specific error and hint.
             Group::with_key_of(&config)?;
             match from {
                 Some(id) => member_source(&config, id)?,

@@ -13,12 +13,13 @@ use crate::store::KvStore;
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Contents {
     Store,
-    /// The state of another machine, which this program cannot decode.
+    /// The state of another state machine, which this program cannot decode.
     Application,
 }
 
 impl Contents {
-    /// Decodes a backup of the store without building the store. Fails if it is not a snapshot, or is the store's and unreadable.
+    /// Classifies a backup. A backup of the store is also verified, without building the store in memory.
+    /// Fails if the input is not a snapshot, or is a corrupt snapshot of the store.
     pub fn of(mut backup: impl Read + Seek) -> io::Result<Self> {
         let origin = Origin::read(&mut backup);
         backup.rewind()?;

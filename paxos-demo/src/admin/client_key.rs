@@ -43,8 +43,8 @@ pub(super) fn check(path: &Path, member_keys: &KeyFile) {
     }
 }
 
-/// Returns a suffix for a replica's key IDs that names the encrypting keys. A status has only IDs, so this
-/// covers only the keys in `client_keys`.
+/// Returns the text, printed after a replica's key IDs, that says which keys encrypt. A replica's status
+/// reports only the IDs, so this is known only for the keys that are also in `client_keys`.
 pub(super) fn encryption_suffix(key_ids: &KeyIds, client_keys: Option<&KeyFile>) -> String {
     let known = client_keys.into_iter().flat_map(|file| file.keys().slots()).flatten();
     let encrypting: Vec<u32> =

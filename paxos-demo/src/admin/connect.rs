@@ -13,7 +13,7 @@ use electrode_replica::client::membership::Member;
 use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, StatusClient};
 use electrode_replica::{Group, Membership};
 
-/// Short, because replicas of version 0.1.0 never report member addresses.
+/// How long to wait for the member list. It is short because replicas of version 0.1.0 never send one.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The reason why a group is unreachable from this namespace. Nothing was sent.
@@ -82,7 +82,7 @@ pub(super) fn with_listen_addresses(mut config: ClusterConfig, file: &Group) -> 
             local.push(usize::from(id));
         }
     }
-    // Members on different hosts can have the same listen address, so only the one that responds there counts.
+    // Members on different hosts can have the same listen address. A member is local only if it responds at that address.
     if !local.is_empty()
         && let Ok(group) = session::Group::with_key_of(&candidates)
         && let Ok(statuses) = StatusClient::open(group).and_then(|client| client.statuses(RESPONSE_TIMEOUT))

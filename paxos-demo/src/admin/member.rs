@@ -200,6 +200,7 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), MemberError> {
     }
 }
 
+/// A connection to the group, and its member list. `Member::answers` is true for the members that responded.
 struct Operator<'a> {
     args: &'a MemberArgs,
     config: ClusterConfig,

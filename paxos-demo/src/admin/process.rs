@@ -94,7 +94,8 @@ impl ReplicaProcess {
     }
 }
 
-/// Returns whether a `replica` process is bound to this address. A process that this user cannot inspect is assumed to be.
+/// Returns whether a `replica` process is bound to this address. Also returns true if there is a `replica`
+/// process whose sockets this user cannot inspect.
 pub(super) fn runs_replica(address: SocketAddr) -> bool {
     let is_replica = |process: &Path| {
         let cmdline = fs::read(process.join("cmdline")).unwrap_or_default();

@@ -17,7 +17,7 @@ use crate::store::session::Group;
 use electrode_replica::client::node_status::{Node, Reloads};
 use electrode_replica::client::status_client::RESPONSE_TIMEOUT;
 
-/// Allows time for host name resolution.
+/// How long to wait for a replica to confirm a reload, which may involve resolving host names.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

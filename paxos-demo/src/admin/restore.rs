@@ -18,7 +18,7 @@ use crate::store::{
     Command, CommandError, Expiry, KvStore, Outcome, Pair, SHORT_COMMANDS_MAX, SetOptions, Strings,
 };
 
-/// Client sessions that a backup may hold; they are not restored.
+/// Maximum number of client sessions accepted when decoding a backup. The sessions themselves are not restored.
 const SESSIONS_MAX: usize = 1 << 24;
 /// Bytes of keys and values per request.
 const BATCH_BYTES: usize = 32 << 10;
@@ -197,7 +197,7 @@ impl Writer {
         let mut command = Vec::new();
         match batch {
             [] => return Ok(()),
-            // A single command may have the maximum size, which leaves no room for a wrapper.
+            // Send a single command as it is: it may have the maximum size, which leaves no room for the `Many` header.
             [single] => command.clone_from(single),
             several => {
                 let commands: Vec<&[u8]> = several.iter().map(Vec::as_slice).collect();

@@ -18,7 +18,8 @@ const DEFAULT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often addresses are refreshed during a wait, because a member may restart at another address.
 const REDISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The lag from which a follower is reported. Replicas respond at different times, so a smaller lag under load is noise.
+/// A follower is reported as lagging once it is this many ops behind. Replicas respond at different times, so
+/// a smaller difference under load is noise.
 const LAG_REPORT_OPS: u64 = 50_000;
 
 /// The condition that `client status` waits for.
@@ -65,7 +66,7 @@ pub(super) fn status(
     };
     if json {
         let versioned = statuses.iter().enumerate().map(|(id, status)| {
-            Some(Versioned {
+            Some(StatusWithVersion {
                 status: status.as_ref()?,
                 protocol_version: members.get(id).and_then(|member| member.protocol_version),
             })
@@ -83,7 +84,7 @@ pub(super) fn status(
     if statuses.iter().all(Option::is_none) {
         client_key::print_hint(&config);
     }
-    // With `--wait`, only the condition counts, even if a replica does not respond.
+    // With `--wait`, the exit code depends only on the condition, even if a replica does not respond.
     let responds = |id: &usize| statuses.get(*id).is_some_and(Option::is_some);
     let succeeded = if wait.is_some() {
         blocker.is_none()
@@ -94,7 +95,7 @@ pub(super) fn status(
 }
 
 #[derive(serde::Serialize)]
-struct Versioned<'a> {
+struct StatusWithVersion<'a> {
     #[serde(flatten)]
     status: &'a NodeStatus,
     protocol_version: Option<u8>,
@@ -150,12 +151,14 @@ fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig, members: &[Mem
 }
 
 /// Summarises the state of the whole group in one line.
+///
+/// A replica sets `cut_off` when it has no contact with a leader, and `narrow` when it has detected path MTU black holes.
 fn summarize(statuses: &[Option<NodeStatus>], voters: &[usize], removed: usize) -> String {
     let responses = || statuses.iter().flatten();
     let is_active = |status: &&NodeStatus| {
         matches!(status.replica.role, RoleName::Leader | RoleName::Follower) && !status.node.cut_off
     };
-    // Followers also identify a leader that is unreachable from here.
+    // If the leader is unreachable from here, learn who it is from the status of a follower.
     let is_unreachable = |id: usize| statuses.get(id).is_none_or(Option::is_none);
     let candidates = responses().filter(is_active).map(|status| &status.replica);
     let candidates = candidates
@@ -227,7 +230,8 @@ fn format_memory(replica: &Status) -> String {
 mod tests {
     use super::*;
 
-    /// Returns three statuses in view 4, from (role, has lost its leader). `None` is a replica that does not respond.
+    /// Builds three statuses in view 4. Each entry gives a replica's role and whether it has lost contact
+    /// with its leader. `None` is a replica that does not respond.
     fn statuses(group: [Option<(RoleName, bool)>; 3]) -> Vec<Option<NodeStatus>> {
         let to_status = |(id, (role, cut_off)): (usize, (RoleName, bool))| {
             let json = serde_json::json!({

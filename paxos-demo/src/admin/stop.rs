@@ -19,7 +19,7 @@ use electrode_replica::node::safe_to_stop::{StopCheck, has_quorum_without};
 /// How long the other replicas have to prove that they are up to date. Under load, a single poll usually
 /// finds one slightly behind.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a replica may take to exit. It waits for up to half of this if stopping has become unsafe.
+/// How long a replica may take to exit. If stopping has become unsafe, the replica delays its exit by up to half of this time.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of `stop`.
@@ -97,7 +97,7 @@ pub(crate) fn stop(args: &StopArgs) -> Result<(), AdminError> {
     let process = ReplicaProcess::find(&config, id, &status.node)?;
 
     let must_be_safe = !args.force && config.durability == Durability::Memory;
-    // A quorum that responds may still make no progress, which takes more than one round to see.
+    // A quorum that responds may still be stalled. Detecting that takes more than one status poll.
     let seems_safe = has_quorum_without(&statuses, &voters(&statuses, config.voters()), &[], id);
     let mut blocker = None;
     if must_be_safe || seems_safe && !args.force {
@@ -128,7 +128,7 @@ pub(crate) fn stop(args: &StopArgs) -> Result<(), AdminError> {
         let (_, blocker) =
             check.wait(&client, Some(id), CHECK_TIMEOUT).map_err(system_error("query the status"))?;
         if let Some(blocker) = blocker {
-            // See `signals::CANCEL`.
+            // SIGURG cancels the pending shutdown (`signals::CANCEL`).
             process.signal(Signal::URG).map_err(system_error("signal the replica"))?;
             if !exits_within(CHECK_TIMEOUT)? {
                 return Err(StopError::Needed { id, obstacle: blocker.to_string() }.into());

@@ -49,7 +49,7 @@ pub enum CommandError {
     #[error(transparent)]
     #[cfg(not(electrode_server))]
     Cluster(#[from] lab::cluster::ClusterError),
-    /// `bench`, `demo`, `failover`, `rejoin`, `groups` and `soak`.
+    /// An error of `bench`, `demo`, `failover`, `rejoin`, `groups` or `soak`.
     #[error(transparent)]
     #[cfg(not(electrode_server))]
     Bench(#[from] lab::bench::BenchError),
@@ -112,7 +112,8 @@ pub(super) fn execute(command: Command, extra: Option<&ArgMatches>) -> u8 {
     client_exit_code(dispatch(command, extra).map_err(Into::into), &config)
 }
 
-/// [`exit_code`] for a command that sends requests to the group in `config`. Names the client key if no member responded.
+/// Like [`exit_code`], for a command that sends requests to the group in `config`. If no member responded,
+/// also prints a hint that the client key may be wrong.
 pub(super) fn client_exit_code(result: Result<u8, Box<dyn Error>>, config: &Path) -> u8 {
     let unanswered = result.as_ref().is_err_and(|error| is_unanswered(error.as_ref()));
     let code = exit_code(result, None);
@@ -122,7 +123,8 @@ pub(super) fn client_exit_code(result: Result<u8, Box<dyn Error>>, config: &Path
     code
 }
 
-/// Returns whether this error could result from members dropping every request.
+/// Returns whether this error could result from members dropping every request. `Silent` and `Nobody` mean
+/// that replicas did not respond, and `NotAsked` that a query failed.
 fn is_unanswered(error: &(dyn Error + 'static)) -> bool {
     matches!(
         error.downcast_ref(),
@@ -163,7 +165,7 @@ fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<log::LogFor
 /// Runs a subcommand. `extra` has the options that cannot be added to its argument type without breaking the public API.
 fn dispatch(command: Command, extra: Option<&ArgMatches>) -> Result<u8, CommandError> {
     let flag = |name: &str| extra.is_some_and(|extra| extra.get_flag(name));
-    // The other commands keep the default signal action or install their own handlers.
+    // Only the lab commands use this handler. The others keep the default signal action or install their own handlers.
     #[cfg(not(electrode_server))]
     let on_signals = || lab::stop::Stop::on_signals().map_err(crate::admin::system_error("handle signals"));
     match command {

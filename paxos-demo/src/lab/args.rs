@@ -1,4 +1,4 @@
-//! Options of the lab's commands.
+//! Command-line options of the commands that run local clusters, benchmarks and fault tests.
 
 mod values;
 
@@ -302,7 +302,7 @@ pub struct RegroupArgs {
     /// Duration of a window, in which the group grows from three voters to five and shrinks to three.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
-    /// Pairs of windows.
+    /// Number of repetitions. Each measures one window with membership changes and one without.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub repeat: u16,
 }
@@ -350,7 +350,7 @@ pub struct GroupsArgs {
     pub json: Option<PathBuf>,
 }
 
-/// Backends whose packets are all counted by destination.
+/// The backends that `soak` supports. Its packet accounting needs every sent packet to be counted per destination.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum SoakBackend {
     /// The kernel fast path.

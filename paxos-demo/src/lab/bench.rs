@@ -1,8 +1,8 @@
 //! The `bench` command: compares backends on this machine.
 //!
-//! Every run uses a fresh group. Within one repeat of one setting, the backends run back to back in
-//! alternating order, so that a slow period of the machine affects both sides of a ratio
-//! ([`crate::lab::report`]).
+//! Every run uses a fresh group. For each setting, the backends run back to back, and their order alternates
+//! between repetitions. A temporary slowdown of the machine thus affects both of the runs that
+//! [`crate::lab::report`] compares.
 
 pub mod disk;
 pub(crate) mod plan;
@@ -104,7 +104,11 @@ pub(crate) fn run_on(args: &BenchArgs, testbed: &Testbed, stop: &Stop) -> Result
             args.at_least.and_then(|floor| verdict::check_speedup(&report, floor, args.repeat.into())),
         );
         Ok(Results {
-            text: format!("{}\n{}", table::comparison(&report), appendix(&titled, &testbed.links, disk)),
+            text: format!(
+                "{}\n{}",
+                table::comparison(&report),
+                format_traffic_and_testbed(&titled, &testbed.links, disk)
+            ),
             json: report.to_json_with(&json_fields(&traffic, testbed, disk)),
             plot: args.plot.clone().zip(Some(report)),
             ..results
@@ -113,14 +117,18 @@ pub(crate) fn run_on(args: &BenchArgs, testbed: &Testbed, stop: &Stop) -> Result
 }
 
 /// Formats the traffic of the runs, followed by a description of the links and the disk.
-pub(super) fn appendix(runs: &[(String, Traffic)], links: &LinkArgs, disk: Option<RawDisk>) -> String {
+pub(super) fn format_traffic_and_testbed(
+    runs: &[(String, Traffic)],
+    links: &LinkArgs,
+    disk: Option<RawDisk>,
+) -> String {
     let mut lines = vec![traffic::summary(runs).to_string()];
     lines.extend(links.is_emulated().then(|| links.to_string()));
     lines.extend(disk.map(|disk| disk.to_string()));
     lines.join("\n")
 }
 
-/// Returns the data of [`appendix`] as extra JSON fields, because new fields in [`Report`] would break the public API.
+/// Returns the data of [`format_traffic_and_testbed`] as extra JSON fields, because new fields in [`Report`] would break the public API.
 /// `traffic` has one entry per run.
 pub(super) fn json_fields(
     traffic: &[Traffic],
@@ -206,7 +214,7 @@ pub fn report(measured: &[Measured]) -> Report {
     Report::new(host, measured.iter().map(|m| m.run.clone()).collect())
 }
 
-/// Describes this machine. `runs` yields each run's hook (empty without eBPF) and fabric.
+/// Describes this machine. `runs` yields each run's hook (empty without eBPF) and its kind of network (the fabric).
 pub(crate) fn host<'r>(mut runs: impl Iterator<Item = (&'r str, &'r str)> + Clone) -> Host {
     Host {
         kernel: measure::kernel_release(),
@@ -222,7 +230,7 @@ pub fn write_json(report: &Report, path: &Path) -> Result<(), BenchError> {
     runner::write(path, &report.to_json())
 }
 
-/// Names the commit that is measured; `scripts/bench` sets it before it builds.
+/// The environment variable that names the Git commit being measured. `scripts/bench` sets it before it builds.
 const COMMIT_VARIABLE: &str = "ELECTRODE_COMMIT";
 
 /// Returns the commit being measured: `ELECTRODE_COMMIT`, or else the source tree's HEAD. The variable takes

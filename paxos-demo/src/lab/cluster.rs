@@ -52,7 +52,7 @@ use electrode_replica::{ClusterConfig, Durability};
 const PORT: u16 = 7100;
 /// The key file, in the cluster's directory.
 const KEY_FILE: &str = "keys.toml";
-/// If this file exists next to the key file, clients need its key.
+/// The client key file. If it exists next to the key file, the replicas require clients to authenticate with it.
 const CLIENT_KEY_FILE: &str = "clients.toml";
 /// How long a group may take to start. An idle machine needs only milliseconds.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,7 +88,7 @@ impl Cluster {
     /// Like [`Cluster::start`], with these links between the replicas.
     pub(super) fn start_on(spec: Spec, links: &LinkArgs, stop: &Stop) -> Result<Self, ClusterError> {
         let mut cluster = Self::prepare(spec)?;
-        cluster.emulate(links)?;
+        cluster.emulate_links(links)?;
         for id in 0..cluster.spec.replicas {
             cluster.spawn(id)?;
         }
@@ -97,8 +97,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Replaces the direct links between the replicas.
-    pub(super) fn emulate(&mut self, links: &LinkArgs) -> Result<(), ClusterError> {
+    /// Replaces the direct links between the replicas with emulated ones, if `links` asks for emulation.
+    pub(super) fn emulate_links(&mut self, links: &LinkArgs) -> Result<(), ClusterError> {
         match &self.topology {
             _ if !links.is_emulated() => {}
             Topology::Fabric(fabric) => self.links = links.apply(fabric, self.spec.replicas)?,
@@ -213,7 +213,8 @@ impl Cluster {
             command.arg("--kernel-logs").arg(self.kernel_logs.path());
         }
         if !self.has_started[id] {
-            // Only on the first start: repeating the flag would hide a lost disk (D6).
+            // Pass the flag only on the first start. Later, it would let a replica that has lost its disk
+            // start as if it were new (D6).
             command.arg("--bootstrap");
             self.has_started[id] = true;
         }
@@ -306,7 +307,8 @@ impl Cluster {
 
     /// Returns the client-side configuration.
     pub fn group(&self) -> Group {
-        // The file was valid at the start. If it no longer is, the replicas ignore this client.
+        // The client key file was valid at startup. If it has become unreadable, fall back to a client
+        // without a key, which the replicas will ignore.
         Group::with_key_of(&self.config).unwrap_or_else(|_| Group::new(&self.config))
     }
 

@@ -12,8 +12,8 @@ use crate::lab::stop::Stop;
 use crate::server::choices::{BackendChoice, HookChoice};
 use electrode_replica::node::config::{Batching, OffloadChoice};
 
-/// Clients and batching of each block of the table. One request per Prepare is the paper's setting.
-const BLOCKS: [(usize, Batching); 3] = [(16, Batching::One), (16, Batching::Auto), (1, Batching::One)];
+/// The client count and batching of each section of the result table. The Electrode paper uses one request per Prepare.
+const WORKLOADS: [(usize, Batching); 3] = [(16, Batching::One), (16, Batching::Auto), (1, Batching::One)];
 const CPU_NOTE: &str =
     "CPU is the whole machine's busy time per request, including clients, softirq and the virtual network.";
 
@@ -24,7 +24,7 @@ pub fn run(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
 
 fn compare(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
     let backends = detect_backends(args, stop)?;
-    let plan: Vec<RunSpec> = BLOCKS
+    let plan: Vec<RunSpec> = WORKLOADS
         .into_iter()
         .flat_map(|(clients, batching)| {
             let setting = Setting {

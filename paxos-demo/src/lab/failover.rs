@@ -121,7 +121,7 @@ fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<
             source: std::io::ErrorKind::TimedOut.into(),
         };
         let (group, client) = if args.planned {
-            // The old leader serves until the transfer, so the downtime is the longest gap between responses.
+            // The old leader keeps serving until it transfers leadership, so the downtime is the longest gap between responses.
             stop.sleep(QUIET_PERIOD);
             (probes.longest_waits(killed).0, client.longest_waits(killed).1)
         } else {
@@ -137,7 +137,7 @@ fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<
     let ((), mut outcomes, _) =
         under_loads(std::slice::from_mut(&mut cluster), load.as_slice(), stop, progress, |monitor| {
             monitor.begin(QUIET_PERIOD * args.kills);
-            let (clusters, progress) = monitor.parts();
+            let (clusters, progress) = monitor.clusters_and_progress();
             (1..=args.kills).try_for_each(|kill| fail_over(kill, &mut clusters[0], progress))
         })?;
     let background = outcomes.pop();

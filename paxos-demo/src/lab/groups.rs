@@ -1,8 +1,8 @@
 //! The `groups` command: compares backends with several groups on the same hosts and interfaces.
 //!
 //! Each group has its own ID, port, clients and eBPF programs. The programs of all groups are chained on each
-//! interface, so a packet first passes those of the preceding groups. As in `bench`, backends run back to
-//! back in alternating order.
+//! interface, so a packet runs through the programs of all preceding groups before it reaches its own. As in
+//! `bench`, backends run back to back in alternating order.
 
 pub mod report;
 pub mod run;

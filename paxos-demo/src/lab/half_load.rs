@@ -1,7 +1,7 @@
 //! An open-loop load at half of a group's closed-loop throughput, used by `rejoin` and `regroup`.
 //!
-//! Requests arrive in bursts of one per client, as in the closed loop. Sent one by one, half the requests
-//! would cost more CPU than the full load did.
+//! Requests arrive in bursts of one per client, as in the closed loop. If they were sent one by one, half the
+//! load would cost more CPU time than the full load did.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::lab::stop::Stop;
 
 /// The maximum number of requests in flight.
 const SESSIONS: usize = 512;
-/// Limits the sessions for large values, because each session adds its keys to the state.
+/// Maximum bytes of values in flight. This reduces the number of sessions for large values, because each
+/// session adds its own keys to the store.
 const IN_FLIGHT_BYTES: usize = 1 << 20;
 /// The interval between status polls, and their timeout.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,17 +38,18 @@ pub(super) struct Window<'a, 'b> {
 }
 
 impl<'a> HalfLoad<'a> {
-    /// Measures the group's closed-loop throughput, for at most `duration`.
+    /// Measures the group's closed-loop throughput for at most `duration`, and returns a load at half that
+    /// rate. The load's burst size (`together`) is the number of clients.
     pub fn calibrate(
         cluster: &mut Cluster,
-        closed: Load,
+        closed_loop: Load,
         duration: Duration,
         stop: &'a Stop,
         progress: &'a mut Progress,
     ) -> Result<Self, BenchError> {
-        let load = Load { together: closed.clients, ..closed };
+        let load = Load { together: closed_loop.clients, ..closed_loop };
         let mut half = Self { load, stop, progress };
-        let full = half.undisturbed(cluster, duration.min(CALIBRATION_MAX))?;
+        let full = half.measure_baseline(cluster, duration.min(CALIBRATION_MAX))?;
         let rate = Some(full.rate().max(1.0) / 2.0);
         let clients = SESSIONS.min(IN_FLIGHT_BYTES / load.payload_bytes.max(1)).max(load.clients);
         Ok(Self { load: Load { clients, rate, ..load }, ..half })
@@ -58,12 +60,16 @@ impl<'a> HalfLoad<'a> {
         self.load.rate.unwrap_or_default()
     }
 
-    pub fn undisturbed(&mut self, cluster: &mut Cluster, duration: Duration) -> Result<Outcome, BenchError> {
-        Ok(self.during(cluster, |window| window.until(duration))?.1)
+    pub fn measure_baseline(
+        &mut self,
+        cluster: &mut Cluster,
+        duration: Duration,
+    ) -> Result<Outcome, BenchError> {
+        Ok(self.measure_during(cluster, |window| window.until(duration))?.1)
     }
 
     /// Loads a group until `work` returns.
-    pub fn during<T>(
+    pub fn measure_during<T>(
         &mut self,
         cluster: &mut Cluster,
         work: impl FnOnce(&mut Window<'_, '_>) -> Result<T, BenchError>,
@@ -83,7 +89,8 @@ impl<'a> HalfLoad<'a> {
 }
 
 impl Window<'_, '_> {
-    /// Waits one interval and returns the replicas' statuses. Every window polls, so the overhead is equal in all.
+    /// Waits one interval and returns the replicas' statuses. Baseline windows poll too, so that all windows
+    /// have the same overhead.
     pub fn poll(&mut self) -> Result<Vec<Option<NodeStatus>>, BenchError> {
         self.monitor.until(self.monitor.elapsed() + POLL_INTERVAL)?;
         Ok(self.monitor.clusters()[0].statuses(POLL_INTERVAL)?)

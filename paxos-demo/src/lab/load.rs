@@ -30,7 +30,7 @@ use electrode_replica::{ClusterConfig, ConfigError};
 /// The prefix of the generator's keys.
 pub const PREFIX: &str = "electrode-load:";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Small enough for the keys to fit one datagram.
+/// Keys per cleanup request, few enough to fit one datagram.
 const KEYS_PER_DELETE: usize = 24;
 /// The gap between runs with `--start-at`, which keeps several generators in step.
 const BETWEEN_RUNS: Duration = Duration::from_secs(2);
@@ -255,7 +255,7 @@ fn failure(report: &Report) -> Option<String> {
     }
     report.runs.iter().find_map(|run| {
         let rate = run.setting.rate_rps.map(f64::from);
-        // One request may just miss the window.
+        // Allow for one request that completes just after the window ends.
         let expected = rate.map_or(1.0, |rate| COMPLETED_SHARE_MIN * rate * run.seconds - 1.0);
         if run.requests as f64 >= expected {
             return None;

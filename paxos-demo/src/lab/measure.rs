@@ -1,7 +1,8 @@
 //! CPU time from `/proc`: of the whole machine, and of one process.
 //!
-//! The kernel fast path runs in softirq context, and is charged to the interrupted or sending process. Only
-//! the busy time of the whole machine is therefore comparable; process times merely show its distribution.
+//! The kernel fast path runs in softirq context, and its time is charged to whichever process was interrupted
+//! or was sending. Backends can therefore be compared only by the busy time of the whole machine. Per-process
+//! times show how that total is distributed.
 
 use std::io;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The `regroup` command: measures client latency while a group grows from three voters to five, and shrinks
-//! to three without its leader.
+//! The `regroup` command: measures client latency while a group grows from three voters to five, and then
+//! shrinks back to three by demoting a follower and the leader.
 //!
 //! The baseline is a group with five fixed voters, which gets the same load in alternating windows.
 
@@ -49,9 +49,9 @@ fn measure(args: &RegroupArgs, stop: &Stop, progress: &mut Progress) -> Result<R
         HalfLoad::calibrate(&mut steady, Load::closed(args.clients, 64), duration, stop, progress)?;
     let (mut pairs, mut errors) = (Vec::new(), 0);
     for _ in 0..args.repeat {
-        let baseline = half_load.undisturbed(&mut steady, duration)?;
+        let baseline = half_load.measure_baseline(&mut steady, duration)?;
         let ((), changed) =
-            half_load.during(&mut changing, |window| change(&mut members, window, duration))?;
+            half_load.measure_during(&mut changing, |window| change(&mut members, window, duration))?;
         errors += baseline.errors + changed.errors;
         pairs.push([baseline, changed].map(|outcome| Latency::of(&outcome.latency)));
     }

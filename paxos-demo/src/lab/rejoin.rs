@@ -93,8 +93,8 @@ fn measure(
     spec.program = testbed.program.clone().unwrap_or(spec.program);
     let mut cluster = Cluster::start(spec, stop)?;
     fill(&cluster, args.state_mb, stop)?;
-    // Filling is not measured, and would take long on slow links.
-    cluster.emulate(&testbed.links)?;
+    // Enable link emulation only now. Filling the store is not measured, and would take long on slow links.
+    cluster.emulate_links(&testbed.links)?;
 
     let duration = Duration::from_secs_f64(args.seconds);
     let load = Load::closed(args.clients, options.payload_bytes.unwrap_or(64) as usize);
@@ -102,9 +102,9 @@ fn measure(
 
     let (mut rejoins, mut traffic) = (Vec::new(), Vec::new());
     for _ in 0..args.repeat {
-        let before = half_load.undisturbed(&mut cluster, duration)?;
+        let before = half_load.measure_baseline(&mut cluster, duration)?;
         let (id, keys) = follower(&cluster)?;
-        // The keys beyond those of `fill` belong to the clients.
+        // Estimate the state size. Any keys that `fill` did not write were written by the load generator.
         let filled = args.state_mb * 1_000_000;
         let state_bytes =
             filled + keys.saturating_sub(filled / VALUE_BYTES as u64) * load.payload_bytes as u64;
@@ -124,7 +124,7 @@ fn measure(
             })?;
             ((caught_up, bytes_sent(&cluster)?, 0), Outcome::default())
         } else {
-            half_load.during(&mut cluster, |window| {
+            half_load.measure_during(&mut cluster, |window| {
                 let caught_up = await_catch_up(id, started, || window.poll())?;
                 Ok((
                     caught_up,
@@ -177,8 +177,8 @@ fn measure(
         json[name] = value;
     }
     let titled: Vec<_> = traffic.into_iter().map(|run| ("catching up".to_owned(), run)).collect();
-    let text = if options.idle { idle_text(&report) } else { text(&report) };
-    let text = format!("{text}\n{}", bench::appendix(&titled, &testbed.links, disk));
+    let text = if options.idle { format_idle_report(&report) } else { format_report(&report) };
+    let text = format!("{text}\n{}", bench::format_traffic_and_testbed(&titled, &testbed.links, disk));
     Ok(Results::new(text, &json, runner::bad_responses(errors)))
 }
 
@@ -213,7 +213,8 @@ fn follower(cluster: &Cluster) -> Result<(usize, u64), BenchError> {
         .ok_or(BenchError::System { action: "find a follower", source })
 }
 
-/// The leader's commit number at the previous poll. Under load, even a healthy follower trails the current one.
+/// The op that a follower must apply to count as caught up: the leader's commit number at the previous poll.
+/// The current commit number would not work, because under load even a healthy follower trails it.
 #[derive(Default)]
 struct CatchUpTarget(Option<u64>);
 
@@ -261,7 +262,7 @@ fn resident_mb(pid: u32) -> std::io::Result<u64> {
     kib.map(|kib| kib * 1024 / 1_000_000).ok_or_else(|| std::io::Error::other("no VmRSS"))
 }
 
-fn idle_text(report: &RejoinReport) -> String {
+fn format_idle_report(report: &RejoinReport) -> String {
     let RejoinReport { replicas, state_mb, backend, rejoins, .. } = report;
     let seconds =
         median(&rejoins.iter().map(|rejoin| rejoin.seconds).collect::<Vec<_>>()).unwrap_or_default();
@@ -270,7 +271,7 @@ fn idle_text(report: &RejoinReport) -> String {
     )
 }
 
-fn text(report: &RejoinReport) -> String {
+fn format_report(report: &RejoinReport) -> String {
     let ratio = |rejoin: &Rejoin| rejoin.meanwhile_us.p99 / rejoin.before_us.p99.max(0.1);
     let row = |rejoin: &Rejoin| {
         let Rejoin {

@@ -1,7 +1,8 @@
 //! The schema of `bench --json`, and the summary computed from its runs.
 //!
-//! A noisy machine changes from minute to minute, so backends are never compared by their averages: each
-//! repeat of a configuration runs them back to back, and the summary is the median of the ratios of these pairs.
+//! The speed of a noisy machine changes from minute to minute, so backends are never compared by their
+//! averages. Each repetition of a setting runs the backends back to back and yields one ratio between them.
+//! The summary is the median of these ratios.
 
 mod pairs;
 mod summary;
@@ -25,12 +26,12 @@ pub const BASELINE: &str = "udp";
 /// A benchmark report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// [`SCHEMA`].
+    /// The format version, [`SCHEMA`].
     pub schema: u32,
     pub host: Host,
     /// Every run, in the order in which they ran.
     pub runs: Vec<Run>,
-    /// Ratios over the runs.
+    /// Performance ratios between backends and settings, computed from `runs`.
     pub summary: Vec<Summary>,
 }
 
@@ -174,7 +175,7 @@ impl Setting {
     }
 }
 
-/// Converts an MTU to [`Setting::mtu`].
+/// Returns the value for [`Setting::mtu`]: `None` for the default MTU, and `Some` for jumbo frames.
 pub fn jumbo(mtu: u32) -> Option<u32> {
     (mtu != MTU_DEFAULT).then_some(mtu)
 }
@@ -236,7 +237,7 @@ pub struct Run {
     pub hook: String,
     #[serde(flatten)]
     pub setting: Setting,
-    /// Index of the repeat, from 0. The runs of one repeat were interleaved.
+    /// Index of the repetition, from 0. The runs of one repetition were interleaved.
     pub repeat: usize,
     /// Duration of the measurement window.
     pub seconds: f64,
@@ -268,7 +269,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Returns the clients' measurements against the backend of `node`, without CPU costs.
+    /// Builds a run from the load generator's measurements and the backend that `node` reports. The CPU costs are left at zero.
     pub(super) fn of(outcome: &Outcome, node: &Node, offloads: OffloadChoice) -> Self {
         let ebpf = node.backend == BackendChoice::Ebpf.as_str();
         Self {

@@ -1,4 +1,4 @@
-//! Runs a scenario: shows its progress, handles Ctrl-C, writes its report and derives the exit code.
+//! Runs a benchmark scenario: shows its progress, handles Ctrl-C, writes its report and derives the exit code.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ pub(super) struct Results {
     pub json: String,
     /// The directory for charts, and their data.
     pub plot: Option<(PathBuf, Report)>,
-    /// Any error fails the command.
+    /// Error messages. The command fails unless this is empty.
     pub errors: Vec<String>,
     /// The last line of the output if there are no errors.
     pub success: Option<String>,

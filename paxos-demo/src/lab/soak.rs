@@ -1,7 +1,8 @@
 //! The `soak` command: a long load test that checks for resource growth, uncounted packets and incomplete cleanup.
 //!
 //! - [`sample`] reads each process's resource usage once per second, and [`leaks`] checks it for growth.
-//! - [`cut`] takes a consistent snapshot of all counters before and after the load, and [`accounting`] balances them.
+//! - [`cut`] takes a consistent snapshot of all counters before and after the load, and [`accounting`] checks
+//!   that they account for every packet sent.
 //! - [`leftovers`] checks the machine after the cluster has stopped.
 
 pub mod accounting;
@@ -225,7 +226,7 @@ fn or_finding<T>(
     }
 }
 
-/// Starts a group with GSO disabled, because the programs would count a batch of datagrams as one packet.
+/// Starts a group with GSO disabled, because the eBPF programs would count a batch of datagrams as one packet.
 pub fn start(spec: Spec, stop: &Stop) -> Result<Cluster, BenchError> {
     let cluster = Cluster::start(spec, stop)?;
     if let Some(fabric) = cluster.fabric() {

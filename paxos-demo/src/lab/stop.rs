@@ -27,7 +27,8 @@ impl Stop {
                     signal_hook::low_level::exit(1);
                 }
             };
-            // Register a single action: a signal that arrived between two registrations would be lost.
+            // One handler both sets the flag and exits on a second signal. With two handlers, a signal that
+            // arrived between their registrations would be lost.
             // SAFETY: swapping an atomic and `_exit` are async-signal-safe, and nothing in it can panic.
             unsafe { signal_hook::low_level::register(signal, request) }?;
         }
@@ -49,7 +50,7 @@ impl Stop {
         Arc::clone(&self.flag)
     }
 
-    /// Sleeps for `duration`, or until a stop is requested. Returns whether one was.
+    /// Sleeps for `duration`, or until a stop is requested. Returns true if a stop was requested.
     pub fn sleep(&self, duration: Duration) -> bool {
         let deadline = Instant::now() + duration;
         loop {

@@ -1,5 +1,5 @@
-//! Further options of `bench`, `cluster` and `rejoin`, such as emulated links. New fields in their argument
-//! types would break the public API.
+//! Further options of `bench`, `cluster` and `rejoin`, such as emulated links. They are defined separately
+//! because new fields in the commands' argument types would break the public API.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -93,7 +93,7 @@ pub(crate) struct RejoinOptions {
 
 /// Adds the options to a subcommand that takes them.
 pub(crate) fn augment(command: clap::Command) -> clap::Command {
-    // Deriving `Args` replaces the description with the type's documentation.
+    // Save the command's description, because the derived `augment_args` overwrites it with the type's documentation.
     let about = command.get_about().cloned().unwrap_or_default();
     match command.get_name() {
         "bench" => Testbed::augment_args(command).about(about),

@@ -1,6 +1,6 @@
 //! The command table, used by connections, transactions, databases and scripts.
 //!
-//! To add a command, add a line here. A test checks that the manual and `tests/redis` mention it.
+//! To add a command, add a line to the table. A test checks that the manual and `tests/redis` mention every command.
 
 use super::composed;
 use super::databases::{KeyPositions, PrefixedArgs, in_database, parse_database};
@@ -29,7 +29,7 @@ pub enum Handler {
     Store(for<'a> fn(Args<'a>) -> Result<(C<'a>, Shape), Refusal>),
     /// Built from other commands and [executed optimistically](super::optimistic).
     Composed(fn(&mut Sandbox, Args<'_>) -> Result<Reply, Refusal>),
-    /// Answered by the connection.
+    /// Answered by the connection itself, without replication.
     Local(fn(&mut Client, Args<'_>) -> Result<Reply, Refusal>),
     /// Handled by [`super::keys`].
     KeyScan,
@@ -272,15 +272,15 @@ mod tests {
     #[test]
     fn every_command_handles_each_accepted_arity() {
         for name in NAMES {
-            let mut forms = 0;
+            let mut accepted_arities = 0;
             for count in 0..7 {
                 let args = &[&b"1"[..]; 6][..count];
                 let Ok(entry) = find(name, args) else { continue };
-                forms += 1;
+                accepted_arities += 1;
                 let result = entry.execute(&mut Sandbox::default(), args);
                 assert_ne!(result, Err(Refusal::Unknown), "{name} with {count}");
             }
-            assert!(forms > 0, "{name}");
+            assert!(accepted_arities > 0, "{name}");
         }
     }
 

@@ -89,7 +89,7 @@ fn read(certificate: &Path, key: &Path) -> Result<Loaded, String> {
     let chain = CertificateDer::pem_file_iter(certificate).map_err(|error| error.to_string())?;
     let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
     let key = PrivateKeyDer::from_pem_file(key).map_err(|error| error.to_string())?;
-    // The recommended provider takes minutes to build.
+    // Use ring, because the crypto provider that rustls recommends takes minutes to compile.
     #[expect(deprecated, reason = "ring lacks post-quantum algorithms")]
     let provider = tokio_rustls::rustls::crypto::ring::default_provider();
     let config = ServerConfig::builder_with_provider(Arc::new(provider))

@@ -6,28 +6,28 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 /// The shutdown state, shared by a server and its connections.
 #[derive(Debug, Default)]
-pub(super) struct Closing {
+pub(super) struct ShutdownState {
     started: AtomicBool,
-    busy: AtomicUsize,
+    busy_connections: AtomicUsize,
 }
 
 /// A guard that a connection holds while it has unanswered requests.
-pub(super) struct BusyGuard(Arc<Closing>);
+pub(super) struct BusyGuard(Arc<ShutdownState>);
 
-impl Closing {
+impl ShutdownState {
     /// Stops connections from starting requests.
     pub fn start(&self) {
         self.started.store(true, SeqCst);
     }
 
-    /// Returns whether no request is in progress. This is final once shutdown has started.
+    /// Returns whether no request is in progress. If this is true after shutdown has started, no further request will execute.
     pub fn is_done(&self) -> bool {
-        self.busy.load(SeqCst) == 0
+        self.busy_connections.load(SeqCst) == 0
     }
 
     /// Returns the guard that a connection must hold before it parses requests.
-    pub fn busy(self: &Arc<Self>) -> BusyGuard {
-        self.busy.fetch_add(1, SeqCst);
+    pub fn mark_busy(self: &Arc<Self>) -> BusyGuard {
+        self.busy_connections.fetch_add(1, SeqCst);
         BusyGuard(Arc::clone(self))
     }
 }
@@ -40,6 +40,6 @@ impl BusyGuard {
 
 impl Drop for BusyGuard {
     fn drop(&mut self) {
-        self.0.busy.fetch_sub(1, SeqCst);
+        self.0.busy_connections.fetch_sub(1, SeqCst);
     }
 }

@@ -1,7 +1,8 @@
 //! A client connection, which reads requests, executes them in order and writes the replies, in bounded memory.
 //!
-//! It does not read while requests execute, unless writing the replies blocks (`read_ahead`). Each connection
-//! has a small input buffer. Longer requests draw on a budget that all connections share.
+//! The connection does not read from its socket while requests execute, unless writing the replies blocks
+//! (see the read-ahead module). Each connection has a small input buffer. Longer requests reserve memory from
+//! a budget that all connections share.
 
 mod busy_poll;
 mod read_ahead;
@@ -9,7 +10,7 @@ mod requests;
 mod watch;
 
 use super::catalog::Entry;
-use super::closing::Closing;
+use super::closing::ShutdownState;
 use super::local::{Client, NO_AUTH};
 use super::optimistic::Scheduler;
 use super::pipeline::Pipeline;
@@ -32,25 +33,26 @@ use watch::{WatchState, may_be_watch};
 #[doc(hidden)]
 pub use crate::compat::renamed::redis_connection::*;
 
-/// The input that a connection may buffer without drawing on the budget.
+/// The bytes of input that a connection may buffer without reserving memory from the shared budget.
 const INPUT_BYTES: usize = 16 * 1024;
 /// The time allowed between a request's first and last byte.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time allowed for a client to read its pending replies.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time allowed without write progress while the replies hold part of the shared budget.
+/// How long a write may stall while the pending replies hold part of the shared memory budget.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The value of `TCP_NOTSENT_LOWAT`. It is small so that a slow client's progress is visible.
 pub const UNSENT_BYTES: u32 = 64 * 1024;
-/// How long a closing connection discards input, and how much of it.
+/// The time and size limits for draining the client's input before the connection is closed.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 16 << 20;
-/// The limit on unwritten replies, which accumulate for the requests that were running when a pipeline was refused.
+/// The size limit of unwritten replies. Once the read-ahead budget is exhausted, writing pauses, but requests
+/// that were already executing still add their replies.
 const STUCK_OUTPUT_BYTES_MAX: usize = 4 << 20;
-/// No command has a longer name.
+/// An upper bound on the length of a command name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Returns a stream's socket. Only valid for streams that neither encrypt nor buffer.
+/// A function that returns a stream's socket, for direct reads. It is only valid for streams that neither encrypt nor buffer.
 pub(super) type Socket<S> = fn(&S) -> BorrowedFd<'_>;
 
 /// A client connection over any byte stream.
@@ -61,12 +63,12 @@ pub struct Connection<S = TcpStream> {
     pipeline: Pipeline,
     scheduler: Arc<Scheduler>,
     budget: Arc<Semaphore>,
-    closing: Arc<Closing>,
+    closing: Arc<ShutdownState>,
     input: BytesMut,
     /// The parser's position in `input`.
     progress: Progress,
     input_limit: usize,
-    /// The budget held for input beyond [`INPUT_BYTES`].
+    /// The share of the memory budget that is reserved for input beyond [`INPUT_BYTES`].
     permits: Option<OwnedSemaphorePermit>,
     read_ahead: ReadAhead,
     output: Vec<u8>,
@@ -74,12 +76,12 @@ pub struct Connection<S = TcpStream> {
     deadline: Option<Instant>,
     /// The part of an oversized request that remains to be skipped.
     excess: Option<Excess>,
-    /// Set by MULTI.
+    /// The open transaction, between MULTI and EXEC.
     transaction: Option<Transaction>,
     watched: WatchState,
-    /// Set by READONLY, which allows stale reads from the local replica.
+    /// Whether the client has sent READONLY, which allows stale reads from the local replica.
     local_reads: bool,
-    /// Cached because the next command is often the same.
+    /// The table entry of the previous store command, cached because the next command is often the same.
     last_command: Option<&'static Entry>,
 }
 
@@ -155,20 +157,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Self { read_ahead: ReadAhead::new(budget), ..self }
     }
 
-    /// Shares rounds of optimistic execution with the server's other connections.
+    /// Sets the scheduler for optimistic execution, which the server's connections share.
     pub(super) fn with_scheduler(self, scheduler: Arc<Scheduler>) -> Self {
         Self { scheduler, ..self }
     }
 
     /// Ends the connection when the server shuts down.
-    pub(super) fn with_closing(self, closing: Arc<Closing>) -> Self {
+    pub(super) fn with_closing(self, closing: Arc<ShutdownState>) -> Self {
         Self { closing, ..self }
     }
 
     /// Serves the client until either side closes the connection.
     pub async fn serve(&mut self) -> io::Result<()> {
         loop {
-            let busy = self.closing.busy();
+            let busy = self.closing.mark_busy();
             if !(busy.may_start_requests()
                 && matches!(self.process_requests().await?, Processed::All)
                 && busy.may_start_requests())
@@ -303,9 +305,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     async fn write(&mut self) -> io::Result<()> {
         let timeout = if self.pipeline.holds_budget() { PROGRESS_TIMEOUT } else { WRITE_TIMEOUT };
-        let mut end = None;
-        let mut until = |timeout| {
-            (Instant::now() + timeout).min(*end.get_or_insert_with(|| Instant::now() + WRITE_TIMEOUT))
+        let mut overall_deadline = None;
+        let mut deadline_after = |timeout| {
+            (Instant::now() + timeout)
+                .min(*overall_deadline.get_or_insert_with(|| Instant::now() + WRITE_TIMEOUT))
         };
         let (mut written, mut is_flushed) = (0, false);
         while !is_flushed && !self.read_ahead.is_exhausted() {
@@ -317,7 +320,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.client.is_authenticated(),
             );
             written +=
-                with_deadline(|| until(if is_flushed { WRITE_TIMEOUT } else { timeout }), write).await?;
+                with_deadline(|| deadline_after(if is_flushed { WRITE_TIMEOUT } else { timeout }), write)
+                    .await?;
         }
         self.output.drain(..written);
         if self.output.len() > STUCK_OUTPUT_BYTES_MAX {
@@ -343,7 +347,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if !self.client.is_authenticated() {
             return false;
         }
-        // The parser has already rejected requests that exceed this.
+        // The limit never needs to grow further, because the parser rejects longer requests.
         let input_limit = (2 * self.input_limit).min(wire::REQUEST_BYTES_MAX + INPUT_BYTES);
         let Ok(more) = Arc::clone(&self.budget)
             .try_acquire_many_owned(((input_limit - self.input_limit) / PERMIT_BYTES) as u32)

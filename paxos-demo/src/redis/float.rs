@@ -6,7 +6,7 @@ use bigdecimal::{BigDecimal, RoundingMode};
 const FRACTION_DIGITS: i64 = 17;
 /// The largest decimal exponent of a `long double`.
 const EXPONENT_MAX: i64 = 4932;
-/// The longest accepted input, which fits any result.
+/// The maximum length of an input. It is large enough for a previous sum to be accepted as input.
 const NUMBER_BYTES_MAX: usize = EXPONENT_MAX as usize + 32;
 
 /// Adds two decimal strings. Returns `None` if either is invalid.
@@ -22,7 +22,7 @@ fn parse_decimal(text: &[u8]) -> Option<BigDecimal> {
         return None;
     }
     let number: BigDecimal = std::str::from_utf8(text).ok()?.parse().ok()?;
-    // Check the exponent before the number is expanded.
+    // Check the exponent now, because the addition would expand a huge one into that many digits.
     let (_, scale) = number.as_bigint_and_exponent();
     (-EXPONENT_MAX..=EXPONENT_MAX).contains(&scale).then_some(number)
 }

@@ -1,4 +1,4 @@
-//! The INFO command, which reports this replica's figures under Redis's field names.
+//! The INFO command, which reports this replica's statistics under Redis's field names.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -25,7 +25,7 @@ pub struct Shared {
     pub commands: AtomicU64,
     /// Counts of error replies, by error code.
     pub errors: Mutex<BTreeMap<String, u64>>,
-    /// The time of the last status query, and whether the replica was serving.
+    /// The cached replica status: when it was last queried, and whether the replica was serving requests.
     pub said: Mutex<Option<(Instant, bool)>>,
     /// When the server was started.
     pub started: Instant,
@@ -48,8 +48,8 @@ impl Shared {
         self.said.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether the replica was last known to lead or to reach its leader. Either accepts writes,
-    /// because followers forward them.
+    /// Returns whether, at the last status query, the replica was the leader or in contact with the leader.
+    /// It accepts writes in both cases, because followers forward them.
     pub(super) fn is_serving(&self) -> bool {
         self.last_status().is_none_or(|(_, is_serving)| is_serving)
     }

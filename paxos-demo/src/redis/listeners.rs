@@ -23,12 +23,13 @@ pub const INPUT_BYTES_MAX: usize = 32 << 20;
 /// The resource limits of a server.
 #[derive(Copy, Clone, Debug)]
 pub struct Limits {
-    /// Concurrent connections, if the descriptor limit allows. Each uses two descriptors and up to about 50
-    /// KiB, excluding long requests.
+    /// The maximum number of concurrent connections, which the file descriptor limit may reduce. Each
+    /// connection uses two descriptors and up to about 50 KiB, excluding long requests.
     pub connections: usize,
     /// Bytes of partly received long requests, across all connections.
     pub input_bytes: usize,
-    /// Bytes of one argument, and so of a value; at most [`ARGUMENT_BYTES_MAX`](super::wire::ARGUMENT_BYTES_MAX).
+    /// The maximum size of one argument, which also limits values. It cannot exceed
+    /// [`ARGUMENT_BYTES_MAX`](super::wire::ARGUMENT_BYTES_MAX).
     pub argument_bytes: usize,
 }
 

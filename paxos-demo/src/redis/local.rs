@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::core::status::Status;
 
-/// Uses the error code of a Redis replica that has lost its master.
+/// The error while no leader is reachable. It has the error code of a Redis replica that has lost its master.
 const NOT_SERVING: &str =
     "MASTERDOWN this replica has no contact with a leader; try another replica, or retry later";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
@@ -41,7 +41,7 @@ const CONFIG_HELP: [&str; 4] = [
     "HELP -- This help.",
     "RESETSTAT -- Sets the counters of INFO to zero.",
 ];
-/// Bounds the error counters, because scripts can invent error codes.
+/// The maximum number of distinct error codes that are counted. A limit is needed because scripts can return arbitrary codes.
 const ERROR_KINDS_MAX: usize = 128;
 /// The longest client name.
 const NAME_BYTES_MAX: usize = 256;

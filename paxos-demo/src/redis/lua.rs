@@ -38,7 +38,7 @@ pub struct Script {
     /// `ARGV`.
     pub arguments: Vec<Vec<u8>>,
     /// Whether the script may write.
-    pub writes: bool,
+    pub may_write: bool,
 }
 
 /// Splits `source` into an optional `#!` line and the Lua code.
@@ -61,7 +61,7 @@ fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
             "a script is limited to {SOURCE_BYTES_MAX} bytes: pass data as arguments"
         )));
     }
-    // The parser does not protect the chunk name from garbage collection.
+    // Keep a reference to the chunk name, because Lua's parser does not protect it from garbage collection.
     let _held = lua.create_string(NAME)?;
     lua.load(split_shebang(source).1).set_name(NAME).set_mode(ChunkMode::Text).into_function()
 }
@@ -86,7 +86,7 @@ fn first_line(error: &mlua::Error) -> String {
 
 /// Runs a script on this thread. A script error becomes an error reply, and an exceeded limit becomes `Err`.
 pub fn run(script: &Script, sandbox: &mut Sandbox, budget: &Budget) -> Result<Reply, Refusal> {
-    (sandbox.database, sandbox.is_read_only) = (script.database, !script.writes);
+    (sandbox.database, sandbox.is_read_only) = (script.database, !script.may_write);
     let reply = interpreter::execute(script, sandbox, budget);
     sandbox.is_read_only = false;
     budget.spend(0)?;

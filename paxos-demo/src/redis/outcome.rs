@@ -18,13 +18,13 @@ pub enum Shape {
     Ok,
     /// The value or nil.
     Bulk,
-    /// The number.
+    /// An integer.
     Integer,
-    /// 1 for done, 0 for absent.
+    /// 1 if the command took effect, and 0 otherwise.
     Flag,
     /// Milliseconds, rounded to seconds.
     Seconds,
-    /// The values.
+    /// An array of values, with nil for missing keys.
     Array,
     /// The reply to TYPE: `string` or `none`.
     Type,
@@ -78,7 +78,8 @@ impl Refusal {
         ["TRYAGAIN ", "UNKNOWN ", "BUSY "].iter().any(|prefix| self.starts_with(prefix))
     }
 
-    /// Turns an unknown outcome into TRYAGAIN. This is valid for ops that only prepare a commit, because they change no key.
+    /// Turns an UNKNOWN error into TRYAGAIN. Use this only for the ops that precede an optimistic commit:
+    /// they change no key, so a retry is safe even if they executed.
     pub(super) fn before_commit(self) -> Self {
         match self.starts_with("UNKNOWN ") {
             true => Self::Plain("TRYAGAIN the group does not respond; nothing was applied"),
@@ -148,7 +149,8 @@ fn failure_text(name: &str, failure: Failure) -> String {
     }
 }
 
-/// Uses Redis 7's wording but omits the arguments, because they may contain a password and errors get logged.
+/// Returns the error for an unknown command. It has Redis 7's wording but omits the arguments, because they
+/// may contain a password and errors get logged.
 fn unknown_command(arguments: &[&[u8]]) -> String {
     let name = arguments.first().copied().unwrap_or_default();
     format!("ERR unknown command '{}', with args beginning with: ", printable(name))

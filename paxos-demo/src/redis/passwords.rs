@@ -1,7 +1,7 @@
 //! Password authentication from a file with one password per line.
 //!
-//! The file is read on every authentication, so changes apply at once. To rotate a password, list both until
-//! all clients have switched.
+//! The file is read on every authentication, so changes apply at once. To rotate a password, list both the
+//! old and the new one until all clients have switched.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -13,14 +13,15 @@ use zeroize::Zeroizing;
 
 /// Longer files are not read.
 const FILE_BYTES_MAX: u64 = 16 * 1024;
-/// The permissions that are refused. The group may read, because that is how Kubernetes and systemd provide secrets.
+/// The permission bits that the file must not have. Group read access is allowed, because Kubernetes and
+/// systemd provide secrets that way.
 const FORBIDDEN_MODE_BITS: u32 = 0o037;
 
 /// A server's password file. By default there is none, and no password is required.
 #[derive(Clone, Debug, Default)]
 pub struct Passwords {
     path: Option<PathBuf>,
-    /// The warning for the file as it was last read, so that AUTH does not repeat it.
+    /// The warning from the previous read of the file, kept so that it is not logged again on every AUTH.
     warning: Arc<Mutex<Option<String>>>,
 }
 
@@ -61,7 +62,7 @@ impl Passwords {
         Ok(passwords)
     }
 
-    /// Reads the file and returns what the operator should know about it, if anything.
+    /// Validates the file, and returns an error or warning for the operator, if there is one.
     pub(crate) fn check_file(path: &Path) -> Option<String> {
         read(path).map_or_else(|error| Some(error.to_string()), |text| comment_warning(path, &text))
     }
@@ -98,7 +99,8 @@ fn passwords(text: &str) -> impl Iterator<Item = &str> {
     text.strip_prefix('\u{feff}').unwrap_or(text).lines().filter(|line| !line.is_empty())
 }
 
-/// Names the lines that look like comments. They stay valid, because a real password can start like one.
+/// Returns a warning if any lines look like comments. Such lines are still accepted as passwords, because a
+/// real password can start with a comment character.
 fn comment_warning(path: &Path, text: &str) -> Option<String> {
     let lines = (1_usize..).zip(text.trim_start_matches('\u{feff}').lines());
     let comments = lines.filter(|(_, line)| line.starts_with(['#', ';']) || line.starts_with("//"));

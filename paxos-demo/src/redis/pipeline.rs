@@ -10,7 +10,7 @@
 //! `-UNKNOWN` means that the request may have been applied.
 
 use super::outcome::{Refusal, Shape, TOO_NEW};
-use super::presence::Presence;
+use super::presence::DisconnectDetector;
 use super::remote::Remote;
 use super::reply::{Protocol, Reply, write_bulk, write_reply};
 use crate::store::command_buffer::{CommandBuffer, LENGTH_BYTES};
@@ -32,7 +32,7 @@ use tokio::time::timeout;
 
 // The commands that fit a datagram also fit one compound command.
 const _: () = assert!(abi::PAYLOAD_BYTES_MAX / (COMMAND_HEADER_BYTES + LENGTH_BYTES) <= COMMANDS_MAX);
-/// The maximum datagrams per write batch. They are sent at once and take one round.
+/// The maximum number of datagrams per write batch. They are sent together, so the batch takes a single round trip.
 const WRITE_DATAGRAMS: usize = 8;
 /// The bytes of replies that are buffered before writing.
 const OUTPUT_BYTES: usize = 16 * 1024;
@@ -52,9 +52,9 @@ enum Kind {
 /// A request's place in the reply order.
 #[derive(Debug)]
 enum Slot {
-    /// Its encoded reply is this range of `replies`.
+    /// The request was answered locally. Its encoded reply is this range of `replies`.
     Answered(Range<usize>),
-    /// It waits to be sent to the group.
+    /// The request is waiting to be sent to the group.
     Pending(PendingCommand),
 }
 
@@ -180,8 +180,8 @@ impl Pipeline {
         self.remote.request(bytes).await.map_err(|error| Refusal::formatted(error_text(&error)))
     }
 
-    /// Returns whether the group supports [`ScriptCommand`]. This probes with a read, because a rejected
-    /// write's outcome can stay unknown until its timeout.
+    /// Returns whether the group supports [`ScriptCommand`]. The probe is a read, because the client might
+    /// not learn that a write was rejected before the request times out.
     pub(super) async fn has_version_3(&mut self) -> Result<bool, Refusal> {
         match self.request_encoded(&ScriptCommand::Source { sha: [0; 40] }.encoded()?).await {
             Err(refusal) if refusal.starts_with(TOO_NEW) => Ok(false),
@@ -189,12 +189,12 @@ impl Pipeline {
         }
     }
 
-    pub(super) fn client(&self) -> &Presence {
+    pub(super) fn client(&self) -> &DisconnectDetector {
         &self.remote.client
     }
 
     /// Sets the other clients on whose behalf the next requests are sent.
-    pub(super) fn share_with(&mut self, others: Vec<Presence>) {
+    pub(super) fn share_with(&mut self, others: Vec<DisconnectDetector>) {
         self.remote.other_clients = others;
     }
 
@@ -240,7 +240,7 @@ impl Pipeline {
         sizes.iter().map(|value| size(value.unwrap_or_default())).collect()
     }
 
-    /// Returns whether a reply holds part of the shared budget, which [`Self::release_budget`] releases.
+    /// Returns whether a reply holds part of the shared memory budget, which [`Self::release_budget`] releases.
     pub fn holds_budget(&self) -> bool {
         self.remote.holds_budget()
     }
@@ -305,7 +305,7 @@ impl Pipeline {
             Err(RequestError::Full | RequestError::Refused) if count > 1 => return self.batch_limit = 1,
             Err(error) => return (0..count).for_each(|_| self.write_next(Err(&error), protocol, output)),
         };
-        // Every shape turns `Invalid` into an error reply.
+        // Treat an unparsable result as `Invalid`, which always becomes an error reply.
         let parse = |result| Outcome::parse(result).unwrap_or(Outcome::Invalid);
         match parse(&result) {
             outcome if count == 1 => self.write_next(Ok(outcome), protocol, output),

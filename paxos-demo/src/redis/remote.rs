@@ -9,7 +9,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
-use super::presence::Presence;
+use super::presence::DisconnectDetector;
 use crate::store::KvStore;
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
 use electrode_replica::RequestKind;
@@ -46,8 +46,8 @@ pub fn budget(bytes: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(bytes / PERMIT_BYTES))
 }
 
-/// A server's memory budget for fragmented results. Long results have a separate budget, because a few of
-/// them exhaust it and short ones should not wait.
+/// A server's memory budget for fragmented results. Short and long results have separate budgets, so that a
+/// few long results cannot block the short ones.
 #[derive(Clone, Debug)]
 pub struct ReplyBudget {
     short: Arc<Semaphore>,
@@ -78,17 +78,18 @@ pub struct Remote {
     /// The member in this process, and the connection to it.
     in_process: Option<(usize, LocalClient)>,
     buffer: Box<[u8; DATAGRAM_BYTES]>,
-    /// Reused for all requests, because postponing a timer is free, whereas a new one wakes the runtime.
+    /// The resend timer. All requests reuse it, because postponing a timer is cheap, whereas creating one wakes the runtime.
     timer: Pin<Box<Sleep>>,
     reply_budget: ReplyBudget,
     /// The budget held by the last result.
     permit: Option<OwnedSemaphorePermit>,
     /// A request is abandoned once this client and all `other_clients` have disconnected.
-    pub(super) client: Presence,
-    pub(super) other_clients: Vec<Presence>,
+    pub(super) client: DisconnectDetector,
+    pub(super) other_clients: Vec<DisconnectDetector>,
 }
 
-// The released API is unwind safe. The timer and the local transport would remove these auto traits.
+// Earlier releases implemented these auto traits. The timer and the local transport lack them, so implement
+// them explicitly for compatibility.
 impl std::panic::UnwindSafe for Remote {}
 impl std::panic::RefUnwindSafe for Remote {}
 
@@ -107,7 +108,7 @@ impl Remote {
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             reply_budget,
             permit: None,
-            client: Presence::default(),
+            client: DisconnectDetector::default(),
             other_clients: Vec::new(),
         })
     }
@@ -293,7 +294,8 @@ impl Remote {
             step = match incoming {
                 Some(packet) => match session.on_packet(group, &packet, now) {
                     Step::Done => {
-                        // Record a disconnect now, because the requests behind this one have stalled too.
+                        // Check for a disconnect now, because the pipelined requests behind this one have
+                        // waited just as long. The result is remembered for them.
                         client.is_disconnected(now.saturating_duration_since(session.started()));
                         return Ok(session.take_result(&packet));
                     }

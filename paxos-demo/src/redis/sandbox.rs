@@ -1,7 +1,12 @@
 //! Executes commands on local copies of keys, and records the effects that the group must apply.
 //!
-//! A key that was not copied reads as absent and is added to the [`Needs`]. The result of such a run is
-//! discarded, but continuing it discovers many missing keys at once.
+//! A key that was not copied reads as absent and is recorded in [`Needs`]. The result of such a run is
+//! discarded and the request is retried, but the run continues so that it discovers many missing keys at
+//! once.
+//!
+//! Several requests can be batched into one *round*, and then share a sandbox. Unless they are plain reads,
+//! the round begins with a replicated op that watches the keys, advances the cluster time and provides a
+//! random seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,27 +21,28 @@ use crate::store::{Command, DATABASES, Expiry, KvStore, Outcome, Pair, SetOption
 const BYTES_MAX: u64 = 64 << 20;
 /// The overhead of tracking a key, in addition to its name.
 const TRACKING_BYTES: u64 = 64;
-/// The minimum COUNT of a SCAN. Scripts pass a step's keys to `unpack`, which takes 8,000 at most.
+/// The minimum COUNT of a SCAN. It is not much higher because scripts pass each page of keys to Lua's
+/// `unpack`, which accepts at most 8,000 values.
 const SCAN_COUNT_MIN: u32 = 1000;
 
 /// A database and a pattern whose matching keys are listed.
 pub type Listing = (u8, Vec<u8>);
 
-/// What a request needs from the group before it can run.
+/// The data that must be fetched from the group before a request can run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
     /// The keys to copy, with their database prefix.
     pub keys: BTreeSet<Vec<u8>>,
     pub listings: BTreeSet<Listing>,
-    /// Whether the request needs an op, because it writes, lists keys, or uses the time or random numbers.
-    pub op: bool,
+    /// Whether the round must begin with an op, because the request writes, lists keys, or uses the time or random numbers.
+    pub requires_op: bool,
 }
 
 impl Needs {
     pub fn extend(&mut self, more: &Self) {
         self.keys.extend(more.keys.iter().cloned());
         self.listings.extend(more.listings.iter().cloned());
-        self.op |= more.op;
+        self.requires_op |= more.requires_op;
     }
 }
 
@@ -45,7 +51,8 @@ impl Needs {
 enum Change {
     Deadline,
     Value,
-    /// One request set it and a later one deleted it. A WATCH has to see that even if the key is absent before and after.
+    /// One request set the key and a later one deleted it. A WATCH must detect this, even if the key is
+    /// absent before and after the round.
     Transient,
 }
 
@@ -70,7 +77,7 @@ pub struct Sandbox {
     known: BTreeSet<Vec<u8>>,
     /// The keys of each listing, without database prefix and in SCAN order.
     listings: BTreeMap<Listing, Vec<Vec<u8>>>,
-    /// Seeded by the op, if there is one.
+    /// The random number generator. It starts as `None` if the round did not begin with an op.
     random: Option<fastrand::Rng>,
     changed: BTreeMap<Vec<u8>, Change>,
     flushed: [bool; DATABASES],
@@ -80,12 +87,12 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// `store` holds the keys in `known`.
+    /// Creates a sandbox. `known` lists the keys that were fetched, and `store` holds those that exist.
     pub fn new(store: KvStore, known: BTreeSet<Vec<u8>>, listings: BTreeMap<Listing, Vec<Vec<u8>>>) -> Self {
         Self { store, known, listings, ..Self::default() }
     }
 
-    /// Starts a request. It has a `seed` if an op watches the keys.
+    /// Starts a request. `seed` is set if the round began with an op. `is_shared` enables the undo log.
     pub fn begin_request(&mut self, seed: Option<u64>, is_shared: bool) {
         self.random = seed.map(fastrand::Rng::with_seed);
         self.undo = is_shared.then(|| Undo { tracked_bytes: self.tracked_bytes, ..Undo::default() });
@@ -121,7 +128,7 @@ impl Sandbox {
         self.store.clock_ms()
     }
 
-    /// Returns the cluster time, which is current only if the request has an op.
+    /// Returns the cluster time. This requires the round to begin with an op, because only ops advance that time.
     pub fn time(&mut self) -> Duration {
         self.need_op();
         Duration::from_millis(self.store.clock_ms())
@@ -140,7 +147,7 @@ impl Sandbox {
                 };
                 return Ok(Reply::Array(vec![Reply::Bulk(next.to_string().into()), Reply::Array(keys)]));
             }
-            // Without an op the clock of the copies can be arbitrarily old.
+            // The remaining TTL depends on the cluster time, which can be arbitrarily stale unless an op has just advanced it.
             Command::Ttl { key } if self.store.get(key).is_some_and(|pair| pair.deadline_ms.is_some()) => {
                 self.need_op()
             }
@@ -205,7 +212,7 @@ impl Sandbox {
         self.apply(Command::Del { key }, Shape::Flag, "del").map(drop)
     }
 
-    /// Returns the random number generator, which the op seeds.
+    /// Returns the random number generator. This requires the round to begin with an op, which provides the seed.
     pub fn random(&mut self) -> &mut fastrand::Rng {
         self.need_op();
         self.random.get_or_insert_with(|| fastrand::Rng::with_seed(0))
@@ -229,7 +236,8 @@ impl Sandbox {
         Some(std::mem::take(&mut self.needs)).filter(|needs| *needs != Needs::default())
     }
 
-    /// Returns the commands that apply the sandbox's changes to the group. They do not depend on when they execute.
+    /// Returns the commands that apply the sandbox's changes to the group. They use absolute expiry times, so
+    /// it does not matter when they execute.
     pub fn effects(&self) -> Result<Vec<Vec<u8>>, Refusal> {
         let flushed = (0..).zip(self.flushed).filter(|(_, is_flushed)| *is_flushed);
         let flushes = flushed.map(|(database, _)| Command::Flush { database: Some(database) });
@@ -261,7 +269,7 @@ impl Sandbox {
     }
 
     fn need_op(&mut self) {
-        self.needs.op |= self.random.is_none();
+        self.needs.requires_op |= self.random.is_none();
     }
 
     fn check_writable(&mut self) -> Result<(), Refusal> {
@@ -370,17 +378,17 @@ mod tests {
         msetnx [abc] 1 [abc] 2|getex [abc] (PERSIST|PX 10)|dbsize|flushdb";
 
     proptest! {
-        /// This must hold even if a deadline passes before the effects are applied.
+        /// The results must match even if a key expires before the effects are applied.
         #[test]
         fn execution_on_copied_keys_matches_execution_on_the_store(lines in proptest::collection::vec(LINES, 1..8), late_ms in 0..100_u64) {
-            let play = |sandbox: &mut Sandbox| lines.iter().map(|line| run(sandbox, line)).collect::<Vec<_>>();
+            let run_lines = |sandbox: &mut Sandbox| lines.iter().map(|line| run(sandbox, line)).collect::<Vec<_>>();
             let all = BTreeSet::from([b"a", b"b", b"c"].map(|key| key.to_vec()));
             let mut complete = sandbox(&all);
-            let expected = play(&mut complete);
+            let expected = run_lines(&mut complete);
             let mut keys = BTreeSet::new();
             let (replies, effects) = loop {
                 let mut partial = sandbox(&keys);
-                let replies = play(&mut partial);
+                let replies = run_lines(&mut partial);
                 match partial.take_needs() {
                     Some(needs) => keys.extend(needs.keys),
                     None => break (replies, partial.effects().unwrap()),
@@ -399,17 +407,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_undone_request_leaves_no_trace(requests in proptest::collection::vec((proptest::collection::vec(LINES, 1..4), any::<bool>()), 1..6)) {
+        fn undone_request_has_no_effect(requests in proptest::collection::vec((proptest::collection::vec(LINES, 1..4), any::<bool>()), 1..6)) {
             let all = BTreeSet::from([b"a", b"b", b"c"].map(|key| key.to_vec()));
             let (mut shared, mut serial, mut group) = (sandbox(&all), sandbox(&all), initial_store());
             for (lines, is_kept) in requests {
-                let play = |sandbox: &mut Sandbox| lines.iter().map(|line| run(sandbox, line)).collect::<Vec<_>>();
+                let run_lines = |sandbox: &mut Sandbox| lines.iter().map(|line| run(sandbox, line)).collect::<Vec<_>>();
                 let before = shared.effects();
                 shared.begin_request(Some(1), true);
-                let replies = play(&mut shared);
+                let replies = run_lines(&mut shared);
                 if is_kept && shared.check_size().is_ok() {
                     shared.keep_request();
-                    prop_assert_eq!(replies, play(&mut serial));
+                    prop_assert_eq!(replies, run_lines(&mut serial));
                 } else {
                     shared.undo_request();
                     prop_assert_eq!(shared.effects(), before);
@@ -421,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_one_request_creates_and_the_next_deletes_is_written() {
+    fn key_created_and_deleted_in_one_round_is_still_written() {
         let mut sandbox = sandbox(&BTreeSet::new());
         for line in ["set c 1", "del c"] {
             sandbox.begin_request(Some(1), true);
@@ -433,13 +441,13 @@ mod tests {
     }
 
     #[test]
-    fn a_remaining_ttl_needs_the_time_of_a_new_op() {
+    fn ttl_of_expiring_key_requires_op() {
         let mut sandbox =
             Sandbox::new(initial_store(), [b"a".to_vec(), b"b".to_vec()].into(), BTreeMap::new());
         run(&mut sandbox, "pttl a").unwrap();
         assert_eq!(sandbox.take_needs(), None);
         run(&mut sandbox, "pttl b").unwrap();
-        assert_eq!(sandbox.take_needs(), Some(Needs { op: true, ..Needs::default() }));
+        assert_eq!(sandbox.take_needs(), Some(Needs { requires_op: true, ..Needs::default() }));
     }
 
     #[test]

@@ -14,14 +14,14 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 #[derive(Clone, Debug, Default)]
 pub struct Scripts(Arc<Mutex<Cache>>);
 
-/// Why a script is cached.
+/// Where a cached script came from.
 #[derive(Copy, Clone, Debug)]
 pub(super) enum Origin {
     /// A client sent it to this replica.
     Local,
-    /// The group stored it at this time.
+    /// The replicated store was last known to hold the script at this time.
     Group(Instant),
-    /// The group no longer stores it.
+    /// The script has since been removed from the replicated store.
     Flushed,
 }
 

@@ -1,6 +1,7 @@
 //! The EVAL and SCRIPT commands. This module resolves a request's script, which then executes optimistically.
 //!
-//! From protocol version 3 the group stores the scripts of SCRIPT LOAD, and each replica caches them. Those of EVAL stay local.
+//! From protocol version 3, SCRIPT LOAD replicates a script, and each replica caches it on use. A script that
+//! is sent with EVAL is only cached locally.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +17,8 @@ use super::wire::Reply;
 use crate::store::Outcome;
 use crate::store::scripting::{ScriptCommand, Sha};
 
-/// How long EVALSHA trusts its copy of a script, which another replica may have flushed.
+/// How long EVALSHA uses a cached script without revalidating it. A client of another replica may have run
+/// SCRIPT FLUSH meanwhile.
 const COPY_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Shebang flags for Redis features that do not exist here.
@@ -49,10 +51,16 @@ pub(super) async fn prepare(
     };
     let writes = may_write(&source)? && !name.ends_with("_ro");
     let owned = |items: Args<'_>| items.iter().map(|item| item.to_vec()).collect();
-    Ok(Step::Script(Script { source, database, keys: owned(keys), arguments: owned(arguments), writes }))
+    Ok(Step::Script(Script {
+        source,
+        database,
+        keys: owned(keys),
+        arguments: owned(arguments),
+        may_write: writes,
+    }))
 }
 
-/// Validates the shebang line, and returns `false` if it has the flag `no-writes`.
+/// Validates the shebang line, and returns `false` if it has the flag `no-may_write`.
 fn may_write(source: &[u8]) -> Result<bool, Refusal> {
     let error =
         |message: &str, word: &[u8]| Refusal::formatted(format!("ERR {message}: {}", printable(word)));
@@ -74,7 +82,8 @@ fn may_write(source: &[u8]) -> Result<bool, Refusal> {
     Ok(writes)
 }
 
-/// Finds a script in the cache or, unless a copy there is younger than `age_max`, in the group.
+/// Looks up a script in the cache. Queries the group if it is not cached, or if the cached copy of a
+/// replicated script is older than `age_max`.
 async fn find(
     pipeline: &mut Pipeline,
     scripts: &Scripts,
@@ -145,8 +154,8 @@ pub(super) async fn execute_subcommand(
     }
 }
 
-/// Sends `command` to the group. Returns `false` if its protocol version is too old or its store is full,
-/// because scripts must still run then.
+/// Sends `command` to the group. Returns `false` if the command is too long, the group's protocol version is
+/// too old or the store is full. These are not errors, because scripts must still work from the local cache.
 async fn replicate(pipeline: &mut Pipeline, command: ScriptCommand<'_>) -> Result<bool, Refusal> {
     let command = command.encoded()?;
     if command.len() > pipeline.command_bytes_max() || !pipeline.has_version_3().await? {

@@ -4,7 +4,8 @@
 //! read-only transaction needs no op. The watched keys are sent along, and the store checks them when it
 //! executes the commands.
 //!
-//! A transaction that does not fit one store command or its result is [executed optimistically](super::optimistic).
+//! A transaction is [executed optimistically](super::optimistic) if it cannot be encoded as one store
+//! command, or if its result would be too large for one.
 
 use super::catalog::{Entry, Handler};
 use super::databases::{PrefixedArgs, in_database};
@@ -13,7 +14,7 @@ use super::outcome::{Args, Refusal};
 use super::pipeline::Pipeline;
 use super::scripts::{self, Scripts};
 use super::wire::Reply;
-use crate::store::admission::scans_too_much;
+use crate::store::admission::exceeds_scan_limit;
 use crate::store::outcome::SHORT_ENTRY_BYTES;
 use crate::store::{
     COMMANDS_MAX, Command, KEPT_RESULT_BYTES_MAX, Outcome, SHORT_COMMANDS_MAX, Strings, Watched,
@@ -95,7 +96,7 @@ impl Transaction {
             return Err(Refusal::Plain(ABORTED));
         }
         if let Some(commands) = self.commands()
-            && !scans_too_much(Strings::new(&commands))
+            && !exceeds_scan_limit(Strings::new(&commands))
             && fits_one_op(pipeline, &commands).await?
         {
             let commands = Strings::new(&commands);
@@ -114,7 +115,8 @@ impl Transaction {
                 step
             {
                 if *name == "script" {
-                    // SCRIPT needs an op of its own, which an aborted transaction must not cause.
+                    // SCRIPT is replicated as a separate op. Defer it until the transaction has committed, so
+                    // that an aborted transaction has no effect.
                     deferred.push((index, std::mem::take(args)));
                     *step = Step::Answered(Reply::Null);
                     continue;
@@ -175,7 +177,7 @@ async fn fits_one_op(pipeline: &mut Pipeline, encoded: &[&[u8]]) -> Result<bool,
     if commands.iter().all(Command::is_read) {
         return Ok(commands.len() <= COMMANDS_MAX);
     }
-    // SCAN has no keys, and shortens its result to fit.
+    // Collect the keys whose values are returned. SCAN needs no check, because it shortens its result to fit.
     let returned: Vec<_> = commands
         .iter()
         .filter(|command| !command.has_short_result())

@@ -2,7 +2,7 @@
 //!
 //! Input is untrusted, so a request must be a flat, bounded array of bulk strings, or an inline command.
 //! Errors use Redis's wording. The parser is incremental ([`Progress`]), so a request that arrives in small
-//! chunks is not rescanned for each.
+//! chunks is not rescanned from the start after every chunk.
 
 pub use super::reply::{Protocol, Reply, write_reply};
 mod inline;
@@ -15,10 +15,12 @@ pub const ARGUMENT_BYTES_MAX: usize = VALUE_BYTES_MAX;
 pub const REQUEST_BYTES_MAX: usize = ARGUMENT_BYTES_MAX + 64 * 1024;
 /// The longest inline command or length line.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
-/// The most arguments per request. This bounds their list to 1 MiB, which could otherwise be three times the request's size.
+/// The maximum number of arguments per request. It limits the vector of argument slices to 1 MiB. That vector
+/// could otherwise be three times as large as the request.
 pub const ARGUMENTS_MAX: usize = 65_536;
 
-/// The limits for skipping an oversized request. They equal Redis's limits for accepting one.
+/// The largest argument and argument count that are skipped instead of treated as a protocol error. They
+/// equal the largest that Redis accepts.
 const SKIPPED_BYTES_MAX: usize = 512 << 20;
 const SKIPPED_ARGUMENTS_MAX: usize = 1 << 20;
 
@@ -198,7 +200,7 @@ fn array<'a>(input: &'a [u8], progress: &mut Progress) -> Found<'a> {
         *progress = Progress { at: end, left: progress.left - 1, argument_bytes_max };
     }
     if !is_new {
-        // Parse again to collect the arguments that earlier calls passed.
+        // The request is complete. Parse it again from the start, because earlier calls did not keep their arguments.
         return array(&input[..progress.at], &mut Progress::default());
     }
     Ok(Some((arguments, progress.at)))

@@ -114,7 +114,7 @@ pub struct FastPathArgs {
     pub hook: HookChoice,
 }
 
-/// Options for the replicas of one group. Each command has its own option for their number, because the limits differ.
+/// Options for the replicas of one group. The replica count is not included, because its limits differ between commands.
 #[derive(Clone, Debug, Args)]
 pub struct GroupArgs {
     /// Network backend.

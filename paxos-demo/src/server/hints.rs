@@ -1,4 +1,5 @@
-//! The commands and flags that resolve the library's errors and warnings. The hint for an error is a suffix of its message.
+//! Hints that name the command or flag that resolves an error or warning of the library. A hint is appended
+//! to the error's message.
 
 use electrode_replica::Remedy;
 use electrode_replica::client::membership::MembershipError;
@@ -31,6 +32,8 @@ pub(crate) fn storage(error: &StorageError) -> &'static str {
     }
 }
 
+/// Returns the hint for an error that stopped a replica. `OtherFounding` is a cluster ID mismatch, and
+/// `TurnedAway` means that a peer rejected this replica.
 pub(crate) fn driver(error: &DriverError) -> &'static str {
     match error {
         DriverError::Storage(error) => storage(error),
@@ -61,7 +64,8 @@ pub(crate) fn key_file(error: &KeyFileError) -> &'static str {
     }
 }
 
-/// The leader sends the reason for a refusal as text.
+/// Returns the hint for a failed membership change. It matches on text, because that is how the leader
+/// reports the reason for a refusal.
 pub(crate) fn membership(error: &MembershipError) -> &'static str {
     match error {
         MembershipError::NoLeader => " (check `paxos-demo client status`)",

@@ -23,7 +23,7 @@ pub enum LogFormat {
 /// Installs the process's log subscriber.
 pub(super) fn init(format: LogFormat) {
     let [out, err] = [libc::STDOUT_FILENO, libc::STDERR_FILENO].map(|fd| move || Stream { fd, format });
-    // The program reports the cause of a stop itself, with its own advice.
+    // Filter out the library's "stopped" event, because this program prints the cause itself, with a hint.
     let streams = err
         .with_max_level(Level::WARN)
         .or_else(out)

@@ -39,7 +39,7 @@ pub enum ServeError {
     /// The durability mode needs a data directory.
     #[error("durability {0} needs a directory for its log: specify --data-dir")]
     NoDirectory(Durability),
-    /// No longer returned.
+    /// Never returned. The variant remains for API compatibility.
     #[error("--metrics is not available in this version")]
     Metrics,
     /// The listener for metrics could not be opened.
@@ -102,10 +102,12 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     log::init(args.log);
     let mut startup = Startup::new(&args.config, args.id).map_err(|error| translate(error, args))?.join(join);
     check_access(args, startup.settings())?;
-    // Faulting in a huge page stalls commits for milliseconds. This fails only on kernels without huge pages.
+    // Disable transparent huge pages, because faulting one in stalls commits for milliseconds. The call fails
+    // only on kernels without them.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     // Bind before entering the namespace, because Redis clients connect from outside it.
-    let (resp, resp_tls) = (args.resp.map(reserve).transpose()?, args.resp_tls.map(reserve).transpose()?);
+    let (resp, resp_tls) =
+        (args.resp.map(reserve_port).transpose()?, args.resp_tls.map(reserve_port).transpose()?);
     let metrics = args
         .metrics
         .map(|addr| TcpListener::bind(addr).map_err(|source| ServeError::ListenForMetrics { addr, source }))
@@ -116,7 +118,9 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
             .map_err(|e| ServeError::Netns { path: path.clone(), reason: e.to_string() })?;
     }
     privileges::prepare(args.user.as_deref())?;
-    // Files are opened as the final user, and before the endpoint: attaching can reset the NIC, and a supervisor repeats a failed start.
+    // Open the files after switching users, so that permission errors show now. Open them before the endpoint
+    // too: attaching the eBPF programs can reset the NIC, which would happen each time a supervisor retries a
+    // failed start.
     let passwords = args.resp_passwords.as_deref().map(Passwords::in_file).transpose()?.unwrap_or_default();
     let certificate = args.resp_cert.as_deref().zip(args.resp_key.as_deref());
     let certificate =
@@ -132,14 +136,15 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     log::set_level(config.log_level);
     let (resp, resp_tls) =
         (resp.map(|listen| listen()).transpose()?, resp_tls.map(|listen| listen()).transpose()?);
-    let unix = args.resp_unix.as_deref().filter(|path| !awaits_data_dir(path, args.data_dir.as_deref()));
-    let unix = unix.map(listen_at).transpose()?;
+    let unix =
+        args.resp_unix.as_deref().filter(|path| !needs_data_dir_created(path, args.data_dir.as_deref()));
+    let unix = unix.map(listen_unix).transpose()?;
     let _sweeper = Sweeper::start().map_err(io_error("starting a thread"))?;
     let is_volatile = config.durability == Durability::Memory;
     let node = start_node(args, config, mode).map_err(|error| translate(error, args))?;
     phase.send_replace(Phase::Running(node.probes().clone()));
     let unix = match (unix, &args.resp_unix) {
-        (None, Some(path)) => Some(listen_at(path)?),
+        (None, Some(path)) => Some(listen_unix(path)?),
         (unix, _) => unix,
     };
     let limits = Limits {
@@ -155,7 +160,7 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
 
     let (admin, handle) = (node.admin().clone(), signals.handle());
     let handle_signals = move || {
-        // A replica that started alone may have peers by now.
+        // Read the member count on each call, because a single-member group may have grown since the start.
         let must_wait = || is_volatile && group.members().len() > 1;
         signals::handle(signals, &admin, must_wait, || resp.as_ref().is_none_or(Server::close));
         admin.abort();
@@ -195,7 +200,7 @@ fn check_access(args: &ReplicaArgs, config: &Group) -> Result<Option<String>, Se
 }
 
 /// Binds a Redis port, and returns a closure that starts listening. Until then, clients are refused and can try another replica.
-fn reserve(addr: SocketAddr) -> Result<impl FnOnce() -> Result<TcpListener, ServeError>, ServeError> {
+fn reserve_port(addr: SocketAddr) -> Result<impl FnOnce() -> Result<TcpListener, ServeError>, ServeError> {
     let failed = move |source| ServeError::Listen { addr, source };
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None).map_err(failed)?;
     socket.set_reuse_address(true).and_then(|()| socket.bind(&addr.into())).map_err(failed)?;
@@ -235,7 +240,7 @@ fn start_node(args: &ReplicaArgs, config: Group, mode: StartMode) -> Result<RawN
         .bootstrap(args.bootstrap)
         .replaces_lost(args.replace)
         .without_missing(args.without_missing)
-        // A replica with its own namespace runs on a virtual host, next to the others.
+        // With `--netns`, the replica runs on a virtual host, on the same machine as the other replicas.
         .one_machine(args.netns.is_some())
         .endpoint(endpoint_options(args))
         .drop_privileges(true)
@@ -258,12 +263,12 @@ fn io_error(what: &'static str) -> impl FnOnce(std::io::Error) -> ServeError {
     move |source| ServeError::Io { what, source }
 }
 
-fn listen_at(path: &Path) -> Result<UnixSocket, ServeError> {
+fn listen_unix(path: &Path) -> Result<UnixSocket, ServeError> {
     UnixSocket::at(path).map_err(|source| ServeError::ListenAt { path: path.to_owned(), source })
 }
 
 /// Returns whether the directory of `file` is missing and will be created along with the data directory.
-fn awaits_data_dir(file: &Path, data_dir: Option<&Path>) -> bool {
+fn needs_data_dir_created(file: &Path, data_dir: Option<&Path>) -> bool {
     let (Ok(file), Some(Ok(data_dir))) = (absolute(file), data_dir.map(absolute)) else { return false };
     file.parent().is_some_and(|dir| data_dir.starts_with(dir) && !dir.exists())
 }

@@ -1,6 +1,8 @@
-//! Signal handling of a replica. SIGTERM starts a graceful stop, which [`CANCEL`] cancels while the replica
-//! still waits for the group.
-//! SIGINT or a second SIGTERM stops it at once. SIGHUP reloads its files.
+//! Signal handling of a replica.
+//!
+//! SIGTERM starts a graceful stop, which may first wait until stopping is safe for the group. [`CANCEL`]
+//! aborts the stop during that wait. SIGINT or a second SIGTERM stops the replica at once. SIGHUP reloads its
+//! files.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use electrode_replica::{Admin, NotSafe};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGURG};
 use signal_hook::iterator::Signals;
 
-/// How long a graceful stop waits for the group. Service managers wait longer before they kill.
+/// How long a graceful stop waits until stopping is safe. A service manager's kill timeout must be longer.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Redis clients have to get their last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,8 +21,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// service managers send it with every SIGTERM.
 const CANCEL: i32 = SIGURG;
 
-/// While this exists, SIGTERM and SIGINT end the process with status 0, even during a DNS lookup. The default action would not do,
-/// because the kernel does not apply it to PID 1.
+/// While this guard exists, SIGTERM and SIGINT end the process with status 0, even during a DNS lookup. The
+/// default signal action is not enough, because the kernel does not apply it to PID 1, as in a container.
 pub(super) struct ExitOnSignal(Arc<AtomicBool>);
 
 impl ExitOnSignal {
@@ -44,8 +46,10 @@ pub(super) fn catch() -> io::Result<Signals> {
     Signals::new([SIGTERM, SIGINT, SIGHUP, CANCEL])
 }
 
-/// Handles signals until they are closed or the node must stop at once. A graceful stop waits for the group
-/// if `must_wait`, and then calls `drain` until that returns true.
+/// Handles signals until `signals` is closed or the node must stop at once.
+///
+/// If `must_wait` returns true, a graceful stop first waits until stopping is safe. It then polls `drain`,
+/// which returns true once the Redis clients have received their last responses.
 pub(super) fn handle(
     mut signals: Signals,
     admin: &Admin,
@@ -79,7 +83,7 @@ pub(super) fn handle(
     }
 }
 
-/// Returns a pending signal that affects a graceful stop. A node that has stopped counts as SIGINT.
+/// Returns a pending signal that affects a graceful stop. Returns SIGINT if the node has already stopped.
 fn interruption(signals: &mut Signals, admin: &Admin) -> Option<i32> {
     match signals.pending().next() {
         _ if signals.is_closed() => Some(SIGINT),

@@ -1,7 +1,7 @@
 //! A background thread that returns freed memory to the system.
 //!
-//! By default, mimalloc purges after one second, on whichever thread calls it next. After a log or snapshot
-//! was freed, that can stall the thread for 15 ms.
+//! By default, mimalloc returns freed memory after one second, on whichever thread calls it next. After a log
+//! or snapshot was freed, that could stall a latency-critical thread for 15 ms.
 
 use std::io;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -10,7 +10,7 @@ use std::time::Duration;
 // Links the functions declared below, even into a program with another allocator.
 use mimalloc as _;
 
-/// Shorter than the allocator's own purge delay.
+/// The interval between purges. It is shorter than mimalloc's own purge delay, so that this thread does the work.
 const INTERVAL: Duration = Duration::from_millis(700);
 
 unsafe extern "C" {
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn freed_memory_is_returned_while_allocator_is_idle() {
-        // The smallest and the largest page size.
+        // Support any page size from 4 to 64 KiB: size the `mincore` buffer for the smallest, and align to the largest.
         let (page, alignment) = (1 << 12, 1 << 16);
         let layout = Layout::from_size_align(16 << 20, alignment).unwrap();
         // SAFETY: the layout has a size, and the block is written before it is freed.

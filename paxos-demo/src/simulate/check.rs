@@ -1,4 +1,4 @@
-//! The invariants that depend on the store's commands: C9 and C14 of `paper-notes/rules.md`.
+//! Simulator checks that depend on the store's commands: correct responses (C9) and key expiry (C14). See `paper-notes/rules.md`.
 
 pub(super) mod replay;
 #[cfg(test)]

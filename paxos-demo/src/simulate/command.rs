@@ -21,7 +21,7 @@ type RunSeed = fn(u64, &Setting) -> Outcome;
 
 /// Lines of the trace that are shown with a violation.
 const TRACE_LINES: usize = 60;
-/// Shorter runs need no progress bar.
+/// The progress bar appears only after this delay.
 const PROGRESS_AFTER: Duration = Duration::from_secs(2);
 
 /// Options of `simulate`.
@@ -61,7 +61,7 @@ pub struct SimulateArgs {
 pub enum SimulateError {
     #[error(transparent)]
     Plant(#[from] UnknownPlant),
-    /// The planted bug exists only in the model of the kernel programs.
+    /// The injected bug exists only in the Rust model of the eBPF programs, not in their bytecode.
     #[error("{0} is planted in the model of the kernel programs, so it cannot run with bytecode")]
     Modelled(Plant),
     #[error(transparent)]
@@ -208,7 +208,7 @@ pub(super) struct Summary {
     pub violation: Option<Outcome>,
 }
 
-/// Runs seeds on all CPUs until one breaks a rule.
+/// Runs seeds in parallel until one violates an invariant.
 pub(super) fn run_seeds(
     run_seed: RunSeed,
     first: u64,

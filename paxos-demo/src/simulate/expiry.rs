@@ -5,7 +5,8 @@
 //!                                                        the leader may stall here ---^
 //! ```
 //!
-//! Random faults pause while the clients are idle, because every view change writes the current time into the log.
+//! Random faults pause while the clients are idle. Every view change writes the current time into the log,
+//! which would hide expiry bugs that need the log's last timestamp to be old.
 
 use fastrand::Rng;
 
@@ -13,7 +14,8 @@ use super::check::ttl::{LOCK_KEY, TTL_MS};
 use crate::store::{Command, Expiry, SetCondition, SetOptions};
 use electrode_replica::simulate::fault_profile::{FaultProfile, MS};
 
-/// Holds the permanent keys, the lock and a window of requests, so only expiring keys can fill the store.
+/// The store's size limit. It has room for the permanent keys, the lock and the requests in flight, so only
+/// expiring keys can fill the store.
 pub(super) const STATE_BYTES_MAX: u64 = 6000;
 /// Clients fill the store for this long before each idle period.
 const FILL_NS: u64 = 100 * MS;
@@ -23,7 +25,7 @@ pub(super) fn is_expiry_seed(seed: u64) -> bool {
     seed % 8 == 7
 }
 
-/// The schedule of the workload, with its own generator.
+/// The schedule of the workload, with its own random number generator.
 pub(super) struct ExpiryWorkload {
     pub rng: Rng,
     /// The current or next idle period.
@@ -36,7 +38,8 @@ impl ExpiryWorkload {
     pub(super) fn new(seed: u64, faults: &mut FaultProfile) -> Self {
         faults.fast_clocks = None;
         faults.wrong_clock = faults.wrong_clock.map(|(node, ahead_ms)| (node, ahead_ms.abs()));
-        // A replayed clock report acts like a clock that is behind.
+        // Disable the replay of old packets: to the leader, a replayed report of a member's time looks like a
+        // clock that is behind.
         faults.playback_every_ns = 0;
         faults.value_bytes_max = faults.value_bytes_max.min(40);
         let mut workload = Self { rng: Rng::with_seed(!seed), idle: 0..0, clock_reports_lost_until: 0 };

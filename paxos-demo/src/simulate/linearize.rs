@@ -4,14 +4,18 @@
 //! without a response may have taken effect at any time after its invocation, or never. The history is
 //! linearizable if some sequential order explains every response and respects real-time order.
 //!
-//! The search is that of Wing and Gong, with Lowe's memoisation of visited configurations and these optimisations:
+//! The search is that of Wing and Gong: it builds a sequential order by *placing* one operation after
+//! another, and backtracks. A *configuration* is the set of placed operations together with the resulting
+//! state. The search uses Lowe's memoisation of visited configurations, and these optimisations:
 //!
 //! - Keys are independent, so each is checked alone ([`check_keys`]).
 //! - A read that matches the state is placed immediately, so only writes branch.
-//! - The set of placed operations is stored from the first unplaced one on, and only at branches.
-//! - Operations without a response are optional, so a configuration is pruned if an equal one
-//!   failed with fewer of them. Identical ones are used in invocation order.
-//! - A state that cannot recur ([`Model::once`]) is not left until all its observers are placed.
+//! - Configurations are stored only at branches, and without the prefix of the history that is fully placed.
+//! - Operations without a response are optional. A configuration is pruned if the search has already failed
+//!   from one that differs only in having placed fewer of them. Identical optional operations are placed in
+//!   invocation order.
+//! - If a state cannot recur ([`Model::once`]), all operations that observe it are placed before it is
+//!   overwritten.
 //! - A [`Model`] may suggest a search order ([`Model::hints`]). A good one avoids backtracking.
 //!
 //! The worst case is still exponential in the number of concurrent operations on one key, so the search has a
@@ -46,13 +50,14 @@ pub trait Model {
     /// Returns whether a request with this response leaves any state unchanged. Returning `false` is always correct, but slower.
     fn is_read(request: &Self::Request, response: &Self::Answer) -> bool;
 
-    /// Returns the only state in which the request gets this response, if it is unique.
+    /// Returns the required prior state: the state in which the request gets this response, if there is exactly one.
     fn needs(_request: &Self::Request, _response: &Self::Answer) -> Option<Self::State> {
         None
     }
 
-    /// Returns states that no order enters twice, because only one operation or the initial state produces
-    /// them. Any subset is correct; a larger one is faster.
+    /// Returns the non-recurring states: those that occur at most once in any order, because only one
+    /// operation (or the initial state) produces them. Returning a subset is correct, but slows the search
+    /// down.
     fn once(_history: &[Operation<Self>]) -> HashSet<Self::State> {
         HashSet::new()
     }

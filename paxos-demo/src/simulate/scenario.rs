@@ -22,7 +22,7 @@ impl Scenario {
         scenario::Scenario::parse(text).map(Self)
     }
 
-    /// Returns the planted bug that must make the scenario fail.
+    /// Returns the deliberately injected (planted) bug that this scenario must detect.
     pub fn plant(&self) -> Plant {
         self.0.planted_bug()
     }

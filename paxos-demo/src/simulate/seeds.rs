@@ -15,21 +15,23 @@ pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
     }
 }
 
-/// Runs a seed's settings with one random schedule. Schedule 0 is the seed's own.
+/// Runs one simulation. `seed` selects the fault profile, and `schedule` varies all later random choices.
+/// Schedule 0 is the normal run of that seed.
 pub(super) fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
     let faults = FaultProfile::draw(&mut rng, setting.replicas, setting.durability);
     let rng = Rng::with_seed(rng.get_seed() ^ schedule);
-    run_in(FaultProfile { expiry: is_expiry_seed(seed), ..faults }, rng, seed, setting)
+    run_with_faults(FaultProfile { expiry: is_expiry_seed(seed), ..faults }, rng, seed, setting)
 }
 
 /// Runs a seed with the caller's fault profile.
-pub(super) fn run_in(mut faults: FaultProfile, rng: Rng, seed: u64, setting: &Setting) -> Outcome {
+pub(super) fn run_with_faults(mut faults: FaultProfile, rng: Rng, seed: u64, setting: &Setting) -> Outcome {
     let workload = Box::new(StoreWorkload::new(seed, &mut faults));
     simulate::run_workload(faults, rng, seed, setting, workload)
 }
 
-/// Runs a seed with the model and with the bytecode. Returns the bytecode's outcome, with a violation if the runs differ.
+/// Runs a seed twice: with the Rust model of the eBPF programs, and with their real bytecode. Returns the
+/// bytecode's outcome, with a violation if the runs differ.
 fn compare(seed: u64, setting: &Setting) -> Outcome {
     let run = |programs, trace| run_schedule(seed, 0, &Setting { programs, trace, ..*setting });
     let (model, mut bytecode) = (run(Programs::Whole, setting.trace), run(Programs::Bytecode, setting.trace));
@@ -46,7 +48,8 @@ fn compare(seed: u64, setting: &Setting) -> Outcome {
     bytecode
 }
 
-/// The trace hash covers all events, frames, verdicts, counters and memory. The other fields are its totals.
+/// Returns whether two runs were identical. The trace hash covers all events, frames, verdicts, counters and
+/// memory; the other fields are totals over the run.
 fn is_same(a: &Outcome, b: &Outcome) -> bool {
     let key =
         |run: &Outcome| (run.trace_hash, run.events, run.ops, run.answers, run.virtual_ns, run.coverage);

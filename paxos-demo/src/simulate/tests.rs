@@ -1,13 +1,13 @@
-//! Tests that the simulation is deterministic, finds no violation, and detects every planted bug.
+//! Tests that the simulation is deterministic, finds no violation, and detects every deliberately planted bug (`Plant`).
 //!
-//! `paxos-demo simulate --seeds N` runs more seeds.
+//! `by_tier(a, b)` is `a` in the default test tier and `b` in the full one. `paxos-demo simulate --seeds N` runs more seeds.
 
 use electrode_testkit::by_tier;
 use fastrand::Rng;
 
 use super::Setting;
 use super::command::run_seeds;
-use super::seeds::{run_in, run_seed};
+use super::seeds::{run_seed, run_with_faults};
 use electrode_replica::Durability;
 use electrode_replica::core::plant::Plant;
 use electrode_replica::simulate::fault_profile::{FaultProfile, LinkModel, MS};
@@ -18,13 +18,17 @@ fn clean_seeds() -> u64 {
     by_tier(60, 2000)
 }
 
-/// The number of seeds within which each planted bug must be detected. Most need under ten; P2 needs thousands.
+/// The number of seeds within which each planted bug must be detected. Most bugs need fewer than ten; bug P2 needs thousands.
 const SEEDS_PER_BUG: u64 = 5000;
 /// Schedules that are tried with a recorded seed before the search continues with later seeds.
 const SCHEDULES_PER_BUG: u64 = 300;
 
-/// A seed and a schedule that expose each planted bug. A protocol change alters the run, but the seed's settings still favour the bug.
-/// The default tier therefore tries those settings with further schedules, and prints the one that it found. The full tier searches the seeds from 0.
+/// For each planted bug, a seed and a schedule that expose it. The seed selects the fault profile, and the
+/// schedule varies the later random choices.
+///
+/// After a protocol change, the recorded schedule may miss the bug, but the seed's fault profile still makes
+/// it likely. The default test tier therefore tries further schedules with that seed, and prints the one that
+/// exposes the bug. The full tier searches the seeds from 0.
 #[rustfmt::skip]
 const RECORDED_SEEDS: &[(Plant, u64, u64)] = {
     use Plant::*;
@@ -62,18 +66,20 @@ fn no_rule_is_broken() {
     assert!(enough, "insufficient coverage: {coverage:?}");
 }
 
-/// With two initial members, two added ones and lost directories, an initial member may know the address of no live peer.
+/// A group starts with two members, adds two more, and loses data directories. An initial member may then not
+/// know the address of any live peer, and needs a new cluster.toml.
 #[test]
 fn member_without_known_peers_asks_for_new_config() {
     let mut config_updates = 0;
     for seed in 0..300 {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, Some(4), Some(Durability::Process));
+        // Two learners join through the log. Voters change, members are lost and disks are restored frequently.
         (faults.observers, faults.grows, faults.watches) = (2, true, false);
         (faults.vote_every_ns, faults.gone_every_ns, faults.restore_every_ns) = (20 * MS, 300 * MS, 30 * MS);
-        // A membership change needs voters that make progress.
+        // Keep fsync fast, because a membership change needs voters that make progress.
         faults.fsync_ns_max = MS;
-        let outcome = run_in(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
+        let outcome = run_with_faults(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         config_updates +=
             outcome.lines.iter().filter(|line| line.ends_with("gets a new cluster.toml")).count();
@@ -85,7 +91,8 @@ fn member_without_known_peers_asks_for_new_config() {
     assert!(config_updates > 0, "no seed needed a new cluster.toml");
 }
 
-/// Power losses of single hosts and of all hosts tear log tails, with and without membership changes.
+/// Power losses, of single hosts and of all hosts at once, leave torn writes at the end of the logs. This
+/// runs with and without membership changes.
 #[test]
 fn groups_with_torn_logs_resume_unattended() {
     let mut resumed = 0;
@@ -93,7 +100,7 @@ fn groups_with_torn_logs_resume_unattended() {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, None, Some(Durability::Disk));
         (faults.power_loss_every_ns, faults.gone_every_ns, faults.restore_every_ns) = (100 * MS, 0, 0);
-        let outcome = run_in(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
+        let outcome = run_with_faults(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         resumed += outcome.lines.iter().filter(|line| line.contains("ResumesVoting")).count();
     }
@@ -108,21 +115,21 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
         let link = Some(LinkModel { latency_ns: MS, bytes_per_second: 1_000_000, queue_bytes: 1500 });
         let faults = FaultProfile { link, ..FaultProfile::draw(&mut rng, None, None) };
         let setting = Setting { trace: true, storm_ms: Some(1000), ..Setting::default() };
-        let outcome = run_in(faults, rng, seed, &setting);
+        let outcome = run_with_faults(faults, rng, seed, &setting);
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         dropped += outcome.lines.iter().filter(|line| line.ends_with("queue is full")).count();
     }
     assert!(dropped > 0, "no queue overflowed");
 }
 
-/// Nodes run their state machines in jobs, during which views change and snapshots arrive.
+/// Applying ops takes so long that views change and snapshots arrive while the state machine is busy.
 #[test]
-fn slow_state_machines_break_no_rule() {
+fn slow_state_machines_violate_no_invariant() {
     for seed in 0..by_tier(40, 500) {
         let mut rng = Rng::with_seed(seed);
         let job_ns_max = Some([5 * MS, 200 * MS][seed as usize % 2]);
         let faults = FaultProfile { job_ns_max, ..FaultProfile::draw(&mut rng, None, None) };
-        let violation = run_in(faults, rng, seed, &Setting::default()).violation;
+        let violation = run_with_faults(faults, rng, seed, &Setting::default()).violation;
         assert_eq!(violation.map(|violation| violation.to_string()), None, "seed {seed}");
     }
 }

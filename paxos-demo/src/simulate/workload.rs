@@ -15,8 +15,9 @@ use electrode_replica::{Factory, RequestKind, StateMachine};
 /// How long the leader stalls at the end of an idle period.
 const STALL_NS: u64 = 40 * MS;
 
-/// Encodes a watch of the counter key or, if the client has one, `change` on the condition that the key is unchanged.
-fn encode_watching(change: &Command<'_>, watch: Option<u64>, out: &mut Vec<u8>) {
+/// Encodes the next step of an optimistic transaction on the counter key. Without a `watch`, that is a
+/// `Watch` command. Otherwise it is `change`, on the condition that the key is unchanged since that watch.
+fn encode_transaction_step(change: &Command<'_>, watch: Option<u64>, out: &mut Vec<u8>) {
     let key = &b"n"[..];
     let encoded = match watch {
         None => Command::Watch { keys: Strings::new(&[key]) }.encode(out),
@@ -62,6 +63,7 @@ impl Workload for StoreWorkload {
         Factory::new(|| Box::new(KvStore::default()) as _)
     }
 
+    /// Generates a client's next request. `ctx.calm` is true once fault injection has ended.
     fn next_request(&mut self, ctx: Context<'_>, index: usize) -> Result<(RequestKind, Vec<u8>), Violation> {
         let longest = self.value_bytes_max.min(ctx.command_bytes_max - COMMAND_HEADER_BYTES - 1);
         let client = self.clients.entry(index).or_default();
@@ -82,7 +84,7 @@ impl Workload for StoreWorkload {
         if let Some(command) = expiry.and_then(|workload| workload.next_command(ctx.now)) {
             bytes = command;
         } else if self.watches && matches!(command, Command::IncrBy { .. }) {
-            encode_watching(&command, client.watch.take(), &mut bytes);
+            encode_transaction_step(&command, client.watch.take(), &mut bytes);
         } else {
             command.encode(&mut bytes).expect("a short key");
         }
@@ -106,7 +108,7 @@ impl Workload for StoreWorkload {
         };
         if key == LOCK_KEY && matches!(Outcome::parse(&response.result), Ok(Outcome::Done)) {
             ctx.trace(|| format!("client {index} gets the lock"));
-            self.ttl.granted(client.sent_at..ctx.now)?;
+            self.ttl.check_lock_grant(client.sent_at..ctx.now)?;
         }
         Ok(0)
     }
@@ -116,7 +118,7 @@ impl Workload for StoreWorkload {
             return Ok(());
         }
         self.ttl.observe(ctx.now, ctx.log);
-        self.ttl.refused(self.clients[&index].sent_at)
+        self.ttl.check_store_full(self.clients[&index].sent_at)
     }
 
     fn finish(&mut self, log: &[Committed]) -> Checked {
@@ -131,7 +133,8 @@ impl Workload for StoreWorkload {
         self.expiry.is_some().then_some(STATE_BYTES_MAX)
     }
 
-    /// Ends an idle period that is over, usually with a failover that loses clock reports.
+    /// At the end of an idle period, schedules the next one. Usually it also stalls the leader until the
+    /// returned time, to cause a failover during which the members' reports of their clocks are lost.
     fn tick(&mut self, mut ctx: Context<'_>) -> Option<u64> {
         let workload = self.expiry.as_mut()?;
         self.ttl.observe(ctx.now, ctx.log);

@@ -16,7 +16,7 @@ fn copy(from: &Path, to: &Path) {
     succeed(Command::new("cp").arg("-r").args([from, to]));
 }
 
-fn on_disk(data: &Path) -> Cluster {
+fn start_disk_cluster(data: &Path) -> Cluster {
     start(Spec { durability: Durability::Disk, data_dir: Some(data.to_owned()), ..loopback(3) })
 }
 
@@ -37,7 +37,7 @@ fn running_cluster_is_not_started_twice() {
 fn rolled_back_directory_loses_no_writes() {
     let temp = tempfile::tempdir().unwrap();
     let [data, backup] = ["data", "backup"].map(|name| temp.path().join(name));
-    let mut cluster = on_disk(&data);
+    let mut cluster = start_disk_cluster(&data);
     let replica_dir = data.join("replica-2");
     cluster.client().unwrap().put(b"before", b"the copy").unwrap();
 
@@ -54,7 +54,7 @@ fn rolled_back_directory_loses_no_writes() {
     cluster.restart(1).unwrap();
     cluster.restart(2).unwrap();
 
-    // Neither has the writes. The request's timeout is longer than an election.
+    // Neither running replica has the writes, so the read must fail, although its timeout leaves time for an election.
     let result = cluster.client().unwrap().get(&0u32.to_le_bytes());
     assert!(result.is_err(), "replicas without the writes returned {result:?}");
     restart(&mut cluster, 0);
@@ -81,7 +81,7 @@ fn wipe(data: &Path, id: usize) {
 fn wiped_majority_does_not_bootstrap() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path();
-    let cluster = on_disk(data);
+    let cluster = start_disk_cluster(data);
     let group = cluster.group();
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     drop(cluster);
@@ -96,14 +96,14 @@ fn wiped_majority_does_not_bootstrap() {
     let result = Client::open(group.clone()).unwrap().get(b"k");
     assert!(result.is_err(), "wiped replicas returned {result:?}");
 
-    // A supervisor restarts one of them. Its new state file must not count as a completed bootstrap.
+    // A supervisor restarts one wiped replica. The state file from its first start must not count as a completed bootstrap.
     let [first, second] = wiped;
     drop(second);
     wiped = [first, start_replica(data, 1, &[])];
     let result = Client::open(group.clone()).unwrap().get(b"k");
     assert!(result.is_err(), "wiped replicas returned {result:?}");
 
-    // The third replica's history makes the others stop.
+    // The third replica shows that the cluster already exists, so the wiped replicas exit.
     let mut third = start_replica(data, 2, &[]);
     wait_until("the wiped replicas to exit", || wiped.iter_mut().all(KillOnDrop::has_exited));
     assert!(!third.has_exited());
@@ -114,7 +114,7 @@ fn wiped_majority_does_not_bootstrap() {
 fn directory_of_previous_cluster_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path();
-    let cluster = on_disk(data);
+    let cluster = start_disk_cluster(data);
     let group = cluster.group();
     cluster.client().unwrap().put(b"k", b"old").unwrap();
     // Replicas learn the cluster ID with the first op.
@@ -201,7 +201,7 @@ fn child_fills_one_disk() {
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     let value = |cluster: &Cluster| cluster.client().unwrap().get(b"k");
 
-    // A new view must be persisted first. The ballast file makes room for that.
+    // The failover needs replica 2 to persist a new view. Its ballast file (`spare`) reserves the disk space for that.
     fill();
     cluster.kill(0).unwrap();
     assert_eq!(value(&cluster).unwrap().as_deref(), Some(&b"v"[..]));
@@ -241,7 +241,7 @@ fn single_replica(temp: &Path) -> (PathBuf, Command) {
     (file, command)
 }
 
-/// The logger in `replica | logger` exits.
+/// Simulates the pipeline `replica | logger` after the logger has exited.
 #[test]
 fn replica_survives_closed_output_pipe() {
     let temp = tempfile::tempdir().unwrap();

@@ -9,7 +9,7 @@ use paxos_demo::store::session::Group;
 
 use crate::harness::*;
 
-/// The last host runs the clients.
+/// Number of virtual hosts. The last one runs the clients.
 const HOSTS: usize = 7;
 
 /// A cluster with spare virtual hosts.
@@ -36,7 +36,7 @@ impl Testbed {
         };
         testbed.initial_config.save(&testbed.file("cluster.toml")).unwrap();
         (0..3).for_each(|id| testbed.start(id, id, "--bootstrap"));
-        testbed.await_all();
+        testbed.await_running_members();
         testbed
     }
 
@@ -54,7 +54,7 @@ impl Testbed {
         command
     }
 
-    /// Starts a member. A host copies the operator's cluster.toml only the first time.
+    /// Starts a member. A host gets a copy of the current cluster.toml only when it is first used, so its copy can be outdated.
     fn start(&mut self, id: usize, host: usize, flags: &str) {
         let file = format!("host-{host}.toml");
         if !self.file(&file).exists() {
@@ -75,18 +75,18 @@ impl Testbed {
     }
 
     /// Runs `paxos-demo member` on the host of a running member.
-    fn member(&self, request: &str) -> Result<String, String> {
+    fn run_member_command(&self, request: &str) -> Result<String, String> {
         let (host, _) = self.running.iter().flatten().next().unwrap();
         let output = self.command(*host, &format!("member --timeout-s 60 {request}")).output().unwrap();
         into_result(output)
     }
 
-    fn await_all(&self) {
+    fn await_running_members(&self) {
         let is_healthy = |(line, running): (&str, &Option<_>)| {
             running.is_none() || line.ends_with("follower") || line.ends_with("leader")
         };
         wait_for("the running members to serve", || {
-            self.member("list").ok()?.lines().zip(&self.running).all(is_healthy).then_some(())
+            self.run_member_command("list").ok()?.lines().zip(&self.running).all(is_healthy).then_some(())
         });
     }
 
@@ -118,20 +118,20 @@ fn whole_cluster_moves_under_load() {
         (format!("add 1 {}", testbed.address(3)), "member move"),
         ("add 3 [fd76::9]:7100".into(), "same family and scope"),
     ] {
-        let refused = testbed.member(&request).unwrap_err();
+        let refused = testbed.run_member_command(&request).unwrap_err();
         assert!(refused.contains(expected), "{request}: {refused}");
     }
-    testbed.member(&format!("move 1 {} --dry-run", testbed.address(4))).unwrap();
-    assert!(testbed.member("save").unwrap().contains("is up to date"), "nothing has changed");
+    testbed.run_member_command(&format!("move 1 {} --dry-run", testbed.address(4))).unwrap();
+    assert!(testbed.run_member_command("save").unwrap().contains("is up to date"), "nothing has changed");
 
     let written = testbed.under_writes(|testbed| {
         for id in [2, 1, 0] {
             testbed.stop(id);
             let mut waiter = KillOnDrop(testbed.command(5, "client status --wait safe").spawn().unwrap());
-            testbed.member(&format!("move {id} {}", testbed.address(3 + id))).unwrap();
+            testbed.run_member_command(&format!("move {id} {}", testbed.address(3 + id))).unwrap();
             testbed.start(id, 3 + id, "");
             assert!(waiter.0.wait().unwrap().success(), "a waiting client learns of the move");
-            testbed.await_all();
+            testbed.await_running_members();
             let waited =
                 testbed.command(5, "client --config host-5.toml status --wait safe").output().unwrap();
             assert!(waited.status.success(), "with an outdated file: {}", stderr(&waited));
@@ -140,7 +140,7 @@ fn whole_cluster_moves_under_load() {
     // Replica 2 restarts without a log and with outdated peer addresses, so it must use those in its data directory.
     testbed.running[2] = None;
     testbed.start(2, 5, "");
-    testbed.await_all();
+    testbed.await_running_members();
     testbed.running[1] = None;
     testbed.assert_written(written);
 }
@@ -153,13 +153,13 @@ fn returning_member_finds_unknown_leader() {
     testbed.stop(2);
     let written = testbed.under_writes(|testbed| {
         for (old, new) in [(0, 3), (1, 4)] {
-            testbed.member(&format!("add {new} {} --learner", testbed.address(new))).unwrap();
+            testbed.run_member_command(&format!("add {new} {} --learner", testbed.address(new))).unwrap();
             testbed.start(new, new, "--bootstrap");
-            wait_for("the promotion", || testbed.member(&format!("replace {old} {new}")).ok());
+            wait_for("the promotion", || testbed.run_member_command(&format!("replace {old} {new}")).ok());
         }
     });
     testbed.start(2, 2, "");
-    testbed.await_all();
+    testbed.await_running_members();
     [0, 1].into_iter().for_each(|id| testbed.running[id] = None);
     let is_healthy = |testbed: &Testbed| {
         testbed.command(2, "client --config host-2.toml status").output().unwrap().status.success()
@@ -178,14 +178,14 @@ fn stale_config_does_not_confuse_replicas() {
     std::fs::remove_file(testbed.file("host-2.toml")).unwrap();
     for (id, host) in [(2, 3), (1, 2)] {
         testbed.stop(id);
-        testbed.member(&format!("move {id} {}", testbed.address(host))).unwrap();
+        testbed.run_member_command(&format!("move {id} {}", testbed.address(host))).unwrap();
         testbed.start(id, host, "");
-        testbed.await_all();
+        testbed.await_running_members();
     }
     let statuses =
         testbed.client(&testbed.initial_config).statuses(std::time::Duration::from_millis(300)).unwrap();
     assert!(statuses[2].is_none(), "replica 1 now has the old address of replica 2");
-    wait_for("the file", || testbed.member("save --config host-0.toml").ok());
+    wait_for("the file", || testbed.run_member_command("save --config host-0.toml").ok());
     let saved = ClusterConfig::load(&testbed.file("host-0.toml")).unwrap();
     assert_eq!(saved.replicas, [0, 2, 3].map(|host| testbed.address(host)));
     assert_eq!(saved.config_hash(), testbed.initial_config.config_hash());

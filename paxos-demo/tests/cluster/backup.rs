@@ -46,7 +46,7 @@ fn backup_restores_into_another_cluster() {
         error.contains("cannot be restored: not a snapshot. Use a file created by `paxos-demo backup`"),
         "{error}"
     );
-    assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "nothing unfinished is left");
+    assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "no partial file is left behind");
 
     let new = start(Spec { durability: Durability::Disk, ..loopback(5) });
     assert!(expect_success(&run("restore", &new, &[], &file)).contains("keys were written"));
@@ -56,7 +56,7 @@ fn backup_restores_into_another_cluster() {
     assert!(expect_failure(&run("restore", &new, &[], &file)).contains("--merge"));
     expect_success(&run("restore", &new, &["--merge"], &file));
 
-    // Two of three are lost for good.
+    // Two of the three replicas are lost permanently.
     (0..2).for_each(|id| old.kill(id).unwrap());
     let last = temp.path().join("last.backup");
     assert!(expect_failure(&run("backup", &old, &[], &last)).contains("--from N"));
@@ -73,8 +73,8 @@ fn backup_restores_into_another_cluster() {
     assert!(expect_failure(&run("restore", &new, &["--merge"], &last)).contains("checksum does not match"));
 }
 
-/// Two of three disks are lost and the third replica has restarted. It cannot learn its commit number, so the
-/// backup must read its directory.
+/// Two of three disks are lost and the third replica has restarted. Without a quorum it cannot learn the
+/// commit number and serve a backup, so `backup` must read its data directory.
 #[test]
 fn backup_reads_a_stopped_replicas_directory() {
     let temp = tempfile::tempdir().unwrap();
@@ -102,7 +102,7 @@ fn backup_reads_a_stopped_replicas_directory() {
     old.kill(2).unwrap();
     assert!(expect_success(&run("backup", &old, &from_disk, &file)).contains("from replica 2"));
 
-    // A log that is corrupted in the middle yields its first half.
+    // If the log is corrupted in the middle, the backup contains the first half.
     let damaged = temp.path().join("damaged");
     std::fs::create_dir(&damaged).unwrap();
     for entry in

@@ -43,8 +43,8 @@ fn bench_compares_authentication() {
     for backend in backends.split(',') {
         let runs = report.runs.iter().filter(|run| run.backend == backend);
         assert_eq!(runs.map(|run| run.setting.authentication).collect::<Vec<_>>(), [false, true]);
-        let to_itself = |s: &&Summary| s.backend == backend && s.vs == backend;
-        let summary = report.summary.iter().find(to_itself).expect("compared with itself");
+        let is_self_comparison = |s: &&Summary| s.backend == backend && s.vs == backend;
+        let summary = report.summary.iter().find(is_self_comparison).expect("compared with itself");
         assert!(summary.setting.authentication && !summary.vs_authentication && summary.pairs == 1);
     }
     assert!(stdout(&output).contains("vs no auth"), "{}", stdout(&output));
@@ -63,7 +63,7 @@ fn bench_compares_durability_and_reports_leader_cpu() {
     assert!(kernel.chars().all(|c| c.is_ascii_digit() || c == '.'), "{kernel}");
     for run in &report.runs {
         assert!(run.leader_user_us_per_request <= run.leader_cpu_us_per_request, "{run:?}");
-        // The kernel reports CPU time in ticks of 10 ms, which a few requests may not fill.
+        // The kernel reports CPU time in ticks of 10 ms, so a run with few requests may report zero.
         assert!(run.leader_cpu_us_per_request > 0.0 || run.requests < 2000, "{run:?}");
     }
     assert!(stdout(&output).contains("vs memory"), "{}", stdout(&output));
@@ -108,10 +108,10 @@ fn demo_succeeds() {
 #[test]
 fn interrupted_demo_cleans_up() {
     require_root!();
-    // Interrupt it during startup and during the load.
+    // Interrupt the demo during startup and during the load.
     for after_ms in [5, 100, 400, 1500].into_iter().chain(by_tier(None, Some(3000))) {
         let temp = tempfile::tempdir().unwrap();
-        // A shell's background jobs ignore SIGINT, and their children inherit that.
+        // Reset SIGINT to its default action. If the tests run as a shell's background job, they inherit an ignored SIGINT.
         let mut demo = Command::new("env")
             .arg("--default-signal=INT")
             .arg(program())
@@ -124,7 +124,7 @@ fn interrupted_demo_cleans_up() {
         let pid = demo.id();
         let replicas = children(pid);
         signal(pid, libc::SIGINT);
-        // The signal kills the process until its handler is installed. Afterwards, it exits with 1.
+        // If the demo has installed its signal handler, it exits with 1. Otherwise the signal kills it.
         let code = wait_for("the demo to exit", || demo.try_wait().unwrap()).code();
         assert!(matches!(code, None | Some(1)), "after {after_ms} ms");
         wait_until("the replicas to exit", || replicas.iter().all(|pid| !alive(*pid)));

@@ -1,4 +1,4 @@
-//! The state size limit: a full cluster rejects growing writes and keeps serving.
+//! Tests of the state size limit: a full cluster rejects writes that would grow the state, and keeps serving other requests.
 
 use std::net::UdpSocket;
 use std::time::Instant;
@@ -11,10 +11,10 @@ use paxos_demo::store::session::{Group, Session};
 
 use crate::harness::*;
 
-const MAX: u64 = 8 << 20;
-const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
+const STATE_BYTES_MAX: u64 = 8 << 20;
+const OOM_ERROR: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 
-fn settled(cluster: &Cluster) -> Vec<Status> {
+fn converged_statuses(cluster: &Cluster) -> Vec<Status> {
     await_applied(cluster).into_iter().map(|status| status.replica).collect()
 }
 
@@ -39,7 +39,7 @@ fn full_cluster_rejects_growing_writes() {
     // One follower gets a lower limit, which it reports to the leader after the next write.
     let path = cluster.config_path();
     let shared = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, format!("state_bytes_max = {MAX}\n{shared}")).unwrap();
+    std::fs::write(&path, format!("state_bytes_max = {STATE_BYTES_MAX}\n{shared}")).unwrap();
     restart(&mut cluster, 2);
     let mut redis = connect_redis(&cluster, 1);
     let leader = wait_for("the leader to learn the limit", || {
@@ -47,7 +47,7 @@ fn full_cluster_rejects_growing_writes() {
         let statuses = cluster.statuses(TIMEOUT).unwrap();
         statuses.iter().flatten().position(|status| {
             let Status { id, leader, state_bytes_max, .. } = status.replica;
-            id == leader && state_bytes_max == Some(MAX)
+            id == leader && state_bytes_max == Some(STATE_BYTES_MAX)
         })
     });
 
@@ -56,36 +56,36 @@ fn full_cluster_rejects_growing_writes() {
     let socket = open_socket(&group).unwrap();
     let command = Command::IncrBy { key: b"counter", delta: 1 }.encoded().unwrap();
     session.begin(&group, &command, Instant::now());
-    let early = session.packets().next().unwrap().to_vec();
-    assert_eq!(send_until_reply(&socket, &group, leader, &early), ReplyStatus::Ok);
+    let saved_request = session.packets().next().unwrap().to_vec();
+    assert_eq!(send_until_reply(&socket, &group, leader, &saved_request), ReplyStatus::Ok);
 
     // Fill the store with long values, and the remainder with short ones.
     let fill = |redis: &mut Redis, name: &str, bytes: usize| {
         let value = "v".repeat(bytes);
-        let full = (0..2 * MAX as usize / bytes).find(|key| {
+        let full = (0..2 * STATE_BYTES_MAX as usize / bytes).find(|key| {
             match &redis.call(&["SET", &format!("{name}{key}"), &value])[..] {
                 "+OK" => false,
                 refusal => {
-                    assert_eq!(refusal, FULL);
+                    assert_eq!(refusal, OOM_ERROR);
                     true
                 }
             }
         });
         full.expect("the store fills up")
     };
-    let long = fill(&mut redis, "long", 200_000);
-    assert!((30..=41).contains(&long), "{long}");
+    let long_values = fill(&mut redis, "long", 200_000);
+    assert!((30..=41).contains(&long_values), "{long_values}");
     fill(&mut redis, "short", 300);
-    let full = settled(&cluster);
+    let full = converged_statuses(&cluster);
     assert!(full.iter().all(|status| status.digest == full[0].digest), "{full:?}");
     assert!(
-        full[leader].refused_writes >= 2 && full[leader].state_bytes > MAX / 10 * 9,
+        full[leader].refused_writes >= 2 && full[leader].state_bytes > STATE_BYTES_MAX / 10 * 9,
         "{:?}",
         full[leader]
     );
 
     // A retransmitted write gets its cached result and is not applied again.
-    assert_eq!(send_until_reply(&socket, &group, leader, &early), ReplyStatus::Ok);
+    assert_eq!(send_until_reply(&socket, &group, leader, &saved_request), ReplyStatus::Ok);
     assert_eq!(redis.call(&["GET", "counter"]), "1");
     let error = cluster.client().unwrap().put(b"another", &[0; 2000]).unwrap_err().to_string();
     assert!(error.contains("raise state_bytes_max"), "{error}");
@@ -96,9 +96,9 @@ fn full_cluster_rejects_growing_writes() {
     let value = [b'v'; 300];
     let pipeline = [&[&b"SET"[..], b"early", &value][..], &[b"DEL", b"long0"], &[b"SET", b"late", &value]];
     redis.send(&pipeline.map(request).concat());
-    assert_eq!(pipeline.map(|_| redis.reply()), [FULL, ":1", "+OK"]);
+    assert_eq!(pipeline.map(|_| redis.reply()), [OOM_ERROR, ":1", "+OK"]);
     assert_eq!(redis.call(&["DEL", "long1"]), ":1");
     assert_eq!(redis.call(&["SET", "long0", &"w".repeat(200_000)]), "+OK");
-    let after = settled(&cluster);
+    let after = converged_statuses(&cluster);
     assert!(after.iter().all(|status| status.digest == after[0].digest), "{after:?}");
 }

@@ -1,5 +1,6 @@
-//! Redis clients during failovers. Only requests in flight at a kill may fail, and their errors must state
-//! whether they may have been applied. All other requests are applied once and in order.
+//! Tests of Redis clients during failovers. Only requests that are in flight when the leader is killed may
+//! fail, and their errors must state whether they may have been applied. All other requests are applied once
+//! and in order.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +14,7 @@ const PIPELINE_DEPTH: usize = 8;
 const CLIENTS: usize = 6;
 const KILLS: usize = 4;
 
-/// A kill, from just before the signal until the process was gone.
+/// The time span in which a replica was killed, from just before the signal until its process had exited.
 #[derive(Copy, Clone, Debug)]
 struct Kill {
     replica: usize,
@@ -26,9 +27,9 @@ struct Kill {
 struct FailedRequest {
     /// The replica that the client was connected to.
     replica: usize,
-    opened: Instant,
-    sent: Instant,
-    failed: Instant,
+    connected_at: Instant,
+    sent_at: Instant,
+    failed_at: Instant,
     /// The error reply, or `None` if the connection broke.
     error: Option<String>,
 }
@@ -36,9 +37,9 @@ struct FailedRequest {
 impl FailedRequest {
     /// Returns whether the request was in flight during `kill`, or used a connection that `kill` broke.
     fn is_due_to(&self, kill: &Kill) -> bool {
-        let until = if self.error.is_none() { self.opened } else { self.sent };
+        let exposed_since = if self.error.is_none() { self.connected_at } else { self.sent_at };
         let affected = self.error.is_some() || self.replica == kill.replica;
-        affected && until <= kill.ended_at && self.failed >= kill.started_at
+        affected && exposed_since <= kill.ended_at && self.failed_at >= kill.started_at
     }
 }
 
@@ -47,7 +48,7 @@ struct Client<'a> {
     number: usize,
     addresses: &'a [SocketAddr],
     replica: usize,
-    opened: Instant,
+    connected_at: Instant,
     stream: Option<BufReader<TcpStream>>,
     /// Bounds on the key's value.
     at_least: i64,
@@ -59,7 +60,7 @@ impl Client<'_> {
         let since = Instant::now();
         while self.stream.is_none() {
             assert!(since.elapsed() < TIMEOUT, "no replica accepts a connection");
-            self.opened = Instant::now();
+            self.connected_at = Instant::now();
             match TcpStream::connect(self.addresses[self.replica]) {
                 Ok(stream) => {
                     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -75,13 +76,13 @@ impl Client<'_> {
         self.connect();
         let key = format!("client{}", self.number);
         let bytes: Vec<u8> = (0..PIPELINE_DEPTH).flat_map(|_| request(&[b"INCR", key.as_bytes()])).collect();
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         let fail = |this: &mut Self, error: Option<String>| {
             let failed = FailedRequest {
                 replica: this.replica,
-                opened: this.opened,
-                sent,
-                failed: Instant::now(),
+                connected_at: this.connected_at,
+                sent_at,
+                failed_at: Instant::now(),
                 error,
             };
             failures.lock().unwrap().push(failed);
@@ -138,9 +139,16 @@ fn only_in_flight_requests_fail(mut spec: Spec) {
             let (addresses, served, failures, stop) = (&addresses, &served[number], &failures, &stop);
             scope.spawn(move || {
                 let replica = number % 3;
-                let opened = Instant::now();
-                let mut client =
-                    Client { number, addresses, replica, opened, stream: None, at_least: 0, at_most: 0 };
+                let connected_at = Instant::now();
+                let mut client = Client {
+                    number,
+                    addresses,
+                    replica,
+                    connected_at,
+                    stream: None,
+                    at_least: 0,
+                    at_most: 0,
+                };
                 while !stop.load(Ordering::Relaxed) {
                     client.run_pipeline(served, failures);
                 }

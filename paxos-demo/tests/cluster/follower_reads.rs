@@ -1,26 +1,30 @@
-//! Quorum reads at followers.
+//! Tests of quorum reads: a follower asks a quorum for their last op numbers (log tails), and serves the read
+//! once it has applied the highest.
+//!
+//! `reads_by_tails` counts such reads, and `tx_tail` counts the tail requests that a peer's kernel answered.
 
 use crate::harness::*;
 
-/// Three replicas, whose followers never time out a quorum read.
-fn group(backend: BackendChoice) -> Cluster {
+/// Starts three replicas, configured so that a quorum read never times out.
+fn start_cluster(backend: BackendChoice) -> Cluster {
     let mut spec = without_retries(Spec { follower_reads: true, ..virtual_hosts(3, backend) });
-    // A follower waits for eight times this delay before it redirects a read. Heartbeats carry the commit number instead.
+    // A follower redirects a read to the leader after 8 * `commit_notice_delay_ms`, so make that delay long.
+    // Frequent heartbeats then keep the followers' commit numbers current.
     (spec.timeouts.commit_notice_delay_ms, spec.timeouts.heartbeat_interval_ms) = (10_000, 5);
     spec.resp_port = Some(free_ports(3));
     start(spec)
 }
 
 /// Returns the leader and the two followers.
-fn members(cluster: &Cluster) -> [usize; 3] {
+fn leader_and_followers(cluster: &Cluster) -> [usize; 3] {
     let leader = leader(cluster);
     [leader, (leader + 1) % 3, (leader + 2) % 3]
 }
 
 #[test]
 fn follower_reads_latest_write() {
-    let cluster = group(BackendChoice::Udp);
-    let [leader, follower, _] = members(&cluster);
+    let cluster = start_cluster(BackendChoice::Udp);
+    let [leader, follower, _] = leader_and_followers(&cluster);
     let [mut writer, mut reader] = [leader, follower].map(|id| connect_redis(&cluster, id));
     for round in 0..50 {
         assert_eq!(writer.call(&["SET", "k", &round.to_string()]), "+OK");
@@ -28,7 +32,8 @@ fn follower_reads_latest_write() {
     }
     assert_eq!(statuses(&cluster)[follower].replica.counters.reads_by_tails, 50);
 
-    // These reads go to the leader: one result exceeds a datagram, and the other key expires only through an op.
+    // The follower must redirect these reads to the leader: the first result exceeds a datagram, and expiring
+    // the second key requires a log entry.
     let long = "v".repeat(100_000);
     assert_eq!(reader.call(&["SET", "long", &long]), "+OK");
     assert_eq!(reader.call(&["GET", "long"]), long);
@@ -40,9 +45,9 @@ fn follower_reads_latest_write() {
 #[test]
 fn follower_reads_while_peer_processes_are_paused() {
     require_root!();
-    let cluster = group(BackendChoice::Ebpf);
+    let cluster = start_cluster(BackendChoice::Ebpf);
     assert_eq!(connect_redis(&cluster, 0).call(&["SET", "k", "v"]), "+OK");
-    let [leader, follower, other] = members(&cluster);
+    let [leader, follower, other] = leader_and_followers(&cluster);
     let mut reader = connect_redis(&cluster, follower);
     assert_eq!(reader.call(&["GET", "k"]), "v");
     let pids = [leader, other].map(|id| cluster.pid(id).unwrap());

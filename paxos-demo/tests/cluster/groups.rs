@@ -1,4 +1,4 @@
-//! Several groups on the same hosts and interfaces.
+//! Tests of several consensus groups that share the same hosts and network interfaces.
 #![cfg(feature = "ebpf")]
 
 use electrode_replica::Batching;

@@ -1,4 +1,6 @@
-//! The kernel read cache at the leader, and kernel redirects at followers.
+//! Tests of the kernel read cache at the leader, and of the redirects that followers' kernels send to clients.
+//!
+//! The counter `tx_answer` counts both kinds of kernel reply.
 #![cfg(feature = "ebpf")]
 
 use electrode_replica::RawClient;
@@ -18,7 +20,7 @@ fn leader_cache_hits(cluster: &Cluster) -> u64 {
     count(&statuses(cluster)[leader(cluster)], "tx_answer")
 }
 
-/// Before Linux 6.6, the process serves all reads.
+/// Returns whether the kernel supports the read cache, which needs Linux 6.6.
 fn has_read_cache() -> bool {
     electrode::probe::kernel_version().is_some_and(|version| version >= (6, 6))
 }
@@ -56,7 +58,8 @@ fn cache_fills_pause_and_resume() {
         (0..reads).for_each(|_| assert_eq!(client.get(b"k").unwrap().unwrap(), b"same"));
         leader_cache_hits(&cluster) - before
     };
-    // Cache fills pause for 1 s after 256 invalidations and 50 ms without a hit. This loop causes 255.
+    // The leader stops filling the cache for 1 s after 256 invalidations and 50 ms without a hit. This loop
+    // causes 255 invalidations, and the write after it causes the last.
     let fill_pause = Duration::from_secs(1);
     for value in 0..=u8::MAX {
         client.put(b"k", &[value]).unwrap();
@@ -73,7 +76,7 @@ fn cache_fills_pause_and_resume() {
     assert_eq!(client.get(b"k").unwrap().unwrap(), b"last");
 }
 
-/// The cache entry must expire within the lease, although no op advances the cluster time.
+/// A cache entry must expire with its key, even if the leader's lease is still valid and no write advances the cluster time.
 #[test]
 fn expired_key_is_not_served_from_cache() {
     require_root!();
@@ -118,7 +121,8 @@ fn reads_continue_while_leader_is_paused() {
             &mut datagram,
         );
         socket.send_to(&datagram, group.members()[id]).unwrap();
-        // The program runs during the send. It must serve every read that arrives under the lease.
+        // On veth, the leader's eBPF program runs inside `send_to`. If the lease is still valid now, the
+        // kernel must have served this read.
         if Instant::now() >= leased_until {
             break;
         }
@@ -136,7 +140,7 @@ fn reads_continue_while_leader_is_paused() {
     signal(cluster.pid(id).unwrap(), libc::SIGCONT);
 }
 
-/// Blocks the thread that wakes it, between two rendezvous with the test.
+/// A waker that blocks its caller: it meets the test at the barrier once to signal that it is blocked, and again to be released.
 struct BlockingWaker(Barrier);
 
 impl Wake for BlockingWaker {
@@ -224,7 +228,7 @@ fn follower_kernel_redirects_writers() {
         let actual = (reply.status, reply.leader.index(), reply.client, reply.request, reply.attempt);
         assert_eq!(actual, (ReplyStatus::NotLeader, leader, client, 1, 1));
     }
-    // The process redirects one writer per 100 ms, and the kernel the others.
+    // The follower's process sends one redirect per 100 ms, and its kernel sends all the others.
     assert!(count(&statuses(&cluster)[follower], "tx_answer") > 400);
     assert_eq!(cluster.client().unwrap().get(b"k").unwrap(), None);
 }

@@ -1,4 +1,4 @@
-//! Learners, which replicate the log but do not count towards quorums.
+//! Tests of learners (`observers` in the configuration), which replicate the log but do not count towards quorums.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -38,7 +38,7 @@ fn learner_replicates_without_voting(backend: BackendChoice) {
     await_learner(&cluster);
     assert_ne!(leader(&cluster), VOTERS);
 
-    // One voter and the learner are no quorum.
+    // One voter and the learner do not form a quorum.
     let second_leader = leader(&cluster);
     cluster.kill(second_leader).unwrap();
     let mut new_client = cluster.client().unwrap();

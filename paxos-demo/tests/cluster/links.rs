@@ -1,4 +1,4 @@
-//! The lab commands on emulated links.
+//! Tests of the `bench`, `rejoin` and `cluster` commands with emulated link delay, loss and rate limits.
 
 use serde_json::Value;
 

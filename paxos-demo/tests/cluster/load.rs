@@ -47,7 +47,8 @@ fn concurrent_generators_join_reports_and_clean_up() {
     // A follower may not have applied the last removal yet.
     wait_until("the keys to be deleted", || statuses(&cluster).iter().all(|status| status.replica.keys == 1));
 
-    // No generator may begin early. The scheduler decides how late each one is, so align the windows before the join.
+    // No generator may start before `--start-at`. Scheduling delays each by a different amount, so align
+    // their measurement windows before joining the reports.
     for path in ["a.json", "b.json"].map(file) {
         let mut part = read(&path);
         assert!(part.windows[0].began_ms >= start_at * 1000);
@@ -66,7 +67,7 @@ fn concurrent_generators_join_reports_and_clean_up() {
     let count = |part: &LoadReport| part.windows[0].latency_ns.iter().map(|(_, count)| count).sum::<u64>();
     assert_eq!(count(&all), parts.iter().map(count).sum::<u64>());
 
-    // A glob such as `*.json` would match the joined report as well as its inputs.
+    // Joining a report with one of its own inputs, as the glob `*.json` would, must be rejected.
     let output = run(&["load", "--join", &names[0], &names[2]]);
     assert_exit(&output, 1, "already included in another report");
 }

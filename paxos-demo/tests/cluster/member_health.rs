@@ -1,4 +1,5 @@
-//! Clusters with configured members that cannot help a quorum: demoted and stopped, or with a frozen disk.
+//! Tests of clusters in which some members cannot contribute to a quorum, because they were demoted and
+//! stopped or because their disk is frozen.
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
@@ -24,7 +25,7 @@ impl Testbed {
         let mut config = ClusterConfig::new(1, (0..3).map(|id| testbed.address(id)).collect());
         config.durability = durability;
         if durability == Durability::Disk {
-            // A view change would block the replica with the frozen disk.
+            // Avoid spurious view changes: the replica with the frozen disk would block while it persists the new view.
             config.timeouts.leader_timeout_ms = 1500;
         }
         config.save(&testbed.dir.path().join("cluster.toml")).unwrap();
@@ -90,7 +91,7 @@ impl CleanupGuard {
 
 impl Drop for CleanupGuard {
     fn drop(&mut self) {
-        // `wait` closes the input first.
+        // `wait` first closes the shell's stdin, which triggers the cleanup.
         let _ = self.0.wait();
     }
 }
@@ -146,7 +147,8 @@ fn clients_find_the_leader_after_five_replacements() {
     assert_eq!(stdout(&output), "value", "{}", stderr(&output));
     testbed.await_success("client status --wait safe");
 
-    // After replica 7 come five removed members, so its failure is the worst case.
+    // Make replica 7 the leader by briefly demoting the other voters. Its failure is the worst case for
+    // clients, because the next five IDs in their search order are stopped members.
     for id in [5, 6] {
         testbed.await_success(&format!("member remove {id}"));
         testbed.await_success(&format!("member add {id}"));

@@ -6,7 +6,7 @@ use crate::harness::*;
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/alerts.yml");
 
-/// Checks nothing unless `promtool` is installed.
+/// This test is skipped if `promtool` is not installed.
 #[test]
 fn prometheus_accepts_the_alerts() {
     match Command::new("promtool").args(["check", "rules", RULES]).output() {

@@ -23,7 +23,8 @@ fn member_is_replaced_at_new_address(backend: BackendChoice) {
         incompatible.save(&file).unwrap();
         signal(cluster.pid(0).unwrap(), libc::SIGHUP);
         wait_for_log(&cluster, 0, "durability cannot change");
-        // Without `first_address`, the configuration hash would change.
+        // The configuration hash covers each member's original address, so the reload is rejected until
+        // `first_address` records that address.
         for (first_address, expected) in [(None, "add `first_address = "), (Some(first), "replica 2 is at ")]
         {
             config.first_addresses.extend(first_address.map(|first| (LOST_REPLICA, first)));

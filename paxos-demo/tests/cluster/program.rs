@@ -99,7 +99,8 @@ fn client_prints_results_and_errors() {
     assert!(since.elapsed() >= Duration::from_millis(2500), "{:?}", since.elapsed());
 }
 
-/// The virtual hosts' addresses may exist on the real network, so the commands run in an empty network namespace.
+/// Commands must refuse to contact a virtual cluster from outside its namespaces. The test runs them in an
+/// empty network namespace, because the virtual hosts' addresses may also exist on the real network.
 #[test]
 fn virtual_cluster_needs_its_namespace() {
     require_root!();
@@ -223,7 +224,7 @@ fn loopback_cluster_restarts_with_its_data() {
     assert_eq!(start(spec()).client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
 }
 
-/// The pinned logs may be on a BPF file system that is unmounted when the cluster ends.
+/// Writes in the pinned kernel logs must survive, although the cluster may unmount its BPF file system when it shuts down.
 #[cfg(feature = "ebpf")]
 #[test]
 fn pinned_logs_survive_cluster_shutdown() {
@@ -358,7 +359,7 @@ fn file_as_data_directory_is_rejected() {
     }
 }
 
-/// The replica's UDP port is taken, so a start that gets as far as the endpoint fails with that error.
+/// The replica's UDP port is already in use, so a bind error shows that the start got as far as opening the endpoint.
 #[test]
 fn files_are_validated_before_the_endpoint_is_opened() {
     let temp = tempfile::tempdir().unwrap();

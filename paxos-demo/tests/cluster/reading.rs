@@ -2,7 +2,7 @@
 
 use crate::harness::*;
 
-/// How many of 1000 reads the leader serves under its lease.
+/// Performs 1000 reads and returns how many the leader served under its lease.
 fn lease_reads(read_leases: bool) -> u64 {
     let mut spec = without_retries(loopback(3));
     spec.read_leases = read_leases;
@@ -19,7 +19,8 @@ fn lease_reads(read_leases: bool) -> u64 {
 
 #[test]
 fn leader_uses_lease_unless_disabled() {
-    // Each expiry of the lease costs one read, and 500 expiries take minutes.
+    // Each time the lease expires, one read takes the ReadIndex path instead. The bound is safe on a slow
+    // machine, because 500 expiries would take minutes.
     let reads = lease_reads(true);
     assert!(reads > 500, "{reads}");
     assert_eq!(lease_reads(false), 0);

@@ -74,7 +74,8 @@ impl Drop for Testbed {
     }
 }
 
-/// Executables are written by a child process. Another test's fork could inherit a writable descriptor and cause `ETXTBSY`.
+/// Runs a shell script. The tests write executables this way, because if this process wrote them, another
+/// test's fork could inherit the writable descriptor and cause `ETXTBSY`.
 fn sh(script: &str, arguments: &[&Path]) {
     assert!(Command::new("sh").args(["-c", script, "sh"]).args(arguments).status().unwrap().success());
 }

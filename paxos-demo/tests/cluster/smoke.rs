@@ -1,5 +1,7 @@
-//! A cluster on the eBPF backend uses all three offloads for every write. Counters decide this test;
-//! `scripts/test --full` also measures the speedup.
+//! Checks that a cluster on the eBPF backend uses all three offloads for every write: broadcast, follower
+//! acks and quorum counting.
+//!
+//! This test looks only at counters, not at timing. `scripts/test --full` also measures the speedup.
 #![cfg(feature = "ebpf")]
 
 use crate::harness::*;
@@ -12,22 +14,23 @@ fn every_write_uses_all_offloads() {
     let spec = virtual_hosts(5, BackendChoice::Ebpf);
     let cluster = start(without_retries(spec));
     let (leader, mut client) = (leader(&cluster), cluster.client().unwrap());
-    let settled = || {
+    let await_converged = || {
         wait_for("all replicas to apply the log", || {
             let all = statuses(&cluster);
             all.iter().all(|status| status.replica.applied == all[leader].replica.last_op).then_some(all)
         })
     };
     client.put(b"first", b"write").unwrap();
-    let before = settled();
+    let before = await_converged();
     (0..WRITES).for_each(|key| client.put(&key.to_le_bytes(), b"value").unwrap());
-    let after = settled();
+    let after = await_converged();
 
-    let counted = |id: usize, verdict: &str| count(&after[id], verdict) - count(&before[id], verdict);
-    assert!(counted(leader, "clone_sent") >= 4 * WRITES, "{:?}", after[leader].node);
-    let quorums = counted(leader, "pass_quorum") + counted(leader, "drop_quorum_quiet");
+    let counter_increase =
+        |id: usize, verdict: &str| count(&after[id], verdict) - count(&before[id], verdict);
+    assert!(counter_increase(leader, "clone_sent") >= 4 * WRITES, "{:?}", after[leader].node);
+    let quorums = counter_increase(leader, "pass_quorum") + counter_increase(leader, "drop_quorum_quiet");
     assert!(quorums >= WRITES, "{:?}", after[leader].node);
     for follower in (0..5).filter(|id| *id != leader) {
-        assert!(counted(follower, "tx_ack") >= WRITES, "{:?}", after[follower].node);
+        assert!(counter_increase(follower, "tx_ack") >= WRITES, "{:?}", after[follower].node);
     }
 }

@@ -1,4 +1,7 @@
-//! `paxos-demo soak`: the packet accounting balances in a healthy cluster and detects uncounted losses.
+//! Tests of `paxos-demo soak`, whose packet accounting checks that every packet sent was counted as received or dropped.
+//!
+//! A `Cut` is a snapshot of all counters, and an `Equation` compares sent and received packets between two
+//! snapshots. In the JSON report, "held" lists each replica's resource usage samples.
 #![cfg(feature = "ebpf")]
 
 use std::process;
@@ -54,7 +57,7 @@ const MESSAGES: &str = "every message between members was read";
 /// Returns the accounting equations after one link has silently lost at least ten Prepares or acks.
 fn equations_with_lossy_link(backend: BackendChoice, from: usize, to: usize) -> Vec<Equation> {
     let stop = Stop::default();
-    // After a view change, the link would carry other kinds of packets.
+    // Long timeouts prevent a view change, after which the link would carry other kinds of packets.
     let spec = with_long_timeouts(virtual_hosts(3, backend));
     let mut cluster = soak::start(spec, &stop).unwrap();
     let faults = cluster.fabric().unwrap().faults().unwrap();
@@ -66,8 +69,9 @@ fn equations_with_lossy_link(backend: BackendChoice, from: usize, to: usize) -> 
         soak::load(&mut cluster, 16, Duration::from_secs(1), &stop, &mut progress).unwrap();
         faults.heal().unwrap();
         let equations = balance(&before, &Cut::take(&cluster, &stop).unwrap());
-        // Packets of other kinds may be among the lost frames. They may also have raised a drop counter that the accounting
-        // accepts for any kind, such as a stalled replica's socket overflow. Either way, they must not count towards the ten.
+        // The link also loses packets of other kinds, and those must not count towards the ten. Neither must
+        // their drops elsewhere, such as a socket overflow at a stalled replica, because the accounting
+        // accepts such drops as an explanation for missing packets of any kind.
         let other_losses = equations.iter().filter(|equation| others.contains(&equation.name.as_str()));
         let other_losses: i128 = other_losses.map(|equation| equation.difference).sum();
         if i128::from(faults.counts().unwrap().lost) >= 10 + other_losses {
@@ -166,7 +170,7 @@ fn samples_are_kept_when_replica_dies_under_load() {
 #[ignore = "full tier"]
 fn interrupted_soak_cleans_up() {
     require_root!();
-    // Interrupt it during startup and under load.
+    // Interrupt the soak run during startup and under load.
     for cpu_time in [Duration::ZERO, Duration::from_millis(by_tier(300, 700))] {
         let temp = tempfile::tempdir().unwrap();
         let json = temp.path().join("soak.json");

@@ -21,7 +21,8 @@ fn stop(config: &Path, id: usize, flags: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), all_output(&output))
 }
 
-/// Answers status requests as replica 0 with the given `pid` while `command` runs. Expects it to fail, and returns its output.
+/// Impersonates replica 0 while `command` runs, reporting `pid` in status replies. Asserts that the command
+/// fails, and returns its output.
 fn with_fake_replica(
     socket: UdpSocket,
     config: &Path,
@@ -169,7 +170,7 @@ fn disk_mode_allows_any_stop() {
     }
 }
 
-/// Simulates a replica on another host, or a reused PID.
+/// A replica's reported PID may belong to an unrelated local process, if the replica runs on another host or the PID was reused.
 #[test]
 fn unrelated_process_is_not_signalled() {
     let temp = tempfile::tempdir().unwrap();

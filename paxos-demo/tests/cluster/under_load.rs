@@ -8,7 +8,7 @@ use paxos_demo::lab::workload::Load;
 
 use crate::harness::*;
 
-/// Runs `watch` with `groups` groups under load, and returns the expected error.
+/// Starts `groups` clusters, runs the callback `watch` while they are under load, and returns the error that aborts the load.
 fn load_error(
     groups: usize,
     stop: &Stop,
@@ -19,7 +19,7 @@ fn load_error(
     under_load(&mut clusters, load, stop, &mut Progress::new(1), watch).unwrap_err()
 }
 
-/// Kills a replica after the warm-up, and waits for the resulting error.
+/// Returns a callback that kills a replica after the warm-up and waits for the resulting error.
 fn kill(group: usize, replica: usize) -> impl FnOnce(&mut Watch<'_>) -> Result<(), BenchError> {
     move |watch| {
         watch.warm_up()?;

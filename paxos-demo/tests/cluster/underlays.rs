@@ -1,12 +1,14 @@
-//! Load and failover on macvlan, ipvlan, VLAN and bond interfaces, and with IPsec. A test prints a note if
-//! the kernel lacks its feature. `scripts/kernels` runs kernels that have them all.
+//! Tests of writes and failover on macvlan, ipvlan, VLAN and bond interfaces, and with IPsec.
+//!
+//! If the kernel lacks a feature, its test prints a note and passes. `scripts/kernels` runs the tests on
+//! kernels that have all these features.
 #![cfg(feature = "ebpf")]
 
 use crate::harness::*;
 
 const MEMBERS: usize = 3;
 
-fn group() -> (tempfile::TempDir, Cluster) {
+fn start_cluster() -> (tempfile::TempDir, Cluster) {
     let temp = tempfile::tempdir().unwrap();
     let program = interface_detecting_program(temp.path());
     let cluster = start(Spec { program, ..virtual_hosts(MEMBERS, BackendChoice::Ebpf) });
@@ -27,7 +29,7 @@ fn fail_over_under_load(cluster: &mut Cluster) {
 /// Creates the interface `upper` with the given `ip` commands, and moves every host's address to it while the group runs.
 fn move_to_interface(ip_commands: &[&str]) {
     require_root!();
-    let (_temp, mut cluster) = group();
+    let (_temp, mut cluster) = start_cluster();
     // The last host runs the clients.
     for host in 0..=MEMBERS {
         let addr = cluster.fabric().unwrap().host(host).addr();
@@ -86,9 +88,9 @@ fn runs_on_bond() {
 #[test]
 fn runs_with_ipsec() {
     require_root!();
-    let (_temp, mut cluster) = group();
-    let first = leader(&cluster);
-    let hosts = [first, (first + 1) % MEMBERS];
+    let (_temp, mut cluster) = start_cluster();
+    let initial_leader = leader(&cluster);
+    let hosts = [initial_leader, (initial_leader + 1) % MEMBERS];
     let addrs = hosts.map(|host| cluster.config().replicas[host].ip());
     let associations = [(1, addrs), (2, [addrs[1], addrs[0]])];
     for (host, (spi, [from, to])) in
@@ -107,7 +109,7 @@ fn runs_with_ipsec() {
         }
     }
     let acked = |cluster: &Cluster, host: usize| count(&statuses(cluster)[host], "tx_ack");
-    let without_ipsec = (first + 2) % MEMBERS;
+    let without_ipsec = (initial_leader + 2) % MEMBERS;
     let before = acked(&cluster, without_ipsec);
     write_and_verify(&cluster, &mut cluster.client().unwrap(), 2);
     assert!(
@@ -121,7 +123,7 @@ fn runs_with_ipsec() {
 #[test]
 fn state_transfer_is_paced_by_fq() {
     require_root!();
-    let (_temp, mut cluster) = group();
+    let (_temp, mut cluster) = start_cluster();
     let add_fq = |host| {
         let mut tc = host_netns(&cluster, host).command("tc");
         tc.args("qdisc replace dev eth0 root fq".split(' ')).output().unwrap().status.success()

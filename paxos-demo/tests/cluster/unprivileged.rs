@@ -20,7 +20,7 @@ fn nobody() -> u32 {
 }
 
 /// Returns a `/proc` status field for each thread of a process.
-fn in_all_threads(pid: u32, field: &str) -> Vec<String> {
+fn thread_status_fields(pid: u32, field: &str) -> Vec<String> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let value = |task: std::fs::DirEntry| {
         let status = std::fs::read_to_string(task.path().join("status")).unwrap();
@@ -33,14 +33,14 @@ fn in_all_threads(pid: u32, field: &str) -> Vec<String> {
 /// Asserts that every thread runs as `nobody` without capabilities.
 fn assert_unprivileged(pid: u32) {
     let uid = nobody().to_string();
-    for ids in in_all_threads(pid, "Uid") {
+    for ids in thread_status_fields(pid, "Uid") {
         assert!(ids.split_whitespace().all(|id| id == uid), "{ids}");
     }
     for set in ["CapInh", "CapPrm", "CapEff", "CapAmb"] {
-        let sets = in_all_threads(pid, set);
+        let sets = thread_status_fields(pid, set);
         assert!(sets.len() > 1 && sets.iter().all(|set| set == NO_CAPABILITIES), "{set}: {sets:?}");
     }
-    assert!(in_all_threads(pid, "NoNewPrivs").iter().all(|value| value == "1"));
+    assert!(thread_status_fields(pid, "NoNewPrivs").iter().all(|value| value == "1"));
 }
 
 /// Returns the TC attach mechanisms that this kernel supports.
@@ -108,7 +108,7 @@ fn unprivileged_replicas_use_fast_path_and_clean_up() {
         pids.iter().for_each(|pid| assert_unprivileged(*pid));
         for pid in &pids {
             // A process that starts as root also clears its bounding set.
-            assert!(in_all_threads(*pid, "CapBnd").iter().all(|set| set == NO_CAPABILITIES));
+            assert!(thread_status_fields(*pid, "CapBnd").iter().all(|set| set == NO_CAPABILITIES));
         }
         let host = |id| host_netns(&cluster, id).path();
         let hosts: Vec<_> = (0..3).map(|id| NetNs::open(&host(id)).unwrap()).collect();
@@ -118,7 +118,8 @@ fn unprivileged_replicas_use_fast_path_and_clean_up() {
         }
         commit_through_the_kernel(&cluster, "first", 3);
 
-        // Both survivors must freeze, drain and reopen their gates without privileges.
+        // For the view change, both survivors must stop their kernel fast path, drain the kernel log and
+        // enable the fast path again, all without privileges.
         let dead = leader(&cluster);
         cluster.kill(dead).unwrap();
         wait_until("the killed replica's programs to be detached", || {
@@ -129,7 +130,8 @@ fn unprivileged_replicas_use_fast_path_and_clean_up() {
 
         for (id, pid) in pids.iter().enumerate().filter(|(id, _)| *id != dead) {
             assert_unprivileged(*pid);
-            // SIGTERM would wait for the killed replica to return, to avoid losing the state.
+            // Use SIGINT. After SIGTERM, the replica would delay its shutdown until the killed replica is
+            // back, to avoid losing the in-memory state.
             signal(*pid, libc::SIGINT);
             wait_until("the replica to exit", || cluster.has_ended(id));
             assert_eq!(attachments_in(&hosts[id]), [""; 0], "{tc:?}: after a clean shutdown");
@@ -192,7 +194,7 @@ fn start_replica(mut command: Command) -> KillOnDrop {
     let line = lines.next().unwrap().unwrap();
     assert!(line.contains("backend ebpf"), "{line}");
     wait_until("no capabilities", || {
-        in_all_threads(replica.0.id(), "CapPrm").iter().all(|set| set == NO_CAPABILITIES)
+        thread_status_fields(replica.0.id(), "CapPrm").iter().all(|set| set == NO_CAPABILITIES)
     });
     replica
 }
@@ -248,7 +250,7 @@ fn directory_of_another_user_is_rejected() {
     assert_eq!(attachments_in(testbed.fabric.host(0).netns()), [""; 0]);
 }
 
-/// `--user` also sets the real user and the groups if the effective user already matches.
+/// `--user` sets the real user and the groups even if the effective user already matches.
 #[test]
 fn user_flag_sets_real_user_and_groups() {
     require_root!();
@@ -263,7 +265,7 @@ fn user_flag_sets_real_user_and_groups() {
     let setpriv = ["--ruid", "0", "--euid", &euid, "--groups", "4,27"];
     let replica = start_replica(testbed.replica(&setpriv, &data, &["--user", USER]));
     assert_unprivileged(replica.0.id());
-    for groups in in_all_threads(replica.0.id(), "Groups") {
+    for groups in thread_status_fields(replica.0.id(), "Groups") {
         assert!(groups.split_whitespace().all(|group| group != "4" && group != "27"), "{groups}");
     }
     replica.terminate();

@@ -1,4 +1,7 @@
-//! Adding, promoting, demoting and removing members under load.
+//! Tests of membership changes under load.
+//!
+//! `member add` promotes a learner, `member remove` demotes a voter, and `member forget` removes a member
+//! permanently. `observers` is the number of learners, and the status flag `observes` marks a learner.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -14,7 +17,7 @@ struct Operator {
 }
 
 impl Operator {
-    fn of(cluster: &Cluster) -> Self {
+    fn new(cluster: &Cluster) -> Self {
         let netns = host_netns(cluster, 0).path();
         Self { config: cluster.config_path(), netns }
     }
@@ -44,7 +47,7 @@ fn durability_for(backend: BackendChoice) -> Durability {
 fn voters_change_under_writes(backend: BackendChoice) {
     let durability = durability_for(backend);
     let mut cluster = start(Spec { durability, observers: 2, ..virtual_hosts(5, backend) });
-    let operator = Operator::of(&cluster);
+    let operator = Operator::new(&cluster);
     assert_eq!(operator.voters(), [0, 1, 2]);
     let written = write_keys_during(cluster.client().unwrap(), || {
         operator.run(&["add", "3", "--dry-run"]);
@@ -90,9 +93,9 @@ over_both_backends!(voters_change_under_writes);
 fn replace_voters(initial: usize, backend: BackendChoice) {
     let durability = durability_for(backend);
     let mut cluster = start(Spec { durability, authenticated: true, ..virtual_hosts(initial, backend) });
-    let operator = Operator::of(&cluster);
+    let operator = Operator::new(&cluster);
     let (file, mut config) = (cluster.config_path(), cluster.config().clone());
-    // Both run on the clients' host. They use UDP, because members that share a host have no fast path.
+    // Both new members run on the clients' host. They use UDP, because members that share a host have no fast path.
     let host = cluster.fabric().expect("virtual hosts").host(initial);
     config.replicas.extend([7300, 7301].map(|port| std::net::SocketAddr::new(host.addr(), port)));
     config.observers = 2;
@@ -118,6 +121,7 @@ fn replace_voters(initial: usize, backend: BackendChoice) {
         if backend == BackendChoice::Ebpf {
             let total = |name| total(&statuses(&cluster), name);
             wait_until("kernel broadcasts to the new members", || {
+                // The counter "carrier" counts broadcasts, and "clone_sent" counts their per-peer copies.
                 total("clone_sent") > initial as u64 * total("carrier")
             });
         }
@@ -150,11 +154,11 @@ fn new_members_replace_voters(backend: BackendChoice) {
 
 over_both_backends!(new_members_replace_voters);
 
-/// Counts the datagrams at a removed member's address while the others write, fail over and restart.
+/// Checks that no member sends to a removed member's address during writes, a failover and a restart.
 fn removed_member_gets_no_traffic(backend: BackendChoice) {
     let durability = if backend == BackendChoice::Ebpf { Durability::Disk } else { Durability::Memory };
     let mut cluster = start(Spec { durability, ..virtual_hosts(4, backend) });
-    let (operator, mut client) = (Operator::of(&cluster), cluster.client().unwrap());
+    let (operator, mut client) = (Operator::new(&cluster), cluster.client().unwrap());
     client.put(b"key", b"before").unwrap();
     operator.run(&["upgrade"]);
     operator.run(&["forget", "3", "--dry-run"]);

@@ -20,7 +20,7 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 pub use self::privileged::privileged;
 
-/// Long enough for a machine that is busy with other tests.
+/// The timeout of every wait. It is long enough for a machine that is busy with other tests.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn program() -> PathBuf {
@@ -57,7 +57,8 @@ pub fn with_long_timeouts(mut spec: Spec) -> Spec {
     spec
 }
 
-/// Like [`with_long_timeouts`], and clients do not resend, so that a test can count requests. The network must lose nothing.
+/// Like [`with_long_timeouts`], but also disables client retransmissions, so that a test can count requests.
+/// Use it only on a lossless network.
 pub fn without_retries(mut spec: Spec) -> Spec {
     spec.timeouts.client_retry_ms = 60_000;
     with_long_timeouts(spec)
@@ -69,8 +70,8 @@ pub fn start(spec: Spec) -> Cluster {
 
 /// Returns the first of `count` consecutive free TCP ports, and reserves them against other tests until this process exits.
 pub fn free_ports(count: u16) -> u16 {
-    // An abstract Unix socket holds the reservation. Binding the port itself would not do: a child that another test
-    // forks would keep it bound until it calls `exec`.
+    // An abstract Unix socket holds the reservation. Binding the TCP port itself is unreliable: a child
+    // forked by another test would inherit the socket and keep the port bound until it calls `exec`.
     let reserve = |port: u16| {
         let name = unix::SocketAddr::from_abstract_name(format!("electrode-test-port-{port}")).unwrap();
         unix::UnixDatagram::bind_addr(&name).ok().filter(|_| TcpStream::connect(("127.0.0.1", port)).is_err())
@@ -132,7 +133,7 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Paces a background writer in the default tier, where it would take the CPUs from other tests while its own test waits.
+/// Sleeps briefly, so that a background writer does not take the CPUs from other tests. In the full test tier it does not sleep.
 pub fn throttle() {
     std::thread::sleep(by_tier(Duration::from_millis(1), Duration::ZERO));
 }

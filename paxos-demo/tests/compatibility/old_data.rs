@@ -23,7 +23,8 @@ use paxos_demo::store::{Command, Outcome};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-/// A session with one request in the stored client table. Its result was 5, and the counter has grown since.
+/// The ID of a client session whose only request is in the stored client table. That request returned 5, and
+/// the counter was incremented afterwards, so executing it again would return another value.
 const SESSION: u64 = 0x01d5_e551_0000_0001;
 const FIRST_REQUEST: Command<'_> = Command::IncrBy { key: b"counter", delta: 5 };
 
@@ -32,9 +33,9 @@ const FIRST_REQUEST: Command<'_> = Command::IncrBy { key: b"counter", delta: 5 }
 struct Expected {
     /// Last op, applied by all replicas.
     op: u64,
-    /// Digest after it.
+    /// The state digest after that op.
     digest: String,
-    /// The last view, followed by each replica's incarnation.
+    /// The last view.
     view: u64,
     incarnations: Vec<u32>,
     /// All keys. Only `expires` has a deadline, in the year 2100.
@@ -247,6 +248,7 @@ fn check_replay(name: &str) {
     let fixture = Fixture::copy(&old_data(name));
     for id in 0..fixture.config.replicas.len() {
         let opened = fixture.open(id);
+        // `first_life` is true only on the first start in a data directory.
         assert!(opened.warnings.is_empty() && !opened.first_life, "{:?}", opened.warnings);
         let (service, applied) = replay(&opened, OpNumber(expected.op));
         assert_eq!((applied, service.digest().to_string()), (OpNumber(expected.op), expected.digest.clone()));
@@ -263,6 +265,7 @@ fn memory_mode_keeps_persisted_view() {
     for id in 0..3 {
         let persisted = fixture.open(id).persisted;
         assert!(persisted.id == ReplicaId(id as u8) && persisted.view > View(0));
+        // `born` is the replica's storage ID, and `met` holds the storage IDs of its peers.
         assert!(persisted.born > 0 && persisted.incarnation > persisted.born);
         assert_eq!(
             persisted.met.iter().filter(|storage_id| **storage_id > 0).count(),
@@ -313,10 +316,12 @@ fn write_snapshot_keys(fixture: &Fixture) {
     assert_eq!(redis.call(&["MSET", "early", "bird", "empty", "", "key with blanks", "1 2"]), "+OK");
 }
 
-/// Replaces each replica, so that it stores a snapshot. Otherwise it would take 64 MiB of writes, which is too much for test data.
+/// Wipes and replaces each replica, so that it receives and stores a snapshot. Triggering a regular snapshot
+/// would take 64 MiB of writes, which is too much for test data.
 fn take_snapshots(fixture: &mut Fixture) {
     for id in 0..fixture.config.replicas.len() {
-        // Donors send a snapshot only once they have compacted their logs in memory.
+        // Wait until the other replicas have compacted their in-memory logs. Until then, they would send log
+        // entries instead of a snapshot.
         std::thread::sleep(Duration::from_secs(2));
         fixture.replicas[id].kill().unwrap();
         std::fs::remove_dir_all(fixture.data(id)).unwrap();

@@ -28,7 +28,7 @@ fn disk_cluster() -> Cluster {
 }
 
 /// Each script runs `times` times on the key `hot`, from a connection of its own. Returns the replies of each connection.
-fn contend(cluster: &Cluster, replicas: usize, scripts: &[&str], times: usize) -> Vec<Vec<String>> {
+fn run_on_hot_key(cluster: &Cluster, replicas: usize, scripts: &[&str], times: usize) -> Vec<Vec<String>> {
     let mut clients: Vec<_> = (0..scripts.len()).map(|n| connect(cluster, n % replicas)).collect();
     for (client, script) in clients.iter_mut().zip(scripts) {
         client.send(&request(&[b"EVAL", script.as_bytes(), b"1", b"hot"]).repeat(times));
@@ -37,7 +37,7 @@ fn contend(cluster: &Cluster, replicas: usize, scripts: &[&str], times: usize) -
 }
 
 /// Asserts that the replies are a permutation of `1..=n`, and ascend on each connection.
-fn assert_counted(replies: &[Vec<String>]) {
+fn assert_each_increment_once(replies: &[Vec<String>]) {
     let mut all = Vec::new();
     for replies in replies {
         let numbers: Vec<usize> = replies.iter().map(|reply| reply[1..].parse().expect(reply)).collect();
@@ -49,9 +49,9 @@ fn assert_counted(replies: &[Vec<String>]) {
 }
 
 #[test]
-fn scripts_on_a_hot_key_share_rounds() {
+fn scripts_on_hot_key_are_batched() {
     let cluster = start(with_long_timeouts(spec()));
-    assert_counted(&contend(&cluster, 1, &[COUNT; 60], 20));
+    assert_each_increment_once(&run_on_hot_key(&cluster, 1, &[COUNT; 60], 20));
     let leader = cluster.statuses(TIMEOUT).unwrap().remove(0).unwrap();
     let writes = leader.replica.counters.requests_accepted;
     assert!((1..1200).contains(&writes), "{writes} writes; scripts that run alone take 2400");
@@ -65,11 +65,11 @@ fn a_token_bucket_sees_time_advance_across_replicas() {
         assert(now >= bucket[2], 'time went backwards')
         redis.call('set', KEYS[1], cjson.encode({bucket[1] + 1, now}), 'px', 600000)
         return bucket[1] + 1";
-    assert_counted(&contend(&disk_cluster(), 3, &[BUCKET; 60], 10));
+    assert_each_increment_once(&run_on_hot_key(&disk_cluster(), 3, &[BUCKET; 60], 10));
 }
 
 #[test]
-fn a_script_that_fails_or_is_slow_does_not_affect_its_round() {
+fn failing_or_slow_script_does_not_affect_its_batch() {
     let failing = [
         ("error('mine')", "mine"),
         ("return (", "compiling"),
@@ -83,8 +83,8 @@ fn a_script_that_fails_or_is_slow_does_not_affect_its_round() {
     ];
     let cluster = start(with_long_timeouts(spec()));
     let scripts = [&[COUNT; 17][..], &unusual, &failing.map(|(script, _)| script)].concat();
-    let replies = contend(&cluster, 2, &scripts, 5);
-    assert_counted(&replies[..20]);
+    let replies = run_on_hot_key(&cluster, 2, &scripts, 5);
+    assert_each_increment_once(&replies[..20]);
     for (replies, (_, error)) in replies[20..].iter().zip(failing) {
         assert!(
             replies.iter().all(|reply| reply.starts_with("-ERR") && reply.contains(error)),
@@ -96,7 +96,7 @@ fn a_script_that_fails_or_is_slow_does_not_affect_its_round() {
 }
 
 #[test]
-fn shared_rounds_execute_once_across_a_failover() {
+fn batched_scripts_execute_once_across_failover() {
     let mut cluster = disk_cluster();
     let mut clients: Vec<_> = (0..20).map(|n| connect(&cluster, 1 + n % 2)).collect();
     let requests = request(&[b"EVAL", COUNT.as_bytes(), b"1", b"hot"]).repeat(50);
@@ -105,7 +105,7 @@ fn shared_rounds_execute_once_across_a_failover() {
     cluster.kill(0).unwrap();
     let replies: Vec<_> =
         clients.iter_mut().map(|client| (0..50).map(|_| client.reply()).collect()).collect();
-    assert_counted(&replies);
+    assert_each_increment_once(&replies);
 }
 
 #[test]
@@ -146,7 +146,12 @@ fn an_aborted_transaction_flushes_no_scripts() {
 #[test]
 fn scripts_with_more_keys_than_can_be_reserved_stay_atomic() {
     let script = format!("for n = 1, 150 do redis.call('get', n) end {COUNT}");
-    assert_counted(&contend(&start(with_long_timeouts(spec())), 3, &[script.as_str(); 3], 5));
+    assert_each_increment_once(&run_on_hot_key(
+        &start(with_long_timeouts(spec())),
+        3,
+        &[script.as_str(); 3],
+        5,
+    ));
 }
 
 fn fill(client: &mut Redis, prefix: &str, count: usize, value: &str) {
@@ -161,7 +166,7 @@ fn fill(client: &mut Redis, prefix: &str, count: usize, value: &str) {
 fn a_script_deletes_by_pattern_while_unrelated_keys_are_added() {
     let cluster = start(with_long_timeouts(spec()));
     let [mut writer, mut client, _] = clients(&cluster);
-    // More than `unpack` takes at once.
+    // This is more keys than Lua's `unpack` accepts in one call.
     fill(&mut client, "many:", 8500, "v");
     fill(&mut client, "cache:", 1000, "v");
     let stop = AtomicBool::new(false);
@@ -180,7 +185,7 @@ fn a_script_deletes_by_pattern_while_unrelated_keys_are_added() {
 }
 
 #[test]
-fn a_bulk_delete_that_exceeds_a_limit_names_it() {
+fn oversized_bulk_delete_reports_exceeded_limit() {
     let cluster = start(with_long_timeouts(spec()));
     let mut client = connect(&cluster, 0);
     let one_by_one = "for _, key in ipairs(redis.call('keys', '*')) do redis.call('del', key) end";
@@ -218,8 +223,8 @@ fn retries_stop_when_the_client_has_disconnected() {
     (0..3).for_each(|id| cluster.kill(id).unwrap());
     cluster.restart(1).unwrap();
     wait_for("the listener", || TcpStream::connect(cluster.resp_address(1).unwrap()).ok());
-    let mut staying = connect(&cluster, 1);
-    staying.send(b"SET kept v\r\n");
+    let mut connected_client = connect(&cluster, 1);
+    connected_client.send(b"SET kept v\r\n");
     let requests = [
         "SET k old\r\n",
         "GET k\r\nSET k old\r\nGET k\r\nSET k old\r\n",
@@ -234,11 +239,11 @@ fn retries_stop_when_the_client_has_disconnected() {
         assert!(last.starts_with("-UNKNOWN") || last.starts_with("-TRYAGAIN"), "{replies}");
     }
     [0, 2].into_iter().for_each(|id| cluster.restart(id).unwrap());
-    assert_eq!([staying.reply(), staying.call(&["GET", "k"])], ["+OK", "(nil)"]);
+    assert_eq!([connected_client.reply(), connected_client.call(&["GET", "k"])], ["+OK", "(nil)"]);
 }
 
 #[test]
-fn a_new_group_releases_a_lock_with_one_replica_down_and_the_others_restarted() {
+fn scripts_work_after_restart_with_one_replica_down() {
     for first in [&["WATCH", "lock"][..], &["EVAL", "return redis.call('set', 'k', 1)", "0"]] {
         let mut cluster = disk_cluster();
         await_version_3(&cluster);
@@ -275,7 +280,7 @@ fn scripts_run_below_protocol_version_3_and_are_replicated_after_the_upgrade() {
     let release = ["EVALSHA", &hash, "1", "k", "v"];
     assert!(other.call(&release).starts_with("-NOSCRIPT"));
     wait_for("all members to be known", || (client.call(&release) == ":1").then_some(()));
-    assert_counted(&contend(&cluster, 3, &[COUNT; 9], 1));
+    assert_each_increment_once(&run_on_hot_key(&cluster, 3, &[COUNT; 9], 1));
     assert_eq!(client.call(&["EVAL", DELETE, "0", "h*"]), ":1");
 
     assert!(common::run(&["member", "upgrade", "--config", config.to_str().unwrap()]).status.success());

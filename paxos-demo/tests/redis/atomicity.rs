@@ -3,7 +3,7 @@
 use super::{Redis, clients, cluster, common, request};
 use paxos_demo::redis::wire::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX};
 
-/// Closing the connection would make the client resend requests that were already executed.
+/// The connection must stay open, because closing it would make the client resend requests that were already executed.
 #[test]
 fn oversized_request_does_not_affect_pipeline() {
     let cluster = cluster();

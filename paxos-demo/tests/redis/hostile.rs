@@ -72,14 +72,14 @@ fn unfinished_requests_share_a_budget() {
     for _ in 0..128 {
         let mut stream = TcpStream::connect(cluster.resp_address(0).unwrap()).unwrap();
         stream.set_read_timeout(Some(common::TIMEOUT)).unwrap();
-        // Fails if the server has closed it.
+        // The write fails if the server has closed the connection.
         if stream.write_all(&sent).is_err() {
             refused += 1;
         } else {
             streams.push(stream);
         }
     }
-    // Small requests need no budget.
+    // Small requests still work, because they do not use the shared memory budget.
     let mut client = connect(&cluster, 0);
     assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
     let grown = memory_kib(&cluster).saturating_sub(before);

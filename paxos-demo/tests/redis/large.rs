@@ -25,7 +25,7 @@ fn store_and_read_back(mut spec: Spec) {
     let mut cluster: Cluster = start(spec);
     let [mut leader, mut b, mut c] = [0, 1, 2].map(|id| connect(&cluster, id));
     let (big, other) = (value(1, MIB), value(2, MIB));
-    // Through the leader and through a follower, read by the others.
+    // Write through the leader and through a follower, and read through every replica.
     assert_eq!(leader.call(&["SET", "big", &big]), "+OK");
     assert_eq!(b.call(&["SET", "other", &other]), "+OK");
     for client in [&mut leader, &mut b, &mut c] {
@@ -59,12 +59,12 @@ fn store_and_read_back(mut spec: Spec) {
 }
 
 #[test]
-fn a_mebibyte_over_udp() {
+fn large_values_survive_failover_over_udp() {
     store_and_read_back(loopback(3));
 }
 
 #[test]
-fn a_mebibyte_over_ebpf() {
+fn large_values_survive_failover_over_ebpf() {
     if !privileged(&electrode_testkit::test_name()) {
         return;
     }

@@ -22,14 +22,15 @@ struct Progress {
 }
 
 impl Progress {
-    /// Counts a round, and returns whether to run another.
+    /// Counts one round of a client's workload, and returns whether the client should continue.
     fn next_round(&self) -> bool {
         self.done.fetch_add(1, Ordering::Relaxed);
         !self.stop.load(Ordering::Relaxed)
     }
 }
 
-/// Runs clients against two surviving replicas. Kills the first two leaders, with `rounds` rounds before, between and after.
+/// Runs clients against two replicas that stay up, and kills the first two leaders in turn. The clients
+/// complete `rounds` rounds of their workload before, between and after the kills.
 fn run_with_failovers<T: Send>(
     rounds: u64,
     client: impl Fn(SocketAddr, &Progress) -> T + Sync,
@@ -68,15 +69,16 @@ fn connect(address: SocketAddr) -> Connection {
     redis::Client::open(format!("redis://{address}/1")).unwrap().get_connection().unwrap()
 }
 
-/// Each client reports its number of rounds, and how often the rate limiter admitted it.
+/// Asserts that every counter was incremented once per round, and that the rate limiter admitted exactly its
+/// limit. Each report holds a client's number of rounds and of admitted requests.
 fn assert_exactly_once(mut redis: Connection, reports: Vec<[u64; 2]>) {
-    let [rounds, passed] = [0, 1].map(|at| reports.iter().map(|report| report[at]).sum::<u64>());
+    let [rounds, admitted] = [0, 1].map(|at| reports.iter().map(|report| report[at]).sum::<u64>());
     let counted: Vec<u64> = redis.mget(&["piped", "left", "right", "watched", "locked"]).unwrap();
-    assert_eq!((counted, passed), (vec![rounds; 5], 75));
+    assert_eq!((counted, admitted), (vec![rounds; 5], 75));
 }
 
 #[test]
-fn pipelines_locks_and_a_limiter_of_redis_py() {
+fn redis_py_pipelines_locks_and_rate_limiter() {
     // Debian's packages are installed for this interpreter.
     let python = || Command::new("/usr/bin/python3");
     if !python().args(["-c", "import redis, limits"]).output().is_ok_and(|output| output.status.success()) {
@@ -86,23 +88,23 @@ fn pipelines_locks_and_a_limiter_of_redis_py() {
         let arguments = ["-uc", include_str!("libraries.py"), &format!("redis://{address}/1")];
         let mut child =
             python().args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let [mut rounds, mut passed] = [0, 0];
+        let [mut rounds, mut admitted] = [0, 0];
         for line in BufReader::new(child.stdout.take().unwrap()).lines() {
-            (rounds, passed) = (rounds + 1, passed + line.unwrap().parse::<u64>().unwrap());
+            (rounds, admitted) = (rounds + 1, admitted + line.unwrap().parse::<u64>().unwrap());
             child.stdin.take_if(|_| !progress.next_round());
         }
         assert!(child.wait().unwrap().success());
-        [rounds, passed]
+        [rounds, admitted]
     };
     run_with_failovers(30, client, assert_exactly_once);
 }
 
 #[test]
-fn pipelines_locks_and_a_limiter_of_redis_rs() {
+fn redis_rs_pipelines_locks_and_rate_limiter() {
     let (release, limit) = (Script::new(super::scripts::RELEASE), Script::new(super::scripts::LIMIT));
     let client = |address, progress: &Progress| {
         let (redis, token) = (&mut connect(address), fastrand::u64(..));
-        let [mut rounds, mut passed] = [0, 0];
+        let [mut rounds, mut admitted] = [0, 0];
         while progress.next_round() {
             redis::pipe().incr("piped", 3).decr("piped", 2).exec(redis).unwrap();
             let (left, right): (u64, u64) =
@@ -123,10 +125,10 @@ fn pipelines_locks_and_a_limiter_of_redis_rs() {
             redis::Cmd::set("locked", next(redis, "locked")).exec(redis).unwrap();
             assert!(release.key("lock").arg(token).invoke::<bool>(redis).unwrap());
 
-            passed += u64::from(limit.key("limit").arg(75).arg(600_000).invoke::<u64>(redis).unwrap() == 0);
+            admitted += u64::from(limit.key("limit").arg(75).arg(600_000).invoke::<u64>(redis).unwrap() == 0);
             rounds += 1;
         }
-        [rounds, passed]
+        [rounds, admitted]
     };
     run_with_failovers(30, client, assert_exactly_once);
 }

@@ -92,7 +92,7 @@ fn tls_and_unix_clients_are_served() {
     assert!(!dir.join("redis.sock").exists(), "the socket file is removed");
 }
 
-/// TLS streams buffer their output too.
+/// `BufStream` stands in for a TLS stream, which also holds back output until it is flushed.
 #[test]
 fn buffered_stream_is_flushed() {
     let group = Group::new(&ClusterConfig::new(1, vec![([127, 0, 0, 1], 1).into()]));
@@ -105,6 +105,7 @@ fn buffered_stream_is_flushed() {
             served: Default::default(),
             commands: Default::default(),
             errors: Default::default(),
+            // The cached status of the replica.
             said: Default::default(),
             started: Instant::now(),
             replica: 0,

@@ -176,13 +176,13 @@ fn connection_limit_reserves_descriptors_for_replica() {
     let info = Redis::connect(address).call(&["INFO", "clients"]);
     let max = info.lines().find_map(|line| line.strip_prefix("maxclients:")).unwrap().parse().unwrap();
     assert_eq!(max, (600 - 256) / 2);
-    let served = || {
+    let try_connect = || {
         let mut client = Redis::connect(address);
         client.send(&request(&[b"PING"]));
         (client.reply() == "+PONG").then_some(client)
     };
-    // The connection that sent INFO may still be open.
-    let mut clients: Vec<Redis> = (0..max).map(|_| common::wait_for("a connection", served)).collect();
+    // Retry, because the server may still count the connection that sent INFO.
+    let mut clients: Vec<Redis> = (0..max).map(|_| common::wait_for("a connection", try_connect)).collect();
     let mut extra = Redis::connect(address);
     extra.send(&request(&[b"PING"]));
     assert_eq!(extra.reply(), "-ERR max number of clients reached");
@@ -198,5 +198,5 @@ fn connection_limit_reserves_descriptors_for_replica() {
     let open = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(1).unwrap())).unwrap().count();
     assert!(open < 500, "{open} of 600 descriptors are open");
     clients.truncate(max / 2);
-    common::wait_for("a free connection", served);
+    common::wait_for("a free connection", try_connect);
 }

@@ -142,7 +142,7 @@ fn exec_fails_after_a_failed_watch() {
     }
     assert_eq!(client.call(&["GET", "done"]), "(nil)");
     assert!(client.call(&["SET", "k", &long]).starts_with("-ERR"));
-    assert_eq!(exec(&mut client), "*1", "only WATCH counts, and only until EXEC");
+    assert_eq!(exec(&mut client), "*1", "EXEC clears a failed WATCH, and other errors do not abort");
     for clear in ["UNWATCH", "MULTI DISCARD", "RESET"] {
         assert!(client.call(&["WATCH"; 5000]).starts_with("-ERR"));
         clear.split(' ').for_each(|word| drop(client.call(&[word])));

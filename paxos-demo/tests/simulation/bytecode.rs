@@ -1,4 +1,5 @@
-//! Runs the simulation with the real BPF bytecode. Each seed must produce the same events as with the model of the programs.
+//! Runs the simulation with the real BPF bytecode. Each seed must produce the same events as with the Rust
+//! model of the BPF programs.
 //!
 //! `paxos-demo simulate --fast-path compare` runs more seeds.
 #![cfg(feature = "ebpf")]
@@ -20,12 +21,14 @@ fn seed_count() -> u64 {
 }
 
 const THREADS: usize = 2;
-/// Every incarnation loads the programs, which takes half of the time. Shorter runs keep the number of seeds affordable.
+/// The duration of fault injection (`storm_ms`). It is short because every replica restart loads the BPF
+/// programs again, which takes half of the test's time.
 const FAULTS_MS: u64 = 1000;
 /// The number of seeds within which a user-space bug must be detected.
 const SEEDS_PER_BUG: u64 = 40;
 
-/// The verdicts that the seeds must cover. Fixtures cover those for concurrent programs and for oversized or overlapping batches.
+/// The packet outcomes (verdicts) that the seeds must cover. The packet fixture tests cover the verdicts for
+/// concurrent programs and for oversized or overlapping batches.
 const REQUIRED_VERDICTS: [Verdict; 19] = [
     Verdict::PassMessage,
     Verdict::PassFrozen,
@@ -92,7 +95,7 @@ fn model_and_bytecode_agree() {
         return;
     }
     assert_eq!(bpf_objects(), 0, "nothing is loaded yet");
-    // Every fourth seed cycles through the group sizes. The others choose their own.
+    // Every fourth seed gets a fixed group size, cycling from 2 to 7. The other seeds draw a random size.
     let replicas = |seed: u64| (seed % 4 == 3).then_some(2 + seed as usize / 4 % 6);
     let (clean, failed) = run(0..seed_count(), |seed| Setting {
         replicas: replicas(seed),
@@ -114,6 +117,7 @@ fn model_and_bytecode_agree() {
     let verdicts: BTreeSet<_> = clean.iter().flat_map(|outcome| outcome.verdicts.keys().copied()).collect();
     let missing: Vec<_> = REQUIRED_VERDICTS.iter().filter(|verdict| !verdicts.contains(verdict)).collect();
     assert!(missing.is_empty(), "no seed reached {missing:?}");
+    // `lives` counts replica starts.
     assert!(
         coverage.lives > 5 * seed_count() && coverage.views > seed_count(),
         "insufficient coverage: {coverage:?}"
@@ -126,7 +130,8 @@ fn planted_bugs_are_detected_with_bytecode() {
     if !isolated() || !privileged("planted bugs over bytecode") {
         return;
     }
-    // Two in the endpoint, one in the replica. The default tier starts at a seed that is known to expose the bug.
+    // Bugs A5 and A6 are in the endpoint, and B1 is in the replica. The default test tier starts at a seed
+    // that is known to expose each bug.
     for (bug, seed) in [(Plant::A5, 0), (Plant::A6, 6), (Plant::B1, 0)] {
         let setting = Setting { plants: bug.into(), programs: Programs::Bytecode, ..Setting::default() };
         let (_, failed) = run(by_tier(seed, 0)..SEEDS_PER_BUG, |_| setting);

@@ -22,7 +22,8 @@ fn size_estimate_matches_resident_memory() {
     }
     // With huge pages, resident memory would grow in steps of 2 MiB.
     rustix::thread::disable_transparent_huge_pages(true).unwrap();
-    // Keep all stores, so that none reuses another's freed memory. The first fills the pages that the allocator already has.
+    // Keep all stores alive, so that none reuses another's freed memory. The first store is not measured: it
+    // only uses up the pages that the allocator already has.
     let mut stores = vec![KvStore::default()];
     (0..100_000_u64).for_each(|key| stores[0].set(&key.to_le_bytes(), b"", None));
     for (pairs, value_bytes, expire) in [

@@ -26,7 +26,8 @@ fn scenarios() -> Vec<(String, Scenario)> {
 #[test]
 fn every_known_defect_has_scenario() {
     use Plant::*;
-    // The defects of the paper's artifact and of the VR implementation that it builds on.
+    // The known defects of the Electrode paper's code (A) and of the Viewstamped Replication implementation
+    // that it builds on (B).
     let defects = [A1, A2, A3, A4, A5, A6, A7, A8, A9, A11, A17, B1, B2, B3, B4];
     let covered: Vec<_> = scenarios().iter().map(|(_, scenario)| scenario.plant()).collect();
     let required = defects.iter().chain(Plant::ALL.iter().filter(|bug| bug.needs_scenario()));
@@ -34,13 +35,14 @@ fn every_known_defect_has_scenario() {
     assert!(missing.is_empty() || std::env::var_os("SCENARIO").is_some(), "no scenario covers {missing:?}");
 }
 
-/// Asserts that each scenario fails exactly if it runs with its bug. Reports all that do otherwise.
+/// Asserts that every scenario fails if `with_bug` is set, and passes otherwise. Reports all unexpected results.
 fn run_all(with_bug: bool) {
     let mut unexpected = Vec::new();
     for (name, scenario) in scenarios() {
         // Seeds vary only how long processes take to wake up.
         for seed in 0..by_tier(2, 8) {
             let outcome = scenario.run(seed, if with_bug { scenario.plant().into() } else { Plants::NONE });
+            // `spoiled` holds the failure, if the scenario failed.
             let result = outcome.spoiled.as_ref().map_or("passes".to_owned(), ToString::to_string);
             println!("{name}, seed {seed}: {result}");
             if outcome.spoiled.is_some() != with_bug {
@@ -69,7 +71,8 @@ fn every_scenario_fails_with_its_bug() {
 fn group_serves_if_any_member_reaches_quorum() {
     let links: Vec<_> = (0..5).flat_map(|a| (0..a).map(move |b| [a, b])).collect();
     let mut failures = Vec::new();
-    // With an odd step, every link is cut in some samples and intact in others.
+    // `set` is a bitmask of the cut links. The default test tier samples the masks with an odd step, so that
+    // every link is cut in some samples and intact in others.
     for set in (0..1_u64 << links.len()).step_by(by_tier(13, 1)) {
         let cut: Vec<_> =
             links.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1).map(|(_, link)| link).collect();

@@ -19,14 +19,14 @@ pub struct Bounds {
     /// Views are 0..views.
     pub views: u8,
     pub durability: Durability,
-    /// How often any replica may crash and come back.
+    /// The total number of crashes and restarts allowed.
     pub restarts: u8,
     /// Whether a replica may restart from a copy of its disk that was taken just after bootstrap.
     pub rollbacks: bool,
-    /// Slots of a kernel log. With one slot per op, draining has no visible effect before the gate is frozen,
-    /// and needs no separate step.
+    /// The number of slots in a kernel log. With one slot per op the log never fills up, so the model needs
+    /// no separate step for draining it, and drains only when it freezes the fast path.
     pub slots: usize,
-    /// CPUs whose programs can be preempted between any two steps. With 0, programs run atomically.
+    /// The number of CPUs whose eBPF programs can be preempted between any two steps. With 0, programs run atomically.
     pub cpus: usize,
     /// Whether user space appends the Prepares that the kernel passes up (U8).
     pub slow_path: bool,
@@ -52,19 +52,19 @@ impl Bounds {
         bug: None,
     };
 
-    /// A third view, and every way to get a log: fast path, slow path, StartView, state transfer.
-    pub const LOGS: Self = Self { views: 3, slow_path: true, state_transfer: true, ..Self::SMALL };
+    /// Three views, and every way in which a replica can receive ops: fast path, slow path, StartView and state transfer.
+    pub const ALL_LOG_PATHS: Self = Self { views: 3, slow_path: true, state_transfer: true, ..Self::SMALL };
 
-    /// A kernel log that is too short: one slot.
+    /// A kernel log with only one slot, so that it fills up.
     pub const ONE_SLOT: Self = Self { slots: 1, slow_path: true, ..Self::SMALL };
 
     /// Preemptible programs on two CPUs of each replica.
     pub const PREEMPTION: Self = Self { cpus: 2, ..Self::SMALL };
 
-    /// A crash that loses memory.
+    /// One crash, which loses the replica's in-memory log.
     pub const CRASHES: Self = Self { restarts: 1, ..Self::SMALL };
 
-    /// Two crashes, of one replica or of two, that lose what was not synced.
+    /// Disk mode with two crashes, of the same or different replicas. Each crash loses unsynced writes.
     pub const DISK: Self = Self { durability: Durability::Disk, restarts: 2, ..Self::SMALL };
 
     /// A disk is rolled back to an older copy.

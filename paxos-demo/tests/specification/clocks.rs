@@ -1,4 +1,6 @@
-//! A separate model of cluster time (L15), in which one clock jumps arbitrarily and any member can become the leader.
+//! A separate model of cluster time, the timestamp that the leader puts on each batch (rule L15). It is the
+//! median of the members' clocks. In the model, one clock jumps arbitrarily and any member can become the
+//! leader.
 
 use stateright::{Checker, Model, Property};
 
@@ -39,9 +41,9 @@ struct Group {
 enum Step {
     Tick,
     SetClock(u8),
-    Report(usize),
-    Lead(usize),
-    Stamp,
+    ReportClock(usize),
+    BecomeLeader(usize),
+    TimestampBatch,
 }
 
 impl Group {
@@ -75,8 +77,15 @@ impl Model for ClockModel {
 
     fn actions(&self, group: &Group, steps: &mut Vec<Step>) {
         steps.extend((group.now < END).then_some(Step::Tick));
-        steps.extend([Step::Stamp, Step::SetClock(0), Step::SetClock(group.now), Step::SetClock(FAR_AHEAD)]);
-        steps.extend((0..self.members).flat_map(|member| [Step::Report(member), Step::Lead(member)]));
+        steps.extend([
+            Step::TimestampBatch,
+            Step::SetClock(0),
+            Step::SetClock(group.now),
+            Step::SetClock(FAR_AHEAD),
+        ]);
+        steps.extend(
+            (0..self.members).flat_map(|member| [Step::ReportClock(member), Step::BecomeLeader(member)]),
+        );
     }
 
     fn next_state(&self, last: &Group, step: Step) -> Option<Group> {
@@ -89,9 +98,9 @@ impl Model for ClockModel {
                 .chain([&mut group.now, &mut group.faulty_time])
                 .for_each(|time| *time += 1),
             Step::SetClock(to) => group.faulty_time = to,
-            Step::Report(member) => group.receive_report(member),
-            Step::Lead(member) => (group.leader, group.reports) = (member, vec![None; self.members]),
-            Step::Stamp => {
+            Step::ReportClock(member) => group.receive_report(member),
+            Step::BecomeLeader(member) => (group.leader, group.reports) = (member, vec![None; self.members]),
+            Step::TimestampBatch => {
                 group.receive_report(group.leader);
                 group.cluster_time = group.cluster_time.max(self.time(&group)?);
             }

@@ -1,8 +1,9 @@
-//! A separate model of the handshake between data directories from two bootstraps of one group (D8).
+//! A separate model of the cluster ID handshake (rule D8), for a group that was bootstrapped twice at the same addresses.
 //!
-//! The members of the new cluster have applied their first op. The others return with directories of the old
-//! cluster. To each side, the other appears to have lost its storage. As in the main model, the network is a
-//! set that only grows.
+//! The members of the new cluster have applied their first op. The other members restart with data
+//! directories of the old cluster. Each side sees unexpected storage IDs (data directory identities), as if
+//! the other side had lost its disks. Only the old members may stop. As in the main model, the network is a
+//! set of messages that only grows.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,7 @@ enum Message {
         cluster_id: u8,
         is_response: bool,
     },
-    /// The receiver's storage ID has changed (D6).
+    /// The sender rejects the receiver, because the receiver's storage ID has changed (D6).
     Refused {
         from: usize,
         to: usize,
@@ -53,7 +54,7 @@ struct Group {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// `at` receives a Hello from a peer that is unknown or has a different storage ID.
+    /// Member `at` receives a Hello from a peer that is unknown or has a different storage ID.
     CheckPeer {
         at: usize,
         peer: usize,
@@ -72,7 +73,7 @@ struct HandshakeModel {
 }
 
 impl HandshakeModel {
-    fn differ(state: &Group, at: usize, peer: usize) -> bool {
+    fn has_other_cluster_id(state: &Group, at: usize, peer: usize) -> bool {
         let own = state.members[at].cluster_id;
         state.members[at].announced[peer].is_some_and(|cluster_id| cluster_id != NONE && cluster_id != own)
     }
@@ -83,10 +84,11 @@ impl HandshakeModel {
             state.network.insert(Message::Refused { from: at, to: peer });
         } else if state.members[at].announced[peer].is_none() {
             state.network.insert(Message::Announce { from: at, to: peer, cluster_id, is_response: false });
-        } else if !Self::differ(state, at, peer) {
+        } else if !Self::has_other_cluster_id(state, at, peer) {
             state.network.insert(Message::Refused { from: at, to: peer });
         } else {
-            let others = (0..self.members).filter(|other| Self::differ(state, at, *other)).count();
+            let others =
+                (0..self.members).filter(|other| Self::has_other_cluster_id(state, at, *other)).count();
             state.members[at].stopped |= self.members - others < self.members / 2 + 1;
         }
     }
@@ -94,14 +96,14 @@ impl HandshakeModel {
     fn receive(&self, state: &mut Group, message: Message) {
         match message {
             Message::Announce { from, to, cluster_id, is_response } => {
-                let counts = is_response || self.bug == Bug::StaleAnnouncement;
+                let is_trusted = is_response || self.bug == Bug::StaleAnnouncement;
                 let announced = &mut state.members[to].announced[from];
-                if cluster_id != NONE || counts && announced.is_none() {
+                if cluster_id != NONE || is_trusted && announced.is_none() {
                     *announced = Some(cluster_id);
                 }
             }
             Message::Refused { from, to } => {
-                let is_foreign = Self::differ(state, to, from);
+                let is_foreign = Self::has_other_cluster_id(state, to, from);
                 state.members[to].stopped |= !is_foreign;
             }
         }
@@ -118,7 +120,8 @@ impl Model for HandshakeModel {
             announced: vec![None; self.members],
             stopped: false,
         };
-        // The new members contacted all peers before their first op. Messages among them have no effect.
+        // Before their first op, the new members announced to all peers that they had no cluster ID.
+        // Announcements among the new members have no effect and are omitted.
         let announcements = |from| {
             let others = self.new_members..self.members;
             others.map(move |to| Message::Announce { from, to, cluster_id: NONE, is_response: false })

@@ -1,4 +1,7 @@
-//! The kernel half of a replica: how a follower's program handles a Prepare.
+//! The kernel half of a replica: how a follower's eBPF program handles a Prepare.
+//!
+//! The *gate* is the word in shared memory through which user space enables (opens) and disables (freezes)
+//! the program. It also holds the tail of the kernel log. IDs such as F7 refer to `paper-notes/rules.md`.
 
 use crate::bounds::{Bounds, Durability};
 use crate::network::{Ack, Prepare};
@@ -9,7 +12,7 @@ use crate::state::{Gate, GateState, Id, Kernel, Op, Slot, State};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Program {
     pub prepare: Prepare,
-    /// The gate word that it loaded first (F0).
+    /// The value of the gate that the program read when it started (F0).
     pub word: Gate,
     pub phase: Phase,
 }
@@ -30,15 +33,15 @@ pub fn on_prepare(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) 
     let bug = bounds.bug;
     let durable = state.at(at).disk.log.last_op();
     let kernel = &mut state.at_mut(at).kernel;
-    // F2, F3, F4: the gate is open, the view matches, and its leader is the sender. Other packets are
-    // dropped, or passed up and handled in a step of the process.
+    // F2, F3, F4: the gate must be open, the view must match, and the sender must be that view's leader.
+    // Other packets are dropped, or passed to user space, which the model handles in a separate step.
     let from_leader = prepare.from == leader || bug == Some(Bug::A7);
     if kernel.gate.state != GateState::Follow || prepare.view != kernel.view || !from_leader {
         return;
     }
     if prepare.op <= kernel.gate.tail {
-        // F8: a duplicate is acked, in `disk` mode only if it is durable. The real program reloads the gate
-        // word before the ack, so this can be one step.
+        // F8: ack a duplicate. In `disk` mode, do so only if the op is durable. The real program reads the
+        // gate again before it acks, so the model can treat this as one atomic step.
         let limit = match bounds.durability {
             Durability::Disk if bug != Some(Bug::P10) => durable,
             _ => kernel.gate.tail,
@@ -126,7 +129,7 @@ fn acknowledge(state: &mut State, at: Id, prepare: Prepare, op: Op) {
     state.network.send_ack(Ack { from: at, incarnation, view, leader_epoch, op, genuine: true });
 }
 
-/// F6: an undrained op must not lose its slot.
+/// Returns whether the slot for `op` is free. An op that user space has not drained must not be overwritten (F6).
 fn has_room(bounds: &Bounds, kernel: &Kernel, op: Op) -> bool {
     let older = |slot: Slot| slot.epoch != kernel.gate.epoch;
     bounds.bug == Some(Bug::A11) || kernel.slots[slot_of(bounds, op)].is_none_or(older)
@@ -136,7 +139,7 @@ fn slot_of(bounds: &Bounds, op: Op) -> usize {
     (op as usize - 1) % bounds.slots
 }
 
-/// U1: no program's compare-and-swap succeeds after this. `busy` may stay set.
+/// Freezes the gate, so that no program's compare-and-swap can succeed afterwards (U1). `busy` may stay set.
 pub fn freeze(kernel: &mut Kernel) {
     kernel.gate.state = GateState::Frozen;
 }
@@ -161,7 +164,8 @@ pub fn drain(bounds: &Bounds, state: &mut State, at: Id) {
     }
 }
 
-/// U1: reopening needs `busy == 0`, or a stale writer could overwrite a slot of the next epoch.
+/// Returns whether the gate may be reopened (U1). `busy` must be clear, or a stalled program could overwrite
+/// a slot of the next epoch.
 pub fn may_open(bounds: &Bounds, kernel: &Kernel) -> bool {
     !kernel.gate.busy || bounds.bug == Some(Bug::P12)
 }
@@ -170,7 +174,7 @@ pub fn may_open(bounds: &Bounds, kernel: &Kernel) -> bool {
 pub fn open(bounds: &Bounds, state: &mut State, at: Id, gate: GateState) {
     let replica = state.at_mut(at);
     let kernel = &mut replica.kernel;
-    // Only preempted programs can observe the epoch, so it is constant otherwise.
+    // Only preempted programs can observe the epoch. Without preemption it stays constant, to keep the state space small.
     let increment = u8::from(bounds.cpus > 0 && bounds.bug != Some(Bug::P2));
     kernel.view = replica.process.view;
     kernel.incarnation = replica.process.incarnation;

@@ -1,11 +1,11 @@
 //! A separate model of read leases (L12), which has time but no log contents.
 //!
-//! All clocks agree, because the implementation subtracts their possible drift from the lease. Packets can be
-//! delayed arbitrarily, and any replica may leave its view at any time.
+//! All clocks agree in the model, because the implementation subtracts their possible drift from the lease.
+//! Packets can be delayed arbitrarily, and any replica may leave its view at any time.
 
 use stateright::{Model, Property};
 
-/// The duration of a lease grant.
+/// The duration of a lease grant: a follower's promise not to vote for a new leader.
 const GRANT_TICKS: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ enum Bug {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Role {
     Leader,
-    /// With the time of the last new op from the leader.
+    /// A follower, with the time at which it last received a new op from the leader.
     Follower(u8),
     ViewChange,
 }
@@ -46,7 +46,7 @@ struct View {
     votes: Vec<bool>,
     /// The time at which the leader sent each op.
     sent: Vec<u8>,
-    /// Ops that each member acknowledged.
+    /// The number of ops that each member has acknowledged.
     acked: Vec<usize>,
     /// The expiry of the leader's lease.
     lease: u8,

@@ -1,7 +1,7 @@
 //! The specification of the fast path: a small transition system, model-checked exhaustively.
 //!
-//! It is written from the safety rules and shares no code with the implementation. Read it in this order:
-//! [`state`] (the two halves of a replica), [`network`] (messages), [`kernel`] (F0 to F9, U1, U2),
+//! It is written from `paper-notes/rules.md` and shares no code with the implementation. Read it in this order:
+//! [`state`] (kernel and user-space state), [`network`] (messages), [`kernel`] (rules F0 to F9, U1, U2),
 //! [`process`] (U3 to U8, L1 to L11, D3, D4), [`specification`] (actions), [`properties`] (C1 to C8).
 //! [`bounds`] limits the state space. [`planted_bugs`] breaks one rule at a time, which must violate a
 //! property.
@@ -17,7 +17,7 @@
 //!   not checked. Read leases have a separate model ([`lease`]).
 //! - *Reads* change no state. Follower reads have a separate model ([`quorum_read`]).
 //! - *Voters* are fixed. Membership changes have a separate model ([`voters`]).
-//! - *Each view has one leader epoch*: a leader does not freeze and reopen within its view.
+//! - *Each view has one leader epoch*: a leader does not disable and re-enable its fast path within a view.
 
 mod bounds;
 mod clocks;
@@ -44,12 +44,13 @@ use specification::Specification;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 /// Checks all properties of the specification within `bounds`.
-fn holds(name: &str, bounds: Bounds) {
+fn assert_holds(name: &str, bounds: Bounds) {
     print!("{name}: ");
     search(Specification { bounds });
 }
 
-/// Checks all properties of `model`. The default tier visits only the states nearest to the start, and checks the invariants there.
+/// Checks all properties of `model`. The default test tier limits the search to the states nearest to the
+/// initial one. If it hits that limit, it checks only the invariants, and not the reachability properties.
 fn search<M>(model: M)
 where
     M: Model + Send + Sync + 'static,
@@ -77,7 +78,8 @@ where
 {
     let mut checker = model.checker().finish_when(HasDiscoveries::AnyOf([property].into()));
     if let Some(steps) = steps {
-        // The depth counts states, and the checker does not evaluate the last one.
+        // Add one because the depth counts states instead of steps, and one because the checker does not
+        // evaluate the states at the maximum depth.
         checker = checker.target_max_depth(steps + 2);
     }
     checker.spawn_bfs().join().discovery(property).map(|path| path.into_actions())
@@ -85,44 +87,47 @@ where
 
 #[test]
 fn holds_with_loss_duplication_and_reordering() {
-    holds("three replicas, two ops, two views", Bounds::SMALL);
-    holds("and a third view, slow path, state transfer", Bounds::LOGS);
-    holds("one slot", Bounds::ONE_SLOT);
-    holds("five replicas", Bounds::FIVE);
+    assert_holds("three replicas, two ops, two views", Bounds::SMALL);
+    assert_holds("and a third view, slow path, state transfer", Bounds::ALL_LOG_PATHS);
+    assert_holds("one slot", Bounds::ONE_SLOT);
+    assert_holds("five replicas", Bounds::FIVE);
 }
 
 #[test]
 fn holds_with_preempted_programs() {
-    holds("programs on two CPUs", Bounds::PREEMPTION);
+    assert_holds("programs on two CPUs", Bounds::PREEMPTION);
 }
 
 #[test]
 fn holds_when_memory_is_lost() {
-    holds("a crash", Bounds { slow_path: true, state_transfer: true, ..Bounds::CRASHES });
-    holds("a crash, three views, one op", Bounds { views: 3, ops: 1, ..Bounds::CRASHES });
+    assert_holds("a crash", Bounds { slow_path: true, state_transfer: true, ..Bounds::CRASHES });
+    assert_holds("a crash, three views, one op", Bounds { views: 3, ops: 1, ..Bounds::CRASHES });
 }
 
 #[test]
 fn holds_when_unsynced_writes_are_lost() {
-    holds("two crashes, disk", Bounds::DISK);
-    holds("an older copy of a disk, one op", Bounds { ops: 1, ..Bounds::ROLLBACK });
+    assert_holds("two crashes, disk", Bounds::DISK);
+    assert_holds("an older copy of a disk, one op", Bounds { ops: 1, ..Bounds::ROLLBACK });
 }
 
 #[test]
 #[ignore = "minutes, and more memory: see paper-notes/safety.md"]
 fn holds_with_larger_bounds() {
-    holds("two crashes", Bounds { restarts: 2, ..Bounds::CRASHES });
-    holds("a crash, three views", Bounds { views: 3, ..Bounds::CRASHES });
-    holds("a crash, three views, disk", Bounds { views: 3, restarts: 1, ..Bounds::DISK });
-    holds("an older copy of a disk", Bounds::ROLLBACK);
-    holds("five replicas, three views, one op", Bounds { replicas: 5, ops: 1, views: 3, ..Bounds::SMALL });
+    assert_holds("two crashes", Bounds { restarts: 2, ..Bounds::CRASHES });
+    assert_holds("a crash, three views", Bounds { views: 3, ..Bounds::CRASHES });
+    assert_holds("a crash, three views, disk", Bounds { views: 3, restarts: 1, ..Bounds::DISK });
+    assert_holds("an older copy of a disk", Bounds::ROLLBACK);
+    assert_holds(
+        "five replicas, three views, one op",
+        Bounds { replicas: 5, ops: 1, views: 3, ..Bounds::SMALL },
+    );
 }
 
 /// Each planted bug violates its property within the recorded number of steps. The full tier also checks that no shorter
 /// path does, and that the bug loses a committed op.
 #[test]
 fn planted_bugs_are_detected() {
-    for Expected { bug, bounds, violation: (property, steps), lost } in EXPECTED {
+    for Expected { bug, bounds, violation: (property, steps), steps_to_loss: lost } in EXPECTED {
         let claims =
             [Some((*property, *steps)), lost.filter(|_| is_full_tier()).map(|steps| (C1_KEPT, steps))];
         for (property, steps) in claims.into_iter().flatten() {

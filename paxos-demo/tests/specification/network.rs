@@ -15,7 +15,7 @@ pub struct Prepare {
     pub value: Value,
 }
 
-/// A cumulative ack of ops `1..=op`, as ordered in this view and leader epoch (F9).
+/// A cumulative ack of ops `1..=op`, as proposed in this view by the leader incarnation `leader_epoch` (F9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Ack {
     pub from: Id,
@@ -39,18 +39,18 @@ pub struct Vote {
 
 /// A StartView or NewState message, which carries the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Offer {
-    pub kind: OfferKind,
+pub struct LogMessage {
+    pub kind: LogMessageKind,
     pub view: View,
     pub leader_epoch: Incarnation,
     pub log: Log,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum OfferKind {
+pub enum LogMessageKind {
     /// StartView: the log with which the view starts.
     StartView,
-    /// NewState: state transfer, the log as it was at some later time.
+    /// NewState, sent by state transfer: the leader's log at some point after the view started.
     NewState,
 }
 
@@ -71,7 +71,7 @@ pub struct Network {
     prepares: Vec<Prepare>,
     acks: Vec<Ack>,
     votes: Vec<Vote>,
-    offers: Vec<Offer>,
+    log_messages: Vec<LogMessage>,
     responses: Vec<RecoveryResponse>,
 }
 
@@ -87,7 +87,7 @@ impl Network {
             prepares: vec![Prepare { from: NON_MEMBER, view: 0, leader_epoch: 1, op: 1, value: forged }],
             acks: vec![ack(2), ack(NON_MEMBER)],
             votes: Vec::new(),
-            offers: Vec::new(),
+            log_messages: Vec::new(),
             responses: Vec::new(),
         }
     }
@@ -105,8 +105,8 @@ impl Network {
         &self.votes
     }
 
-    pub fn offers(&self) -> &[Offer] {
-        &self.offers
+    pub fn log_messages(&self) -> &[LogMessage] {
+        &self.log_messages
     }
 
     pub fn responses(&self) -> &[RecoveryResponse] {
@@ -117,7 +117,8 @@ impl Network {
         insert(&mut self.prepares, prepare);
     }
 
-    /// Keeps only a sender's highest ack per leader epoch. Acks are cumulative, so the lower ones enable nothing more.
+    /// Sends an ack. Only a sender's highest ack per leader epoch is kept: acks are cumulative, so lower ones
+    /// add no reachable behaviour.
     pub fn send_ack(&mut self, ack: Ack) {
         let same = |other: &Ack| Ack { op: ack.op, ..*other } == ack;
         match self.acks.iter_mut().find(|other| same(other)) {
@@ -130,8 +131,8 @@ impl Network {
         insert(&mut self.votes, vote);
     }
 
-    pub fn send_offer(&mut self, offer: Offer) {
-        insert(&mut self.offers, offer);
+    pub fn send_log(&mut self, message: LogMessage) {
+        insert(&mut self.log_messages, message);
     }
 
     pub fn send_response(&mut self, response: RecoveryResponse) {
@@ -139,21 +140,22 @@ impl Network {
     }
 
     /// Returns the value that the leader of this view and epoch has at `op`, whether inherited or proposed.
-    pub fn ordered(&self, view: View, leader_epoch: Incarnation, op: Op) -> Option<Value> {
-        let started = self
-            .offers
+    pub fn leader_value_at(&self, view: View, leader_epoch: Incarnation, op: Op) -> Option<Value> {
+        let inherited = self
+            .log_messages
             .iter()
-            .find(|offer| {
-                (offer.kind, offer.view, offer.leader_epoch) == (OfferKind::StartView, view, leader_epoch)
+            .find(|message| {
+                (message.kind, message.view, message.leader_epoch)
+                    == (LogMessageKind::StartView, view, leader_epoch)
             })
-            .and_then(|offer| offer.log.get(op));
+            .and_then(|message| message.log.get(op));
         let proposed = || {
             let matches = |p: &&Prepare| {
                 (p.view, p.leader_epoch, p.op) == (view, leader_epoch, op) && p.from != NON_MEMBER
             };
             self.prepares.iter().find(matches).map(|prepare| prepare.value)
         };
-        started.or_else(proposed)
+        inherited.or_else(proposed)
     }
 }
 

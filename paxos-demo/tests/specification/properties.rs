@@ -85,8 +85,8 @@ fn acked_is_held(state: &State, disk: bool) -> bool {
     })
 }
 
-/// A vote contains every op that its sender acked in its last normal view, and the sender acks nothing
-/// between that view and the new one. The order of ack and vote does not matter.
+/// A vote contains every op that its sender acked in its last normal view, and the sender acks nothing in any
+/// view between that one and the view of the vote. This must also hold for acks sent after the vote.
 fn acked_is_in_the_vote(state: &State) -> bool {
     let is_consistent = |ack: &Ack, vote: &Vote| {
         if ack.from != vote.from || ack.view >= vote.view || ack.view < vote.last_normal_view {
@@ -122,7 +122,8 @@ fn logs_have_no_holes(state: &State) -> bool {
     state.replicas.iter().all(|replica| is_contiguous(replica.process.log))
 }
 
-/// Once a replica has frozen its gate and drained, nothing that it acked in its last normal view is missing.
+/// Once a replica has frozen its fast path and drained the kernel log, its process has every op that it acked
+/// in its last normal view.
 fn acked_is_in_the_drain(state: &State) -> bool {
     genuine_acks(state).all(|ack| {
         let Replica { kernel, process, .. } = state.at(ack.from);
@@ -139,7 +140,7 @@ fn genuine_acks(state: &State) -> impl Iterator<Item = &Ack> {
 fn leader_value(state: &State, ack: &Ack, op: Op) -> Option<Value> {
     // An ack for an op that was never proposed must match no log.
     const NOTHING: Value = Value { op: 0, view: 0, incarnation: 0 };
-    state.network.ordered(ack.view, ack.leader_epoch, op).or(Some(NOTHING))
+    state.network.leader_value_at(ack.view, ack.leader_epoch, op).or(Some(NOTHING))
 }
 
 /// Returns a replica's value for `op`, from the process's log or else the kernel's.

@@ -1,4 +1,5 @@
-//! A separate model of quorum reads at a follower (L16), in which a log is represented by its length.
+//! A separate model of quorum reads (rule L16): a follower asks a quorum for their log lengths (tails), and
+//! serves the read once it has applied the longest. The model represents a log by its length.
 //!
 //! One read arrives at the last replica, at any time. Queries and responses can be delayed arbitrarily, and
 //! any replica may leave its view at any time. The main model shows that view changes preserve committed ops.
@@ -12,14 +13,14 @@ enum Bug {
     TooFew,
     /// The query was sent before the read arrived (P28).
     EarlyQuery,
-    /// The reader waits only for its own log.
+    /// The reader waits only until it has applied its own log, instead of the longest reported one.
     OwnTail,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Replica {
     view: usize,
-    /// The gate is open if this equals `view`.
+    /// The replica is in normal operation if this equals `view`.
     last_normal_view: usize,
     ops: u8,
 }
@@ -51,7 +52,7 @@ enum Step {
     Receive(usize),
     LeaveView(usize),
     Follow(usize),
-    Arrive,
+    ReadArrives,
     Query,
     ReportTail(usize),
 }
@@ -88,37 +89,37 @@ impl ReadModel {
         let at = match step {
             Step::Propose(at) | Step::StartView(at) | Step::Receive(at) => at,
             Step::LeaveView(at) | Step::Follow(at) | Step::ReportTail(at) => at,
-            Step::Arrive | Step::Query => self.reader(),
+            Step::ReadArrives | Step::Query => self.reader(),
         };
         let Replica { view, last_normal_view, ops } = group.replicas[at];
-        let (is_open, leads, proposed) = (view == last_normal_view, view == at, group.views[view].ops);
+        let (is_normal, leads, proposed) = (view == last_normal_view, view == at, group.views[view].ops);
         let votes = group.views[view].votes.iter().flatten();
         match step {
-            Step::Propose(_) if is_open && leads && ops < self.ops => {
+            Step::Propose(_) if is_normal && leads && ops < self.ops => {
                 group.views[view].ops = Some(ops + 1);
                 self.append_and_ack(group, at, ops + 1);
             }
-            Step::StartView(_) if !is_open && leads && votes.clone().count() >= self.quorum() => {
+            Step::StartView(_) if !is_normal && leads && votes.clone().count() >= self.quorum() => {
                 let (_, best) = *votes.max().expect("a quorum");
                 group.views[view].ops = Some(best);
                 self.append_and_ack(group, at, best);
             }
-            Step::Receive(_) if is_open && proposed > Some(ops) => self.append_and_ack(group, at, ops + 1),
+            Step::Receive(_) if is_normal && proposed > Some(ops) => self.append_and_ack(group, at, ops + 1),
             Step::LeaveView(_) if view + 1 < self.views => {
                 group.replicas[at].view += 1;
                 group.views[view + 1].votes[at] = Some((last_normal_view, ops));
             }
-            Step::Follow(_) if !is_open && proposed.is_some() => {
+            Step::Follow(_) if !is_normal && proposed.is_some() => {
                 self.append_and_ack(group, at, proposed.unwrap_or(0))
             }
-            Step::Arrive if group.commit_at_arrival.is_none() => {
+            Step::ReadArrives if group.commit_at_arrival.is_none() => {
                 group.commit_at_arrival = group.views.iter().map(|view| view.committed).max();
             }
-            Step::Query if is_open && group.query.is_none() => {
+            Step::Query if is_normal && group.query.is_none() => {
                 group.query = Some((view, vec![None; self.replicas]));
                 return group.commit_at_arrival.is_some() || self.bug == Bug::EarlyQuery;
             }
-            Step::ReportTail(_) if is_open => match &mut group.query {
+            Step::ReportTail(_) if is_normal => match &mut group.query {
                 Some((query_view, tails)) if *query_view == last_normal_view => tails[at] = Some(ops),
                 _ => return false,
             },
@@ -127,7 +128,7 @@ impl ReadModel {
         true
     }
 
-    /// Returns the op that the reader has at least applied, if it may serve the read now.
+    /// If the reader may serve the read now, returns the op up to which it is guaranteed to have applied the log.
     fn read_index(&self, group: &Group) -> Option<u8> {
         let (view, tails) = group.query.as_ref()?;
         let responses = tails.iter().flatten().count() + usize::from(self.bug == Bug::TooFew);
@@ -164,7 +165,7 @@ impl Model for ReadModel {
     }
 
     fn actions(&self, _: &Group, steps: &mut Vec<Step>) {
-        steps.extend([Step::Arrive, Step::Query]);
+        steps.extend([Step::ReadArrives, Step::Query]);
         for at in 0..self.replicas {
             steps.extend(
                 [

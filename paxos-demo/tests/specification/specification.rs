@@ -3,7 +3,7 @@
 use stateright::{Model, Property};
 
 use crate::bounds::Bounds;
-use crate::network::{Offer, Prepare, RecoveryResponse, Vote};
+use crate::network::{LogMessage, Prepare, RecoveryResponse, Vote};
 use crate::process::{normal, recovery, view_change};
 use crate::state::{Id, State, View};
 use crate::{kernel, properties};
@@ -12,11 +12,11 @@ pub struct Specification {
     pub bounds: Bounds,
 }
 
-/// One step of one half of one replica.
+/// One step of a replica, taken either by its kernel program or by its user-space process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Kernel: a Prepare arrives.
-    Arrive { at: Id, prepare: Prepare },
+    DeliverPrepare { at: Id, prepare: Prepare },
     /// Kernel: a preempted program executes its next step.
     Run { at: Id, cpu: usize },
     /// Leader: proposes the next op.
@@ -25,14 +25,14 @@ pub enum Action {
     Drain { at: Id },
     /// Process: appends a Prepare on the slow path.
     SlowAppend { at: Id, prepare: Prepare },
-    /// Process: drains, syncs, acks.
+    /// Process: drains the kernel's log, syncs it to disk and acks it.
     Sync { at: Id },
-    /// Process: freezes, drains and votes.
+    /// Process: freezes the fast path, drains the kernel's log and votes for view `to`.
     ChangeView { at: Id, to: View },
     /// Process: starts a view with these votes.
     Lead { at: Id, votes: Vec<Vote> },
     /// Process: installs a log.
-    Install { at: Id, offer: Offer },
+    Install { at: Id, message: LogMessage },
     /// Crashes and restarts.
     Restart { at: Id },
     /// Crashes and restarts from an older copy of its disk.
@@ -55,7 +55,7 @@ impl Model for Specification {
         let bounds = &self.bounds;
         for at in state.ids() {
             for &prepare in state.network.prepares() {
-                actions.push(Action::Arrive { at, prepare });
+                actions.push(Action::DeliverPrepare { at, prepare });
                 if bounds.slow_path {
                     actions.push(Action::SlowAppend { at, prepare });
                 }
@@ -69,9 +69,10 @@ impl Model for Specification {
                 actions.push(Action::Sync { at });
             }
             actions.extend((1..bounds.views).map(|to| Action::ChangeView { at, to }));
-            let elections = view_change::elections(bounds, state, at);
+            let elections = view_change::winning_vote_sets(bounds, state, at);
             actions.extend(elections.into_iter().map(|votes| Action::Lead { at, votes }));
-            actions.extend(state.network.offers().iter().map(|&offer| Action::Install { at, offer }));
+            actions
+                .extend(state.network.log_messages().iter().map(|&message| Action::Install { at, message }));
             if state.restarts_left > 0 {
                 actions.push(Action::Restart { at });
                 if bounds.rollbacks {
@@ -91,7 +92,7 @@ impl Model for Specification {
         let bounds = &self.bounds;
         let mut state = last.clone();
         match action {
-            Action::Arrive { at, prepare } => kernel::on_prepare(bounds, &mut state, at, prepare),
+            Action::DeliverPrepare { at, prepare } => kernel::on_prepare(bounds, &mut state, at, prepare),
             Action::Run { at, cpu } => kernel::run(bounds, &mut state, at, cpu),
             Action::Propose { at } => normal::propose(bounds, &mut state, at),
             Action::Drain { at } => kernel::drain(bounds, &mut state, at),
@@ -103,8 +104,8 @@ impl Model for Specification {
             Action::Sync { at } => normal::sync(bounds, &mut state, at),
             Action::ChangeView { at, to } => view_change::change_view(bounds, &mut state, at, to),
             Action::Lead { at, votes } => view_change::lead(bounds, &mut state, at, &votes),
-            Action::Install { at, offer } => {
-                if !view_change::install(bounds, &mut state, at, offer) {
+            Action::Install { at, message } => {
+                if !view_change::install(bounds, &mut state, at, message) {
                     return None;
                 }
             }

@@ -11,7 +11,7 @@ pub type Op = u8;
 /// A replica's incarnation, from 1.
 pub type Incarnation = u8;
 
-/// Room in a [`Log`]: the two ops of the model, and one that only a planted bug writes.
+/// The capacity of a [`Log`]: the two ops of the model, and one that only a planted bug writes.
 const LOG_MAX: usize = 3;
 
 /// The content of an op, identified by its original proposer.
@@ -67,19 +67,21 @@ impl std::fmt::Debug for Log {
 /// The mode that user space sets for the kernel programs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum GateState {
-    /// The zero value (D1).
+    /// The programs neither log nor ack. This is the initial state, as in zeroed shared memory (D1).
     #[default]
     Frozen,
     Follow,
     Lead,
 }
 
-/// The gate word, which kernel and user space change only by compare-and-swap.
+/// The gate: the shared word through which user space enables and freezes the kernel programs. Both sides
+/// change it only by compare-and-swap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Gate {
     pub state: GateState,
     pub busy: bool,
-    /// Counts reopenings. Only a preempted program can observe it, so it is constant without preemption.
+    /// The number of times that the gate was reopened. Only a preempted program can observe it, so the model
+    /// keeps it constant without preemption.
     pub epoch: u8,
     /// Last contiguous op in the kernel's log.
     pub tail: Op,
@@ -96,10 +98,10 @@ pub struct Slot {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Kernel {
     pub gate: Gate,
-    /// Configuration, changed only while the gate is frozen.
+    /// The view and incarnation that the programs use. They change only while the gate is frozen.
     pub view: View,
     pub incarnation: Incarnation,
-    /// Ops above the process's log; a slot is empty again once its op has been drained.
+    /// The ops that the process has not yet drained into its own log. Draining an op empties its slot.
     pub slots: [Option<Slot>; LOG_MAX],
     /// The running program of each CPU.
     pub programs: [Option<crate::kernel::Program>; 2],
@@ -124,7 +126,7 @@ pub struct Process {
     pub incarnation: Incarnation,
     /// The incarnation of the leader that started the view, which acks echo (F9, L2).
     pub leader_epoch: Incarnation,
-    /// The ops that were drained from the kernel or installed.
+    /// The ops that the process has drained from the kernel, appended itself or installed from a leader's log.
     pub log: Log,
 }
 
@@ -157,7 +159,7 @@ pub struct Commit {
 pub struct State {
     pub replicas: Vec<Replica>,
     pub network: Network,
-    /// Sorted, so that equal histories are equal states.
+    /// All commits so far. They are sorted, so that the order in which they happened does not create distinct states.
     pub committed: Vec<Commit>,
     pub restarts_left: u8,
 }

@@ -11,7 +11,7 @@ enum Bug {
     /// A leader changes voters before the previous change is committed.
     TwoAtOnce,
     /// A leader changes voters before an op of its own view is committed.
-    TooSoon,
+    BeforeFirstCommit,
     /// Votes are counted against the initial voters (P21).
     ByInitialVoters,
     /// Votes are counted against the voters in the new leader's log instead of the best log.
@@ -97,7 +97,7 @@ impl MembershipModel {
         group.views[view].started && leader.view == view && leader.is_normal
     }
 
-    fn holders(group: &Group, view: usize, entries: usize) -> u8 {
+    fn acked_by(group: &Group, view: usize, entries: usize) -> u8 {
         let acked = group.views[view].acked.iter().enumerate();
         acked.filter(|(_, acked)| **acked >= entries).fold(0, |set, (member, _)| set | 1 << member)
     }
@@ -114,10 +114,11 @@ impl MembershipModel {
     fn change(&self, group: &mut Group, view: usize, member: usize) -> bool {
         let View { log, committed, inherited, .. } = &group.views[view];
         let last = log.iter().rposition(|entry| matches!(entry, Entry::Voters(..))).map_or(0, |at| at + 1);
-        let is_settled = self.bug == Bug::TwoAtOnce || *committed >= last;
-        let has_own_commit = self.bug == Bug::TooSoon || committed > inherited;
+        let previous_change_committed = self.bug == Bug::TwoAtOnce || *committed >= last;
+        let has_own_commit = self.bug == Bug::BeforeFirstCommit || committed > inherited;
         let voters = self.voters(log) ^ 1 << member;
-        let enabled = is_settled && has_own_commit && voters != 0 && member != self.leaders[view];
+        let enabled =
+            previous_change_committed && has_own_commit && voters != 0 && member != self.leaders[view];
         self.propose(group, view, Entry::Voters(voters, view as u8)) && enabled
     }
 
@@ -128,9 +129,9 @@ impl MembershipModel {
         if upto > log.len() || upto <= *committed.max(inherited) || !self.leads(group, view) {
             return false;
         }
-        let is_held = is_quorum(Self::holders(group, view, upto), self.voters(&log[..upto]));
+        let has_quorum = is_quorum(Self::acked_by(group, view, upto), self.voters(&log[..upto]));
         group.views[view].committed = upto;
-        is_held
+        has_quorum
     }
 
     fn start_view(&self, group: &mut Group, view: usize, votes: u8) -> bool {
@@ -226,7 +227,7 @@ impl Model for MembershipModel {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(KEPT, |_: &Self, group: &Group| {
+            Property::always(LEADER_COMPLETENESS, |_: &Self, group: &Group| {
                 let views = || group.views.iter().enumerate().filter(|(_, view)| view.started);
                 views().all(|(at, view)| {
                     let committed = &view.log[..view.committed];
@@ -244,7 +245,7 @@ impl Model for MembershipModel {
     }
 }
 
-const KEPT: &str = "committed entries are in the log of every later view";
+const LEADER_COMPLETENESS: &str = "committed entries are in the log of every later view";
 
 /// Three initial voters and one learner.
 const FOUR: MembershipModel =
@@ -258,7 +259,7 @@ fn membership_changes_preserve_committed_ops() {
 #[test]
 fn planted_bugs_are_detected() {
     for bug in [Bug::TwoAtOnce, Bug::ByInitialVoters, Bug::ByOwnLog] {
-        let path = crate::counterexample(MembershipModel { bug, ..FOUR }, KEPT, None);
+        let path = crate::counterexample(MembershipModel { bug, ..FOUR }, LEADER_COMPLETENESS, None);
         println!("{bug:?}: {:?}", path.unwrap_or_else(|| panic!("{bug:?} is not detected")));
     }
 }
@@ -289,7 +290,7 @@ fn change_before_first_commit_loses_ops() {
         }
         (steps, group)
     };
-    let (steps, group) = replay(Bug::TooSoon);
+    let (steps, group) = replay(Bug::BeforeFirstCommit);
     assert_eq!(steps, path.len());
     let committed = &group.views[1].log[..group.views[1].committed];
     assert!(committed.len() == 2 && !group.views[2].log.starts_with(committed));

@@ -1,4 +1,8 @@
-//! The follower's side: appends broadcast entries, and decides when the gate may be open.
+//! The follower's side of a node: appends broadcast entries, and controls the gate, which lets the kernel log
+//! and acknowledge them.
+//!
+//! A follower receives broadcasts once it has accepted the leader's *invitation*, which names the log index
+//! after which they start. Each broadcast *record* holds consecutive entries.
 
 use electrode::transport::Invitation;
 use electrode::types::View;
@@ -10,7 +14,8 @@ use super::planted_bug::{Plant, planted};
 use crate::{Error, Result, record};
 
 impl<T: Storage> Node<T> {
-    /// Appends the records that the transport holds. They are acknowledged, so they bypass `step`, which may ignore entries.
+    /// Appends the received records to raft-rs's log. They may already be acknowledged, so they bypass
+    /// `step`, which is allowed to ignore entries.
     pub(super) fn append_records(&mut self) -> Result<()> {
         let raft = &mut self.raw.raft;
         while let Some(record) = self.transport.next_record() {
@@ -23,7 +28,7 @@ impl<T: Storage> Node<T> {
                     raft.election_elapsed = 0;
                     self.stats.entries_received += new.len() as u64;
                 }
-                // The record is from before a restart, and a later leader has changed the log since.
+                // Ignore a record that was recovered after a restart, if a later leader has changed the log since.
                 _ if raft.term.max(raft.raft_log.last_term()) > term => {}
                 _ => return Err(Error::StorageBehind { acknowledged: index, stored }),
             }
@@ -61,7 +66,8 @@ impl<T: Storage> Node<T> {
             return Ok(Ok(()));
         }
         if !self.may_vote() && kind == MsgHeartbeat && message.term < term {
-            // Otherwise only a campaign would tell that leader about the higher term.
+            // Reply with the higher term, so that the stale leader steps down. It would normally learn the
+            // term when this member campaigns, which a recovering member never does.
             let (msg_type, from, to) = (MessageType::MsgAppendResponse, message.to, message.from);
             self.raw.raft.msgs.push(Message { msg_type, from, to, term, ..Message::default() });
         }
@@ -69,11 +75,12 @@ impl<T: Storage> Node<T> {
             && message.commit > self.raw.raft.raft_log.last_index()
             && !planted(Plant::NoDrain)
         {
-            // X3: raft-rs would panic.
+            // X3: raft-rs panics on a commit index beyond its log. The missing entries may still be in the
+            // kernel log, so drain that first.
             self.transport.drain()?;
             self.append_records()?;
             if message.commit > self.raw.raft.raft_log.last_index() {
-                // The leader created the heartbeat before it learned that this member has restarted.
+                // This member lost entries in a restart, and the leader sent the heartbeat before it learned of that. Drop it.
                 return Ok(Ok(()));
             }
         }
@@ -86,7 +93,7 @@ impl<T: Storage> Node<T> {
         }
     }
 
-    /// Whether raft-rs takes entries from the leader of `invitation`.
+    /// Returns whether raft-rs currently accepts entries from the leader that sent `invitation`.
     fn follows(&self, invitation: &Invitation) -> bool {
         let raft = &self.raw.raft;
         (raft.state, raft.term) == (StateRole::Follower, invitation.view.0)
@@ -94,15 +101,16 @@ impl<T: Storage> Node<T> {
             && raft.snap().is_none()
     }
 
-    /// X1: an invitation's index has the leader's term, so a log that matches there is a prefix of the leader's.
+    /// Returns whether the persisted log reaches the invitation's index and ends in the leader's term. By the
+    /// log matching property, it is then a prefix of the leader's log (X1).
     fn has_log_for(&self, invitation: &Invitation) -> bool {
         let log = &self.raw.raft.raft_log;
         log.persisted >= invitation.index
             && (log.match_term(log.persisted, invitation.view.0) || planted(Plant::JoinOverStaleTail))
     }
 
-    /// Reports the persisted index to the transport (X4). A later leader may have truncated the log, so a
-    /// fully persisted log covers every record.
+    /// Reports the persisted index to the transport (X4). If the whole log is persisted, this reports every
+    /// record as persisted, including those whose entries a later leader has truncated.
     pub(super) fn report_persisted(&mut self) -> Result<()> {
         let log = &self.raw.raft.raft_log;
         if log.persisted == log.last_index() || planted(Plant::AckBeforeSync) {
@@ -126,7 +134,9 @@ impl<T: Storage> Node<T> {
     }
 }
 
-/// A sole voter wins at once, and raft-rs then asserts that its log is persisted. The drain may just have extended that log.
+/// Returns `false` if this node is the only voter and has unpersisted entries, which draining the kernel log
+/// may just have added. It would win the election at once, and raft-rs asserts that a new leader's log is
+/// persisted.
 pub(super) fn can_campaign<T: Storage>(raw: &RawNode<T>) -> bool {
     !raw.raft.prs().is_singleton() || raw.raft.raft_log.persisted == raw.raft.raft_log.last_index()
 }

@@ -1,4 +1,4 @@
-//! The leader's side: moves each follower between raft-rs's own replication and the broadcasts.
+//! The leader's side of a node: switches each follower between raft-rs's unicast replication and the transport's broadcasts.
 //!
 //! raft-rs replicates to a follower until the follower has joined the broadcasts. The follower's window of
 //! `MsgAppend`s is then set to zero, and its acks reach raft-rs as `MsgAppendResponse`s. raft-rs alone
@@ -15,9 +15,9 @@ use crate::{Result, record};
 
 #[derive(Default)]
 pub(super) struct Leader {
-    /// The IDs of the followers whose window is zero.
+    /// The IDs of the followers that receive broadcasts. Their in-flight window in raft-rs is zero.
     joined: Vec<u64>,
-    /// The transport has the current voters.
+    /// Whether the current set of voters has been passed to the transport.
     are_voters_set: bool,
 }
 
@@ -41,7 +41,7 @@ impl Leader {
             for id in std::mem::take(self).joined {
                 raft.adjust_max_inflight_msgs(id, raft.max_inflight);
             }
-            // The log already ends with an entry of this term.
+            // Broadcasts start after the last index. raft-rs has already appended an entry of the new term.
             view.map_or(Ok(()), |view| transport.lead(view, raft.raft_log.last_index()))?;
         }
         let Some((_, index)) = transport.leading() else { return Ok(()) };
@@ -130,12 +130,13 @@ pub(super) fn broadcast<T: Storage>(raft: &Raft<T>, transport: &mut Transport) -
     while let Some((index, record)) = record::encode(&mut entries) {
         transport.broadcast(index, record);
     }
-    // The followers work while the leader syncs.
+    // Send now, so that the followers persist the entries in parallel with the leader.
     transport.flush()?;
     Ok(count)
 }
 
-/// A follower that has restarted may have lost acknowledged entries (X5), and raft-rs never lowers `matched` itself.
+/// Resets a restarted follower's progress and probes its log. The follower may have lost acknowledged entries
+/// (X5), and raft-rs never lowers `matched` itself.
 pub(super) fn probe_again<T: Storage>(raft: &mut Raft<T>, id: u64) {
     let (next, is_leader) = (raft.raft_log.last_index() + 1, raft.state == StateRole::Leader);
     if let Some(progress) = raft.mut_prs().get_mut(id).filter(|_| is_leader) {

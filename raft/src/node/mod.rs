@@ -40,7 +40,7 @@ pub struct Node<T: Storage> {
     network: Network,
     doorbell: Arc<Doorbell>,
     stats: Stats,
-    /// The methods of `RawNode` cannot return this, so the next `wait` does.
+    /// The error that stopped the node. Methods that mirror `RawNode` cannot return it, so the next `wait` does.
     failure: Option<Error>,
 }
 
@@ -52,7 +52,7 @@ pub struct Stats {
     pub entries_broadcast: u64,
     /// Entries that [`Node::send`] has sent in `MsgAppend`, to followers that were catching up.
     pub entries_unicast: u64,
-    /// Entries that it has appended from broadcasts as follower.
+    /// Entries that this node has appended from broadcasts as follower.
     pub entries_received: u64,
     /// Messages that were not sent: the receiver has no address, its queue is full, or the message is too large.
     pub messages_dropped: u64,
@@ -85,7 +85,8 @@ impl<T: Storage> Node<T> {
             Acks::Kernel => Durability::Process,
         };
         settings.pin_dir = config.pin_dir;
-        // Applications often bootstrap with a snapshot and a term.
+        // Only a vote or log entries show that the member has run before. A term or snapshot does not,
+        // because applications often bootstrap with them.
         settings.has_log = raw.raft.vote != raft::INVALID_ID || log.first_index() <= log.last_index();
         let mut transport = Transport::open(settings)?;
         let doorbell =
@@ -134,10 +135,10 @@ impl<T: Storage> Node<T> {
         self.transport.set_members(&members.addresses())?;
         self.members = members;
         self.leader.on_membership_changed();
-        self.attempt(|node| {
+        self.run_unless_stopped(|node| {
             Ok(replaced.iter().try_for_each(|(peer, _)| node.transport.replace_member(*peer))?)
         });
-        self.check()
+        self.take_failure()
     }
 
     /// Whether this member may have lost entries that it acknowledged with [`Acks::Kernel`]. It neither votes nor campaigns
@@ -159,35 +160,36 @@ impl<T: Storage> Node<T> {
         Ok(self.transport.set_keys(keys)?)
     }
 
-    /// The node's counters.
+    /// Returns the node's counters.
     pub fn stats(&self) -> Stats {
         self.stats
     }
 
-    /// The endpoint. [`Endpoint::choice`] says whether it uses eBPF, and [`Endpoint::stats`] has the kernel's counters.
+    /// Returns the endpoint. [`Endpoint::choice`] reports whether it uses eBPF, and [`Endpoint::stats`] has
+    /// the kernel's counters.
     pub fn endpoint(&self) -> &Endpoint {
         self.transport.endpoint()
     }
 
-    /// Runs `work` unless the node has stopped. An error stops it.
-    fn attempt<R>(&mut self, work: impl FnOnce(&mut Self) -> Result<R>) -> Option<R> {
+    /// Runs `work` unless the node has stopped. If `work` fails, records the error and stops the node.
+    fn run_unless_stopped<R>(&mut self, work: impl FnOnce(&mut Self) -> Result<R>) -> Option<R> {
         if self.failure.is_some() {
             return None;
         }
         work(self)
             .map_err(|error| {
                 self.failure = Some(error);
-                // The first error is the one to report.
+                // Ignore a second error, so that the first one is reported.
                 let _ = self.transport.leave();
             })
             .ok()
     }
 
-    fn check(&mut self) -> Result<()> {
+    fn take_failure(&mut self) -> Result<()> {
         self.failure.as_mut().map_or(Ok(()), |failure| Err(std::mem::replace(failure, Error::Stopped)))
     }
 
-    /// Brings the transport and raft-rs in line with each other's role and progress.
+    /// Synchronises the role and the replication progress between raft-rs and the transport.
     fn reconcile(&mut self) -> Result<()> {
         self.leader.reconcile(&mut self.raw, &mut self.transport, &self.members)?;
         self.reconcile_follower()

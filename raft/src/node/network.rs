@@ -15,19 +15,20 @@ use slog::Logger;
 use super::{Node, leader};
 use crate::{Acks, Config, Result};
 
-/// After it has forwarded a request, a follower wakes for every entry for this long.
+/// How long a follower stops batching after it has forwarded a request to the leader. It then wakes for every
+/// entry, so that the request completes promptly.
 const EAGER_AFTER_REQUEST: Duration = Duration::from_millis(200);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// `MsgAppend`s are encoded while the transport has less than this to send to their receiver.
+/// `MsgAppend`s are passed to the transport only while it has fewer than this many bytes queued for their receiver.
 const APPEND_QUEUE_BYTES: usize = 8 << 20;
 
 pub(super) struct Network {
     logger: Logger,
     warned_at: Option<Instant>,
-    /// Zero if a follower wakes for every entry.
+    /// How long a follower batches entries in the kernel log, or zero if it wakes for every entry.
     drain_interval: Duration,
-    /// This many datagrams in the kernel log end a drain interval.
+    /// The number of datagrams in the kernel log that wakes a follower before `drain_interval` has elapsed.
     drain_slots: u64,
     /// `Stats::entries_received` before the last sleep.
     entries_seen: u64,
@@ -38,7 +39,7 @@ pub(super) struct Network {
     appends: BTreeMap<ReplicaId, VecDeque<Message>>,
     /// The term and index of the last `MsgAppend` for each member.
     last_appends: BTreeMap<ReplicaId, (u64, u64)>,
-    /// With keys, when to read the count of packets that failed authentication, and its last value.
+    /// If authentication is enabled: when to next read the counter of authentication failures, and its previous value.
     key_check: Option<(Instant, u64)>,
 }
 
@@ -82,7 +83,7 @@ impl Network {
     }
 }
 
-/// The network.
+/// Methods for sending and receiving messages.
 impl<T: Storage> Node<T> {
     /// Sends messages of a `Ready` or `LightReady`, without blocking. The node calls `report_snapshot` and `report_unreachable` for them.
     ///
@@ -90,7 +91,7 @@ impl<T: Storage> Node<T> {
     pub fn send(&mut self, messages: impl IntoIterator<Item = Message>) {
         let mut messages = messages.into_iter().peekable();
         if messages.peek().is_some() {
-            self.attempt(|node| {
+            self.run_unless_stopped(|node| {
                 messages.for_each(|message| node.send_one(message));
                 Ok(node.transport.flush()?)
             });
@@ -102,7 +103,8 @@ impl<T: Storage> Node<T> {
             Some(peer) if self.is_repeated_probe(peer, &message) => {}
             Some(peer) => {
                 let appends = self.network.appends.entry(peer).or_default();
-                // Probes and commit notices do not count towards raft-rs's window, and it repeats them.
+                // Bound the queue here, because raft-rs's in-flight window does not limit probes and commit
+                // updates. Dropping them is safe, since raft-rs resends them.
                 if appends.len() / 2 >= self.raw.raft.max_inflight {
                     return self.report(&message, Err("its queue is full"));
                 }
@@ -115,7 +117,8 @@ impl<T: Storage> Node<T> {
         }
     }
 
-    /// raft-rs repeats a probe at every heartbeat response, even if the first copy is large and still on its way.
+    /// Returns whether `message` duplicates a probe that is still queued. raft-rs repeats a probe at every
+    /// heartbeat response, even if the first copy is large and still in transit.
     fn is_repeated_probe(&mut self, peer: ReplicaId, message: &Message) -> bool {
         let position = (message.term, message.index);
         !message.entries.is_empty()
@@ -179,8 +182,8 @@ impl<T: Storage> Node<T> {
         is_queued.then_some(peer).ok_or("its queue is full")
     }
 
-    /// Sleeps until something arrives, the [waker](Self::waker) is woken or `timeout` elapses, and steps what has arrived.
-    /// It may return early, and does not sleep while the node has a `Ready`.
+    /// Sleeps until a message arrives, the [waker](Self::waker) is woken or `timeout` elapses, and passes the
+    /// received messages to raft-rs. It may return early, and does not sleep while the node has a `Ready`.
     ///
     /// Like `step`, it must not be called between `ready` and `advance`.
     ///
@@ -198,7 +201,7 @@ impl<T: Storage> Node<T> {
         timeout: Duration,
         on_client: &mut dyn FnMut(SocketAddr, &[u8]),
     ) -> Result<()> {
-        self.attempt(|node| {
+        self.run_unless_stopped(|node| {
             node.reconcile()?;
             if node.raw.has_ready() {
                 node.transport.flush()?;
@@ -212,7 +215,7 @@ impl<T: Storage> Node<T> {
             node.check_keys();
             node.step_incoming()
         });
-        self.check()
+        self.take_failure()
     }
 
     /// Queues a datagram for a client of [`Self::wait_with_clients`]. The next wait sends it.
@@ -224,7 +227,7 @@ impl<T: Storage> Node<T> {
         Ok(self.transport.send_to_client(to, payload)?)
     }
 
-    /// Takes the place of the empty `MsgAppend`s with which raft-rs announces its commit index.
+    /// Broadcasts the commit index if it has changed. This replaces the empty `MsgAppend`s that raft-rs would send.
     pub(super) fn announce_commit(&mut self) -> Result<()> {
         if self.raw.raft.should_bcast_commit() && !self.transport.is_commit_announced() {
             self.transport.announce_commit()?;
@@ -237,7 +240,8 @@ impl<T: Storage> Node<T> {
         while let Some(incoming) = self.transport.next_incoming() {
             match incoming {
                 Incoming::Message(peer, bytes) => match Message::parse_from_carllerche_bytes(&bytes.into()) {
-                    // raft-rs refuses proposals without a leader, and responses of removed members. Both count as lost.
+                    // Ignore raft-rs's errors, as if the message had been lost. It rejects proposals while
+                    // there is no leader, and responses from removed members.
                     Ok(message) if message.to == self.raw.raft.id => drop(self.step_message(message)?),
                     _ => self.reject(self.endpoint().members()[peer.index()]),
                 },

@@ -1,20 +1,21 @@
-//! Planted bugs, with which the tests show that they detect each hazard. Other builds compile them out.
+//! Deliberate bugs that tests can enable, to prove that they would detect each safety violation. They are
+//! compiled out of non-test builds.
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Plant {
-    /// X1: a follower joins as soon as it knows the leader.
+    /// X1: a follower starts to accept broadcasts without checking that its log matches the leader's.
     JoinOverStaleTail,
-    /// X2: a follower votes, campaigns or requests a snapshot while its gate is open.
+    /// X2: a follower votes, campaigns or requests a snapshot while the kernel can still acknowledge entries.
     NoFreeze,
     /// X3: raft-rs sees a heartbeat before the kernel log is drained.
     NoDrain,
     /// X4: entries are acknowledged before the `Ready` loop has persisted them.
     AckBeforeSync,
-    /// X4: the kernel acknowledges into a log that ends with the process.
+    /// X4: the kernel log is not pinned, so acknowledged entries are lost when the process exits.
     LogNotPinned,
     /// X5: a member votes although it may have lost entries.
     VoteWhileRecovering,
-    /// X6: a majority of all members commits.
+    /// X6: the leader commits once a majority of all members has acknowledged, ignoring which of them are voters.
     CommitByThreshold,
 }
 

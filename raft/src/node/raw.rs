@@ -18,7 +18,8 @@ impl<T: Storage> Deref for Node<T> {
     }
 }
 
-/// Defines methods that cannot change the term, the role or a follower's log.
+/// Defines methods that forward directly to `RawNode`. This is safe only for those that cannot change the
+/// term, the role or a follower's log.
 macro_rules! forward {
     ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {$(
         #[doc = concat!("See [`RawNode::", stringify!($name), "`].")]
@@ -28,7 +29,7 @@ macro_rules! forward {
     )*};
 }
 
-fn refusal(reason: impl ToString) -> raft::Error {
+fn raft_error(reason: impl ToString) -> raft::Error {
     std::io::Error::other(reason.to_string()).into()
 }
 
@@ -57,37 +58,37 @@ impl<T: Storage> Node<T> {
         let raft = &self.raw.raft;
         let may_campaign = raft.election_elapsed + 1 >= raft.randomized_election_timeout();
         self.may_vote()
-            && self.attempt(|node| {
+            && self.run_unless_stopped(|node| {
                 if may_campaign { node.with_gate_frozen(RawNode::tick) } else { Ok(node.raw.tick()) }
             }) == Some(true)
     }
 
     /// See [`RawNode::step`]. [`Self::wait`] calls this for the messages that arrive over the node's own network.
     pub fn step(&mut self, message: Message) -> raft::Result<()> {
-        self.attempt_raft(|node| node.step_message(message))
+        self.run_raft_call(|node| node.step_message(message))
     }
 
     /// See [`RawNode::campaign`]. It fails while the node [is recovering](Self::is_recovering).
     pub fn campaign(&mut self) -> raft::Result<()> {
         if !self.may_vote() {
-            return Err(refusal(
+            return Err(raft_error(
                 "this member may have lost acknowledged entries, and cannot campaign until it has caught up",
             ));
         }
-        self.attempt_raft(|node| {
+        self.run_raft_call(|node| {
             node.with_gate_frozen(|raw| if can_campaign(raw) { raw.campaign() } else { Ok(()) })
         })
     }
 
     /// See [`RawNode::request_snapshot`].
     pub fn request_snapshot(&mut self) -> raft::Result<()> {
-        self.attempt_raft(|node| node.with_gate_frozen(RawNode::request_snapshot))
+        self.run_raft_call(|node| node.with_gate_frozen(RawNode::request_snapshot))
     }
 
     /// See [`RawNode::apply_conf_change`]. A new member also needs an [address](Self::set_members).
     pub fn apply_conf_change(&mut self, change: &impl ConfChangeI) -> raft::Result<ConfState> {
         // This is the last chance to send the commit index to a removed member.
-        self.attempt(|node| Ok(node.transport.announce_commit()?));
+        self.run_unless_stopped(|node| Ok(node.transport.announce_commit()?));
         self.leader.on_membership_changed();
         self.raw.apply_conf_change(change)
     }
@@ -95,31 +96,31 @@ impl<T: Storage> Node<T> {
     /// See [`RawNode::ready`]. A leader broadcasts the new entries, so the `Ready` has no `MsgAppend` for followers that are up to date.
     pub fn ready(&mut self) -> Ready {
         self.reconcile_leader();
-        let count = self.attempt(|node| leader::broadcast(&node.raw.raft, &mut node.transport));
+        let count = self.run_unless_stopped(|node| leader::broadcast(&node.raw.raft, &mut node.transport));
         self.stats.entries_broadcast += count.unwrap_or(0);
         self.raw.ready()
     }
 
     /// See [`RawNode::advance`]. With [`Acks::AfterSync`](crate::Acks::AfterSync), a follower acknowledges the entries.
     pub fn advance(&mut self, ready: Ready) -> LightReady {
-        self.persisted(|raw| raw.advance(ready))
+        self.after_persist(|raw| raw.advance(ready))
     }
 
     /// See [`RawNode::advance_append`]. It acknowledges like [`Self::advance`].
     pub fn advance_append(&mut self, ready: Ready) -> LightReady {
-        self.persisted(|raw| raw.advance_append(ready))
+        self.after_persist(|raw| raw.advance_append(ready))
     }
 
     /// See [`RawNode::on_persist_ready`]. It acknowledges like [`Self::advance`].
     pub fn on_persist_ready(&mut self, number: u64) {
-        self.persisted(|raw| raw.on_persist_ready(number));
+        self.after_persist(|raw| raw.on_persist_ready(number));
     }
 
-    fn persisted<R>(&mut self, call: impl FnOnce(&mut RawNode<T>) -> R) -> R {
-        // The acks may have arrived during the sync.
+    fn after_persist<R>(&mut self, call: impl FnOnce(&mut RawNode<T>) -> R) -> R {
+        // Process the followers' acks that arrived while the application was persisting the entries.
         self.reconcile_leader();
         let result = call(&mut self.raw);
-        self.attempt(|node| {
+        self.run_unless_stopped(|node| {
             node.transport.set_commit(node.raw.raft.raft_log.committed);
             node.report_persisted()?;
             Ok(node.transport.following().map_or(Ok(()), |_| node.transport.flush())?)
@@ -128,10 +129,16 @@ impl<T: Storage> Node<T> {
     }
 
     fn reconcile_leader(&mut self) {
-        self.attempt(|node| node.leader.reconcile(&mut node.raw, &mut node.transport, &node.members));
+        self.run_unless_stopped(|node| {
+            node.leader.reconcile(&mut node.raw, &mut node.transport, &node.members)
+        });
     }
 
-    fn attempt_raft(&mut self, work: impl FnOnce(&mut Self) -> Result<raft::Result<()>>) -> raft::Result<()> {
-        self.attempt(work).unwrap_or_else(|| Err(refusal(self.failure.as_ref().unwrap_or(&Error::Stopped))))
+    fn run_raft_call(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<raft::Result<()>>,
+    ) -> raft::Result<()> {
+        self.run_unless_stopped(work)
+            .unwrap_or_else(|| Err(raft_error(self.failure.as_ref().unwrap_or(&Error::Stopped))))
     }
 }

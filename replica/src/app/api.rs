@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::app::App;
-use crate::machine::{RequestKind, RestoreError, guarded};
+use crate::machine::{RequestKind, RestoreError, catch_app_panic};
 use crate::packed::{self, ignored_fields, is_shallow, pack_into, skip_value, unpack_slice};
 
 /// The requests and responses of a service, which is all that a [`Client`](crate::Client) needs. Implement it for a
@@ -89,12 +89,12 @@ pub(crate) fn encode_response<A: Api>(response: &A::Response, out: &mut Vec<u8>)
 /// Encodes a write's response and catches panics. The command has taken effect, so a panic must not stop every member.
 #[inline]
 pub(crate) fn encode_write_response<A: Api>(response: A::Response, out: &mut Vec<u8>) {
-    if guarded(|| encode_response::<A>(&{ response }, out)).is_err() {
+    if catch_app_panic(|| encode_response::<A>(&{ response }, out)).is_err() {
         out.clear();
     }
 }
 
-/// Ignores unknown fields, because the member may run a later version than its client.
+/// Decodes a response. Ignores unknown fields, because the member may run a later version than its client.
 pub(crate) fn decode_response<A: Api>(bytes: &[u8]) -> io::Result<A::Response> {
     match A::ENCODING {
         Encoding::MessagePack => rmp_serde::from_slice(bytes).map_err(io::Error::other),
@@ -119,7 +119,8 @@ pub(crate) fn encode_command<A: Api>(command: &A::Command) -> io::Result<Vec<u8>
         return Ok(serde_json::to_vec(command)?);
     }
     let mut bytes = Vec::with_capacity(64);
-    // The signed encoding asks for the check in `decode_strictly`. Earlier releases read it as the same number.
+    // Encoding the version as a signed integer enables the unknown-field check in `decode_strictly`. Earlier
+    // releases decode it as the same number.
     match i8::try_from(A::COMMAND_VERSION) {
         Ok(version) => rmp::encode::write_i8(&mut bytes, version)?,
         Err(_) => rmp::encode::write_i64(&mut bytes, A::COMMAND_VERSION.into())?,

@@ -1,7 +1,8 @@
-//! Takes the image of an [`App`], and guards against a clone that shares mutable state with the original.
+//! Takes the snapshot ([`Image`]) of an [`App`], and guards against a clone that shares mutable state with the original.
 //!
-//! Such a clone picks up later commands, which a restart then applies a second time. So the start of the encoding is checksummed
-//! before the next command is applied, and every encoding is compared with the earlier ones.
+//! Such a clone would include the effects of later commands, which a restart would then apply a second time.
+//! To detect this, a prefix of the clone's encoding is checksummed before the next command is applied, and
+//! each later encoding is compared with the recorded checksums.
 
 use std::any::TypeId;
 use std::io::{self, Write};
@@ -13,10 +14,11 @@ use crate::machine::state_digest::StateDigest;
 use crate::machine::{Image, panic_message};
 use crate::util::ChunkWriter;
 
-/// How much the applying thread encodes: about a millisecond of work.
+/// Length of the prefix that the applying thread encodes and checksums, which takes about a millisecond.
 const PREFIX_BYTES: usize = 128 << 10;
 
-/// The types whose clones were seen to change. The comparison can miss a change beyond the prefix, so they are not trusted again.
+/// The types whose clones were seen to change. The checksums can miss a change beyond the prefix, so all
+/// later snapshots of these types are encoded synchronously.
 static UNSTABLE_TYPES: Mutex<Vec<TypeId>> = Mutex::new(Vec::new());
 
 pub(super) fn take<A: App>(state: &A) -> Image {
@@ -51,7 +53,8 @@ fn encode_now<A: App>(state: &A) -> Image {
 
 fn encode_later<A: App>(state: &A) -> Image {
     let clone = CheckedClone { state: state.clone(), checksums: Mutex::default() };
-    // The full buffer ends the encoding. Other failures recur in the background and are reported there.
+    // Record the checksum of the prefix. Encoding stops with an error once the buffer is full. Any other
+    // error recurs during the background encoding and is reported there.
     let _ = catch_unwind(AssertUnwindSafe(|| clone.write(&mut &mut vec![0; PREFIX_BYTES - 1][..])));
     Image::new(A::VERSION, move |out| clone.write(out))
 }

@@ -12,8 +12,9 @@ use crate::machine::{At, Image, RESPONSE_BYTES_MAX, RequestKind};
 /// A state machine with typed requests that keeps its state in files, such as an embedded database. Its [`Api`] names the types.
 /// Start it with [`Node::on_disk`](crate::Node::on_disk), and call it through a [`Node`](crate::Node) or a [`Client`](crate::Client).
 ///
-/// The rules of [`DiskStateMachine`] apply. **Return `Err` only for a fault of this member**, such as an I/O error, and put whatever
-/// the request causes into the response. The repository's `examples/sqlite` is a complete service.
+/// The rules of [`DiskStateMachine`] apply. **Return `Err` only for a fault of this member**, such as an I/O
+/// error. Report errors that the request itself causes in the response. The repository's `examples/sqlite` is
+/// a complete service.
 pub trait DiskApp: Api + Send + Sized {
     /// The name that data directories and backups record. Never change it.
     const NAME: &'static str;
@@ -92,7 +93,7 @@ impl<A: DiskApp> DiskStateMachine for TypedDisk<A> {
     }
 
     fn read(&self, query: &[u8], response: &mut Vec<u8>) {
-        // An empty response stands for the error.
+        // An error leaves the response empty.
         let _ = self.try_read(query, response);
     }
 

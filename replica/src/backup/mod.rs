@@ -16,22 +16,22 @@ pub use self::source::BackupSource;
 use crate::core::CLIENT_SESSIONS_MAX;
 use crate::core::service::Service;
 use crate::core::snapshot::encoded::{self, ReadChunks, Summary};
-use crate::machine::{StateMachine, guarded};
+use crate::machine::{StateMachine, catch_app_panic};
 use crate::machine_id;
 
 /// Describes a backup.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupInfo {
-    /// The last op that it includes.
+    /// The last op that the backup includes.
     pub op: u64,
     /// The cluster time of that op.
     pub time: SystemTime,
     /// The state's layout: [`App::VERSION`](crate::App::VERSION), or the version of the [`Image`](crate::Image).
     pub version: u32,
-    /// Its size.
+    /// The size of the backup.
     pub bytes: u64,
-    /// Its checksum, which tells copies of one backup from different backups.
+    /// The checksum of the backup. Compare it to check that two files hold the same backup.
     pub checksum: u64,
 }
 
@@ -101,7 +101,9 @@ impl Backup {
     /// [`BackupError::WrongMachine`] if the backup names another state machine, and [`BackupError::Undecodable`] if `machine` rejects
     /// it or ends up with another digest.
     pub fn load<M: StateMachine>(&self, machine: M) -> Result<M, BackupError> {
-        guarded(|| self.load_service(machine)).map_err(BackupError::Panicked)?.map(Service::into_machine)
+        catch_app_panic(|| self.load_service(machine))
+            .map_err(BackupError::Panicked)?
+            .map(Service::into_machine)
     }
 
     fn load_service<M: StateMachine>(&self, machine: M) -> Result<Service<M>, BackupError> {

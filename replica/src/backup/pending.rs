@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 
-/// A file that is being written beside its target. Dropping it removes it.
+/// A temporary file in the target's directory. It is removed on drop, unless it was committed.
 pub(super) struct PendingFile<'a> {
     target: &'a Path,
     pub path: PathBuf,
@@ -43,7 +43,7 @@ impl<'a> PendingFile<'a> {
         let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());
         match File::open(parent.unwrap_or(Path::new("."))) {
             Ok(directory) => directory.sync_all(),
-            // A drop directory can be writable without being readable.
+            // A write-only directory cannot be opened for fsync, so sync the whole file system.
             Err(_) => crate::platform::sync_file_system(&self.file),
         }
     }

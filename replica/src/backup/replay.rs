@@ -8,7 +8,7 @@ use super::BackupError;
 use crate::core::CLIENT_SESSIONS_MAX;
 use crate::core::service::Service;
 use crate::core::snapshot::Origin;
-use crate::machine::{StateMachine, guarded};
+use crate::machine::{StateMachine, catch_app_panic};
 use crate::storage::Salvaged;
 use crate::wire::batch;
 
@@ -19,7 +19,8 @@ pub(super) fn replay<M: StateMachine>(
     (snapshot, log): Salvaged,
 ) -> Result<(Service<M>, OpNumber), BackupError> {
     let (mut service, mut applied) = match snapshot {
-        // Only the key-value store sets `counted`. Another machine's untagged image can decode as an empty store.
+        // A snapshot of another state machine could decode as an empty key-value store, so reject it here.
+        // `machine` is the store if its image sets `counted`.
         Some((_, bytes))
             if Origin::read(&bytes[..]) == Some(Origin::NotStore) && machine.image().counted.is_some() =>
         {
@@ -41,7 +42,7 @@ pub(super) fn replay<M: StateMachine>(
             let entry = entry.map_err(|error| failed(op, error.to_string()))?;
             if op > applied {
                 let executed =
-                    guarded(|| service.execute(op, time_ms, entry).map(drop).map_err(|halt| halt.0));
+                    catch_app_panic(|| service.execute(op, time_ms, entry).map(drop).map_err(|halt| halt.0));
                 executed.unwrap_or_else(Err).map_err(|reason| failed(op, reason))?;
                 applied = op;
             }

@@ -1,7 +1,8 @@
-//! Gives a member of a new group its initial state (D14).
+//! Initialises a member of a new group from a backup (D14).
 //!
-//! The directory is marked as restored, then gets its cluster ID, then the snapshot. Until the member has joined a view, it starts only
-//! with a backup, so an interrupted restore never looks like an empty group.
+//! A restore first marks the data directory as restored, then stores the cluster ID, and then the snapshot.
+//! Until the member has joined a view, it refuses to start without a backup, so an interrupted restore is
+//! never mistaken for an empty group.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +15,7 @@ use crate::core::snapshot::{SnapshotError, encoded};
 use crate::machine::StateMachine;
 use crate::storage::{self, Opened};
 
-/// The highest op of a backup. It leaves the new group half of the 48-bit op numbers.
+/// The highest op number that a backup may have. It leaves the new group half of the 48-bit op numbers.
 const OP_MAX: u64 = 1 << 47;
 
 pub(crate) struct Restore {
@@ -50,8 +51,9 @@ impl Restore {
         Err(BackupError::NotEmpty(self.dir.clone().unwrap_or_default()))
     }
 
-    /// Marks the directory, which is now locked.
+    /// Repeats the check now that the directory is locked, and marks it as restored.
     pub fn claim(&self, stored: &mut Opened) -> Result<(), BackupError> {
+        // `first_life` is true until the member has joined a view, and `past` is its persistent metadata.
         self.check_unused(stored.first_life, &stored.past)?;
         stored.past.mark_restored();
         Ok(stored.storage.save_past(&stored.past)?)

@@ -20,8 +20,8 @@ use crate::client::socket::open_socket;
 use crate::client::status_client::{RESPONSE_TIMEOUT, StatusClient, backup_donor, backup_donors};
 use crate::config::{self, ClusterConfig, Durability};
 use crate::core::snapshot::encoded::Summary;
-use crate::core::snapshot::{Measured, Snapshot};
-use crate::machine::{StateMachine, guarded};
+use crate::core::snapshot::{Measurement, Snapshot};
+use crate::machine::{StateMachine, catch_app_panic};
 use crate::machine_id;
 use crate::storage;
 
@@ -43,7 +43,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 /// ```
 pub struct BackupSource {
     member: u8,
-    /// The members to try, last first, if `member` cannot encode its state.
+    /// The members to try, in reverse order, if `member` cannot encode its state or stops responding.
     fallbacks: Vec<ReplicaId>,
     state: State,
     warnings: Vec<String>,
@@ -53,7 +53,7 @@ pub struct BackupSource {
 enum State {
     /// A running member. The backup must include the op `min_op`.
     Remote { socket: UdpSocket, group: Group, min_op: OpNumber },
-    /// The machine outlives its image, which may refer to the machine's files.
+    /// A state rebuilt from a data directory. The machine is kept alive because the snapshot may refer to its files.
     Replayed { snapshot: Box<Snapshot>, _machine: Box<dyn Send> },
 }
 
@@ -74,11 +74,12 @@ impl BackupSource {
         let fallbacks = backup_donors(&statuses).into_iter().filter(|other| *other != member).collect();
         Ok(Self {
             fallbacks,
-            ..Self::remote(group, member.0, min_op, divergence(&statuses).into_iter().collect())?
+            ..Self::remote(group, member.0, min_op, divergence_warning(&statuses).into_iter().collect())?
         })
     }
 
-    /// Selects what the running member `id` has applied, even if the group has no quorum. **Acknowledged writes may be missing.**
+    /// Selects the applied state of the running member `id`, even if the group has no quorum. **Acknowledged
+    /// writes may be missing.**
     ///
     /// # Errors
     ///
@@ -86,7 +87,7 @@ impl BackupSource {
     pub fn member(config: &config::group::Group, id: u8) -> Result<Self, BackupError> {
         let group = discover(config)?;
         let statuses = statuses(&group)?;
-        let divergence = divergence(&statuses);
+        let divergence = divergence_warning(&statuses);
         let status = statuses.into_iter().nth(id.into()).ok_or(BackupError::NoSuchMember(id))?;
         let status = status.ok_or(BackupError::Unreachable(id))?.replica;
         let (applied, last_op) = (status.applied, status.last_op);
@@ -118,16 +119,17 @@ impl BackupSource {
         kernel_logs: Option<&Path>,
         machine: impl StateMachine,
     ) -> Result<Self, BackupError> {
-        // A directory without a log is refused by its mode.
+        // A `memory` directory has no log to back up. Reading it as `disk` makes it fail with a durability mismatch.
         let mode = if config.durability == Durability::Memory { Durability::Disk } else { config.durability };
         let storage::Contents { snapshot, log, warnings } =
             storage::read(dir.as_ref(), kernel_logs, mode, ReplicaId(id), config.config_hash())?;
-        guarded(|| storage::check_machine(dir.as_ref(), &machine, &log)).map_err(BackupError::Panicked)??;
+        catch_app_panic(|| storage::check_machine(dir.as_ref(), &machine, &log))
+            .map_err(BackupError::Panicked)??;
         if snapshot.is_none() && log.is_empty() && !warnings.is_empty() {
             return Err(BackupError::Replay { op: 1, reason: warnings.join("; ") });
         }
-        let (service, op) =
-            guarded(|| replay(machine, dir.as_ref(), (snapshot, log))).map_err(BackupError::Panicked)??;
+        let (service, op) = catch_app_panic(|| replay(machine, dir.as_ref(), (snapshot, log)))
+            .map_err(BackupError::Panicked)??;
         let snapshot = Box::new(service.snapshot(op));
         Ok(Self::new(id, State::Replayed { snapshot, _machine: Box::new(service.into_machine()) }, warnings))
     }
@@ -234,7 +236,7 @@ impl BackupSource {
                     return Ok(None);
                 }
             },
-            State::Replayed { snapshot, .. } => guarded(|| encode(snapshot, out, progress))
+            State::Replayed { snapshot, .. } => catch_app_panic(|| encode(snapshot, out, progress))
                 .map_err(BackupError::Panicked)?
                 .map(Some)
                 .map_err(BackupError::io("write the backup")),
@@ -255,7 +257,7 @@ fn discover(config: &ClusterConfig) -> Result<Group, BackupError> {
     Ok(members.group().clone())
 }
 
-fn divergence(statuses: &[Option<NodeStatus>]) -> Option<String> {
+fn divergence_warning(statuses: &[Option<NodeStatus>]) -> Option<String> {
     let replicas = statuses.iter().flatten().map(|status| &status.replica);
     let diverged: Vec<u8> = replicas.filter_map(|replica| replica.diverged.map(|_| replica.id.0)).collect();
     (!diverged.is_empty()).then(|| {
@@ -275,7 +277,7 @@ fn encode(
     out: &mut dyn Write,
     progress: &mut dyn FnMut(u64, u64),
 ) -> io::Result<Summary> {
-    let (measured, mut bytes) = (snapshot.measure(|| Ok(()))?, Measured::HEADER_BYTES as u64);
+    let (measured, mut bytes) = (snapshot.measure(|| Ok(()))?, Measurement::HEADER_BYTES as u64);
     out.write_all(measured.header())?;
     snapshot.encode_body(Some(&measured), |chunk| {
         bytes += chunk.len() as u64;
@@ -285,7 +287,7 @@ fn encode(
 }
 
 fn header_of(path: &Path) -> Option<Summary> {
-    let (mut file, mut header) = (File::open(path).ok()?, [0; Measured::HEADER_BYTES]);
+    let (mut file, mut header) = (File::open(path).ok()?, [0; Measurement::HEADER_BYTES]);
     file.read_exact(&mut header).ok()?;
     Summary::parse(&header, file.metadata().ok()?.len()).ok()
 }

@@ -1,7 +1,8 @@
 //! Lets one caller at a time busy-poll for the responses of all callers.
 //!
-//! Waking a thread on an idle CPU takes about as long as a round over the fast path, and much of that time is the waker's. A caller that
-//! stays awake spares the node's thread this, and wakes the other callers from within their runtime.
+//! Waking a thread on an idle CPU takes about as long as a consensus round on the fast path, and the waking
+//! thread pays much of that cost. If one caller keeps polling, the node's thread can pass it all responses
+//! without a wake-up. That caller then wakes the others from within their async runtime.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -17,16 +18,17 @@ use super::completions::{Completion, Outcome, complete_all, complete_directly};
 use super::queue::Request;
 use crate::util::lock;
 
-/// A call polls for this many slices of the configured time. Its runtime's other tasks run before each.
+/// The maximum number of time slices for which a call polls. It yields to its runtime's other tasks before each slice.
 const SLICES: u32 = 4;
-/// When responses take longer than all slices, about one call in this many still polls.
+/// The backoff limit: if polling keeps timing out, only about one call in this many polls.
 const BACKOFF_CALLS_MAX: u32 = 1024;
 
 #[derive(Debug)]
 pub(crate) struct BusyPoll {
     slice_ns: AtomicU64,
     poller: Semaphore,
-    /// `Some` only within a slice, so a caller that is suspended or dropped holds no responses.
+    /// The polling caller's inbox. It is `Some` only during a time slice, so that responses cannot get stuck
+    /// with a suspended or dropped caller.
     responses: Mutex<Option<Vec<(Request, Outcome)>>>,
     backoff_calls: AtomicU32,
     calls_to_skip: AtomicU32,
@@ -55,7 +57,7 @@ impl BusyPoll {
         }
     }
 
-    /// Returns `None` if another caller polls, or if polling has been useless lately.
+    /// Makes this caller the poller. Returns `None` if polling is disabled or backing off, or if another caller is polling.
     pub fn try_claim(&self) -> Option<SemaphorePermit<'_>> {
         let skip = || self.calls_to_skip.fetch_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_ok();
         if self.slice_ns.load(Relaxed) == 0 || skip() { None } else { self.poller.try_acquire().ok() }
@@ -69,7 +71,8 @@ impl BusyPoll {
     ) -> Result<Completion, RecvError> {
         let (slice, mut spent, mut responses) = (self.slice(), Duration::ZERO, Vec::new());
         while responses.is_empty() && completion.is_empty() && spent < slice * SLICES {
-            // A call that blocks a tokio thread never resumes from the yield, so its response has to wake it.
+            // If the caller blocks a tokio thread, `yield_now` never completes. Poll the completion too, so
+            // that the response wakes the caller.
             let mut yielded = pin!(tokio::task::yield_now());
             let resumed = poll_fn(|context| match Pin::new(&mut completion).poll(context) {
                 Poll::Pending => yielded.as_mut().poll(context).map(|()| None),
@@ -89,13 +92,13 @@ impl BusyPoll {
             responses = lock(&self.responses).take().unwrap_or_default();
             spent += start.elapsed();
         }
-        let (is_late, backoff) = (spent >= slice * SLICES, self.backoff_calls.load(Relaxed));
-        let backoff = if is_late { (2 * backoff + 1).min(BACKOFF_CALLS_MAX) } else { backoff / 2 };
+        let (timed_out, backoff) = (spent >= slice * SLICES, self.backoff_calls.load(Relaxed));
+        let backoff = if timed_out { (2 * backoff + 1).min(BACKOFF_CALLS_MAX) } else { backoff / 2 };
         self.backoff_calls.store(backoff, Relaxed);
-        self.calls_to_skip.store(if is_late { backoff } else { 0 }, Relaxed);
-        // One of these callers polls next.
+        self.calls_to_skip.store(if timed_out { backoff } else { 0 }, Relaxed);
+        // Release the permit first, so that one of the callers woken below can poll next.
         drop(permit);
-        // Waking a task from within its runtime switches no threads, so the callers need not help.
+        // Waking a task from within its runtime needs no context switch, so the wake-ups need not be shared among the callers.
         if tokio::runtime::Handle::try_current().is_ok() {
             complete_directly(&mut responses)
         } else {

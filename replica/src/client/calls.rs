@@ -1,7 +1,7 @@
 //! A pool of sessions that runs concurrent calls. It is sans-IO: a node feeds it from its driver, and a client from its socket.
 //!
 //! A session has one request in flight, so each call occupies one session, which is reused afterwards. An
-//! ordered write names the session and request number of its predecessor while that is in flight (W1).
+//! ordered write carries the session ID and request number of the previous write, if that write is still in flight (W1).
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ struct Slot {
     call: Option<Request>,
     /// The call is a write that was applied, and its response is being fetched.
     is_applied: bool,
-    /// The slots of the adjacent writes in its sequence, while those are in flight.
+    /// The slots of the same writer's previous and next write, while those are in flight.
     predecessor: Option<usize>,
     successor: Option<usize>,
 }
@@ -75,7 +75,7 @@ impl Calls {
     /// Returns when to call [`Self::on_time`].
     pub fn deadline(&self) -> Option<Instant> {
         let Some(since) = self.waiting.oldest_queued_at() else { return self.next_timer };
-        let at = if self.has_room() { since } else { since + self.wait_max() };
+        let at = if self.has_room() { since } else { since + self.queue_timeout() };
         Some(self.next_timer.map_or(at, |next_timer| next_timer.min(at)))
     }
 
@@ -83,8 +83,9 @@ impl Calls {
         self.slots.len() - self.free.len() < self.requests_max
     }
 
-    /// Sending a write just before its deadline would only make its outcome unknown.
-    fn wait_max(&self) -> Duration {
+    /// Returns how long a call may stay queued. This is less than the timeout, because a write sent just
+    /// before its deadline would fail with an unknown outcome.
+    fn queue_timeout(&self) -> Duration {
         self.group.timeout() - self.group.retry().min(self.group.timeout() / 4)
     }
 
@@ -99,7 +100,7 @@ impl Calls {
 
     fn start_waiting(&mut self, now: Instant, may_send: bool) {
         while let Some(since) = self.waiting.oldest_queued_at()
-            && (may_send && self.has_room() || now >= since + self.wait_max())
+            && (may_send && self.has_room() || now >= since + self.queue_timeout())
             && let Some(call) = self.waiting.pop()
         {
             self.start(call, now);
@@ -158,7 +159,8 @@ impl Calls {
         if matches!(&call.mode, Mode::Ordered(sequence, _) if lock(sequence).has_failed) {
             return Some(Reason::EarlierWriteFailed);
         }
-        (call.queued_at.is_some() && queued >= self.wait_max()).then_some(Reason::NotServed(QUEUED_TOO_LONG))
+        (call.queued_at.is_some() && queued >= self.queue_timeout())
+            .then_some(Reason::NotServed(QUEUED_TOO_LONG))
     }
 
     fn conditions(&self, slot: &Slot) -> Option<Conditions> {
@@ -220,7 +222,7 @@ impl Calls {
                     let last_op = &mut lock(sequence).last_op;
                     *last_op = reply.view.0.max(*last_op);
                 }
-                // Unlike other rejections, this one covers every copy of the write.
+                // Unlike other rejections, this one also holds for all retransmissions of the write.
                 (Mode::Ordered(..), ReplyStatus::BadRequest) if reply.result == ClientReply::FENCED => {
                     self.finish(index, Err(WriteError::NotApplied(Reason::Fenced)));
                     return true;
@@ -303,10 +305,10 @@ impl Calls {
 
     /// Ends a call. If it failed, so do the writes that are ordered after it.
     fn finish(&mut self, index: usize, result: Outcome) {
-        let is_settled = matches!(result, Err(WriteError::NotApplied(_)));
+        let is_not_applied = matches!(result, Err(WriteError::NotApplied(_)));
         let mut next = self.release(index, result);
         while let Some(index) = next {
-            let error = if is_settled { WriteError::NotApplied } else { WriteError::Unknown };
+            let error = if is_not_applied { WriteError::NotApplied } else { WriteError::Unknown };
             next = self.release(index, Err(error(Reason::EarlierWriteFailed)));
         }
     }
@@ -329,7 +331,8 @@ impl Calls {
                 let mut sequence = lock(sequence);
                 sequence.tail.take_if(|tail| *tail == index);
                 sequence.has_failed |= has_failed;
-                // A later write of this session would make the leader admit the successor.
+                // If the session were reused, the leader would take its next write as proof that this write
+                // succeeded, and would admit the successor.
                 result.is_err()
             }
         };
@@ -377,8 +380,8 @@ impl Calls {
             let Slot { session, call, .. } = &self.slots[index];
             if let Some(call) = call {
                 let stopped = Reason::Stopped(reason.to_owned());
-                let settled = call.kind == RequestKind::Read || session.sends() == 0;
-                let error = if settled { WriteError::NotApplied } else { WriteError::Unknown };
+                let is_not_applied = call.kind == RequestKind::Read || session.sends() == 0;
+                let error = if is_not_applied { WriteError::NotApplied } else { WriteError::Unknown };
                 self.finish(index, Err(error(stopped)));
             }
         }
@@ -420,7 +423,7 @@ mod tests {
         }
     }
 
-    /// W1: a delayed copy of the successor must never find its predecessor's session ahead.
+    /// W1: reusing the session could make the leader accept a delayed successor of the refused write.
     #[test]
     fn session_of_refused_ordered_write_is_not_reused() {
         let (mut calls, now) =

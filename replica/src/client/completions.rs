@@ -74,12 +74,12 @@ mod tests {
     }
 
     /// A caller that runs inside `wake`, as if it had preempted the waker.
-    struct Eager {
+    struct PreemptingCaller {
         caller: Mutex<Option<Caller>>,
         done: Arc<AtomicU8>,
     }
 
-    impl Wake for Eager {
+    impl Wake for PreemptingCaller {
         fn wake(self: Arc<Self>) {
             let mut caller = self.caller.lock().unwrap().take().expect("it is woken once");
             let outcome = poll(&mut caller, Waker::noop());
@@ -93,10 +93,10 @@ mod tests {
         let mut consumer = Consumer::new(10).unwrap();
         let done = Arc::new(AtomicU8::new(0));
         for _ in 0..4 {
-            let eager = Arc::new(Eager { caller: Mutex::new(None), done: Arc::clone(&done) });
+            let preempting = Arc::new(PreemptingCaller { caller: Mutex::new(None), done: Arc::clone(&done) });
             let mut caller = submit(&consumer);
-            assert!(poll(&mut caller, &Arc::clone(&eager).into()).is_pending());
-            *eager.caller.lock().unwrap() = Some(caller);
+            assert!(poll(&mut caller, &Arc::clone(&preempting).into()).is_pending());
+            *preempting.caller.lock().unwrap() = Some(caller);
         }
         complete_all(&mut completed(&mut consumer));
         assert_eq!(done.load(Ordering::Relaxed), 4);

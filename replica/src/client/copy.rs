@@ -129,7 +129,7 @@ struct Transfer<'a> {
     progress: Progress,
     /// The chunk length, as learned from the first chunk.
     chunk_bytes: u64,
-    /// The origin of the requester's clock.
+    /// Time zero for the timestamps that are passed to `requester`.
     started: Instant,
     requester: Requester,
     packet: Vec<u8>,

@@ -251,8 +251,8 @@ impl Membership {
     /// directory. A new group needs no upgrade if all its members start with this release.
     ///
     /// # Errors
-    /// [`MembershipError::TimedOut`] if a voter or a running learner has an older release, and [`MembershipError::NoLeader`] if the
-    /// leader has.
+    /// [`MembershipError::TimedOut`] if a voter or a running learner runs an older release, and
+    /// [`MembershipError::NoLeader`] if the leader runs one.
     pub fn upgrade(&mut self) -> Result<Change, MembershipError> {
         self.request(Step::Upgrade { dry_run: self.dry_run })
     }
@@ -270,6 +270,7 @@ impl Membership {
             let mut status = None;
             // Only the leader acts on the request. The other members supply its address.
             self.poll_members(&mut probe, Some(step), |packet| match packet {
+                // The reply to a membership change; `standing` is its status.
                 Packet::VoteAnswer(reply)
                     if reply.nonce == nonce && reply.standing != ChangeStatus::NotLeader =>
                 {

@@ -15,15 +15,16 @@ use crate::wire::message;
 /// The JSON of a status reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The replica.
+    /// The replica's protocol state.
     #[serde(flatten)]
     pub replica: Status,
-    /// Its process and its fast path.
+    /// The status of the replica's process and fast path.
     #[serde(default)]
     pub node: Node,
 }
 
-/// A member's announcement that it is about to stop. It keeps two members that the group needs from stopping together.
+/// A member's announcement that it is about to stop. It prevents two members from stopping at once if that
+/// would break the quorum.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Leaving {
@@ -104,15 +105,19 @@ impl Node {
             [
                 ("sent", stats.socket.sent),
                 ("send_failed", stats.socket.send_failed),
+                // GSO batches that had to be sent as single datagrams.
                 ("parted", stats.socket.parted),
+                // Datagrams that the TX thread sent.
                 ("sent_beside", stats.socket.sent_beside),
                 ("received", stats.socket.received),
                 ("oversized", stats.socket.oversized),
                 ("logged_by_kernel", stats.logged_by_kernel),
                 ("logged_by_user", stats.logged_by_user),
+                // Times that user space froze the kernel log in order to append.
                 ("taken_over", stats.taken_over),
                 ("malformed", stats.malformed),
                 ("dropped_early", stats.dropped_early),
+                // `carriers` counts broadcast templates, and `carried` the copies requested of them.
                 ("carriers_lost", stats.carriers_lost),
                 ("carriers", stats.carriers),
                 ("carried", stats.carried),
@@ -168,7 +173,8 @@ impl NodeStatus {
         encode(&self)
             .or_else(|| {
                 self.node.endpoint.clear();
-                // A client that sends a short request also sends a long one, whose reply may be complete.
+                // Do not flag the reply to a minimum-size request: the client also sends a full-size request,
+                // whose reply may be complete.
                 self.node.is_short = bytes_max > MIN_MTU_PAYLOAD_BYTES;
                 encode(&self)
             })
@@ -183,7 +189,8 @@ impl NodeStatus {
     }
 }
 
-/// Encodes the status without the replica's zero counters, which readers default, so that large counters still fit one datagram.
+/// Encodes the status as JSON. Zero counters are omitted to leave room in the datagram for large ones;
+/// missing counters decode as zero.
 fn sparse_json(status: &NodeStatus) -> Vec<u8> {
     let mut json = serde_json::to_value(status).expect("a status serialises");
     if let Some(counters) = json.get_mut("counters").and_then(serde_json::Value::as_object_mut) {

@@ -24,7 +24,7 @@ const THREAD_ENDED: &str = "its thread has exited";
 /// State shared by the writes of one [`Writer`](super::Writer).
 #[derive(Debug, Default)]
 pub(crate) struct Sequence {
-    /// The consumer's index of the latest write, while that is in flight.
+    /// The consumer's slot index of the latest write, while that write is in flight.
     pub tail: Option<usize>,
     pub has_failed: bool,
     pub last_op: u64,
@@ -37,7 +37,7 @@ pub(crate) type SharedSequence = Arc<Mutex<Sequence>>;
 pub(crate) enum Mode {
     Independent,
     Ticket(Ticket),
-    /// The next write of a sequence, with the view that fences it.
+    /// The next write of a sequence. If a view is given, the write is accepted only in that view.
     Ordered(SharedSequence, Option<View>),
     /// Sends nothing, and completes when it reaches the front of the queue. Writers use it for backpressure.
     Placeholder,
@@ -52,8 +52,8 @@ pub(crate) struct Request {
     /// When the request started to wait behind others, if it had to.
     pub queued_at: Option<Instant>,
     pub responder: oneshot::Sender<Completion>,
-    /// Held until the request completes, even if its caller has gone.
-    _counted: Arc<()>,
+    /// A clone of `Queue::counter`. It counts this request as outstanding until it completes, even if its caller was dropped.
+    _count_guard: Arc<()>,
 }
 
 impl Request {
@@ -73,11 +73,11 @@ pub(crate) struct Pending {
     closed: Option<String>,
 }
 
-/// The producers' side.
+/// The producer side of the submission queue.
 #[derive(Debug)]
 pub(crate) struct Queue {
     pending: Mutex<Pending>,
-    /// Each request that has not completed holds a clone.
+    /// Counts outstanding requests through its reference count: each request holds a clone.
     counter: Arc<()>,
     requests_max: usize,
     pub doorbell: Doorbell,
@@ -110,14 +110,14 @@ impl Queue {
         self.response(completion).await
     }
 
-    /// Waits until the earlier requests have started, for backpressure. Returns when the wait began, if there
-    /// was one. It reserves nothing, because the caller may never poll it again.
-    pub async fn wait_for_turn(&self) -> Result<Option<Instant>, WriteError> {
+    /// Applies backpressure: if the queue is full, waits until the earlier requests have started, and returns
+    /// when the wait began. No capacity is reserved, because the caller may never poll the future again.
+    pub async fn wait_for_capacity(&self) -> Result<Option<Instant>, WriteError> {
         if Arc::strong_count(&self.counter) <= self.requests_max {
             return Ok(None);
         }
         let since = Instant::now();
-        // The caller's request reports a timeout or a stop.
+        // Ignore a timeout or shutdown here. The request that the caller submits next reports it.
         let _ = self.enqueue(RequestKind::Write, Vec::new(), Mode::Placeholder, None)?.await;
         Ok(Some(since))
     }
@@ -139,7 +139,7 @@ impl Queue {
                 mode,
                 queued_at,
                 responder,
-                _counted: Arc::clone(&self.counter),
+                _count_guard: Arc::clone(&self.counter),
             }),
         }
         self.doorbell.ring();
@@ -160,7 +160,7 @@ impl Queue {
         outcome
     }
 
-    /// Takes all queued requests, in place of a consumer that is blocked.
+    /// Takes all queued requests. Another thread calls this while the consumer is blocked.
     pub fn steal(&self) -> VecDeque<Request> {
         std::mem::take(&mut self.pending().requests)
     }
@@ -183,7 +183,7 @@ pub(super) fn not_started(reason: &str) -> WriteError {
     WriteError::NotApplied(Reason::Stopped(reason.to_owned()))
 }
 
-/// The side of the thread that serves the queue.
+/// The consumer side of the submission queue, owned by the thread of the node or client.
 #[derive(Debug)]
 pub(crate) struct Consumer {
     pub queue: Arc<Queue>,
@@ -243,7 +243,7 @@ pub(crate) fn set_owner_thread(owner: ThreadId) {
     OWNER.set(Some(owner));
 }
 
-/// Joins a consumer's thread, unless this is that thread: waking a caller can drop the last handle there.
+/// Joins a consumer's thread, unless called from that thread. That happens when waking a caller drops the last handle.
 pub(crate) fn join(thread: Option<JoinHandle<()>>) {
     let own = OWNER.get().unwrap_or_else(|| std::thread::current().id());
     if let Some(thread) = thread.filter(|thread| thread.thread().id() != own) {

@@ -2,8 +2,8 @@
 //! This sans-IO layer sits between the sessions and their socket, and is transparent to them.
 //!
 //! Reads never wait for a batch to fill. If the kernel cannot serve the whole batch, it passes it to user
-//! space. The reads of a lost batch are retried individually. Only a member whose kernel has responded
-//! recently gets batches, which proves that it supports them.
+//! space. The reads of a lost batch are retried individually. Batches go only to a member whose kernel has
+//! recently served a read, because that proves that the member supports them.
 
 use std::time::{Duration, Instant};
 

@@ -327,7 +327,7 @@ impl Worker {
             PollFd::new(&self.socket, PollFlags::IN),
             PollFd::new(&self.consumer.queue.doorbell, PollFlags::IN),
         ];
-        // A signal ends it early, which does no harm.
+        // A signal can interrupt the poll, which is harmless.
         let _ = poll(&mut fds, Some(&timeout));
     }
 }

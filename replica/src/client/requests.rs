@@ -1,11 +1,11 @@
-//! The requests that nodes and clients share.
+//! Request encoding, submission and response decoding, shared by nodes and clients.
 
 use std::sync::Arc;
 
 use super::queue::Queue;
 use super::{Call, Reason, Ticket, WriteError};
 use crate::app::api::{self, Api};
-use crate::machine::{RequestKind, guarded};
+use crate::machine::{RequestKind, catch_app_panic};
 
 /// Submits a write. With a ticket, it is applied at most once even across restarts of the caller.
 pub(crate) fn write<A: Api>(
@@ -61,5 +61,5 @@ pub(super) fn decode_response<A: Api>(response: &[u8]) -> Result<A::Response, Re
 
 /// Runs serde code of the application, and describes its error or panic.
 fn catch_serde<T, E: ToString>(run: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
-    guarded(run)?.map_err(|error| error.to_string())
+    catch_app_panic(run)?.map_err(|error| error.to_string())
 }

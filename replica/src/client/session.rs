@@ -74,7 +74,7 @@ pub struct Session<C = ()> {
     attempts: Attempts,
     transfer: Transfer,
     /// Leader discovery is enabled.
-    discovers: bool,
+    discovery_enabled: bool,
     discovery: Option<Discovery>,
 }
 
@@ -104,7 +104,7 @@ impl<C> Session<C> {
             timer: RetryTimer::new(Instant::now()),
             attempts: Attempts::default(),
             transfer: Transfer::default(),
-            discovers: false,
+            discovery_enabled: false,
             discovery: None,
         }
     }
@@ -130,7 +130,7 @@ impl<C> Session<C> {
     /// must call [`Self::on_time`] at [`Self::resend_at`], which every step can change.
     #[must_use]
     pub fn with_discovery(self) -> Self {
-        Self { discovers: true, ..self }
+        Self { discovery_enabled: true, ..self }
     }
 
     pub(super) fn with_response_times_of(mut self, other: &Self) -> Self {
@@ -299,7 +299,7 @@ impl<C> Session<C> {
     }
 
     fn time_out(&mut self, group: &Group, waited: Duration) -> Step {
-        let has_no_effect = self.numbering.is_read() || self.attempts.is_settled();
+        let has_no_effect = self.numbering.is_read() || self.attempts.cannot_be_applied();
         let error = if has_no_effect && !(self.attempts.is_evicted && self.numbering.has_ticket) {
             RequestError::TryAgain { reason: self.attempts.reason() }
         } else if self.attempts.is_evicted {
@@ -307,7 +307,8 @@ impl<C> Session<C> {
         } else {
             RequestError::Unknown { waited_ms: waited.as_millis() as u64, sends: self.sends() }
         };
-        // Otherwise a client whose timeout allows only one attempt would never leave a dead or removed member.
+        // Move on to the next member. Otherwise a client whose timeout allows only one attempt would keep
+        // contacting a dead or removed member.
         self.route.set_target(self.next_target(group));
         if self.numbering.is_read() {
             self.end();
@@ -324,10 +325,11 @@ impl<C> Session<C> {
         }
         self.transfer.pause_upload();
         if !self.timer.has_time_for_attempt(group, now)
-            && self.attempts.is_settled()
+            && self.attempts.cannot_be_applied()
             && !self.numbering.is_read()
         {
-            // Another attempt could not be refused before the deadline, so it would only make the outcome unknown.
+            // The write is known not to be applied. Another attempt might get no response before the
+            // deadline, which would make the outcome unknown.
             self.timer.stop_retrying(group);
             return self.wait();
         }
@@ -338,7 +340,8 @@ impl<C> Session<C> {
         if self.timer.tries().is_multiple_of(if is_unresponsive { 2 } else { 4 }) {
             self.route.set_leader(self.next_target(group));
         }
-        // The last fragment is short, and may be the only one that gets through.
+        // A stalled upload also suggests a path MTU black hole: its last fragment is short, so it may get a
+        // response although all others are dropped.
         let is_stalled = self.transfer.upload().is_some_and(|upload| upload.is_stalled);
         if (!self.attempts.has_response || is_stalled) && self.timer.tries().is_multiple_of(2) {
             self.transfer.fall_back_to_min_mtu(group, &self.route);
@@ -349,7 +352,7 @@ impl<C> Session<C> {
     fn resend(&mut self, group: &Group, now: Instant) -> Step {
         self.timer.on_retry(group, self.attempts.has_response, now);
         if self.discovery.is_none() {
-            // A download was abandoned, or the client has learned of more members.
+            // Discovery may be needed now, if a download was abandoned or the client has learned of more members.
             self.restart_discovery(group, now);
         }
         self.transfer.prepare_retry(group, &self.route, self.attempts.has_outstanding(), now);
@@ -357,7 +360,8 @@ impl<C> Session<C> {
         Step::Send
     }
 
-    /// Resends a write under a new ID after the session was evicted. No earlier copy may still be applicable.
+    /// Resends a write under a new ID after the session was evicted. The caller must ensure that no earlier
+    /// transmission can still be applied.
     fn resend_in_new_session(&mut self, group: &Group, now: Instant) -> Step {
         self.numbering.restart(random_id());
         self.numbering.advance(RequestKind::Write);
@@ -402,10 +406,10 @@ impl<C> Session<C> {
 
     fn restart_discovery(&mut self, group: &Group, now: Instant) {
         self.discovery = None;
-        if self.discovers && self.transfer.download().is_none() {
-            let is_chosen =
+        if self.discovery_enabled && self.transfer.download().is_none() {
+            let has_known_target =
                 self.route.local.is_some() || group.reads_at().is_some() || self.attempts.has_response;
-            let target_is_guess = self.numbering.is_first_request() && !is_chosen;
+            let target_is_guess = self.numbering.is_first_request() && !has_known_target;
             self.discovery = Discovery::start(group, target_is_guess, self.timer.base_interval(), now);
         }
     }

@@ -9,7 +9,8 @@ use super::session::Group;
 #[doc(hidden)]
 pub use crate::compat::client_socket::*;
 
-/// Holds the responses to a thousand calls, or the window of a backup. The kernel caps it at `net.core.rmem_max`.
+/// The receive buffer size: enough for the responses to a thousand calls, or one window of a backup download.
+/// The kernel caps it at `net.core.rmem_max`.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
 /// Opens a socket that reaches the members of `group`, in the network namespace of the calling thread.

@@ -53,7 +53,7 @@ impl StatusClient {
     }
 
     /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
-    /// Once the statuses are `sufficient`, the remaining members get only a short grace period.
+    /// Once `sufficient` returns true for the statuses so far, the remaining members get only a short grace period.
     pub(crate) fn statuses_with(
         &self,
         timeout: Duration,
@@ -140,6 +140,7 @@ pub fn backup_donor(statuses: &[Option<NodeStatus>], initial_voters: usize) -> O
     let replicas = || statuses.iter().flatten().map(|status| &status.replica);
     let leader = leader(statuses)?;
     let same_view = || replicas().filter(|replica| replica.view == leader.view);
+    // Count only voters: `observes` marks a learner.
     if same_view().filter(|replica| !replica.observes).count() <= voters(statuses, initial_voters).len() / 2 {
         return None;
     }

@@ -18,7 +18,7 @@ impl WaitQueue {
             self.requests.retain(|request| !request.is_abandoned());
             self.prune_at = 2 * self.requests.len();
         }
-        // Two threads supply `now`, so it can be earlier than the last time.
+        // `now` comes from two threads, so it can go backwards. Clamp it to preserve the queue order.
         let latest = self.requests.back().and_then(|last| last.queued_at).max(Some(now));
         request.queued_at = request.queued_at.or(latest);
         let index = self.requests.partition_point(|other| other.queued_at <= request.queued_at);

@@ -105,7 +105,7 @@ impl<C, R: 'static> Writer<C, R> {
         let mode = Mode::Ordered(Arc::clone(&self.sequence), self.view);
         Call::new(async move {
             let command = command?;
-            let queued_at = if has_backpressure { queue.wait_for_turn().await? } else { None };
+            let queued_at = if has_backpressure { queue.wait_for_capacity().await? } else { None };
             let completion = queue.enqueue(RequestKind::Write, command, mode, queued_at)?;
             Ok(Call::new(
                 async move { decode(queue.response(completion).await?).map_err(WriteError::Applied) },

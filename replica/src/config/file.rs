@@ -22,7 +22,7 @@ use electrode::abi;
 /// The unvalidated file. Spans provide the line numbers for errors.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Raw {
+struct RawConfig {
     group: u32,
     durability: Option<Durability>,
     batching: Option<Batching>,
@@ -66,7 +66,7 @@ impl RawReplica {
 }
 
 pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, ConfigError> {
-    let raw: Raw = toml::from_str(text).map_err(|error| {
+    let raw: RawConfig = toml::from_str(text).map_err(|error| {
         if let Some((line, reason)) = find_invisible(text) {
             return ConfigError::Line { path: None, line, reason };
         }
@@ -75,9 +75,11 @@ pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, Co
     })?;
     let rule = format!("at least {STATE_BYTES_MIN}");
     let state_bytes_max =
-        number(text, "state_bytes_max", &raw.state_bytes_max, &rule, |n| n >= STATE_BYTES_MIN)?;
+        validate_number(text, "state_bytes_max", &raw.state_bytes_max, &rule, |n| n >= STATE_BYTES_MIN)?;
     let rule = format!("{} to {} milliseconds", LOSS_WINDOW_MS.start(), LOSS_WINDOW_MS.end());
-    let ms = number(text, "loss_window_ms", &raw.loss_window_ms, &rule, |ms| LOSS_WINDOW_MS.contains(&ms))?;
+    let ms = validate_number(text, "loss_window_ms", &raw.loss_window_ms, &rule, |ms| {
+        LOSS_WINDOW_MS.contains(&ms)
+    })?;
     let config = validate(text, &raw, resolver)?;
     Ok(Group {
         listen_addresses: listen_addresses(text, raw.replicas.get_ref(), &config.replicas)?,
@@ -98,12 +100,12 @@ fn listen_addresses(
 ) -> Result<BTreeMap<u8, SocketAddr>, ConfigError> {
     let mut addresses = BTreeMap::new();
     for replica in raw {
-        let Some(written) = &replica.listen_address else { continue };
+        let Some(configured) = &replica.listen_address else { continue };
         let index = *replica.index.get_ref() as u8;
         let invalid_address = |reason| {
-            ConfigError::at(text, written.span(), format!("replica {index}, listen_address: {reason}"))
+            ConfigError::at(text, configured.span(), format!("replica {index}, listen_address: {reason}"))
         };
-        let address: SocketAddr = written.get_ref().parse().map_err(|_| {
+        let address: SocketAddr = configured.get_ref().parse().map_err(|_| {
             invalid_address(
                 "use an IP address and port, such as \"172.17.0.2:7100\" or \"0.0.0.0:7100\"".to_owned(),
             )
@@ -130,7 +132,7 @@ fn invalid<T, V>(
 }
 
 /// Validates an optional number. `rule` describes the valid values.
-fn number<T: Copy + Display>(
+fn validate_number<T: Copy + Display>(
     text: &str,
     name: &str,
     value: &Option<Spanned<T>>,
@@ -139,11 +141,11 @@ fn number<T: Copy + Display>(
 ) -> Result<Option<T>, ConfigError> {
     match value.as_ref().map(|value| *value.get_ref()) {
         Some(n) if !is_valid(n) => invalid(text, value.as_ref(), format!("{name} = {n}: must be {rule}")),
-        number => Ok(number),
+        validate_number => Ok(validate_number),
     }
 }
 
-fn validate(text: &str, raw: &Raw, resolver: &mut Resolver<'_>) -> Result<ClusterConfig, ConfigError> {
+fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<ClusterConfig, ConfigError> {
     if raw.key_file.as_ref().is_some_and(|key_file| key_file.get_ref().is_empty()) {
         let reason = "key_file is empty: set it to the path of a key file, or remove the line";
         return invalid(text, raw.key_file.as_ref(), reason);
@@ -156,13 +158,13 @@ fn validate(text: &str, raw: &Raw, resolver: &mut Resolver<'_>) -> Result<Cluste
     }
 
     let mut host_names = HostNames::default();
-    let replicas = replicas(text, &raw.replicas, &mut host_names.addresses, resolver)?;
+    let replicas = parse_replicas(text, &raw.replicas, &mut host_names.addresses, resolver)?;
     let first_addresses = first_addresses(text, raw.replicas.get_ref(), &mut host_names.first_addresses)?;
     let learners = count_learners(text, raw.replicas.get_ref())?;
 
     let power_of_two = |name, value, max: u32| {
         let is_valid = |n: u32| n.is_power_of_two() && (16..=max).contains(&n);
-        number(text, name, value, &format!("a power of two, 16 to {max}"), is_valid)
+        validate_number(text, name, value, &format!("a power of two, 16 to {max}"), is_valid)
     };
     let log_slots = power_of_two("log_slots", &raw.log_slots, LOG_SLOTS_MAX)?.unwrap_or(LOG_SLOTS_DEFAULT);
     let quorum_window = power_of_two("quorum_window", &raw.quorum_window, 1 << (abi::VOTE_OP_BITS - 1))?
@@ -181,10 +183,10 @@ fn validate(text: &str, raw: &Raw, resolver: &mut Resolver<'_>) -> Result<Cluste
          IPv{ip}. For jumbo frames, set `mtu = 9000`"
     );
     let fits = |bytes| (PAYLOAD_BYTES_MIN..=payload_limit).contains(&bytes);
-    let payload_bytes_max =
-        number(text, "payload_bytes_max", &raw.payload_bytes_max, &rule, fits)?.unwrap_or(payload_limit);
+    let payload_bytes_max = validate_number(text, "payload_bytes_max", &raw.payload_bytes_max, &rule, fits)?
+        .unwrap_or(payload_limit);
     let rule = format!("{MTU_DEFAULT} to {MTU_MAX}. Members detect a smaller path MTU automatically");
-    let mtu = number(text, "mtu", &raw.mtu, &rule, |mtu| (MTU_DEFAULT..=MTU_MAX).contains(&mtu))?
+    let mtu = validate_number(text, "mtu", &raw.mtu, &rule, |mtu| (MTU_DEFAULT..=MTU_MAX).contains(&mtu))?
         .unwrap_or(MTU_DEFAULT);
     let log_bytes = u64::from(log_slots) * slot_bytes(payload_limit + mtu - MTU_DEFAULT);
     if log_bytes > LOG_BYTES_MAX {
@@ -197,7 +199,8 @@ fn validate(text: &str, raw: &Raw, resolver: &mut Resolver<'_>) -> Result<Cluste
     }
     let timeouts = raw.timeouts.as_ref().map_or_else(Timeouts::default, |timeouts| *timeouts.get_ref());
     check_timeouts(&timeouts).or_else(|reason| invalid(text, raw.timeouts.as_ref(), reason))?;
-    let leader_threads = number(text, "leader_threads", &raw.leader_threads, "1 or 2", |n| n == 1 || n == 2)?;
+    let leader_threads =
+        validate_number(text, "leader_threads", &raw.leader_threads, "1 or 2", |n| n == 1 || n == 2)?;
 
     Ok(ClusterConfig {
         group: raw.group,
@@ -224,7 +227,7 @@ fn validate(text: &str, raw: &Raw, resolver: &mut Resolver<'_>) -> Result<Cluste
     })
 }
 
-fn replicas(
+fn parse_replicas(
     text: &str,
     raw: &Spanned<Vec<RawReplica>>,
     names: &mut BTreeMap<usize, String>,
@@ -261,7 +264,7 @@ fn replicas(
         }
         by_index[index] = Some(address);
     }
-    // `count` distinct indices below `count`: none is missing.
+    // There are `count` distinct indices below `count`, so every entry is `Some`.
     Ok(by_index.into_iter().flatten().collect())
 }
 
@@ -351,23 +354,23 @@ enum AddressOrName {
     Name(String),
 }
 
-fn parse_address(written: &str) -> Result<AddressOrName, String> {
-    if let Ok(address) = written.parse() {
+fn parse_address(text: &str) -> Result<AddressOrName, String> {
+    if let Ok(address) = text.parse() {
         return electrode::config::reachable(&address).map(|()| AddressOrName::Address(address));
     }
-    if let Some(name) = hosts::parse_name(written) {
+    if let Some(name) = hosts::parse_name(text) {
         return Ok(AddressOrName::Name(name));
     }
-    if written.contains('%') {
+    if text.contains('%') {
         return Err(format!(
-            "'{written}': specify the interface by its index from `ip link`: \"[fe80::1%2]:7100\""
+            "'{text}': specify the interface by its index from `ip link`: \"[fe80::1%2]:7100\""
         ));
     }
-    if has_invisible(written) {
-        return Err(format!("{written:?} contains an invisible character: retype the address"));
+    if has_invisible(text) {
+        return Err(format!("{text:?} contains an invisible character: retype the address"));
     }
     Err(format!(
-        "'{written}' is not an address and port; write \"10.0.0.1:7100\", \"[fd00::1]:7100\" or \"db1.example:7100\""
+        "'{text}' is not an address and port; write \"10.0.0.1:7100\", \"[fd00::1]:7100\" or \"db1.example:7100\""
     ))
 }
 

@@ -30,14 +30,14 @@ use super::{ClusterConfig, ConfigError, Durability, file, read, text};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     pub(super) config: ClusterConfig,
-    /// Applies only to the member that is started with this configuration.
+    /// The limit on the state's size. It applies only to the member that is started with this configuration.
     pub(crate) state_bytes_max: Option<u64>,
     pub(crate) loss_window: Option<Duration>,
     pub(crate) auto_bootstrap: bool,
     /// Whether a member with an empty directory asks its peers if the group has run before (D16).
     pub(crate) joins: bool,
     pub(crate) listen_addresses: BTreeMap<u8, SocketAddr>,
-    /// Durability `memory` was asked for, and is not just the default.
+    /// Whether durability `memory` was set explicitly, rather than by default.
     pub(super) chose_memory: bool,
     pub(super) key_paths: KeyPaths,
 }
@@ -78,20 +78,21 @@ impl Group {
         Self::load_with(path.as_ref(), &mut hosts::system_or_unspecified)
     }
 
-    /// Returns the text of a `cluster.toml` with every setting, for the directory from which the group was loaded.
+    /// Returns the text of a `cluster.toml` with every setting. Relative key file paths are relative to the
+    /// directory from which the group was loaded.
     pub fn to_toml(&self) -> String {
-        self.with_key_paths(|resolved, written| {
+        self.to_toml_with_key_paths(|resolved, written| {
             if resolved.is_absolute() { resolved } else { written }.into()
         })
     }
 
-    /// Writes a `cluster.toml` with every setting. In any directory, it names the key files that the loaded file named.
+    /// Writes a `cluster.toml` with every setting. Key file paths are adjusted so that they still refer to the same files.
     ///
     /// # Errors
     ///
     /// Fails if the file cannot be written.
     pub fn save(&self, path: &Path) -> Result<(), ConfigError> {
-        let text = self.with_key_paths(|resolved, written| {
+        let text = self.to_toml_with_key_paths(|resolved, written| {
             let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into());
             let is_same = absolute(&path.parent().unwrap_or(path).join(written)) == absolute(resolved);
             if is_same { written.into() } else { absolute(resolved) }
@@ -99,7 +100,7 @@ impl Group {
         std::fs::write(path, text).map_err(|source| ConfigError::Write { path: path.to_owned(), source })
     }
 
-    fn with_key_paths(&self, choose: impl Fn(&Path, &Path) -> PathBuf) -> String {
+    fn to_toml_with_key_paths(&self, choose: impl Fn(&Path, &Path) -> PathBuf) -> String {
         let mut group = self.clone();
         for file in [&mut group.config.key_file, &mut group.config.client_key_file].into_iter().flatten() {
             if let Some((resolved, written)) = self.key_paths.0.iter().find(|(resolved, _)| resolved == file)
@@ -172,7 +173,8 @@ impl Group {
         }
         let mut last_error = None;
         for _ in 0..256 {
-            // 22 bits of the PID and 8 of a counter. 16 go into the address, and 14 into a port below the ephemeral range.
+            // The group number consists of 22 bits of the PID and 8 bits of a counter. Its low 16 bits select
+            // the IP address, and the other 14 a port below the ephemeral range.
             let number = std::process::id() << 8 | GROUPS.fetch_add(1, Ordering::Relaxed) & 0xff;
             let [_, _, x, y] = (number & 0xffff).to_be_bytes();
             let port = 16_384 + (number >> 16 & 0x3fff) as u16;

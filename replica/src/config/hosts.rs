@@ -9,9 +9,9 @@ use super::ClusterConfig;
 /// The members that are configured by host name, such as `db1.example:7100`, by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostNames {
-    /// Their current names.
+    /// The current `host:port` of each such member.
     pub addresses: BTreeMap<usize, String>,
-    /// Their names when the group was created.
+    /// The `host:port` that a renamed member had when the group was created.
     pub first_addresses: BTreeMap<usize, String>,
 }
 
@@ -20,9 +20,10 @@ pub(crate) type Resolver<'a> = dyn FnMut(&str) -> io::Result<Vec<IpAddr>> + 'a;
 
 /// Uses the system's resolver, which can block for seconds.
 pub(crate) fn system(host: &str) -> io::Result<Vec<IpAddr>> {
-    // glibc does not match an absolute name in /etc/hosts. Dropping the dot instead would apply the search domains.
+    // glibc does not find a name with a trailing dot in /etc/hosts, so search that file here. Passing the
+    // name to glibc without the dot would apply the search domains.
     if let Some(name) = host.strip_suffix('.') {
-        let listed = in_hosts_file(&std::fs::read_to_string("/etc/hosts").unwrap_or_default(), name);
+        let listed = lookup_in_hosts_file(&std::fs::read_to_string("/etc/hosts").unwrap_or_default(), name);
         if !listed.is_empty() {
             return Ok(listed);
         }
@@ -31,7 +32,7 @@ pub(crate) fn system(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok(addresses.map(|address| address.ip()).collect())
 }
 
-fn in_hosts_file(text: &str, host: &str) -> Vec<IpAddr> {
+fn lookup_in_hosts_file(text: &str, host: &str) -> Vec<IpAddr> {
     let address = |line: &str| {
         let mut words = line.split('#').next()?.split_whitespace();
         words.next()?.parse().ok().filter(|_| words.any(|name| name.eq_ignore_ascii_case(host)))
@@ -71,7 +72,7 @@ pub(crate) fn split(name: &str) -> (&str, u16) {
     (host, port.parse().unwrap_or_default())
 }
 
-/// A trailing dot changes how a name is resolved, but not which member it identifies.
+/// Removes the host's trailing dot, which changes how a name is resolved, but not which member it identifies.
 pub(super) fn canonical(name: &str) -> String {
     name.replace(".:", ":")
 }
@@ -127,6 +128,7 @@ impl ClusterConfig {
     pub fn set_address(&mut self, replica: usize, address: SocketAddr) {
         if replica == self.replicas.len() {
             self.replicas.push(address);
+            // `observers` is the number of learners.
             self.observers += 1;
         }
         let before = std::mem::replace(&mut self.replicas[replica], address);
@@ -186,7 +188,7 @@ mod tests {
         };
         assert_eq!(hash("db0.test."), hash("db0.test"));
         let file = "10.0.0.1 a DB0.test\n10.0.0.2 b # db0.test\n\n10.0.0.3 db0.test.example";
-        assert_eq!(in_hosts_file(file, "db0.test"), [IpAddr::from([10, 0, 0, 1])]);
+        assert_eq!(lookup_in_hosts_file(file, "db0.test"), [IpAddr::from([10, 0, 0, 1])]);
     }
 
     #[test]

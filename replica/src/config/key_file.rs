@@ -36,7 +36,8 @@ use super::text;
 
 /// Size limit of the file. Two keys take a few hundred bytes.
 const FILE_BYTES_MAX: u64 = 16 * 1024;
-/// The permissions that are refused. The group may read, because that is how Kubernetes and systemd provide secrets.
+/// Permission bits that a key file must not have. Group read access is allowed, because that is how
+/// Kubernetes and systemd provide secrets.
 const FORBIDDEN_MODE_BITS: u32 = 0o037;
 
 /// A secret that is zeroed on drop.
@@ -46,7 +47,7 @@ type Secret = Zeroizing<[u8; SECRET_BYTES]>;
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyFile {
     send: u32,
-    /// One or two, in the order of the file.
+    /// One or two keys, in file order.
     keys: Vec<Key>,
 }
 
@@ -136,8 +137,8 @@ impl KeyFile {
     pub fn load(path: &Path) -> Result<Self, KeyFileError> {
         let (file, _) = open(path)?;
         let bytes = read(file).map_err(|source| KeyFileError::Read { path: path.to_owned(), source })?;
-        let at = |line, reason| KeyFileError::Line { path: path.to_owned(), line, reason };
-        text::decode(&bytes).and_then(parse::parse).map_err(|(line, reason)| at(line, reason))
+        let line_error = |line, reason| KeyFileError::Line { path: path.to_owned(), line, reason };
+        text::decode(&bytes).and_then(parse::parse).map_err(|(line, reason)| line_error(line, reason))
     }
 
     /// Like [`Self::load`], for a member. Encryption requires a client key, because otherwise anyone could request the plaintext.
@@ -179,7 +180,7 @@ impl KeyFile {
     }
 }
 
-/// The IDs, and which keys encrypt.
+/// Shows the key IDs, and which keys encrypt.
 impl fmt::Display for KeyFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.ids())?;

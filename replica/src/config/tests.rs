@@ -69,7 +69,7 @@ fn wrong_types_and_syntax_name_their_line() {
     assert_rejected("group = 1\n", 1, "missing field `replicas`");
 }
 
-/// Key files share this decoding.
+/// This also covers key files, which use the same text decoder.
 #[test]
 fn encoding_problems_are_diagnosed() {
     let dir = tempfile::tempdir().unwrap();
@@ -409,7 +409,7 @@ fn a_listen_address_is_validated_and_does_not_identify_the_group() {
 
 #[test]
 fn a_group_keeps_every_setting_when_it_is_saved() {
-    // The path has to be relative.
+    // Use a relative path to the directory, so that the resolved key file paths are relative too.
     let root = tempfile::tempdir().unwrap();
     let up: PathBuf = std::env::current_dir().unwrap().iter().skip(1).map(|_| "..").collect();
     let dir = up.join(root.path().strip_prefix("/").unwrap());

@@ -52,7 +52,7 @@ pub enum Action {
     },
     /// Broadcast the commit number to all other members.
     CommitNotice {
-        /// Everything up to here is committed.
+        /// The highest committed op.
         commit: OpNumber,
     },
     /// Request the last op of each target's log (L16). Pass the responses, and the local one, to `Replica::on_tail`.
@@ -113,7 +113,7 @@ pub enum Action {
     InstallLog {
         /// The view that the new log belongs to.
         view: View,
-        /// The stored log is kept up to here.
+        /// The last op of the stored log that is retained.
         keep: OpNumber,
         /// A snapshot and its last op. The bytes are empty if the driver has streamed them to its storage.
         snapshot: Option<(OpNumber, Bytes)>,
@@ -238,9 +238,9 @@ pub enum Warning {
         ahead_ms.unsigned_abs() / 1000, if *ahead_ms > 0 { "ahead of" } else { "behind" }
     )]
     WrongClock {
-        /// The member.
+        /// The member with the wrong clock.
         member: ReplicaId,
-        /// By how many milliseconds it is ahead.
+        /// How far its clock is ahead, in milliseconds. Negative if it is behind.
         ahead_ms: i64,
     },
     /// The state has reached a member's size limit. Repeated only after the state has shrunk.
@@ -276,8 +276,8 @@ pub enum Warning {
         leader: ReplicaId,
         /// The last op after which they are known to have agreed.
         agreed: OpNumber,
-        /// The first op after which they are known to have differed. It follows `agreed`, unless the
-        /// fingerprints in between were discarded.
+        /// The first op after which they are known to have differed. It is the op right after `agreed`,
+        /// unless the state fingerprints of the ops in between were discarded.
         differ: OpNumber,
     },
 }
@@ -344,7 +344,7 @@ pub enum Fatal {
         /// The members with a different cluster ID.
         members: ReplicaSet,
     },
-    /// A batch that no correct leader sends; its ops were acknowledged, so they cannot be skipped.
+    /// The leader sent a malformed batch. Its ops were already acknowledged, so they cannot be skipped.
     #[error("ops {first}..={last} of view {view} are malformed ({flaw}): the leader is faulty or forged")]
     MalformedBatch {
         /// View.
@@ -397,7 +397,7 @@ pub enum BatchFlaw {
     /// An entry cannot be read.
     #[error(transparent)]
     Entry(#[from] MessageError),
-    /// More or fewer entries than ops.
+    /// The number of entries differs from the number of ops.
     #[error("the entry count does not match the op range")]
     Count,
 }

@@ -1,7 +1,8 @@
 //! Run-time changes by the operator and the driver: settings, membership and leadership.
 //!
-//! In a leadership transfer, the leader holds new requests, commits what is in flight, and leaves for a view whose leader has all of
-//! it. To the others that is an ordinary view change without a timeout.
+//! In a leadership transfer, the leader holds back new requests and commits the ops in flight. It then starts
+//! a view change to a view whose leader has all committed ops. The other members see an ordinary view change,
+//! but do not wait for a timeout first.
 
 use std::net::SocketAddr;
 
@@ -21,7 +22,7 @@ use crate::wire::recovery::Step;
 
 /// Settings.
 impl<M: StateMachine> Replica<M> {
-    /// Sets the time of day, before each burst of inputs. Only expiry depends on it.
+    /// Sets the wall-clock time. The driver calls this before each burst of inputs. It affects expiry, but not protocol timers.
     pub fn set_wall_clock(&mut self, unix_ms: u64) {
         self.ctx.wall_clock_ms = unix_ms;
     }
@@ -36,7 +37,7 @@ impl<M: StateMachine> Replica<M> {
     pub fn set_state_bytes_max(&mut self, state_bytes: u64) {
         self.peers[self.ctx.config.me].set_state_bytes_max(state_bytes);
         if self.state.is_follower() {
-            // The old limit may block all writes, and without writes the leader prompts no report.
+            // Report the new limit now. Followers normally report in response to writes, which the old limit may be blocking.
             self.peers.send_info(&mut self.ctx, &self.state, self.state.leader());
         }
     }
@@ -78,15 +79,16 @@ impl<M: StateMachine> Replica<M> {
         assert!(self.ctx.config.member_count() < MEMBERS_MAX, "too many members");
         self.ctx.advance(now);
         let others = self.peers.others();
+        // `observers` is the number of learners.
         self.ctx.config.observers += 1;
         self.peers.add(&self.ctx);
         self.handshake.schedule_hello(&self.ctx, 0);
         self.update_batch_limit();
-        // The leader promotes a member only when the others know it.
+        // Announce the new member count: the leader promotes a member only once the others know of that member.
         others.iter().for_each(|to| self.peers.send_info(&mut self.ctx, &self.state, to));
     }
 
-    /// Whether a membership request must be ignored (M10).
+    /// Returns whether a membership request is outdated and must be ignored (M10).
     pub(crate) fn is_request_outdated(
         &mut self,
         nonce: u64,
@@ -97,11 +99,17 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Takes the next step to promote or demote a member.
-    pub fn change_vote(&mut self, now: u64, member: ReplicaId, votes: bool, dry_run: bool) -> ChangeProgress {
-        self.change(now, dry_run, |planner| planner.set_vote(member, votes))
+    pub fn change_vote(
+        &mut self,
+        now: u64,
+        member: ReplicaId,
+        is_voter: bool,
+        dry_run: bool,
+    ) -> ChangeProgress {
+        self.change(now, dry_run, |planner| planner.set_vote(member, is_voter))
     }
 
-    /// Takes the next step to move a member, or to add one with the next ID.
+    /// Takes the next step to change a member's address, or to add a member with the next free ID.
     pub fn change_address(
         &mut self,
         now: u64,
@@ -113,7 +121,7 @@ impl<M: StateMachine> Replica<M> {
         self.change(now, dry_run, |planner| planner.set_address(member, from, to))
     }
 
-    /// Takes the next step to remove a member for good. `address` is where it is now.
+    /// Takes the next step to remove a member permanently. `address` is the member's current address.
     pub(crate) fn remove_member(
         &mut self,
         now: u64,
@@ -142,7 +150,16 @@ impl<M: StateMachine> Replica<M> {
         }
         let (inherited, is_transferring) =
             (self.leader.view_start(state).length, self.leadership_transfer.is_some());
-        match plan(Planner { membership, ctx, state, peers, pipeline, inherited, is_transferring, dry_run }) {
+        match plan(Planner {
+            membership,
+            ctx,
+            state,
+            peers,
+            pipeline,
+            inherited_op: inherited,
+            is_transferring,
+            dry_run,
+        }) {
             Ok(Change::Version) => peers.upgrade(ctx, state),
             Ok(Change::Address(entry)) => self.prepare_internal(&entry.bytes()),
             Ok(Change::Voters(voters)) => {
@@ -159,7 +176,7 @@ impl<M: StateMachine> Replica<M> {
         ChangeProgress::UnderWay(WaitReason::Commit)
     }
 
-    /// Sends an op without a client, in a batch of its own.
+    /// Replicates an internal op, which belongs to no client, in a batch of its own.
     fn prepare_internal(&mut self, command: &[u8]) {
         let mut payload = BytesMut::new();
         batch::encode_header(self.cluster_time_ms(), &mut payload);
@@ -167,7 +184,8 @@ impl<M: StateMachine> Replica<M> {
         self.prepare(1, self.ctx.now, payload.freeze());
     }
 
-    /// Gives the members of an idle group an op to acknowledge. An empty log stays empty, because its members may stop freely.
+    /// Sends a no-op if the group is idle, so that the acks show which members are alive. Does nothing while
+    /// the log is empty, because members of a group without data may stop at any time.
     pub(crate) fn probe_if_idle(&mut self) {
         let is_idle = self.state.commit() == self.state.last_op() && self.state.commit() > OpNumber(0);
         if is_idle && self.state.is_leader() && self.leadership_transfer.is_none() {
@@ -179,16 +197,16 @@ impl<M: StateMachine> Replica<M> {
 #[derive(Debug)]
 pub struct LeadershipTransfer {
     /// The leader stops waiting for ops in flight at this time.
-    leave_at: u64,
-    /// The replica started it, so the driver does not poll it.
+    deadline: u64,
+    /// True if the replica started the transfer itself. The driver does not poll such a transfer.
     is_internal: bool,
-    held: Vec<Caller>,
+    deferred_callers: Vec<Caller>,
 }
 
 /// Leadership transfer.
 impl<M: StateMachine> Replica<M> {
-    /// Takes the next step of a leadership transfer. Returns true once there is nothing to wait for, which is at once if this replica
-    /// does not lead or nobody can take over.
+    /// Takes the next step of a leadership transfer. Returns true when the transfer has ended, and
+    /// immediately if this replica is not the leader or no member can take over.
     pub fn transfer_leadership(&mut self, now: u64) -> bool {
         self.ctx.advance(now);
         if !matches!(self.state.role(), Role::Freezing | Role::ViewChange) {
@@ -202,8 +220,10 @@ impl<M: StateMachine> Replica<M> {
         self.leadership_transfer.is_none()
     }
 
-    /// Transfers leadership to `to`, or to any voter, and holds back requests while it catches up. Call this while this replica leads,
-    /// until it returns true: then the successor did not catch up in time, and the transfer is cancelled.
+    /// Transfers leadership to `to`, or to any voter if `None`, and holds back requests while the successor catches up.
+    ///
+    /// Call this repeatedly while this replica leads. Returns true if the transfer was cancelled because the
+    /// successor did not catch up in time.
     pub(crate) fn transfer_leadership_to(&mut self, now: u64, to: Option<ReplicaId>) -> bool {
         self.ctx.advance(now);
         self.probe_if_idle();
@@ -214,26 +234,29 @@ impl<M: StateMachine> Replica<M> {
         self.leadership_transfer.is_none()
     }
 
-    /// Starts a transfer unless one is under way. Returns whether its time is up.
+    /// Starts a transfer unless one is in progress. Returns whether its deadline has passed.
     fn begin_transfer(&mut self, is_internal: bool) -> bool {
         let new = LeadershipTransfer {
-            leave_at: self.ctx.now + self.ctx.config.leader_timeout_ns / 2,
+            deadline: self.ctx.now + self.ctx.config.leader_timeout_ns / 2,
             is_internal,
-            held: Vec::new(),
+            deferred_callers: Vec::new(),
         };
-        self.ctx.now >= self.leadership_transfer.get_or_insert(new).leave_at
+        self.ctx.now >= self.leadership_transfer.get_or_insert(new).deadline
     }
 
-    /// Moves to the first view in which voters can change, which this replica also leads. From then on, hands over to another voter.
+    /// Starts or continues a transfer that the replica itself needs. If the current view does not support
+    /// voter changes, the target is the first view that does and that this replica leads. Otherwise another
+    /// voter takes over.
     pub(super) fn start_internal_transfer(&mut self) {
         if self.leadership_transfer.as_ref().is_none_or(|transfer| transfer.is_internal) {
-            let own = (!self.state.view_version().has_dynamic_voters())
+            let own_view = (!self.state.view_version().has_dynamic_voters())
                 .then(|| compat::first_reconfigurable_view(self.ctx.config.me));
-            self.transfer_to(own.or_else(|| self.successor_view(None)), true);
+            self.transfer_to(own_view.or_else(|| self.successor_view(None)), true);
         }
     }
 
-    /// Leaves for `view` once nothing is in flight. Without a view, cancels the transfer.
+    /// Starts a view change to `view` once no requests are in flight or the deadline has passed. Cancels the
+    /// transfer if `view` is `None`.
     fn transfer_to(&mut self, view: Option<View>, is_internal: bool) {
         let Some(view) = view else { return self.end_transfer() };
         let is_drained = !self.has_reads()
@@ -241,11 +264,12 @@ impl<M: StateMachine> Replica<M> {
             && !self.pipeline.has_queued()
             && self.state.applied() == self.state.last_op();
         if self.begin_transfer(is_internal) || is_drained {
-            self.leave_for(view, ViewChangeReason::Handover);
+            self.change_view_to(view, ViewChangeReason::Handover);
         }
     }
 
-    /// The next view whose leader is a responsive voter that holds every committed op, preferably one without a backlog.
+    /// Returns the next view whose leader is a responsive voter with every committed op, preferring a voter
+    /// without an apply backlog. `only` restricts the choice to one member.
     pub(super) fn successor_view(&self, only: Option<ReplicaId>) -> Option<View> {
         let Self { ctx, state, .. } = self;
         let views = state.later_views().filter(|view| {
@@ -259,21 +283,27 @@ impl<M: StateMachine> Replica<M> {
         views.min_by_key(|view| self.peers[state.leader_of(*view)].is_backlogged(ctx))
     }
 
-    /// During a transfer, defers the reply until the next leader is known.
+    /// Defers the reply to `caller` until the next leader is known. Returns false if no transfer is in
+    /// progress or too many replies are deferred.
     pub(super) fn hold_for_successor(&mut self, caller: Caller) -> bool {
-        let held = self.leadership_transfer.as_mut().map(|transfer| &mut transfer.held);
-        held.filter(|held| held.len() < self.ctx.config.window_ops as usize)
-            .map(|held| held.push(caller))
+        let deferred_callers =
+            self.leadership_transfer.as_mut().map(|transfer| &mut transfer.deferred_callers);
+        deferred_callers
+            .filter(|deferred_callers| deferred_callers.len() < self.ctx.config.window_ops as usize)
+            .map(|deferred_callers| deferred_callers.push(caller))
             .is_some()
     }
 
-    /// A redirect makes the held clients retry at once, even if this replica still leads.
+    /// Ends the transfer and replies to the deferred clients. A redirect makes them retry immediately, even
+    /// if this replica still leads.
     pub(super) fn end_transfer(&mut self) {
-        for caller in self.leadership_transfer.take().into_iter().flat_map(|transfer| transfer.held) {
+        for caller in
+            self.leadership_transfer.take().into_iter().flat_map(|transfer| transfer.deferred_callers)
+        {
             if self.state.is_normal() {
                 caller.redirect(&mut self.ctx, &self.state)
             } else {
-                self.reject_for_now(caller)
+                self.reply_try_again(caller)
             }
         }
     }

@@ -5,10 +5,11 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// Large enough that an allocation is rare, small enough that a straggler pins little.
+/// The buffer size: large enough that allocations are rare, and small enough that one long-lived string keeps
+/// little memory alive.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// A source of [`Bytes`].
+/// An allocator that splits [`Bytes`] off a shared buffer.
 #[derive(Debug)]
 pub struct Arena {
     chunk: BytesMut,

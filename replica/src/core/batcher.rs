@@ -26,7 +26,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// A closed batch. It gets its timestamp when it is sent.
 #[derive(Debug)]
-struct Unsent {
+struct ClosedBatch {
     ops: u64,
     since: u64,
     payload: BytesMut,
@@ -38,7 +38,7 @@ struct Unsent {
 pub struct Batcher {
     batching: Batching,
     payload_bytes_max: usize,
-    full: VecDeque<Unsent>,
+    closed: VecDeque<ClosedBatch>,
     open: BytesMut,
     open_ops: u64,
     open_since: u64,
@@ -54,7 +54,7 @@ impl Batcher {
         Self {
             batching,
             payload_bytes_max,
-            full: VecDeque::new(),
+            closed: VecDeque::new(),
             open: BytesMut::with_capacity(CHUNK_BYTES),
             open_ops: 0,
             open_since: 0,
@@ -101,8 +101,9 @@ impl Batcher {
         }
         // The first fragment fills the open batch, unless that would need an extra op.
         let room = self.payload_bytes_max.saturating_sub(self.open.len() + ENTRY_HEADER_BYTES);
-        let fills = self.open_ops > 0 && room + (parts - 1) * self.fragment_bytes() >= command.len();
-        let (first, rest) = command.split_at(if fills { room } else { self.fragment_bytes() });
+        let fills_open_batch =
+            self.open_ops > 0 && room + (parts - 1) * self.fragment_bytes() >= command.len();
+        let (first, rest) = command.split_at(if fills_open_batch { room } else { self.fragment_bytes() });
         let parts = u16::try_from(parts).expect("the leader bounds commands");
         for (part, command) in
             (0..parts).zip(std::iter::once(first).chain(rest.chunks(self.fragment_bytes())))
@@ -113,12 +114,12 @@ impl Batcher {
 
     /// Returns whether the next batch contains a fragment of a command.
     pub fn next_has_fragment(&self) -> bool {
-        self.full.front().map_or(self.open_has_fragment, |batch| batch.has_fragment)
+        self.closed.front().map_or(self.open_has_fragment, |batch| batch.has_fragment)
     }
 
     /// Returns whether the next batch is closed or contains a fragment, so that it should not wait for more requests.
     pub fn next_is_ready(&self) -> bool {
-        !self.full.is_empty() || self.open_has_fragment
+        !self.closed.is_empty() || self.open_has_fragment
     }
 
     /// Queues an entry, which must fit a payload alone.
@@ -128,7 +129,7 @@ impl Batcher {
         let is_unbatched = self.batching == Batching::One;
         if self.open_ops > 0 && (is_unbatched || self.open.len() + bytes > self.payload_bytes_max) {
             let batch = self.close();
-            self.full.push_back(batch);
+            self.closed.push_back(batch);
         }
         if self.open_ops == 0 {
             self.open_since = self.now;
@@ -144,7 +145,7 @@ impl Batcher {
 
     /// Removes the next batch, full or not, and stamps it with the cluster time `time_ms`. Returns `None` if the queue is empty.
     pub fn take(&mut self, time_ms: u64) -> Option<Batch> {
-        let Unsent { ops, since, mut payload, .. } = match self.full.pop_front() {
+        let ClosedBatch { ops, since, mut payload, .. } = match self.closed.pop_front() {
             Some(batch) => batch,
             None if self.open_ops > 0 => self.close(),
             None => return None,
@@ -165,8 +166,8 @@ impl Batcher {
         self.queued_bytes
     }
 
-    fn close(&mut self) -> Unsent {
-        Unsent {
+    fn close(&mut self) -> ClosedBatch {
+        ClosedBatch {
             ops: std::mem::take(&mut self.open_ops),
             since: self.open_since,
             payload: self.open.split(),

@@ -11,8 +11,9 @@
 //! snapshot. Long results have a separate budget. Beyond it, the oldest results are emptied and their
 //! sessions stay.
 //!
-//! A session's last cancelled write (W3) has an entry of its own, under the complement of the session's ID and with [`READ`] set in
-//! its number. Releases without cancellation load and store it like any session.
+//! A session's last cancelled write (W3) is stored as a separate table entry. Its key is the bitwise
+//! complement of the session's ID, and its request number has the [`READ`] bit set. Older releases, which
+//! lack cancellation, load and store that entry like any other session.
 
 mod evicted;
 mod stored_result;
@@ -29,11 +30,11 @@ use stored_result::StoredResult;
 pub enum Lookup<'a> {
     /// The session was never seen or was evicted.
     Unknown,
-    /// Newer than anything committed in this session.
+    /// The request is newer than any that has committed in this session.
     New,
-    /// The last request that committed: this is its result.
+    /// The request is the session's last committed one. Holds its result.
     Cached(&'a [u8]),
-    /// Older than the last one; the client has its reply and moved on.
+    /// The request is older than the session's last committed one, so the client already has its reply.
     Stale,
 }
 
@@ -41,7 +42,7 @@ const NIL: u32 = u32::MAX;
 /// The budget for results above [`RESPONSE_BYTES_MAX`].
 const LONG_BYTES_MAX: usize = 64 << 20;
 
-/// Returns how much of that budget `result` uses.
+/// Returns how many bytes of [`LONG_BYTES_MAX`] `result` uses.
 fn long_bytes(result: &[u8]) -> usize {
     if result.len() > RESPONSE_BYTES_MAX { result.len() } else { 0 }
 }
@@ -51,7 +52,7 @@ struct Session {
     client: u64,
     request: u64,
     result: StoredResult,
-    /// Neighbours in order of last commit.
+    /// Links to the neighbouring slots in the list that is ordered by last commit.
     older: u32,
     newer: u32,
 }
@@ -63,14 +64,14 @@ pub struct ClientTable {
     slots: HashMap<u64, u32, ahash::RandomState>,
     sessions: Vec<Session>,
     evicted: Evicted,
-    /// Saves a lookup per write in a group that never cancelled one.
+    /// Whether any write was ever cancelled. While false, writes skip the cancellation lookup.
     has_cancellations: bool,
     capacity: usize,
     oldest: u32,
     newest: u32,
     long_bytes: usize,
-    /// No session older than this one has a long result. `NIL` stands for the oldest.
-    trimmed_to: u32,
+    /// The slot at which dropping long results resumes: no older session has one. `NIL` means the oldest session.
+    trim_cursor: u32,
     /// The result of the last commit.
     result: Vec<u8>,
 }
@@ -88,7 +89,7 @@ impl ClientTable {
             oldest: NIL,
             newest: NIL,
             long_bytes: 0,
-            trimmed_to: NIL,
+            trim_cursor: NIL,
             result: Vec::new(),
         }
     }
@@ -109,7 +110,7 @@ impl ClientTable {
         self.evicted.contains(client) || self.evicted.contains(!client)
     }
 
-    /// The last cancellation of a session.
+    /// Returns the session's last cancellation.
     #[inline]
     pub(super) fn cancellation(&self, client: u64) -> Option<Cancellation> {
         let slot = self.has_cancellations.then(|| self.slots.get(&!client))??;
@@ -134,7 +135,7 @@ impl ClientTable {
                 self.unlink(slot);
                 slot
             }
-            None => self.admit(client),
+            None => self.allocate_slot(client),
         };
         self.link_newest(slot);
         self.result.clear();
@@ -152,13 +153,13 @@ impl ClientTable {
 
     #[cold]
     fn trim_next(&mut self) {
-        let slot = if self.trimmed_to == NIL { self.oldest } else { self.trimmed_to };
+        let slot = if self.trim_cursor == NIL { self.oldest } else { self.trim_cursor };
         let session = &mut self.sessions[slot as usize];
         if let bytes @ 1.. = long_bytes(session.result.as_slice()) {
             self.long_bytes -= bytes;
             session.result = StoredResult::EMPTY;
         }
-        self.trimmed_to = session.newer;
+        self.trim_cursor = session.newer;
     }
 
     /// Returns a copy of the sessions for a snapshot.
@@ -177,7 +178,7 @@ impl ClientTable {
     }
 
     /// Returns an unlinked slot for a new session, evicting the oldest session at capacity.
-    fn admit(&mut self, client: u64) -> u32 {
+    fn allocate_slot(&mut self, client: u64) -> u32 {
         let slot = if self.sessions.len() < self.capacity {
             let slot = self.sessions.len() as u32;
             self.sessions.push(Session {
@@ -202,8 +203,8 @@ impl ClientTable {
 
     fn unlink(&mut self, slot: u32) {
         let Session { older, newer, .. } = self.sessions[slot as usize];
-        if self.trimmed_to == slot {
-            self.trimmed_to = newer;
+        if self.trim_cursor == slot {
+            self.trim_cursor = newer;
         }
         match older {
             NIL => self.oldest = newer,

@@ -9,7 +9,7 @@ use electrode::abi;
 use electrode::types::{ReplicaId, ReplicaSet};
 use thiserror::Error;
 
-/// Client sessions that are remembered by default.
+/// The default capacity of the client table, in sessions.
 pub const CLIENT_SESSIONS_MAX: usize = 1 << 16;
 
 /// The largest congestion window. It is the size of the endpoint's socket buffers.
@@ -40,13 +40,13 @@ pub struct ReplicaConfig {
     pub payload_bytes_max: usize,
     /// A larger payload limit for Prepares, used while every member reports that its path MTU allows it.
     pub jumbo_bytes_max: usize,
-    /// Requests that may be accepted and not yet committed; must be below the endpoint's quorum window (L1).
+    /// The maximum number of accepted but uncommitted ops. It must be below the endpoint's `quorum_window` (L1).
     pub window_ops: u64,
     /// How many requests share a Prepare.
     pub batching: Batching,
-    /// With [`Batching::Auto`]: batches in flight before requests begin to queue.
+    /// The number of batches that may be in flight before requests queue. Applies to [`Batching::Auto`].
     pub pipeline_batches: usize,
-    /// Client sessions that are remembered.
+    /// The capacity of the client table, in sessions.
     pub client_sessions_max: usize,
     /// Payload bytes of applied ops retained for lagging members. A member that is further behind gets a snapshot.
     pub log_bytes_max: usize,
@@ -58,15 +58,15 @@ pub struct ReplicaConfig {
     pub resend_ns: u64,
     /// Maximum retransmission timeout.
     pub resend_max_ns: u64,
-    /// Batches that the first timeout resends.
+    /// The number of batches that are resent on the first retransmission timeout.
     pub resend_batches: usize,
     /// Batches sent to probe an unresponsive member.
     pub probe_batches: usize,
-    /// Ops that a follower requests at once, and the most batches in a response.
+    /// The number of missing ops that a follower requests at once. Also limits the number of batches in the response.
     pub repair_ops: u64,
     /// Time after which a follower requests missing ops again; doubles up to `resend_max_ns`.
     pub repair_retry_ns: u64,
-    /// The longest pause before the leader checks whether the window of a lagging member has room again.
+    /// The longest delay before the leader checks whether a lagging member's congestion window has room again.
     pub repair_quiet_ns: u64,
     /// First interval between Hellos; doubles up to `hello_max_ns`.
     pub hello_ns: u64,
@@ -74,9 +74,9 @@ pub struct ReplicaConfig {
     pub hello_max_ns: u64,
     /// Election timeout: a follower suspects a leader that it has not heard for this long. Spans several heartbeats.
     pub leader_timeout_ns: u64,
-    /// The lease grant (L12): after hearing its leader, this replica votes for no other leader for this long.
-    /// With 0, it grants no lease, and reads that depend on it need a round. Must not change during an
-    /// incarnation.
+    /// The duration of the lease grant (L12): after a message from its leader, this replica votes for no
+    /// other leader for this long. With 0, it grants no lease, and reads that would rely on its grant use
+    /// ReadIndex instead. Must not change during an incarnation.
     pub vow_ns: u64,
     /// The longest lease grant of any member.
     pub vow_ns_max: u64,
@@ -94,17 +94,17 @@ pub struct ReplicaConfig {
     pub view_change_timeout_ns: u64,
     /// How long a new group waits for the leader of view 0.
     pub formation_timeout_ns: u64,
-    /// The earliest time to start recovery. Until then, programs of the previous incarnation may still acknowledge (D4).
+    /// The earliest time to start recovery. Until then, eBPF programs of the previous incarnation may still acknowledge ops (D4).
     pub recover_at_ns: u64,
-    /// How long too many members must lack a log before the state counts as lost.
+    /// The state is declared lost once too few members have had a log for this long.
     pub lost_after_ns: u64,
     /// In `memory` mode, the retry interval for writes that fail on a full disk.
     pub save_again_ns: u64,
-    /// Acks wait for the disk (mode `disk`).
+    /// Whether ops are acknowledged only after they are synced to disk (`disk` mode).
     pub durable: bool,
     /// In `disk` mode, the payload bytes in the stored log that trigger a snapshot.
     pub snapshot_bytes: u64,
-    /// Planted bugs. Empty except in tests.
+    /// Bugs that tests enable on purpose, to check that they are detected. Empty in production.
     pub plants: Plants,
     /// How long the first leader, once it has a quorum, waits for the remaining members.
     pub formation_wait_ns: u64,
@@ -126,10 +126,10 @@ pub enum ReplicaConfigError {
         /// Number of members.
         members: usize,
     },
-    /// A number that has to be at least `min`.
+    /// A setting is below its minimum.
     #[error("{name} is {value}, but must be at least {min}")]
     TooSmall {
-        /// Field.
+        /// The name of the setting.
         name: &'static str,
         /// Its value.
         value: u64,
@@ -153,7 +153,7 @@ impl ReplicaConfig {
             met: Vec::new(),
             past: ReplicaMeta::default(),
             config_hash,
-            // Also fits over IPv6, so that a group may mix address families.
+            // Leaves room for the longer IPv6 header, so that a group may mix address families.
             payload_bytes_max: abi::PAYLOAD_BYTES_MAX - 20,
             jumbo_bytes_max: 0,
             window_ops: WINDOW_OPS,
@@ -223,12 +223,13 @@ impl ReplicaConfig {
         self.resend_ns.min(self.leader_timeout_ns / 4).max(1)
     }
 
-    /// The lease grant that a leader may rely on. It is shorter than `vow_ns`, because the kernel programs use a coarse clock.
+    /// Returns the duration of the lease grant that a leader may rely on. It is shorter than `vow_ns`,
+    /// because the kernel programs use a coarse clock.
     pub(super) fn announced_grant_ns(&self) -> u64 {
         self.vow_ns.saturating_sub(self.clock_step_ns)
     }
 
-    /// Bytes of a snapshot that fit a datagram.
+    /// Returns how many bytes of a snapshot fit in one datagram.
     pub fn chunk_bytes(&self) -> usize {
         self.payload_bytes_max - PEER_MESSAGE_OVERHEAD
     }
@@ -243,7 +244,7 @@ impl ReplicaConfig {
         part_bytes_max(self.payload_bytes_max)
     }
 
-    /// Longest command that is accepted.
+    /// Returns the length of the longest command that is accepted.
     pub fn command_bytes_max(&self) -> usize {
         large::command_bytes_max(self.part_bytes_max(), self.window_ops)
     }
@@ -258,7 +259,7 @@ impl ReplicaConfig {
             return Err(ReplicaConfigError::Me { me: self.me, members });
         }
         for (name, value, min) in [
-            // 0 means "unknown" where acks are counted (L2).
+            // The code that counts acks uses 0 for an unknown incarnation (L2).
             ("incarnation", u64::from(self.incarnation), 1),
             ("payload_bytes_max", self.payload_bytes_max as u64, PAYLOAD_BYTES_MIN as u64),
             ("window_ops", self.window_ops, 1),

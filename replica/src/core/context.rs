@@ -13,7 +13,7 @@ use super::output::Output;
 use super::plant::Plant;
 use super::reply_counters::ReplyCounters;
 use super::status::Counters;
-use crate::machine::guarded;
+use crate::machine::catch_app_panic;
 use crate::wire::peer::PeerMessage;
 
 /// A deadline that never comes.
@@ -26,24 +26,25 @@ pub struct Context {
     pub now: u64,
     /// Unix time; 0 if it is unknown.
     pub wall_clock_ms: u64,
-    /// Members that get no messages (M9).
+    /// The permanently removed members, to which nothing is sent (M9).
     pub removed: ReplicaSet,
     /// See [`Starts::current`](super::identity::Starts::current).
     pub start_id: u64,
-    /// The peers that have passed the handshake. The others may mistake this process for an earlier one, and
-    /// get no message about a view.
+    /// The peers that have completed the handshake. Messages that carry a view are not sent to other peers,
+    /// which might mistake this process for an earlier incarnation.
     pub admitted: ReplicaSet,
     /// A restarted replica takes part in no view until it has completed the handshake with all peers, or until this time (D7).
     pub awaits_peers_until: Option<u64>,
-    /// The driver runs the state machine's jobs.
+    /// Whether the driver runs the state machine's jobs. Otherwise the core runs them inline.
     pub external_jobs: bool,
-    /// Inputs do not wait for a restore. The thread's timing then affects the outputs, which a simulation cannot have.
+    /// Whether the core polls the snapshot restore thread instead of blocking on it. Simulations leave this
+    /// off, because the outputs would depend on thread timing.
     pub polls_restores: bool,
     /// The latest failure of the state machine that the driver has not reported.
     pub failure: Option<String>,
     pub counters: Counters,
     pub responses: ReplyCounters,
-    /// Backs log entries and queued reads.
+    /// The allocator for log entries and queued reads.
     pub payloads: Arena,
     pub output: Output,
 }
@@ -51,6 +52,7 @@ pub struct Context {
 impl Context {
     pub fn new(now: u64, config: ReplicaConfig) -> Self {
         let (counters, responses, payloads, output) = Default::default();
+        // `past` is the replica's stored metadata.
         let removed = config.past.addresses.removed().without(config.me);
         Self {
             start_id: config.past.starts.current(),
@@ -70,16 +72,17 @@ impl Context {
         }
     }
 
-    /// Time never goes back, whatever the driver's clock does.
+    /// Advances the time to `now`. The time never decreases, even if the driver's clock does.
     pub fn advance(&mut self, now: u64) {
         self.now = self.now.max(now);
     }
 
-    /// Whether `at` is at most `window_ns` ago. [`NEVER`] is not.
+    /// Returns whether `at` is at most `window_ns` ago. Returns false for [`NEVER`].
     pub fn is_within(&self, at: u64, window_ns: u64) -> bool {
         at != NEVER && at >= self.now.saturating_sub(window_ns)
     }
 
+    /// Returns whether a test has enabled the deliberate bug `bug`.
     pub fn planted(&self, bug: Plant) -> bool {
         self.config.plants.has(bug)
     }
@@ -93,6 +96,7 @@ impl Context {
         self.output.push(action);
     }
 
+    /// Queues an event for the operator's log.
     pub fn report(&mut self, event: ReplicaEvent) {
         self.push(Action::Say(event));
     }
@@ -104,7 +108,7 @@ impl Context {
     /// Runs application code on a request that is not logged. A panic there must fail only that request.
     #[inline]
     pub fn catch_panic<T>(&mut self, inspect: impl FnOnce() -> T) -> Option<T> {
-        guarded(inspect)
+        catch_app_panic(inspect)
             .map_err(|cause| self.failure = Some(format!("rejected a request, because {cause}")))
             .ok()
     }
@@ -121,7 +125,8 @@ impl Context {
         self.config.others().iter().for_each(|to| self.send(to, message.clone()));
     }
 
-    /// A Hello also serves as a ping, and makes the peer repeat its info.
+    /// Sends a Hello with the configuration hash and storage ID (`born`). It also serves as a ping, and makes
+    /// the peer resend its info message.
     pub fn send_hello(&mut self, to: ReplicaId) {
         self.send(to, PeerMessage::Hello { config_hash: self.config.config_hash, born: self.config.born });
     }

@@ -39,7 +39,7 @@ pub enum ReplicaEvent {
     /// This follower needs ops that the leader has compacted, and fetches a snapshot.
     #[error("is too far behind and is fetching a snapshot; it has ops up to {have}")]
     CatchesUp {
-        /// Last op that it holds.
+        /// The last op in the follower's log.
         have: OpNumber,
     },
     /// Progress of a snapshot transfer.
@@ -82,7 +82,8 @@ pub enum ReplicaEvent {
         /// The leader.
         leader: ReplicaId,
     },
-    /// Too few logs are intact to elect a leader, and this replica has the best of the others (D10).
+    /// This replica resumes voting: too few logs are intact to elect a leader, and its log is the most up to
+    /// date of those that may be incomplete (D10).
     #[error("compared its log with those of the other voters, and resumes voting at op {op}")]
     ResumesVoting {
         /// The view that its log belongs to.
@@ -110,7 +111,7 @@ pub enum ReplicaEvent {
         /// The voters without an intact log.
         members: ReplicaSet,
     },
-    /// No log in a quorum of votes holds a committed op (D17).
+    /// An op that is known to be committed is missing from all logs in the view-change quorum (D17).
     #[error(
         "op {op} was committed, but the replicas that vote lack it, so the group waits. Start the replica with the newest data \
          directory. If it is running, or lost for good, recover the group"
@@ -119,7 +120,7 @@ pub enum ReplicaEvent {
         /// The op.
         op: OpNumber,
     },
-    /// The histories of two members cannot both be true (D17).
+    /// The commit histories of two members contradict each other (D17).
     #[error(
         "replica {member} and this replica have conflicting histories, so they ignore each other: data directories were restored, \
          recovered or bootstrapped separately. If neither has a leader, recover the group"
@@ -128,7 +129,7 @@ pub enum ReplicaEvent {
         /// The other member.
         member: ReplicaId,
     },
-    /// The operator recovers the group (D13).
+    /// The operator has forced a recovery of the group, accepting possible data loss (D13).
     #[error("the operator accepted the loss of any writes after op {last_op}")]
     LossAccepted {
         /// The last op of the best log.
@@ -150,13 +151,13 @@ pub enum ReplicaEvent {
         /// The group's version.
         version: u8,
     },
-    /// A member gets no more traffic (M9).
+    /// A member was removed permanently, and is sent no more messages (M9).
     #[error("replica {member} was removed for good")]
     Removed {
         /// The member.
         member: ReplicaId,
     },
-    /// Committed ops keep waiting for the state machine, as during a replay.
+    /// The state machine has a lasting backlog of committed ops, for example while it replays the log.
     #[error(
         "the state machine is behind: it has applied op {applied} of {commit}, and needs about {delay_ms} ms for the rest"
     )]
@@ -165,7 +166,7 @@ pub enum ReplicaEvent {
         applied: OpNumber,
         /// The last committed op.
         commit: OpNumber,
-        /// An estimate from the recent speed.
+        /// The estimated time to apply the backlog, based on the recent speed.
         delay_ms: u64,
     },
     /// A state transfer waits for the state machine.
@@ -176,24 +177,24 @@ pub enum ReplicaEvent {
         /// Size of the snapshot.
         of_bytes: u64,
     },
-    /// One call has taken longer than a leader timeout.
+    /// A state machine call has been running for longer than a leader timeout.
     #[error(
         "the state machine is slow: one {call} call has been running for {ms} ms, and requests to this replica wait for it"
     )]
     SlowCall {
-        /// Its kind.
+        /// The kind of call.
         call: MachineCall,
-        /// The time so far.
+        /// How long the call has been running.
         ms: u64,
     },
-    /// One call has taken so long that a leader steps down.
+    /// A state machine call has been running for so long that this replica, if it leads, steps down.
     #[error(
         "the state machine hangs: one {call} call has been running for {ms} ms. This replica leads only if no other can"
     )]
     HungCall {
-        /// Its kind.
+        /// The kind of call.
         call: MachineCall,
-        /// The time so far.
+        /// How long the call has been running.
         ms: u64,
     },
     /// This replica declines to lead a view.
@@ -206,7 +207,7 @@ pub enum ReplicaEvent {
         /// The next leader.
         member: ReplicaId,
     },
-    /// The digests of the whole state differ.
+    /// The digest of this replica's whole state differs from the leader's.
     #[error(
         "this replica diverged from its leader, replica {leader}: their states differ after op {op}. `apply` is not \
          deterministic, their application versions behave differently, or files were changed. If this persists, replace the members whose state is wrong"
@@ -214,7 +215,7 @@ pub enum ReplicaEvent {
     StateDiffers {
         /// The leader.
         leader: ReplicaId,
-        /// The op after which they compared.
+        /// The op after which the states were compared.
         op: OpNumber,
     },
     /// A reported divergence has ended.
@@ -225,17 +226,17 @@ pub enum ReplicaEvent {
         "the state machine's restore has held up the state transfer for {ms} ms. This replica keeps waiting for it"
     )]
     SlowRestore {
-        /// The time so far.
+        /// How long the transfer has waited.
         ms: u64,
     },
-    /// A state transfer has lost its progress.
+    /// A state transfer restarts from the beginning.
     #[error(
         "the state transfer starts again, because the donor has discarded its snapshot or the log after it"
     )]
     TransferRestarts,
 }
 
-/// A kind of application code.
+/// A kind of call into the application's state machine.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Error)]
 #[non_exhaustive]
 pub enum MachineCall {

@@ -1,4 +1,5 @@
-//! The state's fingerprint after each recent op, which the divergence check bisects.
+//! The state's fingerprint after each recent op. The divergence check bisects these to find the first op at
+//! which two replicas differ.
 
 use electrode::types::OpNumber;
 use std::collections::VecDeque;

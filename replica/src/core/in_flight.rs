@@ -7,7 +7,7 @@ use std::collections::hash_map::{Entry, HashMap};
 use std::net::SocketAddr;
 
 #[derive(Copy, Clone, Debug)]
-struct Waiting {
+struct PendingRequest {
     request: u64,
     reply_to: SocketAddr,
 }
@@ -28,17 +28,17 @@ pub enum InFlightLookup {
 /// Accepted requests that wait for their commit.
 #[derive(Clone, Debug, Default)]
 pub struct InFlight {
-    by_client: HashMap<u64, Waiting, ahash::RandomState>,
+    by_client: HashMap<u64, PendingRequest, ahash::RandomState>,
 }
 
 impl InFlight {
     /// Classifies a request. A duplicate updates the reply address.
     pub fn lookup(&mut self, client: u64, request: u64, from: SocketAddr) -> InFlightLookup {
-        let Some(waiting) = self.by_client.get_mut(&client) else { return InFlightLookup::Absent };
-        match request.cmp(&waiting.request) {
+        let Some(pending) = self.by_client.get_mut(&client) else { return InFlightLookup::Absent };
+        match request.cmp(&pending.request) {
             std::cmp::Ordering::Greater => InFlightLookup::Newer,
             std::cmp::Ordering::Equal => {
-                waiting.reply_to = from;
+                pending.reply_to = from;
                 InFlightLookup::Duplicate
             }
             std::cmp::Ordering::Less => InFlightLookup::Stale,
@@ -47,18 +47,18 @@ impl InFlight {
 
     /// Records an accepted request. It replaces the session's earlier request, which still commits but gets no reply.
     pub fn insert(&mut self, client: u64, request: u64, reply_to: SocketAddr) {
-        self.by_client.insert(client, Waiting { request, reply_to });
+        self.by_client.insert(client, PendingRequest { request, reply_to });
     }
 
     /// Whether this request, or a later one of its session, is in flight.
     pub(super) fn has_reached(&self, client: u64, request: u64) -> bool {
-        self.by_client.get(&client).is_some_and(|waiting| waiting.request >= request)
+        self.by_client.get(&client).is_some_and(|pending| pending.request >= request)
     }
 
     /// Removes a committed request, and returns its reply address if the client is still waiting.
     pub fn complete(&mut self, client: u64, request: u64) -> Option<SocketAddr> {
         match self.by_client.entry(client) {
-            Entry::Occupied(waiting) if waiting.get().request == request => Some(waiting.remove().reply_to),
+            Entry::Occupied(pending) if pending.get().request == request => Some(pending.remove().reply_to),
             _ => None,
         }
     }

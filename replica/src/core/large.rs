@@ -2,7 +2,7 @@
 //!
 //! | path | mechanism | type |
 //! |---|---|---|
-//! | client to leader | windows of fragments, which the leader acknowledges | [`Assemblies`] |
+//! | client to leader | windows of fragments, which the leader acknowledges | [`ReassemblyBuffers`] |
 //! | log | one fragment per op; the last op executes the command | [`Partial`] |
 //! | leader to client | the leader buffers the result, and the client pulls windows of it | [`Results`] |
 //!
@@ -15,7 +15,7 @@ mod results;
 pub(super) mod session_cache;
 mod validation;
 
-pub use assemblies::{Added, Assemblies};
+pub use assemblies::{Added, ReassemblyBuffers};
 pub use partial::Partial;
 pub use results::Results;
 pub(crate) use validation::{Allowance, Validator};

@@ -1,4 +1,4 @@
-//! The log in user space: batches in op order, contiguous.
+//! The in-memory log: a contiguous sequence of batches in op order.
 //!
 //! Batches keep the boundaries with which they were first sent, because a resend must be identical to the
 //! first send (L6), and the kernel's duplicate check (F8) relies on it. Compaction removes whole batches.
@@ -13,7 +13,7 @@ use thiserror::Error;
 /// One batch: the payload of one Prepare.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// View whose leader ordered it.
+    /// The view in which a leader assigned the batch's op numbers.
     pub view: View,
     /// First op.
     pub first: OpNumber,
@@ -35,7 +35,7 @@ pub struct NotContiguous {
     pub end: OpNumber,
 }
 
-/// Batches `first_op()..=last_op()`.
+/// The retained batches, which hold the ops `first_op()..=last_op()`.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     entries: VecDeque<LogEntry>,

@@ -14,20 +14,21 @@ use crate::wire::identity::{Expectation, KnownStart};
 use crate::wire::peer::{PeerMessage, Refusal, ViewStart};
 
 impl<M: StateMachine> Replica<M> {
-    /// A member has sent something that is neither a replay nor reordered.
+    /// Records that a member is alive. Call this for each packet from it that is neither replayed nor reordered.
     pub fn on_member_heard(&mut self, now: u64, from: ReplicaId, incarnation: u32) {
         self.ctx.advance(now);
         self.peers.on_heard(&mut self.ctx, &self.state, from, incarnation);
     }
 
-    /// A message arrived that is duplicated, reordered or replayed (U9). It counts only if it cannot be outdated.
+    /// Handles a duplicated, reordered or replayed message (U9). Only messages that are safe to process late take effect.
     pub fn on_old_message(&mut self, now: u64, from: ReplicaId, incarnation: u32, message: PeerMessage) {
         match message {
             PeerMessage::Info(info) => {
                 self.on_peer_message(now, from, incarnation, PeerMessage::Info(info.replay_safe()))
             }
-            // The endpoint treats a lower incarnation as an older one. That sender's messages about views
-            // only prompt a challenge or a refusal.
+            // The endpoint classifies every packet from a lower incarnation as old, although its sender may
+            // be a new process. Passing on the message is safe: from an unknown incarnation, it only triggers
+            // a challenge or a refusal.
             _ if message.view().is_some() && self.peers[from].incarnation() != Some(incarnation) => {
                 self.on_peer_message(now, from, incarnation, message)
             }
@@ -36,7 +37,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A member's message arrived. `from` and `incarnation` come from the packet's header.
+    /// Handles a member's message. `from` and `incarnation` come from the packet's header.
     pub fn on_peer_message(&mut self, now: u64, from: ReplicaId, incarnation: u32, message: PeerMessage) {
         let Self { ctx, state, peers, handshake, .. } = self;
         ctx.advance(now);
@@ -49,17 +50,18 @@ impl<M: StateMachine> Replica<M> {
             return ctx.ignore();
         }
         if ctx.removed.contains(from) {
-            // The only message that a removed member gets, so that it stops.
+            // Tell the removed member to stop. This refusal is the only message that it is ever sent.
             let refusal = PeerMessage::Refused { incarnation, reason: Refusal::REMOVED };
             return match message {
                 PeerMessage::Refused { .. } => ctx.ignore(),
-                // A recovery may need the member, if the best log lacks its removal.
+                // Without a quorum, leave the member running: `recover` may need it if the best log does not contain its removal.
                 _ if !self.has_quorum() => self.ctx.ignore(),
                 _ => self.ctx.push(Action::Send { to: from, message: refusal }),
             };
         }
         let message = compat::modernize(message, ctx.config.members);
-        let (own, is_admitted) = (ctx.config.incarnation, peers[from].incarnation() == Some(incarnation));
+        let (own_incarnation, is_admitted) =
+            (ctx.config.incarnation, peers[from].incarnation() == Some(incarnation));
         let greeting = |config_hash, storage_id, is_welcome| Greeting {
             from,
             incarnation,
@@ -67,7 +69,7 @@ impl<M: StateMachine> Replica<M> {
             storage_id,
             is_welcome,
         };
-        if compat::starts_legacy_handshake(&message, own, state.meta().cluster_id()) {
+        if compat::starts_legacy_handshake(&message, own_incarnation, state.meta().cluster_id()) {
             peers[from].mark_legacy(incarnation);
         }
         let is_legacy =
@@ -77,7 +79,7 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::Welcome { incarnation, .. }
             | PeerMessage::Refused { incarnation, .. }
             | PeerMessage::Met { incarnation, .. }
-                if incarnation != own =>
+                if incarnation != own_incarnation =>
             {
                 ctx.ignore()
             }
@@ -100,7 +102,9 @@ impl<M: StateMachine> Replica<M> {
             }
             PeerMessage::Refused { reason, .. } => peers.on_refused(ctx, state, from, incarnation, reason),
             PeerMessage::Met { life: known_incarnation, in_view, held, .. } => {
-                // A legacy peer knows nothing about later timelines.
+                // With `Met`, a peer of an older release reports what it remembers of this replica, and
+                // `Remembers` confirms the rollback check. Such a peer does not support timelines, so its
+                // report is valid only in the first one.
                 if state.meta().timeline.is_first() {
                     let start = KnownStart { incarnation: known_incarnation, ..Default::default() };
                     self.check_rollback(Expectation { storage_id: 0, start, held, view: in_view });
@@ -111,8 +115,10 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::Remembers { life: known_incarnation } => {
                 peers.on_rollback_checked(ctx, state, from, incarnation, known_incarnation)
             }
+            // The legacy cluster ID exchange: `number` is the ID, `answers` is the incarnation being
+            // responded to, and `asks` requests a response.
             PeerMessage::Founding { number, answers, asks } => {
-                peers.on_cluster_id(from, incarnation, number, answers == own);
+                peers.on_cluster_id(from, incarnation, number, answers == own_incarnation);
                 let from_leader = is_admitted && state.follows(from, state.view());
                 handshake.adopt_cluster_id(ctx, state, peers, if from_leader { number } else { 0 });
                 if asks {
@@ -128,7 +134,7 @@ impl<M: StateMachine> Replica<M> {
             }
             PeerMessage::Info(info) => {
                 peers.on_info(ctx, state, from, incarnation, info);
-                self.on_hosts_changed();
+                self.on_peer_info_changed();
             }
             _ if is_admitted && ctx.awaits_peers_until.is_some() && message.view().is_some() => ctx.ignore(),
             _ if is_admitted => {
@@ -139,7 +145,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(super) fn on_hosts_changed(&mut self) {
+    pub(super) fn on_peer_info_changed(&mut self) {
         if self.state.is_leader() {
             self.time.report_wrong_clocks(&mut self.ctx, &mut self.peers, self.state.voters().voters());
             self.update_batch_limit();
@@ -160,14 +166,14 @@ impl<M: StateMachine> Replica<M> {
                 self.identity_tick();
             }
             self.handshake.on_peer_responded(&mut self.ctx, &mut self.peers, from);
-            self.open_when_formed();
+            self.try_finish_bootstrap();
         }
         if !is_welcome && self.handshake.welcome(&mut self.ctx, &self.state, &mut self.peers, greeting) {
             self.repeat_requests(from);
         }
     }
 
-    /// Repeats what a peer has ignored before the handshake.
+    /// Resends the view-change or recovery messages that a peer ignored before the handshake completed.
     pub(super) fn repeat_requests(&mut self, to: ReplicaId) {
         match self.state.role() {
             Role::ViewChange => self.repeat_view_change(to),
@@ -177,7 +183,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn on_admitted(&mut self, from: ReplicaId, has_restarted: bool) {
-        self.on_hosts_changed();
+        self.on_peer_info_changed();
         if has_restarted {
             // The peer's own lease has ended, and it may have forgotten its lease grant (L12).
             self.on_member_left(from, View(u64::MAX));
@@ -186,7 +192,7 @@ impl<M: StateMachine> Replica<M> {
         let resumes = self.ctx.planted(Plant::P11) || self.ctx.planted(Plant::A17);
         if has_restarted && !resumes && self.state.follows(from, self.state.view()) {
             // A restarted leader never resumes its view (L11).
-            self.leave_for(self.state.next_view(), ViewChangeReason::Restart);
+            self.change_view_to(self.state.next_view(), ViewChangeReason::Restart);
         }
     }
 
@@ -194,15 +200,15 @@ impl<M: StateMachine> Replica<M> {
         let Self { ctx, state, recovery, .. } = self;
         let (now, role) = (ctx.now, state.role());
         let from_leader = state.follows(from, message.view().unwrap_or(state.view()));
-        let attempt = (role == Role::Recovering).then_some(recovery.nonce());
-        // An uncommitted log is valid from the leader, and from a voter to the leader that it voted for (U6).
+        let recovery_nonce = (role == Role::Recovering).then_some(recovery.nonce());
+        // Uncommitted ops may be sent only by the leader, or by a voter to the new leader that it voted for (U6).
         let may_send_log = state.is_leader()
             || (role == Role::ViewChange && self.election.has_vote() && from == state.leader());
         match message {
             PeerMessage::DoViewChangeAmong { view, .. }
             | PeerMessage::StartView { view, .. }
             | PeerMessage::RecoveryResponse { view, .. }
-                if !self.peers[from].is_checked_in(view) =>
+                if !self.peers[from].is_history_checked(view) =>
             {
                 ctx.ignore()
             }
@@ -239,13 +245,13 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::AskStartView { view } => self.on_newer_view(now, view),
 
             PeerMessage::Recovery { nonce, view } => self.on_recovery(from, nonce, view),
-            PeerMessage::RecoveryResponse { nonce, view, start } if attempt == Some(nonce) => {
+            PeerMessage::RecoveryResponse { nonce, view, start } if recovery_nonce == Some(nonce) => {
                 self.on_recovery_response(from, view, start)
             }
-            PeerMessage::NotNormal { nonce, recovering } if attempt == Some(nonce) => {
+            PeerMessage::NotNormal { nonce, recovering } if recovery_nonce == Some(nonce) => {
                 recovery.on_role(from, if recovering { Role::Recovering } else { Role::ViewChange });
             }
-            PeerMessage::LogReport { nonce, log } if attempt == Some(nonce) => {
+            PeerMessage::LogReport { nonce, log } if recovery_nonce == Some(nonce) => {
                 recovery.on_log_report(from, log)
             }
 
@@ -264,7 +270,7 @@ impl<M: StateMachine> Replica<M> {
                 self.freeze_for(Intent::EnterView { view, start });
             }
             PeerMessage::NewState { view, ordered_in, first, last, payload } => {
-                // The datagram's buffer is larger than the batch.
+                // Copy the batch, so that the log does not keep the larger datagram buffer alive.
                 let entry = LogEntry { view: ordered_in, first, last, payload: ctx.payloads.copy(&payload) };
                 self.feed_fetch(from, view, |fetch, ctx, _| fetch.on_batch(ctx, entry));
             }
@@ -289,16 +295,17 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Continues a download that waits for the state machine.
+    /// Resumes a snapshot download that is paused until the state machine's restore catches up.
     pub(super) fn poll_restore(&mut self) {
         if self.follower.download().is_some_and(|download| download.waiting_since().is_some()) {
             self.on_catch_up_chunk(None);
         } else if let Some(fetch) = &self.fetch
             && let Some(since) = fetch.download().and_then(Download::waiting_since)
         {
-            // The other members wait for the next leader, but not for ever.
-            let is_awaited = self.state.role() == Role::ViewChange && self.state.is_own_view();
-            let may_wait = !is_awaited || self.ctx.is_within(since, hang_timeout_ns(&self.ctx.config));
+            // If this replica is the next leader, the other members are waiting for it, so its restore may
+            // stall only for a limited time.
+            let is_next_leader = self.state.role() == Role::ViewChange && self.state.is_own_view();
+            let may_wait = !is_next_leader || self.ctx.is_within(since, hang_timeout_ns(&self.ctx.config));
             let (donor, view) = fetch.source();
             self.feed_fetch(donor, view, |fetch, ctx, restorer| {
                 fetch.on_chunk(ctx, restorer, None) && (may_wait || fetch.download().is_none())

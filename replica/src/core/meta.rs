@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// Beyond this many incarnation ranges, the oldest are merged.
 const RANGES_MAX: usize = 1000;
-/// Returns whether a storage ID belongs to the replacement of a lost directory (D9). Such an ID is random and
-/// has its top bit set. Any other is the directory's first incarnation.
+/// Returns whether a storage ID belongs to the replacement of a lost data directory (D9). Such an ID is
+/// random and has its top bit set. All other storage IDs equal their directory's first incarnation.
 pub fn is_replacement(storage_id: u32) -> bool {
     storage_id & crate::wire::compat::REPLACEMENT_BIT != 0
 }
@@ -41,25 +41,26 @@ pub struct ReplicaMeta {
     /// The member addresses set by the log.
     #[serde(default, skip_serializing_if = "MemberAddresses::is_empty", rename = "places")]
     pub(super) addresses: MemberAddresses,
-    /// With `needs_recovery`: the replica may resume voting without the operator (D10).
+    /// Whether the replica may resume voting without the operator (D10). Only meaningful if `needs_recovery` is set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_resume: bool,
-    /// Members that a release without timelines has fenced (D13).
+    /// The members that were fenced (excluded) by the `recover` of an older release, which had no timelines (D13).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     fenced: Vec<ReplicaId>,
-    /// The group's protocol version, from 3 on (M8). Release 0.1.1 refuses a directory that has it.
+    /// The group's protocol version, if it is 3 or later (M8). Release 0.1.1 refuses a data directory that has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) protocol_version: Option<Version>,
-    /// This member started from a backup, which determines the cluster ID (D14).
+    /// Whether this member started from a backup. The backup then determines the cluster ID (D14).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     restored: bool,
-    /// The last recovery (D13). Releases without timelines refuse a directory that has one. The boxes keep an `Action` small.
+    /// The timeline that the last `recover` started (D13). Older releases refuse a data directory that has
+    /// this field. It is boxed, like the next two, to keep `Action` small.
     #[serde(default, skip_serializing_if = "Timeline::is_first")]
     pub(crate) timeline: Box<Timeline>,
-    /// This field and the next have files of their own, so that older releases can still open the directory.
+    /// The start IDs. They and `history` are stored in separate files, so that older releases can still parse `past.json`.
     #[serde(skip)]
     pub(crate) starts: Box<Starts>,
-    /// The history as stored when the replica started.
+    /// The commit history as it was stored when the replica started.
     #[serde(skip)]
     pub(crate) history: Box<History>,
 }
@@ -112,7 +113,8 @@ impl ReplicaMeta {
         self.cluster_id = cluster_id;
     }
 
-    /// A restored group excludes older releases, which may skip the query for the cluster ID.
+    /// Records a start from a backup. Also requires the latest protocol version, to exclude older releases,
+    /// which may not check the cluster ID.
     pub(crate) fn mark_restored(&mut self) {
         (self.restored, self.protocol_version) = (true, Some(Version::LATEST));
     }
@@ -143,28 +145,29 @@ impl ReplicaMeta {
     pub fn log_state(&self) -> LogState {
         match (self.needs_recovery, self.may_resume) {
             (false, _) => LogState::Intact,
-            // The `recover` of an older release let a replaced or rolled-back log resume, which is not safe.
+            // Older releases' `recover` also set `may_resume` for a replaced or rolled-back log, which is not
+            // safe. Such logs have a recovery view.
             (true, true) if self.recovery_view == View(0) => LogState::Uncertain,
             (true, _) => LogState::Incomplete,
         }
     }
 
-    /// Drops the membership changes that a recovery has discarded.
+    /// Switches to the timeline of a recovery, and drops the membership changes that the recovery discarded.
     pub(super) fn enter_timeline(&mut self, timeline: Timeline) {
         (*self.timeline, self.cluster_id) = (timeline, timeline.cluster_id);
         self.voters.take_if(|voters| voters.since > timeline.start.op);
         self.addresses.rewind(timeline.start.op);
-        // The timeline decides who is fenced, and no earlier promise counts in it.
+        // The timeline has its own set of fenced members, and votes and acks from before it no longer count.
         self.fenced.clear();
         self.peer_incarnations.clear();
     }
 
-    /// Makes the next incarnation higher than `known`, without claiming that one.
+    /// Makes the next incarnation higher than `known`, without recording `known` as an incarnation of this directory.
     pub(super) fn skip_incarnations(&mut self, known: u32) {
         self.add(known + 1);
     }
 
-    /// The next incarnation follows this one.
+    /// Returns the last recorded incarnation, from which the next one is derived.
     pub(crate) fn last_incarnation(&self) -> u32 {
         self.incarnations.last().map_or(0, |(_, last)| *last)
     }

@@ -1,7 +1,8 @@
 //! Viewstamped Replication without I/O or a clock.
 //!
-//! A driver calls the `on_*` methods for what has happened, then [`Replica::next_action`] until it returns `None`. It then sleeps until
-//! the next input or [`Replica::next_deadline`]. Times are monotonic nanoseconds. The fast path logs, acknowledges and counts; its
+//! A driver passes each input to an `on_*` method, and calls [`Replica::next_action`] until that returns
+//! `None`. It then sleeps until the next input or [`Replica::next_deadline`]. Times are monotonic
+//! nanoseconds. The fast path (the `electrode` endpoint) logs and acknowledges Prepares and counts acks; its
 //! results arrive as inputs. IDs such as U6 refer to `paper-notes/rules.md`.
 //!
 //! Each layer uses only those below it:
@@ -116,7 +117,7 @@ pub struct Replica<M> {
     latencies: stages::Stages,
     divergence: normal::Divergence,
     state_check: normal::StateCheck,
-    /// Unusable snapshots in a row.
+    /// The number of consecutive snapshots that could not be restored.
     bad_snapshots: u32,
 }
 
@@ -149,7 +150,7 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.output.pop_replies(send)
     }
 
-    /// Takes the next batch for storage out of turn, if no earlier action concerns the log.
+    /// Takes the next batch to store ahead of the other queued actions, unless one of those affects the log.
     pub fn next_logged(&mut self) -> Option<log::LogEntry> {
         self.ctx.output.pop_append()
     }
@@ -185,7 +186,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.handshake.tick(&mut self.ctx, &self.state, &self.peers);
         self.identity_tick();
-        self.open_when_formed();
+        self.try_finish_bootstrap();
         if self.has_inline_reads() {
             self.run_reads();
             self.answer_reads(self.state.applied(), None);
@@ -220,7 +221,7 @@ impl<M: StateMachine> Replica<M> {
     /// Checks the invariants that span components or are too expensive for a release build.
     ///
     /// # Panics
-    /// If one is broken.
+    /// If an invariant is violated.
     #[cfg(any(test, feature = "simulation"))]
     pub fn check_invariants(&self) {
         let Self { state, peers, .. } = self;
@@ -232,8 +233,12 @@ impl<M: StateMachine> Replica<M> {
             self.ctx.external_jobs || state.applied() == state.commit(),
             "committed ops are applied at once"
         );
-        assert_eq!(self.intent.is_some(), state.role() == Role::Freezing, "a freeze has an intent");
-        assert!(self.fetch.is_none() || !state.is_normal(), "a log is fetched behind a frozen gate");
+        assert_eq!(
+            self.intent.is_some(),
+            state.role() == Role::Freezing,
+            "an intent is set exactly while freezing"
+        );
+        assert!(self.fetch.is_none() || !state.is_normal(), "a log is fetched only while the gate is frozen");
         let is_idle = self.pipeline.is_idle() && !self.has_reads() && self.reads.lease.until() == 0;
         assert!(state.is_leader() || is_idle, "only the leader has writes, reads and a lease");
         assert!(state.is_follower() || self.reads.quorum.is_idle(), "only a follower has quorum reads");
@@ -241,6 +246,9 @@ impl<M: StateMachine> Replica<M> {
             peers.others().iter().all(|peer| peers.acked(peer) <= state.last_op()),
             "acks are for logged ops"
         );
-        assert!(!state.meta().needs_recovery() || !state.is_normal(), "an incomplete log serves nobody (D7)");
+        assert!(
+            !state.meta().needs_recovery() || !state.is_normal(),
+            "a replica with an incomplete log neither leads nor follows (D7)"
+        );
     }
 }

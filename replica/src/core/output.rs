@@ -1,4 +1,5 @@
-//! The queue of a replica's actions. Most are replies, so those share one buffer and can be taken in runs.
+//! The queue of a replica's actions. Most actions are client replies, so replies share one buffer, and
+//! consecutive replies to one address can be dequeued together.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! The leader's ops on their way to a commit: in the backlog under overload, queued in the batcher, then in flight.
+//! The leader's pipeline of uncommitted ops. A write waits in the backlog while the window is full, is then
+//! queued in the batcher, and is finally in flight until it commits.
 
 use std::collections::VecDeque;
 
@@ -14,12 +15,12 @@ use super::state::State;
 use crate::wire::batch::BatchEntry;
 use crate::wire::cancellation::Cancellation;
 
-/// The backlog holds at most this many windows of ops.
+/// The capacity of the backlog, as a multiple of `window_ops`.
 const BACKLOG_WINDOWS: u64 = 16;
 
 /// A write that waits for room in the window.
 #[derive(Debug)]
-struct Waiting {
+struct BackloggedWrite {
     caller: Caller,
     command: Vec<u8>,
     ops: u64,
@@ -28,7 +29,7 @@ struct Waiting {
 
 #[derive(Debug)]
 pub struct Pipeline {
-    backlog: VecDeque<Waiting>,
+    backlog: VecDeque<BackloggedWrite>,
     backlog_ops: u64,
     backlog_bytes: usize,
     pub batcher: Batcher,
@@ -53,7 +54,7 @@ impl Pipeline {
         }
     }
 
-    /// Since when ops have been in flight without any commit.
+    /// Returns the time since which ops have been in flight without any commit.
     pub fn stalled_since(&self) -> u64 {
         self.stalled_since
     }
@@ -74,7 +75,8 @@ impl Pipeline {
         self.in_flight.len() >= ctx.config.pipeline_batches
     }
 
-    /// Queued ops and those that are not applied yet share one limit: the fast path's round slots (L1).
+    /// Returns whether `ops` more ops fit the window. Queued and unapplied ops both count, because the fast
+    /// path has a limited number of slots for counting acks (L1).
     pub fn has_room(&self, ctx: &Context, state: &State, ops: usize) -> bool {
         let unapplied = state.last_op().0 - state.applied().0 + self.batcher.queued_ops();
         unapplied + ops as u64 <= ctx.config.window_ops && unapplied < self.unapplied_max
@@ -86,7 +88,8 @@ impl Pipeline {
     }
 
     /// Queues a write. Writes that find the window full wait in order of arrival, so that small ones cannot starve large ones.
-    /// Returns false if the backlog is full, has made a write wait for ten leader timeouts, or if nothing has committed for one.
+    /// Returns false if the backlog is full, if its oldest write has waited for ten leader timeouts, or if
+    /// nothing has committed for one leader timeout.
     pub fn push_write(&mut self, ctx: &Context, state: &State, caller: Caller, command: &[u8]) -> bool {
         let ops = self.batcher.ops_of(command);
         if self.backlog.is_empty() && self.has_room(ctx, state, ops) {
@@ -101,7 +104,7 @@ impl Pipeline {
         if accepts {
             self.backlog_ops += ops as u64;
             self.backlog_bytes += command.len();
-            self.backlog.push_back(Waiting {
+            self.backlog.push_back(BackloggedWrite {
                 caller,
                 command: command.to_vec(),
                 ops: ops as u64,
@@ -134,12 +137,12 @@ impl Pipeline {
 
     /// Moves writes from the backlog to the batcher, as far as the window has room.
     pub fn admit_backlog(&mut self, ctx: &Context, state: &State) {
-        // The path MTU may have changed since a write arrived, and with it the number of its ops.
-        let ops_now = |batcher: &Batcher, next: &Waiting| {
+        // Recompute the write's op count, because the path MTU may have changed since it arrived.
+        let ops_now = |batcher: &Batcher, next: &BackloggedWrite| {
             batcher.ops_of(&next.command).min(ctx.config.window_ops as usize)
         };
         while self.backlog.front().is_some_and(|next| self.has_room(ctx, state, ops_now(&self.batcher, next)))
-            && let Some(Waiting { caller, command, ops, since }) = self.backlog.pop_front()
+            && let Some(BackloggedWrite { caller, command, ops, since }) = self.backlog.pop_front()
         {
             self.backlog_ops -= ops;
             self.backlog_bytes -= command.len();
@@ -161,8 +164,8 @@ impl Pipeline {
         }
     }
 
-    /// The next batch, if it may be sent now. A few may always be in flight. Further ones must be full, and must fit into the congestion
-    /// windows of a quorum.
+    /// Takes the next batch if it may be sent now. Up to `pipeline_batches` may always be in flight. Any
+    /// further batch must be full, and must fit the congestion windows of a quorum.
     pub fn take(&mut self, ctx: &Context, state: &State, peers: &Peers, time_ms: u64) -> Option<Batch> {
         let is_complete = ctx.config.batching == Batching::One || self.batcher.next_is_ready();
         let ready = || peers.matching(|peer| peer.activity.progress.is_ready_for(state.last_op().next()));

@@ -1,8 +1,8 @@
 //! Planted bugs: deliberate violations of the safety rules, each of which a test must catch.
 //!
-//! The rules are those in `paper-notes/rules.md`. Bugs of the kernel programs are implemented in
-//! [`electrode::model::Plants`], those of the endpoint in its own switches, those of the host (programs that
-//! outlive their process) in the simulator, and those of the protocol in [`crate::core`].
+//! The rules are listed in `paper-notes/rules.md`. Bugs in the kernel programs are implemented in
+//! [`electrode::model::Plants`], endpoint bugs by flags of the endpoint, and protocol bugs in
+//! [`crate::core`]. The simulator implements host bugs, such as programs that outlive their process.
 
 use std::fmt;
 use std::str::FromStr;
@@ -117,7 +117,8 @@ impl Plant {
         matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3)
     }
 
-    /// Returns whether the bug concerns writers, backups, or slow or on-disk state machines, which random runs do not cover.
+    /// Returns whether only a unit test can expose the bug. Random simulations do not cover ordered writes,
+    /// backups, or slow or on-disk state machines.
     pub fn needs_unit_test(self) -> bool {
         matches!(
             self,
@@ -135,7 +136,7 @@ impl Plant {
         )
     }
 
-    /// Whether only the simulated operator exposes it.
+    /// Returns whether the bug is exposed only by simulated operator actions (`--operator`).
     pub fn needs_operator(self) -> bool {
         self.name().starts_with('O')
     }

@@ -1,4 +1,4 @@
-//! Pre-vote: a view change starts only when a quorum reports the leader as silent.
+//! Pre-vote: a view change starts only when a quorum reports that the leader has timed out.
 //!
 //! A follower that is partitioned or was paused therefore neither ends a working view nor runs ahead in view numbers.
 
@@ -35,16 +35,16 @@ impl PreVote {
         }
     }
 
-    /// Call at the deadline. Reports the silence, if the replica `may_start` a view.
-    pub fn suspect(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, may_start: bool) {
+    /// Handles the election timeout: restarts the timer and, if `may_start_view` is true, broadcasts a pre-vote (Suspect).
+    pub fn suspect(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, may_start_view: bool) {
         self.suspect_at = ctx.now + ctx.config.suspect_ns();
-        if may_start && state.takes_part_in_elections() {
+        if may_start_view && state.takes_part_in_elections() {
             peers[ctx.config.me].activity.suspected_at = ctx.now;
             ctx.broadcast(&PeerMessage::Suspect { view: state.view() });
         }
     }
 
-    /// Whether a quorum that includes this replica finds the leader silent.
+    /// Returns whether a quorum that includes this replica has timed out on the leader.
     pub fn has_passed(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
         let voters = state.voters();
         self.is_leader_silent(ctx, state)

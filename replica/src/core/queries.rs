@@ -1,4 +1,4 @@
-//! Read-only access for the driver, metrics and tests.
+//! Read-only accessors of a replica, for the driver, metrics and tests.
 
 use std::num::NonZeroU64;
 
@@ -33,7 +33,7 @@ impl<M: StateMachine> Replica<M> {
         self.state.leader()
     }
 
-    /// Whether this replica leads with an open gate.
+    /// Whether this replica is the leader and in normal operation.
     pub fn is_leading(&self) -> bool {
         self.state.is_leader()
     }
@@ -66,7 +66,7 @@ impl<M: StateMachine> Replica<M> {
         !self.state.is_normal() || self.pre_vote.is_leader_silent(&self.ctx, &self.state)
     }
 
-    /// The ID of the timeline, and what is known about its log.
+    /// Returns the ID of the current timeline, and its commit history.
     pub(crate) fn history(&self) -> (u64, &crate::wire::history::History) {
         (self.state.meta().timeline.id, self.state.history())
     }
@@ -81,7 +81,7 @@ impl<M: StateMachine> Replica<M> {
         self.state.commit()
     }
 
-    /// The last applied op. The fast path may reuse the slots up to it (F6).
+    /// The last applied op. The fast path may reuse the kernel log slots up to this op (F6).
     pub fn applied(&self) -> OpNumber {
         self.state.applied()
     }
@@ -94,7 +94,7 @@ impl<M: StateMachine> Replica<M> {
     /// The replicated state.
     ///
     /// # Panics
-    /// While a driver runs a job of the state machine.
+    /// If the driver is running a state machine job, which holds the state.
     pub fn service(&self) -> &Service<M> {
         self.executor.idle_service()
     }
@@ -111,7 +111,8 @@ impl<M: StateMachine> Replica<M> {
 
     pub(crate) fn machine_load(&self) -> MachineLoad {
         let mut load = self.backlog.load(self.ctx.now);
-        // It does not count as hung, because a liveness probe would restart the member and so the restore.
+        // A stalled restore counts as failing but not as hung. A hang fails the liveness probe, which would
+        // restart the member and lose the restore's progress.
         load.is_failing |= self.download().is_some_and(Download::is_stalled);
         load
     }
@@ -160,14 +161,15 @@ impl<M: StateMachine> Replica<M> {
         self.peers.confirmed(&self.state, member)
     }
 
-    /// The limit on the state's size: the lowest of all voters at the leader, and elsewhere the replica's own.
+    /// Returns the state size limit. The leader returns the lowest limit among all voters, and any other replica its own.
     pub fn state_bytes_max(&self) -> Option<u64> {
         let own = ReplicaSet::EMPTY.with(self.ctx.config.me);
         let members = if self.state.is_leader() { self.state.voters().voters() } else { own };
         Some(self.peers.state_bytes_max(members).0).filter(|bytes| *bytes != UNBOUNDED)
     }
 
-    /// Whether Prepares may be sent in GSO batches. Without batching each is its own packet, as in the paper.
+    /// Whether Prepares may be sent in GSO batches. With batching disabled, each Prepare is a separate
+    /// packet, as in the Electrode paper.
     pub fn sends_gso(&self) -> bool {
         let accepts = |member| !self.peers[member].is_admitted() || self.peers[member].accepts_gso();
         self.state.is_leader()
@@ -222,6 +224,7 @@ impl<M: StateMachine> Replica<M> {
             view: self.view(),
             last_normal_view: self.state.last_normal_view(),
             role: self.role(),
+            // `observes` is true for a learner.
             observes: !voters.has(self.ctx.config.me),
             voters: (voters.since > OpNumber(0)).then(|| voters.voters().iter().collect()),
             leader: self.leader(),

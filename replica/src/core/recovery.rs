@@ -1,14 +1,15 @@
 //! Recovery (VR section 4.3, D4), for a replica that has lost its log or the end of it.
 //!
-//! It neither votes, acknowledges nor serves (U5) until it holds the log of a leader whose view is at least its stored one. A nonce
-//! ensures that all responses were given after the attempt began.
+//! A recovering replica does not vote, acknowledge or serve (U5) until it has fetched the log of a leader
+//! whose view is at least the replica's stored view. A nonce ensures that all responses were sent after the
+//! attempt began.
 //!
 //! After a power loss, too few intact logs may be left to elect that leader. Every member therefore also reports its log. Once all voters
 //! have reported, the recovering ones resume voting one at a time, best log first, until exactly a quorum votes (D10). That quorum
 //! includes the best log of the group, so the view change keeps every entry that survived on any voter.
 //!
-//! Only an [uncertain](LogState::Uncertain) replica resumes. An [incomplete](LogState::Incomplete) one waits until the operator accepts
-//! the loss (D13).
+//! Only a replica whose log is [uncertain](LogState::Uncertain) resumes on its own. If its log is
+//! [incomplete](LogState::Incomplete), it waits until the operator accepts the data loss (D13).
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
@@ -24,14 +25,14 @@ use crate::wire::peer::{PeerMessage, ViewStart};
 pub struct Recovery {
     nonce: u64,
     round: Round,
-    /// Since when no member has been able to help.
+    /// The time since which no member has been able to serve the recovery.
     stuck_since: Option<u64>,
     /// The last reported reason why the group waits.
     reported: Option<ReplicaEvent>,
     /// The view whose log is being fetched.
     target: Option<(View, ViewStart)>,
-    /// The fetch of an attempt that timed out, so that a pause does not lose its progress.
-    earlier: Option<Fetch>,
+    /// The fetch of an attempt that timed out. The next attempt reuses its progress.
+    previous_fetch: Option<Fetch>,
     request_at: u64,
     interval_ns: u64,
     timeout_at: u64,
@@ -69,27 +70,28 @@ impl Recovery {
         self.round.logs.add(member, log);
     }
 
-    /// Returns for how long the replica has been stuck.
-    fn track(&mut self, now: u64, is_stuck: bool) -> Option<u64> {
+    /// Records whether the recovery is stuck, and returns for how long it has been.
+    fn track_stuck(&mut self, now: u64, is_stuck: bool) -> Option<u64> {
         self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(now));
         self.stuck_since.map(|since| now - since)
     }
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// A recovery `after_rollback` uses other nonces than the one at startup.
+    /// Starts recovery. `after_rollback` selects a separate nonce range, so that responses to a recovery at
+    /// startup are not accepted.
     pub(super) fn start_recovery(&mut self, after_rollback: bool) {
         self.enter(Role::Recovering);
         self.recovery.nonce = u64::from(self.ctx.config.incarnation) << 32 | u64::from(after_rollback) << 31;
         self.retry_recovery();
-        // The previous incarnation's kernel programs may acknowledge until then (D4).
+        // Wait until the previous incarnation's kernel programs can no longer acknowledge ops (D4).
         self.recovery.request_at = self.ctx.now.max(self.ctx.config.recover_at_ns);
     }
 
     pub(super) fn retry_recovery(&mut self) {
         let recovery = &mut self.recovery;
         recovery.nonce += 1;
-        recovery.earlier = self.fetch.take().or(recovery.earlier.take());
+        recovery.previous_fetch = self.fetch.take().or(recovery.previous_fetch.take());
         (recovery.target, recovery.timeout_at) = (None, NEVER);
         (recovery.request_at, recovery.interval_ns) = (self.ctx.now, self.ctx.config.resend_ns);
         self.peers.activities().for_each(|activity| activity.recovery_response = None);
@@ -104,7 +106,7 @@ impl<M: StateMachine> Replica<M> {
     /// Handles the Recovery request of a member that was in `view`.
     pub(super) fn on_recovery(&mut self, from: ReplicaId, nonce: u64, view: View) {
         self.on_member_left(from, view.next());
-        // A replica that is about to join a view stays silent, because it can help soon.
+        // Do not report this replica as recovering if it is already fetching a log, because it can respond normally soon.
         if self.recovery.has_donor() {
             return self.ctx.ignore();
         }
@@ -123,16 +125,16 @@ impl<M: StateMachine> Replica<M> {
             {
                 ctx.ignore()
             }
-            // The leader is alive, so this is a late copy.
+            // The request is from the current leader, which is alive, so it is a delayed duplicate.
             _ if is_leader && !is_ahead && !self.pre_vote.is_leader_silent(ctx, state) => ctx.ignore(),
-            // The member cannot recover below its view, nor in a view that it led (D4).
+            // Start a new view: the member cannot recover in a view below its own, nor in one that it led (D4).
             _ if is_leader || is_ahead => {
                 let view = state.view_from(state.view().next().max(view), Some(from));
-                self.leave_for(view, ViewChangeReason::Restart);
+                self.change_view_to(view, ViewChangeReason::Restart);
             }
             _ => {
                 if state.view_version().has_dynamic_voters() {
-                    // The member has to know whose responses count.
+                    // Send the current set of voters, which the member needs in order to count the responses.
                     self.peers.send_info(ctx, state, from);
                 }
                 let start = state.is_leader().then(|| self.leader.view_start(state));
@@ -158,12 +160,18 @@ impl<M: StateMachine> Replica<M> {
             && let Some((view, Some(start))) = peers[leader].activity.recovery_response
             && view == highest
         {
-            if state.is_lost_in(view, start.position()) && !ctx.planted(Plant::O2) {
-                return self.yield_to(leader);
+            if state.loses_committed_op(view, start.position()) && !ctx.planted(Plant::O2) {
+                return self.stop_on_conflict(leader);
             }
             recovery.target = Some((view, start));
-            self.fetch =
-                Some(Fetch::start(ctx, leader, view, state.commit(), start.last_op, recovery.earlier.take()));
+            self.fetch = Some(Fetch::start(
+                ctx,
+                leader,
+                view,
+                state.commit(),
+                start.last_op,
+                recovery.previous_fetch.take(),
+            ));
             self.on_recovery_progress();
         }
     }
@@ -187,7 +195,7 @@ impl<M: StateMachine> Replica<M> {
     fn mark_log_intact(&mut self) {
         if self.state.meta().needs_recovery() {
             self.state.update_meta(&mut self.ctx, ReplicaMeta::mark_intact);
-            // The peers store this start now (D9).
+            // This prompts the peers to persist this incarnation, which they had admitted only provisionally (D9).
             self.peers.others().iter().for_each(|to| self.send_identity(to));
         }
     }
@@ -214,15 +222,16 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Durability `memory` has no log to resume from.
+    /// Stops the replica if too few members still have state. Applies to `memory` mode, which has no stored log to resume from.
     fn stop_if_state_is_lost(&mut self, round: &Round) {
         let voters = self.state.voters();
         let (members, lost) = (voters.size(), voters.count(round.recovering.with(self.ctx.config.me).iter()));
-        // A new view needs a quorum with state. Half of an even group is enough only if its view is still running.
+        // A new view needs a quorum of members with state. Exactly half of the voters can serve a recovery
+        // only if they are still in normal operation.
         let survivors = members - lost;
         let may_be_running =
             survivors >= voters.recovery_quorum() && survivors > voters.count(round.changing_view.iter());
-        if self.recovery.track(self.ctx.now, survivors < voters.quorum() && !may_be_running)
+        if self.recovery.track_stuck(self.ctx.now, survivors < voters.quorum() && !may_be_running)
             >= Some(self.ctx.config.lost_after_ns)
         {
             self.state.stop(&mut self.ctx, Fatal::StateLost { lost, members });
@@ -230,10 +239,11 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn resume_or_report(&mut self, round: Round) {
-        let awaits = if self.recovery.has_donor() { None } else { self.try_resume(round) };
-        if self.recovery.track(self.ctx.now, awaits.is_some()) >= Some(self.ctx.config.lost_after_ns)
-            && let Some(event) = awaits
-            && self.recovery.reported.replace(event) != awaits
+        let wait_reason = if self.recovery.has_donor() { None } else { self.try_resume(round) };
+        if self.recovery.track_stuck(self.ctx.now, wait_reason.is_some())
+            >= Some(self.ctx.config.lost_after_ns)
+            && let Some(event) = wait_reason
+            && self.recovery.reported.replace(event) != wait_reason
         {
             self.ctx.report(event);
         }
@@ -241,34 +251,35 @@ impl<M: StateMachine> Replica<M> {
 
     /// Resumes voting if it is this replica's turn. Otherwise returns what the group waits for, if anything.
     fn try_resume(&mut self, round: Round) -> Option<ReplicaEvent> {
-        let (me, own, mut logs) = (self.ctx.config.me, self.log_report(), round.logs);
-        logs.add(me, own);
+        let (me, own_log, mut logs) = (self.ctx.config.me, self.log_report(), round.logs);
+        logs.add(me, own_log);
         let voters = logs.voters().difference(self.state.meta().fenced());
-        // A member in a view change has an intact log, although older versions send no report.
-        let others = voters.difference(logs.intact()).difference(round.changing_view);
-        if logs.is_quorum(voters.difference(others)) {
+        // Members in a view change have intact logs. They are counted separately, because older releases send no log report.
+        let not_intact = voters.difference(logs.intact()).difference(round.changing_view);
+        if logs.is_quorum(voters.difference(not_intact)) {
             return None;
         }
-        let missing = others.difference(logs.reported());
+        let missing = not_intact.difference(logs.reported());
         if !missing.is_empty() && !self.ctx.planted(Plant::S5) {
             return Some(ReplicaEvent::AwaitsLogs { members: missing });
         }
-        let (next, log) = logs.best(others)?;
+        let (next, log) = logs.best(not_intact)?;
         if log.state == LogState::Incomplete {
-            return Some(ReplicaEvent::AwaitsOperator { members: others });
+            return Some(ReplicaEvent::AwaitsOperator { members: not_intact });
         }
-        // A restart derives the lease grant from the last normal view, so that changes only after the grant has expired (L12).
+        // Wait for the lease grant to expire: after a restart it is derived from the last normal view, which
+        // resuming changes (L12).
         if next == me && self.grant.has_expired(&self.ctx) {
             self.exchange.prefer_log(&self.ctx, logs.best(voters)?.1.position());
-            self.resume_voting(own);
+            self.resume_voting(own_log);
         }
         None
     }
 
-    /// Votes with the log as it is.
-    pub(super) fn resume_voting(&mut self, own: LogReport) {
-        self.ctx.report(ReplicaEvent::ResumesVoting { view: own.view, op: own.last_op });
-        self.state.set_last_normal_view(own.view);
+    /// Resumes voting with the local log, although it may lack ops.
+    pub(super) fn resume_voting(&mut self, own_log: LogReport) {
+        self.ctx.report(ReplicaEvent::ResumesVoting { view: own_log.view, op: own_log.last_op });
+        self.state.set_last_normal_view(own_log.view);
         self.state.save_views(&mut self.ctx);
         self.mark_log_intact();
         self.start_view_change(self.state.next_view());

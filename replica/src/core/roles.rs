@@ -1,7 +1,8 @@
-//! Role changes: freezing and opening the gate, and installing a fetched log in between (U1 to U6).
+//! Role changes. The replica freezes the gate, which stops the kernel programs from acknowledging ops,
+//! installs any fetched log, and reopens the gate in its new role (U1 to U6).
 //!
-//! To freeze, the replica emits [`Action::Freeze`]. The driver closes the gate, delivers what it acknowledged and calls
-//! [`Replica::on_frozen`].
+//! To freeze, the replica emits [`Action::Freeze`]. The driver closes the gate, delivers all batches that the
+//! kernel has acknowledged, and calls [`Replica::on_frozen`].
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaSet, View};
@@ -17,7 +18,8 @@ use crate::machine::StateMachine;
 use crate::wire::compat;
 use crate::wire::peer::{PeerMessage, ViewStart};
 
-/// The replica stops at this many unusable snapshots in a row. One may be corrupted in transit, but a faulty donor's always are.
+/// The replica stops after this many unusable snapshots in a row. A single failure may be corruption in
+/// transit, but retrying does not help against a faulty donor.
 const SNAPSHOT_TRIES: u32 = 3;
 
 /// What to do once the gate is frozen.
@@ -43,7 +45,8 @@ pub enum Intent {
 }
 
 impl Intent {
-    /// Of several intents during one freeze, the highest wins. A replica that was rolled back must recover, whatever else happens.
+    /// Returns the priority that decides between several intents during one freeze. Recovery from a rollback
+    /// comes first, then the highest view.
     fn priority(&self) -> (bool, View) {
         match self {
             Self::Recover { view } => (true, *view),
@@ -69,10 +72,11 @@ impl<M: StateMachine> Replica<M> {
         self.update_batch_limit();
     }
 
-    /// Moves to a view behind a frozen gate.
+    /// Moves to `view`. The gate must be frozen.
     pub(super) fn advance_view(&mut self, view: View) {
         if !self.state.view_version().has_dynamic_voters() && compat::version_of(view).has_dynamic_voters() {
-            // Learners can make promises from now on. Until now they could lose their storage unnoticed.
+            // From this view on, learners can be promoted, so their identities matter. Verify them again,
+            // because until now they could lose their storage unnoticed.
             for learner in self.peers.others().difference(ReplicaSet::all(self.ctx.config.members)).iter() {
                 self.handshake.forget(&mut self.ctx, &mut self.state, &mut self.peers, learner);
             }
@@ -80,7 +84,8 @@ impl<M: StateMachine> Replica<M> {
         self.state.set_view(view);
     }
 
-    pub(super) fn leave_for(&mut self, view: View, reason: ViewChangeReason) {
+    /// Leaves the current view, and starts a view change to `view`.
+    pub(super) fn change_view_to(&mut self, view: View, reason: ViewChangeReason) {
         self.freeze_for(Intent::ChangeView { view, reason });
     }
 
@@ -105,7 +110,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The gate is frozen (U1) and drained (U2). The driver read `last_leader_ns` after that (U3).
+    /// Continues a role change after the gate has been frozen (U1) and drained (U2). `last_leader_ns` is when
+    /// the kernel last heard the leader, and must be read after the freeze (U3).
     pub fn on_frozen(&mut self, now: u64, last_leader_ns: u64) {
         self.ctx.advance(now);
         let Some(intent) = self.intent.take().filter(|_| self.state.role() == Role::Freezing) else { return };
@@ -116,7 +122,7 @@ impl<M: StateMachine> Replica<M> {
             if reason == ViewChangeReason::Silence
                 && last_leader_ns.saturating_add(self.ctx.config.leader_timeout_ns) > self.ctx.now
             {
-                // The kernel heard the leader during the freeze (U9).
+                // The kernel heard from the leader in the meantime, so cancel the view change (U9).
                 return self.open_gate();
             }
             self.ctx.report(ReplicaEvent::Leaves { view: self.state.view(), why: reason });
@@ -128,7 +134,9 @@ impl<M: StateMachine> Replica<M> {
         match intent {
             Intent::ChangeView { view, reason } => {
                 if reason == ViewChangeReason::Handover {
-                    // This lets all members sync at the same time. It is not a vote, and this replica never leads the old view again (L11).
+                    // In a leadership transfer, announce the view before persisting it, so that all members
+                    // sync in parallel. This is safe: it is not a vote, and this replica never leads the old
+                    // view again (L11).
                     self.ctx.broadcast(&PeerMessage::StartViewChange { view });
                 }
                 self.start_view_change(view);
@@ -146,7 +154,7 @@ impl<M: StateMachine> Replica<M> {
     /// Starts normal operation on the current view's log.
     pub(super) fn open_gate(&mut self) {
         if self.state.role() == Role::Forming {
-            // From here on, the replica makes promises that must survive a restart (D3).
+            // From here on, the replica sends acks and votes, so its view must survive a restart (D3).
             self.state.save_views(&mut self.ctx);
         }
         let (view, leader) = (self.state.view(), self.state.leader());
@@ -170,7 +178,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.end_transfer();
         if role == Role::Follower && self.ctx.config.durable {
-            // Opening resets the gate's durable op (F8).
+            // Opening the gate resets the kernel's record of the last durable op, so set it again (F8).
             self.ctx.push(Action::Acknowledge { op: self.state.stored_op() });
         }
     }
@@ -191,11 +199,11 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Replaces the log with that of `view`. The log is on disk before the last normal view says so (D3). Returns false if the
-    /// replica has stopped or has to fetch again.
+    /// Replaces the log with that of `view`. The log is persisted before the new last normal view (D3).
+    /// Returns false if the replica has stopped or has to fetch again.
     pub(super) fn install(&mut self, fetched: Fetched, view: View, start: ViewStart) -> bool {
-        // The replica may have learnt more during the fetch (D17).
-        let is_unsafe = self.state.is_obsolete(view) || self.state.is_lost_in(view, start.position());
+        // Check again, because the replica may have learnt of further commits during the fetch (D17).
+        let is_unsafe = self.state.is_obsolete(view) || self.state.loses_committed_op(view, start.position());
         if is_unsafe && !self.ctx.planted(Plant::O1) && !self.ctx.planted(Plant::O2) {
             return false;
         }
@@ -222,8 +230,9 @@ impl<M: StateMachine> Replica<M> {
             self.state.stop(&mut self.ctx, error.into());
             return false;
         }
-        // The view was saved before the vote. Without a stored log the last normal view may lag, because the next incarnation
-        // recovers before it votes and starts with a new lease grant (L12).
+        // The view was already saved before the vote. In `memory` mode the stored last normal view may be
+        // outdated, because the next incarnation recovers before it votes and starts with a new lease grant
+        // (L12).
         let is_saved = !self.ctx.config.durable && self.state.role() == Role::ViewChange;
         self.advance_view(view);
         self.state.set_last_normal_view(view);
@@ -266,7 +275,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn restore_fetched(&mut self, snapshot: IncomingSnapshot) -> Option<(OpNumber, Bytes)> {
         let op = snapshot.op();
         if self.executor.is_running() && !self.restorer.is_concurrent {
-            // The two machines may share state.
+            // Do not restore while a job is running, because the old and the new state machine may share resources.
             return None;
         }
         let reason = match (op > self.state.commit()).then(|| snapshot.finish()) {

@@ -10,7 +10,7 @@ use crate::digest::{Chain, Digest};
 use crate::machine::on_disk::{MachineError, OnDisk};
 use crate::machine::{
     At, CacheKey, Halt, Image, Invalidations, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX, StateMachine,
-    begin_op, guarded,
+    begin_op, catch_app_panic,
 };
 use crate::wire::address::MemberAddresses;
 use crate::wire::batch::BatchEntry;
@@ -69,7 +69,7 @@ impl<M: StateMachine> Service<M> {
     /// # Panics
     /// If the state machine halts.
     pub fn apply(&mut self, op: OpNumber, time_ms: u64, entry: BatchEntry<'_>) -> Option<&[u8]> {
-        self.execute(op, time_ms, entry).expect("the machine reads every command")
+        self.execute(op, time_ms, entry).expect("the state machine does not halt")
     }
 
     /// Applies a committed op whose batch is stamped `time_ms`, and returns its result.
@@ -130,7 +130,7 @@ impl<M: StateMachine> Service<M> {
             .word(u64::from(entry.part) << 16 | u64::from(entry.parts))
             .bytes(entry.command)
             .word(u64::from(result.is_some()))
-            // A long response counts as empty, so that members with different limits agree.
+            // A long response is hashed as empty, so that members with different response limits compute the same hash.
             .bytes(result.filter(|result| result.len() <= RESPONSE_BYTES_MAX).unwrap_or_default());
         self.fingerprints.push(op, fingerprint(self.history, machine));
         Ok(result)
@@ -154,7 +154,8 @@ impl<M: StateMachine> Service<M> {
         result: &mut Vec<u8>,
     ) -> Result<bool, MachineError> {
         let time_ms = Some(time_ms.max(self.clock_ms));
-        guarded(|| self.machine.run_query(command, time_ms, result).map(|()| true)).unwrap_or(Ok(false))
+        catch_app_panic(|| self.machine.run_query(command, time_ms, result).map(|()| true))
+            .unwrap_or(Ok(false))
     }
 
     /// Returns the cache key of a query, or `None` if it has none or the state machine panics.
@@ -167,7 +168,8 @@ impl<M: StateMachine> Service<M> {
         self.snapshot_with(applied, Image::take(&self.machine))
     }
 
-    /// The snapshot for this member's storage. A machine on disk syncs its files instead of writing them again (D15).
+    /// Returns a snapshot for this member's own storage. An on-disk state machine only syncs its files,
+    /// instead of copying them into the snapshot (D15).
     pub(crate) fn checkpoint(&mut self, applied: OpNumber) -> Result<Snapshot, MachineError> {
         let image = match self.durable_machine() {
             Some(machine) => machine.checkpoint()?,
@@ -180,12 +182,14 @@ impl<M: StateMachine> Service<M> {
         self.machine.as_on_disk()
     }
 
-    /// The machine, if a restart continues from its own files.
+    /// Returns the on-disk state machine, if it resumes from its own files after a restart.
     pub(crate) fn durable_machine(&mut self) -> Option<&mut OnDisk> {
         self.on_disk().filter(|machine| machine.is_durable())
     }
 
-    /// Returns the op with which a group starts from the backup of `op`. A machine on disk was ahead of that if it was replaying its log.
+    /// Returns the op at which a group starts from a backup taken at `op`. This can be a later op for an
+    /// on-disk state machine: if the backup was taken during log replay, its files were already ahead of
+    /// `op`.
     pub(crate) fn skip_replay(&mut self, op: OpNumber) -> OpNumber {
         let op = self.on_disk().map_or(op, |machine| OpNumber(machine.skip_replay()));
         self.fingerprints = Fingerprints::new(op, fingerprint(self.history, &self.machine));
@@ -343,7 +347,7 @@ impl<M: StateMachine> Service<M> {
     }
 }
 
-/// The two hashes are independent, so a difference in either shows in their XOR.
+/// Combines the history hash and the state digest. They are independent, so a difference in either shows in their XOR.
 fn fingerprint(history: Chain, machine: &impl StateMachine) -> u64 {
     history.seed() ^ machine.stats().digest
 }
@@ -428,7 +432,11 @@ mod tests {
         // A view change interrupted the fragments.
         for entry in [a, b, BatchEntry::NO_OP, c] {
             assert_eq!(apply(&mut service, entry), None);
-            assert_eq!((service.keys(), service.client_sessions()), (0, 0), "no trace of it");
+            assert_eq!(
+                (service.keys(), service.client_sessions()),
+                (0, 0),
+                "the interrupted command has no effect"
+            );
         }
         // The client retries twice.
         for (entry, done) in [(a, false), (b, false), (c, true), (a, false), (b, false), (c, false)] {
@@ -464,8 +472,8 @@ mod tests {
     #[test]
     fn response_limit_does_not_change_history() {
         #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-        struct Pad<const LIMIT: usize>;
-        impl<const LIMIT: usize> crate::App for Pad<LIMIT> {
+        struct SizedResponse<const LIMIT: usize>;
+        impl<const LIMIT: usize> crate::App for SizedResponse<LIMIT> {
             type Command = usize;
             type Query = ();
             type Answer = String;
@@ -477,10 +485,11 @@ mod tests {
                 String::new()
             }
         }
-        /// Whether the response is kept, also through a snapshot, and the digest.
+        /// Applies a command whose response has the given length. Returns whether the response is retained,
+        /// and the digest. Checks that the cached response survives a snapshot.
         fn apply<const LIMIT: usize>(bytes: usize) -> (bool, Digest) {
-            let mut service = super::Service::<crate::Typed<Pad<LIMIT>>>::new(8);
-            let command = crate::Typed::<Pad<LIMIT>>::encode_command(&bytes).unwrap();
+            let mut service = super::Service::<crate::Typed<SizedResponse<LIMIT>>>::new(8);
+            let command = crate::Typed::<SizedResponse<LIMIT>>::encode_command(&bytes).unwrap();
             let result = service.apply(OpNumber(1), 0, BatchEntry::whole(1, 1, &command)).unwrap().to_vec();
             (service, _) = super::Service::restore(&service.snapshot(OpNumber(1)).encode(), 8).unwrap();
             assert!(service.lookup(1, 1) == Lookup::Cached(&result));

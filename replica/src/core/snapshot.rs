@@ -12,10 +12,11 @@
 //! | voters, with format flag 8 | `since u64, voters u32` |
 //! | member addresses, with format flag 16 | [`MemberAddresses`] |
 //!
-//! Format 2 belongs to the key-value store of `paxos-demo`. Its image version is 0, and the number of pairs
-//! replaces the image length ([`Image::counted`]).
+//! Format 2 is specific to the key-value store of `paxos-demo`. Its image version is 0, and its header holds
+//! the number of key-value pairs instead of the image length ([`Image::counted`]).
 //!
-//! For an [`App`](crate::App), or a named state machine without a digest, `contents` identifies the state machine.
+//! `contents` is normally the digest of the state. For an [`App`](crate::App), or a named state machine
+//! without a digest, it is a tag that identifies the state machine instead.
 //!
 //! Snapshots come from disks and peers, so decoding rejects anything that [`Snapshot::encode`] would not
 //! write, and allocates only for bytes that are present.
@@ -30,9 +31,9 @@ mod stream;
 mod verifier;
 
 pub(crate) use self::decode::decode;
-pub(crate) use self::measure::Measured;
+pub(crate) use self::measure::Measurement;
 pub use self::origin::Origin;
-pub(crate) use self::staging::Staged;
+pub(crate) use self::staging::StagedSnapshot;
 pub use self::staging::Staging;
 pub(crate) use self::stream::RETAINED_BYTES;
 pub use self::stream::SnapshotStream;
@@ -91,8 +92,8 @@ impl Header {
     }
 }
 
-const CHECKED_FROM: usize = 24;
-const _: () = assert!(size_of::<Header>() == 72 && std::mem::offset_of!(Header, op) == CHECKED_FROM);
+const CHECKSUM_START: usize = 24;
+const _: () = assert!(size_of::<Header>() == 72 && std::mem::offset_of!(Header, op) == CHECKSUM_START);
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -169,7 +170,7 @@ pub struct Snapshot {
     pub(crate) partial: Partial,
     pub(crate) voters: Option<Voters>,
     pub(crate) addresses: MemberAddresses,
-    /// The snapshot is streamed to a peer or a backup, rather than stored.
+    /// Whether the snapshot is streamed to a peer or a backup, rather than stored.
     pub(crate) is_streamed: bool,
 }
 
@@ -231,7 +232,7 @@ impl Snapshot {
         let mut header = self.header((bytes.len() - size_of::<Header>()) as u64);
         self.write_tail(&mut bytes)?;
         bytes[..size_of::<Header>()].copy_from_slice(header.as_bytes());
-        header.checksum = checksum(&bytes[CHECKED_FROM..]).into();
+        header.checksum = checksum(&bytes[CHECKSUM_START..]).into();
         bytes[..size_of::<Header>()].copy_from_slice(header.as_bytes());
         Ok(bytes.into())
     }
@@ -253,11 +254,12 @@ impl Snapshot {
             if has_reader { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
         });
         let written = self.write_measured(&measured, &mut out).and_then(|()| out.finish());
-        // The state machine may have wrapped the `BrokenPipe` error.
+        // A dropped reader is not an error. Check the flag rather than the error kind, because the state
+        // machine may have wrapped the `BrokenPipe`.
         if has_reader { written } else { Ok(()) }
     }
 
-    fn write_measured(&self, measured: &Measured, out: &mut dyn Write) -> io::Result<()> {
+    fn write_measured(&self, measured: &Measurement, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(measured.header())?;
         (self.image.write)(out)?;
         self.write_tail(out)
@@ -282,8 +284,9 @@ impl Snapshot {
         }
     }
 
-    /// Returns the tag that replaces a missing digest. The store, the only raw machine with immutable images,
-    /// has a digest even when that is 0.
+    /// Returns the state machine's tag, if the header should hold it because the digest is 0 (missing). For
+    /// the key-value store, 0 is a valid digest. The store is recognised as the only raw state machine with
+    /// immutable images.
     fn tag(&self) -> Option<u64> {
         let is_store = self.image.is_immutable || self.image.counted.is_some();
         self.machine_tag
@@ -367,7 +370,7 @@ pub fn verify(file: &File, total_bytes: u64) -> io::Result<Result<(), SnapshotEr
 }
 
 fn length_u32(bytes: &[u8]) -> U32 {
-    u32::try_from(bytes.len()).expect("commands and results are far shorter").into()
+    u32::try_from(bytes.len()).expect("commands and results are shorter than 4 GiB").into()
 }
 
 #[cfg(test)]

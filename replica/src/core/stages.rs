@@ -42,13 +42,13 @@ impl Histogram {
 /// The latency of each stage of the leader's batches.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stages {
-    /// From the arrival of a batch's first request until the batch is prepared.
+    /// The time from the arrival of a batch's first request until its Prepare is created.
     pub queued: Histogram,
-    /// From then until it is sent. Batches that are sent together count once.
+    /// The time from creating a Prepare until it is sent. Batches that are sent together count once.
     pub sent: Histogram,
-    /// From when it is prepared until a quorum holds it.
+    /// The time from creating a Prepare until a quorum holds it.
     pub committed: Histogram,
-    /// From then until it is applied and the replies are sent. Batches that are applied together count once.
+    /// The time from a batch's commit until it is applied and its replies are sent. Batches that are applied together count once.
     pub applied: Histogram,
 }
 

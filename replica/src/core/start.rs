@@ -26,18 +26,18 @@ use crate::wire::info::Version;
 /// The state that earlier incarnations have stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoredState {
-    /// No earlier incarnation opened its gate or voted. The replica starts with an empty log in view 0.
+    /// No earlier incarnation joined a view or voted. The replica starts with an empty log in view 0.
     Nothing,
-    /// The view (D3), but not the log: mode `memory`. The replica recovers (D4).
+    /// The view is stored (D3) but the log is not, as in `memory` mode. The replica has to recover (D4).
     View {
-        /// The last view in which the replica made a promise.
+        /// The last view that the replica joined or voted for.
         view: View,
         /// Last view in which it was in normal operation (U4).
         last_normal_view: View,
     },
-    /// The views and every acknowledged op: mode `disk`.
+    /// The views and every acknowledged op are stored, as in `disk` mode.
     Log {
-        /// The last view in which the replica made a promise.
+        /// The last view that the replica joined or voted for.
         view: View,
         /// Last view in which it was in normal operation (U4).
         last_normal_view: View,
@@ -67,7 +67,7 @@ pub enum StartError {
 
 #[derive(Debug, Default)]
 pub struct Bootstrap {
-    /// When the first leader stops waiting for more than a quorum.
+    /// When the first leader, which already has a quorum, stops waiting for the remaining voters.
     open_at: Option<u64>,
     /// The initial voters that were last reported as missing.
     reported: ReplicaSet,
@@ -102,8 +102,9 @@ impl<M: StateMachine> Replica<M> {
         Self::start_loaded(now, config, stored, factory, None)
     }
 
-    /// Like [`Self::start_with`]. `loaded` is a state that the caller has decoded, and its last op: the stored snapshot or, with
-    /// [`StoredState::Nothing`], the backup from which a new group starts (D14).
+    /// Like [`Self::start_with`], but takes an already decoded state and its last op in `loaded`. That state
+    /// comes from the stored snapshot or, with [`StoredState::Nothing`], from the backup that a new group
+    /// starts from (D14).
     pub(crate) fn start_loaded(
         now: u64,
         config: ReplicaConfig,
@@ -116,7 +117,8 @@ impl<M: StateMachine> Replica<M> {
         let views = match stored {
             StoredState::View { view, last_normal_view }
             | StoredState::Log { view, last_normal_view, .. } => Some((view, last_normal_view)),
-            // A replacement has run before, but its directory is lost (D9).
+            // If the metadata (`past`) requires recovery, this replica replaces a lost data directory, which
+            // counts as a restart (D9).
             StoredState::Nothing => {
                 (config.past.needs_recovery() && !config.plants.has(Plant::P17)).then(Default::default)
             }
@@ -167,6 +169,7 @@ impl<M: StateMachine> Replica<M> {
         };
         replica.pre_vote.restart(now, replica.ctx.config.formation_timeout_ns);
         if !replica.addresses().is_empty() && !replica.ctx.planted(Plant::P24) {
+            // Pass the stored member addresses to the endpoint.
             replica.ctx.push(Action::FollowPlaces);
         }
         if let Some((service, op)) = loaded {
@@ -177,9 +180,9 @@ impl<M: StateMachine> Replica<M> {
             replica.restart(stored)?;
         }
         replica.handshake.tick(&mut replica.ctx, &replica.state, &replica.peers);
-        replica.peers.follow_version(&mut replica.ctx, &mut replica.state);
+        replica.peers.upgrade_if_agreed(&mut replica.ctx, &mut replica.state);
         replica.identity_tick();
-        replica.open_when_formed();
+        replica.try_finish_bootstrap();
         Ok(replica)
     }
 
@@ -203,7 +206,7 @@ impl<M: StateMachine> Replica<M> {
             self.ctx.report(ReplicaEvent::Recovers { view: self.state.view() });
             self.start_recovery(false);
         } else if self.state.is_own_view() {
-            // It never leads this view again, whether the view had started or not (L11).
+            // A restarted replica never leads its stored view again, whether or not that view had started (L11).
             self.start_view_change(self.state.next_view());
         } else {
             self.await_view(self.state.last_normal_view() < self.state.view());
@@ -215,15 +218,16 @@ impl<M: StateMachine> Replica<M> {
         self.handshake.may_start(&self.ctx, &self.state, &self.peers)
     }
 
-    /// In view 0, a follower opens its gate once it has admitted the leader. The leader needs all initial voters or, after a wait, a quorum.
-    pub(super) fn open_when_formed(&mut self) {
+    /// Starts normal operation in a new group when possible. A follower starts once it has admitted the
+    /// leader. The leader needs all initial voters or, after a wait, a quorum.
+    pub(super) fn try_finish_bootstrap(&mut self) {
         let open_at = self.bootstrap.open_at.take();
-        let is_open = if self.state.is_own_view() {
+        let is_view_available = if self.state.is_own_view() {
             self.state.is_view_unused()
         } else {
             !self.state.is_obsolete(self.state.view())
         };
-        if self.state.role() != Role::Forming || !self.may_start_view() || !is_open {
+        if self.state.role() != Role::Forming || !self.may_start_view() || !is_view_available {
             return;
         }
         let Self { ctx, state, .. } = self;
@@ -245,7 +249,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Moves a new group to version 2 if that is the newest that all members have. A leader of release 0.1.1 leaves it to its followers.
+    /// Moves a new group to protocol version 2 if that is the newest that all members support. A leader that
+    /// runs release 0.1.1 does not do this, so its followers start the view change.
     pub(super) fn upgrade_new_group(&mut self) {
         if !self.state.is_normal() || !self.peers.take_initial_upgrade(&self.state) {
             return;
@@ -254,7 +259,7 @@ impl<M: StateMachine> Replica<M> {
         if self.state.is_leader() {
             self.start_internal_transfer();
         } else if !self.peers[leader].supports(Version::LATEST) {
-            self.leave_for(compat::first_reconfigurable_view(leader), ViewChangeReason::Upgrade);
+            self.change_view_to(compat::first_reconfigurable_view(leader), ViewChangeReason::Upgrade);
         }
     }
 

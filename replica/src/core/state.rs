@@ -1,4 +1,5 @@
-//! View, role, log and commit number. Every change to them is a method of [`State`], which asserts the cheap invariants in all builds.
+//! The replica's protocol state: view, role, log and commit number. Every change goes through a method of
+//! [`State`], which asserts the cheap invariants in all builds.
 //!
 //! An assertion fails only because of a bug. Numbers that come from the network are clamped, or refused with an error.
 
@@ -22,7 +23,8 @@ pub enum Role {
     Forming,
     Leader,
     Follower,
-    /// The driver is freezing and draining the gate. The replica accepts the drained entries and answers nobody.
+    /// The driver is freezing the gate and draining the kernel log. The replica accepts the drained entries
+    /// but serves no requests.
     Freezing,
     ViewChange,
     Recovering,
@@ -33,12 +35,13 @@ pub enum Role {
 pub struct State {
     me: ReplicaId,
     initial_voters: usize,
-    /// Planted bugs break the invariants, and the simulator's checkers must find the consequences without help.
+    /// Disables the assertions. Deliberately planted bugs break the invariants, and the simulator's checkers
+    /// must detect them on their own.
     has_planted_bugs: bool,
     role: Role,
     view: View,
     leader: ReplicaId,
-    /// Stored, not derived from the log (U4).
+    /// The last view with normal operation. It is stored explicitly, because it cannot be derived from the log (U4).
     last_normal_view: View,
     log: Log,
     /// The last op that is both committed and in the log.
@@ -46,7 +49,7 @@ pub struct State {
     applied: OpNumber,
     /// The last op on disk; `None` if the log is not stored.
     durable: Option<OpNumber>,
-    /// Local reads wait for this op. `None` from a restart until the replica joins a view.
+    /// The op that must be applied before local reads are served. `None` from a restart until the replica joins a view.
     load_target: Option<OpNumber>,
     /// The last committed voter change.
     committed_voters: Option<Voters>,
@@ -58,7 +61,7 @@ pub struct State {
 
 /// Transitions.
 impl State {
-    /// `views` are the stored view and last normal view, if there are any.
+    /// Creates the state. `views` holds the stored view and last normal view, if any.
     pub fn new(config: &ReplicaConfig, views: Option<(View, View)>) -> Self {
         let (view, last_normal_view) = views.unwrap_or_default();
         Self {
@@ -81,7 +84,7 @@ impl State {
         }
     }
 
-    /// Lets a test skip the steps that lead to a state.
+    /// Disables the assertions, so that a test can jump directly to a state.
     #[cfg(test)]
     pub fn unchecked(&mut self) -> &mut Self {
         self.has_planted_bugs = true;
@@ -113,7 +116,7 @@ impl State {
         self.role = role;
     }
 
-    /// Ends the replica. The driver freezes the gate.
+    /// Stops the replica. The driver then freezes the gate.
     pub fn stop(&mut self, ctx: &mut Context, reason: Fatal) {
         self.role = Role::Stopped;
         ctx.push(Action::Fatal(reason));
@@ -121,17 +124,17 @@ impl State {
 
     pub fn set_view(&mut self, view: View) {
         self.require(view >= self.view, "the view never decreases");
-        self.require(!self.is_normal(), "the view changes only behind a frozen gate (U3)");
+        self.require(!self.is_normal(), "the view changes only while the gate is frozen (U3)");
         (self.view, self.leader) = (view, self.leader_of(view));
     }
 
-    /// The log is now a prefix of the log of `view`.
+    /// Records that the log is now a prefix of the log of `view`.
     pub fn set_last_normal_view(&mut self, view: View) {
-        self.require(!self.is_normal(), "the log is replaced only behind a frozen gate (U6)");
+        self.require(!self.is_normal(), "the log is replaced only while the gate is frozen (U6)");
         self.last_normal_view = view.min(self.view);
     }
 
-    /// The driver executes no further action until both views are on disk (D3).
+    /// Persists the view and the last normal view. The driver executes no further action until both are on disk (D3).
     pub fn save_views(&self, ctx: &mut Context) {
         ctx.push(Action::SaveState { view: self.view, last_normal_view: self.last_normal_view });
     }
@@ -144,7 +147,7 @@ impl State {
     /// Discards the ops after `keep`. Fails if that would split a batch, which no correct peer asks for.
     pub fn truncate(&mut self, keep: OpNumber) -> Result<(), NotContiguous> {
         assert!(keep >= self.commit, "committed ops are never discarded");
-        self.require(!self.is_normal(), "the log is truncated only behind a frozen gate (U6)");
+        self.require(!self.is_normal(), "the log is truncated only while the gate is frozen (U6)");
         if let Some(&LogEntry { first, last, .. }) = self.log.get(keep).filter(|entry| entry.last > keep) {
             return Err(NotContiguous { first, last, end: keep });
         }
@@ -152,7 +155,7 @@ impl State {
         Ok(())
     }
 
-    /// A snapshot of the state after `op` replaces the log.
+    /// Resets the log to continue after a snapshot at `op`.
     pub fn restore(&mut self, op: OpNumber) {
         self.require(
             op >= self.commit && !self.is_normal(),
@@ -162,13 +165,14 @@ impl State {
         self.log.reset(op);
     }
 
-    /// Commits what the log holds up to `op` (F10). Returns whether the commit number grew.
+    /// Advances the commit number to `op`, but not beyond the end of the log (F10). Returns whether it advanced.
     pub fn commit_to(&mut self, op: OpNumber) -> bool {
         self.require(self.is_normal(), "ops commit only on the log of the current view");
         let op = op.min(self.last_op());
         let grows = op > self.commit;
         self.commit = self.commit.max(op);
-        // An inherited op may be missing from views between its own and this one, so it says nothing about those.
+        // Record only ops of the current view in the commit history. An op from an earlier view may
+        // legitimately be missing from the views in between.
         let (known, new) = (self.history.committed, Position { view: self.view, op });
         let is_own_op =
             || known.view == self.view || self.log.get(op).is_some_and(|entry| entry.view == self.view);
@@ -182,16 +186,17 @@ impl State {
         &mut self.history
     }
 
-    /// Records that the current view starts with the log that ends at `origin`. Only its leader knows its ID.
+    /// Records that the current view starts with the log that ends at `origin`. The view's ID derives from
+    /// its leader's start ID, so other members record 0.
     pub fn record_start(&mut self, ctx: &Context, origin: Position) {
         let id = if self.is_own_view() { ctx.start_id as u32 } else { 0 };
         self.history.add(StartedView { view: self.view, origin, id });
     }
 
-    /// The only way in which a replica forgets a commit (D13).
+    /// Switches to the timeline of an operator's `recover`. This is the only way in which a replica forgets a commit (D13).
     pub fn enter_timeline(&mut self, ctx: &mut Context, timeline: Timeline) {
         if self.last_op() == OpNumber(0) {
-            // It may have heard these from a member with another history.
+            // A replica with an empty log may have learnt its history and addresses from a member with a conflicting history.
             self.history = History::default();
             self.meta.addresses.rewind(OpNumber(0));
         }
@@ -206,7 +211,7 @@ impl State {
         self.applied = op;
     }
 
-    /// Storage holds the log up to `op`.
+    /// Records that the log is on disk up to `op`.
     pub fn mark_durable(&mut self, op: OpNumber) {
         self.require(op <= self.last_op(), "only logged ops are stored");
         self.durable = self.durable.map(|_| op);
@@ -223,7 +228,8 @@ impl State {
         ctx.push(Action::SavePast(self.meta.clone()));
     }
 
-    /// Takes the voters from the committed log or the `applied` state. Also stores them, for an incarnation that has no log.
+    /// Updates the committed voters from the log, or from `applied`, the voters in the applied state. Also
+    /// persists them, in case the next incarnation has no log.
     pub fn set_committed_voters(&mut self, ctx: &mut Context, applied: Option<Voters>) {
         let known = [self.committed_voters, self.log.voters_at(self.commit), applied];
         let latest = known.into_iter().flatten().max_by_key(|voters| voters.since);
@@ -292,7 +298,7 @@ impl State {
         self.role == Role::Follower
     }
 
-    /// Whether the gate is open.
+    /// Whether the replica is in normal operation, as leader or follower.
     pub fn is_normal(&self) -> bool {
         self.is_leader() || self.is_follower()
     }
@@ -344,12 +350,13 @@ impl State {
         self.commit
     }
 
-    /// The commit number that a leader sends. No follower may serve a write that the leader's reads would miss (L18).
+    /// Returns the commit number that a leader sends. It covers only applied ops, so that no follower exposes
+    /// a write that reads at the leader would miss (L18).
     pub fn announced_commit(&self, ctx: &Context) -> OpNumber {
         if ctx.planted(Plant::J1) { self.commit } else { self.last_applied_batch() }
     }
 
-    /// Where the last completely applied batch ends. Logs are only cut and continued between batches.
+    /// Returns the last op of the last fully applied batch. Logs are truncated and extended only at batch boundaries.
     pub fn last_applied_batch(&self) -> OpNumber {
         let next = if self.applied < self.commit { self.log.get(self.applied.next()) } else { None };
         next.map_or(self.applied, |batch| OpNumber(batch.first.0 - 1))
@@ -377,13 +384,13 @@ impl State {
         Some(view) < self.history.last_view() || view < self.meta.timeline.view
     }
 
-    /// Whether this replica can be the first to start the current view.
+    /// Whether neither the current view nor a later one is known to have started.
     pub fn is_view_unused(&self) -> bool {
         !self.is_obsolete(self.view) && self.history.last_view() != Some(self.view)
     }
 
     /// Whether a view that started with the log that ends at `origin` lacks an op that is known to be committed (D17).
-    pub fn is_lost_in(&self, view: View, origin: Position) -> bool {
+    pub fn loses_committed_op(&self, view: View, origin: Position) -> bool {
         self.history.rules_out(StartedView { view, origin, id: 0 })
             || view > self.last_normal_view && origin.op < self.commit
     }
@@ -393,8 +400,9 @@ impl State {
         self.meta.protocol_version.unwrap_or(self.view_version())
     }
 
-    /// The version whose election and ordering rules hold in the current view. All members of a view agree on it, whereas they learn the
-    /// group's version one by one. The leader starts a view of version 2 when the group first needs one (M5, M6).
+    /// Returns the protocol version whose election and ordering rules apply in the current view. It follows
+    /// from the view number, so all members of a view agree on it, whereas they learn the group's version at
+    /// different times. The leader starts a view of version 2 when the group first needs one (M5, M6).
     pub fn view_version(&self) -> Version {
         compat::version_of(self.view)
     }
@@ -403,7 +411,8 @@ impl State {
         self.committed_voters.unwrap_or_else(|| Voters::initial(self.initial_voters))
     }
 
-    /// Whose acknowledgements count for `op`. A change counts as soon as it is in the log, committed or not (M1).
+    /// Returns the voters whose acks count for `op`. A voter change takes effect as soon as it is in the log,
+    /// even if uncommitted (M1).
     pub fn voters_at(&self, op: OpNumber) -> Voters {
         self.log.voters_at(op).unwrap_or_else(|| self.committed_voters())
     }
@@ -426,17 +435,18 @@ impl State {
         )
     }
 
-    /// Whether a member votes according to the log or, since the log may be old, to a peer.
+    /// Whether `member` is a voter according to the local log or, since that log may be outdated, according to a peer.
     pub fn may_be_voter(&self, member: ReplicaId) -> bool {
         self.voters().has(member) || self.latest_voters().has(member)
     }
 
-    /// Whether others may rely on a promise by `member`. Once voters can change, that is true of learners too (M4).
+    /// Whether a quorum may have relied on a vote or ack of `member`. Once voters can change, that applies to learners too (M4).
     pub fn may_have_promised(&self, member: ReplicaId) -> bool {
         self.view_version().has_dynamic_voters() || member.index() < self.initial_voters
     }
 
-    /// Once voters can change, every member takes part, because it may be a voter without knowing it.
+    /// Whether this replica takes part in elections. Once voters can change, every member does, because it
+    /// may have been promoted without knowing.
     pub fn takes_part_in_elections(&self) -> bool {
         self.view_version().has_dynamic_voters() || self.may_be_voter(self.me)
     }
@@ -452,7 +462,7 @@ impl State {
         views.find(is_suitable).unwrap_or(lowest)
     }
 
-    /// Enough of the following views to include one for each other member.
+    /// Iterates over the next views, far enough that each other member leads one of them.
     pub fn later_views(&self) -> impl Iterator<Item = View> {
         (1..MEMBERS_MAX as u64).map(|ahead| View(self.view.0 + ahead))
     }

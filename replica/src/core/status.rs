@@ -44,11 +44,11 @@ pub struct Status {
     pub leader: ReplicaId,
     /// Last op of the log.
     pub last_op: OpNumber,
-    /// Last op known to be committed and held.
+    /// The last op that is both committed and in the local log.
     pub commit: OpNumber,
     /// Last op applied.
     pub applied: OpNumber,
-    /// Fingerprint after `applied`.
+    /// The digest of the state after `applied`.
     pub digest: Digest,
     /// Oldest op of the log.
     pub log_first_op: OpNumber,
@@ -59,7 +59,7 @@ pub struct Status {
     /// Approximate size of the state; 0 if it is unknown.
     #[serde(default)]
     pub state_bytes: u64,
-    /// The limit on that size: the lowest of all voters at the leader, and otherwise this replica's own.
+    /// The limit on `state_bytes`. The leader reports the lowest limit among all voters, and any other replica its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_bytes_max: Option<u64>,
     /// Writes rejected because of that limit.
@@ -108,7 +108,7 @@ pub struct Counters {
     pub requests_session_unknown: u64,
     /// Invalid requests.
     pub requests_bad: u64,
-    /// Reads accepted; they take no op.
+    /// Reads accepted. Reads are not logged.
     pub reads: u64,
     /// Reads served under the leader's lease.
     pub reads_by_lease: u64,
@@ -118,7 +118,7 @@ pub struct Counters {
     /// Queries sent for those quorum reads.
     #[serde(skip_serializing_if = "is_zero")]
     pub tail_questions: u64,
-    /// No-ops ordered, for example to confirm reads or to commit inherited ops.
+    /// No-ops appended, for example to confirm reads or to commit ops from earlier views.
     pub barriers: u64,
     /// Requests rejected with `TryAgain`.
     pub requests_try_again: u64,
@@ -148,6 +148,6 @@ pub struct Counters {
     pub snapshots_refused: u64,
     /// Ops applied.
     pub ops_applied: u64,
-    /// Inputs that were ignored: another view, role or incarnation.
+    /// Inputs that were ignored because they belong to another view, role or incarnation.
     pub ignored: u64,
 }

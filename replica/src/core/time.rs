@@ -1,11 +1,12 @@
-//! Cluster time (L15). The leader stamps it on each batch, and keys expire by it.
+//! Cluster time (L15): the timestamp that the leader puts on each batch, which determines when keys expire.
 //!
-//! One wrong clock must not advance it, because expired keys are gone. The leader therefore uses the median of the voters' clocks, or
-//! the earlier of two. Cluster time never goes back: if it is ahead, it runs at half speed.
+//! A single wrong clock must not advance cluster time, because expiry cannot be undone. The leader therefore
+//! uses the median of the voters' clocks, or the earlier one if there are two. Cluster time never decreases:
+//! if it is ahead of the clocks, it runs at half speed.
 //!
-//! A jump forward shortens every TTL that was set before it. So each replica extrapolates the time of the last batch with its
-//! monotonic clock, and a new leader accepts no write until its time is confirmed: by the clocks of a quorum, or by a clock
-//! that agrees with the extrapolation.
+//! A forward jump shortens every TTL that was set before it. Each replica therefore extrapolates the time of
+//! the last batch with its monotonic clock. A new leader accepts no write until its time is confirmed, either
+//! by the clocks of a quorum or by a clock that agrees with the extrapolation.
 
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::ReplicaSet;
@@ -18,18 +19,18 @@ use super::state::State;
 use crate::wire::info::Version;
 
 const MS: u64 = 1_000_000;
-/// A clock that is further from the median is reported.
-const WRONG_MS: u64 = 10_000;
-/// How long a leader waits for other clocks before its own may advance the time. Version 0.1.0 reports none.
+/// A clock that deviates from the median by more than this is reported as wrong.
+const SKEW_WARNING_MS: u64 = 10_000;
+/// How long a leader waits for other members' clock reports before it trusts its own clock. Release 0.1.0 sends no such reports.
 const TIMEOUT_NS: u64 = 10_000 * MS;
-/// The same in a new group, and while writes wait for a quorum that cannot report its clocks.
+/// Replaces [`TIMEOUT_NS`] in a new group, and when the quorum includes members that are too old to report their clocks.
 const SHORT_TIMEOUT_NS: u64 = 1000 * MS;
 /// A clock confirms the extrapolated time if they differ by no more than this.
 const AGREEMENT_MS: u64 = 50;
-/// A clock that shows less was never set.
+/// A Unix time below this means that the clock was never set.
 const MIN_VALID_MS: u64 = 1_000_000_000_000;
 
-/// `replicated` in the methods is the time of the last applied batch.
+/// This replica's estimate of the cluster time. In its methods, `replicated` is the timestamp of the last applied batch.
 #[derive(Debug, Default)]
 pub struct ClusterTime {
     /// The latest cluster time seen, and the monotonic time at which it was seen.
@@ -45,11 +46,13 @@ struct LeaderTime {
     started_at: u64,
     at: u64,
     ms: u64,
-    /// Writes may be stamped. Stays set for the rest of the view.
+    /// Whether the time is confirmed, so that writes may be accepted. Stays set for the rest of the view.
     is_confirmed: bool,
 }
 
-/// The voters whose clocks are known, the median origin, and the value to which one more report could raise it.
+/// Returns the voters whose clocks are known, the median of their clock origins, and the value to which one
+/// more report could raise that median. A clock's origin is its Unix time when the local monotonic clock was
+/// 0.
 fn medians(ctx: &Context, peers: &mut Peers, voters: ReplicaSet) -> (ReplicaSet, Option<[i64; 2]>) {
     peers[ctx.config.me].set_clock(ctx.now, ctx.wall_clock_ms);
     let (mut origins, mut known, mut count) = ([0; MEMBERS_MAX], ReplicaSet::EMPTY, 0);
@@ -62,12 +65,13 @@ fn medians(ctx: &Context, peers: &mut Peers, voters: ReplicaSet) -> (ReplicaSet,
 }
 
 impl ClusterTime {
-    /// Call when the role has changed.
+    /// Discards the leader's time state after a role change.
     pub fn reset(&mut self) {
         self.leading = None;
     }
 
-    /// The cluster time by the monotonic clock, or 0. It is too early if the last batch was applied late, as in a replay.
+    /// Extrapolates the cluster time with the monotonic clock, or returns 0 if it is unknown. The result lags
+    /// if the last batch was applied late, as during log replay.
     pub fn extrapolated_ms(&self, now: u64) -> u64 {
         let (time_ms, at) = self.latest;
         if time_ms < MIN_VALID_MS { 0 } else { time_ms.saturating_add((now - at) / MS) }
@@ -77,20 +81,20 @@ impl ClusterTime {
         self.leading.as_ref().is_some_and(|time| time.is_confirmed)
     }
 
-    /// The time for the next batch.
-    pub fn now_ms(&mut self, ctx: &Context, state: &State, peers: &mut Peers, replicated: u64) -> u64 {
+    /// Returns the timestamp for the next batch.
+    pub fn now_ms(&mut self, ctx: &Context, state: &State, peers: &mut Peers, applied_ms: u64) -> u64 {
         if ctx.planted(Plant::P25) {
             return ctx.wall_clock_ms;
         }
         let time_ms =
-            if state.is_leader() { self.advance(ctx, state, peers, replicated) } else { replicated };
+            if state.is_leader() { self.advance(ctx, state, peers, applied_ms) } else { applied_ms };
         if time_ms > self.latest.0 && (self.is_confirmed() || !state.is_leader()) {
             self.latest = (time_ms, ctx.now);
         }
         time_ms
     }
 
-    fn advance(&mut self, ctx: &Context, state: &State, peers: &mut Peers, replicated: u64) -> u64 {
+    fn advance(&mut self, ctx: &Context, state: &State, peers: &mut Peers, applied_ms: u64) -> u64 {
         let (now, voters, extrapolated_ms) = (ctx.now, state.voters(), self.extrapolated_ms(ctx.now));
         let (known, origins) = medians(ctx, peers, voters.voters());
         let clock_ms = |origin: i64| u64::try_from(origin.saturating_add((now / MS) as i64)).unwrap_or(0);
@@ -105,42 +109,45 @@ impl ClusterTime {
         };
         let timeout_ns = if has_quorum {
             ctx.config.leader_timeout_ns.min(SHORT_TIMEOUT_NS)
-        } else if !self.is_confirmed() && (replicated < MIN_VALID_MS || quorum_cannot_report()) {
+        } else if !self.is_confirmed() && (applied_ms < MIN_VALID_MS || quorum_cannot_report()) {
             SHORT_TIMEOUT_NS
         } else {
             TIMEOUT_NS
         };
         let time =
             self.leading.get_or_insert(LeaderTime { started_at: now, at: now, ms: 0, is_confirmed: false });
-        time.is_confirmed |= ctx.planted(Plant::T1) && replicated >= MIN_VALID_MS;
-        time.ms = time.ms.max(replicated);
-        // Only whole steps count, or frequent calls would stop the time.
+        time.is_confirmed |= ctx.planted(Plant::T1) && applied_ms >= MIN_VALID_MS;
+        time.ms = time.ms.max(applied_ms);
+        // Advance in whole steps of 2 ms and carry over the remainder. Otherwise frequent calls would round
+        // all progress down to 0.
         let steps = (now - time.at) / (2 * MS);
         time.at += steps * 2 * MS;
-        let mut running = time.ms.saturating_add(2 * steps);
+        let mut estimate_ms = time.ms.saturating_add(2 * steps);
         let timed_out = now - time.started_at >= timeout_ns;
         let mut may_jump = low < MIN_VALID_MS || has_quorum || timed_out;
         if !time.is_confirmed {
-            running = running.max(extrapolated_ms);
-            let agrees = running.abs_diff(low) <= AGREEMENT_MS;
-            // The clocks disagree on both sides of the running time, so one more report could cause a jump.
-            let is_split = running > low && high.saturating_sub(running) > AGREEMENT_MS;
+            estimate_ms = estimate_ms.max(extrapolated_ms);
+            let agrees = estimate_ms.abs_diff(low) <= AGREEMENT_MS;
+            // The extrapolated time lies between the two possible medians, so one more report could cause a jump.
+            let is_split = estimate_ms > low && high.saturating_sub(estimate_ms) > AGREEMENT_MS;
             time.is_confirmed = timed_out || (agrees && low >= MIN_VALID_MS) || (has_quorum && !is_split);
             may_jump |= time.is_confirmed;
         }
-        // The running time breaks a tie. Otherwise one slow clock would hold it back until a missing voter returns.
-        let nearest = if running.abs_diff(high) < running.abs_diff(low) { high } else { low };
-        time.ms = time.ms.saturating_add(steps).max(running.min(nearest)).max(if may_jump { low } else { 0 });
+        // Use the median that is closer to the extrapolated time. Otherwise one slow clock would hold the
+        // time back until a missing voter returns.
+        let nearest = if estimate_ms.abs_diff(high) < estimate_ms.abs_diff(low) { high } else { low };
+        time.ms =
+            time.ms.saturating_add(steps).max(estimate_ms.min(nearest)).max(if may_jump { low } else { 0 });
         time.ms
     }
 
-    /// Whether this leader may stamp writes. If not, it requests the missing clocks.
-    pub fn confirm(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, replicated: u64) -> bool {
-        if self.is_confirmed() || ctx.wall_clock_ms.max(replicated) < MIN_VALID_MS || ctx.planted(Plant::P25)
+    /// Returns whether the time is confirmed, so that this leader may accept writes. If not, requests the missing clock reports.
+    pub fn confirm(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, applied_ms: u64) -> bool {
+        if self.is_confirmed() || ctx.wall_clock_ms.max(applied_ms) < MIN_VALID_MS || ctx.planted(Plant::P25)
         {
             return true;
         }
-        self.now_ms(ctx, state, peers, replicated);
+        self.now_ms(ctx, state, peers, applied_ms);
         if !self.is_confirmed() && ctx.now >= self.request_at {
             self.request_at = ctx.now + ctx.config.repair_retry_ns;
             let missing = peers.matching(|peer| peer.clock_origin().is_none()).without(ctx.config.me);
@@ -157,7 +164,7 @@ impl ClusterTime {
             let ahead_ms =
                 |member| peers[member].clock_origin().map_or(0, |origin| origin.saturating_sub(median));
             let wrong: ReplicaSet =
-                known.iter().filter(|member| ahead_ms(*member).unsigned_abs() > WRONG_MS).collect();
+                known.iter().filter(|member| ahead_ms(*member).unsigned_abs() > SKEW_WARNING_MS).collect();
             for member in wrong.difference(std::mem::replace(&mut self.reported, wrong)).iter() {
                 ctx.warn(Warning::WrongClock { member, ahead_ms: ahead_ms(member) });
             }

@@ -1,11 +1,13 @@
-//! View change (VR section 4.2). With the fast path, a replica freezes, drains and persists before it votes (U3).
+//! View change (VR section 4.2). Before a replica votes, it freezes the gate, drains the kernel log and
+//! persists the new view (U3).
 //!
 //! ```text
 //!  next leader:  votes of a quorum ──> fetch the best log ──> Leader
 //!  the others:   StartView ──> fetch what is missing ──> Follower
 //! ```
 //!
-//! A vote describes a log and does not contain it. The voter's log stays unchanged while the vote stands (U6).
+//! A vote carries only the position of the voter's log, not its entries. That log stays unchanged while the
+//! vote is valid, so that the next leader can fetch it (U6).
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -21,35 +23,38 @@ use crate::wire::compat;
 use crate::wire::history::Position;
 use crate::wire::peer::{PeerMessage, ViewStart, Vote};
 
-/// A member that was slow to announce the view may have a slow disk, and needs this many more syncs before the view starts.
-const SYNCS_TO_COME: u64 = 3;
+/// The number of further disk syncs that a member needs before the view starts. Each is assumed to take as
+/// long as the member took to announce the view.
+const REMAINING_SYNCS: u64 = 3;
 /// The longest wait for those syncs, in view change timeouts.
 const SYNC_TIMEOUTS_MAX: u64 = 40;
 
 #[derive(Debug, Default)]
 pub struct Election {
-    /// False if the view had already started for this replica before a restart.
+    /// Whether this replica may vote for the view. False if it had already joined the view before a restart.
     has_vote: bool,
     /// The log that the view starts with, once it is known.
     start: Option<ViewStart>,
-    /// A follower's fetch that has timed out. The next attempt continues it, or a lossy path would never deliver a long log.
+    /// A follower's fetch that has timed out. The next attempt resumes it; otherwise a long log would never
+    /// get through a lossy link.
     stalled_fetch: Option<Fetch>,
     /// When this replica left the last view or became free to vote, whichever is later.
     since: u64,
-    /// While the next leader may be syncing its log, counted from its first message.
-    leader_syncs: Range<u64>,
+    /// The period in which the next leader may be busy syncing its log, starting at its first message in this view.
+    leader_sync_period: Range<u64>,
     announce_at: u64,
     /// When the lease grant ends, if the vote waits for that (L12).
     vote_at: u64,
     timeout_at: u64,
     /// View changes since the last commit.
     attempts: u32,
-    /// Since the last commit, this replica has declined to lead a view because it was behind.
+    /// Whether this replica has declined to lead a view since the last commit, because its state machine was behind.
     has_declined: bool,
-    /// A committed op that the votes for this view lack, and the last one that was reported.
-    lacks: Option<OpNumber>,
-    reported_lack: Option<OpNumber>,
-    /// Limits the rate of AskStartView, in every role.
+    /// A committed op that is missing from all logs voted in this view. `reported_missing_commit` is the last
+    /// such op that was logged.
+    missing_commit: Option<OpNumber>,
+    reported_missing_commit: Option<OpNumber>,
+    /// The earliest time for the next AskStartView. This rate limit applies in every role.
     request_start_view_at: u64,
 }
 
@@ -59,7 +64,7 @@ impl Election {
     }
 
     pub fn reset_backoff(&mut self) {
-        (self.attempts, self.has_declined, self.reported_lack) = (0, false, None);
+        (self.attempts, self.has_declined, self.reported_missing_commit) = (0, false, None);
     }
 
     pub fn has_vote(&self) -> bool {
@@ -70,15 +75,16 @@ impl Election {
         self.start.is_some()
     }
 
-    /// A transfer that makes progress may take any time.
-    fn extend(&mut self, ctx: &Context) {
+    /// Extends the view change timeout, so that a transfer that makes progress never times out.
+    fn extend_timeout(&mut self, ctx: &Context) {
         self.timeout_at = self.timeout_at.max(ctx.now + ctx.config.view_change_timeout_ns);
     }
 
-    /// Estimates the remaining syncs from the time so far. A replica neither sends nor receives while it syncs (D3).
+    /// Estimates how long the remaining disk syncs will take, from the time elapsed so far. A replica neither
+    /// sends nor receives while it syncs (D3).
     fn sync_time(&self, ctx: &Context) -> u64 {
         let elapsed = if ctx.planted(Plant::S4) { 0 } else { ctx.now.saturating_sub(self.since) };
-        (SYNCS_TO_COME * elapsed).min(SYNC_TIMEOUTS_MAX * ctx.config.view_change_timeout_ns)
+        (REMAINING_SYNCS * elapsed).min(SYNC_TIMEOUTS_MAX * ctx.config.view_change_timeout_ns)
     }
 }
 
@@ -91,8 +97,9 @@ fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
     )
 }
 
-/// How much of the log is certainly part of the new view's log. The logs of one view are prefixes of its leader's. Of any other log,
-/// only the committed part is certain.
+/// Returns the last local op that is certainly part of the new view's log. Logs from the same view are
+/// prefixes of that view's leader's log, so they agree with each other. A log from any other view is known to
+/// agree only up to its commit number.
 fn common_prefix(ctx: &Context, state: &State, start: ViewStart) -> OpNumber {
     let limit = match state.last_normal_view() {
         _ if ctx.planted(Plant::B2) => start.length,
@@ -105,7 +112,8 @@ fn common_prefix(ctx: &Context, state: &State, start: ViewStart) -> OpNumber {
     limit.min(state.last_op()).max(state.commit())
 }
 
-/// A learner only asks for the view.
+/// Returns the message that announces this replica's view. A member that takes no part in elections requests
+/// the StartView instead.
 fn announcement(state: &State) -> PeerMessage {
     let view = state.view();
     if state.takes_part_in_elections() {
@@ -138,8 +146,9 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_suspect(&mut self, from: ReplicaId, view: View) {
         match view.cmp(&self.state.view()) {
             Ordering::Less => self.send_start_view(from),
-            // Announcing that view gets a StartView from its leader, or else completes the others' pre-vote.
-            Ordering::Greater => self.leave_for(view, ViewChangeReason::Others),
+            // Join the sender's view. Our StartViewChange either gets a StartView from that view's leader, or
+            // counts towards the others' pre-vote.
+            Ordering::Greater => self.change_view_to(view, ViewChangeReason::Others),
             Ordering::Equal => {
                 self.peers[from].activity.suspected_at = self.ctx.now;
                 self.leader.heartbeat_now(self.ctx.now);
@@ -150,7 +159,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn leave_if_suspected(&mut self) {
         if self.pre_vote.has_passed(&self.ctx, &self.state, &self.peers) && self.may_start_view() {
-            self.leave_for(self.state.next_view(), ViewChangeReason::Silence);
+            self.change_view_to(self.state.next_view(), ViewChangeReason::Silence);
         }
     }
 
@@ -186,19 +195,19 @@ impl<M: StateMachine> Replica<M> {
             start: None,
             stalled_fetch: None,
             since,
-            leader_syncs: 0..0,
+            leader_sync_period: 0..0,
             announce_at: ctx.now + ctx.config.resend_ns,
             vote_at: if grant.has_expired(ctx) { NEVER } else { grant.until() },
             timeout_at: since + (ctx.config.view_change_timeout_ns << election.attempts.min(3)),
             attempts: election.attempts.saturating_add(1),
-            lacks: None,
-            reported_lack: election.reported_lack,
+            missing_commit: None,
+            reported_missing_commit: election.reported_missing_commit,
             has_declined: election.has_declined,
             request_start_view_at: election.request_start_view_at,
         };
     }
 
-    /// Takes part in the view change that has waited for the handshakes after a restart.
+    /// Resumes a view change that was postponed after a restart until the handshakes had completed.
     pub(super) fn resume_view_change(&mut self) {
         if self.is_changing_view() {
             self.election.reset_backoff();
@@ -208,7 +217,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A member has left all views before `view`, so it serves no more reads under a lease from them.
+    /// Records that `member` has left all views before `view`. It has then given up any lease in those views,
+    /// so a grant to it no longer delays this replica's vote.
     pub(super) fn on_member_left(&mut self, member: ReplicaId, view: View) {
         if self.grant.release(&self.ctx, &self.state, member, view) && self.is_changing_view() {
             self.election.vote_at = NEVER;
@@ -250,7 +260,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A sync has ended. Its time does not count towards the view change timeout.
+    /// Records the end of a disk sync, whose duration does not count towards the view change timeout.
     pub(crate) fn on_saved(&mut self, now: u64) {
         if !self.ctx.planted(Plant::S4) {
             self.election.timeout_at += now.saturating_sub(self.ctx.now);
@@ -263,23 +273,26 @@ impl<M: StateMachine> Replica<M> {
         let now = self.ctx.now;
         match view.cmp(&self.state.view()) {
             Ordering::Less => self.send_start_view(from),
-            Ordering::Greater => self.leave_for(view, ViewChangeReason::Others),
+            Ordering::Greater => self.change_view_to(view, ViewChangeReason::Others),
             Ordering::Equal if self.is_changing_view() => {
                 let is_first = std::mem::replace(&mut self.peers[from].activity.waiting_at, now) == NEVER;
                 if from == self.state.leader() {
                     let election = &mut self.election;
                     if is_first {
-                        election.leader_syncs = now..now + election.sync_time(&self.ctx);
-                    } else if now >= election.leader_syncs.start + self.ctx.config.view_change_timeout_ns {
+                        election.leader_sync_period = now..now + election.sync_time(&self.ctx);
+                    } else if now
+                        >= election.leader_sync_period.start + self.ctx.config.view_change_timeout_ns
+                    {
                         // A leader that keeps announcing is not syncing.
-                        election.leader_syncs.end = now;
+                        election.leader_sync_period.end = now;
                     }
-                    // It may have entered the view after the vote arrived.
+                    // Resend the vote, because the next leader may have received it before entering the view.
                     self.send_vote();
                 }
             }
             Ordering::Equal => {
-                // The leader is silent for that member too. Without it, the followers might never complete a pre-vote.
+                // The sender is still waiting for this view's leader, which counts as a pre-vote. Otherwise
+                // the followers might never reach a pre-vote quorum.
                 self.peers[from].activity.suspected_at = now;
                 self.send_start_view(from);
                 self.leave_if_suspected();
@@ -291,14 +304,15 @@ impl<M: StateMachine> Replica<M> {
         match view.cmp(&self.state.view()) {
             _ if self.state.leader_of(view) != self.ctx.config.me => self.ctx.ignore(),
             Ordering::Less => self.ctx.ignore(),
-            // The voter repeats its vote when it hears the announcement.
-            Ordering::Greater => self.leave_for(view, ViewChangeReason::Others),
+            // This vote is dropped. The voter resends it in response to our StartViewChange.
+            Ordering::Greater => self.change_view_to(view, ViewChangeReason::Others),
             Ordering::Equal if self.is_changing_view() => self.count_vote(from, vote),
             Ordering::Equal => self.send_start_view(from),
         }
     }
 
-    /// The best log among a quorum holds every committed op. It also determines who the voters are (M4).
+    /// Records a vote, and fetches the best log once a quorum has voted. That log holds every committed op,
+    /// and also determines the set of voters (M4).
     fn count_vote(&mut self, from: ReplicaId, vote: (Vote, Voters)) {
         let Self { ctx, state, peers, .. } = self;
         peers[from].activity.waiting_at = ctx.now;
@@ -324,14 +338,15 @@ impl<M: StateMachine> Replica<M> {
         {
             return;
         }
-        // Unless directories were restored or recovered, the best log of any quorum passes (D17).
+        // Check that the best log holds all known commits. This can fail only if data directories were
+        // restored or recovered (D17).
         let (log, committed) =
             (Position { view: best.last_normal_view, op: best.last_op }, state.history().committed);
         if !(log.covers(committed) && log.op >= commit && state.is_view_unused() || ctx.planted(Plant::O1)) {
-            self.election.lacks = Some(committed.op.max(commit));
+            self.election.missing_commit = Some(committed.op.max(commit));
             return;
         }
-        self.election.lacks = None;
+        self.election.missing_commit = None;
         if self.exchange.awaits_better_log(ctx, log) {
             return;
         }
@@ -352,7 +367,8 @@ impl<M: StateMachine> Replica<M> {
         self.fetch_log(donor, ViewStart { origin, length: last_op, last_op, commit });
     }
 
-    /// If this replica is far behind `commit`: the next view whose leader has voted and could serve much sooner.
+    /// Returns the next view whose leader has voted and could serve much sooner, if this replica's state
+    /// machine is far behind `commit`.
     fn view_of_better_leader(&self, voters: Voters, commit: OpNumber) -> Option<View> {
         let Self { ctx, state, .. } = self;
         let (delay_ns, lag) = (self.apply_delay_ns(commit), commit.0 - state.applied().0);
@@ -370,13 +386,14 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// The next leader has its quorum and is fetching the log. It times out by itself if that stalls.
+    /// Extends the timeout when the next leader reports that it has a quorum and is fetching the log. That
+    /// leader has its own timeout for a stalled fetch.
     pub(super) fn on_fetching(&mut self, from: ReplicaId, view: View) {
         if self.is_changing_view()
             && (from, view) == (self.state.leader(), self.state.view())
             && !self.election.is_decided()
         {
-            self.election.extend(&self.ctx);
+            self.election.extend_timeout(&self.ctx);
         } else {
             self.ctx.ignore();
         }
@@ -385,8 +402,8 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_start_view(&mut self, from: ReplicaId, view: View, start: ViewStart) {
         match view.cmp(&self.state.view()) {
             _ if self.state.leader_of(view) != from || self.state.is_obsolete(view) => self.ctx.ignore(),
-            _ if self.state.is_lost_in(view, start.position()) && !self.ctx.planted(Plant::O2) => {
-                self.yield_to(from)
+            _ if self.state.loses_committed_op(view, start.position()) && !self.ctx.planted(Plant::O2) => {
+                self.stop_on_conflict(from)
             }
             Ordering::Greater => self.freeze_for(Intent::EnterView { view, start }),
             Ordering::Equal if self.is_changing_view() && !self.election.is_decided() => {
@@ -395,7 +412,7 @@ impl<M: StateMachine> Replica<M> {
             Ordering::Equal if self.ctx.planted(Plant::P4) && self.state.is_follower() => {
                 self.freeze_for(Intent::EnterView { view, start })
             }
-            // A follower may have logged more since the view started (U6).
+            // Ignore a duplicate StartView, because this follower may have logged more ops since the view started (U6).
             _ => self.ctx.ignore(),
         }
     }
@@ -415,7 +432,7 @@ impl<M: StateMachine> Replica<M> {
     /// Starts the view if its log is complete.
     pub(super) fn on_view_log_progress(&mut self) {
         let Some((start, fetched)) = self.election.start.zip(Fetch::finish(&mut self.fetch)) else {
-            return self.election.extend(&self.ctx);
+            return self.election.extend_timeout(&self.ctx);
         };
         if !self.install(fetched, self.state.view(), start) {
             self.election.start = None;
@@ -443,7 +460,8 @@ impl<M: StateMachine> Replica<M> {
         );
     }
 
-    /// A packet of a later view arrived. The replica asks that view's leader, so the packet need not be trusted.
+    /// Handles a packet from a later view by requesting the StartView from that view's leader. The packet
+    /// itself therefore need not be trusted.
     pub fn on_newer_view(&mut self, now: u64, view: View) {
         let Self { ctx, state, election, .. } = self;
         ctx.advance(now);
@@ -479,11 +497,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Tries the next view if a quorum is waiting. Otherwise a higher number would not help, so the replica retries this one.
+    /// Moves on to the next view if a quorum is waiting. Without a quorum, a higher view would not help, so
+    /// the replica retries the current one.
     fn on_view_change_timeout(&mut self) {
         let Self { ctx, state, peers, election, .. } = self;
-        if let Some(op) = election.lacks.filter(|_| election.attempts > 2)
-            && election.reported_lack.replace(op) != Some(op)
+        if let Some(op) = election.missing_commit.filter(|_| election.attempts > 2)
+            && election.reported_missing_commit.replace(op) != Some(op)
         {
             ctx.report(ReplicaEvent::AwaitsCommitted { op });
         }
@@ -492,16 +511,16 @@ impl<M: StateMachine> Replica<M> {
         let waiting =
             peers.matching(|peer| ctx.is_within(peer.activity.waiting_at, window)).with(ctx.config.me);
         let may_start =
-            (election.is_decided() && !state.is_own_view()) || ctx.now < election.leader_syncs.end;
+            (election.is_decided() && !state.is_own_view()) || ctx.now < election.leader_sync_period.end;
         if !may_start && state.voters().is_quorum(waiting) && state.voters().has(ctx.config.me) {
             return self.start_view_change(self.state.next_view());
         }
-        election.extend(ctx);
+        election.extend_timeout(ctx);
         if let Some(fetch) = self.fetch.take().filter(|_| !state.is_own_view()) {
             election.stalled_fetch = Some(fetch);
         }
         if election.start.take().is_some() && state.is_own_view() {
-            // The donor may have lost its log. The other voters repeat their votes.
+            // Collect the votes again, because the donor may have lost its log. The other voters resend theirs.
             peers.activities().for_each(|activity| activity.vote = None);
             self.cast_vote();
         }

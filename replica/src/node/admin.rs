@@ -62,8 +62,8 @@ impl Admin {
     /// Announces a planned stop, and blocks until this node is safe to stop. Stop the node afterwards,
     /// because the announcement remains in effect.
     ///
-    /// Unlike [`Probes::safe_to_stop`], this is safe on several members at once: they count each other as gone, and the lowest ID
-    /// goes first.
+    /// Unlike [`Probes::safe_to_stop`], this is safe on several members at once: each treats the others that
+    /// have announced a stop as unavailable, and the lowest ID stops first.
     ///
     /// # Errors
     /// After each failed check, `keep_waiting` gets the reason. If it returns false, the announcement is withdrawn.

@@ -1,4 +1,4 @@
-//! Threads that run application code, for which the node never waits without a limit.
+//! Threads that run application code. That code may hang, so the node joins them only with a timeout.
 
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -22,7 +22,8 @@ impl<T: Send + 'static> AppThread<T> {
         Ok(Self { thread: Some(thread), ended })
     }
 
-    /// Returns the thread's result or panic once, when it has ended.
+    /// Waits for the thread to end, and returns its result or panic. Returns `None` on timeout, or if the
+    /// thread was already joined.
     pub fn join_within(&mut self, timeout: Duration) -> Option<thread::Result<T>> {
         let has_ended = self.ended.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected);
         self.thread.take_if(|_| has_ended).map(JoinHandle::join)

@@ -81,8 +81,14 @@ impl<N> Builder<N> {
         self
     }
 
-    /// Starts this member as the replacement for one whose data directory is lost. The lost member must never
-    /// run again.
+    /// Starts this member with an empty data directory, as the replacement for one whose directory is lost.
+    /// It does not vote until it has fetched the state from the others. Replace at most a minority at a time.
+    ///
+    /// The old process must have stopped. If the old directory comes back before the replacement has
+    /// recovered, you can use it instead. After that, it is an older copy; see "Restore a copy of a
+    /// directory" in `docs/durability.md`.
+    ///
+    /// Set this for one start only. Otherwise a disk that merely failed to mount would be replaced too.
     #[must_use]
     pub fn replaces_lost(mut self, is_lost: bool) -> Self {
         self.open.if_empty = if is_lost { IfEmpty::Lost } else { self.open.if_empty };
@@ -301,8 +307,9 @@ impl RawNode {
     /// Returns a builder for a member whose state lives in files. `open` gets a subdirectory of the [data directory](Builder::data_dir),
     /// which is empty at first. It is called at the start, and after each [restore](DiskStateMachine::restore).
     ///
-    /// With durability `disk`, a restart continues from those files. With `memory`, it fetches the state and then deletes them. Durability
-    /// `process` is refused, because a power cut could remove ops from all logs that remain in the files.
+    /// With durability `disk`, a restart continues from those files. With `memory`, a restarted member
+    /// fetches the state from its peers and then deletes the old files. Durability `process` is refused,
+    /// because after a power cut the files could contain ops that every log has lost.
     pub fn on_disk<M: DiskStateMachine>(
         group: Group,
         id: u8,

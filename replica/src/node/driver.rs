@@ -1,7 +1,8 @@
 //! The driver, which feeds the endpoint's events to the replica and executes the replica's actions.
 //!
-//! One thread polls, acts and sleeps. While the kernel acknowledges for a follower, its driver polls the log
-//! only a few hundred times per second at any load, which keeps followers cheap.
+//! One thread polls for events, executes actions and sleeps. While the kernel sends a follower's acks, the
+//! follower's driver polls the log only a few hundred times per second at any load, which keeps its CPU use
+//! low.
 
 mod actions;
 mod addresses;
@@ -98,8 +99,8 @@ pub struct Driver<M> {
     sleep: SleepPlanner,
     /// The number of [CPU yields](electrode::cpu_yield).
     cpu_yields: u64,
-    /// Last ops of the rounds that were queued since the last send.
-    broadcast: Vec<OpNumber>,
+    /// The last op of each broadcast that was queued since the last flush.
+    unflushed_broadcasts: Vec<OpNumber>,
     persistence: Persistence,
     encoder: Box<dyn Encoder>,
     pub(super) background: background::Background,
@@ -140,7 +141,7 @@ impl<M: StateMachine> Driver<M> {
             sleep: SleepPlanner::new(log_slots),
             replica,
             cpu_yields: 0,
-            broadcast: Vec::new(),
+            unflushed_broadcasts: Vec::new(),
             persistence: Persistence::new(storage),
             encoder: Box::new(ThreadEncoder::default()),
             background: Default::default(),
@@ -208,13 +209,14 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Runs one iteration of the event loop. Returns the sleep time and wake policy, or `None` if the next step is due at once.
-    #[inline(never)] // Lets crates share one instance.
+    #[inline(never)] // Lets dependent crates share one instantiation of this generic function.
     pub fn step(&mut self) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
         step(self)
     }
 
-    /// Takes the inputs of a step. Returns the number of events, or `None` if the disk is still full.
-    fn take_inputs(&mut self) -> Result<Option<usize>, DriverError> {
+    /// Polls the endpoint, storage, timers and local clients at the start of a step. Returns the number of
+    /// endpoint events, or `None` if a metadata write is still failing, as on a full disk.
+    fn poll_inputs(&mut self) -> Result<Option<usize>, DriverError> {
         if self.persistence.pending.is_some() {
             self.execute_actions()?;
             if self.persistence.pending.is_some() {
@@ -416,8 +418,8 @@ impl<M: StateMachine> Driver<M> {
     fn send(&mut self) -> Result<(), DriverError> {
         self.endpoint.flush()?;
         self.persistence.storage.start_writing();
-        self.timer.on_flush(&self.endpoint, &self.replica, !self.broadcast.is_empty());
-        while let Some(op) = self.broadcast.pop() {
+        self.timer.on_flush(&self.endpoint, &self.replica, !self.unflushed_broadcasts.is_empty());
+        while let Some(op) = self.unflushed_broadcasts.pop() {
             let missed = self.endpoint.take_missed(op);
             if !missed.is_empty() {
                 self.replica.on_missed(op, missed);
@@ -429,8 +431,8 @@ impl<M: StateMachine> Driver<M> {
 
 /// Implements [`Driver::step`]. Another thread may take steps while `host` runs application code.
 fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, WakePolicy)>, H::Error> {
-    let Some(mut events) = host.driver().take_inputs()? else {
-        // Local reads need no disk.
+    let Some(mut events) = host.driver().poll_inputs()? else {
+        // The disk is blocked, but local reads do not need it, so they still run.
         return run_work(host).map(|_| None);
     };
     work_and_send(host)?;
@@ -440,10 +442,12 @@ fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, W
         driver.poll_storage(driver.endpoint.now_ns())?;
     }
     if driver.has_acted() && driver.endpoint.has_quorum() {
-        // More requests would only delay these replies, and the next requests of their clients may share a batch.
+        // Reply before receiving more requests, which would only delay these replies. The clients' next
+        // requests can then share a batch.
         events += reply_to_committed(host)?;
     }
     let driver = host.driver();
+    // Planted bug: updates the read cache only after the replies were sent.
     if driver.bugs.has(Plant::P23) {
         driver.read_cache.update(&mut driver.endpoint, &mut driver.replica, driver.timer.start_ns);
     }

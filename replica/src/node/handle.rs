@@ -314,7 +314,7 @@ impl RawNode {
     /// Shuts this member down, even if other handles exist, and waits until its resources are released.
     ///
     /// A leader first transfers leadership. That usually takes milliseconds, and at most as long as an
-    /// election. Dropping the last handle does not wait for the transfer. If the state machine hangs, its thread is left behind.
+    /// election. Dropping the last handle does not wait for the transfer. If the state machine hangs, its thread is detached.
     ///
     /// # Errors
     ///
@@ -352,7 +352,8 @@ impl RawNode {
         &self.0.admin.probes
     }
 
-    /// For a server that runs its own client sessions: the transport to this node, and a group whose addresses and key stay current.
+    /// Returns the local transport to this node, and a client group whose addresses and key are kept up to
+    /// date. It is meant for servers that run their own client sessions.
     #[doc(hidden)]
     pub fn local_transport(&self) -> (LocalTransport, session::Group) {
         self.0.local.clone()

@@ -41,7 +41,7 @@ impl KeySource {
         Self { clients: Some(clients), ..self }
     }
 
-    fn adopt(&mut self, file: &KeyFile) {
+    fn apply_keys(&mut self, file: &KeyFile) {
         self.key_ids = file.ids();
         self.summary = file.to_string();
         if file.keys().any_encrypts() {
@@ -54,11 +54,11 @@ impl KeySource {
 
     /// Reads the file for the first time.
     pub fn read(&mut self) -> Result<KeyFile, KeyFileError> {
-        self.read_for(true)
+        self.read_for_member(true)
     }
 
-    pub(super) fn read_for(&mut self, clients_need_key: bool) -> Result<KeyFile, KeyFileError> {
-        KeyFile::load_for_member(&self.path, clients_need_key).inspect(|file| self.adopt(file))
+    pub(super) fn read_for_member(&mut self, clients_need_key: bool) -> Result<KeyFile, KeyFileError> {
+        KeyFile::load_for_member(&self.path, clients_need_key).inspect(|file| self.apply_keys(file))
     }
 
     pub(super) fn summary(&self) -> &str {
@@ -88,7 +88,7 @@ impl KeySource {
         let file = KeyFile::load_for_member(&self.path, endpoint.authenticates_clients());
         let result = file.map_err(ReloadError::from).and_then(|file| {
             endpoint.set_keys(&file.keys())?;
-            self.adopt(&file);
+            self.apply_keys(&file);
             Ok(())
         });
         let report = match &result {

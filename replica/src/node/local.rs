@@ -1,7 +1,8 @@
 //! The local transport: clients in a replica's process reach it through its submission queue, without a network.
 //!
-//! The calls of a [`Node`](crate::Node) submit whole requests. A server that runs its own sessions, as the Redis front end does, submits
-//! their packets through a [`LocalClient`]. To a session that behaves like a socket: a full queue drops packets, and the session retries.
+//! The calls of a [`Node`](crate::Node) submit whole requests. A server that runs its own sessions, as the
+//! Redis front end does, submits their packets through a [`LocalClient`], which behaves like a UDP socket: a
+//! full queue drops packets, and the session retries.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,11 +20,11 @@ use crate::util::lock;
 
 /// The queue's size limit, enough for the largest windows of a thousand clients.
 const BYTES_MAX: usize = 64 << 20;
-/// This many packets fill a round, so the replica is woken without waiting for more.
+/// This many queued packets make a full batch, so the replica is woken without waiting for more.
 const FULL_BATCH: usize = 64;
 /// With at most this many requests in flight, clients busy-poll for the responses.
 const LIGHT_LOAD_MAX: usize = 2;
-/// Polls between two yields of the CPU, which cost as much as a poll.
+/// The number of polls between two CPU yields. A yield costs about as much as a poll.
 const POLLS_PER_YIELD: usize = 8;
 /// A client that sent this many packets in a row does not wait to batch with others.
 const SOLE_CLIENT_THRESHOLD: usize = 8;
@@ -102,7 +103,7 @@ impl LocalTransport {
         LocalClient { transport: self.clone(), slot, replies, last_sequence: 0, consecutive: 0 }
     }
 
-    /// Enables inline turns.
+    /// Sets the closure with which a client thread runs the driver itself instead of waking the driver's thread.
     pub(super) fn set_inline_runner(
         &self,
         inline_runner: impl Fn() -> bool + Send + Sync + UnwindSafe + RefUnwindSafe + 'static,
@@ -117,7 +118,8 @@ impl LocalTransport {
 
     /// Makes the replica process the queued packets: inline if it is a parked leader, otherwise by waking it.
     ///
-    /// Call this when all clients are waiting, so that they share rounds. With tokio, that is when a current-thread runtime parks.
+    /// Call this when all clients are waiting, so that their requests are batched. With tokio, that is when a
+    /// current-thread runtime parks.
     pub fn ring(&self) {
         let sent = self.0.queue.pending().packets.count();
         if sent == 0 {
@@ -192,13 +194,14 @@ pub struct LocalClient {
     transport: LocalTransport,
     slot: usize,
     replies: UnboundedReceiver<Vec<u8>>,
-    /// The sequence number of its last packet, and how many it has sent in a row.
+    /// The transport-wide sequence number of this client's last packet.
     last_sequence: usize,
+    /// The number of packets that this client has sent since another client last sent one.
     consecutive: usize,
 }
 
 impl LocalClient {
-    /// Sends a datagram of a session to the member, which takes it at the next [`LocalTransport::ring`], if not before.
+    /// Queues a session's datagram for the member, which processes it by the next [`LocalTransport::ring`] at the latest.
     pub fn send(&mut self, datagram: &[u8]) {
         let LocalTransport(shared) = &self.transport;
         let before = shared.sent.fetch_add(1, Ordering::Relaxed);

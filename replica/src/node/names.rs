@@ -142,20 +142,21 @@ impl NameCache {
         names
     }
 
-    /// Like [`Self::look_up`], but a peer of `me` counts as unresolved while another member has an equal or better claim to its
-    /// address. Orchestrators reuse addresses, so a stale record can point to another member.
+    /// Like [`Self::look_up`], but omits a peer's addresses that another member also has, unless the peer's
+    /// DNS record is current and that of the other peer is stale. A peer with no address left counts as
+    /// unresolved. Orchestrators reuse addresses, so a stale record can point to another member.
     pub fn look_up_for(&self, group: &Group, me: usize, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut addresses = self.look_up(host)?;
         let resolutions = lock(&self.shared.resolutions);
         let host_of = |member| group.host_names.addresses.get(&member).map(|name| hosts::split(name).0);
         let is_stale = matches!(resolutions.get(host), Some(Resolution::Stale(_)));
-        let claims = |member: usize, ip: &IpAddr| match host_of(member).and_then(|host| resolutions.get(host))
-        {
-            _ if member == me && group.replicas[me].ip() == *ip => true,
-            Some(Resolution::Known(ips)) => ips.contains(ip),
-            Some(Resolution::Stale(ips)) => (is_stale || member == me) && ips.contains(ip),
-            _ => group.replicas[member].ip() == *ip,
-        };
+        let owns_address =
+            |member: usize, ip: &IpAddr| match host_of(member).and_then(|host| resolutions.get(host)) {
+                _ if member == me && group.replicas[me].ip() == *ip => true,
+                Some(Resolution::Known(ips)) => ips.contains(ip),
+                Some(Resolution::Stale(ips)) => (is_stale || member == me) && ips.contains(ip),
+                _ => group.replicas[member].ip() == *ip,
+            };
         let members = 0..group.replicas.len();
         for member in
             members.clone().filter(|member| host_of(*member) == Some(host) && host_of(me) != Some(host))
@@ -164,7 +165,7 @@ impl NameCache {
             for other in
                 members.clone().filter(|other| *other != member && group.replicas[*other].port() == port)
             {
-                addresses.retain(|ip| !claims(other, ip));
+                addresses.retain(|ip| !owns_address(other, ip));
             }
         }
         if addresses.is_empty() { hosts::unspecified(host) } else { Ok(addresses) }
@@ -202,7 +203,7 @@ impl NameCache {
         std::thread::Builder::new().name("electrode-names".into()).spawn(resolve).map(drop)
     }
 
-    /// Returns whether a result has changed since the last call.
+    /// Returns whether the result of any lookup has changed since the last call.
     pub fn take_changed(&self) -> bool {
         self.shared.changed.load(Ordering::Relaxed) && self.shared.changed.swap(false, Ordering::Acquire)
     }
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reused_address_goes_to_the_member_with_the_better_claim() {
+    fn reused_address_prefers_current_dns_record() {
         let entries = [0, 1, 2].map(|id| format!("{{ index = {id}, address = 'db{id}:7100' }}")).join(",");
         let group: Group =
             crate::ClusterConfig::parse(&format!("group = 1\nreplicas = [{entries}]")).unwrap().into();

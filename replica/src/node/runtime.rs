@@ -19,19 +19,19 @@ use crate::node::app_thread::AppThread;
 use crate::node::driver::Driver;
 use crate::node::driver::Task;
 use crate::node::driver::leadership_transfer::{POLL_INTERVAL, Shutdown, Transfer, TransferError};
-use crate::node::driver::standby::Ended;
+use crate::node::driver::standby::LoopExit;
 use crate::node::driver::watch::{Role, Status, Stopped};
 use crate::node::settings::ReloadError;
 use crate::util::lock;
 
 /// The maximum number of commands between two steps.
 const BURST: usize = 64;
-/// How long a stopping node waits for the callback to take the last notices.
+/// How long a stopping node waits for the log callback to process the remaining messages.
 const NOTICES_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a stopping node fires the timeouts of calls.
+/// How often a stopping node checks pending calls for timeouts.
 const TIMER_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Sending fails only if the caller has stopped waiting.
+/// The channel for a command's result. Sending fails only if the caller has stopped waiting.
 type Reply<T, E> = oneshot::Sender<Result<T, E>>;
 
 pub(super) enum Command {
@@ -52,7 +52,7 @@ struct Control {
     shutdown: Option<Shutdown>,
 }
 
-/// Runs a node to its end. A panic of the application stops this node and nothing else.
+/// Runs a node until it stops. A panic of the application stops only this node.
 pub(super) fn run<M: StateMachine>(
     driver: Driver<M>,
     commands: Receiver<Command>,
@@ -66,7 +66,7 @@ pub(super) fn run<M: StateMachine>(
     let ended = driver.run_with_standby(move |driver| lock(&shared).as_mut()?.poll(driver), &mut || {
         watchdog.check(timeout)
     });
-    // Dropping this fails the queued commands, even if the driver's thread never ends.
+    // Take the control state, so that dropping it fails the queued commands even if the driver's thread never ends.
     let control = match control.try_lock() {
         Ok(mut control) => control.take(),
         Err(TryLockError::Poisoned(control)) => control.into_inner().take(),
@@ -84,9 +84,10 @@ fn hang_timeout(driver: &Driver<impl StateMachine>) -> Duration {
     Duration::from_nanos(hang_timeout_ns(driver.replica().config()))
 }
 
-/// Releases the node on another thread, because that runs and waits for application code.
+/// Closes the log and publishes the stop. The driver is dropped on another thread, because dropping it runs
+/// application code, which may hang.
 fn close<M: StateMachine>(
-    Ended { mut driver, outcome, thread }: Ended<M>,
+    LoopExit { mut driver, outcome, thread }: LoopExit<M>,
     mut control: Option<Control>,
     status: &watch::Sender<Status>,
     watchdog: &mut Watchdog,
@@ -119,7 +120,8 @@ fn close<M: StateMachine>(
         }
         false
     };
-    // The endpoint closes first, so that the kernel acknowledges nothing for a node that is reported as stopped.
+    // Wait for the endpoint to close before publishing the stop, so that the kernel sends no acks for a node
+    // that is reported as stopped.
     let released_in_time = wait_for_release(watchdog, timeout);
     publish_stop(stopped, status, watchdog);
     drop((callers, control));
@@ -146,7 +148,7 @@ fn publish_stop(stopped: Option<Stopped>, status: &watch::Sender<Status>, watchd
 }
 
 impl Control {
-    /// Returns the longest sleep after the next step, or `None` to stop.
+    /// Executes queued commands. Returns the maximum sleep after the next step, or `None` to stop.
     fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<Duration> {
         let mut count = 0;
         for command in self.commands.try_iter().take(BURST) {

@@ -25,7 +25,7 @@ pub(super) type ReloadHook = dyn FnMut(&Group) -> Option<String> + Send;
 /// A member's configuration file, and the settings in effect.
 #[derive(Debug)]
 pub struct SettingsSource {
-    /// Without a file, only host names are tracked.
+    /// The path of cluster.toml. If it is `None`, only host names are tracked.
     pub(super) path: Option<PathBuf>,
     requested: Arc<AtomicBool>,
     pub(super) current: Group,
@@ -244,7 +244,7 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         ("follower_reads", old.follower_reads != new.follower_reads),
         ("leader_threads", old.leader_threads != new.leader_threads),
     ];
-    // Members that joined later are identified only by their index.
+    // Check only the initial voters, because members that joined later are identified by their index alone.
     for member in 0..old.voters() {
         let (first, to) = (old.identity(member), new.replicas[member]);
         if new.identity(member) != first {

@@ -17,7 +17,7 @@ use self::open::{OpenError, replica_config};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::{ConfigError, Durability, hosts};
-use crate::core::identity::Finding;
+use crate::core::identity::CensusResult;
 use crate::node::key_source::KeySource;
 use crate::node::names::{HostAddresses, NameCache, RETRY_INTERVAL};
 use crate::storage::{STATE_FILE, StorageError};
@@ -63,7 +63,8 @@ pub struct Startup {
     durability: Option<Durability>,
     joins: bool,
     fallback: HostAddresses,
-    /// The running query of the other members, with the bound address and the configuration hash for which it is valid.
+    /// The ongoing query that asks the other members whether the group exists. It is restarted if the bound
+    /// address or the configuration hash stored with it changes.
     census: Option<((SocketAddr, u64), CensusDriver)>,
 }
 
@@ -121,11 +122,12 @@ impl Startup {
         Self { durability: Some(durability), ..self }
     }
 
-    /// Lets the other members decide what an empty data directory means. Otherwise the mode is always [`StartMode::Restart`].
+    /// Makes a member with an empty data directory ask the other members whether the group already exists.
+    /// Without this, the mode is always [`StartMode::Restart`].
     ///
-    /// The member is a replacement if any other has state, and supersedes its former directory once it has recovered. It bootstraps
-    /// only if all listed members report that they have none, no other member contacts it for 2.5 s,
-    /// and cluster.toml does not set `auto_bootstrap = false`.
+    /// If any other member has state, this member starts as a replacement, and supersedes its former
+    /// directory once it has recovered. It bootstraps only if all listed members report that they have no
+    /// state, no other member contacts it for 2.5 s, and cluster.toml does not set `auto_bootstrap = false`.
     #[must_use]
     pub fn join(self, joins: bool) -> Self {
         Self { joins, ..self }
@@ -204,7 +206,7 @@ impl Startup {
         if let Some(file) = group.key_file.clone() {
             KeySource::new(file, Arc::default())
                 .with_clients(peers.clone())
-                .read_for(group.client_key_file.is_some())?;
+                .read_for_member(group.client_key_file.is_some())?;
         }
         let failed = OpenError::listen(&group, self.id);
         let key @ (address, _) = (group.bind_address(self.id).map_err(failed)?, group.wire_hash());
@@ -230,16 +232,16 @@ impl Startup {
 
         self.census = Some((key, census));
         Ok(Attempt::Waiting(match finding {
-            Finding::HasRun => return Ok(Attempt::Ready(group.into(), StartMode::Replace)),
-            Finding::IsNew if group.auto_bootstrap => return Ok(Attempt::Ready(group.into(), StartMode::Bootstrap)),
-            Finding::IsNew => "no member has any state, and cluster.toml sets auto_bootstrap = false. Check the volumes, or \
+            CensusResult::ExistingGroup => return Ok(Attempt::Ready(group.into(), StartMode::Replace)),
+            CensusResult::NewGroup if group.auto_bootstrap => return Ok(Attempt::Ready(group.into(), StartMode::Bootstrap)),
+            CensusResult::NewGroup => "no member has any state, and cluster.toml sets auto_bootstrap = false. Check the volumes, or \
                      remove that setting to form a new, empty group"
                 .into(),
-Finding::Listening => "no member in cluster.toml has any state. This replica listens for other members before it forms a new group".into(),
-Finding::Unlisted(member) => format!(
+CensusResult::Listening => "no member in cluster.toml has any state. This replica listens for other members before it forms a new group".into(),
+CensusResult::Unlisted(member) => format!(
                 "the data directory is empty, and replica {member} of a running group is contacting this replica, but cluster.toml does \
                  not list it. This replica waits for an up-to-date cluster.toml from another host"),
-Finding::Missing(missing) => format!(
+CensusResult::Missing(missing) => format!(
                 "the data directory is empty, and the group may have run before. Waiting for {}, with the same \
                  cluster.toml and keys. If they are gone for good, start this replica as a replacement instead",
                 missing.iter().map(describe).collect::<Vec<_>>().join(", ")

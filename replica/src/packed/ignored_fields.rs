@@ -15,9 +15,10 @@ use super::{pack, skip_value, token, unknown_field};
 use crate::digest::Chain;
 use crate::machine::RestoreError;
 
-/// Bounds the work for one command: each trial decodes all of it.
+/// The maximum number of fields tested per command. Each test decodes the whole command.
 const TRIALS_MAX: usize = 16;
-/// The value of the duplicate: a MessagePack extension. A real map accepts a duplicate key, but not this value.
+/// The value given to the duplicated field: a MessagePack extension. A map type such as `HashMap` accepts
+/// duplicate keys but rejects this value, so its keys are not mistaken for ignored fields.
 const EXTENSION: [u8; 3] = [0xd4, 0x7f, 0];
 
 /// Fails if `decode`, which made `value` from `bytes`, ignored a field.
@@ -31,7 +32,8 @@ pub(crate) fn check<T: Serialize>(
     }
     let Some(encoded) = encode(value) else { return Ok(()) };
     let is_ignored = |field: &Field<'_>| {
-        // An untagged enum may fall through to another variant. Only lengths are compared, because a `HashMap` has no fixed order.
+        // Check that the result is unchanged, because an untagged enum may decode as another variant instead
+        // of failing. Only lengths are compared, because a `HashMap` has no fixed order.
         let trial = || encode(&decode(&field.duplicated_in(bytes)?).ok()?);
         catch_unwind(AssertUnwindSafe(trial)).ok().flatten().is_some_and(|again| again.len() == encoded.len())
     };
@@ -42,7 +44,7 @@ pub(crate) fn check<T: Serialize>(
 }
 
 struct Field<'a> {
-    /// The input from the header of the enclosing map on.
+    /// The suffix of the input that starts at the header of the map with this field.
     map: &'a [u8],
     name: &'a str,
 }
@@ -60,7 +62,8 @@ impl Field<'_> {
     }
 }
 
-/// The fields whose names occur more often in `bytes` than in `encoded`. Repetitions in maps with the same keys come last.
+/// Returns the fields whose names occur more often in `bytes` than in `encoded`. If several maps have the
+/// same keys, the fields of all but the first come last, so that the limited trials cover distinct fields.
 fn missing_fields<'a>(bytes: &'a [u8], encoded: &[u8]) -> impl Iterator<Item = Field<'a>> + use<'a> {
     let mut surplus = HashMap::<&str, i64, ahash::RandomState>::default();
     for (input, step) in [(bytes, 1), (encoded, -1)] {

@@ -1,10 +1,10 @@
-//! A descriptor that is readable while signals are pending: an eventfd, or a socket pair where there is none.
+//! A descriptor that is readable while signals are pending: an eventfd, or a socket pair on systems without eventfd.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
-/// Never blocks. A socket pair's buffer is small, so callers keep only a few signals pending.
+/// A non-blocking wake-up descriptor. A socket pair's buffer is small, so callers must keep only a few signals pending.
 #[derive(Debug)]
 pub(crate) struct EventFd {
     reader: OwnedFd,

@@ -11,10 +11,10 @@ use std::sync::{Mutex, PoisonError};
 
 use socket2::{Domain, Socket, Type};
 
-/// Below the ephemeral ports.
+/// The ports to allocate from, which are below the ephemeral range.
 const PORTS: Range<u16> = 16_384..32_768;
 const BLOCK_PORTS: u16 = 128;
-/// A process that needs more blocks releases its oldest.
+/// The maximum number of blocks per process. Reserving another releases the oldest.
 const BLOCKS_MAX: usize = 8;
 
 /// Returns `count` addresses that no other caller has received recently, in any running process.

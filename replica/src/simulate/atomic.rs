@@ -67,10 +67,10 @@ impl World {
         if let Some(object) = &mut machine.object {
             object.fetch(&mut machine.kernel);
         }
-        let Machine { kernel, memory_trace_count: memory_traced, .. } = machine;
-        *memory_traced += 1;
+        let Machine { kernel, memory_trace_count: trace_count, .. } = machine;
+        *trace_count += 1;
         self.trace.mix(&words(kernel));
-        if *memory_traced % FULL_HASH_INTERVAL == 0 {
+        if *trace_count % FULL_HASH_INTERVAL == 0 {
             self.trace.mix(&[hash(kernel)]);
         }
         trace!(self, "r{node} {}", describe(kernel));

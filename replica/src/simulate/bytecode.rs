@@ -79,7 +79,7 @@ mod stub {
             match *self {}
         }
 
-        pub fn miss(&self, _: OpNumber, _: View, _: usize) {
+        pub fn record_missed(&self, _: OpNumber, _: View, _: usize) {
             match *self {}
         }
     }

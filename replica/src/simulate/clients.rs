@@ -23,7 +23,7 @@ pub(super) struct Client {
     pub request: (u64, u64),
     pub datagrams: Vec<Vec<u8>>,
     /// The highest op that any client had seen in a response when the request started.
-    pub after: usize,
+    pub observed_op_at_start: usize,
 }
 
 impl Client {
@@ -76,7 +76,7 @@ impl Clients {
                 command: Vec::new(),
                 request: (0, 0),
                 datagrams: Vec::new(),
-                after: 0,
+                observed_op_at_start: 0,
             });
         }
         clients

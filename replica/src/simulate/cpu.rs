@@ -71,7 +71,8 @@ impl World {
         }
     }
 
-    /// Randomly stalls the program, and returns whether it did. Stalls favour writes, where races matter most.
+    /// Randomly stalls the program, and returns whether it did. A stall is more likely just before a write to
+    /// shared memory, where races matter most.
     fn maybe_stall(&mut self, node: usize, cpu: usize) -> bool {
         let Self { nodes, profile, rng, trace, now, .. } = self;
         let Some(run) = &nodes[node].cpus[cpu].run else { return false };
@@ -139,6 +140,7 @@ impl World {
         let step = run.step(&mut machine.kernel);
         self.trace.mix(&[node as u64, cpu as u64, machine.kernel.control.gate]);
         self.check_tail_advance(node, cpu, run.frame(), before);
+        // The program may serve this frame from the kernel read cache.
         if run.may_answer() {
             self.check_cached_read(node);
         }
@@ -161,7 +163,8 @@ impl World {
         }
     }
 
-    /// Checks the ack for `frame` if the program has advanced the tail, which commits it to that ack (F7).
+    /// Checks the ack for `frame` if the program has just advanced the log's tail. From that moment, the ack
+    /// counts as given (F7).
     pub(super) fn check_tail_advance(&mut self, node: usize, cpu: usize, frame: &[u8], before: GateWord) {
         let machine = &self.nodes[node];
         let after = machine.kernel.gate();

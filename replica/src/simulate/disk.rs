@@ -29,7 +29,7 @@ pub(super) struct Disk {
     pub log: Vec<LogEntry>,
     /// The last synced op.
     pub durable: OpNumber,
-    /// Durability `disk`: the host lost power since the last start.
+    /// Whether the host has lost power since the last start. Used only in `disk` mode.
     pub lost_power: bool,
     /// The disk has dropped a synced batch at some time.
     pub has_lost_synced_data: bool,

@@ -18,7 +18,7 @@ pub(super) fn effect(shared: &Shared, node: usize, label: &'static str) {
         std::panic::resume_unwind(Box::new(Killed));
     }
     world.advance_stalled_programs(node);
-    if world.dies_here(node) {
+    if world.tick_kill_countdown(node) {
         trace!(world, "r{node} dies at {label}");
         drop(world);
         std::panic::resume_unwind(Box::new(Killed));
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    fn dies_here(&mut self, node: usize) -> bool {
+    fn tick_kill_countdown(&mut self, node: usize) -> bool {
         match &mut self.nodes[node].dies_in {
             Some(0) => true,
             Some(remaining) => {

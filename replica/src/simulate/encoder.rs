@@ -12,7 +12,7 @@ use crate::storage::encoder::Encoder;
 /// Snapshots with their completion times.
 type Queue = VecDeque<(u64, Box<Snapshot>)>;
 
-/// Encodes each snapshot after a random delay or, without a world, at the driver's next poll.
+/// An encoder that finishes each snapshot after a random delay, or at the driver's next poll if `shared` is `None`.
 #[derive(Default)]
 pub(super) struct SimEncoder {
     shared: Option<Shared>,
@@ -34,7 +34,7 @@ impl SimEncoder {
 }
 
 /// Encodes the first snapshot if it is due. Encoding this late verifies that later commits do not leak into it.
-fn first_done(queue: &mut Queue, shared: Option<&Shared>) -> Option<(OpNumber, Bytes)> {
+fn pop_completed(queue: &mut Queue, shared: Option<&Shared>) -> Option<(OpNumber, Bytes)> {
     let now = shared.map_or(0, |shared| lock(shared).now);
     queue.front().filter(|(done_at, _)| *done_at <= now)?;
     let (_, snapshot) = queue.pop_front()?;
@@ -47,7 +47,7 @@ impl Encoder for SimEncoder {
     }
 
     fn take(&mut self) -> Option<(OpNumber, Bytes)> {
-        first_done(&mut self.buffered, self.shared.as_ref())
+        pop_completed(&mut self.buffered, self.shared.as_ref())
     }
 
     fn write(&mut self, snapshot: Box<Snapshot>) {
@@ -55,7 +55,7 @@ impl Encoder for SimEncoder {
     }
 
     fn take_stream(&mut self) -> Option<(OpNumber, SnapshotStream)> {
-        let (op, bytes) = first_done(&mut self.streams, self.shared.as_ref())?;
+        let (op, bytes) = pop_completed(&mut self.streams, self.shared.as_ref())?;
         Some((op, SnapshotStream::incremental(&bytes)))
     }
 }

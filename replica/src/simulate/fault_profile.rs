@@ -1,4 +1,4 @@
-//! The fault profile that a seed draws before it runs: sizes, kinds of faults and their rates.
+//! The fault profile of a run, generated from its seed: sizes, kinds of faults and their rates.
 //!
 //! This is swarm testing: each seed enables only some faults, because enabling all at once hides some bugs.
 //! The distribution is not tuned to any planted bug.
@@ -67,6 +67,7 @@ pub struct FaultProfile {
     pub clients: usize,
     pub log_slots: u32,
     pub quorum_window: u32,
+    /// Whether each batch holds a single request.
     pub batch_one: bool,
     pub pipeline_batches: usize,
     pub repair_ops: u64,
@@ -78,14 +79,16 @@ pub struct FaultProfile {
     pub patience_ms: u64,
     /// How long faults are injected.
     pub storm_ns: u64,
-    /// The longest job of a state machine during the faults. Tests set this; without it, commits are applied at once.
+    /// The maximum duration of a state machine job while faults are injected. Only tests set it. With `None`,
+    /// commits are applied at once.
     pub job_ns_max: Option<u64>,
 
     // Network faults.
-    /// Tests set this; no seed draws it. It outlasts the faults.
+    /// Limits on each link's latency and bandwidth, which also apply after the faults end. Only tests set them.
     pub link: Option<LinkModel>,
     pub loss: Odds,
     pub duplicate: Odds,
+    /// A frame is delayed, so that later frames overtake it.
     pub overtake: Odds,
     pub overtake_ns_max: u64,
     pub replay: Odds,
@@ -97,6 +100,7 @@ pub struct FaultProfile {
     // Host faults.
     pub kill_every_ns: u64,
     pub power_loss_every_ns: u64,
+    /// A process is paused, as by `SIGSTOP`.
     pub stop_every_ns: u64,
     /// Members are lost for good, up to a minority.
     pub gone_every_ns: u64,
@@ -134,9 +138,13 @@ pub struct FaultProfile {
     pub stall_ns_max: u64,
     /// A stalled program advances a few steps at a side effect of its process.
     pub nudge: Odds,
+    /// The egress program fails to clone a broadcast for a peer.
     pub clone_fails: Odds,
+    /// A doorbell wake-up is lost.
     pub bell_lost: Odds,
+    /// The socket drops a received datagram.
     pub socket_loses: Odds,
+    /// The capacity of a socket's receive queue, in datagrams.
     pub socket_room: usize,
     /// The longest duration of an fsync.
     pub fsync_ns_max: u64,
@@ -145,7 +153,8 @@ pub struct FaultProfile {
 }
 
 impl FaultProfile {
-    /// Draws the rare features. They have their own generator, so that adding one does not change the seeds without it.
+    /// Draws the rare features. They use a separate generator, so that adding a feature does not change the
+    /// runs that do not enable it.
     fn draw_rare(rng: &mut Rng, usual_members: usize) -> Self {
         Self {
             // Edge cases of quorum arithmetic: no tolerated failure, an even size, and a large group.
@@ -226,7 +235,8 @@ impl FaultProfile {
             power_loss_every_ns: interval(rng, &[150, 400]),
             stop_every_ns: interval(rng, &[30, 120]),
             grows: rare.grows && rare.vote_every_ns > 0,
-            // `watches` is version-gated, so it must be off if a member of unknown version can be lost.
+            // `WATCH` works only once every member's protocol version is known, so disable it if a member can
+            // be lost before reporting its version.
             watches: rare.watches && rare.gone_every_ns == 0,
             fast_clocks: rare.fast_clocks.or(slow_clock.map(|slow| !(1 << slow))),
             away_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],

@@ -21,6 +21,7 @@ impl World {
         for fault in Fault::ALL {
             self.schedule_fault(fault);
         }
+        // `storm_ns` is the duration of fault injection.
         let end = self.profile.storm_ns;
         self.schedule(end, SimEvent::EndFaults);
         self.schedule(end + SETTLE_NS, SimEvent::Deadline);
@@ -148,8 +149,8 @@ impl World {
         }
     }
 
-    /// Returns whether restoring `backup` would roll back a quorum of the voters that it knows. They could
-    /// then proceed without a member that detects it (D7).
+    /// Returns whether restoring `backup` would leave a quorum of the voters recorded in it rolled back. That
+    /// quorum could then proceed without any member detecting the rollback (D7).
     fn revives_old_quorum(&self, node: usize, backup: &Disk) -> bool {
         let old = backup.identity.voters().unwrap_or_else(|| Voters::initial(self.profile.voters()));
         let is_rolled_back = |id: &ReplicaId| {
@@ -173,7 +174,7 @@ impl World {
         loses_disk || machine.lost_power || !self.checker.is_intact(node)
     }
 
-    /// Returns whether `node` may be lost permanently. Bootstrapping needs all members, so it must have happened.
+    /// Returns whether `node` may be lost permanently. That is allowed only after the bootstrap, which needs all members.
     fn may_lose_permanently(&self, node: usize) -> bool {
         let has_bootstrapped = self.nodes.iter().any(|machine| machine.disk.state.is_some());
         has_bootstrapped && self.nodes[node].restart == RestartMode::Normal && self.may_lose_data(node)

@@ -16,7 +16,7 @@ use electrode::words::{self, GateState, GateWord};
 use super::check::Violation;
 use super::effect::{Killed, effect};
 use super::fault_profile::US;
-use super::machine::Missed;
+use super::machine::FailedClones;
 use super::world::{Shared, lock};
 use crate::core::log::LogEntry;
 use crate::core::plant::Plant;
@@ -181,7 +181,7 @@ impl FastPath for SimKernel {
             });
         }
         let open = GateWord { state: opening.state, busy: false, epoch: opening.epoch, op: opening.tail };
-        // U6: the CAS expects exactly the frozen word. Only with P12 can a writer still be running.
+        // U6: the CAS expects exactly the frozen word. A writer can still be running only with planted bug P12.
         let opened = self.step("opening the gate", |kernel| {
             let expected = if frozen.busy { kernel.gate() } else { frozen };
             kernel.swap_gate(expected, open)
@@ -208,8 +208,8 @@ impl FastPath for SimKernel {
 
     fn begin_round(&mut self, round: &RoundSlot) {
         *lock(&self.shared).nodes[self.node].missed_at(round.op) =
-            Missed { op: round.op, view: round.view, peers: 0 };
-        // A8 skips the invalidation, so a reader can see fields of different rounds.
+            FailedClones { op: round.op, view: round.view, peers: 0 };
+        // Planted bug A8 skips the invalidation, so a reader can see fields of different rounds.
         if !self.has_bug(Plant::A8) {
             self.step("invalidating a round", |kernel| kernel.round_mut(round.op).vote = 0);
         }
@@ -251,6 +251,7 @@ impl FastPath for SimKernel {
         self.atomic(|kernel| kernel.control.last_leader_ns)
     }
 
+    /// Returns the highest op and Commit sequence number received from the leader.
     fn heard(&self, epoch: Epoch) -> LeaderProgress {
         let (op, count) = self.atomic(|kernel| (kernel.control.heard_op, kernel.control.heard_count));
         LeaderProgress { op: words::op_in_epoch(op, epoch), count: words::op_in_epoch(count, epoch).0 }
@@ -286,14 +287,17 @@ impl FastPath for SimKernel {
         Ok(())
     }
 
+    /// Returns the destination address of broadcast templates.
     fn carrier(&self) -> Option<SocketAddr> {
         Some(TEMPLATE_ADDRESS)
     }
 
+    /// Returns the targets for which the egress program can clone a broadcast.
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet {
         targets
     }
 
+    /// Returns how many broadcast templates the egress program has seen.
     fn carriers_met(&self) -> Option<u64> {
         Some(lock(&self.shared).nodes[self.node].templates)
     }
@@ -314,6 +318,7 @@ impl FastPath for SimKernel {
         None
     }
 
+    /// Returns the kernel read cache.
     fn answering(&mut self) -> Option<&mut dyn CacheTable> {
         Some(self)
     }
@@ -324,6 +329,7 @@ impl FastPath for SimKernel {
 }
 
 impl CacheTable for SimKernel {
+    /// Returns the number of cache slots.
     fn places(&self) -> u32 {
         self.atomic(|kernel| kernel.params.answers)
     }
@@ -349,6 +355,7 @@ impl CacheTable for SimKernel {
         self.step("setting the cache's deadline", |kernel| kernel.control.answer_until_ns = ns);
     }
 
+    /// Returns whether the cache has served a read since the last call.
     fn take_answered(&mut self) -> bool {
         self.atomic(|kernel| std::mem::take(&mut kernel.control.answered) != 0)
     }

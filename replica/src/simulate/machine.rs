@@ -65,7 +65,7 @@ impl RestartMode {
 
 /// L7: the peers for which the egress program failed to clone a round's broadcast.
 #[derive(Copy, Clone, Debug, Default)]
-pub(super) struct Missed {
+pub(super) struct FailedClones {
     pub op: OpNumber,
     pub view: View,
     pub peers: u32,
@@ -104,7 +104,7 @@ pub(super) struct Machine {
     pub attached: bool,
     /// Programs of earlier incarnations that a planted bug has left attached.
     pub leaked_programs: Vec<Kernel>,
-    pub missed: Vec<Missed>,
+    pub missed: Vec<FailedClones>,
     pub templates: u64,
     /// The socket's receive queue.
     pub inbox: VecDeque<(Vec<u8>, SocketAddr)>,
@@ -152,7 +152,7 @@ impl Machine {
             cpus: Default::default(),
             attached: false,
             leaked_programs: Vec::new(),
-            missed: vec![Missed::default(); config.quorum_window as usize],
+            missed: vec![FailedClones::default(); config.quorum_window as usize],
             templates: 0,
             inbox: VecDeque::new(),
             disk: Disk::default(),
@@ -212,7 +212,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn missed_at(&mut self, op: OpNumber) -> &mut Missed {
+    pub(super) fn missed_at(&mut self, op: OpNumber) -> &mut FailedClones {
         let index = op.0 as usize & (self.missed.len() - 1);
         &mut self.missed[index]
     }

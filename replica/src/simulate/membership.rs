@@ -15,8 +15,8 @@ use crate::node::driver::Notice;
 
 /// How long the operator repeats a request.
 const REQUEST_TIMEOUT_NS: u64 = 100 * MS;
-/// When the learners that cluster.toml does not list start to be added.
-const GROWS_AT_NS: u64 = 100 * MS;
+/// The time from which the operator adds the learners that cluster.toml does not list.
+const ADD_LEARNERS_AT_NS: u64 = 100 * MS;
 
 impl World {
     /// Requests the promotion or demotion of `node`, if the resulting voters tolerate the current failures.
@@ -80,9 +80,9 @@ impl World {
         }
     }
 
-    /// Returns an updated cluster.toml for a member that has asked for one and knows only the first `known`
-    /// members. All of those must be gone, or have lost their state and asked too. Otherwise the member has
-    /// to learn the addresses from one of them (M7).
+    /// Returns an updated cluster.toml for a member that has requested one and knows only the first `known`
+    /// members. It gets the file only if each of those members is permanently lost, or has lost its state and
+    /// requested an update too. Otherwise it must learn the new addresses from one of them (M7).
     pub(super) fn updated_config(&mut self, node: usize, known: usize) -> Option<Vec<SocketAddr>> {
         let is_stranded = |other: usize| {
             self.nodes[other].config_file == ConfigFile::UpdateRequested && !self.checker.is_intact(other)
@@ -102,7 +102,7 @@ impl World {
 
     /// Returns the learners that should have been added through the log by now.
     pub(super) fn new_learners(&self) -> Vec<(ReplicaId, SocketAddr)> {
-        let are_due = self.profile.grows && (self.faults_ended || self.now >= GROWS_AT_NS);
+        let are_due = self.profile.grows && (self.faults_ended || self.now >= ADD_LEARNERS_AT_NS);
         let all = (0..).map(ReplicaId).zip(self.config.replicas.iter().copied());
         all.skip(self.profile.voters()).filter(|_| are_due).collect()
     }

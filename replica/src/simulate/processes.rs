@@ -146,7 +146,9 @@ impl World {
     fn replica_config(&self, node: usize, incarnation: u32) -> ReplicaConfig {
         let hash = self.config.config_hash();
         let mut replica = ReplicaConfig::new(ReplicaId(node as u8), self.profile.voters(), incarnation, hash);
+        // `observers` is the number of learners.
         replica.observers = self.configured_members(node) - self.profile.voters();
+        // Enable the kernel read cache and GSO batches.
         (replica.kernel_answers, replica.takes_trains) = (true, true);
         replica.follower_reads = self.profile.follower_reads;
         replica.payload_bytes_max = self.config.payload_bytes_max as usize;
@@ -158,6 +160,7 @@ impl World {
         let Timeouts { heartbeat_ns, resend_ns, leader_timeout_ns, view_change_timeout_ns } =
             self.profile.times;
         (replica.heartbeat_ns, replica.resend_ns) = (heartbeat_ns, resend_ns);
+        // `vow_ns` is the duration of a lease grant.
         (replica.leader_timeout_ns, replica.vow_ns, replica.vow_ns_max) =
             (leader_timeout_ns, leader_timeout_ns, leader_timeout_ns);
         replica.view_change_timeout_ns = view_change_timeout_ns;
@@ -167,7 +170,7 @@ impl World {
         replica.formation_wait_ns = 20 * MS;
         replica.formation_timeout_ns = 100 * MS;
         replica.lost_after_ns = 2000 * MS;
-        // Each attempt already takes virtual time.
+        // Retry a failed save without delay, because each attempt already takes virtual time.
         replica.save_again_ns = 0;
         replica.clock_step_ns = 0;
         replica.repair_ops = self.profile.repair_ops;
@@ -178,6 +181,7 @@ impl World {
         replica.born = disk.storage_id.unwrap_or(incarnation);
         replica.met = disk.peer_storage_ids.clone();
         replica.past = disk.identity.clone();
+        // Whether a bootstrap waits for all initial voters.
         replica.begins_with_all = !self.nodes.iter().any(|machine| machine.restart.is_old_cluster());
         replica.plants = self.bugs;
         replica
@@ -489,8 +493,9 @@ impl World {
     /// Handles a driver error. It is a violation unless a wiped disk (D6), an old cluster's disk (D8) or a full disk explains it.
     fn on_exit(&mut self, node: usize, error: &DriverError) {
         let is_expected = match error {
+            // A peer has rejected this member.
             DriverError::Fatal(Fatal::TurnedAway { .. }) => self.nodes[node].restart != RestartMode::Normal,
-            // A wiped member may have joined the old cluster.
+            // The cluster IDs differ. That is also expected of a wiped member, which may have joined the old cluster.
             DriverError::Fatal(Fatal::OtherFounding { .. }) => {
                 let is_new = matches!(self.nodes[node].restart, RestartMode::Wiped { .. });
                 let has_old_cluster = self.nodes.iter().any(|machine| machine.restart.is_old_cluster());

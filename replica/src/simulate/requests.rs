@@ -57,7 +57,7 @@ impl World {
         };
         let client = &mut self.clients.all[index];
         client.remaining = client.remaining.saturating_sub(1);
-        client.after = observed_op;
+        client.observed_op_at_start = observed_op;
         client.command = command;
         let reads_at = self.profile.follower_reads.then(|| self.rng.usize(0..self.profile.members));
         client.session.begin_as(&self.clients.group.clone().reading_at(reads_at), kind, &client.command, now);
@@ -75,7 +75,8 @@ impl World {
         let target = session.target();
         let (to, mut frames) = (self.config.replicas[target], Vec::new());
         for packet in session.packets() {
-            // Odd clients batch their reads. They have one request at a time, so a batch holds it twice.
+            // Odd-numbered clients batch their reads. A client has only one request in flight, so it buffers
+            // that twice to form a batch.
             if index.is_multiple_of(2)
                 || !(0..2).all(|_| read_batcher.try_buffer(target, &packet[HEADER_BYTES..], now))
             {
@@ -100,7 +101,7 @@ impl World {
         let Ok(datagram) = frame::parse(bytes, self.clients.all[index].addr) else { return };
         let now = self.clients.instant(self.now);
         let Clients { group, all, .. } = &mut self.clients;
-        let Client { session, read_batcher, command, after, .. } = &mut all[index];
+        let Client { session, read_batcher, command, observed_op_at_start: after, .. } = &mut all[index];
         let (mut outcome, due) = (None, session.resend_at());
         read_batcher.receive(group, datagram.payload(bytes), now, |packet| {
             if !session.is_busy() {

@@ -69,6 +69,7 @@ pub fn run_workload(
     setting: &Setting,
     workload: Box<dyn Workload>,
 ) -> Outcome {
+    // Cap the duration of fault injection.
     profile.storm_ns = setting.storm_ms.map_or(profile.storm_ns, |ms| profile.storm_ns.min(ms * MS));
     let mut trace = Trace::new(setting.trace);
     trace.line(0, || format!("seed {seed}: {profile:?}"));

@@ -12,7 +12,8 @@ use crate::config::ClusterConfig;
 /// The service that a scenario runs.
 #[derive(Copy, Clone)]
 pub struct Application {
-    /// Supplies the state machine and checks the responses, all as those of client 0. It generates no requests.
+    /// Creates the workload that supplies the state machine and checks the responses. All responses are
+    /// attributed to client 0, and the workload generates no requests.
     pub workload: fn() -> Box<dyn Workload>,
     /// Encodes a write, which must contain `value` verbatim.
     pub write: fn(key: &[u8], value: &[u8]) -> Vec<u8>,
@@ -167,6 +168,6 @@ fn kind_of(frame: &[u8]) -> Option<String> {
         Kind::Message => format!("{:?}", peer_message(frame)?),
         kind => format!("{kind:?}"),
     };
-    // Scenarios have one name for both requests for missing ops.
+    // `Nack` and `NeedPrepares` both request missing ops, so scripts call both `NeedPrepares`.
     text.split(|c: char| !c.is_alphanumeric()).next().map(|kind| kind.replace("Nack", "NeedPrepares"))
 }

@@ -18,14 +18,15 @@ use crate::storage::{Durability, HistoryRecord, Progress, Storage, StorageError}
 use crate::wire::recovery::{Datagram, RecoveryRequest};
 
 impl World {
-    /// Durability `disk`: most power losses tear the tail. Replica 1 has a bad disk, and may also lose a synced batch.
+    /// Damages the end of the log after a power loss in `disk` mode. Usually this is a torn write. Replica 1
+    /// may have a faulty disk, which can also lose a synced batch.
     pub(super) fn damage_tail(&mut self, node: usize) {
-        // Together with lost or restored directories, these faults would need an operator.
-        let is_only_loss =
+        // Skip this in runs with lost or restored data directories, because the combination would need an operator.
+        let may_damage =
             !self.faults_ended && self.profile.gone_every_ns == 0 && self.profile.restore_every_ns == 0;
         let has_bad_disk = node == 1 && self.has_bad_disk();
         let disk = &mut self.nodes[node].disk;
-        if !std::mem::take(&mut disk.lost_power) || disk.state.is_none() || !is_only_loss {
+        if !std::mem::take(&mut disk.lost_power) || disk.state.is_none() || !may_damage {
             return;
         }
         match self.rng.u8(..4) {
@@ -167,7 +168,7 @@ impl SimStorage {
         effect(&self.shared, self.node, "storing a snapshot");
         self.check_space("storing a snapshot")?;
         let mut world = lock(&self.shared);
-        // The snapshot may outlive a process that never announced this commit.
+        // Record the commit now, because the process may die after writing the snapshot but before announcing the commit.
         world.check_commit(self.node, snapshot.op());
         world.nodes[self.node].disk.pending_snapshot = Some(snapshot);
         world.begin_sync(self.node);
@@ -193,6 +194,7 @@ impl Storage for SimStorage {
         })
     }
 
+    /// Saves the replica's metadata, except the commit history.
     fn save_past(&mut self, identity: &ReplicaMeta) -> Result<(), StorageError> {
         self.sync("saving the identity", |disk| {
             disk.identity.history = std::mem::replace(&mut disk.identity, identity.clone()).history

@@ -111,6 +111,7 @@ impl FastPath for WatchedPath {
         self.inner.commit_seen(epoch)
     }
 
+    /// Returns the highest op and Commit sequence number received from the leader.
     fn heard(&self, epoch: Epoch) -> LeaderProgress {
         self.inner.heard(epoch)
     }
@@ -123,6 +124,7 @@ impl FastPath for WatchedPath {
         self.inner.last_leader_ns()
     }
 
+    /// Returns until when the previous incarnation's programs may still send acks.
     fn earlier_life_ends_ns(&self) -> u64 {
         self.inner.earlier_life_ends_ns()
     }
@@ -138,14 +140,17 @@ impl FastPath for WatchedPath {
         }
     }
 
+    /// Returns the destination address of broadcast templates.
     fn carrier(&self) -> Option<SocketAddr> {
         self.inner.carrier()
     }
 
+    /// Returns the targets for which the egress program can clone a broadcast.
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet {
         self.inner.reached(targets)
     }
 
+    /// Returns how many broadcast templates the egress program has seen.
     fn carriers_met(&self) -> Option<u64> {
         self.inner.carriers_met()
     }
@@ -170,6 +175,7 @@ impl FastPath for WatchedPath {
         self.inner.bell()
     }
 
+    /// Returns the kernel read cache.
     fn answering(&mut self) -> Option<&mut dyn CacheTable> {
         if self.is_atomic {
             effect(&self.shared, self.node, "updating the read cache");

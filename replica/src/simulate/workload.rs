@@ -48,6 +48,7 @@ impl Context<'_> {
 
 /// A state machine, its requests, and the checks of its responses. Each client has one request in flight.
 pub trait Workload: Send {
+    /// Returns a factory for the state machine.
     fn machines(&self) -> Factory<Box<dyn StateMachine>>;
 
     /// Returns a client's next request, of at most [`Context::command_bytes_max`].

@@ -63,11 +63,13 @@ pub(super) enum SimEvent {
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Partition,
+    /// A link holds back its frames for a while.
     Clog,
     Kill,
     PowerLoss,
     Pause,
     HostLoss,
+    /// Frames of earlier incarnations are replayed.
     Playback,
     Shutdown,
     Restore,

@@ -38,16 +38,16 @@ pub trait Encoder: Send {
 /// Spawns a thread per snapshot, as there is rarely more than one at a time.
 #[derive(Debug)]
 pub struct ThreadEncoder {
-    done: Receiver<Done>,
-    sender: Sender<Done>,
-    whole: VecDeque<(OpNumber, Bytes)>,
+    done: Receiver<EncodeResult>,
+    sender: Sender<EncodeResult>,
+    in_memory: VecDeque<(OpNumber, Bytes)>,
     streams: VecDeque<(OpNumber, SnapshotStream)>,
     failure: Option<String>,
 }
 
 #[derive(Debug)]
-enum Done {
-    Whole(OpNumber, Bytes),
+enum EncodeResult {
+    InMemory(OpNumber, Bytes),
     Stream(OpNumber, SnapshotStream),
     Failed(String),
 }
@@ -55,13 +55,13 @@ enum Done {
 impl Default for ThreadEncoder {
     fn default() -> Self {
         let (sender, done) = channel();
-        Self { done, sender, whole: VecDeque::new(), streams: VecDeque::new(), failure: None }
+        Self { done, sender, in_memory: VecDeque::new(), streams: VecDeque::new(), failure: None }
     }
 }
 
 impl ThreadEncoder {
     /// Runs `work` on a low-priority thread. Its result is dropped if the replica has stopped.
-    fn run(&self, work: impl FnOnce(&Sender<Done>) -> io::Result<()> + Send + 'static) {
+    fn run(&self, work: impl FnOnce(&Sender<EncodeResult>) -> io::Result<()> + Send + 'static) {
         let sender = self.sender.clone();
         std::thread::spawn(move || {
             lower_thread_priority();
@@ -70,16 +70,16 @@ impl ThreadEncoder {
                 Ok(Err(error)) => error.to_string(),
                 Err(panic) => panic_message(&*panic),
             };
-            let _ = sender.send(Done::Failed(failure));
+            let _ = sender.send(EncodeResult::Failed(failure));
         });
     }
 
     fn collect_results(&mut self) {
         for done in self.done.try_iter() {
             match done {
-                Done::Whole(op, bytes) => self.whole.push_back((op, bytes)),
-                Done::Stream(op, stream) => self.streams.push_back((op, stream)),
-                Done::Failed(reason) => self.failure = Some(reason),
+                EncodeResult::InMemory(op, bytes) => self.in_memory.push_back((op, bytes)),
+                EncodeResult::Stream(op, stream) => self.streams.push_back((op, stream)),
+                EncodeResult::Failed(reason) => self.failure = Some(reason),
             }
         }
     }
@@ -89,20 +89,20 @@ impl Encoder for ThreadEncoder {
     fn encode(&mut self, snapshot: Box<Snapshot>) {
         self.run(move |done| {
             let (op, bytes) = (snapshot.op(), snapshot.encode_verified()?);
-            let _ = done.send(Done::Whole(op, bytes));
+            let _ = done.send(EncodeResult::InMemory(op, bytes));
             Ok(())
         });
     }
 
     fn take(&mut self) -> Option<(OpNumber, Bytes)> {
         self.collect_results();
-        self.whole.pop_front()
+        self.in_memory.pop_front()
     }
 
     fn write(&mut self, snapshot: Box<Snapshot>) {
         self.run(move |done| {
             let on_start = |stream| {
-                let _ = done.send(Done::Stream(snapshot.op(), stream));
+                let _ = done.send(EncodeResult::Stream(snapshot.op(), stream));
             };
             snapshot.write(on_start)
         });

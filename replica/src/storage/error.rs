@@ -86,7 +86,7 @@ pub enum StorageError {
         /// The replica that tried to open it.
         expected: ReplicaId,
     },
-    /// The directory of another group, or of this one with another configuration.
+    /// The directory belongs to another group, or was written under a different configuration of this group.
     #[error(
         "{} was written under a different configuration (hash {found:016x}, now {expected:016x}): start \
          with the original configuration file. If only a replica's address changed, keep the old one as \

@@ -18,10 +18,10 @@ use crate::machine_id;
 use crate::wire::batch;
 
 const FILE: &str = "machine.json";
-/// How many commands identify a log.
+/// The number of commands that are sampled to decide whether a log belongs to a state machine.
 const SAMPLE_COMMANDS: usize = 1000;
 
-/// There is no checksum, so that an operator can correct the name.
+/// The contents of `machine.json`. It has no checksum, so that an operator can correct the name.
 #[derive(Serialize, Deserialize)]
 struct Contents {
     machine: String,
@@ -32,7 +32,7 @@ pub fn check_machine(dir: &Path, machine: &impl StateMachine, log: &[LogEntry]) 
     let expected = machine.machine_id();
     let evidence = match read(dir)? {
         Some(recorded) if recorded == expected => return Ok(()),
-        Some(recorded) if !machine_id::may_become(&recorded, &expected) => {
+        Some(recorded) if !machine_id::is_unnamed_predecessor(&recorded, &expected) => {
             format!("{FILE} names `{recorded}`")
         }
         _ if recognizes(machine, log) => return Ok(()),
@@ -60,7 +60,8 @@ pub(crate) fn record(dir: &Path, machine: String) -> io::Result<()> {
 fn read(dir: &Path) -> Result<Option<String>, StorageError> {
     let path = dir.join(FILE);
     match fs::read(&path) {
-        // A damaged file must not block a start or a rescue: the contents still identify the directory.
+        // Treat a damaged file as missing, so that it blocks neither a start nor a backup. The log and
+        // snapshot still identify the machine.
         Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok().map(|Contents { machine }| machine)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(StorageError::io("reading", path)(error)),
@@ -72,9 +73,9 @@ fn read(dir: &Path) -> Result<Option<String>, StorageError> {
 fn recognizes(machine: &impl StateMachine, log: &[LogEntry]) -> bool {
     let batches = log.iter().filter_map(|entry| batch::open(&entry.payload).ok());
     let mut partial = Partial::default();
-    let votes = batches.flat_map(|(_, entries)| entries.map_while(Result::ok)).filter_map(|entry| {
+    let scores = batches.flat_map(|(_, entries)| entries.map_while(Result::ok)).filter_map(|entry| {
         let command = partial.join(&entry).filter(|command| entry.client != 0 && !command.is_empty())?;
         Some(if machine.recognizes_command(command) { 1 } else { -1 })
     });
-    votes.take(SAMPLE_COMMANDS).sum::<i32>() >= 0
+    scores.take(SAMPLE_COMMANDS).sum::<i32>() >= 0
 }

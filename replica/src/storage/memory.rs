@@ -69,6 +69,7 @@ impl MemoryStorage {
             view: View(0),
             last_normal_view: View(0),
             config_hash,
+            // The peers' storage IDs.
             met: Vec::new(),
         };
         let mut meta = ReplicaMeta::default();

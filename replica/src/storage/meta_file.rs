@@ -1,5 +1,5 @@
-//! `past.json` and `starts.json`: this directory's incarnations and each peer's last known one, for rollback
-//! detection (D7). Older releases leave these files unchanged.
+//! The metadata files `past.json` and `starts.json`. They record this directory's incarnations and the last
+//! known incarnation of each peer, for rollback detection (D7). Older releases leave these files unchanged.
 
 use super::files::Files;
 use super::{Persisted, StorageError, checked};
@@ -27,7 +27,9 @@ pub(super) fn begin_incarnation(
     persisted: &Persisted,
     entropy: Entropy,
 ) -> Result<ReplicaMeta, StorageError> {
-    // A replacement that crashed before it wrote this file has not recorded its loss yet (D9).
+    // The storage ID (`born`) shows whether this directory replaces a lost one. A replacement that crashed
+    // before writing this file has not marked its log as incomplete yet, so treat this as its first start
+    // (D9).
     let previous =
         if is_replacement(persisted.born) && meta == ReplicaMeta::default() { 0 } else { previous };
     if previous == 0 && is_replacement(persisted.born) {

@@ -75,7 +75,8 @@ pub struct Persisted {
     pub met: Vec<u32>,
 }
 
-/// How much of the log is durable, or with durability `process` written. It is always zero with `memory`.
+/// How much of the log is durable. With durability `process`, a write to the page cache counts as durable.
+/// With `memory`, both fields are always zero.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The last durable op. It decreases when a shorter log is installed.
@@ -99,7 +100,8 @@ pub trait Storage: Send {
         Ok(())
     }
 
-    /// Queues what the replica knows to be committed, like [`Self::enqueue`] (D17). With `sync`, it is on disk before any later write to the log.
+    /// Queues a write of the replica's commit history, like [`Self::enqueue`] (D17). If `sync` is true, the
+    /// record is on disk before any later write to the log.
     fn save_history(&mut self, _record: &HistoryRecord, _sync: bool) {}
 
     /// Queues a batch for appending. [`Storage::poll`] reports when it is durable. Blocks while the queue is full.
@@ -110,7 +112,7 @@ pub trait Storage: Send {
         self.append(entry)
     }
 
-    /// Ends a burst of [`Self::enqueue`].
+    /// Starts writing the batches that [`Self::enqueue`] has queued.
     fn start_writing(&mut self) {}
 
     /// Durably replaces the log after `keep` with `entries`, and the log up to the snapshot's op with the snapshot.
@@ -130,7 +132,8 @@ pub trait Storage: Send {
         Ok(None)
     }
 
-    /// Takes the bytes of incoming snapshots as they arrive. By default they are collected in memory for [`Storage::install`].
+    /// Returns the staging area that stores incoming snapshots as they arrive. By default, they are collected
+    /// in memory for [`Storage::install`].
     fn snapshot_staging(&self) -> Staging {
         Staging::default()
     }
@@ -203,7 +206,7 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// Moves the directory's identity into `config`, and returns its views and log.
+    /// Moves the storage IDs and the rollback-detection metadata into `config`, and returns the stored views and log.
     pub(crate) fn load_into(&mut self, config: &mut ReplicaConfig) -> StoredState {
         let Persisted { born: storage_id, view, last_normal_view, .. } = self.persisted;
         (config.born, config.met, config.past) =
@@ -324,7 +327,7 @@ pub(crate) fn open_simulated(
     entropy: crate::core::identity::Entropy,
 ) -> Result<(Opened, disk::Stepper), StorageError> {
     let (files, owner) = (Arc::new(files), Owner { id: config.me, config_hash: config.config_hash });
-    // The loss window is measured in real time.
+    // Disable the loss window, because it is measured in real time and would make the simulation nondeterministic.
     let options = Options {
         stepped: true,
         segment_bytes_max: 2048,

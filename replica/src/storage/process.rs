@@ -1,11 +1,11 @@
-//! Durability `process`: a write is acknowledged once it outlives the process, and is synced in the background (D12).
+//! Durability `process`: a write is acknowledged once it would survive a process crash, and is synced in the background (D12).
 //!
 //! Entries that a follower's kernel has acknowledged, but its process has not yet written, survive a crash in
 //! the pinned log ([`electrode::pinned_log`]). The next incarnation drains that first (U2). It then holds all
 //! that it acknowledged, and continues as with durability `disk`.
 //!
-//! A power loss takes the unsynced end of the log. The replica keeps the rest and recovers from the others (D10). An orderly stop
-//! syncs everything, so a reboot after it loses nothing.
+//! A power loss destroys the unsynced end of the log. The replica keeps the rest and recovers from the others
+//! (D10). A clean shutdown syncs everything, so a reboot after it loses nothing.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -61,7 +61,7 @@ impl ShutdownRecord {
     /// Whether the host has rebooted or the volume was mounted again, while the log had unsynced writes.
     fn lost_page_cache(&self, files: &dyn Files) -> Result<bool, StorageError> {
         let (now, stored) = (Mount::of(files)?, checked::read::<Mount>(files, MOUNT_FILE, SCHEMA)?);
-        // An older release leaves the file as it is.
+        // Older releases do not update `mount.json`, so ignore a mount ID that was stored during another boot.
         let was_remounted = stored.is_some_and(|stored| stored.boot == now.boot && stored.id != now.id);
         Ok(!self.synced && (self.boot != now.boot || was_remounted))
     }
@@ -154,13 +154,15 @@ pub(super) fn open_files(
         disk::open(Arc::clone(&files), owner, if_empty, Options { lost_power, ..options })?;
     let end = last_op(opened.snapshot.as_ref(), &opened.log);
     match read_tail(&*files, &path, end, opened.persisted.last_normal_view)? {
-        // The pinned log is ignored, because a damaged WAL may end in an older view than the pinned entries belong to.
+        // The metadata (`past`) marks the WAL as damaged. Ignore the pinned log, because its entries may
+        // belong to a later view than the end of that WAL.
         Some(_) if opened.past.needs_recovery() => {}
         Some(tail) => {
             tail.iter().try_for_each(|entry| opened.storage.append(entry))?;
             opened.storage.poll()?;
             opened.log.extend(tail);
         }
+        // At a first start, nothing has been acknowledged yet.
         None if opened.first_life => {}
         None => {
             opened.past.mark_log_incomplete();

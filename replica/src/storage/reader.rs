@@ -40,7 +40,7 @@ pub fn read(
     let files = RealFiles::open_read_only(dir)?;
     let mut warnings = Vec::new();
     let state =
-        unless_damaged(StateFile::find(&files, mode, id, config_hash, IfEmpty::Wrong), &mut warnings)?
+        warn_if_damaged(StateFile::find(&files, mode, id, config_hash, IfEmpty::Wrong), &mut warnings)?
             .flatten();
     let state = state.as_ref().map(StateFile::persisted);
     let mut found =
@@ -56,12 +56,12 @@ pub fn read(
             process::last_op(snapshot.as_ref(), &log),
             state.last_normal_view,
         );
-        match unless_damaged(tail, &mut warnings)?.flatten() {
+        match warn_if_damaged(tail, &mut warnings)?.flatten() {
             Some(tail) => log.extend(tail),
             None => warnings.push(process::lost_tail_warning(dir)),
         }
     }
-    if unless_damaged(meta_file::read(&files), &mut warnings)?.is_some_and(|meta| meta.needs_recovery()) {
+    if warn_if_damaged(meta_file::read(&files), &mut warnings)?.is_some_and(|meta| meta.needs_recovery()) {
         warnings.push(format!(
             "{}: the replica was recovering, so acknowledged writes may be missing",
             dir.display()
@@ -70,14 +70,14 @@ pub fn read(
     Ok(Contents { snapshot, log, warnings })
 }
 
-/// Whether the next start in `dir` would count as the first, and what earlier starts have recorded.
+/// Returns whether the next start in `dir` would count as a first start, and the stored metadata.
 pub(crate) fn read_start_state(dir: &Path) -> Result<(bool, ReplicaMeta), StorageError> {
     let files = RealFiles::open_read_only(dir)?;
     Ok((StateFile::read(&files)?.is_none_or(|state| !state.has_saved_view()), meta_file::read(&files)?))
 }
 
 /// Turns damage to a metadata file into a warning: the log can be read without it.
-fn unless_damaged<T>(
+fn warn_if_damaged<T>(
     read: Result<T, StorageError>,
     warnings: &mut Vec<String>,
 ) -> Result<Option<T>, StorageError> {

@@ -18,7 +18,8 @@ pub const FILE: &str = "replica.json";
 
 /// Schema 3 added the storage IDs.
 const SCHEMA: u32 = 3;
-/// The same layout, for views in which voters can change. It locks out older releases, which would miscount quorums.
+/// The schema for views in which voters can change. The layout is unchanged, but the new number locks out
+/// older releases, which would miscount quorums.
 const SCHEMA_DYNAMIC_VOTERS: u32 = 4;
 
 /// The file's contents.
@@ -37,7 +38,7 @@ struct State {
     view: View,
     last_normal_view: View,
     config_hash: u64,
-    /// By index, or 0 before the first handshake.
+    /// Each peer's storage ID by member index, or 0 before the first handshake with that peer.
     #[serde(rename = "met")]
     peer_storage_ids: Vec<u32>,
 }
@@ -59,7 +60,7 @@ impl StateFile {
         config_hash: u64,
         if_empty: IfEmpty,
     ) -> Result<Option<Self>, StorageError> {
-        // A replacement ignores an interrupted first start.
+        // When starting as a replacement, ignore a state file left by an interrupted first start.
         let found = Self::read(files)?.filter(|found| found.has_saved_view || if_empty != IfEmpty::Lost);
         match &found {
             Some(state) => state.check(files, durability, id, config_hash)?,
@@ -180,7 +181,7 @@ impl StateFile {
         self.write(files)
     }
 
-    /// Durably stores a peer's storage ID. The next start may still count as the first.
+    /// Durably stores a peer's storage ID. This saves no view, so the next start may still count as a first start.
     pub(super) fn save_peer(
         &mut self,
         files: &dyn Files,

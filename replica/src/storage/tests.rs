@@ -22,6 +22,7 @@ fn first_start_requires_bootstrap() {
     assert!(matches!(error, StorageError::NoState { id: ID, .. }), "{error}");
     assert!(error.to_string().contains("bootstrap it"), "{error}");
     let opened = open_memory(dir.path(), true).unwrap();
+    // `first_life` is true at a first start.
     assert!(opened.first_life);
     assert_eq!((opened.persisted.view, opened.persisted.last_normal_view), (View(0), View(0)));
 }
@@ -58,6 +59,7 @@ fn storage_ids_survive_restart() {
     drop(opened);
     let opened = open_memory(dir.path(), false).unwrap();
     assert!(!opened.first_life && opened.persisted.incarnation > storage_id);
+    // `met` holds the peers' storage IDs.
     assert_eq!((opened.persisted.born, opened.persisted.met), (storage_id, vec![5, 0, 7]));
 }
 

@@ -22,7 +22,7 @@ use recorder::Recorder;
 use replay::{CHECKER, Invariant, Subject};
 
 const SEED_VARIABLE: &str = "ELECTRODE_SEED";
-/// A run keeps its whole history in memory.
+/// The maximum duration of a run. It is limited because the whole history stays in memory.
 const DURATION_MAX: Duration = Duration::from_secs(600);
 
 /// A request that a client of a [`Simulation`] sends.
@@ -226,12 +226,14 @@ fn fault_profile(rng: &mut Rng, duration: Duration) -> FaultProfile {
     let members = [3, 3, 5][rng.usize(0..3)];
     let drawn = FaultProfile::draw(rng, Some(members), None);
     FaultProfile {
+        // How long faults are injected.
         storm_ns: duration.as_nanos() as u64,
         kill_every_ns: drawn.kill_every_ns.max(150 * MS),
         partition_every_ns: drawn.partition_every_ns.max(60 * MS),
         // A short log makes members catch up from snapshots.
         log_bytes_max: drawn.log_bytes_max.min(3000),
-        // A command can span a quarter of the window, and the group must converge in time with such commands.
+        // One command can take up a quarter of the quorum window. These limits let the group converge in time
+        // even with such commands.
         quorum_window: 256,
         log_slots: 128,
         batch_one: false,

@@ -14,8 +14,8 @@ pub use crate::compat::wire_address::*;
 
 /// The number of former addresses that are remembered per member: its first and the most recent ones.
 const FORMER_ADDRESSES_MAX: usize = 8;
-/// Marks a removed member when it ends the list of former addresses (M9), which has no duplicates otherwise.
-/// Older clients ignore it.
+/// The last two former-address hashes of a removed member (M9). A real list has no duplicates, so this is
+/// unambiguous. Older clients ignore it.
 const TOMBSTONE: [u32; 2] = [u32::MAX; 2];
 /// The number of entries that fit the smallest reply.
 const ENTRIES_PER_REPLY: usize = 17;
@@ -88,8 +88,8 @@ impl MemberAddress {
         zerocopy::transmute!(EncodedEntry { member, since, address, former: self.former.map(U32::new) })
     }
 
-    /// Returns whether this entry overrides the address `listed` in cluster.toml. An address that the log has
-    /// never seen is a later edit, and wins.
+    /// Returns whether this entry overrides the address `listed` in cluster.toml. If the log has never
+    /// contained that address, the operator must have set it more recently, so it takes precedence.
     pub fn overrules(&self, listed: SocketAddr) -> bool {
         listed == self.address || listed.ip().is_unspecified() || self.former.contains(&hash_address(listed))
     }

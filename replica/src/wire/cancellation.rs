@@ -1,7 +1,7 @@
 //! The request and the log entry that cancel a write (W3).
 //!
-//! Both look like fragments that releases without cancellation already handle: their leader refuses the request as too long, and
-//! their replicas skip the entry because it continues no command.
+//! Both are encoded as fragments, so that older releases handle them safely. An older leader refuses the
+//! request as too long, and an older replica skips the entry because no first fragment precedes it.
 
 use bytes::{Buf, BufMut};
 
@@ -11,7 +11,7 @@ use super::message::Fragment;
 /// The fragment index and count that mark a log entry as a cancellation.
 const PARTS: (u16, u16) = (1, u16::MAX);
 
-/// A record that keeps all later copies of a write out of the log.
+/// A log record that prevents any later transmission of a write from entering the log.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cancellation {
     pub client: u64,
@@ -21,9 +21,10 @@ pub(crate) struct Cancellation {
 }
 
 impl Cancellation {
-    /// The attempt number of the request. No copy of a write has it.
+    /// The attempt number that marks a cancellation request. Writes never use it.
     pub const ATTEMPT: u16 = 0x7fff;
-    /// In a `BadRequest`, or in a `SessionUnknown` if the session was evicted: the cancellation is committed.
+    /// The reply body that confirms a committed cancellation. The status is `BadRequest`, or `SessionUnknown`
+    /// if the session was evicted.
     pub const CONFIRMED: &'static [u8] = b"cancelled";
     const BYTES: usize = 17;
 
@@ -34,6 +35,7 @@ impl Cancellation {
             attempt: Self::ATTEMPT,
             total_bytes: u32::MAX,
             offset: 0,
+            // Request a response.
             asks: true,
             bytes: &[0],
         }

@@ -56,6 +56,7 @@ mod tests {
     use electrode::types::{OpNumber, ReplicaId, View};
     use proptest::prelude::*;
 
+    /// Returns sample messages. In their fields, `born` is a storage ID and `life` an incarnation.
     fn messages() -> Vec<PeerMessage> {
         vec![
             PeerMessage::Hello { config_hash: u64::MAX, born: u32::MAX },

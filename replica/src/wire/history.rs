@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The number of view starts that a history keeps, so that it fits a disk sector and a small datagram.
 pub(crate) const VIEWS_MAX: usize = 16;
 
-/// The end of a log: an op in the log of a view's leader. Logs rank in this order.
+/// A log position, like Raft's term and index. A log that ends at a greater position is more up to date.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Position {
     pub view: View,
@@ -20,29 +20,30 @@ impl Position {
     }
 }
 
-/// How a view started.
+/// The record of a view's start.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StartedView {
     pub view: View,
-    /// The log with which it started.
+    /// The end of the log with which the view started.
     pub origin: Position,
-    /// Random, because restored members can reach the same view number again. 0 if it is unknown.
+    /// A random ID of this start, or 0 if unknown. It is needed because members restored from a backup can reuse a view number.
     pub id: u32,
 }
 
-/// Known commits and view starts. They never become false, so it is safe to lose some, or to merge those of any peer.
+/// The commits and view starts that a member knows of. These facts stay true, so it is safe to lose some or to merge a peer's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
-    /// An op that was ordered and committed in this view. Every later view starts with a log that covers it.
+    /// An op, and the view in which it was both ordered and committed. Every later view starts with a log that contains it.
     pub committed: Position,
-    /// Every member has held this op.
+    /// An op that every member has had in its log.
     pub stable: OpNumber,
     /// View starts, in order.
     pub views: Vec<StartedView>,
 }
 
 impl History {
-    /// Returns whether `start` would start a view twice, or without a committed op.
+    /// Returns whether `start` contradicts this history: its view has already started with another ID, or its
+    /// log lacks a committed op.
     pub fn rules_out(&self, start: StartedView) -> bool {
         let conflicts = |known: &StartedView| {
             known.view == start.view && known.id != start.id && known.id.min(start.id) != 0
@@ -64,7 +65,8 @@ impl History {
             Err(at) => self.views.insert(at, start),
         }
         if self.views.len() > VIEWS_MAX {
-            // An unreachable member needs the first views that it has missed, however many follow.
+            // Drop the oldest record only if all members are past it. Otherwise drop one from the middle,
+            // because an unreachable member will need the first view starts that it missed.
             self.views.remove(if self.views[0].origin.op < self.stable { 0 } else { VIEWS_MAX / 2 });
         }
     }
@@ -101,15 +103,15 @@ impl History {
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Timeline {
-    /// Random, because independent recoveries can choose the same number.
+    /// A random ID, needed because independent recoveries can choose the same `number`.
     pub id: u64,
     /// The sequence number, which exceeds the timeline number of every member in the recovery.
     pub number: u32,
-    /// The timeline that it continues.
+    /// The ID of the preceding timeline.
     pub parent: u64,
     /// Its first view.
     pub view: View,
-    /// The best log at the recovery. It counts as committed.
+    /// The end of the log that the recovery chose. All of that log counts as committed.
     pub start: Position,
     /// The members whose directories from before the recovery are refused.
     pub fenced: u32,

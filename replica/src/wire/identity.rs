@@ -11,14 +11,14 @@ use super::log_report::{LogReport, LogState};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub(crate) member: ReplicaId,
-    /// Random for each start.
+    /// A random ID of this process start.
     pub(crate) start_id: u64,
     pub(crate) storage_id: u32,
     /// The directory took the place of a lost one.
     pub(crate) is_replacement: bool,
     /// The directory started from a backup.
     pub(crate) is_from_backup: bool,
-    /// 0 if it has none yet.
+    /// The cluster ID, or 0 if the member has none yet.
     pub(crate) cluster_id: u64,
     pub(crate) timeline: Timeline,
     pub(crate) history: History,
@@ -30,13 +30,13 @@ pub struct Identity {
 /// A member's stage of participation in its group.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Phase {
-    /// It has never been in a view.
+    /// The member has never been in a view.
     New,
-    /// It recovers, or changes views.
+    /// The member is recovering or in a view change.
     Waiting,
-    /// It leads or follows.
+    /// The member is a leader or follower.
     Normal,
-    /// Its view has also committed an op, and still has a quorum.
+    /// Like `Normal`, and the member's view has committed an op and still has a quorum.
     Serving,
 }
 
@@ -56,7 +56,7 @@ impl Identity {
         }
     }
 
-    /// Returns whether the member's log belongs to this timeline, or leads up to it.
+    /// Returns whether `timeline` is the member's current timeline, or the last one in which it knows of a commit.
     pub(crate) fn is_on(&self, timeline: u64) -> bool {
         [self.timeline.id, self.committed_timeline()].contains(&timeline)
     }
@@ -66,11 +66,11 @@ impl Identity {
     }
 }
 
-/// A start of a member, as a peer has stored it.
+/// A peer's stored record of one process start of a member.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KnownStart {
-    /// 0 if the member and the peer never completed a handshake.
+    /// The member's incarnation, or 0 if it has never completed a handshake with the peer.
     pub incarnation: u32,
     /// The start ID, or 0 if either side ran a release without start IDs.
     pub id: u64,
@@ -81,10 +81,10 @@ pub(crate) struct KnownStart {
 /// What a peer expects a member's directory to hold (D7).
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Expectation {
-    /// 0 if the member and the peer never completed a handshake.
+    /// The member's storage ID, or 0 if it has never completed a handshake with the peer.
     pub storage_id: u32,
     pub start: KnownStart,
-    /// An op that the member has acknowledged, in `view` at the latest.
+    /// An op that the member has acknowledged in `view` or an earlier view.
     pub held: OpNumber,
     pub view: View,
 }
@@ -93,14 +93,15 @@ pub(crate) struct Expectation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
     pub(crate) step: Step,
-    /// The receiver's challenge, and the sender's.
+    /// The receiver's challenge nonce, echoed back. `challenge` is the sender's own nonce.
     pub(crate) echo: u64,
     pub(crate) challenge: u64,
     /// The sender has checked the previous Introduction, has acted on it, and has no objection.
     pub(crate) accepts: bool,
     pub(crate) identity: Identity,
     pub(crate) info: PeerInfo,
-    /// `None` if the receiver is admitted already, or cannot have voted or acknowledged.
+    /// What the sender expects the receiver's directory to hold. `None` if the receiver is already admitted,
+    /// or cannot have voted or acknowledged.
     pub(crate) expects: Option<Expectation>,
 }
 

@@ -38,21 +38,21 @@ impl Default for Version {
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PeerInfo {
-    /// The newest version that it supports.
+    /// The newest version that the member supports.
     pub(crate) supported: Version,
-    /// The group's version, as far as it knows.
+    /// The group's version, as far as the member knows.
     pub(crate) active: Version,
-    /// It started without state and has seen no change of leader.
+    /// Whether the member started without state and has seen no change of leader.
     pub(crate) is_new: bool,
-    /// Its Unix time in milliseconds, or 0, and the largest state that it can hold.
+    /// The host's Unix time in milliseconds (0 if unknown), and the member's state size limit in bytes.
     pub(crate) host: Option<(u64, u64)>,
     /// The longest payload that its path MTU allows.
     pub(crate) payload_bytes: Option<u32>,
-    /// How long it withholds its vote after hearing the leader (L12), or 0.
+    /// The lease grant: how long the member withholds its vote after a message from the leader (L12), or 0.
     pub(crate) lease_grant_ns: u64,
     /// It accepts several Prepares in one GSO batch (F12).
     pub(crate) accepts_gso: bool,
-    /// The voters that it has applied, and how many members it knows.
+    /// The voters according to the member's applied log, and the number of members that it knows.
     pub(crate) voters: Option<(Voters, u8)>,
 }
 

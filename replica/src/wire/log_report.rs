@@ -64,7 +64,7 @@ impl LogReports {
         self.reports().filter_map(|(member, log)| (log.state == LogState::Intact).then_some(member)).collect()
     }
 
-    /// Returns the best log among `members`. Ties go by ID, so that all members agree.
+    /// Returns the most up-to-date log among `members`. Ties are broken by member ID, so that all members agree.
     pub(crate) fn best(&self, members: ReplicaSet) -> Option<(ReplicaId, LogReport)> {
         let reports = self.reports().filter(|(member, _)| members.contains(*member));
         reports.max_by_key(|(member, log)| (log.view, log.last_op, *member))

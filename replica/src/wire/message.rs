@@ -239,7 +239,8 @@ pub struct ClientReply<'a> {
     pub status: ReplyStatus,
     /// Leader of `view`: where to send the next request.
     pub leader: ReplicaId,
-    /// View of the replica that answers. In `Ok` and `Large` for a conditional write, its commit number instead.
+    /// The responder's view. In an `Ok` or `Large` reply to a conditional write, this field holds the
+    /// responder's commit number instead.
     pub view: View,
     /// The session ID.
     pub client: u64,

@@ -26,7 +26,8 @@ pub enum PeerMessage {
         /// The sender's storage ID. If the receiver knows an earlier one, the sender has lost its data directory (D6).
         born: u32,
     },
-    /// Legacy handshake: accepts a Hello. Only this proves to the named incarnation that the sender was running after it started.
+    /// Legacy handshake: accepts a Hello. It is the only message that proves that the sender was running
+    /// after the receiver's current incarnation started.
     Welcome {
         /// The sender's configuration hash.
         config_hash: u64,
@@ -196,7 +197,7 @@ pub enum PeerMessage {
         /// The earlier incarnation.
         life: u32,
     },
-    /// Release 0.1.1's part of [`PeerInfo`]: the host's clock and state size limit.
+    /// The host's clock and state size limit. Release 0.1.1 uses this instead of [`PeerInfo`].
     Host {
         /// Unix milliseconds, 0 if it does not know.
         unix_ms: u64,
@@ -212,17 +213,18 @@ pub enum PeerMessage {
         /// Whether the receiver should respond with its own cluster ID.
         asks: bool,
     },
-    /// Release 0.1.1's part of [`PeerInfo`]: the path MTU.
+    /// The path MTU. Release 0.1.1 uses this instead of [`PeerInfo`].
     Reach {
         /// The longest payload that needs no fragmentation.
         payload_bytes: u32,
     },
-    /// Release 0.1.1's part of [`PeerInfo`]: the lease grant (L12).
+    /// The lease grant (L12). Release 0.1.1 uses this instead of [`PeerInfo`].
     Vow {
         /// How long this incarnation withholds its vote after hearing the leader.
         ns: u64,
     },
-    /// Release 0.1.1's part of [`PeerInfo`]: the membership. It also shows that the sender supports changes to it.
+    /// The membership, which also shows that the sender supports membership changes. Release 0.1.1 uses this
+    /// instead of [`PeerInfo`].
     Voters {
         /// The voters according to the applied log.
         who: Voters,
@@ -245,7 +247,7 @@ pub enum PeerMessage {
     },
     /// One member's address, sent to a peer whose digest differs.
     Place(super::address::MemberAddress),
-    /// Release 0.1.1's part of [`PeerInfo`]: this incarnation accepts Prepares in GSO batches (F12).
+    /// The sender accepts Prepares in GSO batches (F12). Release 0.1.1 uses this instead of [`PeerInfo`].
     Trains,
     /// Answers a Recovery in any role, if the group keeps its log in files (D10).
     LogReport {
@@ -268,13 +270,14 @@ pub enum PeerMessage {
         /// The last op of the gap.
         upto: OpNumber,
     },
-    /// Committed ops wait for the sender's state machine. It is sent twice per heartbeat while that lasts, and once afterwards.
+    /// The sender has a backlog of committed ops to apply. Sent twice per heartbeat interval while the
+    /// backlog lasts, and once after it has cleared.
     Backlog {
         /// The sender's view.
         view: View,
         /// A follower accepts no batch that starts after this op.
         limit: Option<OpNumber>,
-        /// The estimated time to apply them.
+        /// The estimated time to apply the backlog.
         delay_ns: u64,
     },
     /// Starts a handshake (D18).
@@ -284,11 +287,12 @@ pub enum PeerMessage {
     },
     /// Continues a handshake.
     Introduction(Box<Introduction>),
-    /// Updates the sender's part of the handshake. It precedes votes, StartViews and RecoveryResponses, and answers pings.
+    /// Updates the identity that the sender reported in the handshake. It precedes votes, StartViews and
+    /// RecoveryResponses, and answers pings.
     Identity(Box<Identity>),
     /// Asks for a digest of the state.
     CheckState {
-        /// The op after which to take it.
+        /// The op after which to compute the digest.
         op: OpNumber,
     },
     /// The sender's digest.
@@ -300,7 +304,7 @@ pub enum PeerMessage {
 #[non_exhaustive]
 pub struct StateReport {
     pub(crate) op: OpNumber,
-    /// Only digests of one version can be compared.
+    /// The version of the digest. Only digests of the same version can be compared.
     pub(crate) version: u32,
     pub(crate) digest: u64,
     pub(crate) history: u64,
@@ -358,7 +362,8 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// The operator fenced this member (D13). No process has this incarnation, and older versions stop on it too.
+    /// The operator fenced this member (D13). It is encoded as `Restarted` with a reserved incarnation, so
+    /// that older releases stop too.
     pub const FENCED: Self = Self::Restarted { known: u32::MAX };
     /// The member was removed for good (M9).
     pub const REMOVED: Self = Self::Restarted { known: u32::MAX - 1 };
@@ -366,7 +371,8 @@ impl Refusal {
     pub const CONFLICT: Self = Self::Restarted { known: u32::MAX - 2 };
     /// The previous process of this member had the same incarnation.
     pub const REPEATED: Self = Self::Restarted { known: u32::MAX - 3 };
-    /// An initial voter lacks the backup from which the group starts (D14). No configuration has the hash 0.
+    /// An initial voter lacks the backup from which the group starts (D14). It is encoded with the hash 0,
+    /// which no configuration has.
     pub(crate) const NOT_RESTORED: Self = Self::ConfigMismatch { theirs: 0, yours: 0 };
 }
 

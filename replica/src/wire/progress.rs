@@ -1,7 +1,7 @@
 //! An extension of the status request, with which a client asks the leader how far each voter has acknowledged the log.
 //!
-//! The request is marked in its nonce, and the report is one more key in the JSON of the reply. Earlier releases reject any other
-//! change to the request; this one they answer with a plain status.
+//! The client sets a marker in the nonce, and the leader adds one key to the JSON reply. Older releases
+//! answer such a request with a plain status, whereas they would reject any other change to its format.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use serde::Deserialize;
 pub enum ProgressQuery {
     /// Add a [`ProgressReport`] to the status.
     Report = u32::from_be_bytes(*b"ack?"),
-    /// Also order a barrier if the group is idle, so that the last op of the log is a new one.
+    /// Like `Report`, but an idle leader also appends a no-op, so that the voters have a new op to acknowledge.
     Probe = u32::from_be_bytes(*b"ack!"),
 }
 

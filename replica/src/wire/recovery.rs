@@ -13,7 +13,7 @@ use super::log_report::LogReport;
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Step {
     Inspect,
-    /// This step and the next belong to an earlier, unsafe `recover`. A member only warns about them.
+    /// Obsolete, like `AcceptLoss`: an earlier, unsafe version of `recover` sent these. A member only logs a warning.
     Fence {
         members: u32,
     },
@@ -42,7 +42,8 @@ pub(crate) enum Step {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub nonce: u64,
-    /// The receiver's incarnation and commit number as the operator last saw them, by which it recognises an old request (M10).
+    /// The receiver's incarnation and commit number as the operator last saw them. The receiver uses them to
+    /// detect a stale or replayed request (M10).
     pub seen: (u32, OpNumber),
     pub step: Step,
 }
@@ -54,9 +55,9 @@ pub(crate) struct Response {
     pub incarnation: u32,
     /// The request came from a member's host.
     pub authorized: bool,
-    /// The member leads a quorum, or hears a leader.
+    /// The member is a leader with a quorum, or is in contact with a leader.
     pub has_quorum: bool,
-    /// `None` with durability `memory`.
+    /// The state of the member's log. `None` with durability `memory`.
     pub log: Option<LogReport>,
     pub commit: OpNumber,
     pub last_op_time_ms: u64,
@@ -113,14 +114,14 @@ pub(crate) struct RecoveryStatus {
     pub authorized: bool,
     pub is_durable: bool,
     pub was_rolled_back: bool,
-    /// A member that it does not list has contacted it recently.
+    /// The responder was recently contacted by a member that is missing from its member list.
     pub lacks_members: bool,
     pub commit: OpNumber,
     /// Cluster time in Unix milliseconds; 0 if the log is empty.
     pub last_op_time_ms: u64,
     /// The cluster time of the last op that is known to be committed.
     pub committed_time_ms: u64,
-    /// The members that its log has removed.
+    /// The mask of the members that are removed according to the responder's log.
     pub removed: u32,
     pub identity: Identity,
 }

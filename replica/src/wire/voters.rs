@@ -43,7 +43,8 @@ impl Voters {
         self.size() / 2 + 1
     }
 
-    /// Returns how many other voters overlap with every quorum (D4).
+    /// Returns the smallest number of voters that is sure to intersect every quorum. A recovering replica
+    /// needs responses from that many other voters (D4).
     pub fn recovery_quorum(self) -> usize {
         self.size() - self.quorum() + 1
     }

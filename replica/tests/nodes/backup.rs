@@ -12,15 +12,15 @@ use electrode_replica::{
 use super::eventually;
 use super::{Site, Visits, WAIT_LIMIT, wait_until};
 
-/// A raw machine with a name. It appends every command, and accepts any image.
+/// A raw state machine with a configurable machine ID. It appends every command to a buffer, and restores from any snapshot.
 #[derive(Debug)]
-struct Tape(&'static str, Vec<u8>);
+struct Appender(&'static str, Vec<u8>);
 
-fn tape() -> Tape {
-    Tape("tape", Vec::new())
+fn appender() -> Appender {
+    Appender("tape", Vec::new())
 }
 
-impl StateMachine for Tape {
+impl StateMachine for Appender {
     fn apply(&mut self, command: &[u8], _: At, _: &mut Vec<u8>) -> Result<(), Halt> {
         self.1.extend_from_slice(command);
         Ok(())
@@ -46,7 +46,7 @@ impl StateMachine for Tape {
 
 impl Site {
     fn raw(&self, id: u8) -> Builder<RawNode> {
-        RawNode::builder(self.group.clone(), id, tape).data_dir(self.path(id)).timeout(WAIT_LIMIT)
+        RawNode::builder(self.group.clone(), id, appender).data_dir(self.path(id)).timeout(WAIT_LIMIT)
     }
 
     fn source(&self) -> BackupSource {
@@ -206,21 +206,21 @@ fn raw_machine_backs_up_online_and_offline() {
     let info = old.source().write_to(fs::File::create(&file).unwrap()).unwrap();
     let backup = Backup::open(&file).unwrap();
     assert_eq!((backup.info(), info.version), (info, 7));
-    assert!(backup.load(tape()).unwrap().1 == data);
-    assert!(matches!(backup.load(Tape("other", Vec::new())), Err(BackupError::WrongMachine { .. })));
+    assert!(backup.load(appender()).unwrap().1 == data);
+    assert!(matches!(backup.load(Appender("other", Vec::new())), Err(BackupError::WrongMachine { .. })));
     assert!(matches!(backup.load(Typed(Visits::default())), Err(BackupError::WrongMachine { .. })));
 
     let new = Site::new(3, Durability::Disk);
     let nodes = [0, 1].map(|id| new.raw(id).restore(&file).without_missing(true).start().unwrap());
     nodes[1].write(b"end".to_vec()).wait().unwrap();
     let offline = |machine| BackupSource::data_dir(&new.group, 1, new.path(1), None, machine);
-    assert!(matches!(offline(tape()), Err(BackupError::Storage(StorageError::Locked { .. }))));
+    assert!(matches!(offline(appender()), Err(BackupError::Storage(StorageError::Locked { .. }))));
     drop(nodes);
-    let foreign = offline(Tape("other", Vec::new()));
+    let foreign = offline(Appender("other", Vec::new()));
     assert!(matches!(foreign, Err(BackupError::Storage(StorageError::WrongMachine { .. }))));
-    offline(tape()).unwrap().save_checked(&file, |backup| backup.load(tape())).unwrap();
+    offline(appender()).unwrap().save_checked(&file, |backup| backup.load(appender())).unwrap();
 
-    let last = RawNode::builder(Group::loopback(1).unwrap(), 0, tape)
+    let last = RawNode::builder(Group::loopback(1).unwrap(), 0, appender)
         .restore(&file)
         .timeout(WAIT_LIMIT)
         .start()
@@ -261,7 +261,7 @@ fn donor_restart_interrupts_stream_but_not_save() {
             assert!(matches!(source.write_to(io::sink()), Err(BackupError::Interrupted)));
         } else {
             source.save(site.path("backup")).unwrap();
-            assert_eq!(Backup::open(site.path("backup")).unwrap().load(tape()).unwrap().1.len(), 300_001);
+            assert_eq!(Backup::open(site.path("backup")).unwrap().load(appender()).unwrap().1.len(), 300_001);
         }
     }
 }

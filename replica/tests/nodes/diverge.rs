@@ -47,7 +47,7 @@ fn start(site: &Site, id: u8, bootstrap: bool, warnings: &Sender<(u8, String)>) 
             if let Notice::Warning(warning) = notice
                 && warning.contains("diverged from its leader")
             {
-                // The test may be over.
+                // The receiver is gone if the test has finished.
                 let _ = warnings.send((id, warning.to_owned()));
             }
         })

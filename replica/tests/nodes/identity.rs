@@ -39,7 +39,8 @@ counter!(Orders, "orders");
 counter!(RenamedOrders, "orders");
 counter!(Tickets, "tickets");
 
-/// Starts a member and counts once. Returns `None` if the directory belongs to another machine.
+/// Starts a member, increments the counter and returns its value. Returns `None` if the directory belongs to
+/// another state machine.
 fn count<A: App<Command = (), Answer = u64>>(group: &Group, dir: &Path) -> Option<u64> {
     match Node::<A>::builder(group.clone(), 0).data_dir(dir).bootstrap(true).timeout(WAIT_LIMIT).start() {
         Err(OpenError::Storage(StorageError::WrongMachine { .. })) => None,

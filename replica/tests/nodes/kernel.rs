@@ -58,7 +58,7 @@ fn every_write_is_applied_once_whatever_the_network_does() {
     }
 }
 
-/// The gates of a restored group open in view 0 with a log that does not start at op 1.
+/// This also tests enabling the fast path in view 0 with a log that does not start at op 1, as a restored group does.
 #[test]
 fn a_backup_is_taken_and_restored_over_a_lossy_network() {
     if !crate::privileged::privileged(&electrode_testkit::test_name()) {

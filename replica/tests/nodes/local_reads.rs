@@ -11,7 +11,8 @@ use super::{Site, Visits, WAIT_LIMIT, wait_until};
 
 const WRITES: u64 = 50;
 
-/// Retries without a pause, so that a read of a partly loaded state would show.
+/// Returns the result of the first local read that succeeds. It retries without a pause, to catch any read of
+/// a partly loaded state.
 fn first_successful_read(node: &Node<Visits>) -> u64 {
     let since = Instant::now();
     loop {

@@ -93,7 +93,7 @@ impl Site {
     }
 }
 
-/// The notices of one member.
+/// Collects the notices (log messages) of a member.
 #[derive(Clone, Default)]
 struct Notices(Arc<Mutex<Vec<String>>>);
 

@@ -27,7 +27,7 @@ impl Site {
             .collect()
     }
 
-    /// Waits until the member has exactly one finished entry with this prefix.
+    /// Waits until the member's data directory has exactly one entry with this prefix, and it is not temporary. Returns its path.
     fn sole_entry(&self, id: u8, prefix: &str) -> PathBuf {
         eventually(|| {
             let names = fs::read_dir(self.path(id))
@@ -44,7 +44,7 @@ impl Site {
         OnDisk::temporary(self.path("scratch"), FileCounter::open).unwrap()
     }
 
-    /// Counts to 20, with one checkpoint on the way.
+    /// Applies 20 writes. The first ten are large enough to cause a checkpoint.
     fn fill(&self, node: &RawNode) {
         (0..10).for_each(|_| _ = node.write(vec![0; 1 << 20]).wait().unwrap());
         self.sole_entry(0, "snapshot-");
@@ -56,7 +56,7 @@ fn add(node: &RawNode) -> u64 {
     u64::from_le_bytes(node.write(b"add".into()).wait().unwrap().try_into().unwrap())
 }
 
-/// Waits for `count`, and returns how many commands this instance has applied.
+/// Waits until the counter reaches `count`. Returns how many commands the machine has applied since it was opened.
 fn applied_at(node: &RawNode, count: u64) -> u64 {
     let (found, applied) = node
         .wait_until(move |machine: &FileCounter| {
@@ -190,7 +190,7 @@ fn the_default_durability_warns_and_keeps_the_files() {
         assert_eq!((add(&node), notices.contain("no durability was chosen")), (1, !is_chosen));
         node.stop().wait().unwrap();
         let dir = site.sole_entry(0, "state-");
-        // A sole member cannot fetch its state, so the files must outlast the attempt.
+        // A single member has no peer to fetch its state from, so an attempted restart must not delete the files.
         drop(site.on_disk(0).start());
         assert_eq!(FileCounter::open(&dir).unwrap().count(), 1);
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::wait_until;
 
-/// Release 1 counts.
+/// Release 1 of the application: a single counter.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter {
     total: u64,

@@ -108,7 +108,7 @@ fn ticket_survives_caller_restart() {
     assert!(damaged.into_iter().all(|stored| serde_json::from_value::<Ticket>(stored).is_err()));
 }
 
-/// Stopping would not help, because the query would make each member panic in turn.
+/// A member must survive a panicking query. Otherwise the client's retries would stop one member after another.
 #[test]
 fn query_panic_stops_no_member() {
     #[derive(Clone, Default, Serialize, Deserialize)]

@@ -27,7 +27,7 @@ fn pipelined_writes_keep_their_order_through_a_failover() {
             leader.take_if(|_| number == 5000);
             (number, writer.send("home".into()).wait().unwrap())
         };
-        // The calls of the other writes are dropped.
+        // Drop every seventh call. Its write must still be applied.
         let calls: Vec<_> = (1..=10_000).map(send).filter(|(number, _)| number % 7 != 0).collect();
         calls.into_iter().for_each(|(number, call)| assert_eq!(call.wait(), Ok(number)));
     }

@@ -23,7 +23,7 @@ impl Latch {
         self.block("");
     }
 
-    fn pass(&self, call: &str) {
+    fn wait_if_blocked(&self, call: &str) {
         let mut state = self.0.lock().unwrap();
         state.1 |= state.0 == call;
         drop(self.1.wait_timeout_while(state, 2 * WAIT_LIMIT, |state| state.0 == call));
@@ -39,29 +39,29 @@ struct Counter(u8, Arc<Latch>);
 
 impl StateMachine for Counter {
     fn apply(&mut self, _: &[u8], _: At, response: &mut Vec<u8>) -> Result<(), Halt> {
-        self.1.pass("apply");
+        self.1.wait_if_blocked("apply");
         self.0 += 1;
         response.push(self.0);
         Ok(())
     }
 
     fn read(&self, _: &[u8], response: &mut Vec<u8>) {
-        self.1.pass("read");
+        self.1.wait_if_blocked("read");
         response.push(self.0);
     }
 
     fn image(&self) -> Image {
-        self.1.pass("snapshot");
+        self.1.wait_if_blocked("snapshot");
         let bytes = vec![self.0; 14 << 20];
         Image::new(0, move |out| out.write_all(&bytes))
     }
 
     fn restore(&mut self, _: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
-        self.1.pass("restore");
+        self.1.wait_if_blocked("restore");
         let mut bytes = Vec::new();
         image.read_to_end(&mut bytes)?;
         self.0 = bytes[0];
-        self.1.pass("index");
+        self.1.wait_if_blocked("index");
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Applications whose snapshots do not hold their state.
+//! Tests with faulty applications, whose snapshots cannot be decoded or change after they are taken.
 
 use std::net::IpAddr;
 use std::sync::mpsc::{Receiver, channel};

@@ -1,4 +1,5 @@
-//! Commands with a new field, in the representations that serde buffers before it decodes them.
+//! Tests that an old member detects unknown command fields, even in tagged, untagged and flattened types,
+//! which serde buffers before decoding.
 
 use std::collections::HashMap;
 
@@ -104,10 +105,10 @@ fn commands_stay_compatible_with_earlier_library_releases() {
     let command = json!({"t": "Add", "amount": 1, "removed": 2});
     let mut logged = vec![0];
     pack(&command, &mut logged).unwrap();
-    assert_eq!(apply(&logged), Ok(()), "their logs replay as before");
+    assert_eq!(apply(&logged), Ok(()), "logs of earlier releases still replay");
     for (bytes, version) in encodings(&command).iter().zip([0, 300]) {
         let mut bytes = &bytes[..];
         assert_eq!(u32::deserialize(&mut rmp_serde::Deserializer::new(&mut bytes)).unwrap(), version);
-        assert_eq!(bytes, &logged[1..], "they read the same command");
+        assert_eq!(bytes, &logged[1..], "earlier releases decode the same command");
     }
 }

@@ -1,4 +1,4 @@
-//! Each rule for upgrades in library.md, with two versions of an application. `releases` covers new variants.
+//! Tests each upgrade rule of library.md with two versions of an application. New command variants are tested in `releases`.
 
 use std::collections::{HashMap, HashSet};
 use std::io::Read;
@@ -46,7 +46,8 @@ impl App for Old {
     }
 }
 
-/// Adds fields to the state and the command. `EAGER` counts without being switched on, and `VERBOSE` adds a field to the response.
+/// A release that adds fields to the state and the command. With `EAGER`, it counts additions without waiting
+/// for `StartCounting`. With `VERBOSE`, it also adds a field to the response.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct New<const EAGER: bool, const VERBOSE: bool> {
     total: u64,
@@ -95,7 +96,7 @@ impl<const EAGER: bool, const VERBOSE: bool> App for New<EAGER, VERBOSE> {
 
 type Safe = New<false, false>;
 
-/// Has other layouts of the state and the command.
+/// A release whose state and command layouts are incompatible with those of `Old`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Flat(u64);
 
@@ -123,7 +124,7 @@ impl App for Flat {
     }
 }
 
-/// The release before `Flat`, which reads its commands.
+/// An intermediate release that keeps the layouts of `Old`, but can also decode the commands of `Flat`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Bridge(Old);
 
@@ -177,7 +178,7 @@ impl Cluster {
         Client::connect(&self.site.group).unwrap()
     }
 
-    /// Writes through an old client, and gives the members time to compare and to compact their logs.
+    /// Writes through an old client, and gives the members time to check for divergence and to compact their logs.
     fn add(&mut self) {
         self.total += 12;
         assert_eq!(

@@ -1,7 +1,10 @@
-//! Key reservations, by which contending script rounds run in order of arrival. Otherwise the replica closest
-//! to the leader would win every conflict.
+//! Key reservations, which make contending script rounds run in order of arrival.
 //!
-//! Reservations are advisory: plain writes ignore them, and watches alone make a commit safe. All replicas must use the same limits.
+//! A *round* is one optimistic execution: a replica's Redis front end reads keys, runs scripts on the copies
+//! and commits the writes. Without reservations, the replica closest to the leader would win every conflict.
+//!
+//! Reservations are advisory: plain writes ignore them, and a commit's safety depends only on its watched
+//! keys. The limits below affect replicated state, so they must be the same on all replicas.
 
 use std::io::{self, Read, Write};
 
@@ -19,7 +22,7 @@ pub const KEYS_MAX: usize = 128;
 struct Reservation {
     round: u64,
     until_ms: u64,
-    /// Sorted hashes.
+    /// The hashes of the reserved keys, sorted.
     keys: Vec<u64>,
 }
 
@@ -38,8 +41,8 @@ impl Reservation {
 pub struct Reservations(Vec<Reservation>);
 
 impl Reservations {
-    /// Queues a round or renews its lease. `Ok` says whether the round must release a reservation later, and
-    /// `Err` holds the number of rounds ahead of it.
+    /// Queues a round or renews its lease. Returns `Ok` if the round may run, with whether it must release a
+    /// reservation later. Otherwise returns `Err` with the number of rounds ahead of it.
     pub fn request(
         &mut self,
         round: u64,

@@ -1,4 +1,6 @@
-//! The scripts of SCRIPT LOAD. When they exceed the limit, the oldest are evicted. All replicas must use the same limit.
+//! Replicated storage for the scripts that clients add with SCRIPT LOAD.
+//!
+//! When their total size exceeds a limit, the oldest are evicted. All replicas must use the same limit.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;

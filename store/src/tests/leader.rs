@@ -1,4 +1,4 @@
-//! The store behind the leader of a one-member group, in virtual time.
+//! Tests that run the store on the leader of a one-member group, in virtual time.
 
 use electrode::types::ReplicaId;
 use electrode_replica::Factory;
@@ -78,7 +78,7 @@ impl Leader {
         self.replica.service().machine()
     }
 
-    /// A leader whose store is full of keys that expire in 600 ms.
+    /// Returns a leader whose store is full of keys that expire in 600 ms.
     fn full() -> Self {
         let mut leader = Self::new(KvStore::default);
         leader.replica.set_state_bytes_max(400_000);
@@ -164,7 +164,7 @@ fn a_transaction_at_the_size_limit_is_applied_whole_or_refused() {
 }
 
 #[test]
-fn writes_in_flight_count_against_the_room_for_a_transaction() {
+fn in_flight_writes_count_towards_size_limit() {
     let mut leader = Leader::new(|| KvStore::default().with_bytes_max(2 << 20));
     let set = encoded(SET);
     let commands = [&set[..], &set];

@@ -4,7 +4,7 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::HashMap;
 
-/// One command of the model test, owned.
+/// A generated command, which owns its arguments.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Get(u8),

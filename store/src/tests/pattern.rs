@@ -1,9 +1,10 @@
-//! Compiled patterns versus the released matcher, whose results are in stored logs.
+//! Compares compiled glob patterns with the matcher of earlier releases. They must agree, so that replaying
+//! an old log gives the same results.
 
 use crate::pattern::Pattern;
 
 #[test]
-fn results_and_comparison_counts_equal_those_of_the_released_matcher() {
+fn compiled_pattern_agrees_with_reference_matcher() {
     let mut rng = fastrand::Rng::with_seed(1);
     let mut seen = std::collections::BTreeSet::new();
     for round in 0..100_000 {
@@ -22,7 +23,7 @@ fn results_and_comparison_counts_equal_those_of_the_released_matcher() {
     assert_eq!(seen.len(), 3);
 }
 
-/// The released matcher, unchanged.
+/// The matcher of earlier releases, copied unchanged.
 fn reference_match(key: &[u8], pattern: &[u8], comparisons: &mut usize) -> Option<bool> {
     let (mut at, mut from) = (0, 0);
     // The pattern and key positions after the last star, which is the only one that backtracks.

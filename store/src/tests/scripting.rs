@@ -1,4 +1,4 @@
-//! The commands of protocol version 3: reservations, watched patterns and loaded scripts.
+//! Tests of the commands that support optimistic script execution: key reservations, watched patterns and loaded scripts.
 
 use electrode::types::OpNumber;
 use electrode_replica::wire::batch::BatchEntry;
@@ -20,7 +20,7 @@ fn begin_command(round: u64, reserve: Reserve, names: &[&[u8]]) -> Vec<u8> {
     ScriptCommand::Begin { round, reserve, lease_ms: 100, names: Strings::new(names) }.encoded().unwrap()
 }
 
-/// `None` if the round has to wait.
+/// Begins a round (one optimistic execution) and returns its watched keys, or `None` if it must wait for another round.
 fn begin(store: &mut KvStore, round: u64, reserve: Reserve, names: &[&[u8]]) -> Option<Watched> {
     let result = apply(store, &begin_command(round, reserve, names));
     let Outcome::Results(results) = Outcome::parse(&result).unwrap() else { return None };
@@ -36,7 +36,7 @@ fn finish_command(round: u64, watched: &Watched) -> Vec<u8> {
     ScriptCommand::Finish { round, commit }.encoded().unwrap()
 }
 
-fn commits(store: &mut KvStore, round: u64, watched: &Watched) -> bool {
+fn try_commit(store: &mut KvStore, round: u64, watched: &Watched) -> bool {
     Outcome::parse(&apply(store, &finish_command(round, watched))) == Ok(Outcome::Done)
 }
 
@@ -52,48 +52,48 @@ fn contending_rounds_take_turns_in_order_of_arrival() {
     assert!(begin(store, 2, Reserve::IfContended, &[b"a", b"k"]).is_none());
     assert!(begin(store, 3, Reserve::Always, &[b"k"]).is_none());
     assert!(begin(store, 4, Reserve::Always, &[b"other"]).is_some());
-    assert!(!commits(store, 0, &unreserved) && commits(store, 1, &first));
+    assert!(!try_commit(store, 0, &unreserved) && try_commit(store, 1, &first));
     assert!(begin(store, 3, Reserve::Always, &[b"k"]).is_none());
     let second = begin(store, 2, Reserve::IfContended, &[b"a", b"k"]).unwrap();
     store.set(b"a", b"plain write", None);
-    assert!(!commits(store, 2, &second));
+    assert!(!try_commit(store, 2, &second));
     assert!(begin(store, 3, Reserve::Always, &[b"k"]).is_some());
 }
 
 #[test]
-fn a_lost_reservation_blocks_nobody_and_overwrites_nothing() {
+fn expired_or_preempted_round_neither_blocks_nor_overwrites() {
     for (now_ms, reserve) in [(100, Reserve::Always), (0, Reserve::Preempt)] {
         let store = &mut KvStore::default();
         let stalled = begin(store, 1, Reserve::Always, &[b"k"]).unwrap();
         store.advance(now_ms);
         let next = begin(store, 2, reserve, &[b"k"]).unwrap();
-        assert!(commits(store, 2, &next) && !commits(store, 1, &stalled));
+        assert!(try_commit(store, 2, &next) && !try_commit(store, 1, &stalled));
     }
 }
 
 #[test]
-fn a_listing_conflicts_only_with_matching_keys_while_it_is_tracked() {
-    let survives = |change: fn(&mut KvStore)| {
+fn pattern_watch_conflicts_on_matching_key_or_eviction() {
+    let commits_after = |change: fn(&mut KvStore)| {
         let store = &mut KvStore::default();
         store.set(&name_in(1, b"a:1"), b"", Some(10));
         store.set(&name_in(1, b"b:1"), b"", Some(5));
         let watched = begin(store, 1, Reserve::IfContended, &[&listing_name(1, b"a:*")]).unwrap();
         change(store);
-        commits(store, 0, &watched)
+        try_commit(store, 0, &watched)
     };
-    assert!(survives(|store| store.set(&name_in(1, b"b:2"), b"", None)));
-    assert!(survives(|store| store.set(&name_in(1, b"a:1"), b"new", None)));
-    assert!(survives(|store| store.set(b"a:2", b"", None)));
-    assert!(survives(|store| store.advance(5)));
-    assert!(!survives(|store| store.set(&name_in(1, b"a:2"), b"", None)));
-    assert!(!survives(|store| assert!(store.remove(&name_in(1, b"a:1")))));
-    assert!(!survives(|store| store.advance(10)));
-    assert!(!survives(|store| store.flush(Some(1))));
-    assert!(!survives(|store| {
+    assert!(commits_after(|store| store.set(&name_in(1, b"b:2"), b"", None)));
+    assert!(commits_after(|store| store.set(&name_in(1, b"a:1"), b"new", None)));
+    assert!(commits_after(|store| store.set(b"a:2", b"", None)));
+    assert!(commits_after(|store| store.advance(5)));
+    assert!(!commits_after(|store| store.set(&name_in(1, b"a:2"), b"", None)));
+    assert!(!commits_after(|store| assert!(store.remove(&name_in(1, b"a:1")))));
+    assert!(!commits_after(|store| store.advance(10)));
+    assert!(!commits_after(|store| store.flush(Some(1))));
+    assert!(!commits_after(|store| {
         store.set(&name_in(1, b"a:1"), b"", None);
         store.advance(60_000);
     }));
-    assert!(!survives(|store| {
+    assert!(!commits_after(|store| {
         (0..64).for_each(|n| drop(begin(store, 2, Reserve::IfContended, &[&listing_name(0, &[n])])));
     }));
 }
@@ -112,7 +112,7 @@ fn the_oldest_scripts_are_evicted() {
 }
 
 #[test]
-fn the_leader_treats_a_finish_like_its_commit() {
+fn finish_is_classified_like_its_nested_commit() {
     let (store, finish) = (KvStore::default().with_bytes_max(10), finish_command(1, &Watched::default()));
     let (mut invalidations, mut expected) = (Invalidations::default(), Invalidations::default());
     store.invalidations(&finish, &mut invalidations);

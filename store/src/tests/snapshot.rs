@@ -31,7 +31,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     proptest::collection::vec(op, 0..60)
 }
 
-/// Client 0 stands for no-ops. Op numbers serve as increasing request numbers.
+/// Applies `ops`, numbered from `first`. An op of client 0 is a no-op. The op numbers also serve as request numbers.
 fn apply(service: &mut Service, first: u64, ops: &[Op]) {
     for (op, Op { client, key, value, ttl_ms, time_ms }) in (first..).zip(ops) {
         let key = &[*key; 3][..usize::from(*key) % 4];
@@ -116,14 +116,14 @@ fn contents_are_validated_despite_valid_checksum() {
     };
     assert_eq!(corrupted(0, b'E'), SnapshotError::Magic);
     assert_eq!(corrupted(8, 4), SnapshotError::Version(4));
-    assert_eq!(corrupted(12, 1), SnapshotError::Version(2), "this format has one layout of the pairs");
+    assert_eq!(corrupted(12, 1), SnapshotError::Version(2), "format 2 allows only image version 0");
     // Huge counts and lengths without the corresponding data.
     assert!(matches!(corrupted(56 + 7, 0xff), SnapshotError::State(_)));
     assert!(matches!(corrupted(72 + 3, 0xff), SnapshotError::State(_)));
     assert!(matches!(corrupted(72 + 7, 0xff), SnapshotError::State(_)));
     let sessions = SnapshotError::Sessions { sessions: 2 | 0xff << 56, max: SESSIONS };
     assert_eq!(corrupted(64 + 7, 0xff), sessions);
-    // The first value, and the deadline before it.
+    // Corrupt the first pair's value, and then its deadline.
     assert!(matches!(corrupted(72 + 16 + 1, b'x'), SnapshotError::Inconsistent(_)));
     assert!(matches!(corrupted(72 + 8, 1), SnapshotError::Inconsistent(_)));
 

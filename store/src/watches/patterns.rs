@@ -1,7 +1,8 @@
 //! Watches on the set of keys that match a pattern.
 //!
-//! Every key that is added or removed is compared with the tracked patterns, so they are few and expire. A pattern that is no longer
-//! tracked counts as changed. All replicas must use the same limits.
+//! Every key that is added or removed is compared with all tracked patterns. To bound that cost, the number
+//! and lifetime of the patterns are limited. A pattern that is no longer tracked counts as changed. All
+//! replicas must use the same limits.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -18,7 +19,7 @@ const PATTERNS_MAX: usize = 64;
 const PREFIX_BYTES: usize = 8;
 const PATTERN_BYTES_MAX: usize = 256;
 const LIFETIME_MS: u64 = 60_000;
-/// A key that takes more comparisons counts as a match.
+/// The work limit for matching one key against a pattern. A key that exceeds it is conservatively treated as a match.
 const COMPARISONS_MAX: usize = 1024;
 
 /// Returns the pseudo-key to watch for added or removed keys that match `pattern`. An empty or very long
@@ -29,15 +30,15 @@ pub fn listing_name(database: u8, pattern: &[u8]) -> Vec<u8> {
 }
 
 #[derive(Debug)]
-struct Tracked {
+struct TrackedPattern {
     name: Vec<u8>,
     until_ms: u64,
     database: u8,
     pattern: Pattern,
 }
 
-impl Tracked {
-    /// `None` unless `name` is a [`listing_name`] with a pattern.
+impl TrackedPattern {
+    /// Parses `name`. Returns `None` unless it is a [`listing_name`] with a pattern.
     fn new(name: &[u8], until_ms: u64) -> Option<Arc<Self>> {
         let (prefix, pattern) = name.split_first_chunk::<PREFIX_BYTES>()?;
         let database = prefix[PREFIX_BYTES - 1] % DATABASES as u8;
@@ -49,12 +50,13 @@ impl Tracked {
 
 /// The tracked patterns, in order of expiry. The methods return the hashes of the pseudo-keys to mark as changed.
 #[derive(Clone, Debug, Default)]
-pub struct Patterns(VecDeque<Arc<Tracked>>);
+pub struct Patterns(VecDeque<Arc<TrackedPattern>>);
 
 impl Patterns {
-    /// Tracks the pattern in `name`, if there is one. That can evict another.
+    /// Starts tracking the pattern in `name`, if it contains one. If that evicts another pattern, returns the
+    /// evicted pattern's hash.
     pub fn track(&mut self, name: &[u8], now_ms: u64) -> Option<u64> {
-        let new = Tracked::new(name, now_ms.saturating_add(LIFETIME_MS))?;
+        let new = TrackedPattern::new(name, now_ms.saturating_add(LIFETIME_MS))?;
         self.0.retain(|old| old.name != name);
         self.0.push_back(new);
         self.evict(now_ms)
@@ -68,7 +70,7 @@ impl Patterns {
         self.0.pop_front().map(|tracked| hash(&tracked.name))
     }
 
-    /// `None` stands for all keys of the database.
+    /// Returns the hashes of the database's patterns that match `key`, or of all its patterns if `key` is `None`.
     pub fn matching(&self, database: u8, key: Option<&[u8]>) -> Vec<u64> {
         let matching = self.0.iter().filter(|tracked| {
             tracked.database == database
@@ -96,7 +98,7 @@ impl Patterns {
 
     pub fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
         let all = (0..read_length(image, PATTERNS_MAX)?).map(|_| {
-            Tracked::new(&read_string(image, PREFIX_BYTES + PATTERN_BYTES_MAX)?, read_number(image)?)
+            TrackedPattern::new(&read_string(image, PREFIX_BYTES + PATTERN_BYTES_MAX)?, read_number(image)?)
                 .ok_or_else(|| RestoreError::Unreadable("invalid watched pattern".into()))
         });
         all.collect::<Result<_, _>>().map(Self)

@@ -17,9 +17,9 @@ use electrode_replica::client::is_transient;
 /// The most datagrams per system call and per GSO batch.
 const BATCH_MAX: usize = 64;
 const GSO_BYTES_MAX: usize = 60_000;
-/// The receive slot without GRO. It exceeds an MTU of 1500; longer datagrams are truncated and fail to parse.
+/// The size of a receive slot without GRO. It exceeds an MTU of 1500; longer datagrams are truncated and fail to parse.
 const DATAGRAM_BYTES: usize = 1536;
-/// The receive slot with GRO.
+/// The size of a receive slot with GRO.
 const GRO_BYTES: usize = 1 << 16;
 
 /// The socket and its buffers.
@@ -55,7 +55,8 @@ impl BatchSocket {
         }
     }
 
-    /// For values that span many datagrams, whose bursts would overflow the default receive buffer.
+    /// Creates a socket for values that span many datagrams. It enlarges the receive buffer, which such
+    /// bursts would otherwise overflow.
     pub(super) fn for_fragments(socket: UdpSocket) -> Self {
         Buffer::Receive.force(&socket, 16 << 20);
         Self::new(socket, BATCH_MAX)
@@ -106,8 +107,9 @@ impl BatchSocket {
             attach_buffer(&mut header.msg_hdr, control);
         }
         self.datagrams.clear();
-        // SAFETY: every header points to one iovec and one control buffer, and the iovec to a part of the buffer of its
-        // own; all of them live in `self`, which is borrowed mutably for the call, and none is resized in it.
+        // SAFETY: every header points to one iovec and one control buffer, and each iovec to a disjoint part
+        // of `buffer`. All of them live in `self`, which is mutably borrowed, and none is resized during the
+        // call.
         let received = unsafe {
             recvmmsg(
                 self.socket.as_raw_fd(),
@@ -180,8 +182,9 @@ impl BatchSocket {
             self.headers.push(header);
             at += n;
         }
-        // SAFETY: every header points to iovecs and a control message that live in `self`, of which none is resized in
-        // the call; the kernel only reads what the iovecs point to, and the packets outlive the caller's loop.
+        // SAFETY: every header points to iovecs and a control message that live in `self` and are not resized
+        // during the call. The kernel only reads the packets that the iovecs point to, and those outlive the
+        // caller's loop.
         let sent = unsafe {
             sendmmsg(
                 self.socket.as_raw_fd(),

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use electrode::clock::yield_was_contended;
 
-/// Exceeds the single-client median latency of every compared system, including etcd. A limit between their
-/// medians would charge the wake-up only to the slower ones.
+/// The longest busy-poll. It exceeds the single-client median latency of every benchmarked system, including
+/// etcd. With a lower limit, only the slower systems' latencies would include a thread wake-up, which would
+/// be unfair.
 const BUSY_POLL_MAX: Duration = Duration::from_millis(1);
 
 /// A period of busy-polling.

@@ -76,7 +76,7 @@ impl Control {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// Counts the values of acknowledged writes.
+    /// Adds `bytes` to the total size of the values whose writes were acknowledged.
     pub fn add_written_bytes(&self, bytes: u64) {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -1,4 +1,7 @@
-//! The load generator's connection to the leader. It uses GSO, and read batches if the leader's kernel read cache serves them.
+//! The load generator's connection to the leader.
+//!
+//! It normally sends requests with GSO. While the leader's kernel read cache is answering, it instead packs
+//! several reads into each datagram (a read batch).
 
 use std::io;
 use std::net::UdpSocket;
@@ -12,7 +15,8 @@ use super::Load;
 use super::batch_socket::BatchSocket;
 use crate::session::Group;
 
-/// The read cache ignores GSO batches, so a single request or a read batch probes it at this interval.
+/// How often to probe whether the kernel read cache is answering. The cache ignores GSO batches, so a probe
+/// is a single request or a read batch.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 /// GSO is cheaper than read batches that miss the cache. After this many consecutive misses, read batching
 /// pauses until the next probe.
@@ -42,6 +46,7 @@ impl Link {
             BatchSocket::new(socket, load.clients)
         };
         Ok(Self {
+            // `apart` means that each request is sent separately, without any batching.
             socket: if load.apart { socket.without_gso() } else { socket },
             read_batches: (load.reads.is_some_and(|percent| percent > 0) && !load.apart && load.clients > 1)
                 .then(ReadBatcher::default),
@@ -52,7 +57,7 @@ impl Link {
         })
     }
 
-    /// Sends packets, the shortest last, to the member that the socket is connected to.
+    /// Sends packets to `member`, which the socket is connected to. The caller must sort them by descending length.
     pub fn send<'p>(
         &mut self,
         group: &Group,

@@ -30,12 +30,12 @@ pub struct Model {
     id: u64,
     counter: u64,
     pending: Request,
-    /// The counter of the write that each key holds.
+    /// For each key, the request counter of the write that set its value, or `None` if the key is absent.
     keys: Vec<Option<u64>>,
     /// The distribution, if keys are drawn at random rather than round-robin.
-    drawn: Option<(Keys, fastrand::Rng)>,
+    distribution: Option<(Keys, fastrand::Rng)>,
     value: Vec<u8>,
-    checks: usize,
+    keys_verified: usize,
     /// The percentage of reads, or `None` for the default mix.
     reads: Option<u8>,
     /// A buffer for the key. Its last byte holds the key's index, or its last four if keys are drawn at random.
@@ -50,9 +50,9 @@ impl Model {
             counter: 0,
             pending: Request::Get { key: 0 },
             keys: vec![None; KEYS],
-            drawn: None,
+            distribution: None,
             value: vec![0; payload_bytes],
-            checks: 0,
+            keys_verified: 0,
             reads: None,
             name: [&id.to_le_bytes()[..], b"0"].concat(),
         }
@@ -70,7 +70,7 @@ impl Model {
     }
 
     fn name(&mut self, key: usize) -> &[u8] {
-        if let (Some(_), Some(last)) = (&self.drawn, self.name.last_chunk_mut()) {
+        if let (Some(_), Some(last)) = (&self.distribution, self.name.last_chunk_mut()) {
             *last = (key as u32).to_le_bytes();
         } else if let Some(last) = self.name.last_mut() {
             *last = b'0' + key as u8;
@@ -87,7 +87,7 @@ impl Model {
     pub fn with_keys(mut self, keys: Option<Keys>) -> Self {
         if let Some(keys) = keys {
             self.keys = vec![None; keys.count as usize];
-            self.drawn = Some((keys, fastrand::Rng::with_seed(self.id)));
+            self.distribution = Some((keys, fastrand::Rng::with_seed(self.id)));
             self.name.extend([0; 3]);
         }
         self
@@ -98,7 +98,7 @@ impl Model {
         self.counter += 1;
         let counter = self.counter;
         let count = self.keys.len() as u64;
-        let drawn = self.drawn.as_mut().filter(|_| counter > count).map(|(keys, rng)| keys.draw(rng));
+        let drawn = self.distribution.as_mut().filter(|_| counter > count).map(|(keys, rng)| keys.draw(rng));
         let key = |n: u64| drawn.unwrap_or((n % count) as usize);
         self.pending = if counter <= count {
             // Populate the keys first.
@@ -126,11 +126,11 @@ impl Model {
 
     /// Appends a read of the next key to verify. Returns `false` once all keys have been verified.
     pub fn next_check(&mut self, command: &mut Vec<u8>) -> bool {
-        if self.checks == self.keys.len() {
+        if self.keys_verified == self.keys.len() {
             return false;
         }
-        self.pending = Request::Get { key: self.checks };
-        self.checks += 1;
+        self.pending = Request::Get { key: self.keys_verified };
+        self.keys_verified += 1;
         self.encode(command);
         true
     }
@@ -197,7 +197,7 @@ impl Model {
     }
 }
 
-/// Fills a value that no other write of any session has, as far as its size allows.
+/// Fills `value` with bytes that identify the session and the write. Values of at least 16 bytes are unique.
 fn write_value(id: u64, counter: u64, value: &mut [u8]) {
     let mut head = [0; 16];
     head[..8].copy_from_slice(&counter.to_le_bytes());
@@ -333,7 +333,7 @@ mod tests {
         });
         assert!(
             corrupted.unwrap().contains("expected the value of write 5"),
-            "n = 4 is write 5, to the key read next"
+            "the fifth write is corrupted, and the next GET reads its key"
         );
     }
 

@@ -1,5 +1,6 @@
-//! The 99th percentile of each second. One stall on a shared machine can determine the p99 of a whole run,
-//! but affects only one of these.
+//! Tracks the 99th percentile latency separately for each second of a run.
+//!
+//! One stall on a shared machine can determine the p99 of a whole run, but affects only the seconds in which it occurs.
 
 use std::time::{Duration, Instant};
 
@@ -7,24 +8,24 @@ use hdrhistogram::Histogram;
 
 pub(super) struct P99PerSecond {
     current: Histogram<u64>,
-    ends: Instant,
+    second_end: Instant,
     /// The percentile of each completed second, in nanoseconds.
     pub p99: Vec<f64>,
 }
 
 impl P99PerSecond {
     pub fn new(start: Instant) -> Self {
-        Self { current: super::latencies(&[]), ends: start + Duration::from_secs(1), p99: Vec::new() }
+        Self { current: super::latencies(&[]), second_end: start + Duration::from_secs(1), p99: Vec::new() }
     }
 
     pub fn record(&mut self, now: Instant, latency: Duration) {
         let ns = latency.as_nanos() as u64;
-        while now >= self.ends {
+        while now >= self.second_end {
             // A second without responses gets the latency of the next response.
             self.p99
                 .push(if self.current.is_empty() { ns } else { self.current.value_at_quantile(0.99) } as f64);
             self.current.reset();
-            self.ends += Duration::from_secs(1);
+            self.second_end += Duration::from_secs(1);
         }
         self.current.saturating_record(ns);
     }

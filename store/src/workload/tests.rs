@@ -145,13 +145,13 @@ fn correct_service_has_no_errors() {
     assert!(replica.stop() >= outcome.checked);
 }
 
-/// Requests that queue behind a lost one count too. A closed loop would not have sent them.
+/// An open loop must record the latency of the requests that queue behind a lost one. A closed loop would not have sent them.
 #[test]
 fn open_loop_avoids_coordinated_omission() {
     let lost = |n| if n == 700 { Action::Ignore } else { Action::Serve };
-    let slow = |rate| {
+    let count_slow_requests = |rate| {
         let ([socket], mut config) = sockets();
-        // The first probe waits for a sixteenth of this.
+        // The first retransmission happens after a sixteenth of the retry time, which is 100 ms.
         (config.timeouts.client_retry_ms, config.timeouts.request_timeout_ms) = (1600, 10_000);
         let replica = FakeReplica::start(socket, &config, lost);
         let outcome = drive_load(&config, Load { rate, ..Load::closed(1, 64) }, 1000);
@@ -159,10 +159,10 @@ fn open_loop_avoids_coordinated_omission() {
         replica.stop();
         outcome.latency.count_between(50_000_000, u64::MAX)
     };
-    // Of the 500 that arrive while the session waits 100 ms, half wait longer than 50 ms.
-    assert!(slow(Some(5000.0)) >= 250);
+    // 500 requests arrive during that 100 ms stall, and half of them wait longer than 50 ms.
+    assert!(count_slow_requests(Some(5000.0)) >= 250);
     // The margin allows for a slow machine.
-    assert!(slow(None) < 250);
+    assert!(count_slow_requests(None) < 250);
 }
 
 /// Ends a window in which three requests have waited for `waiting_ms`, and others completed with `latencies_ms`.
@@ -202,7 +202,7 @@ fn requests_in_flight_at_window_end_are_recorded() {
 #[test]
 fn response_received_with_phase_change_is_measured() {
     let ([socket], mut config) = sockets();
-    // The generator waits for the answer, however slow this machine is.
+    // Use long timeouts, so that the first receive call returns the response even on a slow machine.
     config.timeouts.client_retry_ms = 40_000;
     config.timeouts.request_timeout_ms = 60_000;
     let (group, control) = (Group::new(&config), Control::default());
@@ -255,7 +255,7 @@ fn lost_write_is_reported_and_run_continues() {
 }
 
 #[test]
-fn hints_lead_to_the_leader() {
+fn sessions_follow_redirect_to_leader() {
     let ([first, second], mut config) = sockets();
     (config.timeouts.client_retry_ms, config.timeouts.request_timeout_ms) = (10_000, 60_000);
     let follower = FakeReplica::start(first, &config, |_| Action::Reject(ReplyStatus::NotLeader, 1));

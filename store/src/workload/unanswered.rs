@@ -4,7 +4,8 @@ use std::time::Instant;
 
 use hdrhistogram::Histogram;
 
-/// Which unanswered requests to record, with their time so far. Omitting all of them would hide the slowest.
+/// Selects which unanswered requests enter the latency histogram, with the time that they have waited so far.
+/// Omitting all of them would hide the slowest requests.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Unanswered {
     /// In an open loop: every request that has arrived.

@@ -67,12 +67,12 @@ fn group(testbed: &Testbed) -> Option<Vec<Member>> {
         (0..10).for_each(|_| members.iter_mut().for_each(|member| member.step(None)));
     }
     members[0].propose();
-    decide(&mut members);
+    run_until_applied(&mut members);
     Some(members)
 }
 
-/// Steps the members until all have applied the log of the first.
-fn decide(members: &mut [Member]) {
+/// Steps the members until all have applied the whole log of `members[0]`.
+fn run_until_applied(members: &mut [Member]) {
     let start = Instant::now();
     while members.iter().any(|member| member.applied() < members[0].core.paxos.get_accepted_idx()) {
         members.iter_mut().for_each(|member| member.step(None));
@@ -80,7 +80,7 @@ fn decide(members: &mut [Member]) {
     }
 }
 
-/// The leader would stall while it copies and encodes the whole missing suffix for an `AcceptSync`.
+/// A resync must be avoided, because the leader stalls while it copies and encodes the whole missing suffix for the `AcceptSync`.
 #[test]
 fn lagging_follower_catches_up_without_resync() {
     let testbed = Testbed::new(MEMBERS);
@@ -93,23 +93,23 @@ fn lagging_follower_catches_up_without_resync() {
     }
     assert!(members[2].applied() < 100);
     // Without ticks, the library cannot ask for a resync.
-    decide(&mut members);
+    run_until_applied(&mut members);
 }
 
 #[test]
 fn lagging_follower_does_not_yield() {
     let testbed = Testbed::new(MEMBERS);
     let Some(mut members) = group(&testbed) else { return };
-    for (entries, yields) in [(BEHIND_ENTRIES + 100, false), (100, true)] {
+    for (entries, yields) in [(LAG_THRESHOLD_ENTRIES + 100, false), (100, true)] {
         (0..entries).for_each(|_| members[0].propose());
-        decide(&mut members[..2]);
+        run_until_applied(&mut members[..2]);
         // Another broadcast carries the commit index to the last member's kernel.
         members[0].propose();
-        decide(&mut members[..2]);
+        run_until_applied(&mut members[..2]);
         let (start, matched) = (Instant::now(), members[0].applied() as u64);
         while members[0].core.transport.peer_state(ReplicaId(2)) != (PeerState::Joined { matched }) {
             members[0].step(None);
-            assert!(start.elapsed().as_secs() < 30, "its kernel does not acknowledge");
+            assert!(start.elapsed().as_secs() < 30, "member 2's kernel did not acknowledge");
         }
         members[2].step(None);
         assert_eq!(
@@ -127,7 +127,7 @@ fn kernel_acked_entries_survive_leader_change() {
     let Some(mut members) = group(&testbed) else { return };
     let old_leader = Some(ReplicaId(0));
     let mut decided = 0;
-    let next = loop {
+    let new_leader = loop {
         let [leader, others @ ..] = &mut members[..] else { unreachable!("the group has three members") };
         let before = leader.core.paxos.get_accepted_idx();
         leader.propose();
@@ -139,15 +139,17 @@ fn kernel_acked_entries_survive_leader_change() {
         decided = decided.max(leader.core.paxos.get_decided_idx());
         others.iter_mut().for_each(Member::tick);
         (0..10).for_each(|_| others.iter_mut().for_each(|member| member.step(old_leader)));
-        if let Some(next) = others.iter().position(|member| member.core.frontend.is_leader()) {
-            break next + 1;
+        if let Some(new_leader) = others.iter().position(|member| member.core.frontend.is_leader()) {
+            break new_leader + 1;
         }
     };
     assert!(decided > 2, "{decided}");
-    assert_eq!(members[next].log(decided), members[0].log(decided));
+    assert_eq!(members[new_leader].log(decided), members[0].log(decided));
 }
 
-/// An open gate would acknowledge the new leader's entries as duplicates of the deposed leader's undecided ones.
+/// The deposed leader must keep its kernel fast path disabled (its gate frozen) until its log is repaired.
+/// Otherwise its kernel would mistake the new leader's entries for duplicates of its own undecided entries,
+/// and acknowledge them.
 #[test]
 fn gate_stays_frozen_until_stale_suffix_is_replaced() {
     let testbed = Testbed::new(MEMBERS);
@@ -156,26 +158,26 @@ fn gate_stays_frozen_until_stale_suffix_is_replaced() {
     (0..5).for_each(|_| deposed.propose());
     let stale_length = deposed.core.paxos.get_accepted_idx();
     let start = Instant::now();
-    let next = loop {
+    let new_leader = loop {
         assert!(start.elapsed().as_secs() < 30, "no leader is elected");
         others.iter_mut().for_each(Member::tick);
         (0..10).for_each(|_| others.iter_mut().for_each(|member| member.step(Some(ReplicaId(0)))));
-        if let Some(next) = others.iter().position(|member| member.core.frontend.is_leader()) {
-            break next;
+        if let Some(new_leader) = others.iter().position(|member| member.core.frontend.is_leader()) {
+            break new_leader;
         }
     };
-    while deposed.core.paxos.get_promise() != others[next].core.paxos.get_promise() {
+    while deposed.core.paxos.get_promise() != others[new_leader].core.paxos.get_promise() {
         assert!(start.elapsed().as_secs() < 30, "the new ballot does not arrive");
         deposed.step(None);
     }
     assert_eq!(deposed.core.paxos.get_accepted_idx(), stale_length);
     assert_eq!(deposed.core.transport.following(), None);
 
-    members.swap(0, next + 1);
+    members.swap(0, new_leader + 1);
     members[0].propose();
-    decide(&mut members);
+    run_until_applied(&mut members);
     let length = members[0].core.paxos.get_accepted_idx();
     assert!(length < stale_length);
-    assert!(members[next + 1].core.transport.following().is_some());
-    assert_eq!(members[next + 1].log(length), members[0].log(length));
+    assert!(members[new_leader + 1].core.transport.following().is_some());
+    assert_eq!(members[new_leader + 1].log(length), members[0].log(length));
 }

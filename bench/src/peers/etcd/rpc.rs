@@ -18,9 +18,9 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-/// A call that takes longer has failed.
+/// Timeout for connecting and for each call.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Sessions that share a connection. One connection for all of them, or one for each, was no faster.
+/// Number of sessions that share a connection. Neither a single connection nor one per session was faster.
 const SESSIONS_PER_CONNECTION: usize = 16;
 
 /// Why a call failed.

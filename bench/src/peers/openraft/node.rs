@@ -84,7 +84,7 @@ impl Node {
     }
 
     async fn handle(&self, request: Request) -> Result<Bytes, ClientError> {
-        // Boxing the rare cases keeps the task of a write small.
+        // The futures of the rare cases are boxed, so that they do not enlarge the task that is spawned for every write.
         match request {
             Request::Initialize => Box::pin(self.initialize()).await,
             Request::Digest => Ok(Bytes::copy_from_slice(&self.state.read(Store::digest).to_le_bytes())),
@@ -111,7 +111,7 @@ impl Node {
     }
 }
 
-/// Values refer to the memory of their commands.
+/// The key-value map. Each value is a zero-copy slice of the command that wrote it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Store(HashMap<Vec<u8>, Bytes>);
 

@@ -1,5 +1,5 @@
-//! A single-threaded closed-loop load generator. It uses the requests and checks of Electrode's
-//! ([`paxos_demo::lab::workload::model`]).
+//! A single-threaded closed-loop load generator. It sends the same requests and makes the same checks as
+//! Electrode's load generator ([`paxos_demo::lab::workload::model`]).
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -159,7 +159,8 @@ impl Run {
         }
     }
 
-    /// Adopts the current phase. The window is timed by when this thread observes the phase changes.
+    /// Switches to the phase that `control` requests. The measured window starts and ends when this thread
+    /// observes the phase change.
     fn update_phase(&self, now: Instant) {
         let (before, phase) = (self.phase.get(), self.control.phase());
         if before == phase {

@@ -15,7 +15,8 @@ pub struct Members {
 }
 
 impl Members {
-    /// Starts a member on each of `hosts`, the first hosts of the fabric. They die with the calling thread.
+    /// Starts one member per address in `hosts`, which must be the fabric's first virtual hosts. The
+    /// processes are killed if the calling thread exits.
     pub fn start(server: &impl Server, fabric: &Fabric, hosts: &[IpAddr]) -> Result<Self, ServerError> {
         let dir = TempDir::with_prefix("bench-peers-")
             .map_err(ServerError::system("create a temporary directory"))?;

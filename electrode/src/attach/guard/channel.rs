@@ -1,4 +1,4 @@
-//! The request-response channel between the guard and its owner.
+//! The request-response channel between the guard process and its owner, the process that forked it.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -8,10 +8,10 @@ use socket2::{Domain, Socket, Type};
 
 use super::process::{Request, Response};
 
-/// A request takes a few system calls, and at most a second of waiting for the qdisc lock.
+/// The response timeout. A request normally takes a few system calls, and waits at most a second for the qdisc lock.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The owner's end.
+/// The owner's end of the channel.
 pub(super) struct Channel {
     socket: OwnedFd,
     requests: u64,

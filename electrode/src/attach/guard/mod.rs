@@ -7,7 +7,8 @@
 //! the qdisc if it created it and the qdisc is unused.
 //!
 //! The guard has no other descriptors or shared mappings, so it keeps no program, map or link alive. If it is
-//! killed too, the gate lease (F2) makes the filters harmless, and `elecctl detach` removes them.
+//! killed too, the filters disable themselves when their deadline, the gate lease (F2), expires. `elecctl
+//! detach` then removes them.
 
 mod channel;
 mod process;
@@ -88,7 +89,7 @@ impl Drop for Guard {
     fn drop(&mut self) {
         if self.request(Request::EXIT).is_err() {
             // The guard is dead or suspended.
-            // SAFETY: the id of a child that has not been waited for.
+            // SAFETY: the child has not been reaped, so its PID cannot have been reused.
             unsafe { libc::kill(self.pid, libc::SIGKILL) };
             if self.created_qdisc.load(Ordering::Relaxed) {
                 // `drop` cannot report an error.
@@ -100,7 +101,7 @@ impl Drop for Guard {
     }
 }
 
-/// Forks the guard. Returns in the owner only.
+/// Forks the guard and returns its PID. Never returns in the child.
 fn fork(socket: RawFd, tc: &mut RawTc, ifindex: u32) -> io::Result<libc::pid_t> {
     let shared = shared_mappings()?;
     // SAFETY: the sets are initialised before use. All signals are blocked, so none of this process's

@@ -6,7 +6,7 @@ use std::os::fd::RawFd;
 use crate::net::{FilterId, RawTc};
 use crate::privileges;
 
-/// A request from the owner.
+/// A request from the owner, the process that forked the guard.
 #[repr(C)]
 #[derive(Copy, Clone, Default)]
 pub(super) struct Request {
@@ -41,13 +41,13 @@ impl Request {
 pub(super) struct Response {
     /// The request's sequence number.
     pub(super) number: u64,
-    /// 0 if nothing went wrong.
+    /// The error number, or 0 on success.
     pub(super) errno: i32,
     /// Whether the request changed anything.
     pub(super) changed: u32,
 }
 
-/// More filters than one process attaches to one interface in practice.
+/// The limit on registered filters. In practice, a process attaches far fewer to one interface.
 const FILTERS_MAX: usize = 128;
 
 struct State<'a> {
@@ -58,9 +58,9 @@ struct State<'a> {
 }
 
 /// Exits the process when dropped, without running the destructors and exit handlers inherited from the owner.
-struct Exit;
+struct ExitOnDrop;
 
-impl Drop for Exit {
+impl Drop for ExitOnDrop {
     fn drop(&mut self) {
         // SAFETY: `_exit` has no preconditions.
         unsafe { libc::_exit(0) }
@@ -68,10 +68,10 @@ impl Drop for Exit {
 }
 
 /// The guard's main function.
-pub(super) fn run(socket: RawFd, tc: &mut RawTc, ifindex: u32, shared: &[(usize, usize)]) -> ! {
+pub(super) fn run(socket: RawFd, tc: &mut RawTc, ifindex: u32, shared_mappings: &[(usize, usize)]) -> ! {
     // An unexpected panic must not unwind into the owner's code.
-    let exit = Exit;
-    let isolated = isolate(socket, tc.as_raw_fd(), shared);
+    let exit = ExitOnDrop;
+    let isolated = isolate(socket, tc.as_raw_fd(), shared_mappings);
     let mut state = State { tc, ifindex, created_qdisc: false, filters: [FilterId::NONE; FILTERS_MAX] };
     while isolated.is_ok() {
         let mut request = Request::default();
@@ -100,7 +100,7 @@ pub(super) fn run(socket: RawFd, tc: &mut RawTc, ifindex: u32, shared: &[(usize,
 }
 
 /// Releases everything inherited from the owner, except the two sockets and CAP_NET_ADMIN.
-fn isolate(socket: RawFd, tc: RawFd, shared: &[(usize, usize)]) -> Result<(), i32> {
+fn isolate(socket: RawFd, tc: RawFd, shared_mappings: &[(usize, usize)]) -> Result<(), i32> {
     let (low, high) = (socket.min(tc) as libc::c_uint, socket.max(tc) as libc::c_uint);
     let between = (low.saturating_add(1), high.saturating_sub(1));
     let ranges =
@@ -108,11 +108,11 @@ fn isolate(socket: RawFd, tc: RawFd, shared: &[(usize, usize)]) -> Result<(), i3
     for (first, last) in ranges.into_iter().flatten().filter(|(first, last)| first <= last) {
         // SAFETY: the guard does not use the descriptors that it closes.
         if unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) } != 0 {
-            // A guard that held a link would keep programs attached.
+            // Fail rather than keep an inherited BPF link open, which would keep its program attached.
             return Err(libc::EBADF);
         }
     }
-    for &(start, bytes) in shared {
+    for &(start, bytes) in shared_mappings {
         // SAFETY: the range is a whole shared mapping, which the guard does not use.
         unsafe { libc::munmap(start as *mut libc::c_void, bytes) };
     }
@@ -131,7 +131,8 @@ impl State<'_> {
         match request.kind {
             MAKE_QDISC => {
                 let created = self.tc.make_qdisc(self.ifindex)?;
-                // The request is repeated if another tool removed the qdisc. Having created it once is enough to own it.
+                // The owner repeats this request if another tool removed the qdisc. The guard owns the qdisc
+                // if any of the requests created it.
                 self.created_qdisc |= created;
                 Ok(created)
             }
@@ -156,7 +157,7 @@ impl State<'_> {
         if self.created_qdisc { self.tc.remove_qdisc_if_empty(self.ifindex) } else { Ok(false) }
     }
 
-    /// Ignores errors, because the owner has exited.
+    /// Removes all registered filters and the qdisc. Ignores errors, because the owner that would receive them has exited.
     fn remove_all(&mut self) {
         for filter in self.filters.iter().filter(|f| **f != FilterId::NONE) {
             let _ = self.tc.remove_filter(filter);

@@ -96,6 +96,7 @@ impl FastPath for Ebpf {
         self.control.last_leader_ns().load(Ordering::Relaxed)
     }
 
+    /// Returns the highest op and Commit sequence number received from the leader.
     fn heard(&self, epoch: Epoch) -> LeaderProgress {
         let of_epoch = |word: &AtomicU64| words::op_in_epoch(word.load(Ordering::Acquire), epoch);
         LeaderProgress {
@@ -104,10 +105,12 @@ impl FastPath for Ebpf {
         }
     }
 
+    /// Resets the highest Commit sequence number received from the leader.
     fn restart_count(&mut self, epoch: Epoch, count: u64) {
         self.control.leader_seq().store(words::tagged(epoch, OpNumber(count)), Ordering::Release);
     }
 
+    /// Returns the time after which a previous process's programs can no longer send acks.
     fn earlier_life_ends_ns(&self) -> u64 {
         // A BPF link detaches when its process exits, but a clsact filter acknowledges until its lease expires.
         if self.leased { self.opened_ns + LEASE_EXPIRY_NS } else { self.opened_ns }
@@ -124,7 +127,7 @@ impl FastPath for Ebpf {
         // The cached next hop belongs to the old address.
         self.control.next_hop(member.index()).store(0, Ordering::Release);
         if let Some(watcher) = self.watcher.as_ref().filter(|_| self.broadcast) {
-            watcher.move_peer(member.index(), to);
+            watcher.set_peer_address(member.index(), to);
         }
     }
 
@@ -141,10 +144,12 @@ impl FastPath for Ebpf {
         waited
     }
 
+    /// Returns the destination address of broadcast templates.
     fn carrier(&self) -> Option<SocketAddr> {
         self.broadcast.then_some(self.template_addr)
     }
 
+    /// Returns the targets whose next-hop MAC address is resolved.
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet {
         if !self.broadcast {
             return ReplicaSet::EMPTY;
@@ -152,6 +157,7 @@ impl FastPath for Ebpf {
         targets.iter().filter(|p| self.control.next_hop(p.index()).load(Ordering::Relaxed) != 0).collect()
     }
 
+    /// Returns how many broadcast templates the egress program has processed.
     fn carriers_met(&self) -> Option<u64> {
         self.broadcast.then(|| self.control.templates().load(Ordering::Relaxed))
     }
@@ -165,7 +171,8 @@ impl FastPath for Ebpf {
     }
 
     fn arm(&mut self, wake: Wake) {
-        // Old records would keep the descriptor readable, and the caller polls again anyway. This needs no system call.
+        // Discard old wake-ups, which would keep the descriptor readable. The caller polls again anyway, and
+        // this needs no system call.
         let _ = self.doorbell.consume_raw();
         shared::arm(self, wake);
         self.armed = wake != Wake::default();
@@ -191,16 +198,18 @@ impl FastPath for Ebpf {
     fn attach_again(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
         let reattached = self.hooks.as_mut()?.reattach(find)?;
         if let (Some(interface), Some(watcher)) = (&reattached.to, &self.watcher) {
-            watcher.follow_interface(interface.index);
+            watcher.set_interface(interface.index);
         }
         Some(reattached)
     }
 
+    /// Returns whether XDP may mistake a VLAN's frames for untagged ones.
     fn mistakes_vlans(&self) -> bool {
         let is_at_xdp = self.hooks.as_ref().is_some_and(|hooks| hooks.hook != Hook::Tc);
         is_at_xdp && self.watcher.as_ref().is_some_and(Watcher::has_vlans)
     }
 
+    /// Returns the kernel read cache, if it is enabled.
     fn answering(&mut self) -> Option<&mut dyn CacheTable> {
         self.read_cache.as_mut().map(|cache| cache as &mut dyn CacheTable)
     }

@@ -6,7 +6,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use crate::error::{Error, Result};
 use crate::libbpf::{check, owned_fd};
 
-/// A map of maps and its element. They are created early, because only creating them needs a capability.
+/// Waits for grace periods by updating a map of maps. The maps are created at startup, because creating them
+/// needs a capability that the process may drop later.
 pub(super) struct GracePeriod {
     inner: OwnedFd,
     outer: OwnedFd,
@@ -18,7 +19,7 @@ fn create(kind: u32, inner: Option<&OwnedFd>) -> io::Result<OwnedFd> {
         inner_map_fd: inner.map_or(0, |fd| fd.as_raw_fd() as u32),
         ..Default::default()
     };
-    // SAFETY: a static name and options of the size that they state. The descriptor is new.
+    // SAFETY: the name is a static C string, and `opts.sz` is the size of `opts`. Nothing else owns the new descriptor.
     unsafe { owned_fd(libbpf_sys::bpf_map_create(kind, c"elec_grace".as_ptr(), 4, 4, 1, &raw const opts)) }
 }
 

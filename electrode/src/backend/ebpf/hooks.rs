@@ -10,7 +10,7 @@ use crate::net::{Direction, Interface};
 
 /// The attached programs. Dropping this detaches them.
 pub(super) struct Hooks {
-    // Dropped first, so that detaching the ingress filter can remove the then empty clsact qdisc.
+    // Dropped first, so that the clsact qdisc is empty, and can be removed, once the ingress filter is detached.
     egress: Option<Attached>,
     ingress: Option<Attached>,
     interface: Interface,

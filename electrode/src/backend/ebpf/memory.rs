@@ -1,7 +1,7 @@
 //! The maps that kernel programs and this process share, mapped into memory.
 //!
 //! Words that both sides access are atomics (see `paper-notes/kernel-facts.md`). All other data has one
-//! writer at a time, by the rule that its method documents.
+//! writer at a time, and each accessor documents when it may be called.
 
 use std::io;
 use std::mem::offset_of;
@@ -62,7 +62,7 @@ impl Mapping {
         let base = NonNull::new(base.cast()).expect("mmap never returns null without MAP_FIXED");
         let mapping = Self { base, bytes, stride, len, map };
         // A forked child must neither share the gate and log nor keep the map alive.
-        // SAFETY: the range that was just mapped; nothing of it changes in this process.
+        // SAFETY: the range was just mapped, and this advice affects only child processes.
         if unsafe { libc::madvise(mapping.base.as_ptr().cast(), mapping.bytes, libc::MADV_DONTFORK) } != 0 {
             return Err(Error::io("madvise of a BPF map")(io::Error::last_os_error()));
         }
@@ -153,9 +153,9 @@ impl Control {
 
     words! {
         gate;
-        /// Slots up to here may be reused (F6).
+        /// The last op whose log slot may be reused (F6).
         released;
-        /// Tagged: acked by user space after fsync (F8).
+        /// The last op that user space acknowledged after fsync, tagged with the epoch (F8).
         durable;
         /// Time until which the gate may be used (F2).
         lease_ns;
@@ -164,13 +164,13 @@ impl Control {
         ring_at_op;
         ring_at_commit;
         ring_on_quorum;
-        /// Tagged: highest commit number seen (F10).
+        /// The highest commit number seen, tagged with the epoch (F10).
         commit;
         /// Time of the leader's last packet that was not a duplicate (U9).
         last_leader_ns;
-        /// Tagged: highest op in the leader's Prepares (U9).
+        /// The highest op in the leader's Prepares, tagged with the epoch (U9).
         leader_op;
-        /// Tagged: highest sequence number in the leader's Commits (U9).
+        /// The highest sequence number in the leader's Commits, tagged with the epoch (U9).
         leader_seq;
         /// Number of broadcast templates that reached the egress program.
         templates;
@@ -187,11 +187,11 @@ impl Control {
     }
 
     peer_words! {
-        /// Tagged: match index (L2).
+        /// The peer's match index, tagged with the epoch (L2).
         acked;
         /// The incarnation whose acks count (L2).
         incarnation;
-        /// `{valid:16, mac:48}`.
+        /// The MAC address of the next hop to the peer: `{valid:16, mac:48}`.
         next_hop;
     }
 }
@@ -222,13 +222,13 @@ impl Config {
         let to: *mut AtomicU32 = self.0.element(0).cast();
         let from: *const u32 = ptr::from_ref(config).cast();
         for i in words {
-            // SAFETY: both are `elec_config`s of whole 32-bit words, of which `i` is one; the target is accessed as atomics.
+            // SAFETY: both pointers address an `elec_config`, `i` is within its bounds, and the target is accessed atomically.
             unsafe { (*to.add(i)).store(*from.add(i), Ordering::Relaxed) };
         }
     }
 }
 
-/// `elec_keys`: the keys that tags may be made with (F4).
+/// `elec_keys`: the accepted authentication keys (F4).
 pub(super) struct KeySlots(Mapping);
 
 impl KeySlots {
@@ -308,11 +308,11 @@ impl Rounds {
         unsafe { AtomicU32::from_ptr(&raw mut (*self.slot(op)).missed) }
     }
 
-    /// Writes the round's other fields. Its vote word must be invalid (L1).
+    /// Writes all fields of a round except its vote word (the ack bitmap), which the caller must have invalidated (L1).
     pub(super) fn write_fields(&self, round: &RoundSlot) {
         let slot = self.slot(round.op.0);
-        // SAFETY: the vote word is invalid, so the programs read these fields only to find that their swap
-        // fails; each is written as one aligned word.
+        // SAFETY: the vote word is invalid, so a program that reads these fields now fails its CAS and
+        // discards them. Each field is written as one aligned word.
         unsafe {
             (&raw mut (*slot).op).write_volatile(round.op.0);
             (&raw mut (*slot).view).write_volatile(round.view.0);

@@ -93,12 +93,13 @@ pub(crate) struct Ebpf {
     armed: bool,
     /// `None` if the read cache is disabled.
     read_cache: Option<read_cache::CacheMaps>,
-    pinned: Option<pinned_log::Pinned>,
+    pinned: Option<pinned_log::PinLock>,
 }
 
 impl Drop for Ebpf {
     fn drop(&mut self) {
-        // A simulated process has no hooks. It behaves as if killed, so its programs keep their keys.
+        // Wipe the keys, unless the next process needs them to read the pinned log. A simulated process,
+        // which has no hooks, behaves as if killed and wipes nothing.
         if self.hooks.take().is_some() && !self.leaves_unreleased_ops() {
             (0..2).for_each(|slot| self.key_slots.wipe(slot));
         }
@@ -154,8 +155,9 @@ impl Ebpf {
     ) -> Result<Self> {
         let leased = tc == TcMechanism::Clsact;
         let mut params = params(config, interface.index, socket_cookie, payload_bytes_max, leased);
-        // Orphaned programs could serve reads while the next incarnation votes for another leader. In a time
-        // namespace, the programs' clock differs from this process's.
+        // Disable the read cache where it is unsafe. A clsact filter can outlive this process, and could
+        // serve reads while the next incarnation votes for another leader. In a time namespace, the programs'
+        // clock differs from this process's.
         if leased || crate::clock::is_boot_shifted() {
             params.cache_slots = 0;
         }

@@ -45,18 +45,18 @@ pub(crate) fn address_bytes(addr: &SocketAddr) -> [u8; 16] {
 
 thread_local! {
     /// The last lines that libbpf printed on this thread. They are the only source of the verifier's log.
-    static PRINTED: RefCell<VecDeque<String>> = const { RefCell::new(VecDeque::new()) };
+    static LIBBPF_OUTPUT: RefCell<VecDeque<String>> = const { RefCell::new(VecDeque::new()) };
 }
 
-const PRINTED_LINES_MAX: usize = 12;
+const OUTPUT_LINES_MAX: usize = 12;
 
 /// The line with which libbpf ends the verifier's log.
-const VERIFIER_LOG: &str = "END PROG LOAD LOG";
+const VERIFIER_LOG_END: &str = "END PROG LOAD LOG";
 
 fn record_output(_: PrintLevel, text: String) {
-    PRINTED.with_borrow_mut(|printed| {
+    LIBBPF_OUTPUT.with_borrow_mut(|printed| {
         for line in text.lines() {
-            if printed.len() == PRINTED_LINES_MAX {
+            if printed.len() == OUTPUT_LINES_MAX {
                 printed.pop_front();
             }
             printed.push_back(line.to_owned());
@@ -74,11 +74,11 @@ pub(crate) fn quiet_libbpf() {
 
 /// Builds an error that includes libbpf's output on this thread.
 pub(crate) fn load_error(what: &str, error: &libbpf_rs::Error) -> Error {
-    let printed = PRINTED.with_borrow_mut(|lines| lines.drain(..).collect::<Vec<_>>().join("\n  "));
+    let printed = LIBBPF_OUTPUT.with_borrow_mut(|lines| lines.drain(..).collect::<Vec<_>>().join("\n  "));
     let reason = if printed.is_empty() { format!("{error:#}") } else { format!("{error:#}\n  {printed}\n ") };
     let hint = match error.kind() {
         // The verifier also fails with EACCES, so check for it first.
-        _ if printed.contains(VERIFIER_LOG) => {
+        _ if printed.contains(VERIFIER_LOG_END) => {
             "this kernel's verifier rejects the programs, which is a bug in Electrode: please report it \
              with this output; backend `udp` works without eBPF"
         }
@@ -95,7 +95,7 @@ pub(crate) fn load_error(what: &str, error: &libbpf_rs::Error) -> Error {
 pub(crate) fn load_pass_stub() -> Result<OwnedFd> {
     const WHAT: &str = "load the XDP pass stub";
     quiet_libbpf();
-    PRINTED.with_borrow_mut(VecDeque::clear);
+    LIBBPF_OUTPUT.with_borrow_mut(VecDeque::clear);
     let mut storage = MaybeUninit::uninit();
     let mut open = ElectrodeSkelBuilder::default().open(&mut storage).map_err(|e| load_error(WHAT, &e))?;
     let object = open.open_object_mut();
@@ -166,7 +166,7 @@ fn load_programs<T>(
     extract: impl FnOnce(&ElectrodeSkel<'_>) -> Result<T>,
 ) -> Result<T> {
     quiet_libbpf();
-    PRINTED.with_borrow_mut(VecDeque::clear);
+    LIBBPF_OUTPUT.with_borrow_mut(VecDeque::clear);
     let mut storage = MaybeUninit::uninit();
     let builder = ElectrodeSkelBuilder::default();
     let mut open = builder.open(&mut storage).map_err(|e| load_error("open the BPF object", &e))?;
@@ -181,7 +181,7 @@ fn load_programs<T>(
     }
     let size_error = |e: libbpf_rs::Error| load_error("size the BPF maps", &e);
     open.maps.elec_slots.set_max_entries(params.slots).map_err(size_error)?;
-    // 8 bytes more than the payload: room for padding, and whole words.
+    // Add 8 bytes for padding after the payload, and round up to whole words.
     let slot_bytes = (SLOT_HEADER_BYTES + params.slot_payload_bytes as usize + 8).next_multiple_of(8);
     open.maps.elec_slots.set_value_size(slot_bytes as u32).map_err(size_error)?;
     open.maps.elec_rounds.set_max_entries(params.window).map_err(size_error)?;

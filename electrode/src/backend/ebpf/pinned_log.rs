@@ -24,11 +24,12 @@ use crate::types::{OpNumber, View};
 /// File names of the pinned maps. The suffix changes with the layout, so that an incompatible log is ignored.
 const CONTROL: &str = "control-1";
 const SLOTS: &str = "slots-1";
-/// E2: the keys, if there are any. The key file may have changed by the time that the log is read.
+/// File name of the pinned key map. The keys are pinned with the log, because the key file may change before
+/// the log is read (E2).
 const KEYS: &str = "keys-1";
 
 /// The lock on the directory of a pinned log that is in use.
-pub(crate) struct Pinned(#[expect(dead_code, reason = "held for its lock")] File);
+pub(crate) struct PinLock(#[expect(dead_code, reason = "held for its lock")] File);
 
 /// The log of the previous incarnation.
 struct PreviousLog {
@@ -63,7 +64,7 @@ impl Ebpf {
         }
         let pinned = self.slots.pin(&dir.join(SLOTS)).and_then(|()| self.control.pin(&dir.join(CONTROL)));
         pinned.map_err(|e| load_error("pin the log", &e))?;
-        self.pinned = Some(Pinned(lock));
+        self.pinned = Some(PinLock(lock));
         Ok(())
     }
 
@@ -149,7 +150,8 @@ pub(crate) fn take(dir: &Path, from: OpNumber, view: View, sink: &mut dyn FnMut(
     let (epoch, first, slot_view) =
         previous.slot(from.next(), |slot| (slot.epoch, slot.batch.first, slot.batch.view));
     if slot_view != view {
-        // The replica drained the log before it left that view, and the next view may have truncated it.
+        // The slot is from an earlier view. The replica drained the log before it left that view, and may
+        // since have truncated those ops.
         return Ok(true);
     }
     if epoch != u64::from(gate.epoch.0) || first != from.next() {

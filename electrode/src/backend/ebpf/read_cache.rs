@@ -54,6 +54,7 @@ impl CacheMaps {
 }
 
 impl CacheTable for CacheMaps {
+    /// Returns the number of cache slots.
     fn places(&self) -> u32 {
         self.entries.len()
     }
@@ -86,6 +87,7 @@ impl CacheTable for CacheMaps {
         self.control.cache_until_ns().store(ns, Ordering::SeqCst);
     }
 
+    /// Returns whether the cache had a hit since the last call.
     fn take_answered(&mut self) -> bool {
         let hit = self.control.cache_hit();
         hit.load(Ordering::Relaxed) != 0 && hit.swap(0, Ordering::Relaxed) != 0

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::memory::{LoomMemory, Payload};
 use super::program::{self, Prepare, PrepareOutcome};
-use super::{Explored, Plant, Results, assert_caught, assert_sound, explore};
+use super::{ExplorationStats, Plant, Results, assert_caught, assert_sound, explore};
 use crate::abi::Verdict;
 use crate::backend::{Wake, shared};
 use crate::types::{Epoch, OpNumber, View};
@@ -13,7 +13,7 @@ use crate::words::{GateState, GateWord};
 
 const OLD: View = View(3);
 const NEW: View = View(4);
-const FIRST: Epoch = Epoch(1);
+const FIRST_EPOCH: Epoch = Epoch(1);
 
 /// A step of user space, which calls the production code.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Follower {
         }
     }
 
-    /// Checks C2 and C8 at the end of an execution.
+    /// Checks that every acknowledged op was drained (C8) and belongs to the ack's view (C2), and that no wake-up was lost.
     fn check(&self, results: &[PrepareOutcome]) {
         for ack in results.iter().filter_map(|program| program.ack) {
             let (view, log) = &self.drained[&ack.epoch.0];
@@ -100,40 +100,41 @@ impl Follower {
                 ack.epoch.0,
                 log.len()
             );
-            let ordered = |payload: &Payload| payload[0] == OLD.0 as u8 || payload[0] == ack.view.0 as u8;
+            let is_from_valid_view =
+                |payload: &Payload| payload[0] == OLD.0 as u8 || payload[0] == ack.view.0 as u8;
             assert!(
-                *view == ack.view && log[..ack.op.0 as usize].iter().all(ordered),
+                *view == ack.view && log[..ack.op.0 as usize].iter().all(is_from_valid_view),
                 "C2: {ack:?}, the log of {view:?} is {log:?}"
             );
         }
         let appended: usize = results.iter().filter(|program| program.verdict == Verdict::TxAck).count();
-        let rang = results.iter().filter(|program| program.rang).count();
+        let rang = results.iter().filter(|program| program.rang_doorbell).count();
         assert!(rang <= 1, "a doorbell rang {rang} times");
         if let Some(op) = self.awaited_op {
-            let due = self.drained.values().any(|(_, log)| log.len() as u64 >= op.0);
-            assert!(!due || rang == 1, "a wake-up was lost: {appended} ops, asleep for {op}");
+            let wake_up_due = self.drained.values().any(|(_, log)| log.len() as u64 >= op.0);
+            assert!(!wake_up_due || rang == 1, "a wake-up was lost: {appended} ops, asleep for {op}");
         }
     }
 }
 
 /// Runs one execution, in which each CPU processes its `packets` while user space follows `script`.
 fn run(bug: Plant, slots: usize, packets: [&'static [Prepare]; 2], script: &[Step]) -> Vec<Verdict> {
-    let gate = GateWord { state: GateState::Follow, busy: false, epoch: FIRST, op: OpNumber(0) };
+    let gate = GateWord { state: GateState::Follow, busy: false, epoch: FIRST_EPOCH, op: OpNumber(0) };
     let memory = Arc::new(LoomMemory::new(bug, gate, OLD, slots, 0));
     let results = Results::default();
     let cpus = packets.map(|packets| {
         let (memory, results) = (Arc::clone(&memory), Arc::clone(&results));
         loom::thread::spawn(move || {
             for packet in packets {
-                let prepared = program::prepare(&memory, *packet);
-                results.lock().unwrap().push(prepared);
+                let prepare_outcome = program::prepare(&memory, *packet);
+                results.lock().unwrap().push(prepare_outcome);
             }
         })
     });
     let mut user = Follower {
         memory,
         view: OLD,
-        epoch: FIRST,
+        epoch: FIRST_EPOCH,
         log: Vec::new(),
         drained: BTreeMap::new(),
         awaited_op: None,
@@ -158,7 +159,7 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn explore(&self, bug: Plant) -> Result<Explored, String> {
+    fn explore(&self, bug: Plant) -> Result<ExplorationStats, String> {
         let (slots, packets, script) = (self.slots, self.packets, self.script.clone());
         explore(self.preemptions, self.expected, move || run(bug, slots, packets, &script))
     }
@@ -169,7 +170,7 @@ impl Scenario {
     }
 }
 
-/// Prepares as (view, op, number of the packet).
+/// Builds a list of Prepares from `(view, op, packet number)` tuples.
 macro_rules! packets {
     ($(($view:expr, $op:expr, $packet:expr)),*) => {{
         const PACKETS: &[Prepare] = &[$(Prepare {

@@ -13,7 +13,7 @@ use crate::endpoint::leader::KernelAcks;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::{GateState, GateWord};
 
-/// A payload, which holds the view and the number of its packet.
+/// A test payload: the view and the packet number, one byte each.
 pub(super) type Payload = [u8; 2];
 
 /// This member and three peers.
@@ -111,32 +111,32 @@ unsafe impl Sync for LoomMemory {}
 impl LoomMemory {
     /// Creates the memory with `slots` log slots and `window` rounds. Both are zero or a power of two.
     pub fn new(bug: Plant, gate: GateWord, view: View, slots: usize, window: usize) -> Self {
-        let plain = |value: u64| AtomicU64::new(value);
+        let atomic = |value: u64| AtomicU64::new(value);
         let word =
-            |relaxed: bool| SharedWord { cell: plain(0), relaxed, busy_ignored: false, never_zeroed: false };
+            |relaxed: bool| SharedWord { cell: atomic(0), relaxed, busy_ignored: false, never_zeroed: false };
         let round = |_| Round {
             vote: SharedWord {
                 never_zeroed: bug == Plant::RoundNotInvalidated,
                 ..word(bug == Plant::RoundRelaxed)
             },
-            op: plain(0),
-            view: plain(0),
-            round_tag: plain(0),
-            voters: plain(0),
-            threshold: plain(0),
+            op: atomic(0),
+            view: atomic(0),
+            round_tag: atomic(0),
+            voters: atomic(0),
+            threshold: atomic(0),
         };
         let slot = |_| LogSlot {
-            epoch: plain(0),
-            view: plain(0),
-            first: plain(0),
-            last: plain(0),
+            epoch: atomic(0),
+            view: atomic(0),
+            first: atomic(0),
+            last: atomic(0),
             payload: UnsafeCell::new(Payload::default()),
         };
         Self {
             bug,
-            view: plain(view.0),
+            view: atomic(view.0),
             gate: SharedWord {
-                cell: plain(gate.pack()),
+                cell: atomic(gate.pack()),
                 relaxed: bug == Plant::DrainRelaxed,
                 busy_ignored: bug == Plant::BusyIgnored,
                 never_zeroed: false,
@@ -209,9 +209,9 @@ impl Log for LoomMemory {
 
     fn slot<R>(&self, first: OpNumber, read: impl FnOnce(Slot<'_>) -> R) -> R {
         let slot = self.log_slot(first);
-        let plain = |word: &AtomicU64| word.load(Ordering::Relaxed);
-        let (epoch, view) = (plain(&slot.epoch), View(plain(&slot.view)));
-        let [first, last] = [&slot.first, &slot.last].map(|op| OpNumber(plain(op)));
+        let load = |word: &AtomicU64| word.load(Ordering::Relaxed);
+        let (epoch, view) = (load(&slot.epoch), View(load(&slot.view)));
+        let [first, last] = [&slot.first, &slot.last].map(|op| OpNumber(load(op)));
         slot.payload.with(|payload| {
             // SAFETY: loom aborts the execution on a concurrent write.
             let payload: &[u8] = unsafe { &*payload };
@@ -233,12 +233,12 @@ impl Memory for LoomMemory {
         if self.bug == Plant::RoundPublishedFirst {
             slot.vote.store(crate::words::vote_word(round.epoch, round.op), Ordering::Release);
         }
-        let plain = |word: &AtomicU64, value: u64| word.store(value, Ordering::Relaxed);
-        plain(&slot.op, round.op.0);
-        plain(&slot.view, round.view.0);
-        plain(&slot.round_tag, round.tag);
-        plain(&slot.voters, round.voters.mask().into());
-        plain(&slot.threshold, round.threshold.into());
+        let store = |word: &AtomicU64, value: u64| word.store(value, Ordering::Relaxed);
+        store(&slot.op, round.op.0);
+        store(&slot.view, round.view.0);
+        store(&slot.round_tag, round.tag);
+        store(&slot.voters, round.voters.mask().into());
+        store(&slot.threshold, round.threshold.into());
     }
 
     fn window(&self) -> u32 {

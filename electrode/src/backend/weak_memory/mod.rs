@@ -24,19 +24,19 @@ use std::sync::{Arc, Mutex};
 enum Plant {
     /// No bug.
     Nothing,
-    /// F7: the swap that publishes a slot does not release.
+    /// F7: the CAS that publishes a slot lacks release ordering.
     PublishRelaxed,
     /// F7, A1: the tail is raised before the slot is filled.
     PublishBeforeFill,
-    /// U2: user space loads the gate word without acquiring.
+    /// U2: user space loads the gate word without acquire ordering.
     DrainRelaxed,
-    /// U1, P12: a busy log is opened.
+    /// U1, P12: user space reopens the gate while a program holds the busy bit.
     BusyIgnored,
-    /// F0: a program loads the gate word without acquiring.
+    /// F0: a program loads the gate word without acquire ordering.
     GateRelaxed,
     /// F0, P8: a duplicate is acknowledged without rechecking the gate.
     DuplicateUnchecked,
-    /// F6: user space stores `released` without releasing.
+    /// F6: user space stores `released` without release ordering.
     ReleaseRelaxed,
     /// F6, A11: a slot is reused before it is released.
     ReuseUnreleased,
@@ -44,7 +44,7 @@ enum Plant {
     SwapNoBarrier,
     /// User space leaves its fences out.
     FenceLeftOut,
-    /// L1: the vote word is published without releasing.
+    /// L1: the vote word (a round's ack bitmap) is published without release ordering.
     RoundRelaxed,
     /// L1: the vote word is published before the round's fields are written.
     RoundPublishedFirst,
@@ -58,7 +58,7 @@ enum Plant {
     SameEpoch,
 }
 
-struct Explored {
+struct ExplorationStats {
     executions: u64,
 }
 
@@ -69,7 +69,7 @@ fn explore<T: Ord + Debug + Send + 'static>(
     preemptions: Option<usize>,
     expected: &[T],
     run: impl Fn() -> Vec<T> + Send + Sync + 'static,
-) -> Result<Explored, String> {
+) -> Result<ExplorationStats, String> {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = preemptions;
     builder.max_branches = 10_000;
@@ -92,7 +92,7 @@ fn explore<T: Ord + Debug + Send + 'static>(
                 expected.iter().all(|outcome| seen.contains(outcome)),
                 "expected {expected:?}, saw {seen:?}"
             );
-            Ok(Explored { executions })
+            Ok(ExplorationStats { executions })
         }
         Err(panic) => {
             let text = panic.downcast_ref::<String>().cloned();
@@ -104,7 +104,7 @@ fn explore<T: Ord + Debug + Send + 'static>(
 
 /// Fails unless the exploration found a violation of `rule`.
 #[track_caller]
-fn assert_caught(explored: Result<Explored, String>, rule: &str) {
+fn assert_caught(explored: Result<ExplorationStats, String>, rule: &str) {
     match explored {
         Ok(explored) => panic!("not detected in {} executions", explored.executions),
         Err(violation) => assert!(violation.contains(rule), "another rule fired: {violation}"),
@@ -113,8 +113,8 @@ fn assert_caught(explored: Result<Explored, String>, rule: &str) {
 
 /// Fails if the exploration found a violation, and otherwise prints the number of executions.
 #[track_caller]
-fn assert_sound(name: &str, explored: Result<Explored, String>) {
-    let Explored { executions } = explored.unwrap_or_else(|violation| panic!("{name}: {violation}"));
+fn assert_sound(name: &str, explored: Result<ExplorationStats, String>) {
+    let ExplorationStats { executions } = explored.unwrap_or_else(|violation| panic!("{name}: {violation}"));
     println!("{name}: {executions} executions");
 }
 

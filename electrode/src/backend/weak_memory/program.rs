@@ -1,4 +1,4 @@
-//! Transcriptions of the memory accesses in `fast_ack.h`, `quorum.h` and `words.h`.
+//! Rust models of the kernel programs' memory accesses in `fast_ack.h`, `quorum.h` and `words.h`.
 //!
 //! They use the weakest ordering of any supported CPU. `elec_load` acquires, and is ordered after earlier
 //! loads. A successful CAS is a full barrier. A failed CAS and all other accesses are relaxed.
@@ -41,10 +41,10 @@ pub(super) struct Ack {
 pub(super) struct PrepareOutcome {
     pub verdict: Verdict,
     pub ack: Option<Ack>,
-    pub rang: bool,
+    pub rang_doorbell: bool,
 }
 
-/// `elec_cas`.
+/// Mirrors `elec_cas`.
 fn cas(memory: &LoomMemory, word: &AtomicU64, expected: u64, new: u64) -> Result<u64, u64> {
     let barrier = memory.bug != Plant::SwapNoBarrier;
     if barrier {
@@ -57,13 +57,13 @@ fn cas(memory: &LoomMemory, word: &AtomicU64, expected: u64, new: u64) -> Result
     swapped
 }
 
-/// `elec_load`.
+/// Mirrors `elec_load`.
 fn load(word: &AtomicU64) -> u64 {
     fence(Acquire);
     word.load(Acquire)
 }
 
-/// `elec_load` before a CAS.
+/// Mirrors an `elec_load` that precedes a CAS.
 fn load_for_cas(word: &AtomicU64) -> u64 {
     fence(Acquire);
     word.fetch_or(0, Acquire)
@@ -86,18 +86,19 @@ fn claim_doorbell(memory: &LoomMemory, doorbell: &AtomicU64, value: u64) -> bool
 
 /// Processes a Prepare from the leader.
 pub(super) fn prepare(memory: &LoomMemory, packet: Prepare) -> PrepareOutcome {
-    let mut rang = false;
+    let mut rang_doorbell = false;
     let mut ack_epoch = None;
-    let verdict = log(memory, packet, &mut rang, &mut ack_epoch).unwrap_or_else(|verdict| verdict);
+    let verdict =
+        log_prepare(memory, packet, &mut rang_doorbell, &mut ack_epoch).unwrap_or_else(|verdict| verdict);
     let acks = matches!(verdict, Verdict::TxAck | Verdict::TxAckRepeated);
     let ack = acks.then(|| Ack { view: packet.view, epoch: ack_epoch.expect("set"), op: packet.op });
-    PrepareOutcome { verdict, ack, rang }
+    PrepareOutcome { verdict, ack, rang_doorbell }
 }
 
-fn log(
+fn log_prepare(
     memory: &LoomMemory,
     packet: Prepare,
-    rang: &mut bool,
+    rang_doorbell: &mut bool,
     ack_epoch: &mut Option<Epoch>,
 ) -> Result<Verdict, Verdict> {
     let Prepare { view, op, payload } = packet;
@@ -160,7 +161,7 @@ fn log(
         memory.gate.cell.fetch_and(!(1 << crate::abi::BUSY_SHIFT), AcqRel);
         return Err(Verdict::PassRaced);
     }
-    *rang = claim_doorbell(memory, &memory.ring_at_op.cell, op.0);
+    *rang_doorbell = claim_doorbell(memory, &memory.ring_at_op.cell, op.0);
     Ok(Verdict::TxAck)
 }
 
@@ -180,11 +181,11 @@ pub(super) struct VoteOutcome {
 /// Processes a member's ack.
 pub(super) fn vote(memory: &LoomMemory, ack: &Vote) -> VoteOutcome {
     let mut woke = false;
-    let verdict = count(memory, ack, &mut woke).unwrap_or_else(|verdict| verdict);
+    let verdict = count_ack(memory, ack, &mut woke).unwrap_or_else(|verdict| verdict);
     VoteOutcome { verdict, woke }
 }
 
-fn count(memory: &LoomMemory, ack: &Vote, woke: &mut bool) -> Result<Verdict, Verdict> {
+fn count_ack(memory: &LoomMemory, ack: &Vote, woke: &mut bool) -> Result<Verdict, Verdict> {
     let header = &ack.header;
     let (gate, last) = (load_gate(memory), header.last());
     rules::admit_gate(Kind::PrepareOk, gate.state)?;
@@ -230,7 +231,7 @@ fn count(memory: &LoomMemory, ack: &Vote, woke: &mut bool) -> Result<Verdict, Ve
     Err(Verdict::PassContended)
 }
 
-/// `elec_raise`.
+/// Mirrors `elec_raise`: atomically sets `word` to the maximum of its value and `{epoch, op}`.
 fn raise(memory: &LoomMemory, word: &AtomicU64, epoch: Epoch, op: OpNumber) -> Result<(), Verdict> {
     let mut seen = load_for_cas(word);
     for _ in 0..CAS_TRIES {

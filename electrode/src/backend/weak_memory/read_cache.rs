@@ -2,7 +2,7 @@
 
 use loom::sync::atomic::{AtomicU64, Ordering, fence};
 
-use super::{Explored, Plant, assert_caught, assert_sound, explore};
+use super::{ExplorationStats, Plant, assert_caught, assert_sound, explore};
 use crate::backend::shared::{self, Word};
 
 /// A seqlock version whose ordering the planted bug can weaken.
@@ -62,7 +62,7 @@ impl Entry {
 }
 
 /// Explores one read that races with two writes.
-fn read_during_writes(bug: Plant) -> Result<Explored, String> {
+fn read_during_writes(bug: Plant) -> Result<ExplorationStats, String> {
     explore(Some(3), &[None, Some([0, 0]), Some([1, 1]), Some([2, 2])], move || {
         let words = [AtomicU64::new(0), AtomicU64::new(0)];
         let entry = loom::sync::Arc::new(Entry { version: Version(AtomicU64::new(0), bug), words });

@@ -5,7 +5,7 @@ use std::io::Write;
 
 use crate::Failure;
 
-/// Returns false if an orphaned filter could not be removed.
+/// Removes orphaned filters and, if requested, unused pinned logs. Returns false if a filter could not be removed.
 pub fn run(out: &mut dyn Write, remove_pinned_logs: bool) -> Result<bool, Failure> {
     let report = electrode::inspect::sweep()?;
     for attachment in &report.removed {

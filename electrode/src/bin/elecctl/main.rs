@@ -14,7 +14,7 @@ use clap::{Parser, Subcommand};
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Usage errors exit with 2.
+/// The exit code of a failed command. Usage errors exit with 2.
 const EXIT_FAILED: u8 = 1;
 
 /// Inspects Electrode's eBPF programs and cleans up after crashes.
@@ -89,7 +89,8 @@ fn run(_: Cli) -> Result<ExitCode, Failure> {
 #[cfg(target_os = "linux")]
 fn run(cli: Cli) -> Result<ExitCode, Failure> {
     if let Some(path) = &cli.netns {
-        enter(path).map_err(|e| format!("cannot enter the network namespace {}: {e}", path.display()))?;
+        enter_netns(path)
+            .map_err(|e| format!("cannot enter the network namespace {}: {e}", path.display()))?;
     }
     let out = &mut io::stdout().lock();
     match cli.command {
@@ -114,11 +115,11 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
 
 /// Moves this process, which has one thread, into a network namespace.
 #[cfg(target_os = "linux")]
-fn enter(path: &std::path::Path) -> io::Result<()> {
+fn enter_netns(path: &std::path::Path) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
     let namespace = std::fs::File::open(path)?;
-    // SAFETY: an open descriptor and no pointers.
+    // SAFETY: `namespace` is open, and the call takes no pointers.
     match unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),

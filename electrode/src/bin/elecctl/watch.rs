@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::Failure;
 
 pub fn run(out: &mut dyn Write, json: bool, count: Option<u64>, interval: Duration) -> Result<(), Failure> {
-    let stop = signals::Stop::block()?;
+    let stop = signals::StopSignals::block()?;
     let netns = electrode::inspect::network_namespace()?;
     let mut sampler = rates::Sampler::new(electrode::inspect::installed()?);
     for number in 0.. {
@@ -66,24 +66,25 @@ mod rates {
             let before = std::mem::replace(&mut self.endpoints, endpoints.clone());
             self.sampled_at = now;
             let (remaining, gone): (Vec<_>, Vec<_>) =
-                before.into_iter().partition(|e| endpoints.iter().any(|now| same(e, now)));
-            let rated = |e: Installed| {
-                let rates = rates(&e, remaining.iter().find(|old| same(old, &e)), elapsed);
+                before.into_iter().partition(|e| endpoints.iter().any(|now| same_endpoint(e, now)));
+            let with_rates = |e: Installed| {
+                let rates = rates(&e, remaining.iter().find(|old| same_endpoint(old, &e)), elapsed);
                 (e, rates)
             };
             Sample {
                 time: now - self.started,
                 elapsed,
-                endpoints: endpoints.into_iter().map(rated).collect(),
+                endpoints: endpoints.into_iter().map(with_rates).collect(),
                 gone,
             }
         }
     }
 
     /// Compares endpoints by their program IDs, which the kernel reuses only after wrapping around.
-    fn same(a: &Installed, b: &Installed) -> bool {
-        let has = |e: &Installed, id| e.attachments.iter().any(|attachment| attachment.program_id == id);
-        a.attachments.iter().any(|attachment| has(b, attachment.program_id))
+    fn same_endpoint(a: &Installed, b: &Installed) -> bool {
+        let has_program =
+            |e: &Installed, id| e.attachments.iter().any(|attachment| attachment.program_id == id);
+        a.attachments.iter().any(|attachment| has_program(b, attachment.program_id))
     }
 
     /// Returns each counter's increase per second. A new endpoint's counters start at zero.
@@ -208,14 +209,14 @@ mod rates {
     }
 }
 
-/// Waits for Ctrl-C, so that it ends the command with a success status.
+/// Handles termination signals, so that the command exits successfully on Ctrl-C.
 mod signals {
     use std::io;
     use std::time::Duration;
 
-    pub struct Stop(libc::sigset_t);
+    pub struct StopSignals(libc::sigset_t);
 
-    impl Stop {
+    impl StopSignals {
         pub fn block() -> io::Result<Self> {
             // SAFETY: the set is initialised by sigemptyset before anything reads it; all pointers are valid.
             unsafe {

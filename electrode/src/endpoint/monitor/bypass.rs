@@ -1,7 +1,7 @@
 //! Detects that members' packets bypass the ingress program, and reattaches the programs if that helps.
 //!
-//! The program may have been detached, its interface re-created or the address moved. Another program may
-//! also end the chain before it. User space then handles all packets, correctly but more slowly.
+//! Packets bypass the program if it was detached, its interface was re-created, the address has moved, or an
+//! earlier program ends the TC chain. User space then handles all packets, correctly but more slowly.
 
 use super::Endpoint;
 use super::drops::DropMonitor;
@@ -11,7 +11,8 @@ use crate::endpoint::open::{may_enable_gro, set_multicast_options};
 use crate::net::{Interface, has_gro};
 use crate::words::GateState;
 
-/// The number of bypassing datagrams that triggers a report. It exceeds what can be in flight between the two counters.
+/// The number of bypassing datagrams that triggers a report. It leaves a margin for datagrams that the kernel
+/// counted before a check, and user space only after it.
 const BYPASSED_MIN: u64 = 20;
 
 /// The number of consecutive checks without any next hop that triggers a report. Neighbour resolution takes some time.
@@ -41,6 +42,7 @@ const UNSUPPORTED: [Verdict; 2] = [Verdict::PassHardwareAddress, Verdict::PassFr
 
 /// Returns whether the verdict shows that the ingress program processed a packet for this endpoint.
 fn is_processed(verdict: Verdict) -> bool {
+    // The `Carrier*` and `Clone*` verdicts count broadcasts at egress, and `Rang` counts wake-ups.
     !matches!(
         verdict,
         Verdict::PassForeign
@@ -86,16 +88,19 @@ impl Endpoint {
         };
         let processed = count(&is_processed);
         let unsupported = UNSUPPORTED.map(|unsupported| count(&|verdict| verdict == unsupported));
+        // `heard` counts the datagrams that user space received, and `outside` those from non-members.
         let received = self.stats.heard.total() - self.stats.heard.outside;
         let offloadable = received - self.stats.heard.messages;
         let framing = count(&|verdict| verdict == Verdict::PassFraming);
+        // `carriers_met` counts broadcast templates, and is `None` without an egress program.
         let offloads_broadcast = self.gate.state() == GateState::Lead && self.path.carriers_met().is_some();
         let reaches_no_peer = offloads_broadcast
             && !self.monitor.peers(&self.config).is_empty()
             && self.reached_by_broadcast().is_empty();
         let bypass = &mut self.monitor.bypass;
         bypass.drops.sample(processed, |dropped| count(&|verdict| verdict == dropped));
-        // Members send messages in GSO batches, which virtual links deliver whole. Messages go to user space in any case.
+        // Virtual links deliver a GSO batch of messages unsegmented, which counts as `PassFraming`. That is
+        // not a bypass, because messages always go to user space.
         let passed_only_messages = framing > bypass.framing && offloadable == bypass.offloadable;
         if processed > bypass.processed || passed_only_messages {
             (bypass.missed, bypass.reason, bypass.unsupported) = (0, None, unsupported);

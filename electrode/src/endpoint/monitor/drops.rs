@@ -1,8 +1,9 @@
-//! Detects that the kernel programs steadily drop members' packets. Retransmission hides such drops, at a fraction of the throughput.
+//! Detects that the kernel programs steadily drop members' packets. Retransmission hides such drops, but
+//! throughput falls sharply.
 
 use crate::abi::Verdict;
 
-/// Drops that no healthy network causes, each with its report.
+/// The drop verdicts that never occur on a healthy network, each with a message for the operator.
 const CAUSES: [(Verdict, &str); 2] = [
     (
         Verdict::DropChecksum,
@@ -19,7 +20,8 @@ const CAUSES: [(Verdict, &str); 2] = [
 
 /// An interval is lossy if at least one packet in this many is dropped.
 const LOSSY_ONE_IN: u64 = 100;
-/// A lossy interval raises the score by one and any other lowers it. The report starts at this score and ends at zero.
+/// The score at which drops are reported. Each lossy interval adds one, and each other interval subtracts
+/// one. The report is cleared when the score reaches zero.
 const SCORE_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
@@ -60,7 +62,8 @@ impl DropMonitor {
 mod tests {
     use super::*;
 
-    /// The intervals after which there is a report, given the drops among 1,000 packets in each.
+    /// Returns the indices of the intervals after which drops are reported. `drops[i]` of the 1,000 packets
+    /// in interval `i` are dropped.
     fn reported(verdict: Verdict, drops: &[u64]) -> Vec<usize> {
         let mut monitor = DropMonitor::default();
         let has_report = |interval: &usize| {

@@ -13,21 +13,21 @@ use crate::types::{Epoch, OpNumber, ReplicaId, View};
 use crate::wire::{self, Batch};
 
 /// The maximum number of buffered batches. Further ones are dropped, and the leader resends them (L6).
-const EARLY_MAX: usize = 4096;
+const BUFFERED_MAX: usize = 4096;
 
 /// The follower's log position, out-of-order batches and pending acks.
 #[derive(Default)]
 pub(crate) struct Follower {
     /// The last op delivered to the caller.
     pub last_op: OpNumber,
-    early: BTreeMap<u64, (Header, Box<[u8]>)>,
+    out_of_order: BTreeMap<u64, (Header, Box<[u8]>)>,
     acks: Vec<Header>,
-    /// Highest commit number seen in a packet that passed F1 to F4.
+    /// The highest commit number in any valid packet from the leader (F1 to F4).
     pub commit: OpNumber,
-    /// Last missing op of the gap that was reported last.
-    reported: Option<OpNumber>,
-    /// The early batches up to this op have been checked for gaps between them.
-    scanned: OpNumber,
+    /// The end of the most recently reported gap.
+    reported_gap_end: Option<OpNumber>,
+    /// The op up to which the buffered batches have been scanned for gaps.
+    scanned_upto: OpNumber,
     /// Batches dropped because the buffer was full or they partly overlapped the log.
     pub dropped: u64,
     /// With [`crate::config::Acks::ByCaller`], the last op that the caller has acknowledged since the gate opened (F8).
@@ -63,7 +63,7 @@ impl Follower {
         self.durable
     }
 
-    /// Classifies a Prepare that passed F1 to F4. The kernel log must have been drained.
+    /// Classifies a validated Prepare (F1 to F4). The kernel log must have been drained.
     pub(super) fn on_prepare(&mut self, header: &Header, payload: &[u8]) -> Arrival {
         match rules::position(self.last_op, header.first(), header.last()) {
             Append::New => Arrival::Next,
@@ -72,8 +72,8 @@ impl Follower {
                 Arrival::Done
             }
             Append::Gap => {
-                if self.early.len() < EARLY_MAX {
-                    self.early.insert(header.first().0, (*header, payload.into()));
+                if self.out_of_order.len() < BUFFERED_MAX {
+                    self.out_of_order.insert(header.first().0, (*header, payload.into()));
                 } else {
                     self.dropped += 1;
                 }
@@ -96,8 +96,8 @@ impl Follower {
     }
 
     /// Takes the buffered batch that continues the log, if any.
-    pub fn next_early(&mut self) -> Option<(Header, Box<[u8]>)> {
-        while let Some(entry) = self.early.first_entry() {
+    pub fn take_next_buffered(&mut self) -> Option<(Header, Box<[u8]>)> {
+        while let Some(entry) = self.out_of_order.first_entry() {
             if *entry.key() > self.last_op.0 + 1 {
                 break;
             }
@@ -112,12 +112,12 @@ impl Follower {
 
     /// Returns whether any batches are buffered.
     pub fn has_gap(&self) -> bool {
-        !self.early.is_empty()
+        !self.out_of_order.is_empty()
     }
 
     /// Returns the op before the first buffered batch.
     pub fn gap_end(&self) -> Option<OpNumber> {
-        self.early.first_key_value().map(|(first, _)| OpNumber(first - 1))
+        self.out_of_order.first_key_value().map(|(first, _)| OpNumber(first - 1))
     }
 
     /// Queues an ack. Acks are cumulative (F9), so consecutive ones with the same round tag are merged.
@@ -144,21 +144,22 @@ impl Follower {
         self.acks.drain(..).map(move |ack| wire::prepare_ok(&ack, me, incarnation, ack.last()))
     }
 
-    /// Takes an unreported gap, as the last op before it and its own last op. Closing one gap may reveal the next.
+    /// Returns the first gap as `(last contiguous op, last missing op)`, unless it was already reported.
+    /// Closing one gap may reveal the next.
     pub fn take_gap(&mut self) -> Option<(OpNumber, OpNumber)> {
         let missing = self.gap_end()?;
-        if missing <= self.last_op || self.reported == Some(missing) {
+        if missing <= self.last_op || self.reported_gap_end == Some(missing) {
             return None;
         }
-        self.reported = Some(missing);
+        self.reported_gap_end = Some(missing);
         Some((self.last_op, missing))
     }
 
     /// Takes the next unreported gap between two buffered batches.
     pub fn take_later_gap(&mut self) -> Option<RangeInclusive<OpNumber>> {
-        self.scanned = self.scanned.max(self.early.values().next()?.0.last());
-        for (header, _) in self.early.range(self.scanned.0 + 1..).map(|(_, batch)| batch) {
-            let first = std::mem::replace(&mut self.scanned, header.last()).next();
+        self.scanned_upto = self.scanned_upto.max(self.out_of_order.values().next()?.0.last());
+        for (header, _) in self.out_of_order.range(self.scanned_upto.0 + 1..).map(|(_, batch)| batch) {
+            let first = std::mem::replace(&mut self.scanned_upto, header.last()).next();
             if first < header.first() {
                 return Some(first..=OpNumber(header.first().0 - 1));
             }
@@ -167,7 +168,7 @@ impl Follower {
     }
 }
 
-/// The fields of the latest batch that an ack by the caller echoes.
+/// The latest batch's header fields, which must be echoed when the application acknowledges it.
 #[derive(Copy, Clone, Debug, Default)]
 pub(super) struct LastBatch {
     view: View,
@@ -228,7 +229,7 @@ mod tests {
         assert_eq!(f.on_prepare(&prepare(1, 2, 0), b""), Arrival::Next);
         f.on_appended(&prepare(1, 2, 0));
         let mut lasts = vec![];
-        while let Some((h, _)) = f.next_early() {
+        while let Some((h, _)) = f.take_next_buffered() {
             lasts.push(h.last().0);
             f.on_appended(&h);
         }
@@ -259,7 +260,7 @@ mod tests {
         f.on_prepare(&prepare(6, 6, 0), b"");
         assert_eq!(f.take_gap(), None, "each gap is reported once");
         f.on_appended(&prepare(1, 1, 0));
-        let (two, _) = f.next_early().unwrap();
+        let (two, _) = f.take_next_buffered().unwrap();
         f.on_appended(&two);
         assert_eq!(f.take_gap(), Some((OpNumber(2), OpNumber(4))));
     }

@@ -14,19 +14,19 @@ use crate::backend::LeaderProgress;
 use crate::rules::{Progress, progress};
 use crate::types::{OpNumber, ReplicaId};
 
-/// The highest numbers received from the leader, by the kernel or user space, and in each member's messages.
+/// Detects replays by tracking the highest op and sequence numbers received from the leader and from each member.
 #[derive(Debug, Default)]
 pub(super) struct ReplayGuard {
     leader: LeaderProgress,
     /// The highest sequence number in messages from each member's expected incarnation.
     messages: [u64; MEMBERS_MAX],
     /// The latest unexpected incarnation of each member.
-    unexpected: [Unexpected; MEMBERS_MAX],
+    unexpected: [UnexpectedIncarnation; MEMBERS_MAX],
 }
 
-/// An incarnation that has not been accepted, at least not yet.
+/// A member's incarnation that has sent messages, but that the application has not accepted yet.
 #[derive(Copy, Clone, Debug, Default)]
-struct Unexpected {
+struct UnexpectedIncarnation {
     incarnation: u32,
     /// The highest sequence number in its messages.
     seq: u64,
@@ -55,7 +55,7 @@ impl ReplayGuard {
 
     /// Switches to a member's new incarnation, continuing from any sequence number already received from it.
     pub fn set_incarnation(&mut self, member: ReplicaId, incarnation: u32, is_leader: bool) {
-        let Unexpected { incarnation: seen, seq } = self.unexpected[member.index()];
+        let UnexpectedIncarnation { incarnation: seen, seq } = self.unexpected[member.index()];
         let seq = if seen == incarnation { seq } else { 0 };
         self.messages[member.index()] = seq;
         if is_leader {
@@ -63,14 +63,15 @@ impl ReplayGuard {
         }
     }
 
-    /// Records a message from an unexpected incarnation, and returns whether it is the newest. Such messages
-    /// arrive before the caller can accept the incarnation. Only the latest one is tracked, so replaying an
-    /// older incarnation cannot reset the state.
+    /// Records a message from an unexpected incarnation, and returns whether it is that member's newest.
+    ///
+    /// A restarted member's first messages arrive before the application can accept its incarnation. Only the
+    /// highest incarnation is tracked, so replaying an older one cannot reset the state.
     pub fn is_new_from_unexpected(&mut self, member: ReplicaId, incarnation: u32, seq: u64) -> bool {
         let known = &mut self.unexpected[member.index()];
         match incarnation.cmp(&known.incarnation) {
             Ordering::Greater => {
-                *known = Unexpected { incarnation, seq };
+                *known = UnexpectedIncarnation { incarnation, seq };
                 true
             }
             Ordering::Equal => raise(&mut known.seq, seq),
@@ -132,7 +133,7 @@ mod tests {
         assert!(is_new(&prepare(8)));
     }
 
-    /// Otherwise, freezing after a leader timeout and reopening would make captured packets fresh again.
+    /// If reopening after a leader timeout reset the state, replayed packets would count as heartbeats again.
     #[test]
     fn reopening_in_same_view_keeps_state() {
         let mut replay = ReplayGuard::default();
@@ -158,7 +159,7 @@ mod tests {
         assert!(replay.is_new_from_leader(&commit(1)));
     }
 
-    /// A replica that restarts or changes view has never seen the Commits that an attacker replays.
+    /// A replica that has restarted or changed view must also reject replayed Commits that it has never seen.
     #[test]
     fn commit_older_than_a_message_is_stale() {
         let mut replay = ReplayGuard::default();

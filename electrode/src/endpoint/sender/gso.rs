@@ -1,6 +1,7 @@
 //! GSO batches (UDP_SEGMENT; F12): several Prepares cross the stack and the broadcast program as one packet.
 //!
-//! The device cuts segments of equal length, so shorter Prepares are padded. They wait here until that length is known.
+//! The device splits a batch into segments of equal length, so shorter Prepares are padded. Prepares are
+//! buffered here until the batch's segment length is known.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,7 +26,7 @@ pub(super) fn max_payload_len(datagrams: &[Datagram<'_>]) -> usize {
     datagrams.iter().map(|(_, payload)| payload.len()).max().unwrap_or(0)
 }
 
-/// One datagram, or those of a GSO batch, in the socket's arena.
+/// The location of one datagram, or of a whole GSO batch, in the socket's send buffer.
 pub(super) struct Packet {
     pub all: Range<usize>,
     /// The length of every datagram except the last.
@@ -47,7 +48,8 @@ pub(super) struct GsoBatch {
     is_on: bool,
     segments: Vec<Segment>,
     payloads: Vec<u8>,
-    /// The rounds in queued templates, as pairs of a batch's first round and one of its rounds.
+    /// One pair for each round in a queued broadcast template: the last op of the GSO batch's first round,
+    /// and the round's own last op.
     in_templates: Vec<(OpNumber, OpNumber)>,
     /// The peers that missed each round, until the caller takes them.
     missed: BTreeMap<OpNumber, ReplicaSet>,
@@ -71,9 +73,9 @@ impl GsoBatch {
 }
 
 impl Endpoint {
-    /// Returns whether this endpoint handles GSO batches of Prepares as fast as single ones. Only generic XDP
-    /// does not, because it cannot see segment boundaries. The leader needs this for
-    /// [`Endpoint::set_gso`].
+    /// Returns whether this endpoint can receive GSO batches of Prepares on its fast path. This is false only
+    /// with generic XDP, which cannot see segment boundaries. The leader must know this of every follower
+    /// before it calls [`Endpoint::set_gso`].
     #[doc(alias = "GSO", alias = "GRO")]
     pub fn supports_gso(&self) -> bool {
         self.choice.hook != Hook::XdpGeneric.name()
@@ -148,7 +150,7 @@ impl Endpoint {
                 missed.insert(op, peers);
             }
         }
-        // Bounds the memory if the caller never takes them.
+        // Bound the memory use in case the caller never calls `take_missed`.
         while missed.len() > self.config.quorum_window as usize {
             missed.pop_first();
         }

@@ -17,7 +17,8 @@ pub(super) struct Refusals {
     errors: [i32; MEMBERS_MAX],
     /// The members with a queued unicast.
     probed: ReplicaSet,
-    /// The next broadcast uses unicast, because a template matches no filter on a member's address.
+    /// Whether the next broadcast must use unicast, to probe the firewall. An offloaded broadcast has a
+    /// multicast address, so it never matches a rule for a member's address.
     is_probe_due: bool,
 }
 

@@ -1,21 +1,21 @@
-//! Detects broadcast templates that do not reach the broadcast program.
+//! Detects lost broadcast templates. A template is the one multicast datagram that the egress program copies to each peer.
 //!
-//! A multicast filter, an earlier TC program or a removed qdisc loses them silently. The program runs inside the
-//! send call, so its counter must match ours right after each flush.
+//! A multicast filter, an earlier TC program or a removed qdisc can silently keep a template from reaching
+//! the program. The program runs inside the send call, so its counter must match ours right after each flush.
 
 /// The number of consecutive lossy flushes before falling back to unicast. A single loss may just be a full socket buffer.
-const LOSSES_MAX: u32 = 3;
+const LOSSY_FLUSHES_MAX: u32 = 3;
 /// The number of broadcasts by unicast before a template is tried again.
-const PAUSE: u32 = 1024;
+const PAUSE_BROADCASTS: u32 = 1024;
 
 /// Counts of the templates sent, and of those seen by the egress program.
 #[derive(Debug, Default)]
 pub(super) struct Templates {
-    /// Queued since the endpoint was opened, less those known to be lost.
+    /// The number of templates queued since the endpoint was opened, excluding those known to be lost.
     sent: u64,
     seen: u64,
-    losses: u32,
-    pause: u32,
+    lossy_flushes: u32,
+    pause_remaining: u32,
     /// Broadcasts have fallen back to unicast, and no template has succeeded since.
     are_lost: bool,
 }
@@ -23,8 +23,8 @@ pub(super) struct Templates {
 impl Templates {
     /// Returns whether the next broadcast may use a template, and if so counts it as sent.
     pub fn may_send(&mut self) -> bool {
-        if self.pause > 0 {
-            self.pause -= 1;
+        if self.pause_remaining > 0 {
+            self.pause_remaining -= 1;
             return false;
         }
         self.sent += 1;
@@ -38,7 +38,7 @@ impl Templates {
 
     /// Ends the pause, so that the next broadcast tries a template.
     pub fn try_again(&mut self) {
-        self.pause = 0;
+        self.pause_remaining = 0;
     }
 
     /// Returns whether broadcasts have fallen back to unicast.
@@ -53,16 +53,16 @@ impl Templates {
         self.seen = seen;
         if lost == 0 {
             if arrived {
-                (self.losses, self.are_lost) = (0, false);
+                (self.lossy_flushes, self.are_lost) = (0, false);
             }
             return 0;
         }
         self.sent = seen;
-        self.losses += 1;
-        if self.losses >= LOSSES_MAX {
+        self.lossy_flushes += 1;
+        if self.lossy_flushes >= LOSSY_FLUSHES_MAX {
             // A single loss after the pause starts the next pause.
-            self.losses = LOSSES_MAX - 1;
-            self.pause = PAUSE;
+            self.lossy_flushes = LOSSY_FLUSHES_MAX - 1;
+            self.pause_remaining = PAUSE_BROADCASTS;
             self.are_lost = true;
         }
         lost
@@ -80,11 +80,11 @@ mod tests {
             assert!(templates.may_send());
             assert_eq!(templates.on_flush(seen), 0);
         }
-        for _ in 0..LOSSES_MAX {
+        for _ in 0..LOSSY_FLUSHES_MAX {
             assert!(templates.may_send());
             assert_eq!(templates.on_flush(5), 1);
         }
-        for _ in 0..PAUSE {
+        for _ in 0..PAUSE_BROADCASTS {
             assert!(!templates.may_send());
             assert_eq!(templates.on_flush(5), 0);
             assert!(templates.are_lost());

@@ -11,8 +11,9 @@ use crate::error::{Error, Result};
 use crate::rules::same_address;
 use crate::types::ReplicaSet;
 
-/// The minimum number of packets to members for splitting a flush. A split template crosses the stack twice.
-const SHARED_MIN: usize = 3;
+/// The minimum number of queued packets to members at which a flush is split. Splitting has a cost, because
+/// each thread sends its own copy of every broadcast template.
+const SPLIT_PACKETS_MIN: usize = 3;
 
 impl Endpoint {
     /// Enables or disables a TX thread that sends half of the copies during bursts of Prepares. Under such
@@ -27,13 +28,15 @@ impl Endpoint {
         self.socket.set_tx_thread(enabled).map_err(Error::io("starting the TX thread"))
     }
 
-    /// Assigns the queued packets to the two threads. This changes the templates' `targets`, so it must precede tagging.
+    /// Assigns the queued packets to the two threads. This changes the templates' `targets`, so it must run
+    /// before the authentication tags are computed.
     pub(super) fn share_with_tx_thread(&mut self) {
         let (members, template_addr) = (&self.config.members, self.path.carrier());
         let has_address =
             |set: ReplicaSet, to| set.iter().any(|member| same_address(members[member.index()], to));
         let peers = self.monitor.peers(&self.config);
-        if !self.socket.can_split(SHARED_MIN, |to| Some(to) == template_addr || has_address(peers, to)) {
+        if !self.socket.can_split(SPLIT_PACKETS_MIN, |to| Some(to) == template_addr || has_address(peers, to))
+        {
             return;
         }
         let delegated: ReplicaSet = peers.iter().skip(peers.len().div_ceil(2)).collect();
@@ -53,6 +56,7 @@ impl Endpoint {
             sends
         });
         self.sender.templates.add_sent(extra_templates);
+        // `carriers` counts broadcast templates.
         self.stats.carriers += extra_templates as u64;
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 
 use super::FabricError;
-use crate::fabric::relay::{self, RelayThread, STOP_CHECK};
+use crate::fabric::relay::{self, RelayThread, STOP_CHECK_INTERVAL};
 
 /// The queue's capacity. Further frames are dropped.
 const FRAMES_MAX: usize = 16_384;
@@ -58,7 +58,7 @@ fn run(socket: &Socket, delay: &DelayRange, stop: &AtomicBool) {
     let mut frames: BinaryHeap<Reverse<(Instant, u64, Vec<u8>)>> = BinaryHeap::new();
     let mut buffer = vec![0; FRAME_BYTES_MAX];
     let mut rng = 0x9e37_79b9_7f4a_7c15;
-    let mut number = 0;
+    let mut seq = 0;
     while !stop.load(Ordering::Relaxed) {
         let now = Instant::now();
         while frames.peek().is_some_and(|Reverse((due, ..))| *due <= now) {
@@ -66,20 +66,16 @@ fn run(socket: &Socket, delay: &DelayRange, stop: &AtomicBool) {
             // A send error counts as packet loss.
             let _ = socket.send(&frame);
         }
-        let timeout = frames
-            .peek()
-            .map_or(STOP_CHECK, |Reverse((due, ..))| due.saturating_duration_since(now).min(STOP_CHECK));
+        let timeout = frames.peek().map_or(STOP_CHECK_INTERVAL, |Reverse((due, ..))| {
+            due.saturating_duration_since(now).min(STOP_CHECK_INTERVAL)
+        });
         if !relay::wait([socket], timeout) {
             continue;
         }
         while let Some(length) = receive(socket, &mut buffer) {
             if frames.len() < FRAMES_MAX {
-                number += 1;
-                frames.push(Reverse((
-                    Instant::now() + delay.pick(&mut rng),
-                    number,
-                    buffer[..length].to_vec(),
-                )));
+                seq += 1;
+                frames.push(Reverse((Instant::now() + delay.pick(&mut rng), seq, buffer[..length].to_vec())));
             }
         }
     }

@@ -12,7 +12,7 @@ use super::{FAULT_HOSTS_MAX, FaultCounts, LinkFaults};
 use crate::backend::ebpf::object::{load_error, quiet_libbpf};
 use crate::error::{Error, Result};
 
-pub(super) struct Object {
+pub(super) struct FaultPrograms {
     fault: OwnedFd,
     release: OwnedFd,
     links: MapHandle,
@@ -21,7 +21,7 @@ pub(super) struct Object {
     counts: MapHandle,
 }
 
-impl Object {
+impl FaultPrograms {
     /// Loads the programs, which redirect delayed frames to the given interface.
     pub fn load(delay_ifindex: u32) -> Result<Self> {
         quiet_libbpf();
@@ -49,12 +49,12 @@ impl Object {
         })
     }
 
-    /// The program for each bridge port.
+    /// Returns the program that injects faults at each bridge port.
     pub fn fault(&self) -> BorrowedFd<'_> {
         self.fault.as_fd()
     }
 
-    /// The program that forwards frames after their delay.
+    /// Returns the program that forwards frames after their delay.
     pub fn release(&self) -> BorrowedFd<'_> {
         self.release.as_fd()
     }

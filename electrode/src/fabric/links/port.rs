@@ -13,7 +13,7 @@ use crate::sys::socket::set_option;
 pub(super) const VNET_HEADER_BYTES: usize = 10;
 const HEADERS_BYTES: usize = VNET_HEADER_BYTES + libc::ETH_HLEN as usize;
 pub(super) const FRAME_BYTES_MAX: usize = HEADERS_BYTES + (1 << 17);
-/// Holds what a host sends while the relay sleeps.
+/// The socket buffer size, which must hold everything that a host sends while the relay thread sleeps.
 const SOCKET_BUFFER_BYTES: libc::c_int = 64 << 20;
 
 pub(super) struct Port {
@@ -69,7 +69,8 @@ impl Port {
     }
 }
 
-/// The last two bytes of a host's MAC address are its number.
+/// Returns a socket filter that accepts multicasts, and unicasts to the hosts up to `last_host`. The last two
+/// bytes of a host's MAC address are the host's number.
 fn filter(last_host: Mac) -> [SockFilter; 6] {
     use libc::{BPF_ABS, BPF_B, BPF_H, BPF_JGT, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET};
     let op = |code: u32, skip_if_true, operand| SockFilter::new(code as u16, skip_if_true, 0, operand);
@@ -83,7 +84,7 @@ fn filter(last_host: Mac) -> [SockFilter; 6] {
     ]
 }
 
-/// A `virtio_net_hdr` can describe a UDP GSO batch since Linux 6.2.
+/// Returns whether a `virtio_net_hdr` can describe a UDP GSO batch, which needs Linux 6.2.
 pub(super) fn supports_udp_gso() -> bool {
     crate::probe::kernel_version() >= Some((6, 2))
 }

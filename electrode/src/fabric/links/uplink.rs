@@ -15,7 +15,7 @@ pub(super) struct Uplink {
     /// Frames with their delivery times, oldest first.
     frames: VecDeque<(Instant, Vec<u8>)>,
     in_flight_bytes: usize,
-    /// When the last queued frame has passed the rate limit.
+    /// The time at which the last queued frame finishes transmitting at the limited rate.
     busy_until: Option<Instant>,
     seed: u64,
     draws: u64,
@@ -27,13 +27,13 @@ impl Uplink {
     }
 
     /// Queues or drops a frame that occupies `wire_bytes` on the link.
-    pub fn push(&mut self, frame: &[u8], wire_bytes: usize, sent: Instant) {
-        let mut departure = sent;
+    pub fn push(&mut self, frame: &[u8], wire_bytes: usize, sent_at: Instant) {
+        let mut departure = sent_at;
         if let Some(rate) = self.profile.bits_per_second {
             let nanos = |bytes: u64| u128::from(bytes) * 8_000_000_000 / u128::from(rate);
-            let start = self.busy_until.map_or(sent, |busy| busy.max(sent));
+            let start = self.busy_until.map_or(sent_at, |busy| busy.max(sent_at));
             departure = start + Duration::from_nanos(nanos(wire_bytes as u64) as u64);
-            if start > sent && (departure - sent).as_nanos() > nanos(self.profile.queue_bytes) {
+            if start > sent_at && (departure - sent_at).as_nanos() > nanos(self.profile.queue_bytes) {
                 return;
             }
             self.busy_until = Some(departure);
@@ -76,7 +76,7 @@ mod tests {
         let (mut link, start) = (Uplink::new(profile, 0), Instant::now());
         (0..5).for_each(|number| link.push(&[number], 1000, start));
         link.push(&[5], 1000, start + MS);
-        // An idle link saves up no credit, and accepts a frame that is larger than its queue.
+        // The rate limit allows no burst after an idle period. An idle link accepts a frame that is larger than its queue.
         link.push(&[6], 4000, start + 50 * MS);
         let delivered: Vec<_> = (0..100).filter_map(|ms| Some((link.pop(start + ms * MS)?[0], ms))).collect();
         assert_eq!(delivered, [(0, 16), (1, 17), (2, 18), (5, 19), (6, 69)]);

@@ -19,7 +19,7 @@ use crate::words::{GateState, GateWord};
 enum UserStep {
     Freeze,
     Drain,
-    /// P1: the drain leaves out the op at the tail.
+    /// Planted bug P1: drains all ops except the last.
     DrainShort,
     /// Reads what is logged while the gate is open.
     Poll,
@@ -38,7 +38,7 @@ enum UserStep {
     WaitIdle,
     /// U6: opens with the next epoch, ignoring the busy bit. Without a preceding [`WaitIdle`], this is bug P12.
     Open,
-    /// P2: opens with the same epoch.
+    /// Planted bug P2: reopens with the same epoch.
     OpenSameEpoch,
 }
 
@@ -65,7 +65,7 @@ struct Checker {
     /// View of the log.
     view: u64,
     /// The number of view 3's ops that view 4 keeps.
-    kept: usize,
+    retained_ops: usize,
     drained_epochs: BTreeMap<u16, usize>,
     drained_views: BTreeMap<u64, Vec<Vec<u8>>>,
     /// The view, epoch and op of each ack.
@@ -73,14 +73,14 @@ struct Checker {
 }
 
 /// Returns the payload of `op` in the log of `view`.
-fn expected_payload(view: u64, kept: usize, op: u64) -> Vec<u8> {
-    let origin = if op <= kept as u64 { 3 } else { view };
+fn expected_payload(view: u64, retained_ops: usize, op: u64) -> Vec<u8> {
+    let origin = if op <= retained_ops as u64 { 3 } else { view };
     format!("v{origin} op{op}").into_bytes()
 }
 
 impl Checker {
     fn new(script: Vec<UserStep>) -> Self {
-        let kept = script.iter().find_map(|step| match step {
+        let retained_ops = script.iter().find_map(|step| match step {
             Install { keep, .. } => Some(*keep),
             _ => None,
         });
@@ -90,7 +90,7 @@ impl Checker {
             script,
             log: Vec::new(),
             view: 3,
-            kept: kept.unwrap_or(usize::MAX),
+            retained_ops: retained_ops.unwrap_or(usize::MAX),
             drained_epochs: BTreeMap::new(),
             drained_views: BTreeMap::new(),
             acks: BTreeSet::new(),
@@ -108,8 +108,8 @@ impl Checker {
 
     fn drain(&mut self, kernel: &Kernel, up_to: u64) -> Result<(), String> {
         self.read(kernel, up_to)?;
-        let returned = self.drained_epochs.entry(kernel.gate().epoch.0).or_default();
-        *returned = self.log.len().max(*returned);
+        let drained_ops = self.drained_epochs.entry(kernel.gate().epoch.0).or_default();
+        *drained_ops = self.log.len().max(*drained_ops);
         self.drained_views.insert(self.view, self.log.clone());
         Ok(())
     }
@@ -139,7 +139,9 @@ impl UserSpace for Checker {
             DrainShort => self.drain(kernel, gate.op.0 - 1)?,
             Poll => self.read(kernel, gate.op.0)?,
             Release(op) => kernel.control.released = op.min(self.log.len() as u64),
-            Append => self.log.push(expected_payload(self.view, self.kept, self.log.len() as u64 + 1)),
+            Append => {
+                self.log.push(expected_payload(self.view, self.retained_ops, self.log.len() as u64 + 1))
+            }
             Install { view, keep } => {
                 self.view = view;
                 self.log.truncate(keep);
@@ -163,13 +165,15 @@ impl UserSpace for Checker {
 
     fn finish(&self, _kernel: &Kernel) -> Result<(), String> {
         for &(view, epoch, op) in &self.acks {
-            let returned = self.drained_epochs.get(&epoch).copied().unwrap_or_default() as u64;
-            if returned < op {
-                return Err(format!("C8: op {op} was acked in epoch {epoch}, its drain ends at {returned}"));
+            let drained_ops = self.drained_epochs.get(&epoch).copied().unwrap_or_default() as u64;
+            if drained_ops < op {
+                return Err(format!(
+                    "C8: op {op} was acked in epoch {epoch}, its drain ends at {drained_ops}"
+                ));
             }
             let log = self.drained_views.get(&view).map(Vec::as_slice).unwrap_or_default();
             for op in 1..=op {
-                let expected = expected_payload(view, self.kept, op);
+                let expected = expected_payload(view, self.retained_ops, op);
                 if log.get(op as usize - 1) != Some(&expected) {
                     return Err(format!("C2: op {op} was acked in view {view}, whose log is {log:?}"));
                 }
@@ -180,7 +184,7 @@ impl UserSpace for Checker {
 }
 
 /// A Prepare of `op` from the leader of `view`.
-fn packet(view: u64, kept: usize, op: u64) -> Vec<u8> {
+fn packet(view: u64, retained_ops: usize, op: u64) -> Vec<u8> {
     let sender = if view == 3 { 0 } else { 2 };
     let leader = Origin {
         group: 7,
@@ -188,13 +192,14 @@ fn packet(view: u64, kept: usize, op: u64) -> Vec<u8> {
         sender: Some(ReplicaId(sender)),
         incarnation: 20 + u32::from(sender),
     };
-    let payload = expected_payload(view, kept, op);
+    let payload = expected_payload(view, retained_ops, op);
     let batch = tests::prepare(view, op, op);
     let header = leader.prepare(&batch, OpNumber(0), ReplicaSet::all(3), payload.len() as u16);
     tests::frame_between(false, sender, 1, &header, &payload)
 }
 
-/// A follower in view 3 that holds ops 1 and 2, undrained, and Prepares on the wire, by CPU.
+/// Creates a follower in view 3 whose kernel log holds ops 1 and 2, not yet drained. `queues` lists each
+/// CPU's incoming Prepares as `(view, op)`.
 fn world(script: &[UserStep], queues: &[&[(u64, u64)]], bugs: Plants, slots: u32) -> World<Checker> {
     let checker = Checker::new(script.to_vec());
     let mut kernel = tests::kernel(1, false);
@@ -202,11 +207,11 @@ fn world(script: &[UserStep], queues: &[&[(u64, u64)]], bugs: Plants, slots: u32
     kernel.params.busy_tries = 1;
     let mut kernel = Kernel { config: kernel.config, control: kernel.control, ..Kernel::new(kernel.params) };
     for op in 1..=2 {
-        assert_eq!(kernel.process(&packet(3, checker.kept, op)).verdict, Verdict::TxAck);
+        assert_eq!(kernel.process(&packet(3, checker.retained_ops, op)).verdict, Verdict::TxAck);
     }
     kernel.plants = bugs;
     let frames = |queue: &&[(u64, u64)]| -> Vec<_> {
-        queue.iter().map(|(view, op)| packet(*view, checker.kept, *op)).collect()
+        queue.iter().map(|(view, op)| packet(*view, checker.retained_ops, *op)).collect()
     };
     let queues: Vec<Vec<_>> = queues.iter().map(frames).collect();
     World::queued(kernel, &queues.iter().map(Vec::as_slice).collect::<Vec<_>>(), checker)
@@ -217,32 +222,32 @@ const PACKETS: [(u64, u64); 5] = [(3, 2), (3, 3), (3, 4), (4, 2), (4, 3)];
 
 /// Explores every pair of [`PACKETS`] against every script.
 fn search(scripts: &[Vec<UserStep>], bugs: Plants, slots: u32) -> Result<Coverage, String> {
-    let mut covered = Coverage::default();
+    let mut coverage = Coverage::default();
     for script in scripts {
         for (i, a) in PACKETS.iter().enumerate() {
             for b in &PACKETS[i..] {
-                explore(world(script, &[&[*a], &[*b]], bugs, slots), &mut covered)
+                explore(world(script, &[&[*a], &[*b]], bugs, slots), &mut coverage)
                     .map_err(|trace| format!("{a:?} {b:?}\n{trace}"))?;
             }
         }
     }
-    Ok(covered)
+    Ok(coverage)
 }
 
 /// Explores every triple of [`PACKETS`] on two CPUs. View 4's packets are included only if the script changes view.
 fn search_three(script: &[UserStep], slots: u32) -> Coverage {
     let changes_view = script.iter().any(|step| matches!(step, Install { .. }));
     let packets: Vec<_> = PACKETS.into_iter().filter(|(view, _)| *view == 3 || changes_view).collect();
-    let mut covered = Coverage::default();
+    let mut coverage = Coverage::default();
     for a in &packets {
         for b in &packets {
             for c in &packets {
                 let world = world(script, &[&[*a, *b], &[*c]], Plants::default(), slots);
-                explore(world, &mut covered).unwrap_or_else(|trace| panic!("{a:?} {b:?}, {c:?}\n{trace}"));
+                explore(world, &mut coverage).unwrap_or_else(|trace| panic!("{a:?} {b:?}, {c:?}\n{trace}"));
             }
         }
     }
-    covered
+    coverage
 }
 
 fn correct_scripts() -> Vec<Vec<UserStep>> {
@@ -251,12 +256,12 @@ fn correct_scripts() -> Vec<Vec<UserStep>> {
 
 #[test]
 fn every_acked_op_is_drained() {
-    let covered = search(&correct_scripts(), Plants::default(), 4).unwrap_or_else(|trace| panic!("{trace}"));
-    assert!(covered.states > 10_000, "{}", covered.states);
+    let coverage = search(&correct_scripts(), Plants::default(), 4).unwrap_or_else(|trace| panic!("{trace}"));
+    assert!(coverage.states > 10_000, "{}", coverage.states);
     use Verdict::*;
     for verdict in [TxAck, TxAckRepeated, PassRaced, PassFrozen, PassBusy, PassGap, DropViewOld, PassViewNew]
     {
-        assert!(covered.verdicts.contains(&verdict), "{verdict:?} never happened");
+        assert!(coverage.verdicts.contains(&verdict), "{verdict:?} never happened");
     }
 }
 
@@ -269,23 +274,23 @@ fn three_packets_on_two_cpus() {
         ("release", steady(), 4),
         ("release, two slots", steady(), 2),
     ] {
-        let covered = search_three(&script, slots);
-        println!("three packets, {name}: {} states", covered.states);
-        assert!(covered.states > 20_000, "{name}: {}", covered.states);
+        let coverage = search_three(&script, slots);
+        println!("three packets, {name}: {} states", coverage.states);
+        assert!(coverage.states > 20_000, "{name}: {}", coverage.states);
     }
 }
 
 #[test]
 fn three_packets_on_three_cpus() {
-    let mut covered = Coverage::default();
+    let mut coverage = Coverage::default();
     let world = world(&user_append(), &[&[(3, 2)], &[(3, 3)], &[(3, 4)]], Plants::default(), 4);
-    explore(world, &mut covered).unwrap_or_else(|trace| panic!("{trace}"));
+    explore(world, &mut coverage).unwrap_or_else(|trace| panic!("{trace}"));
 }
 
 #[test]
 fn slots_are_reused_only_when_released() {
-    let covered = search(&[steady()], Plants::default(), 2).unwrap_or_else(|trace| panic!("{trace}"));
-    assert!(covered.verdicts.contains(&Verdict::PassLogFull) && covered.verdicts.contains(&Verdict::TxAck));
+    let coverage = search(&[steady()], Plants::default(), 2).unwrap_or_else(|trace| panic!("{trace}"));
+    assert!(coverage.verdicts.contains(&Verdict::PassLogFull) && coverage.verdicts.contains(&Verdict::TxAck));
 }
 
 #[test]

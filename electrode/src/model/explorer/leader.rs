@@ -11,7 +11,7 @@ use crate::types::{OpNumber, ReplicaSet};
 use crate::wire;
 use crate::words::{self, GateState, GateWord};
 
-/// The old round is op 1's; op 5's takes the same slot.
+/// The ops of two rounds that share a slot, because the window has four slots.
 const OLD: u64 = 1;
 const NEW: u64 = 5;
 const VOTERS: u32 = 0b110;
@@ -37,11 +37,11 @@ use UserStep::*;
 #[derive(Clone, Hash)]
 struct Checker {
     script: Vec<UserStep>,
-    /// Votes that complete the old round, and the new one.
+    /// The quorum thresholds of the old and the new round.
     thresholds: [u32; 2],
     /// The mask of peers that sent an ack, by op.
     sent: BTreeMap<u64, u32>,
-    /// Runs that completed a round, by op.
+    /// The number of times that each op's round was reported complete.
     completed: BTreeMap<u64, u32>,
 }
 
@@ -119,7 +119,7 @@ impl UserSpace for Checker {
 /// Explores every pair of acks against `script`. All acks belong to `EPOCH` and view 3.
 fn search(script: &[UserStep], thresholds: [u32; 2], bugs: Plants) -> Result<Coverage, String> {
     let acks = [(1, OLD), (2, OLD), (1, NEW), (2, NEW)];
-    let mut covered = Coverage::default();
+    let mut coverage = Coverage::default();
     for (i, a) in acks.iter().enumerate() {
         for b in &acks[i..] {
             let mut kernel = tests::kernel(0, false);
@@ -135,11 +135,11 @@ fn search(script: &[UserStep], thresholds: [u32; 2], bugs: Plants) -> Result<Cov
             let mut script = script.to_vec();
             script.reverse();
             let user = Checker { script, thresholds, sent, completed: BTreeMap::new() };
-            explore(World::new(kernel, &frames, user), &mut covered)
+            explore(World::new(kernel, &frames, user), &mut coverage)
                 .map_err(|trace| format!("{a:?} {b:?}\n{trace}"))?;
         }
     }
-    Ok(covered)
+    Ok(coverage)
 }
 
 const REUSE: [UserStep; 4] = [Invalidate, WriteOp, WriteVoters, Publish];
@@ -149,9 +149,10 @@ const STEP_DOWN: [UserStep; 4] = [Freeze, ResetMatchIndex(1), ResetMatchIndex(2)
 fn vote_counts_once_and_only_in_its_round() {
     let mut seen = Coverage::default();
     for thresholds in [[1, 1], [1, 2], [2, 1], [2, 2]] {
-        let covered = search(&REUSE, thresholds, Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
-        seen.states += covered.states;
-        seen.verdicts.extend(covered.verdicts);
+        let coverage =
+            search(&REUSE, thresholds, Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
+        seen.states += coverage.states;
+        seen.verdicts.extend(coverage.verdicts);
     }
     use Verdict::*;
     for verdict in [DropVote, DropVoteRepeated, DropVoteStale, PassQuorum] {
@@ -162,8 +163,8 @@ fn vote_counts_once_and_only_in_its_round() {
 
 #[test]
 fn acks_of_old_epoch_do_not_count() {
-    let covered = search(&STEP_DOWN, [2, 2], Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
-    assert!(covered.verdicts.contains(&Verdict::PassFrozen));
+    let coverage = search(&STEP_DOWN, [2, 2], Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
+    assert!(coverage.verdicts.contains(&Verdict::PassFrozen));
 }
 
 #[test]

@@ -80,12 +80,12 @@ impl<U: UserSpace> World<U> {
         self.cpus[cpu].run = Some(run);
     }
 
-    fn step_run(&mut self, cpu: usize, covered: &mut Coverage) -> Result<(), String> {
+    fn step_run(&mut self, cpu: usize, coverage: &mut Coverage) -> Result<(), String> {
         let mut run = self.cpus[cpu].run.take().expect("the CPU has a running program");
         match run.step(&mut self.kernel) {
             Step::Continue => self.cpus[cpu].run = Some(run),
             Step::Done(outcome) => {
-                covered.verdicts.insert(outcome.verdict);
+                coverage.verdicts.insert(outcome.verdict);
                 self.user.on_outcome(&run, &outcome)?;
                 self.start_next(cpu);
             }
@@ -114,9 +114,9 @@ fn read_logged(kernel: &Kernel, view: u64, first: OpNumber) -> Result<&[u8], Str
 }
 
 /// Explores all interleavings. `Err` is the trace of a violation, with one step per line.
-pub(super) fn explore<U: UserSpace>(world: World<U>, covered: &mut Coverage) -> Result<(), String> {
+pub(super) fn explore<U: UserSpace>(world: World<U>, coverage: &mut Coverage) -> Result<(), String> {
     let mut visited = HashSet::new();
-    walk(world, &mut visited, covered).map_err(|mut trace| {
+    walk(world, &mut visited, coverage).map_err(|mut trace| {
         trace.reverse();
         trace.join("\n")
     })
@@ -125,20 +125,20 @@ pub(super) fn explore<U: UserSpace>(world: World<U>, covered: &mut Coverage) -> 
 fn walk<U: UserSpace>(
     world: World<U>,
     visited: &mut HashSet<u64>,
-    covered: &mut Coverage,
+    coverage: &mut Coverage,
 ) -> Result<(), Vec<String>> {
     if !visited.insert(world.digest()) {
         return Ok(());
     }
-    covered.states += 1;
+    coverage.states += 1;
     let mut stuck = true;
     for index in 0..world.cpus.len() {
         let Some(run) = &world.cpus[index].run else { continue };
         stuck = false;
         let name = || format!("cpu {}: {}", run.cpu(), run.next_step());
         let mut next = world.clone();
-        let done = next.step_run(index, covered).map_err(|violation| vec![violation]);
-        done.and_then(|()| walk(next, visited, covered)).map_err(|trace| with_step(trace, name()))?;
+        let done = next.step_run(index, coverage).map_err(|violation| vec![violation]);
+        done.and_then(|()| walk(next, visited, coverage)).map_err(|trace| with_step(trace, name()))?;
     }
     if let Some(action) = world.user.next()
         && world.user.ready(&world.kernel)
@@ -147,7 +147,7 @@ fn walk<U: UserSpace>(
         let name = || format!("user: {action:?}");
         let mut next = world.clone();
         let done = next.user.step(&mut next.kernel).map_err(|violation| vec![violation]);
-        done.and_then(|()| walk(next, visited, covered)).map_err(|trace| with_step(trace, name()))?;
+        done.and_then(|()| walk(next, visited, coverage)).map_err(|trace| with_step(trace, name()))?;
     }
     if stuck {
         if let Some(action) = world.user.next() {

@@ -1,6 +1,6 @@
 //! Checks that cached responses (L14) and log tails (L16) are never older than what was visible when their request arrived.
 //!
-//! A CPU's second packet arrives when its first one finishes, which the search places at every possible time.
+//! A CPU's second packet arrives when its first one finishes, so the search covers every possible arrival time.
 
 use std::fmt::Debug;
 
@@ -23,13 +23,13 @@ enum UserStep {
     Write(u64),
     /// Removes the cache entry.
     Clear,
-    /// Reveals this version to a client, through this leader or the next.
+    /// Makes this version visible to a client, as a reply from this leader or its successor would.
     Reveal(u64),
     ExpireLease,
     Freeze,
     SetView(u64),
     SetLeader(u32),
-    /// U6: follows with the next epoch, and a log that ends in this op.
+    /// Reopens the gate as a follower in the next epoch, with a log that ends at this op (U6).
     Open(u64),
 }
 
@@ -39,9 +39,10 @@ use UserStep::*;
 struct Checker {
     /// The remaining steps, in reverse order.
     script: Vec<UserStep>,
-    /// The newest revealed version, or the last op acknowledged in view 3.
-    known: u64,
-    /// The values of `known` and `left_view` when each CPU's packet arrived.
+    /// The lower bound for a response that is not stale: the newest version that a client has seen or, for
+    /// log tails, the last op acknowledged in view 3.
+    latest_visible: u64,
+    /// The values of `latest_visible` and `left_view` when each CPU's packet arrived.
     on_arrival: [(u64, bool); 2],
     left_view: bool,
 }
@@ -83,7 +84,7 @@ impl UserSpace for Checker {
         match self.script.pop().expect("the script has a next step") {
             Write(version) => write(kernel, Some(version)),
             Clear => write(kernel, None),
-            Reveal(version) => self.known = version,
+            Reveal(version) => self.latest_visible = version,
             ExpireLease => kernel.control.virtual_now_ns = LEASE_EXPIRY,
             Freeze => {
                 kernel.control.gate = GateWord { state: GateState::Frozen, ..gate }.pack();
@@ -100,7 +101,7 @@ impl UserSpace for Checker {
     }
 
     fn on_outcome(&mut self, run: &Run, outcome: &Outcome) -> Result<(), String> {
-        let (known, had_left_view) = self.on_arrival[run.cpu() as usize];
+        let (latest_visible, had_left_view) = self.on_arrival[run.cpu() as usize];
         if let Action::Reply(frame) = &outcome.action {
             let (header, response) = wire::parse(&frame[42..]).expect("the reply is well-formed");
             let (view, last) = (header.view.get(), header.last.get());
@@ -110,22 +111,22 @@ impl UserSpace for Checker {
                     [RESPONSE_HEADER_BYTES + 8..]
                     .iter()
                     .step_by(16)
-                    .any(|version| u64::from(*version) < known),
-                Verdict::TxAnswer => u64::from(response[RESPONSE_HEADER_BYTES]) < known,
-                Verdict::TxTail if view == 3 => had_left_view || !(known..=2).contains(&last),
+                    .any(|version| u64::from(*version) < latest_visible),
+                Verdict::TxAnswer => u64::from(response[RESPONSE_HEADER_BYTES]) < latest_visible,
+                Verdict::TxTail if view == 3 => had_left_view || !(latest_visible..=2).contains(&last),
                 Verdict::TxTail => last != 7,
                 _ => {
-                    self.known = self.known.max(last);
+                    self.latest_visible = self.latest_visible.max(last);
                     false
                 }
             };
             if is_stale {
                 return Err(format!(
-                    "C9: {known} was known; view {view}, tail {last}, response {response:?}"
+                    "C9: {latest_visible} was known; view {view}, tail {last}, response {response:?}"
                 ));
             }
         }
-        self.on_arrival[run.cpu() as usize] = (self.known, self.left_view);
+        self.on_arrival[run.cpu() as usize] = (self.latest_visible, self.left_view);
         Ok(())
     }
 
@@ -136,18 +137,21 @@ impl UserSpace for Checker {
 
 fn search(kernel: Kernel, queues: [&[Vec<u8>]; 2], script: &[UserStep]) -> Result<Coverage, String> {
     let script = script.iter().rev().copied().collect();
-    let (checker, mut covered) =
-        (Checker { script, known: 0, on_arrival: [(0, false); 2], left_view: false }, Coverage::default());
-    explore(World::queued(kernel, &queues, checker), &mut covered)?;
-    println!("{} states", covered.states);
-    Ok(covered)
+    let (checker, mut coverage) = (
+        Checker { script, latest_visible: 0, on_arrival: [(0, false); 2], left_view: false },
+        Coverage::default(),
+    );
+    explore(World::queued(kernel, &queues, checker), &mut coverage)?;
+    println!("{} states", coverage.states);
+    Ok(coverage)
 }
 
 /// Explores single queries on one CPU and read batches of two on the other.
 fn search_cache(script: &[UserStep], clock_unchecked: bool) -> Result<Coverage, String> {
-    let plain = tests::kernel(0, false);
-    let mut kernel = Kernel::new(Params { answers: SLOTS, ..plain.params });
-    (kernel.config, kernel.control) = (plain.config, plain.control);
+    let base = tests::kernel(0, false);
+    // In the model, `answers` is the read cache and `callers` is its client allowlist.
+    let mut kernel = Kernel::new(Params { answers: SLOTS, ..base.params });
+    (kernel.config, kernel.control) = (base.config, base.control);
     (kernel.control.answer_until_ns, kernel.plants.clock_unchecked) = (LEASE_EXPIRY, clock_unchecked);
     let client = ClientHash::new(0, kernel.config.members[1]);
     kernel.callers[client.index(SLOTS)] = client.word(0);
@@ -157,13 +161,13 @@ fn search_cache(script: &[UserStep], clock_unchecked: bool) -> Result<Coverage, 
     search(kernel, [&[single.clone(), single], &[batch.clone(), batch]], script)
 }
 
-/// Another leader writes the last version, after the lease has expired.
+/// A correct sequence of cache updates. Version 4 is written by another leader, after the lease has expired.
 const UPDATES: [UserStep; 7] = [Write(2), Reveal(2), Clear, Reveal(3), Write(3), ExpireLease, Reveal(4)];
 
 #[test]
 fn cached_response_is_never_stale() {
-    let covered = search_cache(&UPDATES, false).unwrap_or_else(|trace| panic!("{trace}"));
-    assert_eq!(covered.verdicts, [Verdict::TxAnswer, Verdict::PassMessage].into());
+    let coverage = search_cache(&UPDATES, false).unwrap_or_else(|trace| panic!("{trace}"));
+    assert_eq!(coverage.verdicts, [Verdict::TxAnswer, Verdict::PassMessage].into());
 }
 
 #[test]
@@ -191,10 +195,10 @@ fn search_tails(views: [u64; 2], script: &[UserStep]) -> Result<Coverage, String
 #[test]
 fn tail_covers_acked_ops_of_its_view() {
     for views in [[3, 3], [3, 4], [4, 3], [4, 4]] {
-        let covered = search_tails(views, &[Freeze, SetView(4), SetLeader(0), Open(7)])
+        let coverage = search_tails(views, &[Freeze, SetView(4), SetLeader(0), Open(7)])
             .unwrap_or_else(|trace| panic!("{trace}"));
         assert!(
-            covered.verdicts.contains(&Verdict::TxTail) && covered.verdicts.contains(&Verdict::PassRaced)
+            coverage.verdicts.contains(&Verdict::TxTail) && coverage.verdicts.contains(&Verdict::PassRaced)
         );
     }
 }

@@ -36,7 +36,7 @@ enum UserStep {
     ResetVotes,
     WaitIdle,
     Lead,
-    /// L1, in four steps.
+    /// The first of four steps that publish a round (L1).
     Invalidate,
     WriteOp,
     WriteVoters,
@@ -66,7 +66,7 @@ const SCRIPT: [UserStep; 13] = [
 /// A packet on the wire.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 enum Packet {
-    /// Op of view 3.
+    /// A Prepare for this op in view 3.
     Prepare(u64),
     /// A peer's ack of our round.
     Ack(u8),
@@ -102,7 +102,7 @@ struct Checker {
     threshold: u32,
     /// Peers whose ack is on the wire.
     sent: u32,
-    /// Last op that was read, in view 3.
+    /// The last op of view 3 that user space has read from the kernel log.
     last_read: u64,
     /// The last op that the drain returned, once it has run.
     drained: Option<u64>,
@@ -229,19 +229,19 @@ impl UserSpace for Checker {
 /// Explores every triple of packets on two CPUs.
 fn search(script: &[UserStep], bugs: Plants) -> Result<Coverage, String> {
     let packets = [Prepare(2), Prepare(3), Prepare(4), Ack(0), Ack(2)];
-    let mut covered = Coverage::default();
+    let mut coverage = Coverage::default();
     for a in packets {
         for b in packets {
             for c in packets {
                 let acks = [a, b, c].iter().filter(|packet| matches!(packet, Ack(_))).count() as u32;
                 for threshold in 1..=acks.clamp(1, 2) {
                     let world = world(script, [&[a, b], &[c]], threshold, bugs);
-                    explore(world, &mut covered).map_err(|trace| format!("{a:?} {b:?}, {c:?}\n{trace}"))?;
+                    explore(world, &mut coverage).map_err(|trace| format!("{a:?} {b:?}, {c:?}\n{trace}"))?;
                 }
             }
         }
     }
-    Ok(covered)
+    Ok(coverage)
 }
 
 fn world(script: &[UserStep], queues: [&[Packet]; 2], threshold: u32, bugs: Plants) -> World<Checker> {
@@ -274,8 +274,8 @@ fn world(script: &[UserStep], queues: [&[Packet]; 2], threshold: u32, bugs: Plan
 
 #[test]
 fn gate_append_publish_drain_and_quorum_on_two_cpus() {
-    let covered = search(&SCRIPT, Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
-    println!("a follower becomes the leader: {} states", covered.states);
+    let coverage = search(&SCRIPT, Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
+    println!("a follower becomes the leader: {} states", coverage.states);
     use Verdict::*;
     for verdict in [
         TxAck,
@@ -289,7 +289,7 @@ fn gate_append_publish_drain_and_quorum_on_two_cpus() {
         DropVoteStale,
         DropQuorumQuiet,
     ] {
-        assert!(covered.verdicts.contains(&verdict), "{verdict:?} never happened");
+        assert!(coverage.verdicts.contains(&verdict), "{verdict:?} never happened");
     }
 }
 

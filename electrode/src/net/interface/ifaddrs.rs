@@ -22,7 +22,8 @@ pub(super) fn all() -> Result<Vec<Interface>> {
             index,
             name: name.to_string_lossy().into_owned(),
             mtu,
-            // The link type has no portable representation. Loopback devices and tunnels lack this flag.
+            // There is no portable way to get the link type, so infer it from IFF_BROADCAST, which loopback
+            // devices and tunnels lack.
             ethernet: flags & libc::IFF_BROADCAST != 0,
             loopback: flags & libc::IFF_LOOPBACK != 0,
             kind: None,

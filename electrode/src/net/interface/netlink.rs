@@ -72,7 +72,7 @@ fn is_vlan_on(message: &RouteNetlinkMessage, ifindex: u32) -> bool {
         && link.attributes.iter().any(|a| matches!(a, LinkAttribute::LinkInfo(infos) if is_vlan(infos)))
 }
 
-/// Indices of the interfaces that hold an address.
+/// Returns the indices of the interfaces that have `addr`.
 pub(crate) fn interfaces_with_address(addr: IpAddr) -> Result<Vec<u32>> {
     let mut netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
     let responses = netlink
@@ -90,7 +90,8 @@ pub(crate) fn interfaces_with_address(addr: IpAddr) -> Result<Vec<u32>> {
         .collect())
 }
 
-/// Parses an IFLA_XDP attribute. It has a mode and an ID for a single program, or one ID per mode for several.
+/// Parses an IFLA_XDP attribute. If one program is attached, the attribute holds its mode and ID. If several
+/// are attached, it holds one ID per mode.
 fn xdp_programs(attributes: &[LinkXdp]) -> Vec<XdpProgram> {
     let mut programs: Vec<_> = attributes
         .iter()

@@ -5,7 +5,7 @@ use std::os::fd::RawFd;
 #[doc(hidden)]
 pub use crate::compat::udp_offload::*;
 
-/// Room for a control message with one number.
+/// The buffer size for a control message that holds one integer.
 const CONTROL_BYTES: usize = 24;
 
 /// An aligned buffer for one control message.
@@ -16,7 +16,7 @@ pub struct Control([u8; CONTROL_BYTES]);
 /// Makes the message a GSO batch with segments of `segment` bytes (UDP_SEGMENT).
 pub fn set_segment_size(header: &mut libc::msghdr, control: &mut Control, segment: u16) {
     attach_buffer(header, control);
-    // SAFETY: the control buffer is aligned for a cmsghdr and holds one with two bytes of data, as the header says.
+    // SAFETY: `header` now points to `control`, which is aligned for a cmsghdr and large enough for two bytes of data.
     unsafe {
         let message = libc::CMSG_FIRSTHDR(header);
         (*message).cmsg_level = libc::SOL_UDP;
@@ -38,7 +38,7 @@ pub fn attach_buffer(header: &mut libc::msghdr, control: &mut Control) {
 ///
 /// A receive call must have filled in `header`, and its control buffer must still be valid.
 pub unsafe fn segment_size(header: &libc::msghdr) -> Option<usize> {
-    // SAFETY: the kernel has written whole control messages into the buffer that the header names, and its length.
+    // SAFETY: the caller guarantees that the kernel has filled in the control buffer of `header` and its length.
     unsafe {
         let message = libc::CMSG_FIRSTHDR(header);
         let is_gro = !message.is_null()

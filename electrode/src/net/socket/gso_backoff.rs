@@ -2,29 +2,30 @@
 
 use crate::net::raw_addr::RawAddr;
 
-/// The number of flushes without GSO after the first refusal. It doubles with each further one.
+/// The number of flushes without GSO after the first refusal. The pause doubles with each further refusal.
 const PAUSE_MIN: u64 = 64;
-/// This lasts seconds at full load, so retrying a path without GSO costs almost nothing.
+/// The longest pause, in flushes. It lasts seconds at full load, so the retries on a path without GSO cost almost nothing.
 const PAUSE_MAX: u64 = 1 << 16;
-/// The most destinations tracked. Each further one costs a failed system call per batch.
-const REFUSED_MAX: usize = 16;
+/// The maximum number of tracked destinations. An untracked destination that refuses GSO costs one failed system call per batch.
+const ENTRIES_MAX: usize = 16;
 
-struct Refused {
+struct BackoffEntry {
     to: RawAddr,
     pause: u64,
     /// The flush at which GSO is tried again.
     until: u64,
 }
 
-/// The backoff is per destination. A path without GSO (a tunnel, or a device without checksum offload) must
-/// not disable it for the others, and neither must a client with an invalid source address.
+/// The GSO backoff state of each destination. A path without GSO (a tunnel, or a device without checksum
+/// offload) must not disable GSO for other destinations. Neither must replies to a client with an invalid
+/// source address.
 #[derive(Default)]
 pub(super) struct GsoBackoff {
     flushes: u64,
-    refused: Vec<Refused>,
-    /// The first queue index and the destination of a batch that was refused in this flush. GSO was the cause
-    /// if that datagram can then be sent alone.
-    suspect: Option<(usize, RawAddr)>,
+    refused: Vec<BackoffEntry>,
+    /// The starting queue index and the destination of a batch that was refused in this flush. If the batch's
+    /// first datagram can then be sent on its own, GSO caused the refusal and the backoff starts.
+    refused_batch: Option<(usize, RawAddr)>,
 }
 
 impl GsoBackoff {
@@ -34,12 +35,12 @@ impl GsoBackoff {
 
     /// Records that the batch at queue index `at` was refused.
     pub fn on_refused(&mut self, at: usize, to: RawAddr) {
-        self.suspect = Some((at, to));
+        self.refused_batch = Some((at, to));
     }
 
     /// Records that the datagrams `from..to` were sent.
     pub fn on_sent(&mut self, from: usize, to: usize) {
-        if let Some((_, address)) = self.suspect.take_if(|(at, _)| (from..to).contains(at)) {
+        if let Some((_, address)) = self.refused_batch.take_if(|(at, _)| (from..to).contains(at)) {
             self.back_off(address);
         }
     }
@@ -50,8 +51,8 @@ impl GsoBackoff {
             refused.until = self.flushes + refused.pause;
             return;
         }
-        let refused = Refused { to, pause: PAUSE_MIN, until: self.flushes + PAUSE_MIN };
-        if self.refused.len() < REFUSED_MAX {
+        let refused = BackoffEntry { to, pause: PAUSE_MIN, until: self.flushes + PAUSE_MIN };
+        if self.refused.len() < ENTRIES_MAX {
             self.refused.push(refused);
         } else if let Some(first) = self.refused.iter_mut().min_by_key(|refused| refused.until) {
             *first = refused;
@@ -60,7 +61,7 @@ impl GsoBackoff {
 
     /// Ends a flush.
     pub fn on_flushed(&mut self) {
-        self.suspect = None;
+        self.refused_batch = None;
         self.flushes += 1;
         // Forget a destination once GSO has worked for as long as it was paused.
         self.refused.retain(|refused| refused.until + refused.pause > self.flushes);
@@ -123,6 +124,6 @@ mod tests {
         for port in 0..1000 {
             refuse(&mut backoff, address(port));
         }
-        assert_eq!(backoff.refused.len(), REFUSED_MAX);
+        assert_eq!(backoff.refused.len(), ENTRIES_MAX);
     }
 }

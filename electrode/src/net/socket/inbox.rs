@@ -53,7 +53,7 @@ impl Ring {
         }
     }
 
-    /// Datagram `i` and where it came from; empty if it was too large.
+    /// Returns datagram `i` and its source address. An oversized datagram is returned as empty.
     pub(crate) fn datagram(&self, i: usize) -> (&[u8], SocketAddr) {
         let Segment { message, offset, bytes } = self.segments[i];
         let start = message * (self.buffer_bytes + PADDING_BYTES) + offset;
@@ -80,8 +80,8 @@ impl Ring {
         }
     }
 
-    /// Takes up to `MAX` messages that have arrived, without waiting. Returns how many messages there were, and how many
-    /// datagrams in them were too large to be ours.
+    /// Receives up to `MAX` messages without blocking. Returns the number of messages, and the number of
+    /// oversized datagrams in them.
     pub fn receive<const MAX: usize>(&mut self, fd: RawFd) -> io::Result<(usize, u64)> {
         self.segments.clear();
         let gro = self.buffer_bytes > DATAGRAM_BYTES_MAX;
@@ -103,7 +103,7 @@ impl Ring {
                 control::attach_buffer(header, &mut controls[i]);
             }
         }
-        // SAFETY: `MAX` messages point to buffers, names and control messages of our own that live until the call returns.
+        // SAFETY: all `MAX` headers point to buffers, addresses and control buffers that outlive the call.
         let received = unsafe {
             recvmmsg(
                 fd,

@@ -5,11 +5,11 @@ use std::os::fd::RawFd;
 #[doc(hidden)]
 pub use crate::compat::udp_offload::*;
 
-/// No control messages are exchanged.
+/// An empty placeholder for the control message buffer.
 #[derive(Copy, Clone, Default)]
 pub struct Control(());
 
-/// Callers must check [`PORTABLE`](crate::sys::PORTABLE) before they form a GSO batch.
+/// Panics. Callers must not form GSO batches if [`PORTABLE`](crate::sys::PORTABLE) is true.
 pub fn set_segment_size(_: &mut libc::msghdr, _: &mut Control, _: u16) {
     unreachable!("this platform has no UDP GSO")
 }
@@ -21,7 +21,7 @@ pub fn attach_buffer(_: &mut libc::msghdr, _: &mut Control) {}
 ///
 /// # Safety
 ///
-/// Only the Linux variant has requirements.
+/// There are no requirements. The function is `unsafe` only to match its counterpart in `control.rs`.
 pub unsafe fn segment_size(_: &libc::msghdr) -> Option<usize> {
     None
 }

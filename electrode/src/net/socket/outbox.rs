@@ -17,17 +17,17 @@ pub(crate) const GSO_BYTES_MAX: usize = 60_000;
 /// UDP_MAX_SEGMENTS of older kernels.
 const GSO_SEGMENTS_MAX: usize = 64;
 
-/// The adjacent datagrams with which a datagram may form a GSO batch.
+/// A label that controls batching. Adjacent datagrams form a GSO batch only if they are in the same group, other than `None`.
 #[derive(Copy, Clone, PartialEq, Eq)]
 pub(super) enum GsoGroup {
     None,
     Messages,
-    /// The batch that starts at this arena offset. It takes no other datagrams, because the egress program
-    /// reads only the first header.
+    /// An explicit batch, identified by its starting offset in the arena. No other datagram may join it,
+    /// because the egress program reads only the first datagram's header.
     Batch(usize),
 }
 
-/// One queued datagram: a range of the arena and where it goes.
+/// A queued datagram: its byte range in the arena, and its destination.
 struct Queued {
     bytes: Range<usize>,
     to: RawAddr,

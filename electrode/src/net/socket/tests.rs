@@ -147,7 +147,7 @@ fn refused_gso_falls_back_to_single_datagrams() {
 
 /// Sends batches to an invalid address and a valid one, and checks that the valid one still gets GSO.
 #[cfg(not(portable))]
-fn send_with_invalid(invalid: SocketAddr) -> SocketStats {
+fn send_with_invalid_destination(invalid: SocketAddr) -> SocketStats {
     let (mut a, b) = pair("127.0.0.1:0", SyscallMode::Batched);
     enable_option(&b, libc::SOL_UDP, libc::UDP_GRO);
     let to = b.local_addr().unwrap();
@@ -163,11 +163,11 @@ fn send_with_invalid(invalid: SocketAddr) -> SocketStats {
 #[cfg(not(portable))]
 #[test]
 fn invalid_destination_does_not_disable_gso() {
-    // A client can forge source port 0. The error for it looks like a refusal of GSO.
-    let stats = send_with_invalid("127.0.0.1:0".parse().unwrap());
+    // A reply goes to port 0 if a client forges that source port. The kernel then returns the same error as when it refuses GSO.
+    let stats = send_with_invalid_destination("127.0.0.1:0".parse().unwrap());
     assert_eq!((stats.sent, stats.send_failed, stats.parted), (40, 40, 2));
     // This error is unrelated to GSO, so the batch is not retried.
-    let stats = send_with_invalid("255.255.255.255:9".parse().unwrap());
+    let stats = send_with_invalid_destination("255.255.255.255:9".parse().unwrap());
     assert_eq!((stats.sent, stats.send_failed, stats.parted), (40, 40, 0));
 }
 
@@ -192,13 +192,13 @@ fn gro_batch_is_split_into_datagrams() {
 
 #[cfg(not(portable))]
 #[test]
-fn more_is_set_only_when_ring_is_full() {
+fn more_flag_is_set_only_when_ring_is_full() {
     let (mut a, mut b) = pair("127.0.0.1:0", SyscallMode::Batched);
     b.enable_gro();
     let to = b.local_addr().unwrap();
     queue_batchable(&mut a, to, &[60; 100]);
     a.flush().unwrap();
-    // Two messages of 64 and 36.
+    // The datagrams arrive as two GRO batches, of 64 and 36.
     assert_eq!(b.receive().unwrap(), Received { datagrams: 100, more: false });
     queue_batchable(&mut a, to, &[60; BATCH]);
     a.flush().unwrap();

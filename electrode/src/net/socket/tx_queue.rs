@@ -36,7 +36,7 @@ impl TxQueue {
                     self.stats.sent += sent as u64;
                 }
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                // A full send buffer drains in microseconds: wait once, then count the rest as lost.
+                // A full send buffer drains in microseconds, so wait once. Datagrams that still do not fit count as lost.
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock && !waited => {
                     waited = true;
                     self.stats.syscalls += 1;
@@ -48,7 +48,7 @@ impl TxQueue {
                 }
                 // A GSO batch has one destination, so it fails as a whole.
                 Err(e) => {
-                    self.refused.extend(refusal(&e).map(|error| (self.outbox.address(at), error)));
+                    self.refused.extend(destination_errno(&e).map(|error| (self.outbox.address(at), error)));
                     let lost =
                         if syscall_mode == SyscallMode::Batched { self.outbox.batch_len(at) } else { 1 };
                     at += lost;
@@ -61,7 +61,7 @@ impl TxQueue {
     }
 
     /// Moves the counters and errors of `other` into this queue.
-    pub fn absorb(&mut self, other: &mut Self) {
+    pub fn merge_stats_from(&mut self, other: &mut Self) {
         // `parted` counts GSO fallbacks, and `sent_beside` the datagrams that the TX thread sent.
         let SocketStats { syscalls, sent, send_failed, parted, sent_beside, .. } =
             std::mem::take(&mut other.stats);
@@ -75,7 +75,7 @@ impl TxQueue {
 }
 
 /// Returns the `errno` if the host refuses the destination, or `None` if the error is transient or specific to the datagram.
-fn refusal(error: &io::Error) -> Option<i32> {
+fn destination_errno(error: &io::Error) -> Option<i32> {
     // macOS reports EHOSTDOWN while a neighbour does not respond.
     let transient = [libc::EAGAIN, libc::ENOBUFS, libc::ENOMEM, libc::EMSGSIZE, libc::EHOSTDOWN];
     error.raw_os_error().filter(|error| !transient.contains(error))

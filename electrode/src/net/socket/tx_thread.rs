@@ -1,8 +1,8 @@
 //! The TX thread, which sends part of each flush in parallel, on the same socket.
 //!
-//! The thread that locks the second queue first sends it, so a flush waits for the TX thread only if that has
-//! already started. A flush returns when both queues are sent. Flushes therefore stay in order, and send
-//! errors are known at once.
+//! A flush has two queues: the caller's and the TX thread's. Whichever thread locks the TX thread's queue
+//! first sends it, so the caller waits only if the TX thread has already started sending. A flush returns
+//! when both queues are sent. Flushes therefore stay in order, and send errors are known at once.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -72,7 +72,7 @@ impl TxThread {
         self.shared.ready.store(false, Ordering::Relaxed);
         // The queue is empty by now, unless the TX thread has not run or found the socket broken.
         let sent = other.send(socket.as_raw_fd(), syscall_mode).and(sent);
-        own.absorb(&mut other);
+        own.merge_stats_from(&mut other);
         sent
     }
 
@@ -86,7 +86,7 @@ impl Drop for TxThread {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.notify();
-        // The thread's copy of the socket keeps the address bound.
+        // Wait for the thread, because its duplicate of the socket keeps the address bound.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -101,7 +101,7 @@ impl Shared {
                 {
                     // An error leaves the queue intact, so the flushing thread gets the same error.
                     let _ = queue.send(socket.as_raw_fd(), syscall_mode);
-                    // Attribute these datagrams to the TX thread.
+                    // `sent_beside` counts the datagrams that the TX thread sent.
                     queue.stats.sent_beside = queue.stats.sent;
                 }
                 notified_at = Some(Instant::now());

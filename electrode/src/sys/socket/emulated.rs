@@ -1,14 +1,14 @@
-//! `sendmmsg` and `recvmmsg` with one POSIX call per message. The names and signatures are those of `libc`.
+//! Emulates `sendmmsg` and `recvmmsg` with one POSIX call per message. The names and signatures match those in `libc`.
 
 use libc::{c_int, c_uint};
 
-/// Makes [`recvmmsg`] wait only for the first message. It never reaches the kernel.
+/// Makes [`recvmmsg`] wait only for the first message. The emulation handles this flag and does not pass it to the kernel.
 pub const MSG_WAITFORONE: c_int = 0x10000;
 
 /// One message of a batch.
 #[repr(C)]
 pub struct mmsghdr {
-    /// Its address and buffers.
+    /// The message's address and buffers.
     pub msg_hdr: libc::msghdr,
     /// The bytes that were sent or received.
     pub msg_len: c_uint,
@@ -20,7 +20,7 @@ pub struct mmsghdr {
 ///
 /// `messages` must point to `count` headers that are valid for `sendmsg`.
 pub unsafe fn sendmmsg(fd: c_int, messages: *mut mmsghdr, count: c_uint, flags: c_int) -> c_int {
-    // SAFETY: the caller guarantees it.
+    // SAFETY: the caller guarantees that `messages` points to `count` valid headers.
     unsafe {
         transfer(std::slice::from_raw_parts_mut(messages, count as usize), |_, header| {
             libc::sendmsg(fd, header, flags)
@@ -43,7 +43,7 @@ pub unsafe fn recvmmsg(
     assert!(timeout.is_null(), "the timeout is not emulated");
     let first = flags & !MSG_WAITFORONE;
     let later = if flags == first { first } else { first | libc::MSG_DONTWAIT };
-    // SAFETY: the caller guarantees it.
+    // SAFETY: the caller guarantees that `messages` points to `count` valid headers.
     unsafe {
         transfer(std::slice::from_raw_parts_mut(messages, count as usize), |index, header| {
             libc::recvmsg(fd, header, if index == 0 { first } else { later })

@@ -1,4 +1,5 @@
-//! Every ack has a tag that only its leader accepts, whether it comes from the program, the slow path or `acknowledge`.
+//! Tests that every ack has an authentication tag that only its leader accepts. Acks can come from the eBPF
+//! program, the slow path or `acknowledge`.
 
 use std::time::Instant;
 
@@ -6,7 +7,7 @@ use super::target::{N, RX_PATHS, keyed_peer};
 use crate::common::attacker::keys;
 use crate::common::group::{Recorder, open_follower};
 use crate::common::hosts::{DEADLINE, fabric};
-use crate::common::mock_peer::QUIET;
+use crate::common::mock_peer::IDLE_TIMEOUT;
 
 use electrode::abi::Verdict;
 use electrode::config::Acks;
@@ -29,9 +30,9 @@ fn every_ack_has_a_tag_for_its_leader() {
             // New ops, a duplicate, out-of-order ops for the slow path, and the op that closes the gap.
             for (sent, tail) in [(&[1, 2][..], 2), (&[2], 2), (&[5, 4], 2), (&[3], 5)] {
                 leader.prepare_ops(to, sent.iter().copied());
-                seen.until(&mut follower, "the ops", |s| s.log.len() as u64 == tail);
+                seen.poll_until(&mut follower, "the ops", |s| s.log.len() as u64 == tail);
                 if sent == [5, 4] {
-                    seen.until(&mut follower, "the gap", |s| !s.gaps.is_empty());
+                    seen.poll_until(&mut follower, "the gap", |s| !s.gaps.is_empty());
                     continue;
                 }
                 if acks == Acks::ByCaller {
@@ -41,10 +42,10 @@ fn every_ack_has_a_tag_for_its_leader() {
                 let started = Instant::now();
                 loop {
                     assert!(started.elapsed() < DEADLINE, "{path:?} {acks:?}: no ack of {tail}");
-                    // Without a program, the poll acknowledges duplicates.
+                    // Without an eBPF program, duplicates are acknowledged only when the follower polls.
                     seen.poll(&mut follower);
                     follower.flush().unwrap();
-                    let Some(ack) = leader.next_ack(QUIET) else { continue };
+                    let Some(ack) = leader.next_ack(IDLE_TIMEOUT) else { continue };
                     let context = format!("{path:?} {acks:?}: ack of {}", ack.last());
                     assert_eq!(keys(2).admit(ReplicaId(0), &ack, &[]), Ok(()), "{context}");
                     assert_eq!(keys(2).admit(ReplicaId(2), &ack, &[]), Err(Verdict::DropTarget), "{context}");

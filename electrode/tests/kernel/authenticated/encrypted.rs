@@ -1,4 +1,4 @@
-//! Encrypted Prepares stay on the fast path, and stay readable once the kernel has acknowledged them (E2).
+//! Tests that encrypted Prepares stay on the fast path, and can always be decrypted once the kernel has acknowledged them (E2).
 
 use electrode::abi::{PAYLOAD_BYTES_MAX, Verdict};
 use electrode::auth::{Key, Keys, PREPARE_OVERHEAD_BYTES};
@@ -8,11 +8,11 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::{Endpoint, Error, pinned_log};
 
 use crate::common::capture::{Capture, Tap};
-use crate::common::group::{Recorder, commit_together, group, open, open_follower, round};
+use crate::common::group::{Recorder, commit_in_one_flush, group, open, open_follower, round};
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, Prepare};
 
-/// Key 1 only authenticates.
+/// Returns a test key. Key 1 only authenticates, and all other keys also encrypt.
 fn key(id: u32) -> Key {
     let key = Key::new(id, [id as u8; 16]).unwrap();
     if id == 1 { key } else { key.with_encryption() }
@@ -33,31 +33,31 @@ fn no_plaintext_on_the_wire() {
         let mut endpoints = group(&fabric, 3, configure(backend, id));
         endpoints[0].set_gso(true);
         let full = PAYLOAD_BYTES_MAX - PREPARE_OVERHEAD_BYTES;
-        commit_together(&mut endpoints, &[full, full - 100, full, 0]);
+        commit_in_one_flush(&mut endpoints, &[full, full - 100, full, 0]);
         if backend == Backend::Ebpf {
             assert_eq!(endpoints[1].stats().unwrap().logged_by_kernel, 4);
             let leader = endpoints[0].stats().unwrap();
             assert!(leader.kernel(Verdict::PassQuorum) + leader.kernel(Verdict::DropQuorumQuiet) > 0);
         }
-        // This one exceeds the MTU.
-        commit_together(&mut endpoints, &[PAYLOAD_BYTES_MAX]);
+        // With the encryption overhead, this payload exceeds the MTU.
+        commit_in_one_flush(&mut endpoints, &[PAYLOAD_BYTES_MAX]);
         let message = [9; PAYLOAD_BYTES_MAX];
         for behind_black_hole in [ReplicaSet::EMPTY, ReplicaSet::EMPTY.with(ReplicaId(1))] {
             endpoints[0].set_mtu_black_holes(behind_black_hole, 600);
-            commit_together(&mut endpoints, &[full]);
+            commit_in_one_flush(&mut endpoints, &[full]);
             endpoints[0].send_to_member(ReplicaId(1), &message).unwrap();
             endpoints[0].broadcast_message(ReplicaSet::all(3), &message).unwrap();
             endpoints[0].flush().unwrap();
             Recorder::default()
-                .until(&mut endpoints[1], "both messages", |seen| seen.messages == [message; 2]);
+                .poll_until(&mut endpoints[1], "both messages", |seen| seen.messages == [message; 2]);
         }
-        // Every payload repeats one byte.
+        // Every payload consists of one repeated byte, so a run of equal bytes is plaintext.
         let is_plaintext = |bytes: &[u8]| bytes[0] != 0 && bytes.iter().all(|byte| *byte == bytes[0]);
         assert_eq!(capture.frames().iter().any(|frame| frame.bytes.windows(16).any(is_plaintext)), id == 1);
     }
 }
 
-/// A follower whose kernel has acknowledged one op under each of the keys 1 and 2.
+/// Returns a follower whose kernel has acknowledged two ops, one sent with key 1 and one with key 2.
 fn follower_with_undrained_ops(fabric: &Fabric, logs: Option<&BpfFs>) -> Endpoint {
     let mut leader = open(fabric, 2, 0, &configure(Backend::Udp(UdpSend::Mmsg), 1));
     let mut follower = open(fabric, 2, 1, &configure(Backend::Ebpf, 1));
@@ -68,7 +68,7 @@ fn follower_with_undrained_ops(fabric: &Fabric, logs: Option<&BpfFs>) -> Endpoin
     for id in [1, 2] {
         leader.set_keys(&Keys::new(key(id))).unwrap();
         leader.elec_broadcast(&round(2, id.into(), 0, 1), b"acknowledged").unwrap();
-        Recorder::default().until(&mut leader, "a quorum", |seen| !seen.quorums.is_empty());
+        Recorder::default().poll_until(&mut leader, "a quorum", |seen| !seen.quorums.is_empty());
     }
     follower
 }

@@ -25,21 +25,21 @@ fn follower_rejects_forgeries_and_replays() {
         for datagram in prepares.iter().chain([&commit, &message]) {
             leader.socket.send_to(datagram, to).unwrap();
         }
-        target.until("honest traffic", |t| {
+        target.poll_until("honest traffic", |t| {
             (t.seen.log.len(), t.seen.commit, t.seen.messages.len()) == (3, 2, 1)
         });
         assert_eq!(leader.acks_up_to(3).last(), Some(&3));
         let frames = wire.matching(5, |frame| frame.datagram(to).is_some());
 
-        // It forges packets that the leader has not sent yet.
+        // The attacker forges packets that the leader has not sent yet.
         let next = leader.datagram(&Prepare::op(4));
         let (next_commit, next_message) = (leader.commit_datagram(3, 2), leader.message_datagram(b"vote"));
         for genuine in [&next, &next_commit, &next_message] {
             target.assert_rejected(&attacker, 0, &forgeries(genuine), Verdict::DropTag);
             target.assert_rejected(&attacker, 0, &[with_other_slot(genuine)], Verdict::DropKey);
         }
-        let others = Prepare { targets: ReplicaSet::EMPTY.with(ReplicaId(2)), ..Prepare::op(4) };
-        target.assert_rejected(&attacker, 0, &[leader.datagram(&others)], Verdict::DropTarget);
+        let for_other_member = Prepare { targets: ReplicaSet::EMPTY.with(ReplicaId(2)), ..Prepare::op(4) };
+        target.assert_rejected(&attacker, 0, &[leader.datagram(&for_other_member)], Verdict::DropTarget);
         target.assert_mutations_rejected(&attacker, 0, &next);
         target.assert_mutations_rejected(&attacker, 0, &next_commit);
 
@@ -52,7 +52,7 @@ fn follower_rejects_forgeries_and_replays() {
         target.assert_no_effect("replays", |t| {
             std::thread::sleep(CLOCK_TICK);
             (0..3).for_each(|_| attacker.send(&rebuilt));
-            t.until("replayed messages", |t| t.seen.messages.len() == 4);
+            t.poll_until("replayed messages", |t| t.seen.messages.len() == 4);
         });
         if path != RxPath::UserSpace {
             assert_eq!((target.count(Verdict::TxAckRepeated), target.count(Verdict::DropCommit)), (9, 4));
@@ -66,19 +66,19 @@ fn follower_rejects_forgeries_and_replays() {
 
         // Genuine packets are still accepted, and get valid acks.
         leader.socket.send_to(&next, to).unwrap();
-        target.until("the next op", |t| t.seen.log.len() == 4);
+        target.poll_until("the next op", |t| t.seen.log.len() == 4);
         let ack = leader.next_ack(DEADLINE).expect("an ack");
         assert_eq!((ack.last().0, keys(2).admit(ReplicaId(0), &ack, &[])), (4, Ok(())));
         leader.socket.send_to(&next_commit, to).unwrap();
-        target.until("the genuine packets", |t| (t.seen.log.len(), t.seen.commit) == (4, 3));
+        target.poll_until("the genuine packets", |t| (t.seen.log.len(), t.seen.commit) == (4, 3));
 
-        // Reopening the gate in the same view does not make replays fresh (U9).
+        // Replays must not count as heartbeats after the gate is reopened in the same view, either (U9).
         let tail = target.endpoint.gate().freeze(&mut |_| ()).unwrap();
         target.endpoint.gate().follow(View(0), ReplicaId(0), tail).unwrap();
         let (last_heartbeat, messages) = (target.endpoint.last_leader_ns(), target.seen.messages.len());
         std::thread::sleep(CLOCK_TICK);
         attacker.send(&rebuilt);
-        target.until("replays in the next epoch", |t| t.seen.messages.len() > messages);
+        target.poll_until("replays in the next epoch", |t| t.seen.messages.len() > messages);
         assert_eq!(
             (target.endpoint.last_leader_ns(), target.endpoint.last_op().0),
             (last_heartbeat, 4),

@@ -29,7 +29,7 @@ fn both_sides_report_missing_key() {
                 endpoints[from].flush().unwrap();
             }
             for (endpoint, seen) in endpoints.iter_mut().zip(&mut seen) {
-                seen.until(endpoint, "the Misconfigured event", |s| s.misconfigured == 1);
+                seen.poll_until(endpoint, "the Misconfigured event", |s| s.misconfigured == 1);
                 assert_eq!((seen.keys_differ, seen.messages.len()), (1, 0), "{path:?}");
             }
             let refused = endpoints[1 - keyed].set_keys(&keys(id)).unwrap_err().to_string();

@@ -23,7 +23,7 @@ fn leader_rejects_forged_and_replayed_acks() {
 
         let [first, second] = [&peer1, &peer2].map(|member| member.ack_datagram(&prepare, 1));
         peer1.socket.send_to(&first, to).unwrap();
-        target.until("a genuine ack", |t| t.endpoint.acked(ReplicaId(1)) == OpNumber(1));
+        target.poll_until("a genuine ack", |t| t.endpoint.acked(ReplicaId(1)) == OpNumber(1));
 
         target.assert_rejected(&attacker, 2, &forgeries(&second), Verdict::DropTag);
         target.assert_rejected(&attacker, 2, &[with_other_slot(&second)], Verdict::DropKey);
@@ -38,11 +38,11 @@ fn leader_rejects_forged_and_replayed_acks() {
         target.assert_no_effect("its own Prepare", |t| {
             let before = refused(&t.endpoint, Verdict::DropSource);
             attacker.send_as(1, 0, &[reflected]);
-            t.until("the reflected Prepare", |t| refused(&t.endpoint, Verdict::DropSource) > before);
+            t.poll_until("the reflected Prepare", |t| refused(&t.endpoint, Verdict::DropSource) > before);
         });
 
         peer2.socket.send_to(&second, to).unwrap();
-        target.until("the quorum", |t| t.seen.quorums == [1]);
+        target.poll_until("the quorum", |t| t.seen.quorums == [1]);
 
         // Acks do not count in a later epoch (L8) or view.
         target.endpoint.gate().freeze(&mut |_| ()).unwrap();

@@ -1,4 +1,4 @@
-//! User space authenticates the packets that the programs pass up unchecked.
+//! Tests that user space authenticates the packets that the eBPF programs pass to it unchecked.
 
 use std::time::Instant;
 
@@ -11,16 +11,16 @@ use crate::common::mock_peer::Prepare;
 use electrode::abi::Verdict;
 use electrode::fabric::Family;
 
-/// How the packets get past the program.
+/// The reason why the ingress program passes packets to user space.
 #[derive(Copy, Clone, Debug)]
 enum Bypass {
-    /// Its offload is switched off.
+    /// The fast-ack offload is disabled.
     OffloadOff,
     /// The frames have the broadcast MAC address.
     Broadcast,
 }
 
-fn passed_up(family: Family, path: RxPath, bypass: Bypass) {
+fn check_forgeries_are_rejected(family: Family, path: RxPath, bypass: Bypass) {
     let fabric = fabric(N + 1, family);
     let _stubs = path.stubs(&fabric);
     let (leader, attacker) = (keyed_peer(&fabric, 0), Attacker::new(&fabric, N));
@@ -59,7 +59,7 @@ fn passed_up(family: Family, path: RxPath, bypass: Bypass) {
         assert_eq!(follower.last_leader_ns(), last_heartbeat, "{context}: counted as a heartbeat");
     }
     send(&[next]);
-    seen.until(&mut follower, &context, |s| s.log.len() == 1);
+    seen.poll_until(&mut follower, &context, |s| s.log.len() == 1);
     wait_until(&context, || follower.stats().unwrap().kernel(pass_verdict) > 0);
     assert_eq!(follower.stats().unwrap().logged_by_kernel, 0, "{context}");
 }
@@ -69,8 +69,8 @@ fn user_space_rejects_forgeries_that_bypass_the_program() {
     require!(root);
     for family in [Family::V4, Family::V6] {
         for path in RX_PATHS.into_iter().filter(|path| *path != RxPath::UserSpace) {
-            passed_up(family, path, Bypass::OffloadOff);
-            passed_up(family, path, Bypass::Broadcast);
+            check_forgeries_are_rejected(family, path, Bypass::OffloadOff);
+            check_forgeries_are_rejected(family, path, Bypass::Broadcast);
         }
     }
 }

@@ -10,7 +10,7 @@ use electrode::Endpoint;
 use electrode::abi::Verdict;
 use electrode::auth::Keys;
 
-/// Two keys overlap during the rotation, so no packet is rejected.
+/// Members accept both the old and the new key during a rotation, so no packet is rejected.
 #[test]
 fn keys_change_under_traffic() {
     require!(root);

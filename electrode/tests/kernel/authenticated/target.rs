@@ -17,10 +17,11 @@ use electrode::wire::Origin;
 use electrode::{Endpoint, PassStub};
 use zerocopy::IntoBytes;
 
-/// Members; the host after the last one is the attacker's.
+/// The number of members. The attacker runs on an extra host, with index `N`.
 pub const N: usize = 3;
 
-/// The programs' clock is coarse, so a heartbeat within the same tick would go unnoticed.
+/// A delay longer than one tick of the programs' coarse clock. Tests sleep this long so that a new heartbeat
+/// gets a different timestamp.
 pub const CLOCK_TICK: Duration = Duration::from_millis(20);
 
 /// Where incoming packets are authenticated.
@@ -98,14 +99,15 @@ impl<'f> Target<'f> {
         }
         let ignored = [Verdict::PassForeign, Verdict::Rang];
         let relevant = |(verdict, _): &&(Verdict, u64)| {
-            // The range covers the counters of broadcast templates, their copies and doorbells.
+            // This range of counters is for outgoing broadcasts (`Carrier`), their clones and wake-ups
+            // (`Rang`), not for incoming packets.
             !ignored.contains(verdict) && !(Verdict::Carrier..=Verdict::Rang).contains(verdict)
         };
         stats.kernel.iter().filter(relevant).map(|(_, n)| n).sum()
     }
 
-    /// Polls until `done`, without arming any doorbell.
-    pub fn until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) {
+    /// Busy-polls until `done` is true. A blocking wait would write to the BPF maps that the tests compare.
+    pub fn poll_until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) {
         let started = Instant::now();
         while !done(self) {
             assert!(started.elapsed() < DEADLINE, "{what}: {:?} {:?}", self.seen, self.endpoint.stats());
@@ -145,7 +147,7 @@ impl<'f> Target<'f> {
             let (before, messages) = (target.count(verdict), target.seen.messages.len());
             attacker.send_as(from, target.host, datagrams);
             let all = before + datagrams.len() as u64;
-            target.until(verdict.name(), |t| t.count(verdict) >= all);
+            target.poll_until(verdict.name(), |t| t.count(verdict) >= all);
             assert_eq!(target.count(verdict), all, "{}", verdict.name());
             assert_eq!(target.seen.messages.len(), messages);
         });
@@ -156,11 +158,12 @@ impl<'f> Target<'f> {
         self.assert_no_effect("mutations", |target| {
             let (changed, before) = (mutations(genuine), target.verdict_total());
             attacker.send_as(from, target.host, &changed);
-            target.until("mutations", |t| t.verdict_total() >= before + changed.len() as u64);
+            target.poll_until("mutations", |t| t.verdict_total() >= before + changed.len() as u64);
         });
     }
 
-    /// Asserts that the frames have no effect. They do not all get a verdict, so a client message marks their end.
+    /// Asserts that the frames have no effect. Some frames increment no counter, so a client message is sent
+    /// last to detect when all have been processed.
     pub fn assert_frames_ignored(&mut self, what: &str, attacker: &Attacker<'_>, mut frames: Vec<Vec<u8>>) {
         let marker = format!("{what}: the end").into_bytes();
         let header = self.client.message(View(0), ReplicaSet::EMPTY, marker.len() as u16);
@@ -168,7 +171,7 @@ impl<'f> Target<'f> {
         self.assert_no_effect(what, |target| {
             target.seen.messages.clear();
             attacker.send(&frames);
-            target.until("the marker", |t| t.seen.messages.contains(&marker));
+            target.poll_until("the marker", |t| t.seen.messages.contains(&marker));
         });
     }
 }

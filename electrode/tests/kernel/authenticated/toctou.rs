@@ -14,10 +14,10 @@ use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 /// The test ends once this many ops were logged while their packets were being modified.
-const CONTESTED: u64 = 50;
+const RACED_OPS_TARGET: u64 = 50;
 /// Bounds the test on machines where the two threads rarely run in parallel.
 const PACKETS_MAX: u64 = 3000;
-/// Long enough that computing its tag takes a while.
+/// The payload size, which is large enough to leave time for a modification while the program computes the authentication tag.
 const PAYLOAD_BYTES: usize = 1200;
 /// The value of every payload byte. The attack inverts it.
 const FILL: u8 = 0x5a;
@@ -37,7 +37,7 @@ fn modify_in_flight(family: Family, path: RxPath) {
     let genuine = |op| Prepare { payload: vec![FILL; PAYLOAD_BYTES], ..Prepare::op(op) };
     let buffer = Buffer::new();
     let (stop, changes) = (AtomicBool::new(false), AtomicU64::new(0));
-    let (mut op, mut contested) = (0, 0);
+    let (mut op, mut raced_ops) = (0, 0);
 
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&stop);
@@ -48,8 +48,8 @@ fn modify_in_flight(family: Family, path: RxPath) {
             let word = buffer.word(MODIFIED_WORD);
             word.store(u64::from_ne_bytes([FILL; 8]), Ordering::Relaxed);
             while !stop.load(Ordering::Relaxed) {
-                // An atomic keeps both values visible equally long. A plain store could stay in the store
-                // buffer until the next one.
+                // An atomic read-modify-write makes the original and the inverted value visible for equally
+                // long. A plain store could stay in the store buffer until the next store.
                 word.fetch_xor(u64::MAX, Ordering::SeqCst);
                 changes.fetch_add(1, Ordering::Relaxed);
             }
@@ -63,19 +63,19 @@ fn modify_in_flight(family: Family, path: RxPath) {
             buffer.send(&sender.socket, to, datagram.len());
             // The program runs within the send call. Several changes during that call must come from another CPU.
             let raced = changes.load(Ordering::Relaxed) - changed_before > 4;
-            target.until("a verdict", |t| verdicts(t) > before);
+            target.poll_until("a verdict", |t| verdicts(t) > before);
             if target.count(Verdict::TxAck) > op {
-                (op, contested) = (op + 1, contested + u64::from(raced));
+                (op, raced_ops) = (op + 1, raced_ops + u64::from(raced));
             }
-            if contested == CONTESTED {
+            if raced_ops == RACED_OPS_TARGET {
                 break;
             }
         }
     });
 
-    target.until("the log", |t| t.seen.log.len() as u64 == op);
+    target.poll_until("the log", |t| t.seen.log.len() as u64 == op);
     let wrong = target.seen.log.iter().filter(|entry| entry.payload != genuine(entry.last).payload).count();
-    println!("{path:?}, {family:?}: {op} ops logged, {contested} of packets that were being changed");
+    println!("{path:?}, {family:?}: {op} ops logged, {raced_ops} of packets that were being changed");
     assert_eq!(wrong, 0, "{path:?}, {family:?}: unauthenticated bytes were logged");
 }
 

@@ -9,8 +9,8 @@ use libbpf_rs::{MapCore, MapFlags, MapHandle};
 /// The counters of the one endpoint that is open on a host.
 pub struct Counters(MapHandle);
 
-/// Excludes the counters of doorbells, broadcast templates and their copies. Each incoming packet gets
-/// exactly one of the other verdicts.
+/// Returns whether `verdict` is the outcome of an incoming packet. Each incoming packet gets exactly one such
+/// verdict. The other counters are for wake-ups (`Rang`), outgoing broadcasts (`carrier*`) and their clones.
 fn is_ingress(verdict: Verdict) -> bool {
     !matches!(verdict, Verdict::Rang)
         && !verdict.name().starts_with("carrier")
@@ -22,7 +22,7 @@ impl Counters {
         Self(endpoint_maps(host).remove("elec_counters").expect("an endpoint"))
     }
 
-    /// Each CPU's counters, by verdict.
+    /// Returns the counters of each CPU.
     pub fn by_cpu(&self) -> Vec<Vec<(Verdict, u64)>> {
         let per_cpu = self.0.lookup_percpu(&0u32.to_ne_bytes(), MapFlags::ANY).unwrap().unwrap();
         let counters = |bytes: &Vec<u8>| {
@@ -38,7 +38,7 @@ impl Counters {
         self.by_cpu().iter().flatten().filter(ours).map(|(_, count)| count).sum()
     }
 
-    /// Packets with one of these verdicts.
+    /// Returns the number of packets with any of these verdicts.
     pub fn count(&self, verdicts: &[Verdict]) -> u64 {
         self.by_cpu().iter().flatten().filter(|(v, _)| verdicts.contains(v)).map(|(_, count)| count).sum()
     }

@@ -1,5 +1,6 @@
-//! Both CPUs send a follower new ops, duplicates and gaps with differing payloads. Meanwhile user space
-//! drains, appends, freezes and follows the next view (C6, C8, U1, U2).
+//! Stress test of a follower. Two CPUs send it new ops, duplicates and out-of-order ops with differing
+//! payloads. Meanwhile user space drains the kernel log, appends to it, freezes the gate and moves to the
+//! next view (C6, C8, U1, U2).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use super::sender::{self, Port};
 use crate::common::group::open;
 use crate::common::hosts::{pass_stubs, pin_to_cpu, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
-use crate::common::stress::{Next, Progress, grow_receive_buffer, unique_payload};
+use crate::common::stress::{NextPrepare, Progress, grow_receive_buffer, unique_payload};
 
 const LOG_SLOTS: u32 = 128;
 
@@ -33,7 +34,7 @@ impl Load<'_> {
         let port = Port::new(self.fabric, 1, &self.sent);
         let (mut packet, mut last) = (cpu, (0, 0));
         while !self.stop.load(Ordering::Relaxed) {
-            let Next { view, acked, op: next } = self.progress.advance(&mut last);
+            let NextPrepare { view, acked, op: next } = self.progress.advance(&mut last);
             let op = match packet % 31 {
                 7 => acked.max(1),
                 19 => next + 2,
@@ -51,7 +52,7 @@ pub fn hammer(hook: Hook, time: Duration) {
     let fabric = sender::fabric(2);
     let _stubs = pass_stubs(&fabric);
     let leader = MockPeer::new(&fabric, 0);
-    // The last ack of each epoch matters most, so none may be dropped.
+    // The test compares the last ack before each freeze with the drained log, so the socket must not drop acks.
     grow_receive_buffer(&leader.socket);
     let mut follower = open(&fabric, 2, 1, &|c| {
         (c.backend, c.hook, c.log_slots) = (Backend::Ebpf, hook, LOG_SLOTS);

@@ -1,5 +1,6 @@
-//! Both CPUs send a leader the acks of four members for many rounds, each ack once. Meanwhile user space
-//! recounts, reuses round slots while their last acks are in flight, and reopens the gate (L1 to L4, L8).
+//! Stress test of a leader. Two CPUs send it the acks of four peers for many rounds, and each ack is sent
+//! exactly once. Meanwhile user space recounts the acks, reuses round slots while their last acks are in
+//! flight, and reopens the gate (L1 to L4, L8).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};
@@ -19,12 +20,13 @@ use crate::common::group::{open, round};
 use crate::common::hosts::{DEADLINE, pass_stubs, pin_to_cpu};
 use crate::common::mock_peer::{MockPeer, Prepare};
 
-/// Includes the leader.
+/// The number of members, including the leader.
 const MEMBERS: usize = 5;
 const PEERS: u64 = MEMBERS as u64 - 1;
-/// Rounds per burst, which is the whole quorum window.
+/// The number of rounds per burst, which equals the leader's `quorum_window`.
 const ROUNDS: u64 = 256;
-/// One less than the number of peers, so that an ack can still be in flight when its slot is reused.
+/// The number of acks that complete a round. It is one less than the number of peers, so that an ack can
+/// still be in flight when its round's slot is reused.
 const THRESHOLD: u32 = 3;
 
 /// A window of rounds, which every peer acknowledges once.
@@ -146,7 +148,7 @@ impl Driver<'_> {
         Burst { epoch: self.epoch, first }
     }
 
-    /// Rounds complete once, in order (L4).
+    /// Polls the leader, and asserts that each round completes exactly once and in order (L4).
     fn poll(&mut self) {
         let complete = &mut self.complete;
         let event = &mut |event: Event<'_>| {
@@ -159,7 +161,7 @@ impl Driver<'_> {
         assert!(self.complete <= self.last_op);
     }
 
-    fn until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
+    fn poll_until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
         let started = Instant::now();
         while !done(self) {
             assert!(
@@ -176,20 +178,21 @@ impl Driver<'_> {
     }
 
     /// Waits until the program has processed every ack.
-    fn settle(&mut self) {
+    fn wait_for_all_acks(&mut self) {
         let started = Instant::now();
         while !self.load.all_sent() {
             assert!(started.elapsed() < DEADLINE, "acks were not sent: {:?}", self.leader.stats());
             std::thread::park_timeout(Duration::from_millis(10));
         }
-        self.until("acks are processed", |driver| {
+        self.poll_until("acks are processed", |driver| {
             driver.counters.processed() == driver.load.sent.load(Ordering::SeqCst)
         });
     }
 
-    /// The gate was open for every ack, so all rounds and match indexes must be complete.
+    /// Asserts that every round has completed and every peer's match index is the last op. The gate must have
+    /// been open for all acks.
     fn assert_no_ack_lost(&mut self) {
-        self.until("every round completes", |driver| driver.complete == driver.last_op);
+        self.poll_until("every round completes", |driver| driver.complete == driver.last_op);
         for member in 1..=PEERS {
             let acked = self.leader.acked(ReplicaId(member as u8)).0;
             assert_eq!(acked, self.last_op, "member {member}: an ack was lost");
@@ -199,7 +202,7 @@ impl Driver<'_> {
     /// Runs one burst in isolation, and checks the exact verdict counts.
     fn isolated_burst(&mut self) {
         use Verdict::{DropQuorumQuiet, DropVote, DropVoteRepeated, PassContended, PassQuorum};
-        self.settle();
+        self.wait_for_all_acks();
         let classes: [&[Verdict]; 3] = [&[DropVote], &[DropQuorumQuiet, PassQuorum], &[DropVoteRepeated]];
         let count = |driver: &Self| classes.map(|class| driver.counters.count(class));
         let contended = self.counters.count(&[PassContended]);
@@ -207,11 +210,11 @@ impl Driver<'_> {
         let burst = self.broadcast();
         self.load.launch(burst);
         // No slot is reused until all acks are processed.
-        self.settle();
+        self.wait_for_all_acks();
         self.assert_no_ack_lost();
         let after = count(self);
         let counted = [0, 1, 2].map(|i| after[i] - before[i]);
-        // An ack whose CAS failed too often is counted by user space instead.
+        // The counts are exact only without contention. The program passes an ack to user space if its CAS fails too often.
         if self.counters.count(&[PassContended]) == contended {
             let threshold = u64::from(THRESHOLD);
             let expected = [(threshold - 1) * ROUNDS, ROUNDS, (PEERS - threshold) * ROUNDS];
@@ -224,9 +227,9 @@ impl Driver<'_> {
         for _ in 0..bursts {
             let burst = self.broadcast();
             self.load.launch(burst);
-            self.until("every round completes", |driver| driver.complete == driver.last_op);
+            self.poll_until("every round completes", |driver| driver.complete == driver.last_op);
         }
-        self.settle();
+        self.wait_for_all_acks();
         self.assert_no_ack_lost();
     }
 
@@ -235,18 +238,18 @@ impl Driver<'_> {
         let old = self.broadcast();
         let sent = self.load.sent.load(Ordering::SeqCst);
         self.load.launch(old);
-        self.until("acks are sent", |driver| driver.load.sent.load(Ordering::SeqCst) >= sent + acks);
+        self.poll_until("acks are sent", |driver| driver.load.sent.load(Ordering::SeqCst) >= sent + acks);
         self.leader.gate().freeze(&mut |_| {}).unwrap();
         self.lead();
         let new = self.broadcast();
-        self.settle();
+        self.wait_for_all_acks();
         assert_eq!(self.complete, 0, "acks of an earlier epoch completed a round");
         for member in 1..=PEERS {
             let acked = self.leader.acked(ReplicaId(member as u8));
             assert_eq!(acked, OpNumber(0), "member {member}: an ack of an earlier epoch counted");
         }
         self.load.launch(new);
-        self.settle();
+        self.wait_for_all_acks();
         self.assert_no_ack_lost();
     }
 }

@@ -1,7 +1,8 @@
 //! Stress tests with two RX queues on two CPUs, while user space keeps freezing, draining and reopening the
 //! gate. A follower must drain every op that it acknowledged, and a leader must count every ack.
 //!
-//! Together they run for four seconds, a minute in the full tier, or `ELECTRODE_HAMMER_SECONDS`. No assertion depends on timing.
+//! The tests run for a total of four seconds, or one minute in the full test tier. `ELECTRODE_HAMMER_SECONDS`
+//! overrides the duration. No assertion depends on timing.
 
 mod counters;
 mod follower;
@@ -14,10 +15,10 @@ use std::time::Duration;
 use electrode::config::Hook;
 use electrode_testkit::by_tier;
 
-/// Follower and leader, at both hooks.
+/// The number of tests that share the duration: follower and leader, each at TC and XDP.
 const TESTS: u32 = 4;
 
-/// The CPUs that send, and on which the programs run.
+/// The number of sending CPUs. The eBPF programs run on the same CPUs.
 const CPUS: usize = 2;
 
 /// The tests run one at a time, because each needs both CPUs.

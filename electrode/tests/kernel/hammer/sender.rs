@@ -17,8 +17,8 @@ pub fn fabric(hosts: usize) -> Fabric {
     Fabric::new(config).expect("a fabric")
 }
 
-/// Sends from the switch's port to host `to`. A frame leaves by the queue of the CPU that sends it, so that the host
-/// receives in two queues although the frames are one flow.
+/// A socket that sends frames to host `to` from its bridge port. Each CPU uses its own TX queue, so the host
+/// receives on two RX queues although all frames belong to one flow.
 pub struct Port<'f> {
     fabric: &'f Fabric,
     to: usize,
@@ -47,7 +47,7 @@ impl<'f> Port<'f> {
 
     /// Returns false if the queue is full.
     pub fn send(&self, frame: &[u8]) -> bool {
-        // SAFETY: a live buffer and its length.
+        // SAFETY: the pointer and the length describe `frame`.
         let sent = unsafe { libc::send(self.socket.as_raw_fd(), frame.as_ptr().cast(), frame.len(), 0) };
         let accepted = sent == frame.len() as isize;
         self.sent.fetch_add(accepted.into(), Ordering::SeqCst);

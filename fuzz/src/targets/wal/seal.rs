@@ -1,4 +1,4 @@
-//! Recomputes the checksums and lengths in a mutated data directory.
+//! Seals a mutated data directory, that is, recomputes the checksums and lengths in its files.
 //!
 //! This duplicates the layouts in `replica/src/storage`, so that they can stay private.
 
@@ -11,7 +11,7 @@ const RECORD_HEADER_BYTES: usize = 52;
 const RECORD_MAGIC: &[u8] = b"ElR1";
 const KIND_INSTALL: u8 = 2;
 const KIND_SNAPSHOT: u8 = 4;
-/// Number, op, bytes and checksum of a snapshot, in a record's body.
+/// Length of a snapshot reference in a record's body: the snapshot's file number, op, length and checksum.
 const REFERENCE_BYTES: usize = 28;
 const INSTALL_REFERENCE_AT: usize = 16;
 // Snapshot: header, then a body.

@@ -20,8 +20,8 @@ pub(super) struct Member {
     is_voter: bool,
 }
 
-/// Returns the new members, voters first. After a change of voters, learners and removed members are
-/// indistinguishable, so only `survivor` remains a learner.
+/// Returns the new members, voters first. Once the voters have changed, the state no longer distinguishes
+/// learners from removed members, so all non-voters except `survivor` are left out.
 pub(super) fn members(
     old: &ClusterConfig,
     applied_voters: Option<Voters>,
@@ -41,7 +41,8 @@ pub(super) fn members(
     voters.iter().chain(learners).map(member).collect()
 }
 
-/// Keeps the file's address or host name, unless the log has moved the member away from it.
+/// Returns the member's address or host name from the old cluster.toml, unless a membership change in the log
+/// has given it a newer address.
 fn address(old: &ClusterConfig, addresses: &MemberAddresses, id: ReplicaId) -> Option<String> {
     let listed = old.replicas.get(id.index()).copied();
     let moved = addresses.get(id).filter(|record| {
@@ -147,6 +148,7 @@ mod tests {
         let members = members(&old, applied_voters, &addresses, Some(1)).unwrap();
         NextConfig::create(&new_path).unwrap().write(&old_path, &old, &members).unwrap();
 
+        // The survivor becomes the only learner (`observers`).
         let expected =
             ClusterConfig { group: 8, replicas: [3, 40, 5, 2].map(host).into(), observers: 1, ..old };
         assert_eq!(ClusterConfig::load(&new_path).unwrap(), expected);

@@ -62,7 +62,7 @@ fn with_addresses(text: &str, config: &ClusterConfig, addresses: &[SocketAddr]) 
 mod tests {
     use super::*;
 
-    fn moved(text: &str) -> String {
+    fn rewrite_addresses(text: &str) -> String {
         let addresses = [9, 2].map(|host| ([10, 0, 0, host], 7100).into());
         let text = with_addresses(text, &ClusterConfig::parse(text).unwrap(), &addresses).unwrap();
         assert_eq!(ClusterConfig::parse(&text).unwrap().replicas, addresses);
@@ -75,12 +75,12 @@ mod tests {
         let suffix = "\n[timeouts]\nbusy_poll_us = 0\n";
         let new_member = "\n[[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\nvotes = false\n";
         assert_eq!(
-            moved(&format!("{prefix}'10.0.0.1:7100' # rack 4\n{suffix}")),
+            rewrite_addresses(&format!("{prefix}'10.0.0.1:7100' # rack 4\n{suffix}")),
             format!(
                 "{prefix}\"10.0.0.9:7100\" # rack 4\nfirst_address = \"10.0.0.1:7100\"\n{new_member}{suffix}"
             )
         );
-        moved("\u{feff}replicas = [{ index = 0, address = '10.0.0.1:7100' }]\r\ngroup = 7");
+        rewrite_addresses("\u{feff}replicas = [{ index = 0, address = '10.0.0.1:7100' }]\r\ngroup = 7");
     }
 
     #[test]

@@ -18,9 +18,9 @@ const APPENDS_MAX: usize = 256;
 #[non_exhaustive]
 pub struct RawDisk {
     writers: usize,
-    /// Per writer, with all of them appending 1 MiB blocks.
+    /// Throughput of each writer while all writers append 1 MiB blocks concurrently.
     mb_per_second: f64,
-    /// The median for a single writer that appends 64 bytes.
+    /// Median latency of a synced 64-byte append, with a single writer.
     sync_us: f64,
 }
 

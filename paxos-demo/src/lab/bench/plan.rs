@@ -75,7 +75,7 @@ fn variants(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, OffloadC
     distinct(settings.into_iter().flat_map(with_backends))
 }
 
-/// Returns the backend with the requested offloads, and with each single one for `--each-offload`.
+/// Pairs the backend with each set of offloads to run: the requested set and, with `--each-offload`, every offload on its own.
 fn offloads(args: &BenchArgs, backend: BackendChoice) -> Vec<(BackendChoice, OffloadChoice)> {
     let none = OffloadChoice::NONE;
     let single_offloads = [

@@ -1,7 +1,8 @@
 //! SVG charts of reports, one for each varied parameter.
 //!
-//! Each chart uses a single report, because only its runs were interleaved. Points are medians over the
-//! repeats, and whiskers are quartiles. A backend has the same colour in every chart.
+//! Each chart uses a single report, because only runs within one report were interleaved and are comparable.
+//! Points are medians over the repetitions, and whiskers are quartiles. A backend has the same colour in
+//! every chart.
 
 mod canvas;
 mod guarantees;
@@ -24,7 +25,7 @@ struct Axis {
     clear: fn(&mut Setting),
 }
 
-/// Applies only to a closed loop. In an open loop, the client count merely limits concurrency.
+/// The client count is an axis only for closed-loop runs. In an open loop, it merely limits concurrency.
 const CLIENTS: Axis = Axis {
     label: "clients",
     note: "",
@@ -51,7 +52,8 @@ const LOG_SLOTS: Axis = Axis {
     value: |s| Some(f64::from(s.log_slots)),
     clear: |s| s.log_slots = 0,
 };
-/// If a smaller share of the offered load completes, the latency only reflects a growing queue.
+/// The share of the offered load that must complete for a run to count as keeping up. Below it, latency only
+/// reflects a growing queue.
 pub(crate) const COMPLETED_SHARE_MIN: f64 = 0.98;
 /// The relative difference up to which run durations count as equal.
 const DURATION_TOLERANCE: f64 = 0.05;
@@ -69,7 +71,8 @@ pub fn draw(reports: &[Report], directory: &Path) -> Result<Vec<PathBuf>, BenchE
         let path = path.to_owned();
         move |source| BenchError::Write { path, source }
     };
-    // Compare all pairs: a report without a hook matches any other, and small differences in duration add up.
+    // Check every pair, because comparability is not transitive: a report without a hook matches any other,
+    // and small differences in duration add up.
     let mut pairs = reports
         .iter()
         .enumerate()
@@ -141,11 +144,11 @@ fn charts(reports: &[Report]) -> Vec<(String, Plot)> {
         ("latency-rate", &RATE, "latency, us", &[(" p50", P50), (" p99", P99)], Scale::Logarithmic),
     ];
     for (name, axis, label, metrics, scale) in lines {
-        if let Some(chart) = by_axis(reports, axis, label, metrics, scale) {
+        if let Some(chart) = line_chart(reports, axis, label, metrics, scale) {
             found.push((name.to_owned(), chart));
         }
     }
-    found.extend(with_most_bars(reports, offloads).map(|chart| ("offloads".to_owned(), chart)));
+    found.extend(with_most_bars(reports, offloads_chart).map(|chart| ("offloads".to_owned(), chart)));
     found.extend(with_most_bars(reports, guarantees::draw).map(|chart| ("promises".to_owned(), chart)));
     found
 }
@@ -239,14 +242,14 @@ fn describe_setting(setting: &Setting, varied: &str) -> String {
     parts.extend(setting.generators.map(|count| format!("{count} generators")));
     parts.extend(no_kernel_reads.then(|| "no kernel reads".to_owned()));
     parts.extend(setting.two_threads.then(|| "two threads".to_owned()));
-    if varied != guarantees::VARIED {
+    if varied != guarantees::VARIED_PARAMETER {
         parts.push(format!("durability {durability}"));
         parts.extend(authentication.then(|| "keys".to_owned()));
     }
     parts.join(", ")
 }
 
-fn by_axis(
+fn line_chart(
     reports: &[Report],
     axis: &Axis,
     label: &str,
@@ -307,8 +310,8 @@ fn latency_by_throughput(reports: &[Report], replicas: usize) -> Option<Plot> {
     Some(Plot::curves(title, ["requests/s", "latency, us"], Scale::Logarithmic, curves))
 }
 
-/// Draws the throughput with each single offload and with all of them, as the paper does.
-fn offloads(runs: &[Run]) -> Option<Plot> {
+/// Draws the throughput with each single offload and with all of them, as in the Electrode paper.
+fn offloads_chart(runs: &[Run]) -> Option<Plot> {
     let single_offload =
         series(runs).into_iter().find(|data| data.backend == "ebpf" && data.offloads.len() == 1)?;
     let compared: Vec<_> =

@@ -34,7 +34,7 @@ pub struct RunSpec {
     pub hook: HookChoice,
     /// Duration of the measurement window.
     pub seconds: f64,
-    /// Index of the repeat.
+    /// Index of the repetition.
     pub repeat: usize,
     /// The replicas' executable. Defaults to the current one.
     pub program: Option<PathBuf>,
@@ -95,7 +95,7 @@ pub fn measure_on(
     let loads = spec.setting.load().parts(generators.map_or(1, usize::from));
     let ((before, after), outcomes, written) =
         under_loads(std::slice::from_mut(&mut cluster), &loads, stop, progress, |monitor| {
-            // Each key is written first.
+            // Wait until the generators have written every key once.
             monitor.until_answered(
                 keys.map_or(0, |keys| u64::from(keys.share(clients).count) * clients as u64),
             )?;
@@ -127,7 +127,8 @@ pub fn measure_on(
         follower_syscalls_per_request: round(cost.follower_syscalls, 4),
         ..Run::of(&outcome, &after.statuses[0].node, spec.offloads)
     };
-    // The ratio covers the whole run, because writes are in flight at both ends of the window.
+    // Compare sent with needed bytes over the whole run. Within the measurement window, the writes in flight
+    // at its start and end would skew the ratio.
     let traffic = Traffic::new(
         outcome.rate() * spec.setting.payload_bytes as f64,
         bytes_sent(&cluster)?,

@@ -41,7 +41,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
     let Setting { replicas, clients, rate_rps, payload_bytes, batch, durability, .. } = setting;
     let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, apart: no_gso, .. } = setting;
     // Hide a parameter that has its default value in every row.
-    let unless_all = |is_default: fn(&Setting) -> bool, text: String| {
+    let hide_if_default = |is_default: fn(&Setting) -> bool, text: String| {
         if settings.iter().all(is_default) { String::new() } else { text }
     };
     let median_cell = |value: fn(&Run) -> f64, render: fn(f64) -> String| {
@@ -68,20 +68,26 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
         ("clients", rate_rps.map_or(clients.to_string(), |rate| format!("{clients} at {rate}/s"))),
         ("batch", batch.to_string()),
         ("bytes", payload_bytes.to_string()),
-        ("keys", unless_all(|s| !s.authentication, if authentication { "on" } else { "off" }.to_owned())),
-        ("durability", unless_all(|s| s.durability == Durability::Memory, durability.to_string())),
-        ("log slots", unless_all(|s| s.log_slots == LOG_SLOTS_DEFAULT, log_slots.to_string())),
-        ("MTU", unless_all(|s| s.mtu.is_none(), setting.mtu.unwrap_or(MTU_DEFAULT).to_string())),
+        (
+            "keys",
+            hide_if_default(|s| !s.authentication, if authentication { "on" } else { "off" }.to_owned()),
+        ),
+        ("durability", hide_if_default(|s| s.durability == Durability::Memory, durability.to_string())),
+        ("log slots", hide_if_default(|s| s.log_slots == LOG_SLOTS_DEFAULT, log_slots.to_string())),
+        ("MTU", hide_if_default(|s| s.mtu.is_none(), setting.mtu.unwrap_or(MTU_DEFAULT).to_string())),
         ("reads %", reads.map_or_else(String::new, |percent| percent.to_string())),
         ("among", setting.keys.map_or_else(String::new, |keys| keys.to_string())),
-        ("leases", unless_all(|s| !s.no_leases, if no_leases { "off" } else { "on" }.to_owned())),
+        ("leases", hide_if_default(|s| !s.no_leases, if no_leases { "off" } else { "on" }.to_owned())),
         (
             "kernel reads",
-            unless_all(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),
+            hide_if_default(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),
         ),
-        ("sent", unless_all(|s| !s.apart, if no_gso { "apart" } else { "joined" }.to_owned())),
+        ("sent", hide_if_default(|s| !s.apart, if no_gso { "apart" } else { "joined" }.to_owned())),
         ("generators", setting.generators.map_or_else(String::new, |count| count.to_string())),
-        ("leader threads", unless_all(|s| !s.two_threads, (1 + u8::from(setting.two_threads)).to_string())),
+        (
+            "leader threads",
+            hide_if_default(|s| !s.two_threads, (1 + u8::from(setting.two_threads)).to_string()),
+        ),
         ("backend", series.name()),
         ("requests/s", median_cell(|r| r.throughput_rps, grouped)),
         ("p50 us", median_cell(|r| r.latency_us.p50, short)),
@@ -89,8 +95,8 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
         ("CPU us/req", median_cell(|r| r.cpu_us_per_request, short)),
         ("leader us/req", median_cell(|r| r.leader_cpu_us_per_request, short)),
         ("in user space", median_cell(|r| r.leader_user_us_per_request, short)),
-        ("leader calls/req", median_cell(|r| r.leader_syscalls_per_request, precise)),
-        ("follower calls/req", median_cell(|r| r.follower_syscalls_per_request, precise)),
+        ("leader calls/req", median_cell(|r| r.leader_syscalls_per_request, format_three_decimals)),
+        ("follower calls/req", median_cell(|r| r.follower_syscalls_per_request, format_three_decimals)),
         ("vs udp", ratio_text(|s| s.throughput_ratio)),
         ("quartiles", ratio.map_or(String::new(), quartiles)),
         ("p50 x", ratio_text(|s| s.p50_ratio)),
@@ -128,8 +134,8 @@ pub fn side_by_side(report: &Report) -> Table {
         ("p50 latency, us", |r| r.latency_us.p50, short),
         ("p99 latency, us", |r| r.latency_us.p99, short),
         ("CPU per request, us", |r| r.cpu_us_per_request, short),
-        ("syscalls per request, leader", |r| r.leader_syscalls_per_request, precise),
-        ("syscalls per request, follower", |r| r.follower_syscalls_per_request, precise),
+        ("syscalls per request, leader", |r| r.leader_syscalls_per_request, format_three_decimals),
+        ("syscalls per request, follower", |r| r.follower_syscalls_per_request, format_three_decimals),
     ];
     for setting in distinct(report.runs.iter().map(|run| run.setting)) {
         for (i, (name, value, render)) in lines.into_iter().enumerate() {
@@ -187,7 +193,7 @@ pub fn short(value: f64) -> String {
     if value < 100.0 { format!("{value:.1}") } else { format!("{value:.0}") }
 }
 
-fn precise(value: f64) -> String {
+fn format_three_decimals(value: f64) -> String {
     format!("{value:.3}")
 }
 

@@ -13,7 +13,8 @@ use crate::lab::report::{median, round};
 #[non_exhaustive]
 pub struct Traffic {
     mb_per_second: f64,
-    /// Bytes that the replicas sent to each other / bytes needed. Absent on loopback, or if none were needed.
+    /// Network overhead: the bytes that the replicas sent to each other, divided by the bytes of values to
+    /// replicate. `None` on loopback, or if there was nothing to replicate.
     sent_per_needed: Option<f64>,
 }
 

@@ -86,7 +86,7 @@ impl Watch<'_> {
     }
 
     /// Borrows the groups and the display, for a scenario that injects faults and reports its own steps.
-    pub(crate) fn parts(&mut self) -> (&mut [Cluster], &mut Progress) {
+    pub(crate) fn clusters_and_progress(&mut self) -> (&mut [Cluster], &mut Progress) {
         (self.clusters, self.progress)
     }
 
@@ -131,7 +131,8 @@ impl Watch<'_> {
         loop {
             let now = self.elapsed();
             self.show_progress(now);
-            // Check this first: a signal to the whole process group also ends the replicas, which is not a failure.
+            // Check for a stop request first. A signal to the whole process group also terminates the
+            // replicas, which must not be reported as a crash.
             if self.stop.requested() {
                 return Err(ClusterError::Interrupted.into());
             }

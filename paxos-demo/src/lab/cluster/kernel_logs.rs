@@ -1,4 +1,5 @@
-//! The BPF file system that holds the replicas' pinned logs with durability `process`.
+//! The BPF file system on which replicas with durability `process` pin their kernel logs, so that the logs
+//! survive a crash of the process.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -24,7 +25,8 @@ pub(super) enum KernelLogs {
 
 impl KernelLogs {
     pub(super) fn prepare(spec: &Spec) -> Result<Self, ClusterError> {
-        // Logs must outlive this process only if the data directories do. Other users usually cannot write to the host's mount.
+        // The host's mount is needed only if the logs must outlive this process, which is when the data
+        // directories do. Replicas that run as another user usually cannot write to that mount.
         let may_share = pinned_log::is_bpffs_mounted() && spec.user.is_none();
         if spec.durability != Durability::Process || (may_share && spec.data_dir.is_some()) {
             return Ok(Self::Shared);

@@ -142,8 +142,8 @@ fn die_with_parent(parent: u32) -> io::Result<()> {
     if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong, 0, 0, 0) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    // The parent may have died before the request: then no signal ever comes.
-    // SAFETY: takes nothing and cannot fail.
+    // If the parent died before the `prctl` call, the kernel will never send the signal.
+    // SAFETY: `getppid` takes no arguments and cannot fail.
     if unsafe { libc::getppid() } as u32 != parent {
         return Err(io::Error::from_raw_os_error(libc::ESRCH));
     }

@@ -12,7 +12,7 @@ pub(super) fn current() -> io::Result<PathBuf> {
     Ok(invoked.unwrap_or(running))
 }
 
-/// Resolves `name` as a shell would, if the result is `program`.
+/// Resolves `name` as a shell would. Returns the path only if it refers to the executable `program`.
 fn find(name: &Path, program: &Path) -> Option<PathBuf> {
     let is_program = |path: &PathBuf| path.canonicalize().is_ok_and(|target| target == program);
     if name.components().count() > 1 {

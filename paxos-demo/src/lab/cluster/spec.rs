@@ -24,7 +24,7 @@ pub struct Spec {
     pub tc: TcChoice,
     pub offloads: OffloadChoice,
     pub durability: Durability,
-    /// How the leader fills a Prepare.
+    /// How the leader batches requests into Prepares.
     pub batching: Batching,
     /// Whether the leader serves reads under a lease.
     pub read_leases: bool,
@@ -39,7 +39,7 @@ pub struct Spec {
     pub mtu: u32,
     /// Whether members authenticate messages. A key file is created if none exists.
     pub authenticated: bool,
-    /// Replica i serves Redis clients on this port plus i; not at all if absent.
+    /// Replica i serves Redis clients on this port plus i. `None` disables the Redis front end.
     pub resp_port: Option<u16>,
     /// Where state and logs are kept; a temporary directory if absent.
     pub data_dir: Option<PathBuf>,
@@ -85,7 +85,7 @@ impl Spec {
         })
     }
 
-    /// Returns the index of the virtual host of replica `id`.
+    /// Returns the index of the virtual host of replica `id`. On shared hosts, the placement is rotated by `site.turn`.
     pub(super) fn host_of(&self, id: usize) -> usize {
         self.site.as_ref().map_or(id, |site| (id + site.turn) % self.replicas)
     }

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use self::request::Requests;
+use self::request::RestartListener;
 use super::process::ReplicaProcess;
 use super::ready::{ReadyFile, ReadyGuard, ReadyReplica};
 use super::{Cluster, ClusterError, Spec, describe, is_ready, settings};
@@ -127,7 +127,7 @@ fn print_banner(cluster: &Cluster) -> Result<(), ClusterError> {
 struct Supervisor {
     // Field order matters: the ready file and the socket are removed before the replicas stop.
     ready: Option<ReadyGuard>,
-    requests: Option<Requests>,
+    requests: Option<RestartListener>,
     cluster: Cluster,
     restart_after: Option<Duration>,
     down: Vec<Option<Down>>,
@@ -144,7 +144,7 @@ struct Supervisor {
 impl Supervisor {
     fn new(cluster: Cluster, ready_file: Option<PathBuf>, restart_after: Option<Duration>) -> Self {
         let count = cluster.spec.replicas;
-        let requests = Requests::listen(cluster.dir.path());
+        let requests = RestartListener::listen(cluster.dir.path());
         if let Err(error) = &requests {
             eprintln!("warning: --rolling-restart will not reach this group: {error}");
         }
@@ -226,7 +226,8 @@ impl Supervisor {
     fn schedule_restart(&mut self, id: usize) -> Down {
         let factor = 1 << self.crashes[id].min(16);
         self.crashes[id] += 1;
-        // Always restart during a rolling restart, because a stopping replica may be waiting for this one.
+        // During a rolling restart, crashed replicas are always restarted: the replica being stopped may be
+        // unable to exit safely until this one is back.
         match self.restart_after.or(self.restarting.then_some(RESTART_DELAY)) {
             Some(delay) => Down::Until(Instant::now() + delay.max((delay * factor).min(RESTART_DELAY_MAX))),
             None => Down::Permanently,

@@ -27,7 +27,7 @@ const CLIENT_PAUSE: Duration = Duration::from_millis(1);
 
 /// A request that was served.
 #[derive(Copy, Clone, Debug)]
-pub struct Served {
+pub struct CompletedRequest {
     /// When it was first sent.
     pub sent_at: Instant,
     /// When the response arrived.
@@ -37,7 +37,7 @@ pub struct Served {
 /// A thread that sends requests and reports the completed ones. It stops on drop.
 #[derive(Debug)]
 pub struct Prober {
-    served: Receiver<Served>,
+    served: Receiver<CompletedRequest>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -55,7 +55,7 @@ impl Prober {
             while !stop.load(Ordering::Relaxed) {
                 let sent_at = Instant::now();
                 if client.put(b"client", b"value").is_ok() {
-                    let _ = served.send(Served { sent_at, completed_at: Instant::now() });
+                    let _ = served.send(CompletedRequest { sent_at, completed_at: Instant::now() });
                 }
                 std::thread::sleep(CLIENT_PAUSE);
             }
@@ -64,7 +64,7 @@ impl Prober {
 
     fn start(
         name: &str,
-        work: impl FnOnce(&Sender<Served>, &AtomicBool) + Send + 'static,
+        work: impl FnOnce(&Sender<CompletedRequest>, &AtomicBool) + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, served) = channel();
         let stop = Arc::new(AtomicBool::new(false));
@@ -89,7 +89,7 @@ impl Prober {
     /// Returns the longest gap between responses and the highest latency, from `since` until now.
     pub fn longest_waits(&self, since: Instant) -> (Duration, Duration) {
         let (mut last, mut gap, mut latency) = (since, Duration::ZERO, Duration::ZERO);
-        for Served { sent_at, completed_at } in
+        for CompletedRequest { sent_at, completed_at } in
             self.served.try_iter().filter(|served| served.completed_at > since)
         {
             gap = gap.max(completed_at.saturating_duration_since(last));
@@ -109,7 +109,7 @@ impl Drop for Prober {
     }
 }
 
-fn probe(socket: &UdpSocket, group: &Group, served: &Sender<Served>, stop: &AtomicBool) {
+fn probe(socket: &UdpSocket, group: &Group, served: &Sender<CompletedRequest>, stop: &AtomicBool) {
     let command = Command::Set { key: b"probe", value: b"value" }.encoded().expect("a short key");
     // Each probe has its own session, so a lost one blocks no other.
     let mut in_flight: HashMap<u64, Instant> = HashMap::new();
@@ -130,7 +130,7 @@ fn probe(socket: &UdpSocket, group: &Group, served: &Sender<Served>, stop: &Atom
             }
             target = (target + 1) % group.members().len();
         }
-        // The socket's read timeout would be rounded to whole jiffies.
+        // Poll instead of blocking in `recv`, because the socket's read timeout would be rounded to whole jiffies.
         if !is_readable_within(socket, next.saturating_duration_since(now)).unwrap_or(false) {
             continue;
         }
@@ -139,7 +139,7 @@ fn probe(socket: &UdpSocket, group: &Group, served: &Sender<Served>, stop: &Atom
             && let Some(sent_at) = in_flight.remove(&reply.client)
             && reply.status == ReplyStatus::Ok
         {
-            let _ = served.send(Served { sent_at, completed_at: Instant::now() });
+            let _ = served.send(CompletedRequest { sent_at, completed_at: Instant::now() });
         }
     }
 }

@@ -28,7 +28,7 @@ pub struct GroupsReport {
     pub host: Host,
     /// Every run, in the order in which they ran.
     pub runs: Vec<GroupsRun>,
-    /// Medians over the repeats.
+    /// Medians over the repetitions.
     pub summary: Vec<Line>,
 }
 
@@ -46,7 +46,7 @@ pub struct GroupsRun {
     pub clients: usize,
     /// Requests per Prepare.
     pub batch: Batch,
-    /// Index of the repeat.
+    /// Index of the repetition.
     pub repeat: usize,
     /// Requests that all groups completed within the measurement window.
     pub requests: u64,
@@ -79,9 +79,10 @@ pub struct Line {
     pub cpu_us_per_request: f64,
     /// Invocations of an eBPF program on other groups' packets, per request.
     pub foreign_per_request: f64,
-    /// View changes in all repeats. If there were any, the figures include failovers.
+    /// View changes in all repetitions. If there were any, the figures include failovers.
     pub view_changes: u64,
-    /// Lower quartile, median and upper quartile of the paired ratios to kernel UDP. `None` for UDP itself, or if it did not run.
+    /// Throughput relative to the kernel UDP run of the same repetition: lower quartile, median and upper
+    /// quartile. `None` for UDP itself, or if UDP did not run.
     pub throughput_ratio: Option<[f64; 3]>,
 }
 

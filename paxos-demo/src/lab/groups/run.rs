@@ -38,7 +38,7 @@ pub struct Spec {
     pub batch: Batch,
     /// Duration of the measurement window.
     pub seconds: f64,
-    /// Index of the repeat.
+    /// Index of the repetition.
     pub repeat: usize,
 }
 
@@ -75,7 +75,7 @@ pub fn start(spec: &Spec, template: &cluster::Spec, stop: &Stop) -> Result<Vec<C
         let mut template = template.clone();
         template.backend = spec.backend;
         template.batching = spec.batch.0;
-        // The first replica leads the first view.
+        // Replica 0 leads the first view, so rotating the replicas across the hosts spreads the leaders.
         let rotation = if spec.leaders == Leaders::Spread { usize::from(number) } else { 0 };
         template.site = Some(Site { fabric: Arc::clone(&fabric), number, turn: rotation });
         Ok(Cluster::start(template, stop)?)
@@ -182,7 +182,7 @@ pub fn misdelivered_packets(statuses: &[NodeStatus]) -> u64 {
         let mismatches = |counters: &std::collections::BTreeMap<String, u64>| {
             counters.get("pass_config").copied().unwrap_or(0)
         };
-        // User space counts a packet again after the program has passed it.
+        // Take the maximum instead of the sum: user space counts a packet again after the eBPF program has passed it up.
         mismatches(&status.node.verdicts).max(mismatches(&status.node.endpoint))
     };
     statuses.iter().map(count).sum()

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::lab::report::{Latency, Report, Run, Setting, round};
 use crate::lab::workload::latencies;
 
-/// The minimum overlap of two measurement windows that count as concurrent.
+/// Two measurement windows count as concurrent if they overlap for at least this fraction of the longer one.
 const OVERLAP_MIN: f64 = 0.9;
 
 /// A report that can be merged with those of concurrent generators.
@@ -51,10 +51,10 @@ impl LoadReport {
     /// Serialises the report.
     pub fn to_json(&self) -> String {
         let report = self.report.to_json();
-        let open = report.trim_end().trim_end_matches('}');
+        let without_closing_brace = report.trim_end().trim_end_matches('}');
         let line = |window| serde_json::to_string(window).expect("numbers and strings serialise");
         let windows = self.windows.iter().map(line).collect::<Vec<_>>().join(",\n");
-        format!("{open},\n\"windows\":[\n{windows}]}}\n")
+        format!("{without_closing_brace},\n\"windows\":[\n{windows}]}}\n")
     }
 
     /// Parses the output of [`Self::to_json`].

@@ -1,10 +1,10 @@
-//! Pairs the runs of the same repeat and computes the ratios of their metrics.
+//! Pairs each benchmark run with the baseline run of the same repetition, and computes the ratios of their metrics.
 
 use super::{quantile, round};
 
-/// A run that can be paired with another one of the same repeat.
+/// A run that can be paired with another run of the same repetition.
 pub trait Repeat {
-    /// Returns the index of the repeat. The runs of one repeat were interleaved.
+    /// Returns the index of the repetition. The runs of one repetition were interleaved.
     fn repeat(&self) -> usize;
     /// Returns the number of completed requests.
     fn requests(&self) -> u64;
@@ -15,7 +15,7 @@ pub trait Repeat {
 pub struct Pairs<'r, R>(Vec<(&'r R, &'r R)>);
 
 impl<'r, R: Repeat> Pairs<'r, R> {
-    /// Pairs each run with the run of `base` from the same repeat. Skips runs that completed no request.
+    /// Pairs each run with the run in `base` from the same repetition. Skips runs that completed no request.
     pub fn of(runs: impl Iterator<Item = &'r R>, base: impl Iterator<Item = &'r R>) -> Self {
         let has_responses = |run: &&R| run.requests() > 0;
         let base: Vec<&R> = base.filter(has_responses).collect();

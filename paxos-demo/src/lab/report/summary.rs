@@ -16,7 +16,7 @@ impl Repeat for Run {
     }
 }
 
-/// The key that identifies all repeats of a run.
+/// Identifies a series: all repetitions of the same backend, offloads and setting.
 #[derive(Copy, Clone, Debug, PartialEq)]
 pub struct Series<'r> {
     pub backend: &'r str,
@@ -92,7 +92,7 @@ pub struct Summary {
     pub vs_two_threads: bool,
     #[serde(flatten)]
     pub setting: Setting,
-    /// The number of repeats in which both ran.
+    /// The number of repetitions in which both the backend and its baseline ran.
     pub pairs: usize,
     /// Median throughput ratio; above 1 is better.
     pub throughput_ratio: f64,
@@ -107,8 +107,9 @@ pub struct Summary {
 
 /// Returns the median ratios of paired runs, in order of first appearance.
 ///
-/// Each backend is compared with [`BASELINE`], and then with itself without authentication, durability, read
-/// leases, the kernel read cache and the TX thread. Pairs in which a run completed no request are skipped.
+/// Each backend is compared with [`BASELINE`]. It is also compared with its own runs that have one of these
+/// features disabled: authentication, durability, read leases, the kernel read cache or the TX thread. Pairs
+/// in which a run completed no request are skipped.
 pub fn summarise(runs: &[Run]) -> Vec<Summary> {
     let all = series(runs);
     let baseline =
@@ -119,18 +120,18 @@ pub fn summarise(runs: &[Run]) -> Vec<Summary> {
     let in_memory = |subject: &Series<'_>| Setting { durability: Durability::Memory, ..subject.setting };
     let without_leases = |subject: &Series<'_>| Setting { no_leases: true, ..subject.setting };
     let without_kernel_reads = |subject: &Series<'_>| Setting { no_kernel_reads: true, ..subject.setting };
-    let to_itself = |without: fn(&Series<'_>) -> Setting| {
+    let compare_without_feature = |without: fn(&Series<'_>) -> Setting| {
         let with_feature = all.iter().filter(move |subject| without(subject) != subject.setting);
         with_feature.filter_map(move |subject| {
             compare(runs, *subject, Series { setting: without(subject), ..*subject })
         })
     };
     to_baseline
-        .chain(to_itself(without_auth))
-        .chain(to_itself(in_memory))
-        .chain(to_itself(without_leases))
-        .chain(to_itself(without_kernel_reads))
-        .chain(to_itself(|subject| Setting { two_threads: false, ..subject.setting }))
+        .chain(compare_without_feature(without_auth))
+        .chain(compare_without_feature(in_memory))
+        .chain(compare_without_feature(without_leases))
+        .chain(compare_without_feature(without_kernel_reads))
+        .chain(compare_without_feature(|subject| Setting { two_threads: false, ..subject.setting }))
         .collect()
 }
 

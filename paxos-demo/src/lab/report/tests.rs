@@ -19,10 +19,10 @@ fn schema_1_round_trips() {
    "p50_ratio":0.4,"p99_ratio":0.4,"cpu_ratio":0.35}]}"#;
     let report: Report = serde_json::from_str(text).unwrap();
     assert_eq!(report.runs[0].setting, setting());
-    // Every key of the contract is written back with the same name and value.
+    // Every field of the released schema is written back with the same name and value.
     let written: serde_json::Value = serde_json::from_str(&report.to_json()).unwrap();
-    let contract: serde_json::Value = serde_json::from_str(text).unwrap();
-    assert_contains(&written, &contract);
+    let expected: serde_json::Value = serde_json::from_str(text).unwrap();
+    assert_contains(&written, &expected);
 }
 
 #[test]
@@ -36,8 +36,8 @@ fn json_has_one_line_per_run() {
     assert_eq!(Report::from_json(&empty.to_json()).unwrap(), empty);
 }
 
-fn assert_contains(written: &serde_json::Value, contract: &serde_json::Value) {
-    match contract {
+fn assert_contains(written: &serde_json::Value, expected: &serde_json::Value) {
+    match expected {
         serde_json::Value::Object(fields) => {
             fields.iter().for_each(|(key, value)| assert_contains(&written[key], value));
         }
@@ -59,7 +59,7 @@ fn batch_serialises_as_1_or_auto() {
 
 #[test]
 fn ratios_are_medians_over_pairs_not_ratios_of_medians() {
-    // A slow period in repeat 1 halves both sides, so its ratio stays 2. The ratio of the medians would be 1.5.
+    // A slowdown in repetition 1 halves both throughputs, so their ratio stays 2. The ratio of the medians would be 1.5.
     let runs = [
         run("udp", 0, 100.0),
         run("ebpf", 0, 200.0),

@@ -1,11 +1,17 @@
 //! Packet accounting: every packet sent must be counted as received, refused or lost.
 //!
 //! The two sides of each equation use independent counters (kernel and user space, or sender and receiver),
-//! so an uncounted packet shows as a difference. Only counted losses may explain one, and only if fewer
-//! packets arrived than were sent.
+//! so an uncounted packet shows up as a difference between them. A shortfall on the receiving side is
+//! accepted if loss counters cover it. A surplus is always an error.
 //!
-//! In the counters' names, `carrier` is a broadcast template, `carried` the copies that templates should
-//! produce, `heard` means received, `vote` is an ack, and `outside` is a non-member, such as a client.
+//! A *verdict* is the counted outcome of an eBPF program for one packet. A *broadcast template* is the
+//! datagram that the egress program copies to each peer. The counter names use these words:
+//!
+//! - `carrier`: a broadcast template
+//! - `carried`: the copies that the templates should produce
+//! - `heard`: received
+//! - `vote`: an ack
+//! - `outside`: a non-member, such as a client
 
 use serde::Serialize;
 
@@ -73,7 +79,7 @@ pub struct Equation {
     pub left: Vec<Term>,
     /// The outcomes of those packets.
     pub right: Vec<Term>,
-    /// Counted losses, which may or may not concern these packets.
+    /// Loss counters. Their sum is the largest accepted difference, because the lost packets may be of any kind.
     pub losses: Vec<Term>,
     /// Left minus right.
     pub difference: i128,
@@ -247,7 +253,7 @@ fn group_equations(members: &[Counts], switch_drops: u64) -> Vec<Equation> {
         user(&["heard_message"]),
         lost_to_user.clone(),
     );
-    // One counted loss explains only one packet, of whichever kind.
+    // Also check the sums of the equations, so that one counted loss cannot excuse a missing packet in each of them.
     let prepares_and_acks =
         Equation::combine("losses cover Prepares and acks together", &[&prepares, &acks], lost);
     let all =

@@ -1,4 +1,5 @@
-//! A consistent cut of a group's packet counters. They are read one by one, so the group must be idle meanwhile.
+//! A consistent snapshot (a *cut*) of a group's packet counters. The replicas' counters are read one after
+//! another, so the group must be idle during the read.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,8 +11,8 @@ use crate::lab::cluster::Cluster;
 use crate::lab::stop::Stop;
 use electrode_replica::client::node_status::NodeStatus;
 
-/// How long to retry. An idle leader sends twenty heartbeats per second, a poll takes a few milliseconds, and
-/// a replica on a busy machine may stall.
+/// How long to keep trying to find the group idle. Attempts can fail because even an idle leader sends twenty
+/// heartbeats per second, a poll takes a few milliseconds, and a replica on a busy machine may stall.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The counters that a status request and its response increment. The last two count packets from and to non-members.
 const STATUS_COUNTERS: [&str; 4] = ["received", "sent", "heard_outside", "sent_outside"];
@@ -22,9 +23,10 @@ pub struct Counts {
     verdicts: BTreeMap<String, u64>,
     endpoint: BTreeMap<String, u64>,
     has_programs: bool,
-    /// Datagrams that its full socket dropped.
+    /// Datagrams dropped because the replica's socket buffer was full.
     pub socket_drops: u64,
-    /// Packets that its interface dropped, in either direction; none on loopback, which it shares with the whole host.
+    /// Packets that the replica's interface dropped, in either direction. Zero on loopback, because the whole
+    /// host shares that interface.
     pub interface_drops: u64,
 }
 
@@ -65,7 +67,7 @@ impl Counts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
     members: Vec<Counts>,
-    /// Packets that the members' ports of the switch dropped.
+    /// Packets dropped at the bridge ports to which the members are connected.
     pub switch_drops: u64,
 }
 
@@ -101,7 +103,7 @@ impl Cut {
             Ok(statuses) => statuses,
             Err(reason) => return Ok(Err(reason)),
         };
-        let quiet = first.iter().zip(&second).all(|(before, after)| only_polled(before, after));
+        let quiet = first.iter().zip(&second).all(|(before, after)| saw_only_status_traffic(before, after));
         Ok(quiet.then_some(cut).ok_or_else(|| "the group does not become idle without load".to_owned()))
     }
 
@@ -155,7 +157,7 @@ fn statuses(cluster: &Cluster) -> io::Result<Result<Vec<NodeStatus>, String>> {
 }
 
 /// Returns whether only status requests and their responses were counted between two statuses.
-fn only_polled(before: &NodeStatus, after: &NodeStatus) -> bool {
+fn saw_only_status_traffic(before: &NodeStatus, after: &NodeStatus) -> bool {
     let increase = |then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>, name: &str| {
         let count = |counters: &BTreeMap<String, u64>| counters.get(name).copied().unwrap_or(0);
         count(now).wrapping_sub(count(then))
@@ -244,12 +246,15 @@ pub(super) mod tests {
             status
         };
         let first = status(5, 5, 9, 5, 0);
-        assert!(only_polled(&first, &status(6, 6, 9, 6, 0)));
-        assert!(only_polled(&first, &status(6, 6, 9, 6, 3)), "ARP is ignored");
-        assert!(only_polled(&first, &status(8, 8, 9, 8, 0)), "the request was retried");
-        assert!(!only_polled(&first, &status(6, 6, 10, 6, 0)), "the leader sent a Commit");
-        assert!(!only_polled(&first, &status(7, 6, 9, 7, 0)), "a request has no response yet");
-        assert!(!only_polled(&first, &status(6, 6, 9, 7, 0)), "a request is queued in the socket");
-        assert!(!only_polled(&first, &first), "the poll itself must be counted");
+        assert!(saw_only_status_traffic(&first, &status(6, 6, 9, 6, 0)));
+        assert!(saw_only_status_traffic(&first, &status(6, 6, 9, 6, 3)), "ARP is ignored");
+        assert!(saw_only_status_traffic(&first, &status(8, 8, 9, 8, 0)), "the request was retried");
+        assert!(!saw_only_status_traffic(&first, &status(6, 6, 10, 6, 0)), "the leader sent a Commit");
+        assert!(!saw_only_status_traffic(&first, &status(7, 6, 9, 7, 0)), "a request has no response yet");
+        assert!(
+            !saw_only_status_traffic(&first, &status(6, 6, 9, 7, 0)),
+            "a request is queued in the socket"
+        );
+        assert!(!saw_only_status_traffic(&first, &first), "the poll itself must be counted");
     }
 }

@@ -5,14 +5,14 @@ use super::sample::Usage;
 #[doc(hidden)]
 pub use crate::compat::renamed::soak_leaks::*;
 
-/// Shorter runs do not check memory, because allocators and tables are still filling.
+/// The minimum run duration for checking memory growth. In shorter runs, allocators and tables are still filling.
 pub const MEMORY_SECONDS_MIN: f64 = 60.0;
 /// The allowed growth of resident memory after the warm-up, in KiB, by linear regression.
 ///
-/// The workload has a fixed number of sessions and keys, each session stores one response, and snapshots
-/// compact the log, whose slots are all touched within the first second. Only the allocator's delayed purging
-/// remains. A group completes tens of millions of requests in ten minutes, so this detects a leak of 0.05
-/// bytes per request.
+/// Memory should be flat after the warm-up: the workload has a fixed number of sessions and keys, each
+/// session stores one response, and snapshots compact the log, whose slots are all touched within the first
+/// second. The allowance only covers the allocator's delay in returning freed memory. A group completes tens
+/// of millions of requests in ten minutes, so this limit detects a leak of 0.05 bytes per request.
 pub const MEMORY_GROWTH_MAX_KIB: f64 = 1024.0;
 
 /// The samples of one replica, each with the seconds since the load started.
@@ -84,7 +84,7 @@ mod tests {
         (1..=seconds).map(|second| (f64::from(second), at(second))).collect()
     }
 
-    fn flat() -> Usage {
+    fn steady_usage() -> Usage {
         Usage { resident_kib: 50_000, descriptors: 30, threads: 3, ..Usage::default() }
     }
 
@@ -93,48 +93,48 @@ mod tests {
         let noisy = |second: u32| Usage {
             // Memory grows during the warm-up and then fluctuates by 1 MiB.
             resident_kib: 40_000 + u64::from(second.min(100)) * 100 + u64::from(second % 7) * 170,
-            ..flat()
+            ..steady_usage()
         };
-        assert!(find_leaks(0, &series(600, noisy), &flat()).is_empty());
-        // A short-lived thread.
-        let busy = |second: u32| Usage { threads: 3 + u64::from(second == 300), ..flat() };
-        assert!(find_leaks(0, &series(600, busy), &flat()).is_empty());
+        assert!(find_leaks(0, &series(600, noisy), &steady_usage()).is_empty());
+        // A short-lived thread is not a leak.
+        let busy = |second: u32| Usage { threads: 3 + u64::from(second == 300), ..steady_usage() };
+        assert!(find_leaks(0, &series(600, busy), &steady_usage()).is_empty());
     }
 
     #[test]
     fn leak_is_reported() {
-        let leaky = |second: u32| Usage { resident_kib: 50_000 + u64::from(second) * 6, ..flat() };
-        let found = find_leaks(2, &series(600, leaky), &flat());
+        let leaky = |second: u32| Usage { resident_kib: 50_000 + u64::from(second) * 6, ..steady_usage() };
+        let found = find_leaks(2, &series(600, leaky), &steady_usage());
         assert!(found.len() == 1 && found[0].contains("replica 2: resident memory grew by 2"), "{found:?}");
         assert!(
-            find_leaks(2, &series(50, leaky), &flat()).is_empty(),
+            find_leaks(2, &series(50, leaky), &steady_usage()).is_empty(),
             "the run is too short to check memory"
         );
         assert!(can_check_memory(&series(60, leaky)) && !can_check_memory(&series(59, leaky)));
 
-        let end = Usage { descriptors: 31, ..flat() };
-        let found = find_leaks(1, &series(8, |_| flat()), &end);
+        let end = Usage { descriptors: 31, ..steady_usage() };
+        let found = find_leaks(1, &series(8, |_| steady_usage()), &end);
         assert_eq!(found, ["replica 1: descriptors grew from 30 after the warm-up to 31 at the end"]);
         for (end, word) in [
-            (Usage { threads: 4, ..flat() }, "threads"),
-            (Usage { maps: [1].into(), ..flat() }, "BPF maps"),
-            (Usage { programs: [1].into(), ..flat() }, "BPF programs"),
-            (Usage { links: [1].into(), ..flat() }, "BPF links"),
+            (Usage { threads: 4, ..steady_usage() }, "threads"),
+            (Usage { maps: [1].into(), ..steady_usage() }, "BPF maps"),
+            (Usage { programs: [1].into(), ..steady_usage() }, "BPF programs"),
+            (Usage { links: [1].into(), ..steady_usage() }, "BPF links"),
         ] {
-            let found = find_leaks(1, &series(8, |_| flat()), &end);
+            let found = find_leaks(1, &series(8, |_| steady_usage()), &end);
             assert!(found.len() == 1 && found[0].contains(word), "{found:?}");
         }
     }
 
     #[test]
     fn spike_during_warm_up_hides_no_leak() {
-        let busy = |second: u32| Usage { descriptors: 30 + 5 * u64::from(second == 3), ..flat() };
-        let end = Usage { descriptors: 35, ..flat() };
+        let busy = |second: u32| Usage { descriptors: 30 + 5 * u64::from(second == 3), ..steady_usage() };
+        let end = Usage { descriptors: 35, ..steady_usage() };
         assert_eq!(find_leaks(0, &series(40, busy), &end).len(), 1);
     }
 
     #[test]
     fn missing_samples_are_reported() {
-        assert_eq!(find_leaks(0, &Vec::new(), &flat()), ["replica 0: no samples were taken"]);
+        assert_eq!(find_leaks(0, &Vec::new(), &steady_usage()), ["replica 0: no samples were taken"]);
     }
 }

@@ -15,7 +15,7 @@ use crate::lab::cluster::Cluster;
 #[doc(hidden)]
 pub use crate::compat::renamed::soak_leftovers::*;
 
-/// How long the kernel may take to free unreferenced objects. Grace periods and work queues normally take milliseconds.
+/// How long the kernel may take to free unreferenced objects. RCU grace periods and work queues normally take milliseconds.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The resources of a running group, which must be gone after it stops.

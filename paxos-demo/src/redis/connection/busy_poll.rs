@@ -8,7 +8,7 @@ use rustix::io::Errno;
 
 use super::Connection;
 
-/// The rest of a longer request is read through the runtime.
+/// The size of the buffer for polling. The rest of a longer request is read through the runtime.
 const READ_BYTES: usize = 1024;
 /// Caps `busy_poll_us`, because new connections and local commands wait during the poll.
 const BUSY_POLL_MAX: Duration = Duration::from_micros(100);

@@ -1,7 +1,8 @@
 //! Buffering of long pipelines.
 //!
-//! Many clients send a whole pipeline before they read a reply. While the replies are stuck, the connection therefore buffers
-//! further requests, without executing them. Beyond the budget for that, it refuses the rest of the pipeline.
+//! Many clients send a whole pipeline before they read a reply, which would deadlock once the socket buffers
+//! are full. While writing replies blocks, the connection therefore buffers further requests without
+//! executing them. If the memory budget for these requests runs out, it refuses the rest of the pipeline.
 //!
 //! Each refused request gets an error. Closing the connection instead would make clients repeat the executed requests too.
 
@@ -18,7 +19,8 @@ use tokio::time::sleep;
 use super::{Connection, INPUT_BYTES, LINGER_TIMEOUT, WRITE_TIMEOUT, close_gracefully, permits};
 use crate::redis::wire::{self, Progress, ProtocolError};
 
-/// A client that reads its replies rarely pauses for this long.
+/// How long a write must block before the connection starts to buffer requests. A client that reads its
+/// replies rarely pauses for this long.
 const READ_AHEAD_AFTER: Duration = Duration::from_millis(20);
 /// How long to wait for budget before refusing the rest of the pipeline.
 const REFUSE_AFTER: Duration = Duration::from_secs(1);
@@ -42,12 +44,13 @@ impl ReadAhead {
         Self { budget: Some(budget), ..Self::default() }
     }
 
-    /// Whether the remaining requests must be refused.
+    /// Returns whether the memory budget has run out, so that the remaining requests must be refused.
     pub fn is_exhausted(&self) -> bool {
         self.is_exhausted
     }
 
-    /// Like [`write_some`], and buffers requests while that is stuck, if `may_read`. Returns 0 once the budget is exhausted.
+    /// Writes like [`write_some`]. If `may_read` is set, also buffers incoming requests while the write
+    /// blocks. Returns 0 once the budget is exhausted.
     pub async fn write(
         &mut self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -67,7 +70,7 @@ impl ReadAhead {
         }
     }
 
-    /// Returns once the budget has been exhausted for a while.
+    /// Buffers input from `stream`. Returns only on an error, or when no budget has been available for `REFUSE_AFTER`.
     async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
         while let Some(budget) = &self.budget {
             if let Some((chunk, _)) =
@@ -100,12 +103,14 @@ impl ReadAhead {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Answers every further request with an error, until the client is quiet.
-    /// The connection must end then, because a refused MULTI or SELECT would change the meaning of later requests.
-    /// The last error goes out with the close, so that the client cannot reuse the connection in between.
+    /// Answers every further request with an error until the client stops sending, and then closes the connection.
+    ///
+    /// The connection must be closed, because a refused MULTI or SELECT would change the meaning of later
+    /// requests. The last error is withheld until just before the close, so that the client cannot reuse the
+    /// connection in between.
     pub(super) async fn refuse_pipeline(&mut self) -> io::Result<()> {
         let (mut refused, mut written, mut is_flushed, mut is_open) = (0, 0, false, true);
-        // The parser then skips all arguments instead of buffering them.
+        // With a limit of 0, the parser skips all arguments instead of buffering them.
         self.progress = Progress::with_argument_limit(0);
         loop {
             refused += self.skip_requests().map_err(io::Error::other)?;

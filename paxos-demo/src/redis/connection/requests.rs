@@ -20,7 +20,8 @@ fn not_in_multi(name: &str) -> Refusal {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// The fast path for a short request that repeats the previous store command. Returns the request's length if it was queued.
+    /// Tries the fast path, for a short request with the same command name as the previous store command.
+    /// Returns the request's length if it was queued.
     pub(super) fn queue_short(&mut self, input: &[u8]) -> Option<usize> {
         let entry =
             self.last_command.filter(|_| self.transaction.is_none() && self.client.is_authenticated())?;
@@ -62,13 +63,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             },
             Ok(entry) => {
-                // Earlier requests execute first, and their replies use the protocol version from before this one.
+                // Execute the queued requests first. This keeps the order, and encodes their replies before
+                // this request can change the RESP version.
                 if !matches!(name, "ping" | "echo" | "select") {
                     self.run_pipeline().await?;
                 }
                 // Boxed, so that this large future does not slow down every request.
                 let result = Box::pin(self.execute_unbatched(entry, args)).await;
-                // Stale reads are unsafe during a WATCH, which would miss changes that preceded it.
+                // Disable stale reads while keys are watched. A stale read could miss a write that preceded
+                // the WATCH, and EXEC would not detect that.
                 self.pipeline.read_from(
                     (self.local_reads && self.watched.keys.is_empty()).then(|| self.client.replica()),
                 );
@@ -173,7 +176,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 let transaction = transaction.take().ok_or_else(without_multi)?;
                 let (previous_database, watched) = (transaction.database, std::mem::take(&mut self.watched));
                 let result = match name {
-                    "exec" => match watched.abort() {
+                    "exec" => match watched.abort_reply() {
                         Some(aborted) => aborted,
                         None => {
                             transaction

@@ -1,13 +1,14 @@
 //! The WATCH state of a connection.
 //!
-//! WATCH needs an op here, so it can fail where Redis's cannot. Many clients pipeline it or ignore its reply. EXEC must not
-//! run unguarded then.
+//! Unlike in Redis, WATCH can fail, because it must be replicated. Many clients pipeline WATCH or ignore its
+//! reply, so the connection remembers a failure and aborts the next EXEC. The transaction would otherwise run
+//! without its conflict check.
 
 use crate::redis::outcome::Refusal;
 use crate::redis::wire::Reply;
 use crate::store::Watched;
 
-/// Reset by EXEC, DISCARD, UNWATCH and RESET.
+/// The watched keys, and whether a WATCH has failed. EXEC, DISCARD, UNWATCH and RESET clear this state.
 #[derive(Debug, Default)]
 pub(super) struct WatchState {
     pub keys: Watched,
@@ -22,8 +23,11 @@ impl WatchState {
         self.any_failed |= !succeeded;
     }
 
-    /// The reply to EXEC if a WATCH failed. If a later WATCH succeeded, a retry can too, and nil makes clients retry.
-    pub fn abort(&self) -> Option<Result<Reply, Refusal>> {
+    /// Returns the reply that aborts EXEC, or `None` if no WATCH has failed.
+    ///
+    /// The reply is an error if the latest WATCH failed. If only an earlier one failed, a retry is likely to
+    /// succeed, so the reply is nil, which makes clients retry the transaction.
+    pub fn abort_reply(&self) -> Option<Result<Reply, Refusal>> {
         if self.last_failed {
             return Some(Err(Refusal::Plain("EXECABORT Transaction discarded because WATCH failed.")));
         }
@@ -31,7 +35,7 @@ impl WatchState {
     }
 }
 
-/// Whether a request that begins with these bytes can be a WATCH. Its name may not have arrived yet.
+/// Returns whether a partly received request could be a WATCH. The command name may still be incomplete.
 pub(super) fn may_be_watch(request: &[u8]) -> bool {
     let name = match request {
         [b'*', ..] => request.splitn(3, |byte| *byte == b'\n').nth(2).unwrap_or_default(),

@@ -6,16 +6,17 @@ use std::time::{Duration, Instant};
 
 use crate::redis::outcome::Refusal;
 
-/// A step is one Lua instruction or pattern comparison. Commands are charged an equivalent number.
+/// The step limit of a request. A step is one Lua instruction or pattern comparison. A Redis command counts
+/// as many steps, according to its cost.
 const STEPS_MAX: u64 = if cfg!(test) { 2_000_000 } else { 100_000_000 };
 /// A time limit is needed too, because one instruction can copy megabytes.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The limits in a round that is shared with other requests.
+/// The lower limits that apply while a script is batched with other requests, which it would delay.
 const SHORT_STEPS_MAX: u64 = 100_000;
 const SHORT_TIME_MAX: Duration = Duration::from_millis(20);
 
-/// Shared by all scripts of one request.
+/// The step and time budget that all scripts of one request share.
 #[derive(Clone)]
 pub struct Budget(Rc<State>);
 
@@ -44,12 +45,13 @@ impl Budget {
         }))
     }
 
-    /// Returns the budget for a shared round. A request that exceeds it runs again with the full budget.
+    /// Returns the small budget for a request that is batched with others. A request that exceeds it runs
+    /// again with the full budget.
     pub fn short() -> Self {
         Self::new(SHORT_STEPS_MAX, SHORT_TIME_MAX)
     }
 
-    /// Counts steps. After one failure, all further calls fail.
+    /// Deducts `steps` from the budget, and fails if a limit is exceeded. After one failure, all further calls fail.
     pub fn spend(&self, steps: u64) -> Result<(), Refusal> {
         self.0.steps.set(self.0.steps.get().saturating_add(steps));
         if self.remaining() == 0 {

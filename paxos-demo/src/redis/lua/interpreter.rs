@@ -1,7 +1,7 @@
 //! The Lua interpreter. Each worker thread keeps one, with the scripts that it has compiled.
 //!
-//! A script cannot leave anything in it: `prelude.lua` reports every access that could change shared state, and the interpreter is then
-//! discarded.
+//! No state leaks from one script to the next: `prelude.lua` reports every access that could change the
+//! interpreter's shared state, and such an interpreter is discarded instead of reused.
 
 use std::cell::{Cell, RefCell};
 use std::collections::hash_map::{Entry, HashMap};
@@ -19,7 +19,7 @@ use crate::redis::wire::Reply;
 
 /// Lua instructions between budget checks.
 const CHECK_INTERVAL: u32 = 200;
-/// An interpreter that has grown beyond one of these is discarded.
+/// Limits on an idle interpreter's memory and number of compiled scripts. An interpreter that exceeds either is discarded.
 const IDLE_BYTES_MAX: usize = 2 << 20;
 const COMPILED_MAX: usize = 64;
 
@@ -71,7 +71,7 @@ impl Interpreter {
             Entry::Vacant(new) => new.insert(compile(lua, &script.source)?),
         };
         let (keys, arguments) = (sequence(lua, &script.keys, text)?, sequence(lua, &script.arguments, text)?);
-        // This also restarts the count of instructions.
+        // Setting the hook also resets Lua's instruction counter.
         lua.set_hook(HookTriggers::new().every_nth_instruction(CHECK_INTERVAL), move |lua, _| {
             if budget.spend(CHECK_INTERVAL.into()).is_ok() {
                 return Ok(VmState::Continue);

@@ -129,7 +129,7 @@ fn write_table(table: &Table, depth: usize, options: Options, json: &mut Vec<u8>
     Ok(())
 }
 
-/// Invalid UTF-8 is preserved, because scripts compare the bytes.
+/// Writes a JSON string. Invalid UTF-8 is copied unchanged, because Lua strings are arbitrary bytes and must round-trip.
 fn write_string(text: &[u8], json: &mut Vec<u8>) {
     json.push(b'"');
     for &byte in text {

@@ -53,10 +53,11 @@ pub struct Context {
     pub budget: Budget,
 }
 
-/// Returns the function that runs a script.
+/// Loads the environment into `lua`, and returns the Lua function that runs a script.
 pub fn open(lua: &Lua, context: &Rc<RefCell<Context>>) -> mlua::Result<Function> {
     let context = Rc::clone(context);
-    // Return an error message, or nil and the results. A raised error would not reach `pcall` as a string.
+    // The native function returns either an error message, or nil followed by the results. It does not raise
+    // errors, because `pcall` would receive those as objects instead of strings.
     let native = lua.create_function(move |lua, (name, arguments): (LuaString, MultiValue)| {
         let Context { sandbox, budget } = &mut *context.borrow_mut();
         match call(lua, &name.as_bytes(), arguments, sandbox, budget) {

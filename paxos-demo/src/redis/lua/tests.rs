@@ -17,7 +17,7 @@ fn run_script(seed: Option<u64>, source: &str) -> (Result<Reply, Refusal>, Sandb
         database: 0,
         keys: keys.into(),
         arguments: vec![b"7".into()],
-        writes: true,
+        may_write: true,
     };
     (run(&script, &mut sandbox, &Budget::default()), sandbox)
 }
@@ -109,7 +109,7 @@ fn time_and_random_numbers_come_from_op() {
         [("math.random()", true), ("redis.call('time')", true), ("redis.call('get', 'n')", false)]
     {
         assert_eq!(
-            run_script(None, source).1.take_needs().is_some_and(|needs| needs.op),
+            run_script(None, source).1.take_needs().is_some_and(|needs| needs.requires_op),
             needs_op,
             "{source}"
         );

@@ -5,7 +5,8 @@ use mlua::{Lua, Table, Value};
 use crate::redis::outcome::Refusal;
 use crate::redis::wire::Reply;
 
-/// The size limit of a script's reply, which equals that of a read. It also applies to JSON and MessagePack.
+/// The size limit of a script's reply, which is the same as for the result of a read command. It also applies
+/// to JSON and MessagePack.
 pub const TEXT_BYTES_MAX: usize = 2 << 20;
 /// The overhead that each reply item counts towards the limit.
 const ITEM_BYTES: usize = 64;
@@ -23,7 +24,8 @@ pub fn to_argument(value: &Value) -> Option<Vec<u8>> {
     })
 }
 
-/// Builds a Lua array one item at a time, because few values can be held outside tables.
+/// Builds a Lua array. It inserts each item as soon as it is converted, because Rust code can hold only a
+/// limited number of references to Lua values.
 pub fn sequence<T>(
     lua: &Lua,
     items: &[T],

@@ -1,4 +1,5 @@
-//! One attempt to execute a request, and how the attempts of a round run in its sandbox.
+//! Attempts to execute a request optimistically. Attempts are batched into rounds, and those of one round run
+//! in order in the same sandbox.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -6,57 +7,58 @@ use std::time::{Duration, Instant};
 use super::step::Step;
 use crate::redis::lua::Budget;
 use crate::redis::outcome::Refusal;
-use crate::redis::presence::Presence;
+use crate::redis::presence::DisconnectDetector;
 use crate::redis::sandbox::{Needs, Sandbox};
 use crate::redis::wire::Reply;
 use crate::store::Watched;
 
 /// The size limit of all replies to one request.
 const REPLIES_BYTES: usize = 16 << 20;
-/// A request with more keys has a round to itself.
+/// A request with more keys than this is not batched with other requests.
 const SHARED_KEYS_MAX: usize = 16;
-/// After this many conflicts, a request shares rounds only with those that have the same keys, and thus the same conflicts.
+/// After this many conflicts, a request is batched only with requests that have the same keys, so that
+/// conflicts on unrelated keys cannot make it fail.
 const SHARED_CONFLICTS_MAX: u32 = 2;
-/// A round starts no further attempt after this time, or with this many bytes of replies.
+/// Once a round has run for this long, or has produced this many bytes of replies, it defers its remaining attempts.
 const ROUND_TIME: Duration = Duration::from_millis(20);
 const ROUND_REPLIES_BYTES: usize = 1 << 20;
 
-/// A request, and what its earlier attempts found out.
+/// A request, with the state that is carried from one attempt to the next.
 #[derive(Clone, Debug)]
 pub struct Attempt {
     pub steps: Arc<[Step]>,
     pub has_script: bool,
     /// The keys that the client has watched with WATCH.
     pub watched: Watched,
-    pub client: Presence,
+    pub client: DisconnectDetector,
     pub started: Instant,
     pub needs: Needs,
     pub conflicts: u32,
     /// The duration of the last round that ended in a conflict.
     pub last_duration: Duration,
     pub runs_alone: bool,
-    /// Fixed by the first op, so that retries choose the same random keys.
+    /// The request's random seed. It is set once and reused, so that retries choose the same random keys.
     seed: OnceLock<u64>,
 }
 
-/// How an attempt ended. After all but the first two, nothing was applied and the request tries again.
+/// The outcome of an attempt. `Done` and `Failed` are final. In the other cases nothing was applied, and the request is retried.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verdict {
     Done(Vec<Reply>),
     Failed(Refusal),
-    /// The request accessed something that was not copied.
+    /// The request accessed data that was not copied into the sandbox, which must be fetched first.
     Needs(Needs),
-    /// A key changed during its round, which took this long.
+    /// A concurrent write changed a watched key. Holds the duration of the failed round.
     Conflict(Duration),
-    /// The request does not fit a shared round.
+    /// The request must be retried in a round of its own, because the shared round exceeded a limit.
     RunAlone,
-    /// The round ended before its turn.
+    /// The round reached its time or size limit before this attempt could run.
     Deferred,
 }
 
 impl Attempt {
-    pub fn new(steps: Vec<Step>, watched: Watched, client: Presence) -> Self {
-        let mut needs = Needs { op: !watched.is_empty(), ..Needs::default() };
+    pub fn new(steps: Vec<Step>, watched: Watched, client: DisconnectDetector) -> Self {
+        let mut needs = Needs { requires_op: !watched.is_empty(), ..Needs::default() };
         steps.iter().for_each(|step| step.declare_needs(&mut needs));
         Self {
             has_script: steps.iter().any(|step| matches!(step, Step::Script(_) | Step::Compile(_))),
@@ -107,7 +109,8 @@ pub struct RoundResult {
     pub effects: Vec<Vec<u8>>,
 }
 
-/// Runs the attempts in order. Each sees the writes of the earlier ones that are done; the others leave no trace.
+/// Runs the attempts in order. Each sees the writes of the earlier successful attempts. The writes of
+/// unsuccessful attempts are rolled back.
 pub fn run_all(
     attempts: &[Arc<Attempt>],
     mut sandbox: Sandbox,
@@ -168,7 +171,7 @@ mod tests {
             let steps = vec![Step::request(0, find("set", args).unwrap(), args)];
             let attempt = Attempt {
                 started,
-                ..Attempt::new(steps, Watched::default(), Presence::new(server.as_raw_fd()))
+                ..Attempt::new(steps, Watched::default(), DisconnectDetector::new(server.as_raw_fd()))
             };
             !run_all(&[Arc::new(attempt)], Sandbox::default(), Some(1)).unwrap().effects.is_empty()
         };

@@ -4,13 +4,13 @@ use crate::redis::outcome::Refusal;
 use crate::redis::pipeline::Pipeline;
 use crate::store::{COMMANDS_MAX, Command, KvStore, Outcome};
 
-/// The keys per read request, which has one command for the clock and two per key.
+/// The maximum number of keys per read request. A request has one command that reads the clock, and two commands per key.
 pub const KEYS_PER_READ: usize = (COMMANDS_MAX - 1) / 2;
 /// The size limit of all copied values.
 const BYTES_MAX: usize = 16 << 20;
 const UNREADABLE: Refusal = Refusal::Plain("ERR these keys cannot be read");
 
-/// Returns a store with these keys and the cluster time, and whether they were read atomically.
+/// Copies `keys` and the cluster time into a new store. Also returns whether a single, atomic read fetched all of them.
 pub async fn fetch(pipeline: &mut Pipeline, keys: &[&[u8]]) -> Result<(KvStore, bool), Refusal> {
     let (mut store, mut rest, mut bytes) = (KvStore::default(), keys, 0);
     loop {
@@ -43,7 +43,8 @@ pub fn outcomes(result: &[u8]) -> Result<impl Iterator<Item = Outcome<'_>>, Refu
     Ok(results.iter().map_while(|result| Outcome::parse(result?).ok()))
 }
 
-/// Inserts the clock, then each key's value and deadline. Returns how many keys the results cover, and the size of their values.
+/// Copies `results` into `store`. They hold the cluster time, followed by each key's value and expiry time.
+/// Returns how many keys they cover, and the total size of the values.
 pub fn insert<'a>(
     store: &mut KvStore,
     keys: &[&[u8]],

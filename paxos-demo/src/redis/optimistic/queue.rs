@@ -1,7 +1,10 @@
-//! Queues for a server's requests that share a key. The first request leads a round, which includes the
-//! waiting requests that fit.
+//! Per-key queues that batch a server's optimistically executed requests.
 //!
-//! Only speed depends on this: rounds of different queues can overlap, like those of different replicas.
+//! The first request in a queue *leads* a round: it executes a batch of itself and the compatible waiting
+//! requests, and sends each of them its outcome.
+//!
+//! The queues only reduce conflicts, and correctness does not depend on them. Rounds of different queues can
+//! run concurrently, like those of different replicas.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,9 +18,9 @@ use crate::redis::outcome::Refusal;
 
 /// Only this many of a request's keys determine its queue.
 const KEYS_MAX: usize = 8;
-/// After this wait, a request leads a round although the previous one has not ended.
+/// The longest wait for the previous round. After it, a request starts its own round concurrently.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Waiting requests that a round considers at a time.
+/// The maximum number of waiting requests that are examined at once for inclusion in a round.
 const CANDIDATES_MAX: usize = 256;
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -27,10 +30,10 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Default)]
 struct Queue {
     waiting: Mutex<Vec<(Arc<Attempt>, oneshot::Sender<Verdict>)>>,
-    lead: Arc<tokio::sync::Mutex<()>>,
+    round_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// A key's queue, and how many requests have that key.
+/// A key's queue, and the number of requests in progress that use the key.
 type Entry = (Arc<Queue>, usize);
 
 #[derive(Default)]
@@ -44,13 +47,13 @@ impl Queues {
         for key in keys(attempt) {
             by_key.entry(key.clone()).or_insert_with(|| (Arc::clone(&queue), 0)).1 += 1;
         }
-        Ticket { queues: self, queue, attempt, lead: None }
+        Ticket { queues: self, queue, attempt, round_guard: None }
     }
 }
 
-/// A request without an op conflicts with nothing.
+/// Returns the keys that select the attempt's queue. A plain read, which needs no op, has none because it cannot conflict.
 fn keys(attempt: &Attempt) -> impl Iterator<Item = &Vec<u8>> {
-    attempt.needs.keys.iter().take(if attempt.needs.op { KEYS_MAX } else { 0 })
+    attempt.needs.keys.iter().take(if attempt.needs.requires_op { KEYS_MAX } else { 0 })
 }
 
 /// An attempt's place in a queue.
@@ -58,33 +61,34 @@ pub struct Ticket<'a> {
     queues: &'a Queues,
     queue: Arc<Queue>,
     attempt: &'a Arc<Attempt>,
-    lead: Option<OwnedMutexGuard<()>>,
+    round_guard: Option<OwnedMutexGuard<()>>,
 }
 
 impl Ticket<'_> {
-    /// Returns the verdict of another round that included the attempt, or `None` if the attempt must lead its own.
+    /// Waits in the queue. Returns the attempt's outcome if another request's round executed it, or `None` if
+    /// the caller must lead a round.
     pub async fn wait(&mut self) -> Option<Verdict> {
         let (sender, mut verdict) = oneshot::channel();
         lock(&self.queue.waiting).push((Arc::clone(self.attempt), sender));
-        let lost = |_| Verdict::Failed(Refusal::Plain("UNKNOWN the request was interrupted"));
-        let lead = tokio::select! {
+        let interrupted = |_| Verdict::Failed(Refusal::Plain("UNKNOWN the request was interrupted"));
+        let round_guard = tokio::select! {
             biased;
-            verdict = &mut verdict => return Some(verdict.unwrap_or_else(lost)),
-            lead = timeout(WAIT_MAX, Arc::clone(&self.queue.lead).lock_owned()) => lead.ok(),
+            verdict = &mut verdict => return Some(verdict.unwrap_or_else(interrupted)),
+            round_guard = timeout(WAIT_MAX, Arc::clone(&self.queue.round_lock).lock_owned()) => round_guard.ok(),
         };
         if lock(&self.queue.waiting)
             .extract_if(.., |(other, _)| Arc::ptr_eq(other, self.attempt))
             .next()
             .is_some()
         {
-            self.lead = lead;
+            self.round_guard = round_guard;
             return None;
         }
-        drop(lead);
-        Some(verdict.await.unwrap_or_else(lost))
+        drop(round_guard);
+        Some(verdict.await.unwrap_or_else(interrupted))
     }
 
-    /// Removes the waiting attempts that `accept` takes, and returns where to send their verdicts.
+    /// Removes the waiting attempts for which `accept` returns true, and returns the channels for their outcomes.
     pub fn take(&self, mut accept: impl FnMut(&Arc<Attempt>) -> bool) -> Vec<oneshot::Sender<Verdict>> {
         let mut waiting = lock(&self.queue.waiting);
         let candidates = ..waiting.len().min(CANDIDATES_MAX);
@@ -92,8 +96,8 @@ impl Ticket<'_> {
     }
 
     /// Lets the next round start before this one ends.
-    pub fn release_lead(&mut self) {
-        self.lead = None;
+    pub fn release_round_lock(&mut self) {
+        self.round_guard = None;
     }
 }
 
@@ -117,17 +121,18 @@ mod tests {
     async fn only_requests_with_shared_key_wait() {
         let attempts = ["ab", "c", "b", "a"].map(|keys| {
             let mut attempt = Attempt::new(Vec::new(), Default::default(), Default::default());
-            (attempt.needs.keys, attempt.needs.op) = (keys.bytes().map(|key| vec![key]).collect(), true);
+            (attempt.needs.keys, attempt.needs.requires_op) =
+                (keys.bytes().map(|key| vec![key]).collect(), true);
             Arc::new(attempt)
         });
         let queues = Queues::default();
         let mut tickets = attempts.each_ref().map(|attempt| queues.enter(attempt));
         let [first, unrelated, taken, late] = &mut tickets;
-        assert!(first.wait().await.is_none() && first.lead.is_some());
-        assert!(unrelated.wait().await.is_none() && unrelated.lead.is_some());
+        assert!(first.wait().await.is_none() && first.round_guard.is_some());
+        assert!(unrelated.wait().await.is_none() && unrelated.round_guard.is_some());
         let round = async { first.take(|_| true).remove(0).send(Verdict::Deferred).unwrap() };
         assert_eq!(tokio::join!(taken.wait(), round).0, Some(Verdict::Deferred));
-        assert!(late.wait().await.is_none() && late.lead.is_none(), "the wait times out");
+        assert!(late.wait().await.is_none() && late.round_guard.is_none(), "the wait times out");
         drop(tickets);
         assert!(lock(&queues.0).is_empty());
     }

@@ -1,9 +1,13 @@
-//! A round watches and copies keys, runs one or more attempts on them, and commits their effects as one op.
+//! One round of optimistic execution. It watches and copies keys, runs a batch of attempts on the copies, and
+//! commits their effects as one op.
 //!
-//! Every attempt joins before the op that watches, and gets its reply after the commit. All of them therefore take effect, in order, at
-//! the commit, or at the copy if they wrote nothing. The session of the leading connection makes the commit exactly-once.
+//! Batching preserves linearizability: every attempt joins the round before the op that starts watching the
+//! keys, and gets its reply after the commit. The attempts therefore take effect in order at the commit, or
+//! when the keys were copied if nothing was written. One connection leads the round, and its client session
+//! ensures that the commit executes exactly once.
 //!
-//! From protocol version 3, contending rounds of all replicas take turns by reserving their keys.
+//! From protocol version 3, rounds that contend for keys, on any replica, take turns: each reserves its keys
+//! in the replicated store under a short lease.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -29,19 +33,22 @@ const ATTEMPTS_MAX: usize = 256;
 const INLINE_STEPS_MAX: usize = 8;
 /// How long a round waits for a worker.
 const WORKER_WAIT: Duration = Duration::from_secs(10);
-/// How long a round may keep others waiting, besides its round trips.
+/// The base duration of a key reservation. The time for the round's network round trips is added to it.
 const LEASE: Duration = Duration::from_millis(100);
 /// If a request's last round conflicted and took at most this long, its lease grows by twice that round's duration.
 const SLOW_ROUND_MAX: Duration = Duration::from_secs(1);
-/// Leases run in cluster time, which stands still after clocks step back. A round therefore stops waiting if its queue does not move for this long.
+/// A waiting round preempts earlier reservations if its queue position has not improved for this long. Lease
+/// expiry alone is not enough, because it uses cluster time, which stands still after the system clock steps
+/// back.
 const PREEMPT_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
-/// The runtime's timer is too coarse for shorter pauses.
+/// The shortest pause that uses tokio's timer, which is too coarse for shorter ones.
 const TIMER_MIN: Duration = Duration::from_millis(2);
 /// How often a group below protocol version 3 is checked for an upgrade.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Limits on concurrent rounds, which bound memory and threads. Rounds without scripts do not wait for scripts.
+/// Limits on concurrent rounds, which bound memory and threads. There are two pools, so that slow scripts
+/// cannot block rounds without scripts.
 static SCRIPT_WORKERS: Semaphore = Semaphore::const_new(8);
 static COMMAND_WORKERS: Semaphore = Semaphore::const_new(16);
 
@@ -128,13 +135,15 @@ impl Round<'_> {
             let _ = sender.send(verdict);
         }
         if self.reservation.is_some() {
-            // If this fails, the lease expires.
+            // Release the reservation with an empty commit. If that fails, the reservation ends when its lease expires.
             let _ = self.commit(&[], &[]).await;
         }
         own
     }
 
-    /// A shared round can exceed a limit that most of its requests would not.
+    /// Converts an error of the round into the outcome of its attempts. Unless the group is unavailable,
+    /// batched requests are retried separately, because a batch can exceed a limit that most of its requests
+    /// would not.
     fn fail(&mut self, refusal: Refusal) -> Verdict {
         if refusal.is_unavailable() {
             self.reservation = None;
@@ -145,12 +154,14 @@ impl Round<'_> {
     }
 
     async fn execute(&mut self) -> Result<Vec<Verdict>, Refusal> {
-        let (worker, begun) = self.begin().await?;
-        let (start, watch_seq, is_reserved) = (Instant::now(), begun.watch_seq, self.reservation.is_some());
-        let (sandbox, is_snapshot) = self.copy(begun.copies).await?;
-        if !is_snapshot && !self.needs.op {
-            // Only a watch can show that several reads saw the same state.
-            return Ok(vec![Verdict::Needs(Needs { op: true, ..Needs::default() })]);
+        let (worker, begin_result) = self.begin().await?;
+        let (start, watch_seq, is_reserved) =
+            (Instant::now(), begin_result.watch_seq, self.reservation.is_some());
+        let (sandbox, is_snapshot) = self.copy(begin_result.copies).await?;
+        if !is_snapshot && !self.needs.requires_op {
+            // The copies came from several reads. Retry with the keys watched, to verify that they did not
+            // change between the reads.
+            return Ok(vec![Verdict::Needs(Needs { requires_op: true, ..Needs::default() })]);
         }
         let seed = watch_seq.map(|watch_seq| watch_seq.rotate_left(42) ^ sandbox.clock_ms());
         let RoundResult { mut verdicts, effects } = self.run(sandbox, seed, worker).await?;
@@ -178,9 +189,9 @@ impl Round<'_> {
         Ok(verdicts)
     }
 
-    /// Waits for the round's turn, and watches its keys.
+    /// Waits until a worker is free and no earlier round has reserved the keys, and starts watching the keys.
     async fn begin(&mut self) -> Result<(Worker, BeginResult), Refusal> {
-        self.has_version_3 = self.needs.op && self.scheduler.has_version_3(self.pipeline).await?;
+        self.has_version_3 = self.needs.requires_op && self.scheduler.has_version_3(self.pipeline).await?;
         let (workers, started) =
             (if self.attempts[0].has_script { &SCRIPT_WORKERS } else { &COMMAND_WORKERS }, Instant::now());
         let (mut position, mut last_progress) = (0, started);
@@ -190,22 +201,23 @@ impl Round<'_> {
                     "BUSY all script workers are running slow scripts; nothing was applied",
                 ));
             };
-            if !self.needs.op {
+            if !self.needs.requires_op {
                 return Ok((worker, BeginResult::default()));
             }
             self.take_waiting();
             let sent = Instant::now();
-            let begun = self.try_begin(sent - last_progress, position > 0).await?;
+            let begin_result = self.try_begin(sent - last_progress, position > 0).await?;
             let round_trip = sent.elapsed();
             *lock(&self.scheduler.round_trip) = round_trip.min(SLOW_ROUND_MAX);
-            let ahead = match begun {
-                Ok(begun) => return Ok((worker, begun)),
+            let ahead = match begin_result {
+                Ok(begin_result) => return Ok((worker, begin_result)),
                 Err(ahead) => ahead,
             };
             if std::mem::replace(&mut position, ahead) > ahead {
                 last_progress = Instant::now();
             }
-            // Each poll is an op, so the next one is timed for the expected turn. The first round ahead is half done on average.
+            // Each poll costs an op, so pause until the rounds ahead are expected to finish. On average, the
+            // first of them is already half done.
             let expected = lock(&self.scheduler.hold_time).mul_f64((f64::from(ahead) - 0.5).max(0.0));
             let pause = expected.max(started.elapsed() / 8).min(POLL_INTERVAL_MAX).saturating_sub(round_trip);
             if pause >= TIMER_MIN {
@@ -244,7 +256,7 @@ impl Round<'_> {
         });
         let listings: Vec<_> = listings.collect();
         let mut names: Vec<&[u8]> = self.needs.keys.iter().chain(&listings).map(Vec::as_slice).collect();
-        // Polls are logged, so they leave out the names that cannot be reserved.
+        // Every poll is written to the log. To keep polls small, omit the names beyond the reservation limit.
         let is_partial = is_queued && names.len() > RESERVED_KEYS_MAX;
         if is_partial {
             names.truncate(RESERVED_KEYS_MAX);
@@ -255,7 +267,7 @@ impl Round<'_> {
             [only] if only.conflicts == 0 => Reserve::IfContended,
             _ => Reserve::Always,
         };
-        let lease_ms = (self.run_time() + 2 * *lock(&self.scheduler.round_trip)).as_millis() as u16;
+        let lease_ms = (self.run_time_limit() + 2 * *lock(&self.scheduler.round_trip)).as_millis() as u16;
         let begin =
             ScriptCommand::Begin { round, reserve, lease_ms, names: Strings::new(&names) }.encoded()?;
         let bytes_max = self.pipeline.command_bytes_max();
@@ -292,16 +304,16 @@ impl Round<'_> {
         }))
     }
 
-    /// How long other rounds wait for this one to run.
-    fn run_time(&self) -> Duration {
+    /// Returns how long this round may run before other rounds stop waiting for it.
+    fn run_time_limit(&self) -> Duration {
         let last = self.attempts[0].last_duration;
         if last <= SLOW_ROUND_MAX { LEASE + 2 * last } else { LEASE }
     }
 
-    /// Returns a sandbox with what the round needs, and whether all of that was read at one instant.
+    /// Returns a sandbox with the keys and key listings that the round needs, and whether they were read atomically.
     async fn copy(&mut self, copies: Option<KvStore>) -> Result<(Sandbox, bool), Refusal> {
         let Self { pipeline, needs, .. } = self;
-        if needs.keys.is_empty() && !needs.op {
+        if needs.keys.is_empty() && !needs.requires_op {
             return Ok((Sandbox::default(), true));
         }
         let mut listings = BTreeMap::new();
@@ -341,9 +353,10 @@ impl Round<'_> {
             let _worker = worker;
             run_all(&attempts, sandbox, seed)
         });
-        let result = match timeout(self.run_time(), &mut thread).await {
+        let result = match timeout(self.run_time_limit(), &mut thread).await {
             Ok(result) => result,
-            // A few instructions can copy so much that the budget stops a script too late.
+            // A script can overrun its time budget between two checks, because one instruction can copy
+            // megabytes. Retry the requests separately, so that it does not delay the others.
             Err(_) if self.attempts.len() > 1 => {
                 return Ok(RoundResult {
                     verdicts: vec![Verdict::RunAlone; self.attempts.len()],
@@ -351,7 +364,7 @@ impl Round<'_> {
                 });
             }
             Err(_) => {
-                self.ticket.release_lead();
+                self.ticket.release_round_lock();
                 thread.await
             }
         };

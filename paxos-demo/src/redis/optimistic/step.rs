@@ -55,13 +55,13 @@ impl Step {
     pub(super) fn declare_needs(&self, needs: &mut Needs) {
         let (database, keys, writes): (_, Vec<_>, _) = match self {
             Self::Answered(_) | Self::Command { .. } | Self::Compile(_) => return,
-            Self::Script(script) => (script.database, script.keys.iter().collect(), script.writes),
+            Self::Script(script) => (script.database, script.keys.iter().collect(), script.may_write),
             Self::Request { database, entry, args } => {
                 let keys = (0..).zip(args).filter(|(at, _)| entry.keys.is_key(*at)).map(|(_, key)| key);
                 (*database, keys.collect(), entry.name != "memory")
             }
         };
-        needs.op |= writes && !keys.is_empty();
+        needs.requires_op |= writes && !keys.is_empty();
         needs.keys.extend(keys.into_iter().map(|key| name_in(database, key).into_owned()));
     }
 }

@@ -1,4 +1,8 @@
-//! C9: checks the clients' responses against a replay of the committed log that shares no code with the replica.
+//! Checks the clients' responses against an independent replay of the committed log (invariant C9). The
+//! replay shares no code with the replica.
+//!
+//! `Response::after` is the highest op that any client had observed when the request was sent.
+//! `Committed::part` and `Committed::parts` are the index and the count of a large command's fragments.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +18,14 @@ pub(in super::super) struct Replay {
     applied: usize,
     /// The fragments of the command that is being reassembled.
     fragments: Vec<Committed>,
-    /// Op and result of each request.
+    /// The op number and result of each executed request, by client ID and request number.
     executed: BTreeMap<(u64, u64), (usize, Vec<u8>)>,
     /// All versions of each key.
     history: BTreeMap<Vec<u8>, Vec<Version>>,
     /// The ops of all `Watch` commands.
     watches: Vec<usize>,
-    /// Responses that the log does not explain yet.
-    unexplained: Vec<Response>,
+    /// Responses that no committed op accounts for yet. They are checked again against the final log.
+    deferred: Vec<Response>,
 }
 
 impl Replay {
@@ -33,7 +37,7 @@ impl Replay {
             if op.client == 0 || self.executed.contains_key(&(op.client, op.request)) {
                 continue;
             }
-            // C14 checks expiring keys; no other command touches them.
+            // The TTL checker (C14) covers expiring keys. No other command touches them.
             if super::ttl::expiring_key(&command).is_some() {
                 continue;
             }
@@ -61,18 +65,19 @@ impl Replay {
         is_complete.then(|| self.fragments.iter().flat_map(|op| op.command.iter().copied()).collect())
     }
 
-    /// Checks a response. Returns the op that explains it or, if none does yet, the op after which the request was sent.
+    /// Checks a response, and returns the op at which the request took effect. If no committed op accounts
+    /// for the response yet, defers the check and returns `response.after`.
     pub(in super::super) fn check_response(
         &mut self,
         log: &[Committed],
         response: Response,
     ) -> Result<usize, Violation> {
         self.advance(log);
-        match self.explain(&response)? {
+        match self.linearization_point(&response)? {
             Some(op) => Ok(op),
             None => {
                 let after = response.after;
-                self.unexplained.push(response);
+                self.deferred.push(response);
                 Ok(after)
             }
         }
@@ -81,8 +86,8 @@ impl Replay {
     /// Checks that the final log explains every response.
     pub(in super::super) fn finish(&mut self, log: &[Committed]) -> Checked {
         self.advance(log);
-        for response in std::mem::take(&mut self.unexplained) {
-            if self.explain(&response)?.is_none() {
+        for response in std::mem::take(&mut self.deferred) {
+            if self.linearization_point(&response)?.is_none() {
                 let Response { client, request, result, after, .. } = response;
                 return violation(format!(
                     "request {client}/{request}, asked after op {after}, was answered {result:x?}; nothing in the \
@@ -93,9 +98,9 @@ impl Replay {
         Ok(())
     }
 
-    /// Returns the first op that explains a response: the request's own op or, for a read, one after which
-    /// the key had that value.
-    fn explain(&self, response: &Response) -> Result<Option<usize>, Violation> {
+    /// Returns the op at which a request took effect, if the log has one. For a write, that is its own op.
+    /// For a read, it is the first op from `response.after` on at which the key had the returned value.
+    fn linearization_point(&self, response: &Response) -> Result<Option<usize>, Violation> {
         let Response { client, request, command, result, after } = response;
         if let Some((op, expected)) = self.executed.get(&(*client, *request)) {
             if expected != result {
@@ -171,7 +176,7 @@ const INCR_BY: u8 = 8;
 const WATCH: u8 = 16;
 const IF_UNCHANGED: u8 = 17;
 
-/// `[op u8][flags u8][key_bytes u32][key][operand]`.
+/// Splits a command into its key and operand. The encoding is `[op u8][flags u8][key_bytes u32][key][operand]`.
 fn split(command: &[u8]) -> (&[u8], &[u8]) {
     let key_bytes = command[2..6].try_into().map_or(0, u32::from_le_bytes);
     command[6..].split_at(key_bytes as usize)

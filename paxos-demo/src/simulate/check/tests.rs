@@ -1,4 +1,4 @@
-//! The replay accepts correct histories and rejects incorrect ones.
+//! Tests that the log replay checker (invariant C9) accepts correct histories and rejects incorrect ones.
 
 use super::replay::Replay;
 use crate::store::Command;
@@ -33,6 +33,7 @@ fn op(client: u64, request: u64) -> Committed {
     Committed { value: 0, time_ms: 0, client, request, command: increment(), part: 0, parts: 0 }
 }
 
+/// Returns the response to an increment that was sent when clients had already observed op `after`.
 fn response(client: u64, request: u64, result: Vec<u8>, after: usize) -> Response {
     Response { client, request, command: increment(), result, after }
 }
@@ -66,7 +67,7 @@ fn c9_response_needs_committed_op() {
     // A response may arrive before the checker sees its op.
     let mut replay = Replay::default();
     replay.check_response(&[], response(1, 1, number(1), 0)).expect("the check is deferred");
-    replay.finish(&log).expect("explained by now");
+    replay.finish(&log).expect("the op is in the final log");
 }
 
 #[test]

@@ -1,6 +1,7 @@
-//! C14: a TTL lock has one holder at a time, and expired keys do not keep the store full.
+//! Checks key expiry (invariant C14): a TTL lock has one holder at a time, and expired keys do not keep the store full.
 //!
-//! Both are checked in true time, from the clients' observations, because the log's timestamps are under test.
+//! Both checks use the clients' observations and the simulator's own clock, because the timestamps in the log
+//! are what is being tested.
 
 use std::ops::Range;
 
@@ -12,7 +13,8 @@ use electrode_replica::simulate::{Checked, Committed, Violation};
 pub(in super::super) const LOCK_KEY: &[u8] = b"lock";
 /// The TTL of the lock and of every other expiring key.
 pub(in super::super) const TTL_MS: u64 = 500;
-/// Cluster time can lag by the delay of a clock report, which the faults keep below this.
+/// The tolerance of the checks. The timestamps in the log can lag by the network delay of the clock readings
+/// that followers report to the leader. Injected faults keep that delay below this value.
 const SLACK_MS: u64 = 200;
 
 /// Returns the key of a command that sets a TTL.
@@ -23,7 +25,7 @@ pub(in super::super) fn expiring_key(command: &[u8]) -> Option<&[u8]> {
 /// The history of expiring keys.
 #[derive(Debug, Default)]
 pub(in super::super) struct TtlChecker {
-    /// From request to response, for each acquisition of the lock.
+    /// The interval from request to response of each successful lock acquisition.
     grants: Vec<Range<u64>>,
     ops_seen: usize,
     /// When an expiring key other than the lock was last committed.
@@ -41,11 +43,11 @@ impl TtlChecker {
     }
 
     /// Checks an acquisition of the lock, which happened at some time during `call`.
-    pub(in super::super) fn granted(&mut self, call: Range<u64>) -> Checked {
-        let apart_ms = |other: &Range<u64>| {
+    pub(in super::super) fn check_lock_grant(&mut self, call: Range<u64>) -> Checked {
+        let max_distance_ms = |other: &Range<u64>| {
             call.end.saturating_sub(other.start).max(other.end.saturating_sub(call.start)) / MS
         };
-        if let Some(ms) = self.grants.iter().map(apart_ms).find(|ms| ms + SLACK_MS < TTL_MS) {
+        if let Some(ms) = self.grants.iter().map(max_distance_ms).find(|ms| ms + SLACK_MS < TTL_MS) {
             let what = format!("a lock with a TTL of {TTL_MS} ms was granted twice within {ms} ms");
             return Err(Violation::new("C14", 0, what));
         }
@@ -54,7 +56,7 @@ impl TtlChecker {
     }
 
     /// Checks a write that was sent at `sent_at` and refused because the store is full.
-    pub(in super::super) fn refused(&self, sent_at: u64) -> Checked {
+    pub(in super::super) fn check_store_full(&self, sent_at: u64) -> Checked {
         let expired_ms = (sent_at.saturating_sub(self.filled_at) / MS).saturating_sub(TTL_MS);
         if expired_ms <= SLACK_MS {
             return Ok(());
@@ -71,7 +73,7 @@ mod tests {
     fn two_grants_must_be_a_ttl_apart_in_some_order() {
         let accepts = |calls: [Range<u64>; 2]| {
             let mut checker = TtlChecker::default();
-            calls.into_iter().all(|call| checker.granted(call.start * MS..call.end * MS).is_ok())
+            calls.into_iter().all(|call| checker.check_lock_grant(call.start * MS..call.end * MS).is_ok())
         };
         assert!(accepts([0..1, 500..501]));
         assert!(accepts([600..601, 0..602]), "the first response was delayed");

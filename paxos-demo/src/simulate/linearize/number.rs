@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::{Model, Operation};
 
-/// Limits the subset sums of unanswered increments, whose number is exponential.
+/// The maximum number of subset sums of unanswered increments that `once` computes. Their number grows exponentially.
 const SUMS_MAX: usize = 1024;
 
 /// A request for a key.
@@ -68,6 +68,7 @@ impl Model for NumberKey {
         *request == Request::Get || (*request == Request::Del && *response == Answer::Absent)
     }
 
+    /// Returns the value that the key must have had for this response, if there is only one.
     fn needs(request: &Request, response: &Answer) -> Option<Option<i64>> {
         match (*request, *response) {
             (Request::Get, Answer::Number(number)) => Some(Some(number)),
@@ -78,12 +79,13 @@ impl Model for NumberKey {
         }
     }
 
+    /// Returns the values that the key can take at most once.
     fn once(history: &[NumberOperation]) -> HashSet<Option<i64>> {
         let mut origins: HashMap<i64, u32> = HashMap::new();
         for number in history.iter().filter_map(written) {
             *origins.entry(number).or_insert(0) += 1;
         }
-        // All subset sums of the unanswered increments.
+        // Any subset of the unanswered increments may have been applied, so compute all their subset sums.
         let mut sums: HashSet<i64> = HashSet::new();
         for operation in history.iter().filter(|operation| operation.answered.is_none()) {
             if let Request::IncrBy(by) = operation.request {
@@ -110,9 +112,10 @@ impl Model for NumberKey {
         once
     }
 
-    /// Uses the zones of Gibbons and Korach. The operations that wrote or read a value form a zone, bounded
-    /// by their first response and last invocation. The earlier bound is the best time to place the write.
-    /// Values linked by increments share a zone, because no other write can come between them.
+    /// Orders the search by the *zones* of Gibbons and Korach. A value's zone is the interval between the
+    /// first response and the last invocation of the operations that wrote or read it. The start of that
+    /// interval is the best guess for when the write took effect. Values linked by increments share a zone,
+    /// because no other write can come between them.
     fn hints(history: &[NumberOperation]) -> Vec<u64> {
         let origin_of: HashMap<i64, i64> =
             history.iter().filter_map(|o| Some((written(o)?, observed(o)?))).collect();

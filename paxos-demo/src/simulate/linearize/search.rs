@@ -1,4 +1,7 @@
-//! A depth-first search over the orders of a history, which memoises visited configurations.
+//! A depth-first search for a sequential order that explains a history.
+//!
+//! The search *places* one operation after another at the end of the order, and backtracks. It memoises
+//! visited *configurations*: the set of placed operations together with the resulting state.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -7,7 +10,7 @@ use std::rc::Rc;
 use super::window::{Candidates, Span, Window};
 use super::{Failure, Model, Operation};
 
-/// Operations shown at the end of the best order.
+/// How many operations a failure report shows in each of its lists.
 const OPERATIONS_SHOWN: usize = 12;
 
 /// An operation with a response.
@@ -21,15 +24,15 @@ struct Answered<M: Model> {
     hint: u64,
 }
 
-/// Identical requests without a response, in invocation order.
+/// A class of identical requests that got no response, in invocation order.
 struct Unanswered<M: Model> {
     request: M::Request,
     called: Vec<u64>,
     hints: Vec<u64>,
 }
 
-/// How many of each [`Unanswered`] class are used. Shared, because it rarely changes.
-type Used = Rc<[u32]>;
+/// How many requests of each [`Unanswered`] class have been placed. Reference-counted, because it rarely changes.
+type UnansweredCounts = Rc<[u32]>;
 /// A configuration: the first unplaced operation, the bitmap of placed ones after it, and the state.
 type Key<M> = (u32, Box<[u64]>, <M as Model>::State);
 
@@ -43,7 +46,7 @@ enum Choice {
 /// A backtracking point.
 struct Frame<M: Model> {
     state: M::State,
-    used: Used,
+    used: UnansweredCounts,
     /// The length of the order at this point.
     order: usize,
     /// The untried choices, best last.
@@ -55,12 +58,12 @@ pub(super) struct Search<M: Model> {
     unanswered: Vec<Unanswered<M>>,
     window: Window,
     state: M::State,
-    used: Used,
+    used: UnansweredCounts,
     order: Vec<usize>,
     /// For each state that cannot recur, the number of unplaced operations that require it.
     waiting: HashMap<M::State, u32>,
-    /// For each configuration the smallest sets of unanswered operations with which it was visited.
-    visited: HashMap<Key<M>, Vec<Used>>,
+    /// For each configuration, the minimal sets of placed unanswered operations with which the search has visited it.
+    visited: HashMap<Key<M>, Vec<UnansweredCounts>>,
     /// The length and description of the longest order so far.
     best: (usize, String),
 }
@@ -150,7 +153,7 @@ impl<M: Model> Search<M> {
                 self.backtrack(length);
                 match choice {
                     Some(choice) => {
-                        self.take(choice);
+                        self.apply_choice(choice);
                         break;
                     }
                     None => frames.pop(),
@@ -195,7 +198,8 @@ impl<M: Model> Search<M> {
         }
     }
 
-    /// Records the configuration. Returns `false` if it was visited before with a subset of the unanswered operations.
+    /// Records the current configuration. Returns `false` if an earlier visit had placed only a subset of the
+    /// unanswered operations placed now, because that visit already covered every continuation.
     fn is_new(&mut self, candidates: &Candidates) -> bool {
         let (first, words) = self.window.key(candidates);
         let visits = self.visited.entry((first, words, self.state.clone())).or_default();
@@ -232,7 +236,7 @@ impl<M: Model> Search<M> {
         ranked.into_iter().rev().map(|(_, choice)| choice).collect()
     }
 
-    fn take(&mut self, choice: Choice) {
+    fn apply_choice(&mut self, choice: Choice) {
         let request = match choice {
             Choice::Answered(i) => {
                 self.place(i);

@@ -5,7 +5,7 @@ mod history;
 use proptest::prelude::*;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-use self::history::{Event, Mix, Script};
+use self::history::{Event, GeneratedHistory, Mix};
 use super::number::{Answer, NumberKey, NumberOperation, Request};
 use super::*;
 
@@ -47,7 +47,7 @@ fn known_histories_get_expected_verdicts() {
         &[unanswered(0, Request::Set(5)), answered(1, 2, Request::Get, Answer::Absent), get(9, 10, 5)],
         &[unanswered(0, Request::Set(5)), get(1, 2, 5)],
         &[unanswered(0, Request::Set(5)), answered(8, 9, Request::Get, Answer::Absent)],
-        // Two identical unanswered requests are both needed.
+        // Explaining the responses requires both of the identical unanswered requests to take effect.
         &[
             unanswered(0, Request::IncrBy(1)),
             unanswered(1, Request::IncrBy(1)),
@@ -134,7 +134,7 @@ fn agrees_with_stateright_on_small_histories() {
     let mut verdicts = [0u32; 2];
     for seed in 0..6000 {
         let mut script =
-            Script::new(seed, Mix { clients: 3, operations: 8, lost_percent: 20, ..Mix::small() });
+            GeneratedHistory::new(seed, Mix { clients: 3, operations: 8, lost_percent: 20, ..Mix::small() });
         // With few values and some corrupted responses, both verdicts are common.
         if seed % 3 > 0 {
             script.corrupt();
@@ -165,7 +165,8 @@ fn hints_do_not_change_the_verdict() {
         }
     }
     for seed in 0..2000 {
-        let mut script = Script::new(seed, Mix { operations: 12, lost_percent: 10, ..Mix::small() });
+        let mut script =
+            GeneratedHistory::new(seed, Mix { operations: 12, lost_percent: 10, ..Mix::small() });
         if seed % 2 == 0 {
             script.corrupt();
         }
@@ -189,7 +190,7 @@ proptest! {
         kind in 0usize..3,
     ) {
         let mix = Mix { clients, operations: 400, lost_percent, ..Mix::large() };
-        let mut history = Script::new(seed, mix).operations();
+        let mut history = GeneratedHistory::new(seed, mix).operations();
         prop_assert!(is_linearizable(&history));
         prop_assume!(history::inject_anomaly(&mut history, kind));
         prop_assert!(!is_linearizable(&history));
@@ -202,7 +203,7 @@ fn scales_to_100_000_operations() {
     let mut keys: Vec<_> = (0..100)
         .map(|key| {
             let mix = Mix { clients: 12, operations: 1000, lost_percent: 1, ..Mix::large() };
-            Script::new(key, mix).operations()
+            GeneratedHistory::new(key, mix).operations()
         })
         .collect();
     assert_eq!(check_keys(keys.iter().map(Vec::as_slice).enumerate(), BUDGET), Ok(100_000));
@@ -216,7 +217,7 @@ fn scales_to_100_000_operations() {
 #[test]
 fn scales_to_64_clients_on_one_key() {
     let mix = Mix { clients: 64, operations: 20_000, del_percent: 0, ..Mix::large() };
-    assert_eq!(check(&Script::new(7, mix).operations(), 100_000), Ok(()));
+    assert_eq!(check(&GeneratedHistory::new(7, mix).operations(), 100_000), Ok(()));
 }
 
 /// One client stalls while thousands of requests overtake it.

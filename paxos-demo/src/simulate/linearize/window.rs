@@ -1,4 +1,4 @@
-//! Tracks which operations the search has placed in its order, and which may come next.
+//! Tracks which operations the linearizability search has already placed in its sequential order, and which may come next.
 
 /// The invocation and response times of an operation.
 #[derive(Copy, Clone, Debug)]
@@ -7,8 +7,8 @@ pub(super) struct Span {
     pub answered: u64,
 }
 
-/// The set of placed operations, indexed in invocation order. It contains all before `first`, and later ones
-/// only if they overlap `first`.
+/// The set of placed operations, indexed in invocation order. `first` is the index of the first unplaced
+/// operation. A later operation can be in the set only if it is concurrent with that one.
 #[derive(Debug)]
 pub(super) struct Window {
     spans: Vec<Span>,
@@ -76,7 +76,7 @@ impl Window {
                 continue;
             }
             let span = self.spans[i];
-            // Later operations start even later, so they cannot lower the limit.
+            // This operation and all later ones were invoked after `until`, so they are not candidates and cannot lower it.
             if span.called > into.until {
                 break;
             }

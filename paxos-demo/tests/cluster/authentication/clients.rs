@@ -9,7 +9,7 @@ use paxos_demo::lab::cluster::process::ReplicaProcess;
 
 use crate::harness::*;
 
-fn key(arguments: &[&str], files: &[&Path]) {
+fn run_key_command(arguments: &[&str], files: &[&Path]) {
     succeed(cli("key").args(arguments).args(files));
 }
 
@@ -18,9 +18,9 @@ fn clients_need_a_valid_key() {
     let temp = tempfile::tempdir().unwrap();
     let path = |name: &str| temp.path().join(name);
     let (members, clients) = (path("members.toml"), path("clients.toml"));
-    key(&["new"], &[&members]);
-    key(&["client"], &[&members, &clients]);
-    // `key client` overwrites neither the members' key file nor an unrelated file.
+    run_key_command(&["new"], &[&members]);
+    run_key_command(&["client"], &[&members, &clients]);
+    // `run_key_command client` overwrites neither the members' key file nor an unrelated file.
     let notes = path("notes.txt");
     write(&notes, "mine").unwrap();
     std::fs::set_permissions(&notes, PermissionsExt::from_mode(0o600)).unwrap();
@@ -72,8 +72,8 @@ fn clients_need_a_valid_key() {
     let keyless_config = path("without.toml");
     write(&keyless_config, text.replace("client_key_file = \"clients.toml\"\n", "")).unwrap();
     let (other_keys, other_client_keys) = (path("other.toml"), path("others.toml"));
-    key(&["new"], &[&other_keys]);
-    key(&["client"], &[&other_keys, &other_client_keys]);
+    run_key_command(&["new"], &[&other_keys]);
+    run_key_command(&["client"], &[&other_keys, &other_client_keys]);
     let wrong_key_config = path("with-other.toml");
     write(
         &wrong_key_config,
@@ -134,14 +134,14 @@ fn clients_need_a_valid_key() {
             wait_until(expected, || read_to_string(&log).unwrap().contains(expected));
         }
     };
-    key(&["add"], &[&members]);
+    run_key_command(&["add"], &[&members]);
     let report = stdout(&command(&config, &["reload"]));
     assert!(report.starts_with("Replica 0: keys: accepts 1 and 2, sends with 1"), "{report}");
     succeed(cli("key send").arg(&members).arg("2"));
     reload_all("accepts 1 and 2, sends with 2");
     assert!(is_served(&config), "the old key is valid until it is dropped");
     std::fs::copy(&clients, path("old.toml")).unwrap();
-    key(&["client"], &[&members, &clients]);
+    run_key_command(&["client"], &[&members, &clients]);
     succeed(cli("key drop").arg(&members).arg("1"));
     reload_all("accepts 2, sends with 2");
     assert!(is_served(&config));
@@ -156,9 +156,9 @@ fn clients_need_a_valid_key() {
         (["send", file, "3"], "sends with 3, key 3 encrypts"),
         (["drop", file, "2"], "sends with 3, encrypted"),
     ] {
-        key(&step, &[]);
+        run_key_command(&step, &[]);
         assert!(command(&config, &["reload"]).status.success());
-        key(&["client"], &[&members, &clients]);
+        run_key_command(&["client"], &[&members, &clients]);
         assert!(status().contains(shown), "{}", status());
     }
 }

@@ -10,10 +10,10 @@ use super::spoofer::Sniffer;
 use super::support::*;
 use crate::harness::*;
 
-/// Part of every key and value.
+/// A marker contained in every stored key and value. The tests search the captured packets for it.
 const SECRET: &str = "confidential";
 
-/// A group with a client key and Redis listeners.
+/// A cluster with a client key and Redis listeners, and a packet capture of its traffic.
 struct CapturedCluster {
     cluster: Cluster,
     capture: Sniffer,
@@ -21,15 +21,15 @@ struct CapturedCluster {
 }
 
 /// Runs `paxos-demo key` with file names relative to `dir`.
-fn key(dir: &TempDir, arguments: &str) {
+fn run_key_command(dir: &TempDir, arguments: &str) {
     succeed(cli(&format!("key {arguments}")).current_dir(dir));
 }
 
 impl CapturedCluster {
     fn start(mut spec: Spec, encrypts: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        key(&dir, if encrypts { "new --encrypt keys.toml" } else { "new keys.toml" });
-        key(&dir, "client keys.toml clients.toml");
+        run_key_command(&dir, if encrypts { "new --encrypt keys.toml" } else { "new keys.toml" });
+        run_key_command(&dir, "client keys.toml clients.toml");
         (spec.data_dir, spec.resp_port) = (Some(dir.path().into()), Some(free_ports(REPLICAS as u16)));
         spec.timeouts.request_timeout_ms = 30_000;
         let cluster = start(spec);
@@ -72,9 +72,9 @@ impl CapturedCluster {
             format!("drop keys.toml {old}"),
         ] {
             if step.starts_with("drop") {
-                key(&self.dir, "client keys.toml clients.toml");
+                run_key_command(&self.dir, "client keys.toml clients.toml");
             }
-            key(&self.dir, &step);
+            run_key_command(&self.dir, &step);
             let ids = KeyFile::load(&self.cluster.key_file().unwrap()).unwrap().ids();
             for id in 0..REPLICAS {
                 reload_keys(&self.cluster, id, &ids);
@@ -84,7 +84,7 @@ impl CapturedCluster {
     }
 }
 
-/// The run without encryption proves that the capture would see a leak in each phase.
+/// Checks each phase for leaked plaintext. A control run without encryption proves that the capture would detect a leak.
 fn capture_contains_no_plaintext(backend: BackendChoice) {
     for encrypts in [true, false] {
         let mut group = CapturedCluster::start(spec(backend), encrypts);
@@ -112,7 +112,7 @@ fn capture_contains_no_plaintext(backend: BackendChoice) {
             0
         );
 
-        // No other replica can answer in place of the local one.
+        // Kill the other replicas, so that only replica 0 can answer the local read.
         (1..REPLICAS).for_each(|id| group.cluster.kill(id).unwrap());
         let mut redis = connect_redis(&group.cluster, 0);
         assert_eq!(redis.call(&["READONLY"]), "+OK");
@@ -135,6 +135,7 @@ fn encryption_is_enabled_rotated_and_disabled(backend: BackendChoice) {
     for (old, flag, encrypts) in [(1, " --encrypt", true), (2, "", true), (3, " --no-encrypt", false)] {
         group.rotate(old, flag);
         assert_eq!(group.has_leaked(), old != 2, "while key {old} was replaced");
+        // `tx_answer` counts hits in the kernel read cache.
         let hits = sum_counter(&group.cluster, "tx_answer");
         group.write_and_read();
         assert_eq!(group.has_leaked(), !encrypts, "after key {old} was replaced");
@@ -155,7 +156,8 @@ fn encryption_is_enabled_rotated_and_disabled(backend: BackendChoice) {
     assert!(statuses(&group.cluster).iter().all(|status| status.replica.counters.view_changes == 0));
 }
 
-/// Only the followers' pinned logs hold the write, and the key file no longer has its key.
+/// After a crash, a write survives only in the followers' pinned kernel logs. They must recover it, although
+/// its encryption key has been removed from the key file.
 #[test]
 #[ignore = "full tier"]
 fn pinned_log_survives_crash_and_key_change() {
@@ -172,7 +174,7 @@ fn pinned_log_survives_crash_and_key_change() {
     group.cluster.client().unwrap().put(b"last", SECRET.as_bytes()).unwrap();
     (0..REPLICAS).for_each(|id| group.cluster.kill(id).unwrap());
     for step in ["add keys.toml", "send keys.toml 2", "drop keys.toml 1", "client keys.toml clients.toml"] {
-        key(&group.dir, step);
+        run_key_command(&group.dir, step);
     }
     (1..REPLICAS).for_each(|id| group.cluster.restart(id).unwrap());
     assert_eq!(group.cluster.client().unwrap().get(b"last").unwrap().unwrap(), SECRET.as_bytes());

@@ -22,11 +22,11 @@ use super::spoofer::{Captured, Sniffer, Spoofer};
 use super::support::*;
 use crate::harness::*;
 
-/// Datagrams captured before the flood.
+/// Number of datagrams to capture before the flood.
 const CAPTURED: usize = 1500;
 /// Minimum forged datagrams in the phase with full client load.
 const FORGED: u64 = 60_000;
-/// Minimum client responses in that phase.
+/// Minimum number of client responses in the phase with full client load.
 const RESPONSES: u64 = 3000;
 /// Keys written and read back in the sequential phase.
 const SEQUENTIAL_KEYS: u64 = 300;
@@ -44,14 +44,14 @@ enum Tag {
     /// Computed with the right key ID and a wrong secret.
     WrongSecret,
     /// Computed with a key ID that the group does not use.
-    OtherSlot,
+    UnknownKeyId,
 }
 
 struct Forger {
     sniffer: Sniffer,
     spoofer: Spoofer,
     members: Vec<SocketAddr>,
-    /// One key for the slot that the group uses, and one for the other slot.
+    /// Two keys with a wrong secret: one with the group's key ID, and one with an unused ID.
     wrong_keys: [Key; 2],
     captured: Vec<Captured>,
     /// The captured datagrams that have a single target.
@@ -118,7 +118,7 @@ impl Forger {
                 header.auth_tag = self.rng.u64(..).into();
             }
             Tag::WrongSecret => self.wrong_keys[0].seal(header, payload),
-            Tag::OtherSlot => self.wrong_keys[1].seal(header, payload),
+            Tag::UnknownKeyId => self.wrong_keys[1].seal(header, payload),
         }
         self.spoofer.send(self.members[from], self.members[to], &bytes);
     }
@@ -126,27 +126,28 @@ impl Forger {
     /// Sends one forged datagram of a random kind.
     fn forge(&mut self) {
         let (from, to) = (self.rng.usize(..REPLICAS), self.rng.usize(..REPLICAS));
-        let tag = [Tag::None, Tag::Random, Tag::WrongSecret, Tag::OtherSlot][self.rng.usize(..4)];
+        let tag = [Tag::None, Tag::Random, Tag::WrongSecret, Tag::UnknownKeyId][self.rng.usize(..4)];
         let target = ReplicaSet::EMPTY.with(ReplicaId(to as u8));
         let (origin, seen) = self.origin(from);
         let (leader, leader_header) = self.origin(0);
         let (view, last) = (leader_header.view(), leader_header.last());
         let epoch = Epoch(leader_header.leader_epoch.get());
-        let beyond = OpNumber(last.0 + self.rng.u64(1..50));
+        let future_op = OpNumber(last.0 + self.rng.u64(1..50));
         let junk = vec![0xa5; self.rng.usize(..600)];
-        let batch = Batch { view, first: beyond, last: beyond, round_tag: 0, leader_epoch: epoch };
-        let prepare = |junk: &[u8]| leader.prepare(&batch, beyond, target, junk.len() as u16);
+        let batch = Batch { view, first: future_op, last: future_op, round_tag: 0, leader_epoch: epoch };
+        let prepare = |junk: &[u8]| leader.prepare(&batch, future_op, target, junk.len() as u16);
         let bytes = match self.rng.u8(..5) {
             0 => [prepare(&junk).as_bytes(), &junk].concat(),
             1 => {
-                let ack = prepare_ok(&prepare(&[]), ReplicaId(from as u8), origin.incarnation, beyond);
+                let ack = prepare_ok(&prepare(&[]), ReplicaId(from as u8), origin.incarnation, future_op);
                 // The target must match, or the ack would be dropped before its tag is checked.
                 Header { targets: target.mask().into(), ..ack }.as_bytes().to_vec()
             }
-            2 => leader.commit(view, epoch, beyond, target).as_bytes().to_vec(),
+            2 => leader.commit(view, epoch, future_op, target).as_bytes().to_vec(),
             _ => {
                 let victim = self.origin(to).0.incarnation;
-                let message = forged_message(self.rng.usize(..23), view, beyond, victim, origin.config_hash);
+                let message =
+                    forged_message(self.rng.usize(..23), view, future_op, victim, origin.config_hash);
                 let payload = codec::encode(&message);
                 // Sometimes claim a newer incarnation.
                 let incarnation = origin.incarnation + u32::from(self.rng.u8(..4) == 0);
@@ -185,6 +186,9 @@ impl Forger {
 }
 
 /// Builds a message of the given kind, with values that would be harmful if it were accepted.
+///
+/// `victim` is the receiver's incarnation. In the messages, `born` is a storage ID, `life` is an incarnation,
+/// and `Met` and `Remembers` belong to the handshake.
 fn forged_message(kind: usize, view: View, op: OpNumber, victim: u32, config_hash: u64) -> PeerMessage {
     let later = View(view.0 + 7);
     let start = ViewStart { origin: later, length: OpNumber(0), last_op: OpNumber(0), commit: OpNumber(0) };
@@ -221,12 +225,12 @@ fn forged_message(kind: usize, view: View, op: OpNumber, victim: u32, config_has
 }
 
 /// Detects a counter that has stalled.
-struct Progress {
+struct StallDetector {
     seen: u64,
     at: Instant,
 }
 
-impl Progress {
+impl StallDetector {
     fn new(seen: u64) -> Self {
         Self { seen, at: Instant::now() }
     }
@@ -247,8 +251,8 @@ struct CounterDelta {
 }
 
 impl CounterDelta {
-    /// Also asserts that views, roles and incarnations are unchanged.
-    fn of(before: &[NodeStatus], after: &[NodeStatus]) -> Self {
+    /// Computes the increase, and asserts that views, roles and incarnations are unchanged.
+    fn between(before: &[NodeStatus], after: &[NodeStatus]) -> Self {
         let mut delta = Self { refused: BTreeMap::new(), sent: 0 };
         for (before, after) in before.iter().zip(after) {
             let (earlier, later) = (counts(before), counts(after));
@@ -307,7 +311,7 @@ fn forgeries_are_dropped(backend: BackendChoice) {
 
     // Phase 1: full client load.
     let (before, answered) = (statuses(&cluster), writers.answered());
-    let mut progress = Progress::new(answered);
+    let mut progress = StallDetector::new(answered);
     while forger.spoofer.sent < FORGED || writers.answered() < answered + RESPONSES {
         forger.burst();
         assert!(progress.is_advancing(writers.answered()), "the clients have stalled");
@@ -316,7 +320,7 @@ fn forgeries_are_dropped(backend: BackendChoice) {
     let outcome = writers.finish();
     await_agreement(&mut cluster);
     let midway = statuses(&cluster);
-    let CounterDelta { refused, sent } = CounterDelta::of(&before, &midway);
+    let CounterDelta { refused, sent } = CounterDelta::between(&before, &midway);
     println!(
         "{backend}: {forged} forged versus {sent} of the members, {responses} answered, {} retries; refused {refused:?}",
         outcome.retries
@@ -327,7 +331,7 @@ fn forgeries_are_dropped(backend: BackendChoice) {
     // Phase 2: forged traffic far exceeds real traffic.
     let forged = request_under_flood(&cluster, forger);
     await_agreement(&mut cluster);
-    let CounterDelta { refused, sent } = CounterDelta::of(&midway, &statuses(&cluster));
+    let CounterDelta { refused, sent } = CounterDelta::between(&midway, &statuses(&cluster));
     println!("{backend}: {forged} forged versus {sent} of the members; refused {refused:?}");
     assert!(forged > 5 * sent, "{forged} forged, {sent} of the members");
     assert!(DROP_VERDICTS.iter().all(|name| refused[name] > 0), "{refused:?}");

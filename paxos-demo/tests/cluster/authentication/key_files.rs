@@ -14,7 +14,7 @@ fn replica(config: &Path, log: &Path) -> ReplicaProcess {
     ReplicaProcess::spawn(command, log).unwrap()
 }
 
-/// Both sides log the mismatch.
+/// Both the keyless member and its peers log the mismatch.
 #[test]
 fn member_without_key_is_reported() {
     let mut cluster = start(Spec { authenticated: true, ..loopback(3) });

@@ -104,7 +104,7 @@ impl Spoofer {
         Self { socket: host.run(open).unwrap().unwrap(), sent: 0 }
     }
 
-    /// Drops the datagram if the send queue is full.
+    /// Sends a datagram with the source address `from`, or drops it if the send queue is full.
     pub fn send(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         debug_assert!(bytes.len() >= HEADER_BYTES);
         let frame = frame::build([[0; 6]; 2], from, to, bytes, Checksum::Full);

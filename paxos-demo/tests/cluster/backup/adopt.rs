@@ -1,4 +1,4 @@
-//! `adopt` after membership changes, and into an incomplete group.
+//! Tests of the `adopt` command, which seeds a new cluster with the state of an old cluster's surviving replica.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -15,7 +15,9 @@ fn start(group: &Group, id: u8, dir: &Path, without_missing: bool) -> RawNode {
     builder.data_dir(dir).without_missing(without_missing).start().unwrap()
 }
 
-/// Makes the last three members the voters, stops all, and adopts the last one into a group that lacks a member.
+/// Replaces the initial voters with the last three members, stops the cluster, and runs `adopt` on the last
+/// member's directory. The new cluster must consist of the latest voters, and must start although one of them
+/// is missing.
 #[test]
 #[ignore = "full tier"]
 fn new_cluster_uses_latest_voters() {
@@ -23,6 +25,7 @@ fn new_cluster_uses_latest_voters() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let mut old = Group::loopback(members).unwrap();
+    // `observers` is the number of learners.
     (old.durability, old.observers) = (Durability::Disk, usize::from(members) - initial_voters);
     old.save(&dir.join("cluster.toml")).unwrap();
     let nodes: Vec<_> = (0..members).map(|id| start(&old, id, dir, false)).collect();

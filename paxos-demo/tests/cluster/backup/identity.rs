@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::{expect_failure, expect_success};
 use crate::harness::*;
 
-/// A counter that is easy to confuse with the store: its commands begin with the opcode of SET, and it can
-/// decode the start of a SET.
+/// A counter whose log is easy to confuse with the key-value store's: its encoded commands begin with the
+/// opcode of SET, and the start of a SET decodes as one of its commands.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Sum(u64);
 

@@ -1,9 +1,9 @@
-//! The settings in `deploy/`, so that the tests run what is shipped.
+//! Extracts settings from the files in `deploy/`, so that the tests use the shipped configuration.
 
 const MANIFEST: &str = include_str!("../../../../deploy/kubernetes.yaml");
 const CONTAINERFILE: &str = include_str!("../../../../deploy/Containerfile");
 
-/// The scalar of the first `key`.
+/// Returns the value of the first `key: value` line in the manifest.
 pub fn value(key: &str) -> &'static str {
     MANIFEST.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": ")).expect(key)
 }

@@ -14,7 +14,8 @@ const REPLACEMENT_LOG_LINE: &str = "the group has run: recovering";
 /// Writes until the kernels of these pods have logged some more Prepares.
 fn assert_fast_path(pods: &[Pod<'_>]) {
     if cfg!(feature = "ebpf") {
-        let logged = || pods.iter().map(|pod| pod.count("drop_logged") + pod.count("tx_ack")).sum::<u64>();
+        let logged =
+            || pods.iter().map(|pod| pod.sum_metrics("drop_logged") + pod.sum_metrics("tx_ack")).sum::<u64>();
         let (before, mut redis) = (logged(), pods[0].redis());
         wait_until("the kernel to log writes", || {
             assert!(redis.call(&["INCR", "count"]).starts_with(':'));
@@ -35,7 +36,7 @@ fn waiting_pod_handles_signals_and_probes() {
         (&[(0, 0), (1, 1)], "replica 2 at electrode-2.electrode.:7100 (unresolved)"),
         (&[(0, 0), (1, 1), (2, 1)], "resolves to the same address and port as replica 1"),
     ] {
-        testbed.publish(records);
+        testbed.set_dns_records(records);
         let other = testbed.start(1, 1);
         for pod in [&pod, &other] {
             pod.await_not_ready(reason);
@@ -46,8 +47,9 @@ fn waiting_pod_handles_signals_and_probes() {
     }
     assert!(!testbed.has_state(0) && !testbed.has_state(1));
 
-    // The first start is interrupted after pod 0 has bootstrapped. Pods 1 and 2 never run together, so they cannot bootstrap.
-    testbed.publish(&[(0, 0), (1, 1), (2, 2)]);
+    // Interrupt the cluster's first start after only pod 0 has bootstrapped. A pod bootstraps once it has
+    // heard from all the others, and pods 1 and 2 never run at the same time.
+    testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2)]);
     let other = testbed.start(1, 1);
     [&pod, &other].iter().for_each(|pod| pod.await_not_ready("Waiting for replica 2"));
     other.terminate();
@@ -92,17 +94,17 @@ fn pods_return_at_new_and_reused_addresses() {
     require_root!();
     let testbed = Testbed::new();
     drop(testbed.bootstrap());
-    // Pod 2 and its name are gone. Pod 0 gets its address, and pod 1 that of pod 0, before the records change.
+    // Pod 2 is gone. Pod 0 restarts at pod 2's old address, and pod 1 at pod 0's, before the DNS records are updated.
     let pods = [testbed.start(0, 2), testbed.start(1, 0)];
     pods.iter().for_each(|pod| pod.await_not_ready("is not an address of this host"));
-    testbed.publish(&[(0, 2), (1, 0)]);
+    testbed.set_dns_records(&[(0, 2), (1, 0)]);
     pods.iter().for_each(Pod::assert_serves);
     assert_fast_path(&pods);
 
     // Pod 2 returns at the address of pod 1, which is gone now. Pod 0 keeps running.
     let [first, second] = pods;
     second.terminate();
-    testbed.publish(&[(0, 2), (2, 0)]);
+    testbed.set_dns_records(&[(0, 2), (2, 0)]);
     let pods = [first, testbed.start(2, 0)];
     pods.iter().rev().for_each(Pod::assert_serves);
     assert_fast_path(&pods);
@@ -143,7 +145,7 @@ fn diskless_majority_waits_for_partitioned_survivor() {
     testbed.fabric.set_host_link(2, true).unwrap();
     for pod in &empty {
         pod.await_log("paxos-demo recover`");
-        assert!(pod.log().contains(REPLACEMENT_LOG_LINE) && !pod.passes("readiness"));
+        assert!(pod.log().contains(REPLACEMENT_LOG_LINE) && !pod.passes_probe("readiness"));
     }
     wait_until("the refusal of a backup from an empty replica", || {
         let error = survivor.try_exec("backup /var/lib/electrode/backup --from 1").unwrap_err();
@@ -177,19 +179,20 @@ fn pod_is_added_with_same_command_line() {
     let pods = testbed.bootstrap();
     let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
     testbed.configure(&(manifest::cluster_toml() + entry));
-    testbed.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
+    testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
     let added = testbed.start(3, 3);
     added.await_log(REPLACEMENT_LOG_LINE);
     pods.iter().for_each(|pod| drop(pod.exec("reload")));
     added.assert_serves();
     pods[0].exec("member add 3");
 
-    // As a voter, it loses its disk and its address.
+    // The added pod is now a voter. It loses its disk and restarts at a new address.
     drop(added);
     testbed.lose_disk(3);
-    // A replacement takes its incarnation from the clock, in steps of 500 ms, and must exceed that of its predecessor.
+    // A replacement derives its incarnation from the clock, in steps of 500 ms. Wait one step, so that the
+    // new incarnation exceeds the old one.
     std::thread::sleep(std::time::Duration::from_millis(500));
-    testbed.publish(&[(0, 0), (1, 1), (2, 2), (3, 4)]);
+    testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2), (3, 4)]);
     let added = testbed.start(3, 4);
     added.assert_serves();
     let [pod0, _pod1, _pod2] = pods;
@@ -204,7 +207,7 @@ fn pod_reuses_address_of_unresolvable_member() {
     let testbed = Testbed::without_capabilities();
     let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
     testbed.configure(&(manifest::cluster_toml() + entry));
-    testbed.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
+    testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
     let [pod0, _pod1, pod2, pod3] = [0, 1, 2, 3].map(|id| testbed.start(id, id));
     pod3.await_ready();
     // Removal needs protocol version 3, which the group may lack if it formed before its learner started.
@@ -213,7 +216,7 @@ fn pod_reuses_address_of_unresolvable_member() {
     drop((pod2, pod3));
 
     // The quorum of three needs pod 2 at its new address.
-    testbed.publish(&[(0, 0), (1, 1), (2, 3)]);
+    testbed.set_dns_records(&[(0, 0), (1, 1), (2, 3)]);
     let pod2 = testbed.start(2, 3);
     pod2.await_ready();
     pod0.exec("member forget 3");

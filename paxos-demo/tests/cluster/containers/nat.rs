@@ -50,19 +50,20 @@ fn behind_nat(backend: BackendChoice) {
         for verdicts in [&["clone_sent"][..], &["tx_ack"], &["pass_quorum", "drop_quorum_quiet"]] {
             wait_until(verdicts[0], || {
                 assert!(redis.call(&["INCR", "count"]).starts_with(':'));
-                let counts = pods.iter().flat_map(|pod| verdicts.iter().map(|verdict| pod.count(verdict)));
+                let counts =
+                    pods.iter().flat_map(|pod| verdicts.iter().map(|verdict| pod.sum_metrics(verdict)));
                 counts.sum::<u64>() > 20
             });
         }
     }
     for pod in &pods {
-        assert_eq!(pod.count("drop_source") + pod.count("drop_checksum"), 0);
-        assert!(has_capabilities || pod.count("tx_ack") == 0);
+        assert_eq!(pod.sum_metrics("drop_source") + pod.sum_metrics("drop_checksum"), 0);
+        assert!(has_capabilities || pod.sum_metrics("tx_ack") == 0);
     }
     assert!(pods[1].exec("member save").contains("up to date"), "members report their advertised addresses");
     assert!(pods[0].exec("check cluster.toml").contains("can restart here: replica 0"));
     assert!(pods[1].exec("reload").starts_with("Replica 1: "));
-    // Replicas 1 and 2 have the same listen address and the same PID.
+    // Replicas 1 and 2 have the same listen address and PID in their containers. `stop` must not mistake one for the other.
     pods[1].try_exec("stop --id 2 --force").unwrap_err();
 
     wait_until("the first leader to stop", || {

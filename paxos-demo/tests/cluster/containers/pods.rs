@@ -26,7 +26,7 @@ shift
 exec unshare --root=root --wd=/etc/electrode "$@"
 "#;
 
-/// A simulated Kubernetes cluster: virtual hosts, a container image, volumes and name records.
+/// A simulated Kubernetes cluster: virtual hosts, a container image, volumes and DNS records (in `/etc/hosts`).
 pub struct Testbed {
     dir: TempDir,
     pub fabric: Fabric,
@@ -40,17 +40,18 @@ fn chown_to_fs_group(path: &Path, mode: u32) {
 }
 
 impl Testbed {
-    /// The pods have the manifest's capabilities, and encrypt.
+    /// Creates a testbed whose pods have the manifest's capabilities and encrypt their traffic.
     pub fn new() -> Self {
-        Self::with(manifest::bounding_set(), &["--encrypt"])
+        Self::with_options(manifest::bounding_set(), &["--encrypt"])
     }
 
-    /// The pods use UDP, which starts faster, and only authenticate.
+    /// Creates a testbed whose pods fall back to the UDP backend, which starts faster. Their traffic is
+    /// authenticated but not encrypted.
     pub fn without_capabilities() -> Self {
-        Self::with("-all".into(), &[])
+        Self::with_options("-all".into(), &[])
     }
 
-    fn with(bounding_set: String, key_flags: &[&str]) -> Self {
+    fn with_options(bounding_set: String, key_flags: &[&str]) -> Self {
         let fabric = Fabric::new(FabricConfig { hosts: 6, ..FabricConfig::default() }).unwrap();
         // /tmp is often mounted with nosuid, which disables file capabilities.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -58,7 +59,8 @@ impl Testbed {
         for dir in ["usr", "lib", "lib64", "proc", "sys", "etc/electrode", "var/lib/electrode"] {
             fs::create_dir_all(testbed.path("root").join(dir)).unwrap();
         }
-        // A separate process copies it, because a descriptor inherited by another test's child would make it busy.
+        // Copy the executable with `cp`. If this process wrote it, another test's child could inherit the
+        // open descriptor, and executing it would fail with ETXTBSY.
         let executable = testbed.path("root/paxos-demo");
         succeed(Command::new("cp").arg(program()).arg(&executable));
         succeed(Command::new("setcap").arg(manifest::file_capabilities()).arg(executable));
@@ -102,8 +104,8 @@ impl Testbed {
         fs::rename(volume.join("..data_tmp"), volume.join("..data")).unwrap();
     }
 
-    /// Replaces all name records with these pairs of pod and host.
-    pub fn publish(&self, records: &[(usize, usize)]) {
+    /// Replaces all DNS records. Each pair maps a pod ID to the index of a virtual host.
+    pub fn set_dns_records(&self, records: &[(usize, usize)]) {
         let service = manifest::value("serviceName");
         let line = |&(id, host)| format!("{} electrode-{id}.{service}", self.fabric.host(host).addr());
         self.write("hosts", &(records.iter().map(line).collect::<Vec<_>>().join("\n") + "\n"));
@@ -118,7 +120,8 @@ impl Testbed {
         self.path(&format!("electrode-{id}/replica.json")).exists()
     }
 
-    /// Like a Kubernetes runtime, this grants no ambient capabilities.
+    /// Appends the arguments that run `paxos-demo` as the manifest's user. Like a Kubernetes runtime, this
+    /// grants no ambient capabilities.
     fn add_program(&self, command: &mut Command) {
         command.args([
             "setpriv",
@@ -154,7 +157,7 @@ impl Testbed {
 
     /// Starts a new group on the first three hosts, and writes to it.
     pub fn bootstrap(&self) -> [Pod<'_>; 3] {
-        self.publish(&[(0, 0), (1, 1), (2, 2)]);
+        self.set_dns_records(&[(0, 0), (1, 1), (2, 2)]);
         let pods = [0, 1, 2].map(|id| self.start(id, id));
         pods.iter().for_each(Pod::await_ready);
         assert_eq!(pods[1].redis().call(&["SET", "key", "value"]), "+OK");
@@ -193,25 +196,25 @@ impl Pod<'_> {
         response
     }
 
-    pub fn passes(&self, probe: &str) -> bool {
+    pub fn passes_probe(&self, probe: &str) -> bool {
         self.get(manifest::probe(probe)).starts_with("HTTP/1.0 200")
     }
 
     /// The sum of the metrics that have this label value.
-    pub fn count(&self, label: &str) -> u64 {
+    pub fn sum_metrics(&self, label: &str) -> u64 {
         let metrics = self.get(("/metrics", manifest::port("metrics")));
         let lines = metrics.lines().filter(|line| line.contains(&format!("\"{label}\"")));
         lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64).sum()
     }
 
     pub fn await_ready(&self) {
-        wait_until("readiness", || self.passes("readiness"));
+        wait_until("readiness", || self.passes_probe("readiness"));
     }
 
     /// Waits until the pod is alive, but not ready for this reason.
     pub fn await_not_ready(&self, reason: &str) {
         wait_until(reason, || self.get(manifest::probe("readiness")).contains(reason));
-        assert!(self.passes("liveness") && !self.passes("readiness"));
+        assert!(self.passes_probe("liveness") && !self.passes_probe("readiness"));
     }
 
     pub fn redis(&self) -> Redis {
@@ -222,7 +225,7 @@ impl Pod<'_> {
         redis
     }
 
-    /// Reads what [`Site::bootstrap`] wrote.
+    /// Waits until the pod is ready, and asserts that it returns the value that [`Testbed::bootstrap`] wrote.
     pub fn assert_serves(&self) {
         self.await_ready();
         assert_eq!(self.redis().call(&["GET", "key"]), "value");

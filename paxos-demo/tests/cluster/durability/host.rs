@@ -1,4 +1,4 @@
-//! A host that can lose power: an ext4 image and a boot ID of its own. Needs root.
+//! A simulated host that can lose power. It has its own ext4 image and boot ID, and needs root.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -12,9 +12,10 @@ use crate::harness::succeed;
 const SHUTDOWN: libc::c_ulong = 0x8004_587d;
 const NO_LOG_FLUSH: u32 = 2;
 
-/// Gives this thread and its children a mount and a network namespace, so that no mount or filter outlives the test.
+/// Moves this thread and its future children into new mount and network namespaces, so that no mount or
+/// firewall rule outlives the test.
 pub fn enter_namespaces() {
-    // SAFETY: takes a flag only.
+    // SAFETY: `unshare` takes only flags, and no pointers.
     assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNS | libc::CLONE_NEWNET) }, 0);
     succeed(Command::new("ip").args(["link", "set", "lo", "up"]));
     succeed(Command::new("mount").args(["--make-rprivate", "/"]));
@@ -59,11 +60,12 @@ impl Host {
             self.dir.metadata().unwrap().dev(),
             "the image is not mounted"
         );
-        // SAFETY: an open descriptor, and a pointer to the `u32` that this request reads.
+        // SAFETY: the descriptor is open, and the pointer refers to the `u32` that this ioctl reads.
         assert_eq!(unsafe { libc::ioctl(disk.as_raw_fd(), SHUTDOWN, std::ptr::from_ref(&NO_LOG_FLUSH)) }, 0);
     }
 
-    /// Starts from a copy of the image, because the mount namespaces of other hosts' processes keep the old one mounted.
+    /// Simulates a reboot. This mounts a copy of the image, because the original is still mounted in the
+    /// namespaces of other hosts' processes.
     pub fn reboot(&self) {
         let (image, copy) = (self.dir.join("image"), self.dir.join("copy"));
         succeed(Command::new("cp").arg("--sparse=always").args([&image, &copy]));

@@ -1,4 +1,4 @@
-//! The table "What is lost when" of docs/durability.md, cell by cell, on real ext4 images.
+//! Tests each failure in the table "What is lost when" of docs/durability.md, in each durability mode, on real ext4 images.
 
 mod host;
 mod recovery;
@@ -16,7 +16,7 @@ use crate::harness::*;
 
 const SEGMENT: &str = "wal-000000000001";
 
-/// Starts one group per mode, or none without root.
+/// Starts one cluster per durability mode. Without root, the iterator is empty, which skips the test.
 fn testbeds(modes: &[Durability]) -> impl Iterator<Item = Testbed> {
     modes.iter().filter(|_| privileged("durability")).map(|mode| Testbed::new(*mode))
 }
@@ -76,7 +76,7 @@ fn disk_mode_recovers_from_torn_logs() {
 #[test]
 fn process_mode_keeps_writes_older_than_loss_window() {
     for mut testbed in testbeds(&[Process]) {
-        testbed.leave_loss_window();
+        testbed.wait_out_loss_window();
         testbed.power_cycle(ALL);
         testbed.start(ALL, &[]);
         let output = testbed.recover();
@@ -95,7 +95,7 @@ fn back_up_after_power_loss(megabytes: usize) {
         rustix::fs::syncfs(fs::File::open(testbed.data(1)).unwrap()).unwrap();
         let mut client = testbed.client(TIMEOUT);
         (0..megabytes).for_each(|_| client.put(b"filler", &vec![7; 1 << 20]).unwrap());
-        // Commits the journal, and with it renames and unlinks, but no file data.
+        // Syncing the directory commits the ext4 journal. This persists renames and unlinks, but no file data.
         fs::File::open(testbed.data(1)).unwrap().sync_all().unwrap();
         testbed.power_cycle(ALL);
         let (before, data, backup) = (testbed.files(1), testbed.data(1), testbed.dir.path().join("backup"));
@@ -124,7 +124,7 @@ fn power_loss_after_snapshot_keeps_old_keys() {
     back_up_after_power_loss(68);
 }
 
-/// Only replicas 0 and 1 hold the last keys, and replica 1 loses half of its log. Replicas 1 and 2 start.
+/// Writes keys to replicas 0 and 1 only, truncates replica 1's log to half, and restarts only replicas 1 and 2.
 fn truncate_one_of_two_copies(testbed: &mut Testbed) {
     testbed.kill(&[2]);
     testbed.write(100);
@@ -158,7 +158,7 @@ fn recover_fences_missing_member() {
         );
         testbed.expect_only(40);
         testbed.write(5);
-        // The fence outlives a restart.
+        // Replica 0 stays fenced after the other replicas restart.
         testbed.kill(&[1, 2]);
         let log = fs::read(testbed.data(0).join(SEGMENT)).unwrap();
         testbed.start(ALL, &[]);
@@ -188,7 +188,7 @@ fn cluster_recovers_from_last_disk() {
 #[ignore = "full tier"]
 fn random_power_cuts_keep_durable_writes() {
     for (mode, mut testbed) in [Process, Disk].into_iter().zip(testbeds(&[Process, Disk])) {
-        testbed.leave_loss_window();
+        testbed.wait_out_loss_window();
         let mut durable_keys: Vec<String> = Vec::new();
         for round in 0..6 {
             let [mut small, mut large] = [(); 2].map(|()| testbed.client(Duration::from_secs(3)));

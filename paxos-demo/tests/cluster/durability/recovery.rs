@@ -69,13 +69,13 @@ fn empty_voters_wait_for_paused_survivor() {
     testbed.kill(&[4]);
     testbed.replace(ALL);
     ALL.iter().for_each(|id| testbed.await_log(*id, "paxos-demo recover"));
-    // Otherwise the transfer might end before the pause.
-    testbed.cut(&[(3, 0), (3, 1), (3, 2)]);
+    // Partition the survivor, so that the state transfer cannot finish before it is paused.
+    testbed.set_partitions(&[(3, 0), (3, 1), (3, 2)]);
     std::thread::scope(|scope| {
         scope.spawn(|| testbed.succeed(3, &["recover", "--without-missing", "--timeout-s", "60"]));
         (0..4).for_each(|id| testbed.await_log(id, "the operator accepted"));
         pause(testbed.pid(3));
-        testbed.cut(&[]);
+        testbed.set_partitions(&[]);
         wait_for("the initial voters", || {
             (0..3).find(|id| testbed.has_logged(*id, "the replicas that vote lack it"))
         });
@@ -92,24 +92,25 @@ fn roll_back_a_follower(prepare: impl Fn(&mut Testbed, usize), stops_for_copy: b
         if stops_for_copy {
             testbed.kill(&[2]);
         }
-        testbed.copy(2);
+        testbed.copy_data_dir(2);
         if stops_for_copy {
             testbed.start(&[2], &[]);
             testbed.check();
         }
-        testbed.cut(&[(0, 1)]);
+        testbed.set_partitions(&[(0, 1)]);
         testbed.write(100);
         let leader = testbed.leader();
         testbed.kill(&[2]);
         // The leader has stepped down by the time this is logged.
         wait_for("the outage", || (0..2).find(|id| testbed.has_logged(*id, "replica 2 does not respond")));
-        testbed.restore(&[2]);
+        testbed.restore_data_dirs(&[2]);
         testbed.start(&[2], &[]);
-        // On a busy machine, replica 2 may have become the leader. No peer has its acks then.
+        // On a busy machine, replica 2 may have become the leader. It then sent no acks from which a peer
+        // could detect the rollback.
         if stops_for_copy || leader != 2 {
             testbed.await_log(2, "rollback detected");
         }
-        testbed.cut(&[]);
+        testbed.set_partitions(&[]);
         testbed.check();
     }
 }
@@ -123,7 +124,8 @@ fn rollback_of_replacement_is_detected() {
 #[test]
 #[ignore = "full tier"]
 fn rollback_is_detected_after_clock_wrap() {
-    // Set the incarnation to just before the wrap, so that the clock is far behind it.
+    // Incarnations normally follow the clock. Store one just below 2^31, far ahead of the clock, as if the
+    // clock had wrapped around.
     let set_high_incarnation = |testbed: &mut Testbed, id| {
         testbed.kill(&[id]);
         let path = testbed.data(id).join("replica.json");
@@ -159,10 +161,10 @@ fn restore_staggered_copies(testbed: &mut Testbed) {
         testbed.write(20);
         testbed.check();
         testbed.await_stored_commit(id);
-        testbed.copy(id);
+        testbed.copy_data_dir(id);
     }
     testbed.kill(ALL);
-    testbed.restore(ALL);
+    testbed.restore_data_dirs(ALL);
 }
 
 #[test]
@@ -190,7 +192,7 @@ fn late_newer_copy_stops_with_log_unchanged() {
         let before = logs(&testbed);
         testbed.start(&[0, 1], &[]);
         testbed.expect_only(60);
-        // The new history grows beyond the old one, and through another view.
+        // Make the new log longer than replica 2's, then force another view change with a restart.
         testbed.write(100);
         testbed.kill(&[0, 1]);
         testbed.start(&[0, 1], &[]);
@@ -203,7 +205,7 @@ fn late_newer_copy_stops_with_log_unchanged() {
     }
 }
 
-/// "Restore all hosts" in docs/durability.md.
+/// Follows the procedure "Restore all hosts" in docs/durability.md.
 #[test]
 #[ignore = "full tier"]
 fn documented_restore_of_all_hosts_works() {
@@ -265,10 +267,10 @@ fn stale_config_bootstraps_no_second_cluster() {
     testbed.await_log(0, "cluster.toml lists only 1 of the 3 members");
 
     // While partitioned, the replica bootstraps again. It stops at the first contact with a peer.
-    testbed.cut(&[(0, 1), (0, 2)]);
+    testbed.set_partitions(&[(0, 1), (0, 2)]);
     restart_empty(&mut testbed);
     testbed.await_log(0, "leads view 0");
-    testbed.cut(&[]);
+    testbed.set_partitions(&[]);
     testbed.await_log(0, "conflicting histories");
 
     restart_empty(&mut testbed);
@@ -287,13 +289,13 @@ fn late_volumes_are_accepted() {
         testbed.write(20);
         testbed.kill(&[0, 1]);
         for id in 0..2 {
-            testbed.copy(id);
+            testbed.copy_data_dir(id);
             fs::remove_dir_all(testbed.data(id)).unwrap();
         }
         testbed.start(ALL, &["--join"]);
         (0..2).for_each(|id| testbed.await_log(id, "(use `paxos-demo recover`)"));
         testbed.kill(ALL);
-        testbed.restore(&[0, 1]);
+        testbed.restore_data_dirs(&[0, 1]);
         testbed.start(&[0, 1], &["--join"]);
         testbed.check();
         testbed.start(&[2], &["--join"]);

@@ -1,4 +1,4 @@
-//! Replicas on hosts that can lose power, and the writes that they acknowledged.
+//! A test cluster on hosts that can lose power. It tracks the acknowledged writes and checks that they survive.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,7 @@ pub const LOSS_WINDOW: Duration = Duration::from_secs(1);
 
 /// A cluster whose replicas each have an ext4 image.
 pub struct Testbed {
-    // Dropped in this order.
+    // Fields are dropped in order: the replicas must exit before their disks are unmounted and deleted.
     replicas: BTreeMap<usize, ReplicaProcess>,
     pub hosts: Vec<Host>,
     pub dir: TempDir,
@@ -87,7 +87,7 @@ impl Testbed {
     }
 
     /// Drops the packets between these pairs of replicas, and no others.
-    pub fn cut(&self, pairs: &[(usize, usize)]) {
+    pub fn set_partitions(&self, pairs: &[(usize, usize)]) {
         let rule =
             |(from, to)| format!("udp sport {} udp dport {} drop;", address(from).port(), address(to).port());
         let rules: String = pairs.iter().flat_map(|&(a, b)| [(a, b), (b, a)]).map(rule).collect();
@@ -98,7 +98,7 @@ impl Testbed {
         );
     }
 
-    /// Waits until a replica has stored that all keys are committed.
+    /// Waits until a replica has persisted a commit number that covers all keys written so far.
     pub fn await_stored_commit(&self, id: usize) {
         let history = || fs::read(self.data(id).join("history")).unwrap();
         for _ in 0..2 {
@@ -109,14 +109,14 @@ impl Testbed {
     }
 
     /// Takes a snapshot of a data directory, whether or not its replica is running.
-    pub fn copy(&self, id: usize) {
+    pub fn copy_data_dir(&self, id: usize) {
         let pid = self.replicas.get(&id).map(ReplicaProcess::pid);
         pid.into_iter().for_each(pause);
         succeed(Command::new("cp").arg("-a").args([self.data(id), self.data(id).with_extension("copy")]));
         pid.into_iter().for_each(|pid| signal(pid, libc::SIGCONT));
     }
 
-    pub fn restore(&self, ids: &[usize]) {
+    pub fn restore_data_dirs(&self, ids: &[usize]) {
         for data in ids.iter().map(|id| self.data(*id)) {
             fs::remove_dir_all(&data).and_then(|()| fs::rename(data.with_extension("copy"), &data)).unwrap();
         }
@@ -177,7 +177,7 @@ impl Testbed {
         stdout(&output)
     }
 
-    /// Waits until the group asks for the operator, and recovers it.
+    /// Waits until a replica logs that manual recovery is needed, then runs `paxos-demo recover`.
     pub fn recover(&self) -> String {
         self.await_log(1, "(use `paxos-demo recover`)");
         self.succeed(0, &["recover", "--timeout-s", "60"])
@@ -201,13 +201,14 @@ impl Testbed {
         self.keys += keys;
     }
 
-    /// Makes all keys older than the loss window. The leader commits the later write only after it has synced them (D12).
-    pub fn leave_loss_window(&self) {
+    /// Ensures that all keys written so far are durable: waits for the loss window to pass, then writes once
+    /// more. The leader commits that write only after it has synced the older keys (D12).
+    pub fn wait_out_loss_window(&self) {
         std::thread::sleep(LOSS_WINDOW);
         self.client(TIMEOUT).put(b"later", b"may be lost").unwrap();
     }
 
-    /// Accepts the loss of all keys from `keys` on.
+    /// Makes later checks expect only the first `keys` keys.
     pub fn expect_only(&mut self, keys: u32) {
         self.keys = keys;
     }

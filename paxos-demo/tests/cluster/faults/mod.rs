@@ -36,7 +36,7 @@ const ALL_FAULTS: &[Fault] = &[
     Fault::Noise,
 ];
 
-/// Runs one cluster at a time, because two would compete for the CPUs.
+/// Takes the lock that lets only one fault test run at a time, because two clusters would compete for the CPUs.
 fn exclusive() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
@@ -46,7 +46,7 @@ fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text}")))
 }
 
-fn seconds() -> Duration {
+fn run_duration() -> Duration {
     Duration::from_secs(env_number("ELECTRODE_FAULTS_SECONDS", by_tier(3, 12)))
 }
 
@@ -74,14 +74,14 @@ impl Testbed {
     }
 }
 
-fn record(testbed: &Testbed, clients: usize, pause: Duration, seed: u64) -> Recorder {
+fn start_recorder(testbed: &Testbed, clients: usize, pause: Duration, seed: u64) -> Recorder {
     let readers = if testbed.cluster.config().follower_reads { testbed.replicas() } else { 0 };
     Recorder::start(&testbed.cluster, readers, clients, pause, seed)
 }
 
 /// Heals all faults, then checks convergence, acknowledged writes and linearizability.
 fn verify(mut testbed: Testbed, recorder: Recorder) {
-    // The responses include writes of write-once keys, and the operations do not.
+    // The minimum is higher for responses, because they include writes of write-once keys, which are not in the checked history.
     let (responses_min, operations_min) = by_tier((11_000, 10_000), (110_000, 100_000));
     testbed.faults.heal().unwrap();
     await_serving(&mut testbed.cluster, |_| true);
@@ -116,9 +116,9 @@ fn run(spec: Spec, kinds: &'static [Fault], setup: impl FnOnce(&mut Testbed)) {
     let _exclusive = exclusive();
     let seed = seed();
     let mut testbed = Testbed::start(spec);
-    let recorder = record(&testbed, 24, Duration::from_millis(2), seed);
+    let recorder = start_recorder(&testbed, 24, Duration::from_millis(2), seed);
     setup(&mut testbed);
-    Nemesis::new(kinds, seed).run(&mut testbed, seconds());
+    Nemesis::new(kinds, seed).run(&mut testbed, run_duration());
     verify(testbed, recorder);
 }
 
@@ -134,18 +134,19 @@ fn follower_reads(backend: BackendChoice) {
     run(Spec { follower_reads: true, leader_threads: 2, ..virtual_hosts(5, backend) }, ALL_FAULTS, |_| {});
 }
 
-/// Varies the voters between three and five. Faults and a short timeout interrupt changes at any step.
+/// Varies the number of voters between three and five, starting with two learners (`observers`). Faults and a
+/// short timeout can interrupt a membership change at any step.
 fn voters_change(backend: BackendChoice) {
     let (_exclusive, seed, stop) = (exclusive(), seed(), &AtomicBool::new(false));
     let mut testbed =
         Testbed::start(Spec { observers: 2, durability: Durability::Process, ..virtual_hosts(5, backend) });
-    let recorder = record(&testbed, 24, Duration::from_millis(2), seed);
+    let recorder = start_recorder(&testbed, 24, Duration::from_millis(2), seed);
     let config = testbed.cluster.config();
     let members = host_netns(&testbed.cluster, 0).run(|| Membership::connect(config));
     let mut members = members.unwrap().unwrap().timeout(Duration::from_millis(500));
     let operate = move || {
         let (mut rng, mut changes, since) = (fastrand::Rng::with_seed(seed), 0, Instant::now());
-        while !stop.load(Ordering::Relaxed) || changes < 10 && since.elapsed() < seconds() + TIMEOUT {
+        while !stop.load(Ordering::Relaxed) || changes < 10 && since.elapsed() < run_duration() + TIMEOUT {
             let (list, id) = (members.list().unwrap(), rng.usize(0..5));
             let can_demote = list.iter().filter(|member| member.votes).count() > 3;
             changes += u32::from(if list[id].votes {
@@ -158,7 +159,7 @@ fn voters_change(backend: BackendChoice) {
     };
     let changes = std::thread::scope(|scope| {
         let (operator, _stop) = (scope.spawn(operate), StopOnDrop(stop));
-        Nemesis::new(ALL_FAULTS, seed).run(&mut testbed, seconds());
+        Nemesis::new(ALL_FAULTS, seed).run(&mut testbed, run_duration());
         stop.store(true, Ordering::Relaxed);
         operator.join().unwrap()
     });
@@ -173,13 +174,13 @@ fn full_logs(backend: BackendChoice) {
     let kinds = &[Fault::PauseFollower, Fault::PauseFollower, Fault::Noise, Fault::KillAny];
     run(spec, kinds, |testbed| {
         if backend == BackendChoice::Ebpf {
-            starve_until_full(testbed);
+            pause_follower_until_log_full(testbed);
         }
     });
 }
 
 /// Pauses a follower repeatedly until its kernel log has overflowed.
-fn starve_until_full(testbed: &mut Testbed) {
+fn pause_follower_until_log_full(testbed: &mut Testbed) {
     let since = Instant::now();
     let follower =
         (poll_leader(&testbed.cluster).expect("no fault was injected yet") + 1) % testbed.replicas();
@@ -210,10 +211,10 @@ fn kill_all(backend: BackendChoice, durability: Durability) {
     let spec = Spec { durability, ..virtual_hosts(3, backend) };
     let seed = seed();
     let mut testbed = Testbed::start(spec);
-    // Many concurrent clients share each sync.
-    let recorder = record(&testbed, 64, Duration::ZERO, seed);
+    // Use many clients, so that group commit amortises the fsyncs.
+    let recorder = start_recorder(&testbed, 64, Duration::ZERO, seed);
     let (started_at, mut rng) = (Instant::now(), fastrand::Rng::with_seed(seed));
-    while started_at.elapsed() < seconds() {
+    while started_at.elapsed() < run_duration() {
         std::thread::sleep(Duration::from_millis(rng.u64(300..2000)));
         for id in 0..3 {
             signal(testbed.cluster.pid(id).unwrap(), libc::SIGKILL);

@@ -8,7 +8,7 @@ use electrode::fabric::LinkFaults;
 use super::Testbed;
 use crate::harness::*;
 
-/// A kind of fault. Listing one twice doubles its probability.
+/// A kind of fault. Listing a kind twice in [`Nemesis::new`] doubles its probability.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// kill -9 of the leader, and a restart.
@@ -37,7 +37,7 @@ pub struct Nemesis {
     kinds: &'static [Fault],
     rng: fastrand::Rng,
     started: Instant,
-    /// The faults of all links that are not cut.
+    /// The background loss, duplication and delay on all links that are not cut.
     noise: LinkFaults,
 }
 
@@ -82,7 +82,7 @@ impl Nemesis {
             Fault::Partition => {
                 let mut ids: Vec<usize> = (0..count).collect();
                 self.rng.shuffle(&mut ids);
-                // Half of the time, isolate the leader, which then is stale without knowing it.
+                // Half of the time, put the leader in the minority, so that it is deposed without noticing.
                 if self.rng.bool() {
                     ids.retain(|id| *id != leader);
                     ids.insert(0, leader);
@@ -99,7 +99,7 @@ impl Nemesis {
         }
     }
 
-    /// Picks new background faults for all links, including the clients'. One time in three, it picks none.
+    /// Picks new background faults for all links, including the clients'. With probability 1/3, the links become fault-free.
     fn change_noise(&mut self, testbed: &mut Testbed) {
         self.noise = LinkFaults::default();
         if self.rng.u32(0..3) > 0 {
@@ -113,7 +113,8 @@ impl Nemesis {
         self.sleep(100..=800);
     }
 
-    /// Waits for earlier recoveries first: in `memory` mode, only a minority may be down or recovering.
+    /// Kills and restarts the given replicas. It first waits for earlier recoveries to finish, because in
+    /// `memory` mode only a minority may be down or recovering.
     fn kill(&mut self, testbed: &mut Testbed, ids: &[usize]) {
         await_serving(&mut testbed.cluster, |_| true);
         for id in ids {

@@ -22,7 +22,7 @@ use paxos_demo::store::{Command, Outcome};
 
 /// Keys in use at a time.
 const KEYS: usize = 12;
-/// Requests after which a key is retired.
+/// Number of requests after which a shared key is replaced by a new one.
 const KEY_REQUESTS: u32 = 600;
 /// One in this many requests writes a write-once key.
 const WRITE_ONCE_EVERY: u32 = 16;
@@ -60,8 +60,8 @@ struct Client {
     task: Option<Task>,
     invoked_at: u64,
     group: usize,
-    /// The member that gets this client's reads first, if not the leader.
-    reads_at: Option<usize>,
+    /// The member to which this client first sends its reads. `None` means the leader.
+    read_target: Option<usize>,
 }
 
 /// The running clients.
@@ -83,7 +83,7 @@ impl Recorder {
         let thread = std::thread::Builder::new().name("recorder".into()).spawn(move || {
             let mut run = Run::new(socket, groups, clients, pause, seed);
             for (i, client) in run.clients.iter_mut().enumerate() {
-                client.reads_at = i.checked_rem(readers);
+                client.read_target = i.checked_rem(readers);
             }
             run.run(&stopped, &count);
             run.history
@@ -109,7 +109,8 @@ struct Run {
     groups: [Group; 2],
     clients: Vec<Client>,
     by_id: HashMap<u64, usize>,
-    /// The clients' deadlines. An outdated timer merges with the current one, so they do not accumulate.
+    /// The pending timers, as (deadline, client index). When an outdated timer fires, it inserts the client's
+    /// current deadline, which the set deduplicates, so timers do not accumulate.
     timers: BTreeSet<(Instant, usize)>,
     pause: Duration,
     keys: [(Key, u32); KEYS],
@@ -130,7 +131,7 @@ impl Run {
             task: None,
             invoked_at: 0,
             group: i % 2,
-            reads_at: None,
+            read_target: None,
         };
         let clients: Vec<_> = (0..clients).map(client).collect();
         Self {
@@ -179,11 +180,12 @@ impl Run {
     fn wait(&self, timeout: Duration) {
         let mut poll = libc::pollfd { fd: self.socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
         let timeout = libc::timespec { tv_sec: 0, tv_nsec: timeout.as_nanos() as _ };
-        // SAFETY: one `pollfd` and a timeout that outlive the call.
+        // SAFETY: the pointers refer to one `pollfd` and a `timespec`, and both outlive the call.
         unsafe { libc::ppoll(&raw mut poll, 1, &raw const timeout, std::ptr::null()) };
     }
 
-    /// Returns a timestamp for the history. Take it before the first send, and after reading the response.
+    /// Returns a timestamp for the history. Callers take one before a request's first send and one after its
+    /// response, so that the interval covers the whole operation.
     fn time(&self) -> u64 {
         self.start.elapsed().as_nanos() as u64
     }
@@ -229,7 +231,7 @@ impl Run {
         self.clients[i].invoked_at = self.time();
         let client = &mut self.clients[i];
         client.task = Some(task);
-        let group = self.groups[client.group].clone().reading_at(client.reads_at);
+        let group = self.groups[client.group].clone().reading_at(client.read_target);
         client.session.begin(&group, &command, Instant::now());
         self.send(i);
     }

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use super::Testbed;
 use super::recorder::Recorder;
-use super::{ALL_FAULTS, exclusive, record, run, seed, verify};
+use super::{ALL_FAULTS, exclusive, run, seed, start_recorder, verify};
 use crate::harness::*;
 
 /// Requests that must complete before the next member is replaced.
 const RESPONSES_MIN: u64 = 3000;
 /// Warnings that a member may log over all its restarts. None are expected.
 const WARNINGS_MAX: usize = 5;
-/// A value that needs many fragments. A few dozen trigger a snapshot.
+/// The size of a value that needs many fragments. A few dozen such writes trigger a snapshot.
 const LARGE_BYTES: usize = 1 << 20;
 
 fn old_program() -> PathBuf {
@@ -99,7 +99,7 @@ fn write_until_snapshots(testbed: &Testbed) {
     });
 }
 
-/// Repeated warnings would hide important ones.
+/// Asserts that no replica logged more than `WARNINGS_MAX` warnings, because repeated warnings would hide important ones.
 fn assert_few_warnings(testbed: &Testbed) {
     for id in 0..testbed.replicas() {
         let log = replica_log(&testbed.cluster, id);
@@ -118,7 +118,7 @@ fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
     let _exclusive = exclusive();
     let (seed, old, new) = (seed(), old_program(), program());
     let mut testbed = start_old_release(durability, backend);
-    let recorder = record(&testbed, 24, Duration::from_millis(2), seed);
+    let recorder = start_recorder(&testbed, 24, Duration::from_millis(2), seed);
     for program in [&new, &old, &new] {
         if durability == Durability::Disk {
             write_until_snapshots(&testbed);
@@ -130,12 +130,13 @@ fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
     verify(testbed, recorder);
 }
 
-/// Only `member upgrade` raises the protocol version, which rules out a downgrade.
+/// Checks that replacing the binaries left the protocol version unchanged, then raises it with `member
+/// upgrade`. After that, a downgrade is impossible.
 fn upgrade_protocol(testbed: &mut Testbed) {
     let count = |testbed: &Testbed, version| {
         client(testbed, &program(), &["status"]).matches(&format!("protocol version {version}")).count()
     };
-    // A release that has the command starts its groups at version 3.
+    // If the old release has `member upgrade`, its clusters start at protocol version 3.
     let has_upgrade =
         Command::new(old_program()).args(["member", "upgrade", "--help"]).output().unwrap().status.success();
     assert_eq!(count(testbed, if has_upgrade { 3 } else { 1 }), testbed.replicas());
@@ -160,7 +161,7 @@ fn mixed_faults_half_upgraded(durability: Durability, backend: BackendChoice) {
     });
 }
 
-/// WATCH is rejected while a member runs 0.1.0. Once it has been used, that release refuses the data directory.
+/// WATCH is rejected while any member runs release 0.1.0. Once WATCH has been used, 0.1.0 refuses to open the data directory.
 fn watch_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
     let _exclusive = exclusive();
     let (old, new) = (old_program(), program());

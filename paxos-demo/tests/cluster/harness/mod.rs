@@ -25,8 +25,10 @@ use serde::de::DeserializeOwned;
 pub use self::network::*;
 pub use crate::common::*;
 
-/// Defines the tests `SCENARIO::ebpf` and `SCENARIO::udp`. The second belongs to the full tier.
-/// With `ignore = "full tier"`, so does the first.
+/// Defines the tests `SCENARIO::ebpf` and `SCENARIO::udp`, which run a scenario over each backend.
+///
+/// If eBPF is enabled, the UDP test runs only in the full test tier. Pass `ignore = "full tier"` to restrict
+/// the eBPF test to that tier too.
 macro_rules! over_both_backends {
     ($scenario:ident $(, $attribute:meta)?) => {
         mod $scenario {
@@ -197,7 +199,8 @@ pub fn await_agreement(cluster: &mut Cluster) {
     });
 }
 
-/// Returns a replica's kernel verdict count or, if there is none, its endpoint counter of that name.
+/// Returns a replica's counter by name. It looks first among the kernel programs' per-packet counters
+/// (verdicts), then among the endpoint's.
 pub fn count(status: &NodeStatus, name: &str) -> u64 {
     status.node.verdicts.get(name).or(status.node.endpoint.get(name)).copied().unwrap_or(0)
 }

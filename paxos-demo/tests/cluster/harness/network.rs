@@ -46,7 +46,8 @@ pub fn interface_detecting_program(directory: &Path) -> PathBuf {
     path
 }
 
-/// Returns whether a count of kernel acks or copies is close to two per write. A few are lost while the path changes.
+/// Returns whether `count`, a number of kernel acks or broadcast copies, is close to one per follower for
+/// each write of [`write_and_verify`]. The margin allows for losses while the network is reconfigured.
 pub fn covers_most_writes(count: u64) -> bool {
     count > u64::from(VERIFIED_KEYS) * 3 / 2
 }

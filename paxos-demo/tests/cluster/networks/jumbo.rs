@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A value that takes one op with jumbo frames, and six with standard frames.
+/// A value size that fits in one op with jumbo frames, but needs six ops with standard frames.
 const VALUE_BYTES: usize = 7000;
 const WRITES: u64 = 50;
 
@@ -39,21 +39,21 @@ fn jumbo_frames_need_all_members(backend: BackendChoice) {
         (spec.authenticated, spec.durability) = (true, Durability::Disk);
     });
     wait_until("one op per value", || write_long(&cluster, 1).0 == 1);
-    let first = leader(&cluster);
-    wait_for_log(&cluster, first, "Prepares use jumbo frames, with up to 8848 bytes");
+    let initial_leader = leader(&cluster);
+    wait_for_log(&cluster, initial_leader, "Prepares use jumbo frames, with up to 8848 bytes");
 
     // One member restarts with standard frames. It must still fetch the jumbo batches that it missed.
-    let (plain, path) = ((first + 1) % MEMBERS, cluster.config_path());
+    let (standard_mtu_member, path) = ((initial_leader + 1) % MEMBERS, cluster.config_path());
     let text = std::fs::read_to_string(&path).unwrap();
-    cluster.kill(plain).unwrap();
+    cluster.kill(standard_mtu_member).unwrap();
     cluster.client().unwrap().put(b"missed", &[7; VALUE_BYTES]).unwrap();
     std::fs::write(&path, text.replace("mtu = 9000\n", "")).unwrap();
-    restart(&mut cluster, plain);
+    restart(&mut cluster, standard_mtu_member);
     assert!(write_long(&cluster, 2).0 >= 6);
-    wait_for_log(&cluster, first, "Prepares use standard frames until every member");
+    wait_for_log(&cluster, initial_leader, "Prepares use standard frames until every member");
 
     std::fs::write(&path, text).unwrap();
-    for id in [plain, first] {
+    for id in [standard_mtu_member, initial_leader] {
         under_load(cluster.client().unwrap(), || restart(&mut cluster, id));
     }
     wait_until("one op per value", || write_long(&cluster, 3).0 == 1);

@@ -9,7 +9,7 @@ use crate::harness::*;
 const MEMBERS: usize = 3;
 
 /// Starts a cluster and writes to it, so that all neighbours are resolved. Also returns the client and the leader.
-fn warmed_up(spec: Spec) -> (Cluster, Client, usize) {
+fn start_and_warm_up(spec: Spec) -> (Cluster, Client, usize) {
     let cluster = start(spec);
     let mut client = cluster.client().unwrap();
     write_and_verify(&cluster, &mut client, 1);
@@ -20,13 +20,13 @@ fn warmed_up(spec: Spec) -> (Cluster, Client, usize) {
 fn unreachable_member_is_reported(backend: BackendChoice) {
     let cluster = start(virtual_hosts(MEMBERS, backend));
     let leader = leader(&cluster);
-    let cut = (leader + 1) % MEMBERS;
+    let disconnected = (leader + 1) % MEMBERS;
     under_load(cluster.client().unwrap(), || {
-        ip(&cluster, cut, "link set eth0 down");
-        wait_for_log(&cluster, leader, &format!("replica {cut} does not respond"));
-        wait_for_log(&cluster, leader, &cluster.config().replicas[cut].to_string());
-        ip(&cluster, cut, "link set eth0 up");
-        wait_for_log(&cluster, leader, &format!("replica {cut} is reachable again"));
+        ip(&cluster, disconnected, "link set eth0 down");
+        wait_for_log(&cluster, leader, &format!("replica {disconnected} does not respond"));
+        wait_for_log(&cluster, leader, &cluster.config().replicas[disconnected].to_string());
+        ip(&cluster, disconnected, "link set eth0 up");
+        wait_for_log(&cluster, leader, &format!("replica {disconnected} is reachable again"));
     });
     let acks = write_and_verify(&cluster, &mut cluster.client().unwrap(), 1);
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
@@ -34,10 +34,11 @@ fn unreachable_member_is_reported(backend: BackendChoice) {
 
 over_both_backends!(unreachable_member_is_reported);
 
-/// An input rule drops a member's traffic, except for the Prepares that its kernel program handles first. The
-/// leader reports the member, and the member reports its peers after a restart.
+/// A firewall input rule drops a member's traffic, except for the Prepares that its eBPF program handles
+/// before netfilter. The leader must report that member as unreachable. After a restart, the member must
+/// report its peers as unreachable.
 fn blocked_port_is_reported(backend: BackendChoice) {
-    let (mut cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
+    let (mut cluster, mut client, leader) = start_and_warm_up(virtual_hosts(MEMBERS, backend));
     let blocked = (leader + 1) % MEMBERS;
     let address = cluster.config().replicas[blocked];
     let drop_rule = format!(
@@ -87,7 +88,7 @@ fn bypassed_fast_path_is_reported() {
         })
     };
     let load = cluster.client().unwrap();
-    // This filter passes every packet to the stack: `return TC_ACT_OK`.
+    // Install an earlier TC filter that returns `TC_ACT_OK` for every packet, so that the replica's program never runs.
     under_load(load, || {
         tc(&["filter", "add", "dev", "eth0", "ingress", "pref", "1", "bpf", "da", "bytecode", "1,6 0 0 0"]);
         let reason = await_bypassed(true);
@@ -101,7 +102,7 @@ fn bypassed_fast_path_is_reported() {
         assert!(reason.contains("detached the eBPF programs from eth0"), "{reason}");
         wait_for_log(&cluster, follower, "the kernel fast path is not in use");
 
-        // A leader first notices that its broadcasts are no longer cloned.
+        // On a leader, the first symptom of detached programs is that its broadcasts are no longer cloned.
         let leader = leader(&cluster);
         let mut tc = host_netns(&cluster, leader).command("tc");
         assert!(tc.args(["qdisc", "del", "dev", "eth0", "clsact"]).status().unwrap().success());
@@ -112,7 +113,7 @@ fn bypassed_fast_path_is_reported() {
 
 /// A network manager may delete and recreate an interface. The programs must be attached to the new one.
 fn recreated_interface_is_reattached(backend: BackendChoice) {
-    let (cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
+    let (cluster, mut client, leader) = start_and_warm_up(virtual_hosts(MEMBERS, backend));
     let fabric = cluster.fabric().unwrap();
     for (round, host) in [(leader + 1) % MEMBERS, leader].into_iter().enumerate() {
         let (port, addr) = (fabric.port_name(host), fabric.host(host).addr());
@@ -146,7 +147,7 @@ over_both_backends!(recreated_interface_is_reattached);
 
 /// Neighbour updates overflow the replica's netlink socket, and the relevant update is among the lost ones.
 fn neighbours_resync_after_netlink_overflow(backend: BackendChoice) {
-    let (cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
+    let (cluster, mut client, leader) = start_and_warm_up(virtual_hosts(MEMBERS, backend));
     let fabric = cluster.fabric().unwrap();
     let (netns, follower) = (fabric.host(leader).netns(), fabric.host((leader + 1) % MEMBERS));
     let neighbour =
@@ -168,7 +169,7 @@ fn neighbours_resync_after_netlink_overflow(backend: BackendChoice) {
         assert!(status.unwrap().success());
     });
     if backend == BackendChoice::Ebpf {
-        // sk, Eth, Pid, Groups, Rmem, Wmem, Dump, Locks, Drops, Inode.
+        // The columns are sk, Eth, Pid, Groups, Rmem, Wmem, Dump, Locks, Drops and Inode.
         let sockets =
             netns.run(|| std::fs::read_to_string("/proc/thread-self/net/netlink")).unwrap().unwrap();
         let drops = |line: &str| line.split_whitespace().nth(8).is_some_and(|drops| drops.parse() != Ok(0));
@@ -185,7 +186,7 @@ over_both_backends!(neighbours_resync_after_netlink_overflow);
 fn addresses_move_to_other_devices(backend: BackendChoice) {
     let temp = tempfile::tempdir().unwrap();
     let spec = Spec { program: interface_detecting_program(temp.path()), ..virtual_hosts(MEMBERS, backend) };
-    let (mut cluster, mut client, leader) = warmed_up(spec);
+    let (mut cluster, mut client, leader) = start_and_warm_up(spec);
     let devices: [(&[&str], &str, &str); MEMBERS] = [
         (&["link add upper type bridge", "link set eth0 master upper"], "upper", "upper"),
         (&[], "lo", "eth0"),
@@ -201,7 +202,7 @@ fn addresses_move_to_other_devices(backend: BackendChoice) {
             ip(&cluster, host, &format!("address del {addr}/24 dev eth0"));
             ip(&cluster, host, &format!("route replace 10.76.0.0/24 dev {route_device} src {addr}"));
             if address_device == "upper" {
-                // Otherwise the macvlan's parent answers its ARP requests.
+                // Without `arp_ignore`, the parent device would answer ARP requests for the macvlan's address.
                 let netns = host_netns(&cluster, host);
                 let set_arp_ignore = || std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1");
                 netns.run(set_arp_ignore).unwrap().unwrap();
@@ -237,7 +238,7 @@ over_both_backends!(addresses_move_to_other_devices, ignore = "full tier");
 /// With policy routing, only packets with the host's own source address have a route.
 fn source_based_routes_are_followed(backend: BackendChoice) {
     let spec = Spec { resp_port: Some(free_ports(MEMBERS as u16)), ..virtual_hosts(MEMBERS, backend) };
-    let (cluster, mut client, _) = warmed_up(spec);
+    let (cluster, mut client, _) = start_and_warm_up(spec);
     for host in 0..MEMBERS {
         let address = cluster.config().replicas[host].ip();
         under_load(cluster.client().unwrap(), || {

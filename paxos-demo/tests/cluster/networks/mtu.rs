@@ -15,7 +15,8 @@ fn adapts_to_lower_mtu(backend: BackendChoice) {
         write_and_verify(&cluster, &mut client, 2 + round as u8);
         let acks = write_and_verify(&cluster, &mut client, 12 + round as u8);
         assert!(is_fast(acks), "host {host} has another MTU: {acks} acks");
-        // A new client does not know the path MTU yet, and this value's last fragment is short.
+        // Also write with a new client, which does not know the path MTU yet. The value needs two full-size
+        // fragments and a short one.
         cluster.client().unwrap().put(b"in parts", &[7; 3000]).unwrap();
     }
     // Restarted replicas detect the MTU too.
@@ -34,7 +35,7 @@ fn mtu_black_hole_is_detected(backend: BackendChoice) {
     let mut spec = virtual_hosts(MEMBERS, backend);
     // This also covers the authentication of fragments.
     spec.authenticated = backend == BackendChoice::Ebpf;
-    let (mut cluster, mut client, leader) = warmed_up(spec);
+    let (mut cluster, mut client, leader) = start_and_warm_up(spec);
     let follower = (leader + 1) % MEMBERS;
     under_load(cluster.client().unwrap(), || {
         set_switch_mtu(&cluster, "1400");
@@ -42,6 +43,7 @@ fn mtu_black_hole_is_detected(backend: BackendChoice) {
         cluster.restart(follower).unwrap();
         wait_for_log(&cluster, follower, "large packets are lost between this replica and replica");
         wait_until("the status to report the black hole", || {
+            // `narrow` lists the peers behind a path MTU black hole.
             !statuses(&cluster)[follower].node.narrow.is_empty()
         });
         await_ready(&mut cluster);

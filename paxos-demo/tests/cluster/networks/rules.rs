@@ -2,16 +2,18 @@
 
 use super::*;
 
-/// Prepares to a member with an IPsec policy must pass the stack, which has no key here and drops them.
+/// Prepares to a member with an IPsec policy must go through the network stack. The test installs no security
+/// association, so the stack drops them, and any ack reveals a bypass.
 fn ipsec_policy_is_not_bypassed(backend: BackendChoice) {
-    let (cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
+    let (cluster, mut client, leader) = start_and_warm_up(virtual_hosts(MEMBERS, backend));
     let protected = (leader + 1) % MEMBERS;
     let [from, to] = [leader, protected].map(|id| cluster.config().replicas[id].ip());
     let acked = || count(&statuses(&cluster)[protected], "tx_ack");
     let policy = format!("xfrm policy add src {from} dst {to} dir out");
     let before = under_load(cluster.client().unwrap(), || {
         ip(&cluster, leader, &format!("{policy} tmpl src {from} dst {to} proto esp mode transport"));
-        // The leader learns of the policy asynchronously. After the first write that misses the member, none may reach it.
+        // The leader learns of the policy asynchronously. Once one write has failed to reach the member, no
+        // later write may reach it.
         wait_until("the policy to take effect", || {
             let before = acked();
             client.put(b"probe", b"").unwrap();
@@ -29,9 +31,10 @@ fn ipsec_policy_is_not_bypassed(backend: BackendChoice) {
 
 over_both_backends!(ipsec_policy_is_not_bypassed);
 
-/// Neither the broadcast template nor its clones would match an output rule for a member's address.
+/// The TC egress program clones broadcasts after netfilter, so its copies would evade an output rule for a
+/// member's address. The leader must detect the rule and stop cloning for that member.
 fn output_rule_is_not_bypassed(backend: BackendChoice) {
-    let (cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
+    let (cluster, mut client, leader) = start_and_warm_up(virtual_hosts(MEMBERS, backend));
     let blocked = (leader + 1) % MEMBERS;
     let to = cluster.config().replicas[blocked];
     let acked = || count(&statuses(&cluster)[blocked], "tx_ack");

@@ -3,7 +3,7 @@
 use super::acknowledge_log;
 use crate::bounds::{Bounds, Durability};
 use crate::kernel;
-use crate::network::{Offer, OfferKind, Prepare};
+use crate::network::{LogMessage, LogMessageKind, Prepare};
 use crate::planted_bugs::Bug;
 use crate::state::{Commit, GateState, Id, Op, State, Status, Value};
 
@@ -17,7 +17,7 @@ fn follows(state: &State, at: Id) -> bool {
     replica.process.status == Status::Normal && replica.kernel.gate.state == GateState::Follow
 }
 
-/// Proposes the next op at the leader. This also models a new leader's barrier.
+/// Proposes the next op at the leader. This also models the no-op (barrier) that a new leader proposes.
 pub fn propose(bounds: &Bounds, state: &mut State, at: Id) {
     let process = state.at(at).process;
     let op = process.log.last_op() + 1;
@@ -30,12 +30,12 @@ pub fn propose(bounds: &Bounds, state: &mut State, at: Id) {
     state.network.send_prepare(Prepare { from: at, view, leader_epoch, op, value });
     if bounds.state_transfer {
         let log = state.at(at).process.log;
-        state.network.send_offer(Offer { kind: OfferKind::NewState, view, leader_epoch, log });
+        state.network.send_log(LogMessage { kind: LogMessageKind::NewState, view, leader_epoch, log });
     }
 }
 
-/// U8: handles a Prepare that the kernel passed up. The process freezes, drains, appends and reopens, so that
-/// the log has one writer at a time.
+/// Handles a Prepare that the kernel passed to user space (U8). The process freezes the kernel's fast path,
+/// drains the kernel log, appends the op and reopens the fast path, so that the log has one writer at a time.
 pub fn slow_append(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) -> bool {
     let process = &state.at(at).process;
     let from_leader = (prepare.from, prepare.view) == (state.leader(process.view), process.view);
@@ -71,8 +71,9 @@ pub fn sync(bounds: &Bounds, state: &mut State, at: Id) {
     acknowledge_log(state, at);
 }
 
-/// L4: commits everything that a leader can commit, as part of the step that enabled it. No message depends
-/// on a commit, so a slower leader commits nothing else.
+/// Commits every op that has a quorum of acks (L4). This runs at the end of each step, instead of as a step
+/// of its own. No message in the model depends on a commit, so a leader that commits later could not commit
+/// anything different.
 pub fn commit(bounds: &Bounds, state: &mut State) {
     for leader in state.ids() {
         if !leads(state, leader) {

@@ -9,8 +9,9 @@ use crate::state::{Disk, GateState, Id, Incarnation, Kernel, Log, Process, State
 
 /// Crashes a replica and starts its next incarnation.
 ///
-/// This is one step, because a crashed replica is indistinguishable from an unscheduled one. That also covers
-/// programs that briefly outlive their process, since the next incarnation waits for them (D4).
+/// This is one step, because peers cannot distinguish a crashed replica from one that takes no steps. It also
+/// covers eBPF programs that briefly outlive their process, because the next incarnation waits until they
+/// have stopped (D4).
 pub fn restart(bounds: &Bounds, state: &mut State, at: Id) {
     if state.restarts_left == 0 {
         return;
@@ -23,12 +24,12 @@ pub fn restart(bounds: &Bounds, state: &mut State, at: Id) {
         replica.kernel = Kernel::default();
     }
     let disk = replica.disk;
-    let entered = disk.view == disk.last_normal_view;
+    let view_had_started = disk.view == disk.last_normal_view;
     let resumes = match bounds.bug {
         Some(Bug::A17) => true,
         Some(Bug::P11) => leader,
         // `disk` mode loses nothing that was acked, so a follower resumes. A leader does not (L11).
-        _ => bounds.durability == Durability::Disk && entered && !leader,
+        _ => bounds.durability == Durability::Disk && view_had_started && !leader,
     };
     let status = match bounds.durability {
         _ if resumes => Status::Normal,
@@ -55,8 +56,9 @@ pub fn restart(bounds: &Bounds, state: &mut State, at: Id) {
 
 /// Restarts a replica from a copy of its disk that was taken just after bootstrap.
 ///
-/// Its peers know an incarnation that the copy lacks, so it must recover in a view above all in which it may
-/// have voted or acked (D7). The model uses its last view.
+/// Its peers detect the rollback, because they remember an incarnation that the copy does not record. The
+/// replica must then recover in a view higher than any in which it may have voted or acked (D7). The model
+/// uses the highest view within its bounds.
 pub fn restore(bounds: &Bounds, state: &mut State, at: Id) {
     let (last_view, disk) = (bounds.views - 1, state.at(at).disk);
     if state.restarts_left == 0 || disk.view >= last_view {
@@ -73,8 +75,9 @@ pub fn restore(bounds: &Bounds, state: &mut State, at: Id) {
     }
 }
 
-/// Sends a recovery response. From then on the sender counts only acks of the new incarnation
-/// ([`State::fence`]). The request is not modelled, because it is repeated to all peers.
+/// Sends a recovery response. From then on, the sender counts only acks of the requester's new incarnation
+/// ([`State::fence`]). The request is not modelled, because a recovering replica keeps resending it to all
+/// peers.
 pub fn respond(state: &mut State, from: Id, to: Id) {
     let (process, requester) = (state.at(from).process, state.at(to).process);
     if process.status != Status::Normal || requester.status != Status::Recovering || from == to {
@@ -92,8 +95,8 @@ pub fn respond(state: &mut State, from: Id, to: Id) {
     state.network.send_response(response);
 }
 
-/// Completes recovery, given f+1 responses that include the leader of their highest view. That view must be
-/// at least the persisted one.
+/// Completes recovery once there are f+1 responses, one of them from the leader of the highest view among
+/// them. That view must not be lower than the replica's persisted view.
 pub fn recover(bounds: &Bounds, state: &mut State, at: Id, response: RecoveryResponse) {
     let replica = state.at(at);
     let is_for_us =
@@ -126,7 +129,8 @@ pub fn recover(bounds: &Bounds, state: &mut State, at: Id, response: RecoveryRes
 }
 
 impl State {
-    /// Returns the lowest incarnation of `replica` whose acks `leader` counts: the last whose Recovery it answered (D4).
+    /// Returns the lowest incarnation of `replica` whose acks `leader` counts. That is the latest incarnation
+    /// to which `leader` has sent a recovery response (D4).
     pub fn fence(&self, leader: Id, replica: Id) -> Incarnation {
         let responses = self.network.responses().iter();
         responses.filter(|a| (a.from, a.to) == (leader, replica)).map(|a| a.incarnation).max().unwrap_or(1)

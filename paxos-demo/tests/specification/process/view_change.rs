@@ -1,17 +1,18 @@
-//! View change: freeze, drain, vote; count votes; install the new view's log.
+//! View change. Each replica freezes its kernel fast path, drains the kernel log and votes. The new leader
+//! counts the votes, and all replicas install its log.
 
 use super::{acknowledge_log, persist};
 use crate::bounds::Bounds;
 use crate::kernel;
-use crate::network::{Offer, OfferKind, Vote};
+use crate::network::{LogMessage, LogMessageKind, Vote};
 use crate::planted_bugs::Bug;
 use crate::state::{GateState, Id, Log, State, Status, View};
 
 /// Moves a replica to a later view, because it suspects the leader or has received a vote.
 ///
-/// U3, in this order: freeze (U1; as a leader L8), drain (U2), persist the view (D3), set view and status,
-/// and only then vote. This is one step: a crash in between is equivalent to one before or after, and the
-/// freeze defeats preempted programs.
+/// Rule U3 requires this order: freeze (U1, or L8 for a leader), drain (U2), persist the view (D3), set the
+/// view and status, and only then vote. The model does all this in one step. A crash in between is equivalent
+/// to a crash before or after, and a preempted eBPF program cannot complete its append after the freeze.
 pub fn change_view(bounds: &Bounds, state: &mut State, at: Id, to: View) {
     let process = &state.at(at).process;
     let has_vote = state.network.votes().iter().any(|vote| vote.view == to);
@@ -49,7 +50,7 @@ fn own_vote(bounds: &Bounds, state: &State, at: Id) -> Vote {
 }
 
 /// Returns each set of peers' votes with which a replica can become the leader of its view.
-pub fn elections(bounds: &Bounds, state: &State, at: Id) -> Vec<Vec<Vote>> {
+pub fn winning_vote_sets(bounds: &Bounds, state: &State, at: Id) -> Vec<Vec<Vote>> {
     let process = &state.at(at).process;
     // L11: only the incarnation that voted for a view can lead it, and only once.
     let candidate = process.status == Status::ViewChange
@@ -92,64 +93,65 @@ pub fn lead(bounds: &Bounds, state: &mut State, at: Id, others: &[Vote]) {
     process.last_normal_view = process.view;
     process.status = Status::Normal;
     process.leader_epoch = process.incarnation;
-    let offer = Offer {
-        kind: OfferKind::StartView,
+    let message = LogMessage {
+        kind: LogMessageKind::StartView,
         view: process.view,
         leader_epoch: process.leader_epoch,
         log: process.log,
     };
     persist(bounds, state, at);
     kernel::open(bounds, state, at, GateState::Lead);
-    state.network.send_offer(offer);
+    state.network.send_log(message);
 }
 
 /// Installs the log of a StartView or NewState.
-pub fn install(bounds: &Bounds, state: &mut State, at: Id, offer: Offer) -> bool {
+pub fn install(bounds: &Bounds, state: &mut State, at: Id, message: LogMessage) -> bool {
     let process = state.at(at).process;
     // U5: a recovering replica accepts only recovery responses.
-    let accepts = state.leader(offer.view) != at && process.status != Status::Recovering;
+    let accepts = state.leader(message.view) != at && process.status != Status::Recovering;
     if !accepts || !kernel::may_open(bounds, &state.at(at).kernel) {
         return false;
     }
-    // U6: a higher view, or the current one if it has not started yet.
-    let new = offer.view > process.view || (offer.view == process.view && process.status != Status::Normal);
-    let same = offer.view == process.view && process.status == Status::Normal;
-    let reinstalls = match offer.kind {
-        OfferKind::StartView => bounds.bug == Some(Bug::P4),
-        OfferKind::NewState => bounds.bug == Some(Bug::P5),
+    // U6: install a log only for a higher view, or for the current view if this replica has not started it yet.
+    let new =
+        message.view > process.view || (message.view == process.view && process.status != Status::Normal);
+    let same = message.view == process.view && process.status == Status::Normal;
+    let reinstalls = match message.kind {
+        LogMessageKind::StartView => bounds.bug == Some(Bug::P4),
+        LogMessageKind::NewState => bounds.bug == Some(Bug::P5),
     };
-    let append = same && offer.kind == OfferKind::NewState;
+    let append = same && message.kind == LogMessageKind::NewState;
     if !(new || append || (same && reinstalls)) {
         return false;
     }
     kernel::freeze(&mut state.at_mut(at).kernel);
     kernel::drain(bounds, state, at);
     let own = state.at(at).process.log;
-    let mut log = offer.log;
+    let mut log = message.log;
     if new && bounds.bug == Some(Bug::P7) && own.last_op() > 0 {
         let process = &mut state.at_mut(at).process;
-        (process.log, process.view, process.status) = (Log::default(), offer.view, Status::ViewChange);
+        (process.log, process.view, process.status) = (Log::default(), message.view, Status::ViewChange);
         return true;
     }
     if append && !reinstalls && log.last_op() <= own.last_op() {
         // A NewState of the same view only appends.
         return false;
     }
-    if new && bounds.bug == Some(Bug::B2) && offer.kind == OfferKind::NewState {
+    if new && bounds.bug == Some(Bug::B2) && message.kind == LogMessageKind::NewState {
         log = own;
-        offer.log.iter().skip(own.last_op().into()).for_each(|value| log.append(value));
+        message.log.iter().skip(own.last_op().into()).for_each(|value| log.append(value));
     }
     // U6: log, status and last normal view change together.
     let process = &mut state.at_mut(at).process;
     process.log = log;
-    process.view = offer.view;
-    process.last_normal_view = offer.view;
-    process.leader_epoch = offer.leader_epoch;
+    process.view = message.view;
+    process.last_normal_view = message.view;
+    process.leader_epoch = message.leader_epoch;
     process.status = Status::Normal;
     if bounds.bug == Some(Bug::P6) {
-        // The log waits for the next sync.
+        // The bug persists the view now, but the log only at the next sync.
         let disk = &mut state.at_mut(at).disk;
-        (disk.view, disk.last_normal_view) = (offer.view, offer.view);
+        (disk.view, disk.last_normal_view) = (message.view, message.view);
         kernel::open(bounds, state, at, GateState::Follow);
         return true;
     }

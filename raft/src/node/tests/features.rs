@@ -1,4 +1,4 @@
-//! raft-rs's features over the adapter, restarts, and bad input.
+//! Tests of raft-rs's features through the adapter, of restarts and of invalid input.
 
 use super::*;
 
@@ -22,6 +22,7 @@ fn entries_of_any_size_travel_by_broadcast_and_leadership_can_be_transferred() {
         );
         let (leader, follower) =
             (group.at(1).node.endpoint().stats().unwrap(), group.at(2).node.endpoint().stats().unwrap());
+        // `carriers` counts the datagrams that the leader handed to the kernel for broadcasting.
         assert_eq!(leader.carriers > 0 && follower.logged_by_kernel > 0, group.kernel.is_some());
 
         for (old, new) in [(1, 3), (3, 1)] {
@@ -38,7 +39,7 @@ fn entries_of_any_size_travel_by_broadcast_and_leadership_can_be_transferred() {
 }
 
 #[test]
-fn a_learner_starts_from_a_large_snapshot_and_another_takes_its_position() {
+fn learner_starts_from_large_snapshot_and_can_be_replaced() {
     for mut group in Group::variants() {
         group.at(1).filter = |message| {
             message
@@ -73,7 +74,7 @@ fn a_learner_starts_from_a_large_snapshot_and_another_takes_its_position() {
 }
 
 #[test]
-fn a_follower_beyond_the_backlog_catches_up_through_raft() {
+fn follower_beyond_backlog_limit_catches_up_by_unicast() {
     let mut group = Group::over_udp(Acks::AfterSync);
     for _ in 0..(electrode::transport::BACKLOG_BYTES_MAX >> 22) + 3 {
         group.at(1).propose(vec![0; 4 << 20]);
@@ -146,7 +147,7 @@ fn encryption_is_enabled_while_large_entries_are_in_flight() {
 }
 
 #[test]
-fn a_follower_that_stops_acknowledging_returns_to_raft() {
+fn unresponsive_follower_falls_back_to_unicast() {
     let mut group = Group::over_udp(Acks::AfterSync);
     group.at(1).propose("entry");
     group.run(&[1], |group| group.at(1).node.raft.prs().get(3).unwrap().state == raft::ProgressState::Probe);
@@ -190,7 +191,8 @@ fn journal_does_not_overwrite_stored_entries_of_later_term() {
     assert_eq!(group.at(2).log().last_term(), 2);
 }
 
-/// Member 2 has acknowledged an entry that is only in its journal.
+/// Returns a group in which member 2 has acknowledged an entry that is in the transport's journal, but not
+/// yet in raft-rs's storage.
 fn group_with_journal() -> Group {
     let mut group = Group::over_udp(Acks::Kernel);
     group.at(1).propose("entry");
@@ -202,7 +204,7 @@ fn group_with_journal() -> Group {
 }
 
 #[test]
-fn after_a_clean_stop_or_as_leader_a_member_survives_a_reboot() {
+fn leader_and_cleanly_stopped_follower_need_no_recovery_after_reboot() {
     let mut group = group_with_journal();
     for (id, storage) in [(1, group.crash(1)), (2, group.stop(2))] {
         group.reboot(id);
@@ -280,7 +282,7 @@ fn configuration_errors_name_their_cause() {
 }
 
 #[test]
-fn an_unusable_pin_dir_is_named() {
+fn error_names_unusable_pin_dir() {
     let Some(mut group) = Group::over_ebpf(Acks::Kernel) else { return };
     let storage = group.crash(2);
     for pin_dir in [group.dir.path().join("not-bpffs"), "/dev/null/pins".into()] {

@@ -1,4 +1,7 @@
-//! What can go wrong when a kernel acknowledges for raft-rs. Each scenario must pass, and must fail with its planted bug.
+//! Tests of the safety hazards that arise when the kernel acknowledges entries on behalf of raft-rs.
+//!
+//! Each scenario must pass, and must fail once the matching deliberate bug is enabled. The *gate* lets the
+//! kernel log and acknowledge entries; freezing it stops that.
 
 use super::super::planted_bug::{PLANT, Plant};
 use super::*;
@@ -14,7 +17,7 @@ fn check(acks: Acks, bug: Plant, symptom: &str, scenario: impl Fn(&mut Group)) {
     assert!(text.is_some_and(|text| text.contains(symptom)), "{text:?}");
 }
 
-/// A message of the first term for member 2.
+/// Returns a message to member 2 in term 1.
 fn message(msg_type: MessageType, from: u64) -> Message {
     Message { msg_type, from, to: 2, term: 1, ..Message::default() }
 }
@@ -46,11 +49,12 @@ fn a_stale_tail_keeps_the_gate_frozen_at_the_first_heartbeat() {
     });
 }
 
-/// The request for votes must cover the entry that only member 2's kernel has seen, and no later one may be acknowledged.
+/// Checks that member 2's vote request covers an entry that only its kernel has seen, and that the kernel
+/// acknowledges no entries afterwards.
 fn campaign_freezes_the_gate(campaign: fn(&mut Node<MemStorage>)) {
     check(Acks::Kernel, Plant::NoFreeze, "omits an acknowledged entry", |group| {
         let storage = group.stop(3);
-        let index = group.commit_by_kernels("committed");
+        let index = group.commit_with_kernel_acks("committed");
         campaign(&mut group.at(2).node);
         let request = group.at(2).node.raft.msgs.last().unwrap();
         assert_eq!(
@@ -87,7 +91,7 @@ fn an_election_timeout_freezes_the_gate() {
 #[test]
 fn a_vote_covers_the_undrained_log() {
     check(Acks::Kernel, Plant::NoFreeze, "voted for a shorter log", |group| {
-        let index = group.commit_by_kernels("committed") - 1;
+        let index = group.commit_with_kernel_acks("committed") - 1;
         group
             .at(2)
             .node
@@ -100,7 +104,7 @@ fn a_vote_covers_the_undrained_log() {
 #[test]
 fn a_heartbeat_may_commit_beyond_the_drained_log() {
     check(Acks::Kernel, Plant::NoDrain, "out of range", |group| {
-        let commit = group.commit_by_kernels("committed");
+        let commit = group.commit_with_kernel_acks("committed");
         group.at(2).node.step(Message { commit, ..message(MessageType::MsgHeartbeat, 1) }).unwrap();
         assert_eq!(group.at(2).log().committed, commit);
     });
@@ -110,7 +114,7 @@ fn a_heartbeat_may_commit_beyond_the_drained_log() {
 fn nothing_is_acknowledged_while_a_snapshot_is_requested() {
     check(Acks::Kernel, Plant::NoFreeze, "would discard an acknowledged entry", |group| {
         group.stop(3);
-        let index = group.commit_by_kernels("before");
+        let index = group.commit_with_kernel_acks("before");
         group.at(2).node.request_snapshot().unwrap();
         assert_eq!(
             group.at(2).node.raft.pending_request_snapshot,
@@ -131,11 +135,11 @@ fn nothing_is_acknowledged_while_a_snapshot_is_requested() {
 fn acknowledged_entries_survive_a_crash_before_they_are_persisted() {
     check(Acks::Kernel, Plant::LogNotPinned, "lost acknowledged entries", |group| {
         let (stale_storage, large) = (group.stop(3), "x".repeat(20_000));
-        group.commit_by_kernels("drained");
+        group.commit_with_kernel_acks("drained");
         group.at(2).poll();
-        let index = group.commit_by_kernels(&*large);
+        let index = group.commit_with_kernel_acks(&*large);
         group.crash(1);
-        // The entries also survive a crash during the recovery, and a change of the acks.
+        // The entries also survive a second crash during recovery, and a change of the `acks` setting.
         for acks in [Acks::Kernel, Acks::AfterSync] {
             let storage = group.crash(2);
             group.acks = acks;
@@ -172,7 +176,7 @@ fn by_default_an_ack_waits_for_the_sync() {
 fn after_a_host_crash_a_member_votes_only_once_it_has_caught_up() {
     check(Acks::Kernel, Plant::VoteWhileRecovering, "elected without a committed entry", |group| {
         let stale_storage = group.stop(3);
-        group.commit_by_kernels("committed");
+        group.commit_with_kernel_acks("committed");
         let storage = group.crash(2);
         group.reboot(2);
         group.start(2, storage);
@@ -185,7 +189,7 @@ fn after_a_host_crash_a_member_votes_only_once_it_has_caught_up() {
         assert_eq!(group.at(3).node.raft.state, StateRole::Candidate, "elected without a committed entry");
         assert!(group.at(2).node.campaign().is_err() && !(0..100).any(|_| group.at(2).node.tick()));
 
-        // The leader is still the one that believes that member 2 has the entry.
+        // Member 1 is still the leader, and its match index for member 2 still includes the lost entry.
         let stale_storage = group.stop(3);
         group.converge(1, &[1, 2]);
         assert!(!group.at(2).node.is_recovering());
@@ -217,6 +221,6 @@ fn a_joint_configuration_needs_both_majorities() {
         group.converge(1, &[1, 4, 5]);
         group.run(&[2], |group| !group.at(2).node.raft.promotable());
         [2, 3, 4].into_iter().for_each(|id| _ = group.stop(id));
-        assert_eq!(group.commit_by_kernels("new voters"), group.at(1).log().committed);
+        assert_eq!(group.commit_with_kernel_acks("new voters"), group.at(1).log().committed);
     });
 }

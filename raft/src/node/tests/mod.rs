@@ -86,7 +86,7 @@ impl Member {
     }
 }
 
-/// Members 1 to 3 vote at first. There are hosts for two more.
+/// A test cluster. Members 1 to 3 are the initial voters, and there are hosts for two more members.
 struct Group {
     members: BTreeMap<u64, Member>,
     addresses: Vec<(u64, SocketAddr)>,
@@ -118,13 +118,13 @@ impl Group {
         Some(Self::new(acks, addresses, Some((fabric, BpfFs::new().unwrap()))))
     }
 
-    /// Both kinds of acks over both backends.
+    /// Returns a group for each combination of ack mode and backend.
     fn variants() -> impl Iterator<Item = Self> {
         let acks = || [Acks::AfterSync, Acks::Kernel].into_iter();
         acks().map(Self::over_udp).chain(acks().filter_map(Self::over_ebpf))
     }
 
-    /// Member 1 leads, and the others have joined.
+    /// Starts a group in which member 1 is the leader and the others receive its broadcasts.
     fn new(acks: Acks, addresses: Vec<SocketAddr>, kernel: Option<(Fabric, BpfFs)>) -> Self {
         let (addresses, dir) = ((1..).zip(addresses).collect(), tempfile::tempdir().unwrap());
         let mut group = Self { members: BTreeMap::new(), addresses, acks, dir, kernel };
@@ -174,7 +174,7 @@ impl Group {
         self.members.remove(&id).unwrap().node.store().clone()
     }
 
-    /// A node that is dropped during a panic leaves everything as a killed process does.
+    /// Simulates a process crash by dropping the node during a panic, which skips its clean shutdown. Returns its storage.
     fn crash(&mut self, id: u64) -> MemStorage {
         let (storage, member) = (self.at(id).node.store().clone(), self.members.remove(&id));
         let _ = catch_unwind(AssertUnwindSafe(move || {
@@ -184,7 +184,7 @@ impl Group {
         storage
     }
 
-    /// Changes the boot ID that a stopped member has recorded.
+    /// Simulates a host reboot by changing the boot ID that a stopped member has recorded.
     fn reboot(&self, id: u64) {
         let path = self.config(id).dir.join("transport.toml");
         std::fs::write(
@@ -211,7 +211,8 @@ impl Group {
         }
     }
 
-    /// Runs enough steps for anything that needs no retransmission. With a planted bug, it also allows for retransmissions.
+    /// Runs a fixed number of steps, enough to complete anything that needs no retransmission. With a planted
+    /// bug, runs long enough for retransmissions too.
     fn run_briefly(&mut self, ids: &[u64]) {
         let mut rounds = 0..if super::planted_bug::PLANT.get().is_some() { 2000 } else { 100 };
         self.run(ids, |_| rounds.next().is_none());
@@ -238,8 +239,9 @@ impl Group {
         self.converge(id, ids);
     }
 
-    /// Commits an entry at member 1 while no other process runs.
-    fn commit_by_kernels(&mut self, data: impl Into<Vec<u8>>) -> u64 {
+    /// Commits an entry while stepping only member 1, so that the followers' kernels acknowledge it without
+    /// raft-rs seeing it. Returns its index.
+    fn commit_with_kernel_acks(&mut self, data: impl Into<Vec<u8>>) -> u64 {
         let index = self.at(1).propose(data);
         self.run(&[1], |group| {
             let running: Vec<u64> = group.members.keys().copied().collect();
@@ -252,7 +254,7 @@ impl Group {
         self.members.values_mut().for_each(|member| member.node.set_members(self.addresses.clone()).unwrap());
     }
 
-    /// Proposes a change at member 1. Several steps enter a joint configuration, and an empty list leaves it.
+    /// Proposes a membership change at member 1. More than one step enters a joint configuration, and an empty list leaves it.
     fn propose_change(&mut self, steps: &[(ConfChangeType, u64)]) {
         let changes = steps.iter().map(|(kind, id)| raft_proto::new_conf_change_single(*id, *kind)).collect();
         let transition =

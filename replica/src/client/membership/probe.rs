@@ -18,9 +18,9 @@ use crate::wire::recovery::{Datagram, Request, Response, Step};
 pub(super) struct MemberProbe {
     pub nonce: u64,
     /// The incarnation and commit number of each member.
-    seen: BTreeMap<ReplicaId, (u32, OpNumber)>,
+    member_states: BTreeMap<ReplicaId, (u32, OpNumber)>,
     /// How many probes each member has responded to since it last responded to a change request.
-    skipped: BTreeMap<ReplicaId, u8>,
+    ignored_requests: BTreeMap<ReplicaId, u8>,
     pub responders: BTreeMap<ReplicaId, SocketAddr>,
     pub removed: ReplicaSet,
     versions: BTreeMap<ReplicaId, u8>,
@@ -52,7 +52,7 @@ impl MemberProbe {
     pub fn requests(&self, to: ReplicaId, step: Step) -> Vec<Vec<u8>> {
         let (nonce, mut legacy) = (self.nonce, Vec::new());
         match step {
-            _ if self.skipped.get(&to) < Some(&QUERIES_MAX) => {}
+            _ if self.ignored_requests.get(&to) < Some(&QUERIES_MAX) => {}
             Step::Vote { member, votes, dry_run } => {
                 ChangeVote { nonce, member, votes, only_tries: dry_run }.encode(&mut legacy)
             }
@@ -61,19 +61,25 @@ impl MemberProbe {
             }
             _ => {}
         }
-        let current = self.seen.get(&to).map(|seen| Request { nonce, seen: *seen, step }.encode());
+        let current = self
+            .member_states
+            .get(&to)
+            .map(|member_states| Request { nonce, seen: *member_states, step }.encode());
         current.into_iter().chain((!legacy.is_empty()).then_some(legacy)).collect()
     }
 
     pub fn on_packet(&mut self, packet: &Packet<'_>, from: SocketAddr) {
+        // `VoteAnswer` is the reply to any membership change.
         if matches!(packet, Packet::VoteAnswer(response) if response.nonce == self.nonce) {
-            self.skipped.retain(|member, skipped| self.responders[member] != from || *skipped >= QUERIES_MAX);
+            self.ignored_requests.retain(|member, ignored_requests| {
+                self.responders[member] != from || *ignored_requests >= QUERIES_MAX
+            });
         }
     }
 
     pub fn on_inspected(&mut self, response: &Response) {
         if response.nonce == self.nonce {
-            self.seen.insert(response.member, (response.incarnation, response.commit));
+            self.member_states.insert(response.member, (response.incarnation, response.commit));
             self.versions.insert(response.member, response.protocol_version);
             self.removed = ReplicaSet::from_mask(self.removed.mask() | response.removed);
         }
@@ -84,8 +90,8 @@ impl MemberProbe {
             return;
         }
         self.responders.insert(list.from, from);
-        let skipped = self.skipped.entry(list.from).or_default();
-        *skipped = skipped.saturating_add(1);
+        let ignored_requests = self.ignored_requests.entry(list.from).or_default();
+        *ignored_requests = ignored_requests.saturating_add(1);
         if list.applied < self.applied {
             return;
         }

@@ -53,7 +53,7 @@ impl Membership {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
         for (member, address) in (0..).map(ReplicaId).zip(self.group.members()) {
             self.group.encode_payload(&coordinator.request(member), &mut packet);
-            // Removed members too, because the best log may lack their removal.
+            // Send to removed members too, because the chosen log may not contain their removal.
             ignore_transient(self.socket.send_to(&packet, address))?;
         }
         let end = Instant::now() + POLL_INTERVAL;

@@ -1,7 +1,7 @@
-//! Tracks which copies of a request may still be applied.
+//! Tracks which transmissions (attempts) of a request may still be applied.
 //!
-//! A replica that refuses a copy names its attempt number. That settles only a copy that stayed in this process, because a network
-//! may deliver a duplicate at any later time.
+//! A refusal carries the attempt number. It proves that the attempt will never be applied only if the attempt
+//! went to the member in this process, because a network may deliver a duplicate at any later time.
 
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::Sack;
@@ -9,7 +9,7 @@ use crate::wire::message::Sack;
 /// The number of attempts that are tracked individually. Later ones never count as refused.
 const TRACKED_MAX: u16 = 63;
 
-/// The complete transmissions of a request. For a fragmented command, those of its last fragment.
+/// The transmissions of a request. A fragmented command counts one attempt each time its last fragment is sent.
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     sent: u32,
@@ -64,7 +64,7 @@ impl Attempts {
     }
 
     /// Returns whether no copy can be applied any more.
-    pub fn is_settled(&self) -> bool {
+    pub fn cannot_be_applied(&self) -> bool {
         !self.has_outstanding() && !self.has_left_process
     }
 }
@@ -74,8 +74,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_settle_only_tracked_local_attempts() {
-        for (count, is_local, is_settled) in
+    fn refusals_are_final_only_for_tracked_local_attempts() {
+        for (count, is_local, cannot_be_applied) in
             [(0, false, true), (2, true, true), (1, false, false), (64, true, false)]
         {
             let mut attempts = Attempts::default();
@@ -85,7 +85,7 @@ mod tests {
                 assert!(attempts.has_outstanding());
                 attempts.on_refused(attempt, "busy");
             }
-            assert_eq!(attempts.is_settled(), is_settled);
+            assert_eq!(attempts.cannot_be_applied(), cannot_be_applied);
         }
     }
 }

@@ -14,7 +14,7 @@ enum Protection {
     Encryption(Cipher),
 }
 
-/// Clones share the key. Without a key, they take no lock.
+/// An optional client key, shared by all clones. No lock is taken if there is no key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Credential(Arc<OnceLock<Mutex<Protection>>>);
 

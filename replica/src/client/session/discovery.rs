@@ -2,8 +2,8 @@
 //!
 //! Removed members keep their indexes, so most addresses of a long-lived group may be dead, and retrying through them takes too
 //! long. The [query](FragmentAck::leader_query) does not contain the request, so losing it cannot make a write's
-//! outcome unknown. The sessions of a [`Group`] and its clones share one sweep through the members and its
-//! result.
+//! outcome unknown. A sweep queries each member once. All sessions of a [`Group`] and its clones share the
+//! sweeps and their results.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,8 @@ use crate::wire::message::{ClientReply, FragmentAck, ReplyStatus};
 const SMALL_GROUP: usize = 3;
 /// Sweeps per retry interval.
 const SWEEPS_PER_RETRY: u32 = 2;
-/// The first target of a session is a guess. Where members were added, it gets only this fraction of the retry interval.
+/// Shortens the wait before a new session's first query in a group that has added members, where its initial
+/// target is likely to be wrong. The retry interval is divided by this.
 const FIRST_WAIT_DIVISOR: u32 = 16;
 
 /// The discovery state that the sessions of a group share.
@@ -41,7 +42,8 @@ pub(super) struct Discovery {
     due: Instant,
     /// When the request was last sent. Older hints are ignored.
     sent_at: Instant,
-    /// Members that this session's sweep has yet to query. It starts with the highest ID, because the newest members most likely vote.
+    /// Members that this session's sweep has yet to query. It starts with the highest ID, because the newest
+    /// members are the most likely to be voters.
     remaining: ReplicaSet,
     /// The recipient and the datagram, if the next thing to send is a query.
     query: Option<(usize, Vec<u8>)>,

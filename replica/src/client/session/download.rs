@@ -24,14 +24,15 @@ pub(super) struct Prefix {
 pub(super) struct Download {
     total_bytes: usize,
     checksum: u64,
-    /// `None` for a leader in this process.
+    /// The network path, or `None` if the leader is in this process.
     path: Option<Path>,
+    /// Whether the leader accepts requests for fewer than `WINDOW_FRAGMENTS` fragments.
     has_short_blocks: bool,
-    /// Counts as a user of the path until the flow exists.
+    /// Counts this download among the path's transfers until `flow` is created.
     reservation: Option<Arc<()>>,
-    /// The fragments in the first block.
+    /// The number of fragments in the first block.
     first_block: usize,
-    /// Gaps hold zeros.
+    /// The bytes received so far, with zeros in the gaps.
     result: Vec<u8>,
     /// The congestion state and the length of the leader's fragments.
     flow: Option<(Flow, usize)>,
@@ -95,6 +96,7 @@ impl Download {
         {
             return false;
         }
+        // `asks` marks the last fragment of a block. Any other fragment shows the leader's full fragment length.
         if self.flow.is_none() && !fragment.asks {
             let rest = self.result.len()..self.total_bytes;
             let mut flow = match self.path {
@@ -175,13 +177,14 @@ impl Download {
         Prefix { result_id: (self.total_bytes, self.checksum), bytes: self.result }
     }
 
-    /// Returns `None` if the fragments came from two executions of the read.
+    /// Returns the result, or `None` on a checksum mismatch, as when the fragments came from two executions of the read.
     pub fn into_result(self) -> Option<Vec<u8>> {
         (large::checksum(&self.result) == self.checksum).then_some(self.result)
     }
 }
 
-/// Concurrent downloads request shorter blocks, because each always has one in flight.
+/// Returns the number of fragments to request at once. It shrinks with the number of concurrent downloads,
+/// because each always has a block in flight.
 fn block_fragments(downloads: usize) -> usize {
     (WINDOW_FRAGMENTS / downloads.max(1)).max(BLOCK_FRAGMENTS)
 }

@@ -3,7 +3,7 @@
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// Nothing was applied: it was a read, or no copy left this process and all were refused.
+    /// Nothing was applied. The request was a read, or it went only to the member in this process, which refused every attempt.
     #[error("the group did not accept the request: {reason}; nothing was applied, try again")]
     TryAgain {
         /// The reason for the last refusal, or "no response".

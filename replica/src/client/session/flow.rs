@@ -1,10 +1,12 @@
 //! Congestion control for large commands and results.
 //!
-//! A [`Requester`] schedules both directions. For a command, its request is a block of fragments and the response is their ack.
+//! A [`Requester`] schedules both downloads and uploads. In an upload, it treats a block of fragments as the
+//! request and their ack as the response.
 //!
-//! The sessions of a [`Group`] and its clones share what they know of a path, as in RFC 9040. A transfer starts with the window and
-//! round-trip time of the last one that finished. While n transfers run, each counts its bytes n times, so together they use about
-//! one window. Each can always have a block in flight, so no session has to wake another.
+//! The sessions of a [`Group`] and its clones share the congestion state of each path, as in RFC 9040. A
+//! transfer starts with the window and round-trip time of the last finished transfer. While n transfers run,
+//! each charges n times its bytes against its window, so together they use about one window. Each may always
+//! have one block in flight, so no session has to wake another.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -35,7 +37,7 @@ pub(super) type Paths = BTreeMap<Path, PathState>;
 
 #[derive(Debug, Default)]
 pub(super) struct PathState {
-    /// Each running transfer holds a clone.
+    /// Counts the running transfers through its reference count: each holds a clone.
     pub users: Arc<()>,
     /// The member accepted requests for short blocks when it last sent a result.
     pub has_short_blocks: bool,
@@ -48,13 +50,14 @@ pub(super) struct Flow {
     requester: Requester,
     /// Time zero of the requester.
     origin: Instant,
-    /// The requester's position of `range.start`. Positions continue from one transfer to the next.
+    /// The position in the requester's byte stream that corresponds to `range.start`. The stream continues across transfers.
     base: u64,
     range: Range<usize>,
     shared: Option<(Path, Arc<()>)>,
     /// When a block was last sent or delivered.
     pub active_at: Instant,
-    /// The shortest timeout, because a lossy start gives the requester no RTT sample. `None` until the first response.
+    /// A lower bound on the retransmission timeout, needed because early losses leave the requester without
+    /// an RTT sample. `None` until the first response.
     timeout_min: Option<Duration>,
 }
 

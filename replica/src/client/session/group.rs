@@ -29,7 +29,7 @@ pub(crate) const MIN_MTU_PAYLOAD_BYTES: usize = 1280 - 40 - 8 - HEADER_BYTES;
 pub struct Group {
     origin: Origin,
     members: Addresses,
-    /// The sources of `members`: the configuration and the log.
+    /// The configured addresses and the address changes in the log, from which `members` is computed.
     sources: Arc<Mutex<(Vec<SocketAddr>, MemberAddresses)>>,
     payload_bytes_max: usize,
     command_bytes_max: usize,

@@ -11,7 +11,7 @@ pub(super) struct Numbering {
     writes: u64,
     reads: u64,
     pub has_local_reads: bool,
-    /// The caller holds the ID in a ticket, so a write must not be repeated under another one.
+    /// The caller holds the session ID in a ticket, so a write must not be retried under a new session ID.
     pub has_ticket: bool,
 }
 

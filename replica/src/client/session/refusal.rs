@@ -1,7 +1,8 @@
 //! Makes the refusal of a write final (W3).
 //!
-//! A leader refuses one copy, but the network may deliver a duplicate later. So the session has the write cancelled in the log before
-//! it reports the refusal. If a copy was applied first, the leader responds to the cancellation with the write's result.
+//! A leader refuses one transmission, but the network may deliver a duplicate later. The session therefore
+//! asks the leader to commit a cancellation of the write, and only then reports the refusal. If the write was
+//! applied first, the leader responds to the cancellation with the write's result.
 
 use std::time::Instant;
 
@@ -26,22 +27,24 @@ impl<C> Session<C> {
             && let Some(first_refusal) = self.transfer.stop_cancelling()
         {
             return match self.attempts.has_outstanding() {
-                // The leader's release cannot cancel, so the session retries the write.
+                // The leader runs a release without cancellations, so the session retries the write.
                 true if !is_confirmed => self.wait(),
                 true if is_evicted => {
                     self.renew();
                     Step::Failed(RequestError::SessionLost)
                 }
-                _ => self.conclude(group, first_refusal, now),
+                _ => self.finalize_refusal(group, first_refusal, now),
             };
         }
         if self.numbering.is_read() || self.numbering.has_ticket {
-            // A ticket stays valid for a retry, and its caller treats the outcome as unknown. Another leader may know the session.
-            let waits = is_evicted || !self.numbering.is_read() && self.attempts.has_outstanding();
-            return if waits { self.wait() } else { self.conclude(group, refusal, now) };
+            // No cancellation is needed: a read has no effect, and a ticket's holder treats the outcome as
+            // unknown and may retry. After an eviction, keep retrying, because another leader may know the
+            // session.
+            let should_retry = is_evicted || !self.numbering.is_read() && self.attempts.has_outstanding();
+            return if should_retry { self.wait() } else { self.finalize_refusal(group, refusal, now) };
         }
-        if self.attempts.is_settled() {
-            return self.conclude(group, refusal, now);
+        if self.attempts.cannot_be_applied() {
+            return self.finalize_refusal(group, refusal, now);
         }
         if self.transfer.is_cancelling() {
             return self.wait();
@@ -51,7 +54,7 @@ impl<C> Session<C> {
         self.resend(group, now)
     }
 
-    fn conclude(&mut self, group: &Group, refusal: RequestError, now: Instant) -> Step {
+    fn finalize_refusal(&mut self, group: &Group, refusal: RequestError, now: Instant) -> Step {
         self.transfer.stop_cancelling();
         if refusal == RequestError::SessionLost {
             return self.resend_in_new_session(group, now);

@@ -40,7 +40,7 @@ impl<C> Session<C> {
             return self.wait();
         }
         let leader = reply.leader.index();
-        // A redirect to the current target answers an earlier copy, and does not concern the transfer.
+        // A redirect to the current target is a late response to an earlier attempt, so it must not interrupt the transfer.
         if reply.status != ReplyStatus::NotLeader || leader != self.route.target() {
             self.transfer.pause_upload();
             if reply.status != ReplyStatus::Large {
@@ -106,7 +106,7 @@ impl<C> Session<C> {
         self.wait()
     }
 
-    /// Handles an ack for the command. Only a selective one names its `sender`.
+    /// Handles an ack for uploaded fragments. `sender` is `None` unless the ack is selective.
     pub(super) fn on_ack(&mut self, group: &Group, sender: Option<usize>, sack: &Sack, now: Instant) -> Step {
         let target = self.route.target();
         let member = sender.unwrap_or(target);
@@ -116,7 +116,7 @@ impl<C> Session<C> {
         };
         self.attempts.has_response = true;
         self.route.set_target(member);
-        // Without selective acks, only a retry repairs a lost window, so its interval follows each round trip.
+        // Without selective acks, only the retry timer recovers lost fragments, so update its interval from every round trip.
         let sent_at = upload.active_at().filter(|_| sender.is_none() && self.timer.tries() == 1);
         match upload.on_ack(group, member, sack, sender.is_some(), now) {
             Progress::Cumulative => {
@@ -125,7 +125,8 @@ impl<C> Session<C> {
                 }
                 self.on_progress(group, now);
             }
-            // The retries still count, because a path MTU black hole lets the short last fragment through.
+            // Do not reset the retry count: the short last fragment also gets through a path MTU black hole,
+            // which the count must detect.
             Progress::Selective => self.timer.postpone(group, now),
             Progress::None if upload.has_output() => self.timer.postpone(group, now),
             Progress::None => {}
@@ -137,7 +138,7 @@ impl<C> Session<C> {
         if self.transfer.on_fragment(group, fragment, now) {
             self.on_progress(group, now);
         }
-        // After a checksum mismatch, the next retry reads again.
+        // After a checksum mismatch, the next retry repeats the request.
         if self.transfer.finish_download() {
             self.end();
             return Step::Done;

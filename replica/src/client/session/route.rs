@@ -7,11 +7,12 @@ use super::Group;
 #[derive(Debug, Default)]
 pub(super) struct Route {
     target: usize,
-    /// The presumed leader, while a read is at [another member](Group::reading_at) that has not redirected it.
+    /// The presumed leader, saved while a read goes to [another member](Group::reading_at). It becomes the
+    /// target again when the read ends, unless the read was redirected.
     saved_target: Option<usize>,
     /// The member in this process, which gets long, unencrypted packets.
     pub local: Option<usize>,
-    /// Like `local`, but it gets ordinary datagrams.
+    /// The member in this process, if it gets normal-sized datagrams, unlike `local`.
     pub in_process: Option<usize>,
     first_sent_to: usize,
     last_sent_to: usize,
@@ -51,7 +52,7 @@ impl Route {
         (self.target, self.saved_target) = (member, None);
     }
 
-    /// Like [`Self::set_leader`], but a read at another member still restores the presumed leader when it ends.
+    /// Sets the target. Unlike [`Self::set_leader`], this keeps `saved_target`.
     pub fn set_target(&mut self, member: usize) {
         self.target = member;
     }

@@ -71,7 +71,7 @@ fn busy_local_leader_does_not_cause_network_upload() {
         assert_eq!(session.on_time(&group, session.resend_at()), Step::Send);
         assert!(session.target() == target && session.bytes() < 200);
     }
-    // That member has become the leader.
+    // Member 2 has become the leader, and acknowledges the probe.
     let ack = Packet::Have(FragmentAck { client: session.id(), request: 1, have: 0 });
     assert_eq!(session.on_packet(&group, &ack, session.started()), Step::Send);
     assert!(session.packets().count() > 1 && session.packets().all(|packet| packet.len() < 1500));
@@ -230,7 +230,8 @@ fn redirect_to_unknown_member_is_ignored() {
     }
 }
 
-/// The member may be the only one without a leader, and the network may still deliver a duplicate elsewhere.
+/// The target changes because other members may have a leader. The outcome is unknown because the network may
+/// still deliver a duplicate.
 #[test]
 fn remote_refusals_change_target_and_leave_outcome_unknown() {
     for status in [ReplyStatus::TryAgain, ReplyStatus::NotLeader] {
@@ -391,7 +392,7 @@ fn refusal_covers_only_its_attempt() {
     let (mut session, now) = start_write(&group);
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
     let refusal = reply_to(&session, 1, ReplyStatus::BadRequest, 0);
-    // The leader's release refuses cancellations too.
+    // The leader runs an older release, which refuses cancellations too.
     let unsupported = ClientReply { attempt: Cancellation::ATTEMPT, ..refusal };
     assert_eq!(session.on_reply(&group, &refusal, now + RETRY), Step::Send);
     assert!(matches!(session.on_reply(&group, &unsupported, now + RETRY), Step::Wait(_)));

@@ -1,4 +1,7 @@
-//! A request's timeout and retry timers, whose intervals follow the measured response time.
+//! A request's timeout and retry timers, whose intervals adapt to the measured response time.
+//!
+//! A probe is an early retransmission to the same member, like TCP's tail loss probe. A retry comes later and
+//! may go to another member.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +10,7 @@ use electrode::flow::Rtt;
 use super::Group;
 use super::route::Route;
 
-/// A probe waits for at least this fraction of the configured retry interval.
+/// The minimum probe delay is the configured retry interval divided by this.
 pub(super) const PROBE_DIVISOR: u32 = 16;
 /// A retry waits for at most this many round trips, unless the configured interval is longer.
 const ROUND_TRIPS_MAX: u32 = 3;
@@ -17,7 +20,7 @@ const INTERVALS_MIN: u32 = 4;
 #[derive(Debug)]
 pub(super) struct RetryTimer {
     started: Instant,
-    /// How much of the timeout the request spent before it started.
+    /// How long the request was queued before it started. This counts towards its timeout.
     pub queued: Duration,
     is_read: bool,
     retry_at: Instant,
@@ -26,7 +29,7 @@ pub(super) struct RetryTimer {
     base_interval: Duration,
     /// The transmissions since the last progress, not counting probes.
     tries: u32,
-    /// When a request that fits a datagram is repeated to the same member, before the first retry.
+    /// When to send the next probe. Only single-datagram requests are probed, and only before their first retry.
     probe_at: Option<Instant>,
     /// When the request started or was last resent after a refusal. `None` after the first response.
     waiting_since: Option<Instant>,
@@ -96,11 +99,11 @@ impl RetryTimer {
         self.base_interval = if route.is_local() {
             group.retry()
         } else {
-            self.response_times[usize::from(is_read)].retry(group)
+            self.response_times[usize::from(is_read)].retry_interval(group)
         };
         if let Some(at) = retransmit_at {
-            // The upload's path has been measured, perhaps by another session.
-            self.base_interval = self.base_interval.max(bounded(group, (at - now) * 2));
+            // Use the retransmission timeout of the upload's path, which another session may have measured.
+            self.base_interval = self.base_interval.max(clamp_interval(group, (at - now) * 2));
         }
         (self.interval, self.retry_at) = (self.base_interval, now + self.base_interval);
         if self.queued + self.interval > group.timeout() {
@@ -109,12 +112,12 @@ impl RetryTimer {
     }
 
     pub fn schedule_first_probe(&mut self, group: &Group) {
-        if let Some(timeout) = self.response_times[usize::from(self.is_read)].probe(group) {
+        if let Some(timeout) = self.response_times[usize::from(self.is_read)].probe_delay(group) {
             self.schedule_probe(group, self.started + timeout);
         }
     }
 
-    /// Makes each interval twice as long as all before it.
+    /// Schedules the next probe after twice the time that the request has taken so far.
     pub fn schedule_next_probe(&mut self, group: &Group, now: Instant) {
         self.schedule_probe(group, now + 2 * now.saturating_duration_since(self.started));
     }
@@ -172,7 +175,7 @@ impl RetryTimer {
     }
 
     pub fn set_round_trip(&mut self, group: &Group, round_trip: Duration) {
-        self.base_interval = bounded(group, round_trip * ROUND_TRIPS_MAX);
+        self.base_interval = clamp_interval(group, round_trip * ROUND_TRIPS_MAX);
     }
 
     /// Restarts the retries after an upload or download has advanced.
@@ -183,10 +186,11 @@ impl RetryTimer {
         retransmit_at: Option<Instant>,
         now: Instant,
     ) {
-        // The retry must not preempt the flow's own recovery, even if a queue builds up during the transfer.
+        // Keep the retry interval above the transfer's retransmission timeout, which grows with queueing
+        // delay, so that retransmission recovers losses first.
         let first_response = self.on_response(route, route.target(), now).map(|since| now - since);
         if let Some(round_trip) = first_response.max(retransmit_at.map(|at| at - now)) {
-            self.base_interval = self.base_interval.max(bounded(group, round_trip * ROUND_TRIPS_MAX));
+            self.base_interval = self.base_interval.max(clamp_interval(group, round_trip * ROUND_TRIPS_MAX));
         }
         (self.tries, self.probe_at, self.interval) = (1, None, self.base_interval);
         self.postpone(group, now);
@@ -221,21 +225,24 @@ impl ResponseTime {
     }
 
     /// Returns when to repeat a request to the same member, if that is sooner than the configured retry.
-    fn probe(&self, group: &Group) -> Option<Duration> {
+    fn probe_delay(&self, group: &Group) -> Option<Duration> {
         let timeout = Duration::from_nanos(self.rtt.timeout_ns()?);
         (timeout < group.retry()).then(|| timeout.max(group.retry() / PROBE_DIVISOR))
     }
 
     /// Returns the first retry interval.
-    fn retry(&self, group: &Group) -> Duration {
+    fn retry_interval(&self, group: &Group) -> Duration {
         let shortest = self.shortest_ns();
         let timeout = self.rtt.timeout_ns().unwrap_or(0).max(shortest.saturating_add(shortest / 2));
-        bounded(group, Duration::from_nanos(timeout.min(shortest.saturating_mul(ROUND_TRIPS_MAX.into()))))
+        clamp_interval(
+            group,
+            Duration::from_nanos(timeout.min(shortest.saturating_mul(ROUND_TRIPS_MAX.into()))),
+        )
     }
 }
 
 /// Keeps a measured retry interval within what the configuration allows.
-fn bounded(group: &Group, interval: Duration) -> Duration {
+fn clamp_interval(group: &Group, interval: Duration) -> Duration {
     if interval <= group.retry() {
         return group.retry();
     }

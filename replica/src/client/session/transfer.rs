@@ -85,7 +85,7 @@ impl Transfer {
         }
     }
 
-    /// Returns the datagrams to send. A leader `query` takes their place.
+    /// Returns the datagrams to send, or only the leader discovery `query` if there is one.
     pub fn packets<'a>(
         &'a self,
         route: &Route,
@@ -138,7 +138,7 @@ impl Transfer {
         }
     }
 
-    /// Returns whether the request had longer payloads.
+    /// Limits the request's payloads to `payload_bytes`, fragmenting it if necessary. Returns whether they were longer before.
     fn limit_payload(&mut self, route: &Route, payload_bytes: usize) -> bool {
         if let Some(upload) = &mut self.upload {
             return upload.limit_payload(payload_bytes);
@@ -205,7 +205,7 @@ impl Transfer {
         true
     }
 
-    /// Retries a download once, and gives it up at the next timeout. Returns whether it continues.
+    /// Retries a download after a timeout, or abandons it after the second in a row. Returns whether the download continues.
     pub fn retry_download(&mut self) -> bool {
         if let Some(download) = self.download.take_if(|download| !download.retry()) {
             self.prefix = Some(Box::new(download.into_prefix()));

@@ -1,7 +1,8 @@
 //! Uploads a large command to the leader in fragments.
 //!
-//! Only the fragment with the last byte can complete a command, so only that counts as a copy of the request. A retry sends one byte
-//! as a probe, and the transfer continues from what the responder holds.
+//! Only the fragment with the last byte can complete a command, so only sending that fragment counts as an
+//! attempt. A retry sends a one-byte probe, and the upload resumes at the offset that the member
+//! acknowledges.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -73,8 +74,8 @@ impl Upload {
         self.is_paused = true;
     }
 
-    /// Retries at `target`. The probe is the last byte only if the outcome is `in_doubt` already, because
-    /// that byte can complete the command.
+    /// Retries the upload at `target`. `in_doubt` is true if an earlier attempt may have been applied. Only
+    /// then does the probe carry the last byte, because that byte can complete the command.
     pub fn retry(&mut self, group: &Group, target: usize, in_doubt: bool, now: Instant) {
         let total = self.command.len();
         self.pause();
@@ -123,7 +124,8 @@ impl Upload {
                 is_new |= flow.on_delivered(group, range.start..end, now);
             }
         }
-        // A leader discards fragments at a view change, and this flow would never repeat those that were acknowledged.
+        // A leader discards its fragments at a view change. The flow never resends acknowledged fragments, so
+        // it can continue only if the leader still has them.
         let can_finish = |flow: &Flow| flow.deadline().is_some() && flow.delivered() <= received;
         let resumes = is_selective && received == self.acked && self.flow.as_ref().is_some_and(can_finish);
         if (is_new || resumes) && received != total - 1 {
@@ -192,6 +194,7 @@ impl Upload {
                     attempt: flag | if end == total { attempt } else { 0 },
                     total_bytes: total as u32,
                     offset: offset as u32,
+                    // Request an ack for the last fragment of each block.
                     asks: end == block.end,
                     bytes: &self.command[offset..end],
                 };

@@ -46,12 +46,12 @@ pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, 
     }
     // Replaces a symlink's target, not the symlink.
     let path = path.canonicalize().map_err(|source| KeyFileError::Read { path: path.to_owned(), source })?;
-    let owner = open(&path)?.1;
+    let old_metadata = open(&path)?.1;
     let mut file = KeyFile::load(&path)?;
     let new_secret = random_secret()?;
     change(&mut file, step, &new_secret, encrypt)
         .map_err(|reason| KeyFileError::Step { path: path.clone(), reason })?;
-    save(&path, &file, Some(owner))?;
+    save(&path, &file, Some(old_metadata))?;
     Ok(file)
 }
 
@@ -64,13 +64,13 @@ pub fn write_client_keys(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileE
         let reason = "is the members' key file: choose another path for the clients".to_owned();
         return Err(KeyFileError::Step { path: path.to_owned(), reason });
     }
-    let owner = match open(clients) {
+    let old_metadata = match open(clients) {
         // Only a key file may be overwritten.
-        Ok((_, owner)) => KeyFile::load(clients).map(|_| Some(owner))?,
+        Ok((_, old_metadata)) => KeyFile::load(clients).map(|_| Some(old_metadata))?,
         Err(KeyFileError::Read { source, .. }) if source.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(error),
     };
-    save(clients, &file, owner)?;
+    save(clients, &file, old_metadata)?;
     Ok(file.ids())
 }
 
@@ -84,7 +84,7 @@ fn change(file: &mut KeyFile, step: Step, new_secret: &Secret, encrypt: Option<b
             return Err(format!("there are two keys already ({ids}): drop one first"));
         }
         Step::Add => {
-            // The next ID has the other parity, even when it wraps.
+            // Two keys need IDs of different parity. Adding 1 ensures this, even when the ID wraps.
             file.keys.push(new_key(
                 file.keys[0].id().wrapping_add(1),
                 new_secret,
@@ -112,9 +112,9 @@ fn random_secret() -> Result<Secret, KeyFileError> {
     Ok(secret)
 }
 
-/// Replaces the file atomically and durably, without making it readable by more users. If `owner` is `None`,
-/// the file must not exist.
-fn save(path: &Path, file: &KeyFile, owner: Option<std::fs::Metadata>) -> Result<(), KeyFileError> {
+/// Replaces the file atomically and durably, without making it readable by more users. `old_metadata`
+/// describes the existing file. If it is `None`, the file must not exist.
+fn save(path: &Path, file: &KeyFile, old_metadata: Option<std::fs::Metadata>) -> Result<(), KeyFileError> {
     let failed = |source| KeyFileError::Write { path: path.to_owned(), source };
     let directory = match path.parent() {
         Some(directory) if !directory.as_os_str().is_empty() => directory.to_owned(),
@@ -124,15 +124,16 @@ fn save(path: &Path, file: &KeyFile, owner: Option<std::fs::Metadata>) -> Result
         // Created with mode 0600.
         let mut temporary = NamedTempFile::new_in(&directory)?;
         temporary.write_all(parse::write(file).as_bytes())?;
-        if let Some(old) = &owner {
-            // Root may be rotating the keys of a replica that runs as another user, or reads them through its group.
+        if let Some(old) = &old_metadata {
+            // Preserve ownership and mode: root may be rotating the keys of a replica that runs as another
+            // user, or that relies on group read access.
             if temporary.as_file().metadata()?.uid() != old.uid() || old.mode() & 0o040 != 0 {
                 fchown(temporary.as_file(), Some(old.uid()), Some(old.gid()))?;
                 temporary.as_file().set_permissions(old.permissions())?;
             }
         }
         temporary.as_file().sync_all()?;
-        match owner {
+        match old_metadata {
             Some(_) => temporary.persist(path),
             None => temporary.persist_noclobber(path),
         }

@@ -32,35 +32,35 @@ struct RawKey {
 }
 
 pub(super) fn parse(text: &str) -> Result<KeyFile, LineError> {
-    let at = |span: Range<usize>, reason: String| (line_of(text, span.start), reason);
+    let error_at = |span: Range<usize>, reason: String| (line_of(text, span.start), reason);
     let raw: Raw = toml::from_str(text).map_err(|error| {
         find_invisible(text)
-            .unwrap_or_else(|| at(error.span().unwrap_or(0..0), redact_values(error.message())))
+            .unwrap_or_else(|| error_at(error.span().unwrap_or(0..0), redact_values(error.message())))
     })?;
     let listed = raw.keys.get_ref();
     if !(1..=2).contains(&listed.len()) {
         let reason = format!("{} keys: expected one, or two during a key rotation", listed.len());
-        return Err(at(raw.keys.span(), reason));
+        return Err(error_at(raw.keys.span(), reason));
     }
     let mut keys: Vec<Key> = Vec::new();
     for key in listed {
         let id = *key.id.get_ref();
-        let bytes = secret(key.secret.get_ref())
-            .map_err(|reason| at(key.secret.span(), format!("secret of key {id}: {reason}")))?;
+        let bytes = parse_secret(key.secret.get_ref())
+            .map_err(|reason| error_at(key.secret.span(), format!("secret of key {id}: {reason}")))?;
         if let Some((other, other_secret)) = keys.first().map(|key| (key.id(), key.secret())) {
             if other == id {
-                return Err(at(key.id.span(), format!("key {id} is listed twice")));
+                return Err(error_at(key.id.span(), format!("key {id} is listed twice")));
             }
             if other & 1 == id & 1 {
                 let reason = format!(
                     "keys {other} and {id} conflict: one must have an even ID and the other an odd ID"
                 );
-                return Err(at(key.id.span(), reason));
+                return Err(error_at(key.id.span(), reason));
             }
             if *other_secret == bytes {
                 let reason =
                     format!("keys {other} and {id} have the same secret: a rotation needs a new one");
-                return Err(at(key.secret.span(), reason));
+                return Err(error_at(key.secret.span(), reason));
             }
         }
         keys.push(new_key(id, &bytes, key.encrypt));
@@ -68,12 +68,12 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, LineError> {
     let send = *raw.send.get_ref();
     if keys.iter().all(|key| key.id() != send) {
         let ids = keys.iter().map(|key| key.id().to_string()).collect::<Vec<_>>().join(" and ");
-        return Err(at(raw.send.span(), format!("send = {send}: the file has key {ids}")));
+        return Err(error_at(raw.send.span(), format!("send = {send}: the file has key {ids}")));
     }
     Ok(KeyFile { send, keys })
 }
 
-fn secret(text: &str) -> Result<Secret, &'static str> {
+fn parse_secret(text: &str) -> Result<Secret, &'static str> {
     if text.len() != 2 * SECRET_BYTES {
         return Err("must be 32 hex digits");
     }

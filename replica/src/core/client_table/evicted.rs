@@ -6,7 +6,8 @@
 
 use std::collections::HashSet;
 
-/// IDs in one generation, per slot of the client table. With a power of two of slots, this fills a hash table exactly.
+/// The capacity of one generation, as a multiple of the client table's capacity. A `HashSet` grows when it is
+/// 7/8 full, so 7 wastes no space if the table's capacity is a power of two.
 const IDS_PER_SLOT: usize = 7;
 
 /// The most recent IDs, in two generations. The older generation is dropped when the newer one is full.

@@ -17,7 +17,7 @@ const _: () = assert!(size_of::<StoredResult>() == 24);
 impl StoredResult {
     pub(super) const EMPTY: Self = Self::Short { length: 0, bytes: [0; SHORT_BYTES] };
 
-    /// Writes in place, because moving bytes that were just copied stalls the CPU.
+    /// Replaces the result in place. Building a new value and then moving it would stall the CPU's store forwarding.
     #[inline]
     pub(super) fn set(&mut self, result: &[u8]) {
         *self = if result.len() > SHORT_BYTES { Self::Long(result.into()) } else { Self::EMPTY };

@@ -1,8 +1,9 @@
 //! Measures the state machine's speed, bounds the ops that wait for it, and reports when it is slow.
 //!
-//! A leader admits as many unapplied ops as it applies in a second. A follower that stays busy gives its leader a receive limit of
-//! twice as many. A view change can leave it with more. It then accepts one op for every two that it applies, so that a group
-//! whose quorum needs it keeps committing.
+//! A leader accepts only as many unapplied ops as it can apply in one second. A follower that stays busy
+//! sends its leader a receive limit, which allows two seconds' worth of unapplied ops. A view change can
+//! leave a follower with a larger backlog. The follower then accepts one new op for every two that it
+//! applies, so that the group keeps committing if the quorum depends on this follower.
 
 use electrode::types::{OpNumber, View};
 
@@ -14,12 +15,12 @@ use crate::core::state::State;
 use crate::wire::compat::REPORTS_BACKLOG;
 use crate::wire::peer::PeerMessage;
 
-const TARGET_NS: f64 = 1e9;
+const TARGET_BACKLOG_NS: f64 = 1e9;
 const BACKLOG_OPS_MIN: u64 = 4;
 pub const BACKLOG_OPS_MAX: u64 = 1 << 16;
 /// The weight that earlier jobs keep in the estimate of the speed.
 const DECAY: f64 = 15.0 / 16.0;
-/// The first event about a backlog. The interval then doubles, up to [`EVENT_INTERVAL_NS`].
+/// How long a backlog lasts before it is first logged. The interval between events then doubles, up to [`EVENT_INTERVAL_NS`].
 const FIRST_EVENT_NS: u64 = 1_000_000_000;
 const EVENT_INTERVAL_NS: u64 = 60_000_000_000;
 
@@ -35,9 +36,9 @@ pub fn hang_timeout_ns(config: &ReplicaConfig) -> u64 {
 #[derive(Copy, Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct MachineLoad {
-    /// The total time in its calls.
+    /// The total time spent in state machine calls.
     pub busy_ns: u64,
-    /// The calls that took longer than a leader timeout, in the order of [`MachineCall::ALL`].
+    /// The number of calls that took longer than a leader timeout, by kind, in the order of [`MachineCall::ALL`].
     pub slow_calls: [u64; MachineCall::ALL.len()],
     /// Whether the current call counts as hung.
     pub is_hung: bool,
@@ -47,12 +48,12 @@ pub struct MachineLoad {
 
 /// A period in which the state machine always had work.
 #[derive(Debug)]
-struct Busy {
+struct BusyPeriod {
     since: u64,
     report_at: u64,
     event_at: u64,
-    /// The view of the last report as a follower, with the ends of the log and of the applied ops when the limit was last reset.
-    base: Option<(View, OpNumber, OpNumber)>,
+    /// The baseline of the receive limit: the view, last op and applied op at this follower's first report in that view.
+    baseline: Option<(View, OpNumber, OpNumber)>,
     is_reported: bool,
 }
 
@@ -60,19 +61,19 @@ struct Busy {
 struct Fault {
     until: u64,
     report_at: u64,
-    /// What it adds to the reported delay.
+    /// The penalty that is added to the reported apply delay while the fault lasts.
     delay_ns: u64,
 }
 
 #[derive(Debug, Default)]
 pub struct Backlog {
-    busy: Option<Busy>,
+    busy: Option<BusyPeriod>,
     fault: Option<Fault>,
     running_since: Option<u64>,
-    /// The running job was counted as slow.
+    /// Whether the running job has already been counted as slow.
     is_slow: bool,
     last_job_ns: u64,
-    /// Decaying sums over the jobs that applied ops.
+    /// Exponentially decaying sums of the duration and the op count of the jobs that applied ops.
     recent_ns: f64,
     recent_ops: f64,
     warn_at: [u64; MachineCall::ALL.len()],
@@ -83,7 +84,13 @@ impl Backlog {
     pub fn on_started(&mut self, ctx: &Context) {
         self.running_since = Some(ctx.now);
         let (report_at, event_at) = (ctx.now + ctx.config.heartbeat_ns, ctx.now + FIRST_EVENT_NS);
-        self.busy.get_or_insert(Busy { since: ctx.now, report_at, event_at, base: None, is_reported: false });
+        self.busy.get_or_insert(BusyPeriod {
+            since: ctx.now,
+            report_at,
+            event_at,
+            baseline: None,
+            is_reported: false,
+        });
     }
 
     pub fn on_finished(&mut self, now: u64, ops: u64) {
@@ -96,7 +103,7 @@ impl Backlog {
         }
     }
 
-    /// Everything that is committed is applied.
+    /// Ends the busy period once all committed ops are applied, and lifts any receive limit.
     pub fn on_drained(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
         if self.busy.take().is_some_and(|busy| busy.is_reported) {
             send_report(ctx, state, peers, None, self.fault_delay_ns());
@@ -147,12 +154,12 @@ impl Backlog {
         self.recent_ns / self.recent_ops.max(1.0)
     }
 
-    /// How many unapplied ops a leader admits.
+    /// Returns the maximum number of unapplied ops that a leader accepts.
     pub fn ops_max(&self) -> u64 {
-        ((TARGET_NS / self.ns_per_op()) as u64).clamp(BACKLOG_OPS_MIN, BACKLOG_OPS_MAX / 2)
+        ((TARGET_BACKLOG_NS / self.ns_per_op()) as u64).clamp(BACKLOG_OPS_MIN, BACKLOG_OPS_MAX / 2)
     }
 
-    /// Estimates the time until `op` is applied. A running call is assumed to take as long again.
+    /// Estimates the time until `op` is applied. The remaining time of a running call is assumed to equal its elapsed time.
     pub fn delay_ns(&self, now: u64, state: &State, op: OpNumber) -> u64 {
         let ops = op.0.saturating_sub(state.applied().0);
         ((ops as f64 * self.ns_per_op()) as u64).saturating_add(self.running_ns(now) + self.fault_delay_ns())
@@ -201,11 +208,11 @@ impl Backlog {
     }
 }
 
-impl Busy {
+impl BusyPeriod {
     fn receive_limit(&mut self, state: &State, ops_max: u64) -> OpNumber {
-        self.base.take_if(|(view, ..)| *view != state.view());
+        self.baseline.take_if(|(view, ..)| *view != state.view());
         let (_, last_op, applied) =
-            *self.base.get_or_insert((state.view(), state.last_op(), state.applied()));
+            *self.baseline.get_or_insert((state.view(), state.last_op(), state.applied()));
         OpNumber((state.applied().0 + ops_max).max(last_op.0 + (state.applied().0 - applied.0) / 2))
     }
 }

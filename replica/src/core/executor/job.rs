@@ -1,4 +1,5 @@
-//! One slice of work for the state machine. It needs nothing from the replica, so the replica can go on while it runs.
+//! A job: one slice of work for the state machine. It borrows nothing from the replica, so the replica can
+//! handle inputs while the job runs.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,11 +18,11 @@ use crate::core::sessions::Caller;
 use crate::core::snapshot::Snapshot;
 use crate::digest::Chain;
 use crate::machine::state_digest::StateDigest;
-use crate::machine::{StateMachine, expiry_ms, guarded};
+use crate::machine::{StateMachine, catch_app_panic, expiry_ms};
 use crate::wire::batch;
 use crate::wire::cancellation::Cancellation;
 
-/// A job ends once its results take this much.
+/// A job ends once its results reach this size.
 const RESULT_BYTES_MAX: usize = 4 << 20;
 /// Once this many bytes of results were too large for a follower to send, the remaining reads are routed to
 /// the leader unexecuted.
@@ -29,13 +30,13 @@ const WASTED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum ReadKind {
-    /// The leader has confirmed it. Only these results may need fragments.
+    /// A read for which the leader has confirmed its leadership. Only this kind may return a result larger than one datagram.
     Leader,
     Quorum,
     Stale,
 }
 
-/// A read that the applied state, or any later one, may answer.
+/// A read that is ready to execute against the applied state or any later one.
 #[derive(Debug)]
 pub struct Read {
     pub kind: ReadKind,
@@ -51,35 +52,36 @@ pub struct SnapshotRequest {
     pub is_streamed: bool,
 }
 
-/// The state after one op, for the divergence check.
+/// A point-in-time view of the state after `op`, for the divergence check.
 #[derive(Debug)]
 pub struct PinnedState {
     pub op: OpNumber,
     pub history: u64,
     pub digest: StateDigest,
-    /// How long pinning it held up commands.
+    /// How long capturing the state blocked the execution of commands.
     pub pin_ns: u64,
 }
 
-/// What a job has produced. The ranges refer to `bytes`.
+/// The output of a job. The ranges index into `bytes`.
 #[derive(Debug, Default)]
 pub struct Results {
-    /// Session, request and response. A duplicate has none.
+    /// The client ID, request number and response of each write. The response is `None` for a duplicate request.
     pub writes: Vec<(u64, u64, Option<Range<usize>>)>,
     pub(crate) cancellations: Vec<Cancellation>,
     pub reads: Vec<(Read, Option<Range<usize>>)>,
     pub failed_reads: Vec<(Read, String)>,
-    /// The inner `None` means that the machine has no digest.
+    /// The state captured for the divergence check, if requested. The inner `None` means that the state
+    /// machine does not support digests.
     pub pinned: Option<Option<PinnedState>>,
     pub bytes: Vec<u8>,
     pub snapshots: Vec<(SnapshotRequest, Snapshot)>,
-    /// What a machine on disk has added to its records.
+    /// The bytes of records that an on-disk state machine wrote during the job.
     pub record_bytes: u64,
     pub cluster_id: Option<u64>,
     pub failure: Option<Fatal>,
 }
 
-/// The call that a running job is in.
+/// The kind of state machine call that a job is executing, readable from other threads.
 #[derive(Clone, Debug, Default)]
 pub struct CurrentCall(Arc<AtomicU8>);
 
@@ -100,19 +102,19 @@ pub struct Job<M> {
     pub call: CurrentCall,
     pub(in crate::core) results: Results,
     pub(super) commit: OpNumber,
-    /// The first one holds the op after `applied`.
+    /// The batches to apply. The first contains the op after `applied`.
     pub(super) batches: VecDeque<LogEntry>,
     pub(super) reads: VecDeque<Read>,
     pub(super) snapshots: Vec<SnapshotRequest>,
-    /// A state that a snapshot has replaced. Freeing it takes time too.
+    /// An old state that a snapshot has replaced. The job drops it, because freeing a large state is slow.
     pub(super) retired: Option<Service<M>>,
     pub(super) pins_state: bool,
     pub(super) keeps_responses: bool,
     /// The longest result that needs no fragments.
     pub(super) datagram_bytes: usize,
-    /// Reads and writes take turns, so that neither starves.
+    /// Whether reads run before writes. It alternates between jobs, so that neither starves.
     reads_first: bool,
-    /// A state machine may expect an empty buffer.
+    /// The output buffer for one read. It is separate from `results`, because a state machine may expect an empty buffer.
     scratch: Vec<u8>,
 }
 
@@ -136,7 +138,8 @@ impl<M: StateMachine> Job<M> {
         }
     }
 
-    /// Asks `may_continue` before each read and op. What is left stays for the next job.
+    /// Runs the job, calling `may_continue` before each read and op. If that returns false, the remaining
+    /// work is left for the next job.
     pub fn run(&mut self, may_continue: &mut impl FnMut() -> bool) {
         self.call.set(MachineCall::Snapshot);
         self.retired = None;
@@ -164,7 +167,7 @@ impl<M: StateMachine> Job<M> {
             return;
         }
         let (start, op, history) = (Instant::now(), self.applied, self.service.digest().history);
-        let digest = guarded(|| self.service.machine().state_digest())
+        let digest = catch_app_panic(|| self.service.machine().state_digest())
             .unwrap_or_else(|cause| Some(StateDigest::failed(cause)));
         let pin_ns = start.elapsed().as_nanos() as u64;
         self.results.pinned = Some(digest.map(|digest| PinnedState { op, history, digest, pin_ns }));

@@ -1,7 +1,8 @@
 //! Owns the replicated state, and queues the work that runs application code: committed ops, reads and snapshots.
 //!
-//! By default the replica does this work within the input that causes it. A driver can instead take it as a [`Job`], run that
-//! elsewhere and return it. The state travels with the job, and the replica has only a [`Summary`] of it meanwhile.
+//! By default the replica does this work inline, while it handles the input that caused it. A driver can
+//! instead take the work as a [`Job`], run the job elsewhere and hand it back. The job owns the state
+//! meanwhile, and the replica has only a [`Summary`].
 
 mod backlog;
 mod job;
@@ -24,7 +25,7 @@ pub use backlog::{BACKLOG_OPS_MAX, Backlog, MachineLoad, hang_timeout_ns};
 use job::{CurrentCall, SnapshotRequest};
 pub use job::{Job, PinnedState, Read, ReadKind, Results};
 
-/// Batches in one job.
+/// The maximum number of batches in one job.
 const BATCHES_MAX: usize = 1024;
 
 /// Statistics of the state that stay available while a job runs.
@@ -51,7 +52,7 @@ impl Summary {
 
 #[derive(Debug)]
 pub struct Executor<M> {
-    /// `None` while it runs.
+    /// The job, which owns the state. `None` while the driver is running it.
     job: Option<Box<Job<M>>>,
     summary: Summary,
     call: CurrentCall,
@@ -60,14 +61,15 @@ pub struct Executor<M> {
     pub pin_at: Option<OpNumber>,
     /// A restored state that waits for the running job to end.
     replacement: Option<Service<M>>,
-    /// The machine's files must not get ahead of the stored log (D15).
+    /// Whether ops are applied only once they are stored, because the files of an on-disk state machine must
+    /// not get ahead of the stored log (D15).
     waits_for_storage: bool,
 }
 
 impl<M: StateMachine> Executor<M> {
     pub fn new(ctx: &mut Context, mut service: Service<M>) -> Self {
         let is_on_disk = service.durable_machine().is_some();
-        // Only jobs take checkpoints.
+        // An on-disk state machine needs checkpoints, which only driver-run jobs can take.
         ctx.external_jobs |= is_on_disk;
         let waits_for_storage = is_on_disk && !ctx.planted(Plant::J3);
         let job = Box::new(Job::new(service));
@@ -83,19 +85,19 @@ impl<M: StateMachine> Executor<M> {
         }
     }
 
-    /// The last op that may be applied.
+    /// Returns the last op that may be applied.
     #[inline]
     pub fn apply_limit(&self, state: &State) -> OpNumber {
         if self.waits_for_storage { state.commit().min(state.stored_op()) } else { state.commit() }
     }
 
-    /// The state, unless a job is running.
+    /// Returns the state, or `None` while a job is running.
     #[inline]
     pub fn service(&self) -> Option<&Service<M>> {
         self.job.as_ref().map(|job| &job.service)
     }
 
-    /// The state, for a caller that knows that no job is running.
+    /// Returns the state. Panics if a job is running.
     pub fn idle_service(&self) -> &Service<M> {
         self.service().expect("no job is running")
     }
@@ -125,7 +127,7 @@ impl<M: StateMachine> Executor<M> {
         self.service().map_or(self.summary.clock_ms, Service::clock_ms)
     }
 
-    /// The queue of reads, unless a job is running.
+    /// Returns the read queue and the state machine, or `None` while a job is running.
     pub fn reads(&mut self) -> Option<(&mut VecDeque<Read>, &M)> {
         self.job.as_mut().map(|job| (&mut job.reads, job.service.machine()))
     }
@@ -138,7 +140,7 @@ impl<M: StateMachine> Executor<M> {
         self.job.iter().flat_map(|job| &job.reads).any(|read| read.caller.id() == caller.id())
     }
 
-    /// Leads to an [`Action::EncodeSnapshot`] of the applied state or a later one.
+    /// Requests a snapshot of the applied state or a later one. It is emitted as an [`Action::EncodeSnapshot`].
     pub fn request_snapshot(&mut self, ctx: &mut Context, state: &State, is_streamed: bool) {
         match self.service().filter(|_| !ctx.external_jobs) {
             Some(service) => encode(ctx, service.snapshot(state.applied()), is_streamed),
@@ -162,7 +164,7 @@ impl<M: StateMachine> Executor<M> {
     }
 
     /// Gives the job the committed ops and the snapshot requests.
-    pub fn fill(&mut self, state: &State, datagram_bytes: impl FnOnce() -> usize) -> Option<&mut Job<M>> {
+    pub fn fill_job(&mut self, state: &State, datagram_bytes: impl FnOnce() -> usize) -> Option<&mut Job<M>> {
         let (limit, job) = (self.apply_limit(state), self.job.as_deref_mut()?);
         (job.applied, job.commit, job.keeps_responses) = (state.applied(), limit, state.is_leader());
         let queued = job.batches.back().map_or(job.applied, |batch| batch.last);
@@ -177,7 +179,7 @@ impl<M: StateMachine> Executor<M> {
         job.pins_state |= self.pin_at.take_if(|op| *op <= job.applied) == Some(job.applied);
         job.commit = job.commit.min(self.pin_at.unwrap_or(limit));
         if !self.snapshots.is_empty() {
-            // A snapshot must end where a batch does, or no log could continue it.
+            // A snapshot must end at a batch boundary, because the log that follows it consists of whole batches.
             match job.batches.front().filter(|_| state.last_applied_batch() < job.applied) {
                 Some(current) => job.commit = job.commit.min(current.last),
                 None => job.snapshots.append(&mut self.snapshots),
@@ -186,25 +188,26 @@ impl<M: StateMachine> Executor<M> {
         Some(job)
     }
 
-    pub fn lend(&mut self) -> Option<Box<Job<M>>> {
+    pub fn take_job(&mut self) -> Option<Box<Job<M>>> {
         self.summary = self.summary();
         self.job.take()
     }
 
-    pub fn take_back(&mut self, ctx: &Context, state: &State, job: Box<Job<M>>) {
+    pub fn return_job(&mut self, ctx: &Context, state: &State, job: Box<Job<M>>) {
         self.job = Some(job);
         if let Some(service) = self.replacement.take() {
             self.replace(ctx, state, service);
         }
     }
 
-    /// The last applied op and the results of the job that has just run.
+    /// Returns the last applied op and the results of the job that has just run.
     pub fn outcome(&mut self) -> (OpNumber, &mut Results) {
         let job = self.job.as_mut().expect("the job has ended");
         (job.applied, &mut job.results)
     }
 
-    /// Installs the restored state after `state.applied()`. A running job then has no results, and its snapshots are taken again.
+    /// Replaces the state with one restored from a snapshot at `state.applied()`. If a job is running, its
+    /// results are discarded when it ends, and its snapshot requests are queued again.
     pub fn replace(&mut self, ctx: &Context, state: &State, service: Service<M>) {
         let Some(job) = &mut self.job else {
             (self.summary, self.replacement) = (Summary::of(&service), Some(service));

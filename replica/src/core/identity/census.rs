@@ -1,6 +1,8 @@
-//! Decides what an empty data directory means, by asking the other members whether the group has ever run (D16).
+//! The census: a member with an empty data directory asks the other members whether the group has ever run
+//! (D16). The result distinguishes a new group from a member that lost its data.
 //!
-//! The query is a status request. A member that is itself taking a census has no replica yet, and responds here.
+//! The query is an ordinary status request. A member that is taking a census itself has no running replica
+//! yet, so this module responds on its behalf.
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use serde::{Deserialize, Serialize};
@@ -10,7 +12,8 @@ use crate::core::plant::{Plant, Plants};
 use crate::core::status::RoleName;
 use crate::wire::message::{Packet, encode_status_reply};
 
-/// The upper bits of a census's nonce. Other clients expect a complete status, so a member without a replica ignores them.
+/// The upper bits of the nonce, which mark a status request as a census query. A member without a running
+/// replica responds only to these, because other clients expect a complete status.
 const NONCE_MARK: u64 = 0xce_45_05;
 const RANDOM_BITS: u32 = 40;
 
@@ -24,12 +27,12 @@ struct Report {
 
 /// The result of the census so far.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
-    IsNew,
-    HasRun,
+pub enum CensusResult {
+    NewGroup,
+    ExistingGroup,
     /// These members have not reported.
     Missing(ReplicaSet),
-    /// All listed members are empty, but others may not have made contact yet.
+    /// All members in cluster.toml are empty, but the census still waits in case an unlisted member makes contact.
     Listening,
     /// A member that cluster.toml does not list has made contact.
     Unlisted(ReplicaId),
@@ -38,15 +41,15 @@ pub enum Finding {
 #[derive(Debug)]
 pub struct Census {
     me: ReplicaId,
-    /// Proves that a report was sent after this process started.
+    /// A random value that reports must echo, which proves that they were sent after this process started.
     nonce: u64,
     /// The members that have never been in a view.
     empty: ReplicaSet,
     group_has_run: bool,
-    /// A group contacts an absent member at least twice within this time.
+    /// How long to wait for unlisted members. A running group contacts an absent member at least twice within this time.
     listen_ns: u64,
-    /// The highest unlisted member that has made contact, and when any last did.
-    contact: Option<(ReplicaId, u64)>,
+    /// The highest ID of an unlisted member that has made contact, and the time of the latest contact from any unlisted member.
+    unlisted_contact: Option<(ReplicaId, u64)>,
     plants: Plants,
 }
 
@@ -58,7 +61,7 @@ impl Census {
             empty: ReplicaSet::EMPTY.with(config.me),
             group_has_run: false,
             listen_ns: config.hello_max_ns * 5 / 2,
-            contact: None,
+            unlisted_contact: None,
             plants: config.plants,
         }
     }
@@ -68,29 +71,32 @@ impl Census {
         self.nonce
     }
 
-    /// Records a datagram of this group from `sender`. It need not be authentic, because it only delays a bootstrap.
+    /// Records that `sender` sent a datagram for this group. The datagram need not be authenticated, because
+    /// a forged one can only delay a bootstrap.
     pub fn on_contact(&mut self, now: u64, sender: ReplicaId, members: usize) {
         if sender.index() >= members && !self.plants.has(Plant::O5) {
-            self.contact = Some((self.contact.map_or(sender, |(earlier, _)| earlier.max(sender)), now));
+            self.unlisted_contact =
+                Some((self.unlisted_contact.map_or(sender, |(earlier, _)| earlier.max(sender)), now));
         }
     }
 
-    /// `now` counts nanoseconds from the start of the census, and `members` is the number of members in cluster.toml.
-    pub fn finding(&self, now: u64, members: usize) -> Finding {
+    /// Returns the result so far. `now` counts nanoseconds from the start of the census, and `members` is the
+    /// number of members in cluster.toml.
+    pub fn result(&self, now: u64, members: usize) -> CensusResult {
         let missing = ReplicaSet::all(members).difference(self.empty);
         if self.group_has_run {
-            Finding::HasRun
-        } else if let Some((sender, at)) = self.contact
+            CensusResult::ExistingGroup
+        } else if let Some((sender, at)) = self.unlisted_contact
             && sender.index() >= members
             && now < at + self.listen_ns
         {
-            Finding::Unlisted(sender)
+            CensusResult::Unlisted(sender)
         } else if !(missing.is_empty() || self.plants.has(Plant::R2) && 2 * self.empty.len() > members) {
-            Finding::Missing(missing)
+            CensusResult::Missing(missing)
         } else if now < self.listen_ns {
-            Finding::Listening
+            CensusResult::Listening
         } else {
-            Finding::IsNew
+            CensusResult::NewGroup
         }
     }
 
@@ -136,7 +142,8 @@ mod tests {
         census.on_packet(Packet::StatusReply { nonce, json }, MEMBERS);
     }
 
-    /// Tries every combination of surviving and reachable peers.
+    /// Returns whether the census ever reports a new group although a peer has state. Tries every combination
+    /// of surviving and reachable peers.
     fn bootstraps_despite_a_survivor(plants: Plants) -> bool {
         use RoleName::*;
         let sets = || (0..8).map(|mask| ReplicaSet::from_mask(mask << 1));
@@ -148,10 +155,13 @@ mod tests {
                 for peer in reachable.iter() {
                     report(&mut census, nonce, peer.0, if survivors.contains(peer) { state } else { EMPTY });
                 }
-                let finding = census.finding(u64::MAX, MEMBERS);
-                assert_eq!(finding == Finding::HasRun, !survivors.intersection(reachable).is_empty());
-                assert!(!matches!(finding, Finding::Missing(_)) || reachable.len() < 3);
-                is_violated |= finding == Finding::IsNew && !survivors.is_empty();
+                let result = census.result(u64::MAX, MEMBERS);
+                assert_eq!(
+                    result == CensusResult::ExistingGroup,
+                    !survivors.intersection(reachable).is_empty()
+                );
+                assert!(!matches!(result, CensusResult::Missing(_)) || reachable.len() < 3);
+                is_violated |= result == CensusResult::NewGroup && !survivors.is_empty();
             }
         }
         is_violated
@@ -170,8 +180,8 @@ mod tests {
         for (nonce, id) in [(nonce, 1), (nonce, 2), (nonce, 2), (nonce, 200), (!nonce, 3)] {
             report(&mut census, nonce, id, EMPTY);
         }
-        assert_eq!(census.finding(u64::MAX, MEMBERS), Finding::Missing(ReplicaSet::from_mask(0b1000)));
+        assert_eq!(census.result(u64::MAX, MEMBERS), CensusResult::Missing(ReplicaSet::from_mask(0b1000)));
         report(&mut census, nonce, 3, EMPTY);
-        assert_eq!(census.finding(u64::MAX, MEMBERS), Finding::IsNew);
+        assert_eq!(census.result(u64::MAX, MEMBERS), CensusResult::NewGroup);
     }
 }

@@ -1,4 +1,5 @@
-//! The operator's side of resuming a group that lacks a quorum of intact logs (D13), without I/O.
+//! The coordinator of the operator's `recover` command, which resumes a group that lacks a quorum of intact
+//! logs (D13). It performs no I/O.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,10 +25,12 @@ pub struct Recovery {
     pub source: ReplicaId,
     /// The group keeps everything up to this op. Later writes are lost, even if they were acknowledged.
     pub last_op: OpNumber,
-    /// When the leader ordered that op. `None`: every log is empty.
+    /// The leader's timestamp on [`Self::last_op`], or `None` if every log is empty.
     pub last_op_time: Option<SystemTime>,
-    /// The group keeps the writes that were acknowledged before this time, except those of a conflicting history. It can be earlier than
-    /// [`Self::last_op_time`], because a lost directory may have held other ops in place of the log's last ones. `None`: there is no such time.
+    /// All writes acknowledged before this time are kept, except those of a conflicting history. `None` if no such time is known.
+    ///
+    /// It can be earlier than [`Self::last_op_time`]: the last ops of the chosen log may be uncommitted, and
+    /// a lost data directory may have held different, acknowledged ops at those positions.
     pub complete_until: Option<SystemTime>,
     /// Members whose data directories the group refuses from now on. Their logs stay unchanged. Each can return as a replacement.
     pub fenced: ReplicaSet,
@@ -48,7 +51,7 @@ pub enum RecoveryError {
         "replica {0} is being contacted by members that it does not list: give it an up-to-date cluster.toml, reload it, and repeat the recovery"
     )]
     UnlistedMembers(ReplicaId),
-    /// No responding member holds an op. Members that cluster.toml does not list may.
+    /// All responding members have empty logs. Members that cluster.toml does not list may still have data.
     #[error(
         "the logs of all responding replicas are empty: check their volumes, and that cluster.toml lists every member"
     )]
@@ -59,7 +62,9 @@ pub enum RecoveryError {
     /// The group keeps no log.
     #[error("durability memory keeps no log to recover from")]
     NoLog,
-    /// These members did not respond, and the others are a quorum. After the loss of a directory, any member may be a voter.
+    /// These members did not respond and may hold newer writes, although the others form a quorum. If a data
+    /// directory was lost, learners are included, because the record of their promotion may have been lost
+    /// too.
     #[error("replicas {0:?} do not respond, and may hold writes that the others lack")]
     Missing(ReplicaSet),
     /// These voters did not respond, and the others do not form a quorum.
@@ -80,9 +85,10 @@ pub enum RecoveryError {
     Io(#[from] io::Error),
 }
 
-/// The caller keeps exchanging requests and responses with all members, before and after [`Self::plan`].
+/// The state of one recovery. The caller keeps exchanging requests and responses with all members, before and
+/// after [`Self::plan`].
 pub struct Coordinator {
-    /// Also the ID of the new timeline.
+    /// A random value that responses must echo. It also becomes the ID of the new timeline.
     nonce: u64,
     members: usize,
     latest: BTreeMap<ReplicaId, RecoveryStatus>,
@@ -122,8 +128,8 @@ impl Coordinator {
         participants.all(|identity| identity.timeline == self.timeline && identity.phase == Phase::Serving)
     }
 
-    /// Chooses the log to resume from and the members to fence. `None`: the group needs no recovery.
-    pub fn plan(&mut self, without_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
+    /// Chooses the log to resume from and the members to fence. Returns `None` if the group needs no recovery.
+    pub fn plan(&mut self, allow_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
         let statuses = || self.latest.values();
         if statuses().any(|status| !status.authorized) {
             return Err(RecoveryError::Unauthorized);
@@ -159,14 +165,14 @@ impl Coordinator {
         if let Some(voter) = conflicting.iter().next().filter(|_| !voters.is_quorum(participants)) {
             return Err(RecoveryError::Conflict(voter));
         }
-        // The promotion of an absent learner may have been lost with a directory.
+        // If a data directory was lost or rolled back, an absent learner may have been promoted without any responder knowing.
         let knows_voters =
             !candidates.iter().any(|status| status.was_rolled_back || status.identity.is_blank());
         let missing = if knows_voters { absent.intersection(voters.voters()) } else { absent };
-        if !missing.is_empty() && !without_missing {
+        if !missing.is_empty() && !allow_missing {
             return Err(RecoveryError::Missing(missing));
         }
-        if last_op == OpNumber(0) && !without_missing {
+        if last_op == OpNumber(0) && !allow_missing {
             return Err(RecoveryError::AllEmpty);
         }
 
@@ -177,7 +183,7 @@ impl Coordinator {
             id: self.nonce,
             number: 1 + statuses().map(|status| status.identity.timeline.number).fold(0, u32::max),
             parent,
-            // From `RECONFIGURABLE` on, a learner's log counts in an election (M4).
+            // The view is at least `RECONFIGURABLE`, because only in such views does a learner's log count in an election (M4).
             view: View(view.0 + FORGOTTEN_VIEWS),
             start: source.identity.log.position(),
             fenced: fenced.mask(),

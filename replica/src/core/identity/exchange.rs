@@ -1,17 +1,18 @@
 //! The handshake, after which two members count each other's votes and acknowledgements (D18).
 //!
 //! ```text
-//!  Challenge ────────────>
-//!            <──────────── Introduction
-//!  judges; Introduction ─>
-//!            <──────────── judges, admits; Introduction
-//!  admits
+//!  A -> B  Challenge
+//!  B -> A  Introduction   A checks that the two data directories are compatible.
+//!  A -> B  Introduction   B makes the same check, and admits A.
+//!  B -> A  Introduction   A admits B.
 //! ```
 //!
-//! An Introduction counts only if it echoes the receiver's challenge, which changes with each admission. Its sender was therefore
-//! alive after the last admitted process, whatever their incarnations are. A member stores what it concludes before it responds.
+//! An Introduction is accepted only if it echoes the receiver's challenge, a nonce that changes with each
+//! admission. This proves that the sender was alive after the last process that was admitted under its ID,
+//! whatever their incarnation numbers are. A member persists the outcome of its check before it responds.
 //!
-//! Histories can diverge after the handshake too. So a member repeats its [`Identity`] before each vote and each offer of its log.
+//! Commit histories can also diverge after the handshake. A member therefore resends its [`Identity`] before
+//! each DoViewChange, StartView and RecoveryResponse.
 
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::{ReplicaId, ReplicaSet};
@@ -30,23 +31,25 @@ use crate::wire::peer::{PeerMessage, Refusal};
 
 /// How long a restarted member waits for peers that do not respond, in leader timeouts (D7).
 const STARTUP_WAIT: u64 = 2;
-/// How long its first election waits for the vote with the best log, in leader timeouts.
+/// How long the first election after a restart waits for the vote of the member with the best log, in leader timeouts.
 const BEST_LOG_WAIT: u64 = 6;
 
 #[derive(Debug)]
 pub struct Exchange {
-    /// This incarnation has known that its log was incomplete.
+    /// Whether the log was known to be incomplete at any time during this incarnation.
     was_incomplete: bool,
-    /// The last timeline in which the operator let this incarnation vote.
-    pub(super) resumed_in: u64,
-    /// Since when each peer has served a conflicting history while this member has served none.
-    outvoted_since: [Option<u64>; MEMBERS_MAX],
+    /// The ID of the last timeline in which the operator's `recover` allowed this incarnation to vote.
+    pub(super) resumed_timeline: u64,
+    /// For each peer, the time since which it has been serving clients with a conflicting history while this
+    /// member has not been serving.
+    conflict_since: [Option<u64>; MEMBERS_MAX],
     /// The peers whose conflict has been reported.
-    reported: ReplicaSet,
+    reported_conflicts: ReplicaSet,
     announce_at: u64,
-    /// The best log that this replica has seen since it started, and until when an election waits for it.
-    best_seen: (Position, u64),
-    /// When an unlisted member last made contact, and how many members were listed then.
+    /// The position of the most up-to-date log seen since startup, and the time until which elections wait for that log.
+    best_log_seen: (Position, u64),
+    /// The time of the last message from a member that is not in the configuration, and the number of
+    /// configured members at that time.
     unlisted_contact: (u64, usize),
 }
 
@@ -57,26 +60,27 @@ impl Exchange {
         }
         Self {
             was_incomplete: ctx.config.past.needs_recovery(),
-            resumed_in: 0,
-            best_seen: Default::default(),
+            resumed_timeline: 0,
+            best_log_seen: Default::default(),
             unlisted_contact: (NEVER, 0),
-            outvoted_since: Default::default(),
-            reported: ReplicaSet::EMPTY,
+            conflict_since: Default::default(),
+            reported_conflicts: ReplicaSet::EMPTY,
             announce_at: if ctx.start_id == 0 { NEVER } else { ctx.now },
         }
     }
 
-    /// Makes elections wait for `log`, which may hold acknowledged ops that no history records, as after
-    /// restoring an older release's directory.
+    /// Makes elections wait a while for a vote whose log reaches `log`. That log may hold acknowledged ops
+    /// that no commit history records, for example after the data directory of an older release was restored.
     pub fn prefer_log(&mut self, ctx: &Context, log: Position) {
-        self.best_seen = (self.best_seen.0.max(log), ctx.now + BEST_LOG_WAIT * ctx.config.leader_timeout_ns);
+        self.best_log_seen =
+            (self.best_log_seen.0.max(log), ctx.now + BEST_LOG_WAIT * ctx.config.leader_timeout_ns);
     }
 
     pub fn awaits_better_log(&self, ctx: &Context, log: Position) -> bool {
-        log < self.best_seen.0 && ctx.now < self.best_seen.1
+        log < self.best_log_seen.0 && ctx.now < self.best_log_seen.1
     }
 
-    pub fn lacks_members(&self, ctx: &Context) -> bool {
+    pub fn has_unlisted_members(&self, ctx: &Context) -> bool {
         let (at, listed) = self.unlisted_contact;
         listed == ctx.config.member_count() && ctx.is_within(at, 2 * ctx.config.hello_max_ns)
     }
@@ -109,21 +113,25 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(in crate::core) fn on_challenge(&mut self, from: ReplicaId, incarnation: u32, nonce: u64) {
-        self.introduce(from, incarnation, Step::First, nonce, false);
+        self.send_introduction(from, incarnation, Step::First, nonce, false);
     }
 
-    fn expectation(&self, of: ReplicaId, incarnation: u32) -> Option<Expectation> {
+    /// Returns what this replica remembers of a peer's earlier process, so that the peer can detect a
+    /// rollback of its data directory.
+    fn expectation(&self, peer: ReplicaId, incarnation: u32) -> Option<Expectation> {
         let Self { state, peers, .. } = self;
-        (state.may_have_promised(of) && peers[of].incarnation() != Some(incarnation)).then(|| Expectation {
-            storage_id: peers[of].storage_id(),
-            start: state.meta().starts.of_peer(of, state.meta().peer_incarnation(of)),
-            held: peers.held(of),
-            // The view of a recovering member is itself far ahead.
-            view: if state.meta().needs_recovery() { state.last_normal_view() } else { state.view() },
+        (state.may_have_promised(peer) && peers[peer].incarnation() != Some(incarnation)).then(|| {
+            Expectation {
+                storage_id: peers[peer].storage_id(),
+                start: state.meta().starts.of_peer(peer, state.meta().peer_incarnation(peer)),
+                held: peers.known_acked(peer),
+                // While this replica recovers, its view may have jumped by `FORGOTTEN_VIEWS`, so report its last normal view instead.
+                view: if state.meta().needs_recovery() { state.last_normal_view() } else { state.view() },
+            }
         })
     }
 
-    fn introduce(&mut self, to: ReplicaId, incarnation: u32, step: Step, echo: u64, accepts: bool) {
+    fn send_introduction(&mut self, to: ReplicaId, incarnation: u32, step: Step, echo: u64, accepts: bool) {
         let introduction = Introduction {
             step,
             echo,
@@ -150,12 +158,12 @@ impl<M: StateMachine> Replica<M> {
             return self.ctx.send(from, PeerMessage::Refused { incarnation, reason });
         }
         let mut response = step.next();
-        let own_verdict = verdict::judge(&self.ctx, &self.identity(), identity, theirs.expects);
+        let own_verdict = verdict::check_compatibility(&self.ctx, &self.identity(), identity, theirs.expects);
         if let Some(next) =
             response.take_if(|_| !matches!(own_verdict, Verdict::Compatible | Verdict::MissedRecovery))
         {
-            // This replica may stop now, and the peer should report why.
-            self.introduce(from, incarnation, next, theirs.challenge, false);
+            // Respond first: `reconcile` may stop this replica, and the peer needs our identity to log the cause.
+            self.send_introduction(from, incarnation, next, theirs.challenge, false);
         }
         let accepts = self.reconcile(incarnation, identity, theirs.expects);
         let is_new = self.peers[from].incarnation() != Some(incarnation);
@@ -163,7 +171,7 @@ impl<M: StateMachine> Replica<M> {
         if admits {
             self.admit(from, incarnation, identity);
             self.peers.on_info(&mut self.ctx, &mut self.state, from, incarnation, theirs.info);
-            self.on_hosts_changed();
+            self.on_peer_info_changed();
         } else if is_new {
             self.handshake.retry(&self.ctx, &mut self.peers, from);
         }
@@ -171,16 +179,16 @@ impl<M: StateMachine> Replica<M> {
             self.peers[from].renew_challenge();
         }
         if let Some(next) = response {
-            self.introduce(from, incarnation, next, theirs.challenge, accepts);
+            self.send_introduction(from, incarnation, next, theirs.challenge, accepts);
         }
         if admits {
             self.repeat_requests(from);
-            self.open_when_formed();
+            self.try_finish_bootstrap();
             self.identity_tick();
         }
     }
 
-    /// The reasons for a refusal that only this side can know.
+    /// Returns a reason to reject the peer that the peer cannot derive from the exchanged identities itself.
     fn refusal(&self, incarnation: u32, theirs: &Identity) -> Option<Refusal> {
         let peer = &self.peers[theirs.member];
         match peer.incarnation() {
@@ -193,10 +201,10 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn admit(&mut self, from: ReplicaId, incarnation: u32, theirs: &Identity) {
-        let before = self.peers[from].incarnation();
+        let previous_incarnation = self.peers[from].incarnation();
         let start = KnownStart { incarnation, id: theirs.start_id, view: theirs.view };
         let is_provisional = theirs.log.state == LogState::Incomplete && !self.ctx.planted(Plant::R3);
-        if before != Some(incarnation) {
+        if previous_incarnation != Some(incarnation) {
             self.peers.admit(
                 &mut self.ctx,
                 &mut self.state,
@@ -204,34 +212,41 @@ impl<M: StateMachine> Replica<M> {
                 (theirs.storage_id, start),
                 is_provisional,
             );
-            self.on_admitted(from, before.is_some());
+            self.on_admitted(from, previous_incarnation.is_some());
         }
         self.handshake.on_peer_responded(&mut self.ctx, &mut self.peers, from);
     }
 
-    /// Carries out the verdicts for this member and a peer. Returns whether they can work together.
-    fn reconcile(&mut self, incarnation: u32, theirs: &Identity, expects: Option<Expectation>) -> bool {
-        let (from, own, expected) =
+    /// Checks the compatibility of this member and a peer in both directions, and acts on the two verdicts.
+    /// Returns whether the peer is accepted.
+    fn reconcile(
+        &mut self,
+        incarnation: u32,
+        theirs: &Identity,
+        peer_expectation: Option<Expectation>,
+    ) -> bool {
+        let (from, own, own_expectation) =
             (theirs.member, self.identity(), self.expectation(theirs.member, incarnation));
-        let known =
-            |expects: Option<Expectation>| expects.map_or(0, |expects| expects.start.incarnation.max(1));
+        let known = |peer_expectation: Option<Expectation>| {
+            peer_expectation.map_or(0, |peer_expectation| peer_expectation.start.incarnation.max(1))
+        };
         let is_voter = self.state.may_be_voter(from) || theirs.log.voters.has(from);
         let verdicts = (
-            verdict::judge(&self.ctx, &own, theirs, expects),
-            verdict::judge(&self.ctx, theirs, &own, expected),
+            verdict::check_compatibility(&self.ctx, &own, theirs, peer_expectation),
+            verdict::check_compatibility(&self.ctx, theirs, &own, own_expectation),
         );
         let Self { ctx, state, peers, .. } = self;
         match verdicts {
             (Verdict::Compatible, Verdict::Compatible) => {
-                self.learn_from(theirs, expects);
+                self.learn_from(theirs, peer_expectation);
                 return true;
             }
             (Verdict::MissedRecovery, Verdict::Compatible) => {
                 self.enter_timeline(theirs.timeline);
-                self.learn_from(theirs, expects);
+                self.learn_from(theirs, peer_expectation);
                 return true;
             }
-            (Verdict::Foreign, _) => {
+            (Verdict::OtherCluster, _) => {
                 peers.mark_foreign(ctx, state, from);
                 self.on_conflict(&own, theirs);
             }
@@ -241,14 +256,17 @@ impl<M: StateMachine> Replica<M> {
             (Verdict::BootstrappedAgain, _) if is_voter => {
                 state.stop(
                     ctx,
-                    Fatal::TurnedAway { by: from, reason: Refusal::Restarted { known: known(expects) } },
+                    Fatal::TurnedAway {
+                        by: from,
+                        reason: Refusal::Restarted { known: known(peer_expectation) },
+                    },
                 );
             }
             (_, Verdict::BootstrappedAgain) => {
                 peers.warn_once(
                     ctx,
                     from,
-                    Warning::PeerRestarted { peer: from, known: known(expected), now: incarnation },
+                    Warning::PeerRestarted { peer: from, known: known(own_expectation), now: incarnation },
                 );
                 self.on_conflict(&own, theirs);
             }
@@ -258,7 +276,7 @@ impl<M: StateMachine> Replica<M> {
                 self.report_conflict(from);
                 self.on_conflict(&own, theirs);
             }
-            // The peer acts on its own verdict.
+            // The remaining cases are for the peer to handle, which computes the same verdicts.
             _ => {}
         }
         if self.peers[from].incarnation() == Some(incarnation) && self.state.role() != Role::Stopped {
@@ -268,8 +286,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn learn_from(&mut self, theirs: &Identity, expects: Option<Expectation>) {
-        self.exchange.outvoted_since[theirs.member.index()] = None;
-        self.exchange.reported = self.exchange.reported.without(theirs.member);
+        self.exchange.conflict_since[theirs.member.index()] = None;
+        self.exchange.reported_conflicts = self.exchange.reported_conflicts.without(theirs.member);
         let bug = if is_replacement(self.ctx.config.born) { Plant::P17 } else { Plant::P15 };
         if let Some(expects) = expects.filter(|_| !self.ctx.planted(bug)) {
             self.check_rollback(expects);
@@ -285,16 +303,16 @@ impl<M: StateMachine> Replica<M> {
             self.state.report_voters(theirs.log.voters);
         }
         if self.state.is_normal() && view > self.state.view() {
-            self.leave_for(view, ViewChangeReason::Others);
+            self.change_view_to(view, ViewChangeReason::Others);
         }
     }
 
-    /// Starts to recover if the directory is older than a peer expects (D7).
+    /// Starts recovery if this replica's data directory is older than a peer remembers it (D7).
     pub(in crate::core) fn check_rollback(&mut self, expects: Expectation) {
         let Self { ctx, state, exchange, .. } = self;
         let Some(view) = verdict::rollback_view(ctx, state, expects, exchange.was_incomplete) else { return };
         let last = ctx.config.incarnation.max(expects.start.incarnation);
-        // This is on disk before any peer admits the replica.
+        // The rollback is persisted before any peer admits this replica.
         state.update_meta(ctx, |meta| meta.mark_rolled_back(last, view));
         if !std::mem::replace(&mut exchange.was_incomplete, true) {
             ctx.warn(Warning::Forgot { life: expects.start.incarnation });
@@ -305,14 +323,15 @@ impl<M: StateMachine> Replica<M> {
         self.freeze_for(Intent::Recover { view });
     }
 
-    /// A directory that meets a conflict as it starts may be a restored copy, and must not outvote the peer.
+    /// Keeps this replica from voting if it finds a conflicting history during startup. Its data directory
+    /// may be a restored copy, which must not win an election against the peer.
     fn withhold_vote(&mut self, own: &Identity, theirs: &Identity) {
         let is_decided = own.timeline.fences(theirs.member) && own.timeline.number > theirs.timeline.number;
         if self.ctx.awaits_peers_until.is_none() || is_decided || theirs.log.last_op.0 == 0 {
             return;
         }
         if theirs.phase == Phase::Serving {
-            // This replica is likely to stop, so it changes nothing.
+            // This replica will probably stop because of the conflict, so it only waits and leaves its data directory unchanged.
             self.ctx.awaits_peers_until = Some(self.ctx.now + 3 * self.ctx.config.hello_max_ns);
         } else if own.log.state != LogState::Incomplete {
             self.state.update_meta(&mut self.ctx, |meta| meta.mark_log_incomplete());
@@ -321,27 +340,30 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn report_conflict(&mut self, member: ReplicaId) {
-        if !self.exchange.reported.contains(member) {
-            self.exchange.reported = self.exchange.reported.with(member);
+        if !self.exchange.reported_conflicts.contains(member) {
+            self.exchange.reported_conflicts = self.exchange.reported_conflicts.with(member);
             self.ctx.report(ReplicaEvent::Conflict { member });
         }
     }
 
-    /// Stops if the peer's history prevails. A member without a leader waits first, because its own group may be electing one.
+    /// Stops this replica if the peer's conflicting history takes precedence. A replica without a leader
+    /// waits before it stops, because its own group may be electing one.
     fn on_conflict(&mut self, own: &Identity, theirs: &Identity) {
-        let since = &mut self.exchange.outvoted_since[theirs.member.index()];
+        let since = &mut self.exchange.conflict_since[theirs.member.index()];
         *since = (theirs.phase == Phase::Serving && own.phase < Phase::Serving)
             .then(|| since.unwrap_or(self.ctx.now));
         let both_serve = own.phase.min(theirs.phase) == Phase::Serving;
         if since.is_some_and(|since| self.ctx.now >= since + self.ctx.config.lost_after_ns)
             || both_serve && verdict::precedence(own) < verdict::precedence(theirs)
         {
-            self.yield_to(theirs.member);
+            self.stop_on_conflict(theirs.member);
         }
     }
 
-    /// Stops because of a conflict with `member` (D17). A log in memory may be the last copy of its history, so it stays unless it serves.
-    pub(in crate::core) fn yield_to(&mut self, member: ReplicaId) {
+    /// Stops this replica because its history conflicts with that of `member` (D17). An in-memory log may be
+    /// the last copy of its history, so a replica with such a log stops only if it has a quorum, and
+    /// otherwise just reports the conflict.
+    pub(in crate::core) fn stop_on_conflict(&mut self, member: ReplicaId) {
         if self.state.role() == Role::Stopped {
             return;
         }
@@ -352,14 +374,15 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Precedes each vote and each offer of the log, and responds to a ping.
+    /// Sends this replica's identity. Called before each DoViewChange, StartView and RecoveryResponse, and in
+    /// response to a Hello.
     pub(in crate::core) fn send_identity(&mut self, to: ReplicaId) {
         if self.peers[to].start_id() != 0 && self.ctx.awaits_peers_until.is_none() {
             self.ctx.send(to, PeerMessage::Identity(self.identity().into()));
         }
     }
 
-    /// An admitted peer has repeated its identity.
+    /// Handles an Identity message from an admitted peer, and checks again that the peer is compatible.
     pub(in crate::core) fn on_identity(&mut self, from: ReplicaId, incarnation: u32, theirs: &Identity) {
         if (theirs.member, theirs.start_id) != (from, self.peers[from].start_id()) {
             return self.ctx.ignore();
@@ -373,20 +396,21 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A member that this replica does not list has sent a message. It cannot be answered, so in a conflict this replica has to yield.
+    /// Handles a message from a member that is not in this replica's configuration. This replica cannot
+    /// respond to that member, so if their groups conflict, this replica is the one that stops.
     pub(crate) fn on_unlisted_message(&mut self, now: u64, message: &PeerMessage) {
         self.exchange.unlisted_contact = (now, self.ctx.config.member_count());
         let PeerMessage::Identity(theirs) = message else { return };
         let own = self.identity();
-        let verdict = verdict::judge(&self.ctx, &own, theirs, None);
-        let is_other_group = matches!(verdict, Verdict::Foreign | Verdict::Fenced | Verdict::Conflict)
+        let verdict = verdict::check_compatibility(&self.ctx, &own, theirs, None);
+        let is_other_group = matches!(verdict, Verdict::OtherCluster | Verdict::Fenced | Verdict::Conflict)
             || own.timeline.number > theirs.timeline.number;
         if is_other_group
             && own.phase >= Phase::Normal
             && theirs.phase == Phase::Serving
             && !self.peers.contains(theirs.member)
         {
-            self.yield_to(theirs.member);
+            self.stop_on_conflict(theirs.member);
         }
     }
 
@@ -401,7 +425,8 @@ impl<M: StateMachine> Replica<M> {
             self.resume_view_change();
         }
         if self.state.is_leader() && self.ctx.now >= self.exchange.announce_at {
-            // A member that does not respond may have started a group of its own, from an old cluster.toml.
+            // An unresponsive member may have started a separate group from an old cluster.toml. Our identity
+            // lets it detect that.
             self.exchange.announce_at = self.ctx.now + self.ctx.config.hello_max_ns;
             for to in self.peers.others().difference(self.peers.responsive(&self.ctx)).iter() {
                 self.ctx.send(to, PeerMessage::Identity(self.identity().into()));

@@ -2,10 +2,10 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `census` | what an empty directory means |
-//! | `starts` | numbers each start, and records it |
-//! | `verdict` | the table of cases, as pure functions |
-//! | `exchange` | the handshake, which carries out the verdicts |
+//! | `census` | decides whether an empty data directory means a new group or lost data |
+//! | `starts` | assigns and records the incarnation and start ID of each process |
+//! | `verdict` | decides whether two data directories are compatible, as pure functions |
+//! | `exchange` | runs the handshake between two members, and acts on its verdicts |
 //! | `coordinator`, `timeline` | the operator's and the member's side of `recover` |
 
 mod census;
@@ -15,10 +15,11 @@ mod starts;
 mod timeline;
 mod verdict;
 
-pub use census::{Census, Finding};
+pub use census::{Census, CensusResult};
 pub use coordinator::{Coordinator, Recovery, RecoveryError};
 pub(super) use exchange::Exchange;
 pub use starts::{Entropy, Starts};
 
-/// More views than a group can start in days of attempts. A lost directory cannot have promised anything that far ahead.
+/// How far the view number jumps after data loss, in order to skip any view in which the lost data directory
+/// may have voted. It is more views than a group can start in days of failed elections.
 const FORGOTTEN_VIEWS: u64 = 1 << 20;

@@ -1,7 +1,8 @@
-//! Numbers and records the starts of a replica (D7).
+//! Assigns and records the incarnation and start ID of each run of a replica's process (D7).
 //!
-//! A start is identified by its random ID. The incarnation stands for it in packet headers, and peers compare it only for equality.
-//! Older releases also need it to grow across restores and replacements, which is the only reason why it follows the clock.
+//! The random start ID identifies a run. Packet headers carry the shorter incarnation instead, which peers
+//! compare only for equality. The incarnation is derived from the clock only because older releases need it
+//! to increase across restores and replacements.
 
 use electrode::types::{ReplicaId, View};
 use serde::{Deserialize, Serialize};
@@ -9,9 +10,10 @@ use serde::{Deserialize, Serialize};
 use crate::wire::compat;
 use crate::wire::identity::KnownStart;
 
-/// The start IDs that a directory keeps. It recognises earlier starts by their incarnations.
+/// The number of start IDs that a data directory retains. Earlier starts are recognised by their incarnations.
 const IDS_MAX: usize = 256;
-/// Incarnations grow by a random step, so that a restored copy seldom repeats one. If it does, peers reject it until it restarts.
+/// The largest random step between incarnations. The randomness makes it unlikely that a restored copy of a
+/// data directory reuses an incarnation. If that happens, peers reject the replica until it restarts.
 const STEP_MAX: u64 = 1 << 12;
 
 /// The time and randomness that a start needs from the host.
@@ -22,7 +24,7 @@ pub struct Entropy {
 }
 
 impl Entropy {
-    /// The incarnation and the storage ID of a new directory.
+    /// Returns the incarnation and the storage ID for a new data directory.
     pub fn first_start(self, is_replacement: bool) -> (u32, u32) {
         let incarnation = compat::incarnation_by_clock(self.unix_ms, is_replacement);
         if is_replacement {
@@ -45,9 +47,9 @@ impl Entropy {
 pub struct Starts {
     /// The IDs of this directory's starts, oldest first.
     own: Vec<u64>,
-    /// The last start of each peer in which it could make promises.
+    /// For each peer, its last start in which it was allowed to vote or acknowledge ops.
     peers: Vec<KnownStart>,
-    /// A completed recovery covers all starts in views before this one.
+    /// The view of the last recovery from a rollback. An unknown start in an earlier view does not indicate a new rollback.
     pub(in crate::core) recovered_view: View,
 }
 
@@ -57,7 +59,8 @@ impl Starts {
         self.own.drain(..self.own.len().saturating_sub(IDS_MAX));
     }
 
-    /// The ID of this start. It is 0 if the caller's storage assigns none, and the replica then uses the legacy handshake.
+    /// Returns the ID of this start, or 0 if the storage implementation assigns none. With 0, the replica
+    /// uses the legacy handshake.
     pub fn current(&self) -> u64 {
         self.own.last().copied().unwrap_or(0)
     }
@@ -68,7 +71,8 @@ impl Starts {
         (id != 0 && (is_listed || self.own.len() < IDS_MAX)).then_some(is_listed)
     }
 
-    /// The start of a peer with this incarnation. An older release may have met it, and stored no ID.
+    /// Returns the recorded start of `peer` with this incarnation. Its ID is 0 if none is stored, for example
+    /// because an older release recorded the incarnation.
     pub fn of_peer(&self, peer: ReplicaId, incarnation: u32) -> KnownStart {
         let known = self.peers.get(peer.index()).filter(|known| known.incarnation == incarnation);
         known.copied().unwrap_or(KnownStart { incarnation, ..KnownStart::default() })

@@ -1,4 +1,5 @@
-//! A member's side of `recover` (D13).
+//! A member's side of the operator's `recover` command, which restarts the group from its best log (D13).
+//! Each such recovery begins a new timeline, as in PostgreSQL.
 
 use electrode::types::{OpNumber, View};
 
@@ -9,7 +10,8 @@ use crate::wire::history::Timeline;
 use crate::wire::recovery::{RecoveryRequest, RecoveryStatus};
 
 impl<M: StateMachine> Replica<M> {
-    /// The response must wait until the resulting actions are done.
+    /// Handles a request from the recovery coordinator. The caller must execute the resulting actions before
+    /// it sends the returned status.
     pub(crate) fn on_recovery_request(
         &mut self,
         request: RecoveryRequest,
@@ -33,7 +35,7 @@ impl<M: StateMachine> Replica<M> {
             authorized,
             is_durable: self.ctx.config.durable,
             was_rolled_back: self.state.meta().recovery_view(View(0)) > View(0),
-            lacks_members: self.exchange.lacks_members(&self.ctx),
+            lacks_members: self.exchange.has_unlisted_members(&self.ctx),
             commit: self.state.commit(),
             last_op_time_ms: time_ms(self.state.last_op()),
             committed_time_ms: time_ms(committed),
@@ -42,19 +44,20 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Votes in a new timeline, whatever the log lacks. No view of that timeline starts without the best log.
+    /// Resumes voting in a new timeline, even if the local log is incomplete. This is safe because no view of
+    /// that timeline starts without the log that the coordinator chose.
     fn resume_in(&mut self, timeline: Timeline) {
         let (current, log) = (*self.state.meta().timeline, self.log_report());
-        // The group may have come back by itself since the operator saw it.
+        // The group may have resumed on its own since the coordinator made its plan.
         let is_outdated = log.last_op > OpNumber(0) && log.view > timeline.start.view
             || self.state.commit() > timeline.start.op;
         if is_outdated
             || timeline != current && timeline.number <= current.number
             || !timeline.is_plausible(self.state.view())
-// A restart derives the lease grant from the last normal view, which may change here (L12).
+// Wait for the lease grant to expire: after a restart it is derived from the last normal view, which may change below (L12).
 || !self.grant.has_expired(&self.ctx)
 || matches!(self.state.role(), Role::Stopped | Role::Freezing)
-            || std::mem::replace(&mut self.exchange.resumed_in, timeline.id) == timeline.id
+            || std::mem::replace(&mut self.exchange.resumed_timeline, timeline.id) == timeline.id
         {
             return;
         }
@@ -77,7 +80,7 @@ impl<M: StateMachine> Replica<M> {
         ctx.push(Action::FollowPlaces);
         self.election.reset_backoff();
         if self.state.has_log() {
-            self.leave_for(self.state.next_view(), ViewChangeReason::Others);
+            self.change_view_to(self.state.next_view(), ViewChangeReason::Others);
         } else if self.state.role() == Role::Recovering {
             self.advance_view(self.state.view().max(timeline.view));
             self.retry_recovery();

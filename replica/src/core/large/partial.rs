@@ -4,7 +4,7 @@ use super::COMMAND_BYTES_MAX;
 use crate::wire::batch::BatchEntry;
 
 /// Buffer capacity that is retained between commands.
-const SHORT_BYTES: usize = 4096;
+const RETAINED_CAPACITY: usize = 4096;
 
 /// The fragments of the current incomplete command, if any.
 ///
@@ -31,7 +31,7 @@ impl Partial {
         if entry.part == 0 {
             self.drop_command();
             (self.client, self.request, self.parts) = (entry.client, entry.request, entry.parts);
-            self.command.reserve(SHORT_BYTES);
+            self.command.reserve(RETAINED_CAPACITY);
         }
         let continues = (entry.client, entry.request, entry.part, entry.parts)
             == (self.client, self.request, self.next, self.parts);
@@ -58,7 +58,7 @@ impl Partial {
     fn drop_command(&mut self) {
         (self.client, self.request, self.next, self.parts) = (0, 0, 0, 0);
         self.command.clear();
-        if self.command.capacity() > SHORT_BYTES {
+        if self.command.capacity() > RETAINED_CAPACITY {
             self.command = Vec::new();
         }
     }

@@ -5,7 +5,7 @@ use super::validation::{Allowance, Challenge, Validator};
 use bytes::Bytes;
 use std::net::SocketAddr;
 
-/// Allows more sessions than a server has connections, each of which has one request.
+/// The buffer limits. A connection has one request at a time, so the entry limit is set above a server's number of connections.
 const LIMITS: Limits = Limits { entries: 1024, bytes: 64 << 20, idle_ns: 5_000_000_000 };
 
 #[derive(Debug)]
@@ -49,7 +49,8 @@ impl Results {
         Some(result.bytes.clone())
     }
 
-    /// How much of the session's result its reader may be sent, starting at `offset`.
+    /// Returns how much of the session's result may be sent from `offset` on, which depends on whether the
+    /// client's address is validated.
     pub(crate) fn allowance(
         &mut self,
         now: u64,

@@ -26,7 +26,7 @@ struct Entry<T> {
 /// Holds the value of one request per session, and evicts the least recently used.
 #[derive(Debug)]
 pub(in crate::core) struct SessionCache<T> {
-    /// Ordered, so that the same history drops the same entries wherever it is replayed.
+    /// The entries by client ID. An ordered map makes eviction deterministic, so that simulations can be replayed.
     by_client: BTreeMap<u64, Entry<T>>,
     bytes: usize,
     limits: Limits,

@@ -1,23 +1,25 @@
 //! Address validation for large results.
 //!
-//! The source address of a datagram can be forged, so the leader sends a window of fragments only to an address that has proved
-//! that it receives. Until then it responds to a fragment ack with one short fragment of unpredictable
-//! length. The client's next ack
-//! states where that fragment ended, and so echoes the length. Clients of every release do this without knowing of validation.
+//! The source address of a datagram can be forged. To prevent amplification attacks, the leader sends a full
+//! window of fragments only to an address that has proved that it receives the leader's packets. Until then,
+//! the leader responds to each fragment ack with one short fragment of random length. The client's next ack
+//! states where that fragment ended, and thereby echoes the length. This needs no client support, so it works
+//! with clients of every release.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::net::SocketAddr;
 
-/// Longest fragment before validation. With its headers it takes 312 bytes, three times a fragment ack.
+/// The longest fragment sent to an unvalidated address. With headers it is 312 bytes, three times the size of a fragment ack.
 const FRAGMENT_BYTES_MAX: u64 = 200;
 /// Consecutive lengths that a client must echo. A blind guess succeeds once in 200^4, or 1.6 billion, attempts.
 const ROUNDS: u8 = 4;
 /// How long an address stays validated. Use does not extend this, because forged requests count as use.
 const VALID_NS: u64 = 60_000_000_000;
-/// How much longer a running transfer may continue. Its client has many requests in flight, and cannot echo lengths.
+/// How long a running transfer may continue after its address's validation expires. Its client has many
+/// requests in flight, so it cannot echo lengths one by one.
 const GRACE_NS: u64 = 10_000_000_000;
-/// Validated addresses that are remembered. A forgotten one is validated again.
+/// The maximum number of validated addresses that are cached. An evicted address is validated again.
 const ADDRESSES_MAX: usize = 16_384;
 
 /// The state of validation within one transfer.
@@ -57,7 +59,7 @@ impl Validator {
         Self { valid_until: BTreeMap::new(), secret, draws: 0 }
     }
 
-    /// Judges a request for the bytes from `offset` on.
+    /// Decides how much may be sent to `from` in response to its request for the bytes from `offset` on.
     pub(super) fn allow(
         &mut self,
         now: u64,
@@ -74,7 +76,7 @@ impl Validator {
             return Allowance::Window;
         }
         challenge.echoed = match challenge.sent {
-            // A late duplicate, and a retry. Neither is a guess.
+            // The first two arms are a late duplicate and a retry. Neither counts as a wrong guess.
             Some((start, _)) if offset < start => return Allowance::Nothing,
             Some((start, end)) if offset == start => return Allowance::Fragment(end - start),
             Some((_, end)) if offset == end => challenge.echoed + 1,

@@ -1,10 +1,11 @@
-//! Membership changes while the group serves (M2, M3, M7 to M9).
+//! Online membership changes (M2, M3, M7 to M9).
 //!
 //! The operator repeats a request until it is done. Each time, the [`Planner`] decides the leader's next step
 //! or reports what it waits for.
 //!
-//! Before the leader relies on a member, that member must acknowledge a probe: the next op, or a barrier if no client writes.
-//! Heartbeats and earlier acks prove too little, because a member that is recovering or whose disk has stalled still responds.
+//! Before the leader relies on a member, that member must acknowledge a probe. The probe is the next op in
+//! the log, or a no-op (barrier) if no client is writing. Heartbeats and earlier acks are not enough, because
+//! a member that is recovering or whose disk has stalled still responds.
 
 mod requests;
 mod status;
@@ -27,7 +28,7 @@ pub use status::{ChangeProgress, ChangeRejection, WaitReason};
 
 /// The change that a probe is for.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Purpose {
+enum ProbePurpose {
     Vote(ReplicaId),
     Move(ReplicaId),
 }
@@ -35,16 +36,16 @@ enum Purpose {
 #[derive(Debug, Default)]
 pub struct Membership {
     role_since: u64,
-    /// The op of each open probe, and its deadline.
-    probes: BTreeMap<Purpose, (OpNumber, u64)>,
-    /// The last address change that this replica ordered.
-    last_move: (View, OpNumber),
+    /// The op number and deadline of each pending probe.
+    probes: BTreeMap<ProbePurpose, (OpNumber, u64)>,
+    /// The view and op of the last address change that this replica appended as leader.
+    last_address_change: (View, OpNumber),
     gossip_at: u64,
     pub requests: requests::Requests,
 }
 
 impl Membership {
-    /// Call when the role has changed.
+    /// Discards pending probes after a role change.
     pub fn reset(&mut self, now: u64) {
         self.role_since = now;
         self.probes.clear();
@@ -54,7 +55,8 @@ impl Membership {
         if state.meta().addresses.is_empty() { NEVER } else { self.gossip_at }
     }
 
-    /// A member that missed an address change may no longer hear the leader, so all members compare their addresses periodically.
+    /// Periodically broadcasts a checksum of the member addresses (`Places`). A member that missed an address
+    /// change may no longer hear the leader, and learns the change this way.
     pub fn tick(&mut self, ctx: &mut Context, state: &State) {
         if ctx.now >= self.deadline(state) {
             self.gossip_at = ctx.now + ctx.config.hello_max_ns;
@@ -62,6 +64,7 @@ impl Membership {
         }
     }
 
+    /// Handles a peer's address checksum. If it differs from ours, sends the peer each known address (`Place`).
     pub fn on_gossip(ctx: &mut Context, state: &State, from: ReplicaId, their_sum: u64) {
         let addresses = &state.meta().addresses;
         if their_sum != addresses.sum() {
@@ -80,10 +83,10 @@ pub enum Change {
     Version,
 }
 
-/// Why the leader orders no op now.
+/// The reason why the leader cannot append the change now.
 pub enum Blocked {
     Status(ChangeProgress),
-    /// It has to start a leadership transfer first.
+    /// The leader has to start a leadership transfer first.
     Transfer(WaitReason),
 }
 
@@ -109,34 +112,35 @@ pub struct Planner<'a> {
     pub peers: &'a Peers,
     pub pipeline: &'a mut Pipeline,
     /// The length of the log with which the view started.
-    pub inherited: OpNumber,
+    pub inherited_op: OpNumber,
     pub is_transferring: bool,
     pub dry_run: bool,
 }
 
 impl Planner<'_> {
     /// Promotes a learner or demotes a voter.
-    pub fn set_vote(mut self, member: ReplicaId, votes: bool) -> Plan {
+    pub fn set_vote(mut self, member: ReplicaId, is_voter: bool) -> Plan {
         refuse_if(!self.peers.contains(member), ChangeRejection::Unknown(member))?;
-        if votes {
+        if is_voter {
             self.require_not_removed(member)?;
         }
         let current = self.state.voters();
         let is_pending = current.since > self.state.applied();
-        if current.has(member) == votes {
+        if current.has(member) == is_voter {
             return wait_if(is_pending, WaitReason::Commit).and(report(ChangeProgress::Done));
         }
-        if votes && !self.responsive().contains(member) {
+        if is_voter && !self.responsive().contains(member) {
             self.ctx.send_hello(member);
             return report(ChangeProgress::UnderWay(WaitReason::Answer(member)));
         }
-        let voters = if votes { current.voters().with(member) } else { current.voters().without(member) };
+        let voters = if is_voter { current.voters().with(member) } else { current.voters().without(member) };
         self.require_support()?;
         self.require_feasible(member, voters)?;
         if self.dry_run {
             return self.require_progress(member, voters, false).and(report(ChangeProgress::Possible));
         }
-        // The first change starts a view that rules out a rollback, so a change that will be refused must not get that far.
+        // The first voter change moves the group to a view that rules out a downgrade to an older release.
+        // Check beforehand that the change will not be rejected.
         if !self.state.view_version().has_dynamic_voters()
             && !self.is_transferring
             && self.state.commit() > OpNumber(0)
@@ -145,14 +149,14 @@ impl Planner<'_> {
         }
         self.require_settled_view()?;
         wait_if(is_pending, WaitReason::Other)?;
-        let ops = if votes { self.lag(member) } else { 0 };
+        let ops = if is_voter { self.lag(member) } else { 0 };
         if ops > 0 && self.pipeline.is_idle() {
-            // A follower acknowledges a snapshot only with the next op.
+            // A follower that has installed a snapshot reports its progress only when it acknowledges the next op, so send one.
             self.pipeline.push_barrier(self.ctx);
         }
         wait_if(ops > 0, WaitReason::Log { member, ops })?;
         self.require_command_boundary()?;
-        self.require_progress(member, voters, votes)?;
+        self.require_progress(member, voters, is_voter)?;
         if member == self.ctx.config.me {
             Err(Blocked::Transfer(WaitReason::Successor(member)))
         } else {
@@ -160,7 +164,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Moves a member, or adds the next one as a learner.
+    /// Changes a member's address, or adds a learner with the next free ID.
     pub fn set_address(mut self, member: ReplicaId, from: Option<SocketAddr>, to: SocketAddr) -> Plan {
         let (next, addresses) = (self.ctx.config.member_count(), &self.state.meta().addresses);
         refuse_if(member.index() > next.min(MEMBERS_MAX - 1), ChangeRejection::NotNext { member, next })?;
@@ -176,14 +180,15 @@ impl Planner<'_> {
         }
         self.require_support()?;
         if self.dry_run {
-            self.membership.probes.remove(&Purpose::Move(member));
+            self.membership.probes.remove(&ProbePurpose::Move(member));
             return report(ChangeProgress::Possible);
         }
         wait_if(is_running, WaitReason::Stop(member))?;
-        self.order_address(addresses.next(member, self.state.last_op().next(), from, to))
+        self.append_address_change(addresses.next(member, self.state.last_op().next(), from, to))
     }
 
-    /// Removes a member for good. A voter is demoted first, and stays reachable until that has committed (M9).
+    /// Removes a member permanently. A voter is demoted first, and keeps receiving messages until the
+    /// demotion has committed (M9).
     pub fn remove(mut self, member: ReplicaId, address: Option<SocketAddr>) -> Plan {
         let next = self.ctx.config.member_count();
         let Some(address) = address else {
@@ -206,7 +211,7 @@ impl Planner<'_> {
         }
         let entry =
             self.state.meta().addresses.next(member, self.state.last_op().next(), Some(address), address);
-        self.order_address(entry.into_tombstone())
+        self.append_address_change(entry.into_tombstone())
     }
 
     /// Moves the group to the latest protocol version (M8). Learners that are down are not waited for, so that they can be removed.
@@ -225,16 +230,20 @@ impl Planner<'_> {
             .and(report(ChangeProgress::Done))
     }
 
-    /// An address change in flight may be a removal.
+    /// Rejects the change if `member` was removed. Waits while an address change is in flight, because
+    /// removals are logged as address changes.
     fn require_not_removed(&self, member: ReplicaId) -> Plan<()> {
         refuse_if(self.ctx.removed.contains(member), ChangeRejection::Removed(member))?;
-        wait_if(self.membership.last_move > (self.state.view(), self.state.applied()), WaitReason::Commit)
+        wait_if(
+            self.membership.last_address_change > (self.state.view(), self.state.applied()),
+            WaitReason::Commit,
+        )
     }
 
-    fn order_address(&mut self, entry: MemberAddress) -> Plan {
+    fn append_address_change(&mut self, entry: MemberAddress) -> Plan {
         self.require_settled_view()?;
         self.require_command_boundary()?;
-        self.membership.last_move = (self.state.view(), entry.since);
+        self.membership.last_address_change = (self.state.view(), entry.since);
         Ok(Change::Address(entry))
     }
 
@@ -242,7 +251,7 @@ impl Planner<'_> {
         self.peers.responsive(self.ctx)
     }
 
-    /// Every responsive member must understand membership changes (M5).
+    /// Waits until every responsive member supports membership changes (M5).
     fn require_support(&mut self) -> Plan<()> {
         self.require_version(self.responsive(), self.state.version().max(Version::RECONFIGURATION))
     }
@@ -274,12 +283,13 @@ impl Planner<'_> {
         wait_if(is_new, WaitReason::Others).and(report(ChangeProgress::Refused(rejection)))
     }
 
-    /// The error if `healthy` lacks a quorum of `voters` or of the current voters.
+    /// Returns a rejection if `healthy` lacks a quorum of the new `voters` or of the current voters.
     fn missing_quorum(&self, voters: ReplicaSet, healthy: ReplicaSet) -> Option<ChangeRejection> {
         [voters, self.state.voters().voters()].into_iter().find_map(|voters| {
             let (healthy_voters, size, quorum) =
                 (voters.intersection(healthy).len(), voters.len(), voters.len() / 2 + 1);
             (healthy_voters < quorum).then_some(ChangeRejection::Quorum {
+                // `there` is the number of healthy voters.
                 there: healthy_voters,
                 size,
                 quorum,
@@ -287,37 +297,40 @@ impl Planner<'_> {
         })
     }
 
-    /// Quorums of the old and new voters must acknowledge a probe (M3). A learner that is being promoted never causes a refusal,
-    /// because it may still be catching up. With `awaits_member` it is waited for.
+    /// Waits until quorums of the old and the new voters have acknowledged a probe (M3), and rejects the
+    /// change on timeout. A learner that is being promoted never causes a rejection, because it may still be
+    /// catching up. If `awaits_member` is true, also waits for the ack of `member`.
     fn require_progress(&mut self, member: ReplicaId, voters: ReplicaSet, awaits_member: bool) -> Plan<()> {
-        let (confirmed, timed_out) = self.poll_probe(Purpose::Vote(member));
+        let (confirmed, timed_out) = self.poll_probe(ProbePurpose::Vote(member));
         let rejection = self
             .missing_quorum(voters, if voters.contains(member) { confirmed.with(member) } else { confirmed });
         rejection.map_or(Ok(()), |rejection| refuse_if(timed_out, rejection))?;
+        // `RollCall` means that the leader is waiting for acks of the probe.
         wait_if(rejection.is_some() || (awaits_member && !confirmed.contains(member)), WaitReason::RollCall)?;
-        self.membership.probes.remove(&Purpose::Vote(member));
+        self.membership.probes.remove(&ProbePurpose::Vote(member));
         Ok(())
     }
 
     fn require_quorum_without(&mut self, member: ReplicaId) -> Plan<()> {
         let voters = self.state.voters();
         refuse_if(!voters.is_quorum(self.responsive().without(member)), ChangeRejection::Needed(member))?;
-        let (confirmed, timed_out) = self.poll_probe(Purpose::Move(member));
+        let (confirmed, timed_out) = self.poll_probe(ProbePurpose::Move(member));
         if !voters.is_quorum(confirmed.without(member)) {
             return refuse_if(timed_out, ChangeRejection::Needed(member))
                 .and(wait_if(true, WaitReason::RollCall));
         }
         // The probe stays valid while the operator stops the member.
         let deadline = self.ctx.now + self.ctx.config.step_down_ns;
-        self.membership.probes.entry(Purpose::Move(member)).and_modify(|probe| probe.1 = deadline);
+        self.membership.probes.entry(ProbePurpose::Move(member)).and_modify(|probe| probe.1 = deadline);
         Ok(())
     }
 
-    /// Starts a probe unless it is open. Returns who has acknowledged it, and whether it has timed out and is closed.
-    fn poll_probe(&mut self, purpose: Purpose) -> (ReplicaSet, bool) {
+    /// Starts a probe unless one is pending. Returns the members that have acknowledged it, and whether it
+    /// has timed out. A probe that has timed out is removed.
+    fn poll_probe(&mut self, purpose: ProbePurpose) -> (ReplicaSet, bool) {
         let (now, timeout, probes) =
             (self.ctx.now, self.ctx.config.step_down_ns, &mut self.membership.probes);
-        // Nobody polled these when they timed out, so they belong to abandoned requests.
+        // Drop probes that timed out long ago. The operator has stopped repeating their requests.
         probes.retain(|_, (_, deadline)| now < *deadline + timeout);
         let (op, deadline) = *probes.entry(purpose).or_insert((self.state.last_op().next(), now + timeout));
         if op > self.state.last_op() {
@@ -332,28 +345,28 @@ impl Planner<'_> {
         (self.responsive().iter().filter(has_acked).collect(), now >= deadline)
     }
 
-    /// The view must allow changes, and must have applied an op of its own (M2).
+    /// Waits until the current view supports membership changes and an op from this view has been applied (M2).
     fn require_settled_view(&mut self) -> Plan<()> {
         wait_if(self.is_transferring, WaitReason::View)?;
         if !self.state.view_version().has_dynamic_voters() {
             return Err(Blocked::Transfer(WaitReason::View));
         }
-        if self.state.last_op() == self.inherited && !self.pipeline.has_queued() {
+        if self.state.last_op() == self.inherited_op && !self.pipeline.has_queued() {
             self.pipeline.push_barrier(self.ctx);
         }
-        wait_if(self.state.applied() <= self.inherited, WaitReason::View)
+        wait_if(self.state.applied() <= self.inherited_op, WaitReason::View)
     }
 
-    /// The fragments of a command must stay adjacent in the log.
+    /// Waits while a fragmented command is next in the queue, because its fragments must stay adjacent in the log.
     fn require_command_boundary(&self) -> Plan<()> {
         wait_if(self.pipeline.batcher.next_has_fragment(), WaitReason::Other)
     }
 
-    /// The committed ops that a member lacks, apart from those that may be in transit.
+    /// Returns the number of committed ops that a member lacks, not counting those that may be in transit.
     fn lag(&self, member: ReplicaId) -> u64 {
         let (acked, commit) = (self.peers.acked(member), self.state.commit());
-        let in_transit = if acked > self.inherited { self.ctx.config.window_ops / 2 } else { 0 };
-        if member == self.ctx.config.me || commit <= self.inherited {
+        let in_transit = if acked > self.inherited_op { self.ctx.config.window_ops / 2 } else { 0 };
+        if member == self.ctx.config.me || commit <= self.inherited_op {
             0
         } else {
             commit.0.saturating_sub(acked.0 + in_transit)

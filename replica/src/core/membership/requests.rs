@@ -1,4 +1,5 @@
-//! Recognises the late duplicate of a membership request, which would repeat a change that has been undone (M10).
+//! Detects delayed duplicates of membership requests. Executing one could repeat a change that the operator
+//! has since undone (M10).
 
 use std::collections::VecDeque;
 
@@ -10,14 +11,15 @@ use crate::wire::recovery::Step;
 
 const REQUESTS_MAX: usize = 256;
 
-/// The requests of older clients, which carry no commit number, with the last op when each first arrived.
-/// Clients send to all members, so the next leader knows them too.
+/// Recent requests from clients of older releases, each with the log's last op when the request first
+/// arrived. Those clients send no commit number, so that op dates the request instead.
+/// Clients send each request to all members, so the next leader has these records too.
 #[derive(Debug, Default)]
 pub struct Requests(VecDeque<((u64, Step), OpNumber)>);
 
 impl Requests {
-    /// Whether the request asks for a change, and is older than the last change of that kind. `seen` is this replica's incarnation and
-    /// commit number as the client last saw them.
+    /// Returns whether the request would change the membership although it predates the last change of the
+    /// same kind. `seen` is this replica's incarnation and commit number as the client last saw them.
     pub fn is_outdated(
         &mut self,
         ctx: &Context,
@@ -35,7 +37,7 @@ impl Requests {
         };
         let (incarnation, op) =
             seen.unwrap_or_else(|| (ctx.config.incarnation, self.first_seen(request, state.last_op())));
-        // A new leader may not have applied the last move yet.
+        // A new leader may not have applied the last address change yet.
         let is_behind = matches!(request.1, Step::Move { .. })
             && state.log().get(state.applied().next()).is_some_and(|entry| entry.view < state.view());
         incarnation != ctx.config.incarnation || Some(op) < changed_at || is_behind

@@ -18,37 +18,37 @@ pub enum ChangeProgress {
     Refused(ChangeRejection),
 }
 
-/// What a change waits for.
+/// The reason why a membership change is still in progress.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum WaitReason {
-    /// A quorum.
+    /// The change has not committed yet.
     #[error("waiting for the change to commit")]
     Commit,
-    /// An earlier change.
+    /// An earlier change has to finish first.
     #[error("another membership change is in progress")]
     Other,
-    /// A view that supports the change, and its first op.
+    /// The group has yet to enter a view that supports the change and to apply an op in it.
     #[error("waiting for a view that supports membership changes")]
     View,
-    /// A response from the member.
+    /// The member has not responded yet.
     #[error("replica {0} does not respond yet: start it if it is not running")]
     Answer(ReplicaId),
-    /// The member's report that it supports the change.
+    /// The member has not reported that its release supports the change.
     #[error("replica {0} has not reported support for this change: upgrade it if it runs an older version")]
     Release(ReplicaId),
-    /// The member to stop before it moves.
+    /// The member has to be stopped at its old address before it moves.
     #[error("replica {0} still responds at its old address: stop it there")]
     Stop(ReplicaId),
-    /// The followers' first acks to a new leader.
+    /// The leader is new, and is waiting for its followers' first acks.
     #[error("the new leader is checking which members are reachable")]
     Others,
-    /// The acks for a probe.
+    /// The leader is waiting for members to acknowledge a liveness probe.
     #[error("waiting for the members to acknowledge a new op")]
     RollCall,
-    /// A leadership transfer, because the leader is being demoted.
+    /// The leader is being demoted, and has to transfer leadership first.
     #[error("replica {0} is the leader, and is transferring leadership first")]
     Successor(ReplicaId),
-    /// The learner to catch up.
+    /// The learner has to catch up before it is promoted.
     #[error("replica {member} is {ops} ops behind, and becomes a voter once it has caught up")]
     Log {
         /// The member.
@@ -64,7 +64,7 @@ pub enum ChangeRejection {
     /// No member has this ID.
     #[error("there is no replica {0}: add it with its address")]
     Unknown(ReplicaId),
-    /// Another member has an older cluster.toml.
+    /// Another member does not know the member to promote, because its cluster.toml is out of date.
     #[error("replica {to} does not know replica {member}: add it again with its address")]
     Stranger {
         /// The member to promote.
@@ -79,7 +79,7 @@ pub enum ChangeRejection {
          does not count"
     )]
     Quorum {
-        /// The voters that are responsive and up to date.
+        /// The number of voters that are responsive and up to date.
         there: usize,
         /// The number of voters.
         size: usize,
@@ -94,16 +94,16 @@ pub enum ChangeRejection {
         /// The next free ID.
         next: usize,
     },
-    /// The quorum needs the member that has to stop.
+    /// The member has to stop for the change, but the group has no quorum without it.
     #[error("stopping replica {0} would leave no quorum: add a voter, or bring one back first")]
     Needed(ReplicaId),
     /// The only voter cannot be demoted.
     #[error("replica {0} is the only voter")]
     Last(ReplicaId),
-    /// The ID cannot be used again.
+    /// The member was removed permanently, and its ID cannot be reused.
     #[error("replica {0} was removed for good: use a new ID")]
     Removed(ReplicaId),
-    /// Older releases do not know the change.
+    /// The group's protocol version is too old for the change.
     #[error("the group runs protocol version {0}, and this needs version 3: upgrade the protocol first")]
     OldVersion(u8),
 }

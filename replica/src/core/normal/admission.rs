@@ -1,5 +1,5 @@
 //! Write admission. The leader admits a write to the pipeline if it is new, meets its conditions and fits the
-//! state size limit. No job runs meanwhile.
+//! state size limit. These checks read the state, so they run only while no state machine job is running.
 
 use crate::core::peers::UNBOUNDED;
 use crate::core::plant::Plant;
@@ -9,8 +9,8 @@ use crate::machine::StateMachine;
 use crate::wire::info::Version;
 use crate::wire::message::{ClientReply, Conditions, ReplyStatus};
 
-/// The leader refuses writes that could make the state larger than a voter can hold. They enter no log, so replicas stay equal
-/// whatever their limits are.
+/// Statistics of the state size limit. The leader rejects writes that could make the state larger than a
+/// voter can hold. Rejected writes are never logged, so replicas stay identical even if their limits differ.
 #[derive(Debug, Default)]
 pub struct Quota {
     pub refused_writes: u64,
@@ -20,14 +20,14 @@ pub struct Quota {
 #[derive(Copy, Clone, PartialEq, Eq)]
 enum Admission {
     Accepted,
-    /// A retry may be accepted.
+    /// The write cannot be admitted now, but a retry may be.
     Postponed,
     /// The write is a duplicate, or was rejected.
     Dropped,
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Admits a write, and then the buffered writes that are ordered after it.
+    /// Admits a write, and then the buffered writes that are ordered after it. Returns true if the write itself was postponed.
     pub(super) fn serve_write(
         &mut self,
         caller: Caller,
@@ -38,7 +38,7 @@ impl<M: StateMachine> Replica<M> {
         let (mut last, mut admission) = (caller, first);
         while conditions.is_some()
             && admission == Admission::Accepted
-            && let Some(next) = self.sessions.early.take_successor(last)
+            && let Some(next) = self.sessions.reorder_buffer.take_successor(last)
         {
             self.sessions.discard_fragments(next.caller);
             (last, admission) =
@@ -52,13 +52,15 @@ impl<M: StateMachine> Replica<M> {
             && self.ctx.catch_panic(|| self.executor.idle_service().machine().is_version_gated(command))
                 != Some(false)
         {
-            self.upgrade_for(caller);
+            self.upgrade_protocol_for_write(caller);
             return Admission::Dropped;
         }
         if !self.is_new_write(caller, conditions.is_some()) {
             return Admission::Dropped;
         }
-        if let Some(unmet) = conditions.and_then(|conditions| self.enforce(caller, command, *conditions)) {
+        if let Some(unmet) =
+            conditions.and_then(|conditions| self.enforce_conditions(caller, command, *conditions))
+        {
             return unmet;
         }
         let has_time =
@@ -67,74 +69,84 @@ impl<M: StateMachine> Replica<M> {
             return Admission::Dropped;
         }
         if !has_time || !self.pipeline.push_write(&self.ctx, &self.state, caller, command) {
-            self.reject_for_now(caller);
+            self.reply_try_again(caller);
             return Admission::Postponed;
         }
         self.sessions.accept(&mut self.ctx, caller, conditions.is_some());
         Admission::Accepted
     }
 
-    /// Rejects a new write outside its view (W2), or buffers it until its predecessor is accepted (W1). `None` if it may proceed.
-    fn enforce(&mut self, caller: Caller, command: &[u8], conditions: Conditions) -> Option<Admission> {
+    /// Enforces a write's conditions: rejects the write if it is bound to another view (W2), or buffers it
+    /// until its predecessor is accepted (W1). Returns `None` if the write may proceed.
+    fn enforce_conditions(
+        &mut self,
+        caller: Caller,
+        command: &[u8],
+        conditions: Conditions,
+    ) -> Option<Admission> {
         let Self { ctx, state, sessions, .. } = self;
         if let Some(view) = conditions.view.filter(|view| *view != state.view() && !ctx.planted(Plant::W2)) {
-            // Until an op of this view is applied, a copy that the old leader accepted can still take effect.
+            // Until an op of this view is applied, an earlier transmission of the write that the old leader
+            // accepted can still take effect.
             let is_final = state.applied() > self.leader.view_start(state).length || ctx.planted(Plant::W3);
             if view < state.view() && is_final {
                 caller.reply(ctx, state, ReplyStatus::BadRequest, ClientReply::FENCED);
                 return Some(Admission::Dropped);
             }
-            self.reject_for_now(caller);
+            self.reply_try_again(caller);
             return Some(Admission::Postponed);
         }
         let missing = conditions.after.filter(|after| {
             !sessions.is_ordered(self.executor.idle_service(), *after) && !ctx.planted(Plant::W1)
         })?;
         let write = EarlyWrite { caller, command: command.to_vec(), conditions };
-        if let Some(older_copy) = sessions.early.insert(ctx.now, missing, write) {
-            self.reject_for_now(older_copy);
+        if let Some(older_copy) = sessions.reorder_buffer.insert(ctx.now, missing, write) {
+            self.reply_try_again(older_copy);
         }
         Some(Admission::Postponed)
     }
 
-    /// A member of version 1 would apply a version-gated write as an error and diverge, so the group first moves to a view that excludes it.
-    /// At protocol version 1, every member that was ever met has to support that first.
-    fn upgrade_for(&mut self, caller: Caller) {
+    /// Upgrades the protocol for a version-gated write. A member that supports only version 1 would apply the
+    /// write as an error and diverge, so the group first moves to a view that excludes such members. If the
+    /// group still runs version 1, the write is rejected unless all known members support version 2.
+    fn upgrade_protocol_for_write(&mut self, caller: Caller) {
         let unconfirmed = self
             .peers
             .matching(|peer| peer.is_known() && !peer.supports(Version::RECONFIGURATION))
             .without(self.ctx.config.me);
         if self.state.version() < Version::RECONFIGURATION && !unconfirmed.is_empty() {
             unconfirmed.iter().for_each(|member| self.ctx.send_hello(member));
-            return self.reject_as_bad(caller);
+            return self.reply_bad_request(caller);
         }
         self.start_internal_transfer();
         if !self.hold_for_successor(caller) {
-            self.reject_for_now(caller);
+            self.reply_try_again(caller);
         }
     }
 
-    /// Appends a cancellation, which bars all later copies of a write, unless a copy was already admitted (W3).
+    /// Appends a cancellation, which blocks all later retries of a write. Does nothing if the write was already admitted (W3).
     pub(super) fn cancel_write(&mut self, caller: Caller, is_conditional: bool) {
         let is_evicted = match self.deduplicate(caller, is_conditional) {
-            Dedup::Known => return,
+            Dedup::Duplicate => return,
             outcome => matches!(outcome, Dedup::UnknownSession),
         };
-        // The write may be among the inherited ops.
+        // The write may be among the unapplied ops from earlier views.
         if self.has_unapplied_inherited_ops()
             || !self.pipeline.push_cancellation(&self.ctx, &self.state, caller, is_evicted)
         {
-            return self.reject_for_now(caller);
+            return self.reply_try_again(caller);
         }
         self.sessions.cancellations.insert(caller);
     }
 
-    /// Handles a request that the state machine no longer classifies as a write, in case an earlier copy of it caused that.
+    /// Checks whether a request that the state machine does not classify as a write is the retry of one:
+    /// applying a write can change how it is classified. Returns true if the request needs no further
+    /// handling.
     pub(super) fn answer_as_retry(&mut self, caller: Caller, is_conditional: bool) -> bool {
-        let is_known = matches!(self.deduplicate(caller, is_conditional), Dedup::Known);
+        let is_known = matches!(self.deduplicate(caller, is_conditional), Dedup::Duplicate);
         let is_in_doubt = !is_known && self.has_unapplied_inherited_ops();
         if is_in_doubt {
-            self.reject_for_now(caller);
+            self.reply_try_again(caller);
         }
         is_known || is_in_doubt
     }
@@ -145,13 +157,13 @@ impl<M: StateMachine> Replica<M> {
         self.sessions.deduplicate(&mut self.ctx, &self.state, &self.peers, service, caller, is_conditional)
     }
 
-    /// If the write is not new, its client gets a reply now or when it commits.
+    /// Returns whether the write is new. If not, the client gets its reply now or when the original commits.
     pub(super) fn is_new_write(&mut self, caller: Caller, is_conditional: bool) -> bool {
         match self.deduplicate(caller, is_conditional) {
             Dedup::New => return true,
-            Dedup::Known => {}
-            // The session's first write may be among the inherited ops.
-            Dedup::UnknownSession if self.has_unapplied_inherited_ops() => self.reject_for_now(caller),
+            Dedup::Duplicate => {}
+            // The session's first write may be among the unapplied ops from earlier views.
+            Dedup::UnknownSession if self.has_unapplied_inherited_ops() => self.reply_try_again(caller),
             Dedup::UnknownSession => {
                 self.ctx.counters.requests_session_unknown += 1;
                 caller.reply(&mut self.ctx, &self.state, ReplyStatus::SessionUnknown, &[]);
@@ -160,7 +172,7 @@ impl<M: StateMachine> Replica<M> {
         false
     }
 
-    /// If the state has no room for a write, its client gets a reply.
+    /// Returns whether the state has room for the write. If not, sends the client a rejection.
     fn is_within_quota(&mut self, caller: Caller, command: &[u8]) -> bool {
         let (max, member) = self.peers.state_bytes_max(self.state.voters().voters());
         let service = self.executor.idle_service();
@@ -170,7 +182,7 @@ impl<M: StateMachine> Replica<M> {
         let needed =
             |unapplied: usize| state_bytes.saturating_add((queued + command.len() + unapplied) as u64);
         let fits = |unapplied| needed(unapplied) <= max && machine.has_room_for(command, queued + unapplied);
-        // The whole log is an upper bound for its unapplied part, which is worth a scan only near the limit.
+        // The size of the whole log is a cheap upper bound for its unapplied part. Scan for the exact size only near the limit.
 
         let scan = || log.entries_from(self.state.applied().next()).map(|entry| entry.payload.len()).sum();
         let decide = || {
@@ -179,16 +191,16 @@ impl<M: StateMachine> Replica<M> {
             (unapplied, surely_fits || fits(unapplied) || !machine.grows(command))
         };
         let Some((unapplied, is_allowed)) = self.ctx.catch_panic(decide) else {
-            self.reject_as_bad(caller);
+            self.reply_bad_request(caller);
             return false;
         };
         self.quota.is_reported &= needed(unapplied) > max / 8 * 7;
         if is_allowed {
             return true;
         }
-        // After a restart the inherited ops are the whole log, whose size says little about the state.
+        // After a restart the whole log is unapplied, so its size is a poor estimate of the state's growth. Let the client retry.
         if self.reclaim_now() || self.has_unapplied_inherited_ops() {
-            self.reject_for_now(caller);
+            self.reply_try_again(caller);
             return false;
         }
         self.quota.refused_writes += 1;

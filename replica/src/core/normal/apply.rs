@@ -9,11 +9,13 @@ use crate::core::{Replica, Role, Warning};
 use crate::machine::StateMachine;
 use crate::wire::message::ReplyStatus;
 
-/// After a longer job, reads are not cached, because the driver repeats a cached read outside of jobs. Retries of queued reads are dropped.
+/// The state machine counts as slow after a job that took longer than this. Reads are then not added to the
+/// kernel read cache, because filling the cache re-executes the read outside of a job. Retries of reads that
+/// are still queued are dropped.
 const QUICK_JOB_NS: u64 = 2_000_000;
 
 impl<M: StateMachine> Replica<M> {
-    /// From now on, ops, reads and snapshots wait for [`Self::start_job`].
+    /// Leaves ops, reads and snapshots to jobs that the driver takes with [`Self::start_job`], instead of running them inline.
     pub(crate) fn enable_external_jobs(&mut self, polls_restores: bool) {
         (self.ctx.external_jobs, self.ctx.polls_restores) = (true, polls_restores);
     }
@@ -23,17 +25,17 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.external_jobs && self.executor.has_work(&self.state)
     }
 
-    /// Takes the state with its pending work, which may be none. Returns `None` while another job is running.
+    /// Returns a job that holds the state and any pending work, or `None` while another job is running.
     pub(crate) fn start_job(&mut self, now: u64) -> Option<Box<Job<M>>> {
         self.ctx.advance(now);
         self.fill_job()?;
         self.backlog.on_started(&self.ctx);
-        self.executor.lend()
+        self.executor.take_job()
     }
 
     pub(crate) fn finish_job(&mut self, now: u64, job: Box<Job<M>>) {
         self.ctx.advance(now);
-        self.executor.take_back(&self.ctx, &self.state, job);
+        self.executor.return_job(&self.ctx, &self.state, job);
         let ops = self.executor.outcome().0.0 - self.state.applied().0;
         self.backlog.on_finished(self.ctx.now, ops);
         self.deliver_results();
@@ -58,10 +60,10 @@ impl<M: StateMachine> Replica<M> {
 
     fn fill_job(&mut self) -> Option<&mut Job<M>> {
         let is_alive = self.state.role() != Role::Stopped;
-        self.executor.fill(&self.state, || self.peers.client_result_bytes()).filter(|_| is_alive)
+        self.executor.fill_job(&self.state, || self.peers.client_result_bytes()).filter(|_| is_alive)
     }
 
-    /// Call when the commit number has grown.
+    /// Applies newly committed ops, unless the driver runs the jobs. Call this when the commit number has advanced.
     pub(super) fn apply_committed(&mut self) {
         while !self.ctx.external_jobs
             && self.state.applied() < self.state.commit()
@@ -75,12 +77,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Whether reads are queued that no driver will take as a job.
+    /// Returns whether reads are queued that the core has to run inline.
     pub(in crate::core) fn has_inline_reads(&self) -> bool {
         !self.ctx.external_jobs && self.executor.queued_reads() > 0
     }
 
-    /// Call when reads were queued.
+    /// Runs the queued reads, unless the driver runs the jobs.
     pub(in crate::core) fn run_reads(&mut self) {
         if self.has_inline_reads()
             && let Some(job) = self.fill_job()
@@ -150,19 +152,22 @@ impl<M: StateMachine> Replica<M> {
             }
             (kind, Some(result)) => {
                 if kind == ReadKind::Leader {
-                    // No other member could take over, so this one must not stay unready while it serves.
+                    // A leader that still serves reads after a fault has found no successor. Clear the fault,
+                    // so that it reports itself ready again.
                     self.backlog.clear_fault();
                 }
                 if kind == ReadKind::Leader && is_quick {
                     self.reads.cache.on_answered(ctx, caller, &read.query);
                 }
+                // `reads_by_tails` counts quorum reads.
                 ctx.counters.reads_by_tails += u64::from(kind == ReadKind::Quorum);
                 caller.reply(ctx, state, ReplyStatus::Ok, result);
             }
         }
     }
 
-    /// A voter change counts once it is committed, however slow the state machine is. Addresses wait until they are applied.
+    /// Updates the voters and member addresses. A voter change takes effect once it is committed, however
+    /// slow the state machine is. An address change takes effect once it is applied.
     pub(in crate::core) fn adopt_membership(&mut self) {
         let Self { ctx, state, .. } = self;
         let service = self.executor.latest_service();

@@ -1,14 +1,16 @@
-//! Check-quorum. A leader whose heartbeats arrive but which hears nothing is never suspected, so it has to step down by itself.
+//! Check-quorum: a leader steps down when it no longer hears from a quorum. If only its incoming traffic is
+//! lost, its followers still get heartbeats and would never start an election.
 //!
 //! Acknowledgements show that a quorum is reachable. An idle leader pings instead.
 
 use crate::core::context::NEVER;
 
-/// The methods take the time at which a quorum was last heard.
+/// The check-quorum timer. In its methods, `heard_at` returns when the leader last heard from a quorum.
 #[derive(Debug)]
 pub struct CheckQuorum {
     ping_at: u64,
-    /// The first unanswered ping. The timeout counts from here, so that a leader that was paused pings before it gives up.
+    /// When the first unanswered ping was sent. The timeout counts from here, so that a leader whose process
+    /// was paused sends pings before it steps down.
     pinging_since: u64,
 }
 
@@ -21,7 +23,7 @@ impl CheckQuorum {
         self.ping_at
     }
 
-    /// Assumes a quorum until the first ping has had time to be answered.
+    /// Returns whether a quorum is reachable. This is assumed until the first ping has had time to be answered.
     pub fn has_quorum(&self, now: u64, timeout: u64, heard_at: impl FnOnce() -> u64) -> bool {
         now < self.pinging_since.saturating_add(timeout / 8) || heard_at() >= self.pinging_since
     }
@@ -50,7 +52,7 @@ mod tests {
 
     const TIMEOUT: u64 = 800;
 
-    /// When replica 0 last heard a quorum, given when it heard each of the others.
+    /// Returns when replica 0 last heard from a quorum, given when it last heard from each other member.
     fn quorum_heard_at(others: &[u64]) -> u64 {
         let members = others.len() + 1;
         let mut peers = Peers::new(&Context::new(0, ReplicaConfig::new(ReplicaId(0), members, 1, 0)), true);

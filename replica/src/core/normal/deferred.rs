@@ -1,4 +1,5 @@
-//! Requests that reach the leader while a job is running. Validating and deduplicating them needs the state.
+//! A queue for requests that reach the leader while a state machine job is running. They have to wait,
+//! because validation and deduplication read the state, which the job holds.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,7 +18,7 @@ pub struct Deferred {
 }
 
 impl Deferred {
-    /// Keeps one copy of each request. Returns false if the queue is full.
+    /// Queues a request unless it is already queued. Returns false if the queue is full.
     pub fn push(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> bool {
         let has_room = self.queue.len() < REQUESTS_MAX && self.bytes + command.len() <= BYTES_MAX;
         if has_room && self.unanswered.insert(caller.id()) {
@@ -27,7 +28,7 @@ impl Deferred {
         has_room
     }
 
-    /// Drops a queued request, because the job has answered an earlier copy.
+    /// Drops a queued retry, because the job has answered the original request.
     #[inline]
     pub fn discard(&mut self, caller: Caller) {
         self.unanswered.remove(&caller.id());

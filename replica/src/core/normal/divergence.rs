@@ -1,7 +1,8 @@
 //! The divergence check finds the first op after which a follower's state differs from its leader's.
 //!
-//! The leader periodically broadcasts a [fingerprint](Service::fingerprint). A follower whose own differs bisects the ops since
-//! they last agreed. Nobody can tell which replica is right, and stopping the followers could lose the group, so it only warns.
+//! The leader periodically broadcasts a [fingerprint](Service::fingerprint). A follower with a different
+//! fingerprint bisects the ops since the two last agreed. The follower only logs a warning: it is unknown
+//! which replica is right, and stopping followers could cost the group its quorum.
 
 use electrode::types::{OpNumber, ReplicaId};
 
@@ -10,26 +11,26 @@ use crate::core::{Context, ReplicaEvent, Warning};
 use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
 
-/// Heartbeats between two fingerprints.
+/// The interval between fingerprint broadcasts, in heartbeats.
 const HEARTBEATS: u64 = 4;
 
-/// Responses can differ again and again during an upgrade. Their warnings are at least this far apart.
+/// The minimum interval between warnings about differing responses, which can recur often during a rolling upgrade.
 const WARNING_INTERVAL_NS: u64 = 60_000_000_000;
 
 /// Whether this replica differs from its leader.
 #[derive(Debug, Default)]
 pub struct Divergence {
-    /// The ops at which fingerprints and digests were found to differ.
-    responses: Option<OpNumber>,
-    state: Option<OpNumber>,
-    withheld: Option<Warning>,
+    /// The ops at which the response fingerprints and the state digests, respectively, were found to differ.
+    responses_differ_at: Option<OpNumber>,
+    state_differs_at: Option<OpNumber>,
+    pending_warning: Option<Warning>,
     warn_at: u64,
     has_warned: bool,
 }
 
 impl Divergence {
     pub fn since(&self) -> Option<OpNumber> {
-        self.responses.into_iter().chain(self.state).min()
+        self.responses_differ_at.into_iter().chain(self.state_differs_at).min()
     }
 
     pub fn on_responses_differ(
@@ -39,36 +40,36 @@ impl Divergence {
         agreed: OpNumber,
         differ: OpNumber,
     ) {
-        (self.responses, self.withheld) =
+        (self.responses_differ_at, self.pending_warning) =
             (Some(differ), Some(Warning::Diverged { me: ctx.config.me, leader, agreed, differ }));
         self.poll_responses(ctx);
     }
 
     /// Emits a warning that is due. Returns whether the responses are known to differ.
     pub fn poll_responses(&mut self, ctx: &mut Context) -> bool {
-        if let Some(warning) = self.withheld.take_if(|_| ctx.now >= self.warn_at) {
+        if let Some(warning) = self.pending_warning.take_if(|_| ctx.now >= self.warn_at) {
             (self.warn_at, self.has_warned) = (ctx.now + WARNING_INTERVAL_NS, true);
             ctx.warn(warning);
         }
-        self.responses.is_some()
+        self.responses_differ_at.is_some()
     }
 
     pub fn on_responses_agree(&mut self, ctx: &mut Context, op: OpNumber) {
-        if self.responses.take_if(|since| op >= *since).is_some() {
-            self.withheld = None;
+        if self.responses_differ_at.take_if(|since| op >= *since).is_some() {
+            self.pending_warning = None;
             self.report_if_clear(ctx);
         }
     }
 
     pub fn on_states_differ(&mut self, ctx: &mut Context, leader: ReplicaId, op: OpNumber) {
-        if self.state.is_none() {
-            (self.state, self.has_warned) = (Some(op), true);
+        if self.state_differs_at.is_none() {
+            (self.state_differs_at, self.has_warned) = (Some(op), true);
             ctx.report(ReplicaEvent::StateDiffers { leader, op });
         }
     }
 
     pub fn on_states_agree(&mut self, ctx: &mut Context) {
-        self.state = None;
+        self.state_differs_at = None;
         self.report_if_clear(ctx);
     }
 
@@ -79,7 +80,7 @@ impl Divergence {
     }
 }
 
-/// The fingerprint of `op`, or the oldest one if that is later.
+/// Returns a message with the fingerprint after `op`, or with the oldest retained fingerprint if that of `op` was discarded.
 pub fn fingerprint(service: &Service<impl StateMachine>, op: OpNumber) -> Option<PeerMessage> {
     let oldest = service.oldest_fingerprint();
     Some(PeerMessage::Fingerprint {
@@ -90,23 +91,27 @@ pub fn fingerprint(service: &Service<impl StateMachine>, op: OpNumber) -> Option
 }
 
 #[derive(Debug, Default)]
-pub struct Announcer {
+pub struct FingerprintBroadcaster {
     sent: OpNumber,
-    /// The leader applied this op one period ago, so the followers have it by now.
+    /// The op whose fingerprint is broadcast next. The leader applied it one interval ago, so the followers
+    /// should have applied it too.
     next: OpNumber,
-    at: u64,
+    due_at: u64,
 }
 
-impl Announcer {
+impl FingerprintBroadcaster {
     pub fn tick(&mut self, ctx: &mut Context, service: &Service<impl StateMachine>, applied: OpNumber) {
-        if ctx.now >= self.at {
+        if ctx.now >= self.due_at {
             if self.next > self.sent
                 && let Some(message) = fingerprint(service, self.next)
             {
                 ctx.broadcast(&message);
             }
-            *self =
-                Self { sent: self.next, next: applied, at: ctx.now + HEARTBEATS * ctx.config.heartbeat_ns };
+            *self = Self {
+                sent: self.next,
+                next: applied,
+                due_at: ctx.now + HEARTBEATS * ctx.config.heartbeat_ns,
+            };
         }
     }
 }
@@ -125,21 +130,23 @@ pub enum Step {
 }
 
 impl Bisection {
-    /// Ignores the ops up to `agreed`.
+    /// Starts a bisection that ignores the ops up to `agreed`.
     pub fn after(agreed: OpNumber) -> Self {
         Self { agreed, differ: None }
     }
 
-    /// Records whether the fingerprints of `op` are `equal`, if this replica has one. Both replicas have those from `oldest` on.
+    /// Records the comparison of the fingerprints after `op`, and returns the next step. `equal` is `None` if
+    /// this replica has no fingerprint for `op`. `oldest` is the first op for which both replicas retain one.
     pub fn record(&mut self, op: OpNumber, equal: Option<bool>, oldest: OpNumber) -> Step {
-        let between = op > self.agreed && self.differ.is_none_or(|differ| op < differ);
+        let is_in_range = op > self.agreed && self.differ.is_none_or(|differ| op < differ);
         match equal {
-            Some(true) if between => self.agreed = op,
-            Some(false) if between => self.differ = Some(op),
+            Some(true) if is_in_range => self.agreed = op,
+            Some(false) if is_in_range => self.differ = Some(op),
             _ => {}
         }
-        // The leader's next broadcast repeats the query, in case its response was lost.
-        let Some(differ) = self.differ.filter(|differ| between && equal.is_some() || op > *differ) else {
+        // A fingerprint beyond the search range is the leader's next broadcast. Repeat the query then, in
+        // case its response was lost.
+        let Some(differ) = self.differ.filter(|differ| is_in_range && equal.is_some() || op > *differ) else {
             return Step::Nothing;
         };
         let first = self.agreed.next().max(oldest);

@@ -1,7 +1,8 @@
 //! Moves work away from a member whose state machine hangs or fails locally, as with a broken disk.
 //!
-//! The member keeps running, because a request can make every member fail in turn. For a while it reports a long backlog, so it leads
-//! only if no healthy voter can.
+//! The member keeps running: if a request caused the failure, retries could otherwise stop every member in
+//! turn. Instead, the member reports a long apply backlog for a while, so that it leads only if no healthy
+//! voter can.
 
 use electrode::types::OpNumber;
 
@@ -10,7 +11,8 @@ use crate::core::{Replica, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::message::{ClientReply, ReplyStatus};
 
-/// How much of an error a client gets. This keeps the reply within three times the size of any request.
+/// The maximum length of the error text sent to a client. It keeps the reply within three times the size of
+/// any request, which limits amplification attacks.
 const CAUSE_BYTES_MAX: usize = 160;
 
 impl<M: StateMachine> Replica<M> {
@@ -37,7 +39,8 @@ impl<M: StateMachine> Replica<M> {
         read.caller.reply(&mut self.ctx, &self.state, ReplyStatus::BadRequest, &result);
     }
 
-    /// The state machine has failed to write a snapshot, or the driver has given up on the `stalled` one.
+    /// Handles a snapshot that the state machine failed to write. `stalled` is the snapshot's op if the
+    /// driver aborted it for making no progress.
     pub(crate) fn on_snapshot_fault(&mut self, now: u64, stalled: Option<OpNumber>) {
         self.on_snapshot_failed(now);
         self.donor.abandon(stalled);
@@ -51,7 +54,7 @@ impl<M: StateMachine> Replica<M> {
             && !self.peers[self.state.leader_of(view)].is_backlogged(&self.ctx)
         {
             self.ctx.counters.steps_down += 1;
-            self.leave_for(view, ViewChangeReason::Handover);
+            self.change_view_to(view, ViewChangeReason::Handover);
         }
     }
 }

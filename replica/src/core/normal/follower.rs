@@ -1,8 +1,9 @@
-//! The follower applies what its leader ordered, and requests what is missing.
+//! The follower role: applies the ops that the leader has committed, and requests missing ops.
 //!
-//! The fast path has already logged and acknowledged each batch. The follower reports a gap at once. If it knows of ops that
-//! do not arrive, it requests them at growing intervals, and the leader decides by the round-trip time
-//! whether they are lost. The leader of an older release needs a request for each range of ops.
+//! The fast path has already logged and acknowledged each batch. The follower reports a gap immediately. If
+//! it knows of ops that have not arrived, it requests them with exponential backoff, and the leader uses the
+//! round-trip time to decide whether they were lost. A leader that runs an older release needs a separate
+//! request for each range of ops.
 
 use std::ops::RangeInclusive;
 
@@ -19,19 +20,19 @@ use crate::wire::peer::PeerMessage;
 
 #[derive(Debug, Default)]
 pub struct Follower {
-    /// The highest commit number heard, which may be beyond the log.
+    /// The highest commit number received from the leader. It may be beyond the end of the local log.
     leader_commit: OpNumber,
     /// The highest op known to exist.
     highest_known: OpNumber,
     /// The last op of the first gap.
     gap_end: OpNumber,
-    /// The last op of the open request, or 0.
+    /// The last op of the outstanding request for missing ops, or 0.
     requested: OpNumber,
     retry_at: u64,
     retry_ns: u64,
-    /// A snapshot, because the leader's log starts too late.
+    /// The snapshot being fetched, because the leader has compacted the missing ops.
     download: Option<Download>,
-    /// Every member holds this op.
+    /// The highest op that every member is known to hold.
     stable: OpNumber,
     bisection: Bisection,
 }
@@ -70,7 +71,7 @@ impl Follower {
         } else if let Some(download) = &mut self.download {
             download.request(ctx, state.leader());
         } else {
-            // A request must not include the batches that wait behind a gap.
+            // Do not request the batches after the gap, which have already arrived and are buffered.
             let end = if self.gap_end > have { self.gap_end } else { self.highest_known };
             self.requested = end.min(OpNumber(have.0 + ctx.config.repair_ops));
             ctx.counters.repairs_asked += 1;
@@ -81,7 +82,8 @@ impl Follower {
         }
     }
 
-    /// The leader's log starts at `oldest`. If this answers an outdated request, the snapshot is discarded later.
+    /// Starts fetching a snapshot if the leader's log, which starts at `oldest`, no longer holds the missing
+    /// ops. If the leader was responding to an outdated request, the snapshot is discarded later.
     pub fn on_compacted(&mut self, ctx: &mut Context, state: &State, oldest: OpNumber) {
         if oldest <= state.last_op().next() {
             ctx.ignore();
@@ -96,7 +98,7 @@ impl Follower {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// The fast path has logged the leader's next batch.
+    /// Handles the leader's next batch, which the fast path has logged.
     pub fn on_logged(
         &mut self,
         now: u64,
@@ -107,7 +109,7 @@ impl<M: StateMachine> Replica<M> {
         payload: &[u8],
     ) {
         self.ctx.advance(now);
-        // What the gate acknowledged before a freeze belongs to the log (U2).
+        // Batches that the kernel acknowledged before a freeze must still be appended while freezing (U2).
         if view != self.state.view() || !matches!(self.state.role(), Role::Follower | Role::Freezing) {
             return self.ctx.ignore();
         }
@@ -134,7 +136,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The leader of `view` has committed the ops up to `commit`.
+    /// Handles the commit number from the leader of `view`.
     pub fn on_commit(&mut self, view: View, commit: OpNumber) {
         let Self { ctx, state, follower, .. } = self;
         if view != state.view() || !state.is_follower() {
@@ -143,7 +145,7 @@ impl<M: StateMachine> Replica<M> {
         (follower.leader_commit, follower.highest_known) =
             (follower.leader_commit.max(commit), follower.highest_known.max(commit));
         if follower.highest_known > state.last_op() && follower.retry_at == NEVER {
-            // The Prepare may only have been overtaken, or may wait in the kernel log.
+            // Wait before requesting the ops: their Prepare may merely be reordered, or not yet drained from the kernel log.
             follower.retry_at = ctx.now + follower.retry_ns;
         }
         if state.commit_to(follower.leader_commit) {
@@ -157,7 +159,7 @@ impl<M: StateMachine> Replica<M> {
         self.compact_log(self.follower.stable);
     }
 
-    /// Ops `have + 1 ..= seen` are missing, and a later one has arrived.
+    /// Handles a gap: the ops `have + 1 ..= seen` are missing, although a later op has arrived.
     pub fn on_gap(&mut self, now: u64, have: OpNumber, seen: OpNumber) {
         self.ctx.advance(now);
         if !self.state.is_follower() {
@@ -169,7 +171,7 @@ impl<M: StateMachine> Replica<M> {
             self.follower.reset_backoff(&self.ctx);
             self.report_gap(have.next()..=seen);
         } else if self.follower.requested <= have.max(self.state.last_op()) {
-            // Otherwise an open request covers the start of the gap, and its response triggers the next one.
+            // No outstanding request covers the start of the gap. If one did, its response would trigger the next request.
             self.follower.request_missing(&mut self.ctx, &self.state);
         }
     }
@@ -187,7 +189,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// How many requested ops this follower still waits for.
+    /// Returns the number of requested ops that have not arrived yet.
     pub(crate) fn requested_ops(&self) -> Option<u64> {
         self.follower.requested.0.checked_sub(self.state.last_op().0).filter(|ops| *ops > 0)
     }
@@ -219,7 +221,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The leader's periodic fingerprint also prompts the follower's info.
+    /// Compares the leader's fingerprint with ours, and sends the leader our info message.
     pub(in crate::core) fn on_fingerprint(
         &mut self,
         leader: ReplicaId,
@@ -250,7 +252,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A follower that started from a snapshot has not seen the op that determines the cluster ID.
+    /// Requests the cluster ID from the leader, in a `Founding` message, if it is unknown. The ID derives
+    /// from op 1, which a follower that started from a snapshot never applies.
     pub(in crate::core) fn request_cluster_id(&mut self) {
         if self.state.meta().cluster_id() == 0 {
             self.ctx.send(self.state.leader(), PeerMessage::Founding { number: 0, answers: 0, asks: true });

@@ -1,10 +1,10 @@
-//! The leader turns queued ops into Prepares and quorums into commits.
+//! The leader role: broadcasts queued ops in Prepares, and commits them once a quorum has acknowledged them.
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::check_quorum::CheckQuorum;
-use super::divergence::{Announcer, fingerprint};
+use super::divergence::{FingerprintBroadcaster, fingerprint};
 use crate::core::log::LogEntry;
 use crate::core::peers::{Missing, resend};
 use crate::core::plant::Plant;
@@ -12,37 +12,40 @@ use crate::core::{Action, Context, NEVER, Replica, State, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, ViewStart};
 
-/// How many times longer a leader waits for acks that wait for disks.
+/// The factor by which the leader extends its step-down timeout when followers sync to disk before they acknowledge.
 const SYNC_TIMEOUT_FACTOR: u64 = 10;
-/// Once Prepares have made this many commit notices in a row unnecessary, the next one waits this many times longer. Its timer would
-/// wake a thread for nothing, and followers under such load poll only every few milliseconds.
+/// After this many consecutive commit notices were piggybacked on Prepares, the commit notice delay is
+/// multiplied by [`BUSY_DELAY_FACTOR`]. Under such load the timer would only cause needless wake-ups, and
+/// followers poll only every few milliseconds anyway.
 const BUSY_NOTICES: u32 = 64;
 const BUSY_DELAY_FACTOR: u64 = 4;
-/// No-ops in flight at a time to free expired state. A client's write waits behind at most this many.
+/// The maximum number of no-ops in flight for freeing expired state. A client's write queues behind at most this many.
 const RECLAIM_OPS: u64 = 64;
-/// Followers that are left out of broadcasts get this many commit notices per heartbeat interval, from which they learn that they lag.
+/// The number of commit notices per heartbeat interval while some followers are excluded from broadcasts. The
+/// notices show those followers that they are behind.
 const LAGGING_NOTICES: u64 = 10;
 
 #[derive(Debug)]
 pub struct Leader {
     start: ViewStart,
-    /// The last op when the gate opened.
-    inherited: OpNumber,
+    /// The last op of the log when this replica became leader.
+    inherited_op: OpNumber,
     /// The last op that has a quorum. It commits once the leader has stored it too (L4).
-    quorum: OpNumber,
-    /// When a voter was last seen catching up. A quorum may depend on it, however long it takes.
+    quorum_op: OpNumber,
+    /// When a voter was last seen catching up. The leader does not count as stalled meanwhile, because its
+    /// quorum may depend on that voter.
     catching_up_at: u64,
     check_quorum: CheckQuorum,
     /// When to announce a commit that no Prepare has carried.
     notice_at: u64,
-    notices_saved: u32,
+    piggybacked_notices: u32,
     heartbeat_at: u64,
     /// The last op that was announced as held by all members.
     stable: OpNumber,
     compact_at: u64,
-    /// When to check for expired state. The heartbeat provides the wake-up.
+    /// When to next check for expired state. It needs no timer of its own, because heartbeats wake the leader.
     reclaim_at: u64,
-    fingerprints: Announcer,
+    fingerprints: FingerprintBroadcaster,
 }
 
 impl Leader {
@@ -50,17 +53,17 @@ impl Leader {
         let last_op = state.last_op();
         Self {
             start: ViewStart { origin: state.view(), length: last_op, last_op, commit: OpNumber(0) },
-            inherited: last_op,
-            quorum: OpNumber(0),
+            inherited_op: last_op,
+            quorum_op: OpNumber(0),
             catching_up_at: 0,
             check_quorum: CheckQuorum::new(ctx.now, ctx.config.step_down_ns),
             notice_at: NEVER,
-            notices_saved: 0,
+            piggybacked_notices: 0,
             heartbeat_at: ctx.now + ctx.config.heartbeat_ns,
             stable: OpNumber(0),
             compact_at: NEVER,
             reclaim_at: ctx.now,
-            fingerprints: Announcer::default(),
+            fingerprints: FingerprintBroadcaster::default(),
         }
     }
 
@@ -68,7 +71,7 @@ impl Leader {
         self.notice_at.min(self.heartbeat_at).min(self.check_quorum.deadline()).min(self.compact_at)
     }
 
-    /// How the view started, and how far it has come.
+    /// Returns the contents of a StartView: the log with which the view started, and the current last op and commit number.
     pub fn view_start(&self, state: &State) -> ViewStart {
         ViewStart { last_op: state.last_op(), commit: state.last_applied_batch(), ..self.start }
     }
@@ -83,19 +86,19 @@ impl Leader {
 
     pub fn schedule_commit_notice(&mut self, ctx: &Context) {
         if self.notice_at == NEVER {
-            let factor = if self.notices_saved >= BUSY_NOTICES { BUSY_DELAY_FACTOR } else { 1 };
+            let factor = if self.piggybacked_notices >= BUSY_NOTICES { BUSY_DELAY_FACTOR } else { 1 };
             self.notice_at = ctx.now + factor * ctx.config.commit_notice_delay_ns;
         }
     }
 
-    /// Every broadcast carries the commit number and serves as a heartbeat.
+    /// Resets the commit notice and heartbeat timers, because every broadcast serves both purposes.
     fn on_broadcast(&mut self, ctx: &Context) {
         (self.notice_at, self.heartbeat_at) = (NEVER, ctx.now + ctx.config.heartbeat_ns);
     }
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Announces the view after an election. The followers may need `sync_ns` to store its log.
+    /// Announces the view after an election. `sync_ns` is the extra time that followers get to store the view's log.
     pub(in crate::core) fn start_view(&mut self, start: ViewStart, sync_ns: u64) {
         self.state.commit_to(start.commit);
         self.apply_committed();
@@ -104,7 +107,7 @@ impl<M: StateMachine> Replica<M> {
             (leader.start, leader.catching_up_at) = (start, ctx.now + sync_ns);
             leader.check_quorum = CheckQuorum::new(ctx.now + sync_ns, ctx.config.step_down_ns);
             self.peers.others().iter().for_each(|to| self.send_start_view(to));
-            // The inherited ops commit with this one, by acks of the new view (L10).
+            // Ops from earlier views commit together with this no-op, through acks in the new view (L10).
             self.pipeline.push_barrier(&mut self.ctx);
         }
     }
@@ -133,8 +136,9 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Only ops advance the state machine's clock and free memory, so an idle leader orders no-ops while anything has expired (L17).
-    /// It checks new deadlines once per heartbeat, and works off a backlog without pause.
+    /// Appends no-ops while any state has expired, because only ops advance the state machine's clock and
+    /// free memory (L17). Checks for newly expired state once per heartbeat, but continues immediately if the
+    /// previous no-ops did not free everything.
     fn reclaim_expired(&mut self, time_ms: u64) {
         let is_due = self.ctx.now >= self.leader.reclaim_at;
         if is_due {
@@ -150,12 +154,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Orders a no-op once the state machine's timer is due. A timer that the last op left overdue waits for the periodic check, so that
-    /// one that is never cleared cannot flood the log.
+    /// Appends a no-op once the state machine's timer is due. If the timer is still overdue after an op, the
+    /// next no-op waits for the periodic check, so that a timer that is never cleared cannot flood the log.
     fn drive_timer(&mut self, timer_ms: u64, time_ms: u64, is_periodic_check: bool) {
         let Self { ctx, state, leader, .. } = self;
         if timer_ms > time_ms {
-            // An early heartbeat provides the wake-up.
+            // Bring the heartbeat forward, so that the leader wakes up when the timer is due.
             let due_at = ctx.now.saturating_add((timer_ms - time_ms).saturating_mul(1_000_000));
             leader.heartbeat_at = leader.heartbeat_at.min(due_at);
         } else if state.applied() == state.last_op()
@@ -165,7 +169,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Skips the wait for the next check. Returns whether anything has expired.
+    /// Makes the check for expired state due immediately. Returns whether any state has expired.
     pub(super) fn reclaim_now(&mut self) -> bool {
         self.leader.reclaim_at = self.ctx.now;
         let time_ms = self.cluster_time_ms();
@@ -177,7 +181,7 @@ impl<M: StateMachine> Replica<M> {
         service.map_or(0, |service| service.machine().reclaim_ops(time_ms))
     }
 
-    /// Numbers, logs and broadcasts a batch.
+    /// Assigns op numbers to a batch, appends it to the log and broadcasts it.
     pub(in crate::core) fn prepare(&mut self, ops: u64, queued_at: u64, payload: Bytes) {
         let Self { ctx, state, leader, .. } = self;
         assert!(state.is_leader(), "only the leader orders ops");
@@ -187,7 +191,8 @@ impl<M: StateMachine> Replica<M> {
         self.pipeline.on_sent(ctx.now, last);
         self.reads.lease.on_sent(ctx.now, last);
         self.latencies.queued.record(ctx.now.saturating_sub(queued_at));
-        leader.notices_saved = leader.notices_saved.saturating_add((leader.notice_at != NEVER).into());
+        leader.piggybacked_notices =
+            leader.piggybacked_notices.saturating_add((leader.notice_at != NEVER).into());
         if self.peers.on_broadcast(ctx, &entry) {
             leader.on_broadcast(ctx);
         } else {
@@ -201,20 +206,20 @@ impl<M: StateMachine> Replica<M> {
         self.store(entry);
     }
 
-    /// The endpoint has counted a quorum for every op up to `op`, including this replica (L4).
+    /// Handles the endpoint's report that a quorum, counting this replica, holds every op up to `op` (L4).
     pub fn on_quorum(&mut self, now: u64, op: OpNumber) {
         self.ctx.advance(now);
         if !self.state.is_leader() {
             return self.ctx.ignore();
         }
         debug_assert!(op <= self.state.last_op(), "a quorum for an op that was never prepared");
-        self.leader.quorum = self.leader.quorum.max(op.min(self.state.last_op()));
+        self.leader.quorum_op = self.leader.quorum_op.max(op.min(self.state.last_op()));
         self.commit_as_leader();
     }
 
     pub(super) fn commit_as_leader(&mut self) {
         let Self { ctx, state, leader, .. } = self;
-        if !state.commit_to(leader.quorum.min(state.stored_op())) {
+        if !state.commit_to(leader.quorum_op.min(state.stored_op())) {
             return;
         }
         self.election.reset_backoff();
@@ -224,8 +229,8 @@ impl<M: StateMachine> Replica<M> {
         self.answer_reads(self.state.applied(), None);
     }
 
-    /// Passes on the endpoint's highest acknowledgement from a member. Call it before a tick, and preferably after every poll,
-    /// because acks open the member's congestion window.
+    /// Records the highest op that `peer` has acknowledged to the endpoint. Call this before a tick, and
+    /// preferably after every poll, because acks open the peer's congestion window.
     pub fn on_acked(&mut self, peer: ReplicaId, op: OpNumber) {
         let (now, last_op) = (self.ctx.now, self.state.last_op());
         if self.state.is_leader()
@@ -237,18 +242,18 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Passes on the highest acknowledgements of `members`.
+    /// Records the highest acknowledged op of each of `members`.
     pub(crate) fn on_acks(&mut self, now: u64, members: ReplicaSet, acked: impl Fn(ReplicaId) -> OpNumber) {
         self.ctx.advance(now);
         members.iter().for_each(|member| self.on_acked(member, acked(member)));
     }
 
-    /// The followers that get the Prepare that ends in `last`. The others are served from the log later.
+    /// Returns the followers that receive the Prepare whose last op is `last`. The others are served from the log later.
     pub(crate) fn prepare_targets(&self, last: OpNumber) -> ReplicaSet {
         self.peers.matching(|peer| peer.activity.progress.was_sent(last)).without(self.ctx.config.me)
     }
 
-    /// The kernel made no copies for `targets` of the broadcast that ended in `op` (L7).
+    /// Resends the batch that ends at `op` to `targets`, which the kernel's broadcast skipped (L7).
     pub fn on_missed(&mut self, op: OpNumber, targets: ReplicaSet) {
         if let Some(entry) = self.state.log().get(op).filter(|_| self.state.is_leader()) {
             self.ctx.counters.repairs += 1;
@@ -272,14 +277,16 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A member requests what it lacks. The request may be a replay, so only the time at which it was really heard counts.
+    /// Records that a member is catching up. Uses the time of its last fresh packet rather than the current
+    /// time, because its request may be a replay.
     pub(in crate::core) fn on_catching_up(&mut self, member: ReplicaId) {
         if self.state.may_be_voter(member) {
             self.leader.catching_up_at = self.leader.catching_up_at.max(self.peers[member].activity.heard_at);
         }
     }
 
-    /// A member's state machine is busy. If the member follows this leader, it accepts no batch that starts after `limit`.
+    /// Handles a member's report that its state machine has a backlog. If the member follows this leader, it
+    /// accepts no batch that starts after `limit`.
     pub(in crate::core) fn on_backlog(
         &mut self,
         from: ReplicaId,
@@ -292,7 +299,7 @@ impl<M: StateMachine> Replica<M> {
             let progress = &mut self.peers[from].activity.progress;
             progress.set_limit(&self.ctx, limit);
             if progress.is_at_limit() {
-                // The next leader would have to wait for it too.
+                // Do not step down over this stall: the next leader would have to wait for the member too.
                 self.on_catching_up(from);
             }
         }
@@ -309,29 +316,31 @@ impl<M: StateMachine> Replica<M> {
         let (now, timeout, voters) = (self.ctx.now, self.ctx.config.step_down_ns, self.state.voters());
         let Self { ctx, state, peers, leader, .. } = self;
         self.sessions.expire(now);
-        peers.resend_due(ctx, state, leader.inherited);
+        peers.resend_due(ctx, state, leader.inherited_op);
         if now >= leader.notice_at.min(leader.heartbeat_at) {
             leader.on_broadcast(ctx);
-            leader.notices_saved = 0;
+            leader.piggybacked_notices = 0;
             ctx.counters.commit_notices += 1;
             ctx.push(Action::CommitNotice { commit: state.announced_commit(ctx) });
         }
         if let Some(service) = self.executor.service() {
             leader.fingerprints.tick(ctx, service, state.applied());
         }
-        // Requests missing clocks before a write has to wait for them.
+        // Request any missing clock readings from peers now, so that a later write need not wait for them.
         self.time.confirm(ctx, state, peers, self.executor.clock_ms());
-        let (pings, is_isolated) = leader.check_quorum.tick(now, timeout, || peers.quorum_heard_at(voters));
+        let (should_ping, is_isolated) =
+            leader.check_quorum.tick(now, timeout, || peers.quorum_heard_at(voters));
         if now >= leader.compact_at {
             self.compact_as_leader();
         }
-        if pings {
+        if should_ping {
             self.peers.others().iter().for_each(|to| self.ctx.send_hello(to));
         }
-        // Of two voters, neither could start the next view, and the other may need this one to recover.
+        // With two voters, stepping down is useless: neither can start a view alone, and the other may need
+        // this leader in order to recover.
         if (is_isolated || self.is_stalled()) && voters.size() > 2 {
             self.ctx.counters.steps_down += 1;
-            self.leave_for(self.state.next_view(), ViewChangeReason::Alone);
+            self.change_view_to(self.state.next_view(), ViewChangeReason::Alone);
         } else if let load = self.machine_load()
             && (load.is_hung || load.is_failing)
         {
@@ -345,14 +354,15 @@ impl<M: StateMachine> Replica<M> {
         let Self { ctx, leader, .. } = self;
         let has_waited =
             |since: u64, factor: u64| ctx.now >= since.saturating_add(factor * ctx.config.step_down_ns);
-        if self.state.stored_op() < leader.quorum {
+        if self.state.stored_op() < leader.quorum_op {
             return has_waited(self.pipeline.stalled_since(), 1);
         }
-        // Followers that hear this leader may have slow disks, which would be no faster for the next one.
-        let may_sync = ctx.config.durable && !ctx.planted(Plant::S2) && self.peers.suspecting(ctx).is_empty();
+        // If no follower suspects this leader, the delay may come from slow disks. A new leader would not help, so wait longer.
+        let may_be_syncing =
+            ctx.config.durable && !ctx.planted(Plant::S2) && self.peers.suspecting(ctx).is_empty();
         has_waited(
             self.pipeline.stalled_since().max(leader.catching_up_at),
-            if may_sync { SYNC_TIMEOUT_FACTOR } else { 1 },
+            if may_be_syncing { SYNC_TIMEOUT_FACTOR } else { 1 },
         )
     }
 

@@ -18,16 +18,17 @@ use crate::wire::message::{
     ReplyStatus, SnapshotChunk, SnapshotRequest,
 };
 
-/// Member addresses in the response to a leader query. They keep it within three times the size of the query.
+/// The maximum number of member addresses in the response to a leader query. It keeps the response within
+/// three times the size of the query, which limits amplification attacks.
 const ADDRESSES_PER_QUERY: usize = 3;
 
 impl<M: StateMachine> Replica<M> {
-    /// A client's request arrived.
+    /// Handles a client's request.
     pub fn on_request(&mut self, now: u64, from: SocketAddr, request: ClientRequest<'_>) {
         self.route_request(now, from, request, None);
     }
 
-    /// A fragment of a client's request arrived.
+    /// Handles a fragment of a client's request.
     pub fn on_fragment(&mut self, now: u64, from: SocketAddr, fragment: Fragment<'_>) {
         self.route_fragment(now, from, fragment, None);
     }
@@ -84,6 +85,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Adds a fragment to its request, and serves the request once it is complete. Only fragments that
+    /// request an ack (`asks`) get a rejection.
     fn route_fragment(
         &mut self,
         now: u64,
@@ -107,7 +110,7 @@ impl<M: StateMachine> Replica<M> {
             }
         } else if fragment.total_bytes as usize > self.ctx.config.command_bytes_max() {
             if fragment.asks {
-                self.reject_as_bad(caller);
+                self.reply_bad_request(caller);
             }
         } else if fragment.asks
             && fragment.request & READ == 0
@@ -123,7 +126,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A client requests more of a large result, or asks who leads.
+    /// Handles a fragment ack, with which a client requests more of a large result or asks which member leads.
     pub fn on_fragment_ack(&mut self, now: u64, from: SocketAddr, have: FragmentAck) {
         self.ctx.advance(now);
         let (caller, have) = (
@@ -135,24 +138,25 @@ impl<M: StateMachine> Replica<M> {
         } else if !self.state.is_leader() {
             self.reject_as_non_leader(caller);
         } else if !self.sessions.send_result(&mut self.ctx, caller, have, self.peers.client_payload_bytes()) {
-            self.reject_for_now(caller);
+            self.reply_try_again(caller);
         }
     }
 
-    /// The client knows the first `known` members, and learns the addresses of the next ones.
-    fn on_leader_query(&mut self, caller: Caller, known: usize) {
+    /// Responds with the leader's ID and with member addresses that the client may lack. The client already
+    /// knows the first `known_members` members.
+    fn on_leader_query(&mut self, caller: Caller, known_members: usize) {
         if self.state.is_normal() {
             let wanted = self
                 .addresses()
                 .iter()
-                .filter(|entry| entry.member == self.state.leader() || entry.member.index() >= known);
+                .filter(|entry| entry.member == self.state.leader() || entry.member.index() >= known_members);
             let result: Vec<u8> = wanted.take(ADDRESSES_PER_QUERY).flat_map(MemberAddress::bytes).collect();
             let reply = caller.response(&self.state, ReplyStatus::NotLeader, &result);
             self.ctx.send_datagram(caller.address, reply.encoded_bytes(), |out| reply.encode(out));
         }
     }
 
-    /// A client requests a chunk of a backup.
+    /// Handles a client's request for a chunk of a backup.
     pub fn on_backup_request(&mut self, now: u64, from: SocketAddr, request: SnapshotRequest) {
         self.ctx.advance(now);
         if !self.state.has_log() {
@@ -170,11 +174,11 @@ impl<M: StateMachine> Replica<M> {
         if self.is_job_running() {
             let is_full = !self.deferred.push(caller, command, conditions);
             if is_full {
-                self.reject_for_now(caller);
+                self.reply_try_again(caller);
             }
             return is_full;
         }
-        // Client 0 is the leader itself.
+        // Client ID 0 is reserved for the leader's internal ops.
         let is_valid =
             caller.request != 0 && caller.client != 0 && command.len() <= self.ctx.config.command_bytes_max();
         let declared = if caller.request & READ == 0 { RequestKind::Write } else { RequestKind::Read };
@@ -192,22 +196,25 @@ impl<M: StateMachine> Replica<M> {
             None | Some(RequestKind::Read)
                 if is_write && self.answer_as_retry(caller, conditions.is_some()) => {}
             Some(kind) if is_too_new == Some(true) => {
-                // A leader that missed the upgrade can have inherited the write.
+                // Check for a retry first: a leader that missed the protocol upgrade may have this write in
+                // its log from an earlier view.
                 if kind == RequestKind::Read || self.is_new_write(caller, conditions.is_some()) {
-                    self.reject_as_bad(caller);
+                    self.reply_bad_request(caller);
                 }
             }
-            // A read would bypass the conditions, and would never admit its successor.
-            Some(RequestKind::Read) if conditions.is_some() => self.reject_as_bad(caller),
+            // Only writes may have conditions. A read would bypass them, and would never release the write
+            // that is ordered after it.
+            Some(RequestKind::Read) if conditions.is_some() => self.reply_bad_request(caller),
             Some(RequestKind::Read)
                 if self.is_machine_slow() && (self.reads.has(caller) || self.executor.has_read(caller)) => {}
             Some(RequestKind::Read) if self.reads.push(&mut self.ctx, &self.state, caller, command) => {}
-            Some(RequestKind::Read) => self.reject_for_now(caller),
-            // A write with a read's number would make its session skip the numbers in between.
+            Some(RequestKind::Read) => self.reply_try_again(caller),
+            // A write must have a write's request number. With the `READ` bit set, all later writes of its
+            // session would look stale.
             Some(RequestKind::Write) if declared == RequestKind::Write => {
                 return self.serve_write(caller, command, conditions);
             }
-            _ => self.reject_as_bad(caller),
+            _ => self.reply_bad_request(caller),
         }
         false
     }
@@ -220,16 +227,16 @@ impl<M: StateMachine> Replica<M> {
                 caller.redirect(&mut self.ctx, &self.state);
             }
             Role::Stopped => self.ctx.ignore(),
-            _ => self.reject_for_now(caller),
+            _ => self.reply_try_again(caller),
         }
     }
 
-    pub(super) fn reject_as_bad(&mut self, caller: Caller) {
+    pub(super) fn reply_bad_request(&mut self, caller: Caller) {
         self.ctx.counters.requests_bad += 1;
         caller.reply(&mut self.ctx, &self.state, ReplyStatus::BadRequest, &[]);
     }
 
-    pub(in crate::core) fn reject_for_now(&mut self, caller: Caller) {
+    pub(in crate::core) fn reply_try_again(&mut self, caller: Caller) {
         let is_stalled =
             self.ctx.now >= self.pipeline.stalled_since().saturating_add(self.ctx.config.leader_timeout_ns);
         let reason = if is_stalled { ClientReply::NO_QUORUM } else { ClientReply::BUSY };
@@ -278,7 +285,8 @@ impl<M: StateMachine> Replica<M> {
         self.reads.quorum.send_query(&mut self.ctx, &self.state);
     }
 
-    /// Reads stay in their bounded queue while the leader's earlier ones wait for the state machine.
+    /// Executes the reads that `confirmed` covers. They stay in their bounded queue while earlier leader
+    /// reads still wait for the state machine.
     pub(in crate::core) fn answer_reads(&mut self, confirmed: OpNumber, time_ms: Option<u64>) {
         if self.has_reads()
             && self.state.is_leader()
@@ -290,11 +298,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Answers the waiting reads if the lease is valid. The caller must read `now` after they have arrived.
+    /// Answers the waiting reads if the lease is valid. The caller must sample `now` after the reads have arrived.
     pub fn read_by_lease(&mut self, now: u64) {
         self.ctx.advance(now);
         self.reads.lease.renew(&self.ctx, &self.state, &self.peers);
         let waiting = self.reads.waiting();
+        // `vow_ns` is the duration of the lease grant.
         if waiting > 0 && self.ctx.config.vow_ns > 0 {
             self.reads.lease.mark_used();
             if now < self.lease_until() && !self.is_job_running() {
@@ -306,7 +315,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Whether reads wait at this leader.
+    /// Returns whether reads are waiting at this leader.
     pub fn has_reads(&self) -> bool {
         self.reads.waiting() > 0
     }
@@ -317,7 +326,7 @@ impl<M: StateMachine> Replica<M> {
             && self.reads.lease.applied_renewal(&self.ctx, &self.state).is_some()
     }
 
-    /// When the lease ends; 0 without one.
+    /// Returns when the lease ends, or 0 if there is no lease.
     pub fn lease_until(&self) -> u64 {
         if self.state.is_leader() { self.reads.lease.until() } else { 0 }
     }
@@ -327,14 +336,14 @@ impl<M: StateMachine> Replica<M> {
         self.reads.lease = Default::default();
     }
 
-    /// A member, which may be this replica, has answered the query of a quorum read with the end of its log.
+    /// Handles a response to a quorum read's query: `last` is the last op in the log of `from`, which may be this replica.
     pub fn on_tail(&mut self, from: ReplicaId, view: View, number: u64, last: OpNumber) {
         if view == self.state.view() {
             self.reads.quorum.on_tail(&self.ctx, from, number, last);
         }
     }
 
-    /// [`Self::on_tail`] with the time of arrival, which measures the round trip.
+    /// Like [`Self::on_tail`], but takes the arrival time in order to measure the round-trip time.
     pub(crate) fn on_tail_at(&mut self, now: u64, from: ReplicaId, view: View, number: u64, last: OpNumber) {
         self.ctx.advance(now);
         self.on_tail(from, view, number, last);
@@ -348,7 +357,7 @@ impl<M: StateMachine> Replica<M> {
 
 /// The kernel read cache, which the driver maintains.
 impl<M: StateMachine> Replica<M> {
-    /// Whether there are fills or invalidations to take.
+    /// Returns whether there are pending cache entries to add or to invalidate.
     pub fn has_cache_updates(&self) -> bool {
         self.executor.service().is_some_and(Service::has_invalidations) || self.reads.cache.has_pending()
     }
@@ -358,7 +367,8 @@ impl<M: StateMachine> Replica<M> {
         self.reads.cache.take_pending()
     }
 
-    /// Appends the current response to an encoded read, and returns its cache key. `None` if it cannot be cached.
+    /// Executes the encoded read `request`, appends its reply to `response`, and returns the cache key.
+    /// Returns `None` if the read cannot be cached.
     pub fn cacheable_response(&self, request: &[u8], response: &mut Vec<u8>) -> Option<Validity> {
         cache_entry(
             &self.state,
@@ -369,13 +379,13 @@ impl<M: StateMachine> Replica<M> {
         )
     }
 
-    /// Takes a cache entry that redirects any write of the client that this follower redirected last: a
-    /// sample request and the response.
+    /// Takes a cache entry with which the kernel redirects a client's writes to the leader. The entry is for
+    /// the client that this follower redirected last, and consists of a sample request and the response.
     pub fn take_redirect(&mut self) -> Option<(CacheFill, Vec<u8>)> {
         self.reads.cache.take_redirect(&self.ctx, &self.state)
     }
 
-    /// Sets whether the kernel read cache is available, which depends on the keys.
+    /// Sets whether the kernel read cache is available. It is unavailable while traffic is encrypted.
     pub(crate) fn set_kernel_reads(&mut self, enabled: bool) {
         self.ctx.config.kernel_answers = enabled;
         self.take_cache_fills();
@@ -394,7 +404,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A fill found no free slot. Returns whether to continue with the others.
+    /// Records that a new cache entry found no free slot. Returns whether the driver should go on adding the remaining entries.
     pub fn on_cache_collision(&mut self) -> bool {
         self.reads.cache.on_collision()
     }
@@ -406,13 +416,13 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The cache had a hit, so the lease is in use.
+    /// Records a cache hit, which counts as a use of the lease.
     pub fn on_cache_hit(&mut self) {
         self.reads.lease.mark_used();
         self.reads.cache.on_hit();
     }
 
-    /// The cluster time at the monotonic time `ns`, if this replica leads until then.
+    /// Returns what the cluster time will be at the monotonic time `ns`, assuming that this replica still leads then.
     pub fn time_ms_at(&mut self, ns: u64) -> u64 {
         self.cluster_time_ms() + ns.saturating_sub(self.ctx.now) / 1_000_000
     }

@@ -1,10 +1,11 @@
-//! Compares [digests of the whole state](crate::StateDigest), which shows a divergence that no response has shown.
+//! Compares [digests of the whole state](crate::StateDigest), to detect divergence that has not yet affected any response.
 //!
-//! The leader names its last op, which no follower has passed (L18). Each member pins its state after that op, hashes it in the
-//! background and sends the result. A member that misses a round takes part in the next one.
+//! The leader starts a round by announcing its last op, because no follower has applied a later one (L18).
+//! Each member captures (pins) its state after that op, hashes it in the background and reports the digest. A
+//! member that misses a round takes part in the next one.
 //!
-//! Fingerprints chain all responses, so they never agree again after one differed. If the states are equal nevertheless, the leader
-//! logs an op that restarts the chain.
+//! Fingerprints are a hash chain over all responses, so they never agree again once a response has differed.
+//! If the states are nevertheless equal, the leader logs an op that restarts the chain.
 
 use std::collections::BTreeMap;
 
@@ -16,31 +17,32 @@ use crate::machine::StateMachine;
 use crate::wire::batch::BatchEntry;
 use crate::wire::peer::{PeerMessage, StateReport};
 
-/// The minimum number of heartbeats between two rounds, and the number while the state is unchanged.
+/// The minimum interval between rounds, in heartbeats. [`IDLE_HEARTBEATS`] applies instead while the state is unchanged.
 const HEARTBEATS: u64 = 20;
 const IDLE_HEARTBEATS: u64 = 200;
-/// The pause after a round, in multiples of the time that it held up commands, and of the time that it hashed.
+/// The pause after a round, as a multiple of the time for which capturing the state blocked commands.
+/// [`PAUSE_PER_HASH`] does the same for the hashing time.
 const PAUSE_PER_PIN: u64 = 200;
 const PAUSE_PER_HASH: u64 = 100;
-/// A follower pauses this much less, so that it skips rounds only if it is far slower than its leader.
+/// A follower's pause is divided by this, so that it skips rounds only if it is far slower than its leader.
 const FOLLOWER_PAUSE_DIVISOR: u64 = 10;
 
 #[derive(Debug, Default)]
 pub struct StateCheck {
     op: OpNumber,
-    /// The digests of `op`, including this replica's.
+    /// Each member's digest of the state after `op`, including this replica's.
     reports: BTreeMap<ReplicaId, StateReport>,
     pinned: Option<PinnedState>,
     is_hashing: bool,
-    /// When the last round began or ended, and the pause that its cost requires.
+    /// When the last round began or ended. The next round may start `pause_ns` later.
     last_at: u64,
     pause_ns: u64,
-    /// The sum of the followers' start IDs in the last round.
-    followers: u64,
+    /// The sum of the followers' start IDs in the last round. It changes when a follower restarts.
+    start_id_sum: u64,
 }
 
 impl StateCheck {
-    /// `None` means that the machine has no digest.
+    /// Stores the captured state until the driver hashes it. `None` means that the state machine does not support digests.
     pub(super) fn on_pinned(&mut self, pinned: Option<PinnedState>) {
         self.pause_ns = pinned.as_ref().map_or(NEVER, |pinned| pinned.pin_ns.saturating_mul(PAUSE_PER_PIN));
         (self.is_hashing, self.pinned) = (pinned.is_some(), pinned);
@@ -48,7 +50,7 @@ impl StateCheck {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Starts a round if one is due. Only a driver with threads hashes.
+    /// Starts a round if one is due. Rounds need a driver with background threads, which `polls_restores` indicates.
     pub(super) fn state_check_tick(&mut self) {
         let Self { ctx, state_check: check, .. } = self;
         let (elapsed, op) = (ctx.now - check.last_at, self.state.last_op());
@@ -56,17 +58,17 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         let targets = self.peers.matching(|peer| peer.start_id() != 0).without(ctx.config.me);
-        let followers = targets.iter().fold(0, |sum, id| self.peers[id].start_id().wrapping_add(sum));
+        let start_id_sum = targets.iter().fold(0, |sum, id| self.peers[id].start_id().wrapping_add(sum));
         let is_settled =
-            (op, followers) == (check.op, check.followers) && check.reports.len() > targets.len();
+            (op, start_id_sum) == (check.op, check.start_id_sum) && check.reports.len() > targets.len();
         let is_due = !is_settled || elapsed >= IDLE_HEARTBEATS * ctx.config.heartbeat_ns;
         if is_due && !targets.is_empty() && op > OpNumber(0) && self.begin_state_check(op) {
-            self.state_check.followers = followers;
+            self.state_check.start_id_sum = start_id_sum;
             targets.iter().for_each(|to| self.ctx.send(to, PeerMessage::CheckState { op }));
         }
     }
 
-    /// Returns false if this replica skips the round.
+    /// Schedules capturing the state after `op`. Returns false if this replica skips the round.
     pub(in crate::core) fn begin_state_check(&mut self, op: OpNumber) -> bool {
         let Self { ctx, state_check: check, .. } = self;
         let is_ready = ctx.polls_restores
@@ -80,7 +82,7 @@ impl<M: StateMachine> Replica<M> {
         is_ready
     }
 
-    /// Takes a state to hash. [`Self::on_state_hashed`] must follow.
+    /// Takes the captured state. The driver must hash it and then call [`Self::on_state_hashed`].
     #[inline]
     pub(crate) fn take_pinned_state(&mut self) -> Option<PinnedState> {
         self.state_check.pinned.take()
@@ -121,7 +123,8 @@ impl<M: StateMachine> Replica<M> {
         if own.history == theirs.history {
             return self.divergence.on_responses_agree(ctx, own.op);
         }
-        // The chain restarts only after the follower has reported the divergent op. An older release would not restart it.
+        // Restart the hash chain only after the divergence has been reported, and only if no member runs an
+        // older release, which would not restart its chain.
         let is_supported = self
             .peers
             .matching(|peer| peer.is_admitted() && peer.start_id() == 0)

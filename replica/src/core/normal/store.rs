@@ -1,6 +1,7 @@
 //! Storing and compacting the log, in every role.
 //!
-//! Batches go to storage as they arrive. One sync covers all that arrived meanwhile, and one cumulative ack reports it.
+//! Batches go to storage as they arrive. Each sync covers all batches that arrived since the previous sync,
+//! and is followed by one cumulative ack.
 
 use bytes::Bytes;
 use electrode::types::OpNumber;
@@ -13,9 +14,9 @@ use crate::machine::StateMachine;
 /// Decides when a snapshot replaces the stored log.
 #[derive(Debug, Default)]
 pub struct SnapshotTrigger {
-    /// Payload bytes stored since the last snapshot, including the records of a machine on disk.
+    /// The payload bytes stored since the last snapshot, including the records of an on-disk state machine.
     pub(super) bytes: u64,
-    /// The snapshot that is being written, and how many of those bytes it replaces.
+    /// The op of the snapshot that is being written, and the value of `bytes` when it was requested.
     pending: Option<(OpNumber, u64)>,
 }
 
@@ -36,14 +37,15 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Storage holds the whole log. It counts towards the next snapshot, or frequent restarts would let it grow for ever.
+    /// Records that the whole log is in storage. Its size counts towards the next snapshot; otherwise
+    /// frequent restarts would let the log grow without bound.
     pub(in crate::core) fn on_log_stored(&mut self) {
         self.state.mark_durable(self.state.last_op());
         self.snapshot_trigger =
             SnapshotTrigger { bytes: self.state.log().payload_bytes() as u64, pending: None };
     }
 
-    /// Everything up to `op` is on disk.
+    /// Handles the completed sync of all ops up to `op`.
     pub fn on_durable(&mut self, now: u64, op: OpNumber) {
         self.ctx.advance(now);
         let op = op.min(self.state.last_op());
@@ -57,7 +59,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The snapshot of the state after `op` is encoded.
+    /// Accepts the encoded snapshot of the state after `op`.
     pub fn on_snapshot(&mut self, now: u64, op: OpNumber, bytes: Bytes) {
         self.on_snapshot_stream(now, op, SnapshotStream::whole(&bytes));
         if self.snapshot_trigger.pending.is_some_and(|(pending, _)| op >= pending) {
@@ -66,20 +68,20 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// The encoder has started the snapshot of the state after `op`, for one reader.
+    /// Accepts a stream from which one receiver reads the snapshot of the state after `op` while it is being encoded.
     pub fn on_snapshot_stream(&mut self, now: u64, op: OpNumber, bytes: SnapshotStream) {
         self.ctx.advance(now);
         self.donor.on_stream(now, op, bytes);
     }
 
-    /// The newest snapshot on disk is that of `op`.
+    /// Records that the snapshot at `op` is now the newest one on disk.
     pub fn on_snapshot_stored(&mut self, op: OpNumber) {
         if let Some((_, bytes)) = self.snapshot_trigger.pending.take_if(|(pending, _)| op >= *pending) {
             self.snapshot_trigger.bytes -= bytes;
         }
     }
 
-    /// The state machine could not write the requested snapshots. The replica tries again later.
+    /// Records that the state machine could not write the requested snapshots. The replica tries again later.
     pub fn on_snapshot_failed(&mut self, now: u64) {
         self.ctx.advance(now);
         self.donor.on_encoding_failed(now);

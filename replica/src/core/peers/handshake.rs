@@ -1,7 +1,9 @@
 //! Tracks which process of each peer is admitted, and repeats the [handshake](crate::core::identity) when needed.
 //!
-//! The cluster ID is a hash of the first committed op. It tells a directory of an earlier group with the same configuration from a
-//! lost one. Before the first op there is nothing to lose. A group that starts from a backup takes its ID from the backup (D14).
+//! The cluster ID is a hash of the first committed op. It distinguishes a data directory left over from an
+//! earlier cluster with the same configuration from a member that lost its data. No ID is needed before the
+//! first op, because there is no data to lose yet. A group that starts from a backup takes its ID from the
+//! backup (D14).
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
@@ -14,29 +16,30 @@ use crate::wire::identity::KnownStart;
 use crate::wire::info::Version;
 use crate::wire::peer::{PeerMessage, Refusal};
 
-/// What is known about a member across its incarnations.
+/// The handshake state of a member that persists across the member's restarts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Admission {
-    /// 0 if no incarnation of this replica has met the member.
+    /// The member's storage ID, or 0 if this replica has never completed a handshake with it.
     pub storage_id: u32,
     /// The highest incarnation that has sent a legacy Hello.
-    pub announced: u32,
+    pub announced_incarnation: u32,
     /// The last incarnation that has used the legacy handshake.
-    pub legacy: u32,
-    /// Counts the challenges that were used up.
+    pub legacy_incarnation: u32,
+    /// The number of challenge nonces used so far. The current nonce is derived from it.
     challenges: u64,
-    /// A process other than the admitted one has started a handshake.
+    /// Whether a process other than the admitted one has started a handshake.
     is_pending: bool,
-    /// Limits the rate of challenges in response to unknown incarnations.
+    /// The earliest time for the next challenge to an unknown incarnation, for rate limiting.
     challenge_at: u64,
-    /// The start ID of the process that the admitted one has displaced.
-    superseded: u64,
-    /// A committed op that it has acknowledged. Unlike its progress, this outlasts the view.
-    pub held: OpNumber,
+    /// The start ID of the previously admitted process.
+    superseded_start_id: u64,
+    /// The highest committed op that the member is known to have acknowledged. Unlike its replication
+    /// progress, this survives view changes.
+    pub known_acked: OpNumber,
     refuses_us: bool,
-    /// The refusal of this peer has been logged.
+    /// Whether this replica has logged why it rejects the member.
     is_reported: bool,
-    /// It has reported another cluster ID.
+    /// Whether the member has reported a different cluster ID.
     pub is_foreign: bool,
 }
 
@@ -47,7 +50,7 @@ impl Admission {
 }
 
 impl Peer {
-    /// Whether any incarnation of this replica has met the member.
+    /// Returns whether this replica has ever completed a handshake with the member, in any incarnation.
     pub fn is_known(&self) -> bool {
         self.admission.storage_id != 0
     }
@@ -62,7 +65,7 @@ impl Peer {
     }
 
     pub fn is_superseded(&self, start_id: u64) -> bool {
-        start_id == self.admission.superseded && start_id != self.start_id()
+        start_id == self.admission.superseded_start_id && start_id != self.start_id()
     }
 
     pub fn challenge(&self, ctx: &Context) -> u64 {
@@ -73,8 +76,9 @@ impl Peer {
         self.admission.challenges += 1;
     }
 
-    /// Whether its vote or log for `view` can be used, because its history was compared in that view (D17).
-    pub fn is_checked_in(&self, view: View) -> bool {
+    /// Returns whether the member's commit history was compared with ours in `view` or later. Only then may
+    /// its vote or log for `view` be used (D17).
+    pub fn is_history_checked(&self, view: View) -> bool {
         self.start_id() == 0 || self.admitted.checked_view >= Some(view)
     }
 
@@ -83,7 +87,7 @@ impl Peer {
     }
 
     fn needs_hello(&self) -> bool {
-        self.admitted.number < self.admission.announced.max(1) || self.admission.is_pending
+        self.admitted.number < self.admission.announced_incarnation.max(1) || self.admission.is_pending
     }
 }
 
@@ -91,9 +95,9 @@ impl Peer {
 pub struct Handshake {
     hello_at: u64,
     hello_interval_ns: u64,
-    /// The group has started, although this replica may not have met all initial voters.
+    /// Whether the group is known to have started, even if this replica has not met all initial voters.
     group_exists: bool,
-    /// The highest version of a view that a peer has mentioned.
+    /// The highest protocol version implied by a view number in a peer's message.
     pub(super) observed_version: Version,
     /// The oldest version that can run with the group's configuration.
     pub(super) required_version: Version,
@@ -114,7 +118,7 @@ impl Handshake {
         self.required_version = version;
     }
 
-    /// An admitted peer has sent something about `view`, which `proves_start` of the group or only asks about it.
+    /// Records the view in an admitted peer's message. `proves_start` is true if the message shows that the group has started.
     pub fn observe(&mut self, view: Option<View>, proves_start: bool) {
         self.group_exists |= proves_start;
         self.observed_version = self.observed_version.max(compat::version_of(view.unwrap_or_default()));
@@ -135,8 +139,11 @@ impl Handshake {
             && (!all_take_part || matches!(message, PeerMessage::Refused { .. }))
     }
 
-    /// Whether a quorum may start a view. A group that is new to them may be an old one whose other members are down (D6), so the first
-    /// start needs all initial voters. Once voters can change, initial voters without state only follow.
+    /// Returns whether a quorum may start a view.
+    ///
+    /// Members without state cannot distinguish a new group from an existing one whose other members are down
+    /// (D6), so the first start needs all initial voters. Once the group supports voter changes, an initial
+    /// voter without state never starts a view.
     pub fn may_start(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
         !(self.observed_version.has_dynamic_voters() && state.role() == Role::Forming)
             && (!ctx.config.begins_with_all
@@ -180,7 +187,7 @@ impl Handshake {
         }
     }
 
-    /// An admitted peer has responded.
+    /// Records a response from an admitted peer, and stops the Hello timer if no handshake is pending.
     pub fn on_peer_responded(&mut self, ctx: &mut Context, peers: &mut Peers, from: ReplicaId) {
         peers.mark_reachable(ctx, from);
         peers[from].admission.is_pending = false;
@@ -189,7 +196,8 @@ impl Handshake {
         }
     }
 
-    /// Stores `id` unless it is 0 or the replica has one, then disconnects the members of other clusters.
+    /// Stores `id` as the cluster ID and announces it in a `Founding` message, unless `id` is 0 or an ID is
+    /// already stored. Then disconnects the members of other clusters.
     pub fn adopt_cluster_id(&mut self, ctx: &mut Context, state: &mut State, peers: &mut Peers, id: u64) {
         if id != 0 && state.meta().cluster_id() == 0 {
             state.update_meta(ctx, |meta| meta.set_cluster_id(id));
@@ -202,7 +210,7 @@ impl Handshake {
         }
     }
 
-    /// Treats a member as if it had never been met.
+    /// Erases a member's stored identity, and disconnects the member.
     pub fn forget(&mut self, ctx: &mut Context, state: &mut State, peers: &mut Peers, member: ReplicaId) {
         peers.store_identity(ctx, state, member, 0, KnownStart::default());
         self.disconnect(ctx, state, peers, member);
@@ -222,8 +230,11 @@ impl Peers {
             .intersection(self.matching(|peer| !peer.is_known()))
     }
 
-    /// From now on, only this process of the member counts. One that `is_provisional` can promise nothing yet. It is not stored until
-    /// it is [confirmed](Self::confirm), so the directory that it replaces may still come back (D9).
+    /// Admits a process as the member's only valid incarnation.
+    ///
+    /// `is_provisional` is true if the process cannot vote or acknowledge yet. Its identity is then not
+    /// persisted until it is [confirmed](Self::confirm), so the data directory that it replaces may still
+    /// return (D9).
     pub fn admit(
         &mut self,
         ctx: &mut Context,
@@ -235,18 +246,19 @@ impl Peers {
         if !is_provisional {
             self.store_identity(ctx, state, from, storage_id, start);
         }
-        let Peer { admission: identity, admitted, .. } = &mut self[from];
-        (identity.refuses_us, identity.is_reported, identity.superseded) = (false, false, admitted.start_id);
+        let Peer { admission, admitted, .. } = &mut self[from];
+        (admission.refuses_us, admission.is_reported, admission.superseded_start_id) =
+            (false, false, admitted.start_id);
         if start.id != 0 {
-            (identity.is_foreign, identity.announced) = (false, 0);
+            (admission.is_foreign, admission.announced_incarnation) = (false, 0);
         }
         self.set_incarnation(ctx, state, from, start.incarnation);
         let admitted = &mut self[from].admitted;
         (admitted.start_id, admitted.provisional) = (start.id, is_provisional.then_some((storage_id, start)));
-        self.follow_version(ctx, state);
+        self.upgrade_if_agreed(ctx, state);
     }
 
-    /// Stores the admitted process of a member, which is about to make promises.
+    /// Persists the identity of a provisionally admitted member, which is about to vote or acknowledge ops.
     pub fn confirm(&mut self, ctx: &mut Context, state: &mut State, member: ReplicaId) {
         if let Some((storage_id, start)) = self[member].admitted.provisional.take() {
             self.store_identity(ctx, state, member, storage_id, start);
@@ -284,7 +296,8 @@ impl Peers {
         }
     }
 
-    /// A process that is not admitted has sent a message. It may believe that the handshake is complete.
+    /// Handles a message from a process that is not admitted. Restarts the handshake, which the sender may
+    /// believe to be complete.
     pub fn on_unknown_incarnation(&mut self, ctx: &mut Context, from: ReplicaId) {
         ctx.ignore();
         if ctx.start_id != 0 && ctx.now >= self[from].admission.challenge_at {
@@ -294,34 +307,36 @@ impl Peers {
         }
     }
 
-    /// Tells the operator why a member is refused, once until it is admitted again.
+    /// Logs why a member is rejected. Further warnings are suppressed until the member is admitted again.
     pub fn warn_once(&mut self, ctx: &mut Context, member: ReplicaId, warning: Warning) {
         if !std::mem::replace(&mut self[member].admission.is_reported, true) {
             ctx.warn(warning);
         }
     }
 
-    /// Every member holds this op, which is committed.
+    /// Records that `op` is committed and that every member holds it.
     pub fn on_stable(&mut self, state: &mut State, op: OpNumber) {
         state.history_mut().stable = state.history().stable.max(op);
-        self.records.iter_mut().for_each(|peer| peer.admission.held = peer.admission.held.max(op));
+        self.records
+            .iter_mut()
+            .for_each(|peer| peer.admission.known_acked = peer.admission.known_acked.max(op));
     }
 
     /// The last op that a member is known to have acknowledged (D7).
-    pub fn held(&self, member: ReplicaId) -> OpNumber {
-        self.acked(member).max(self[member].admission.held)
+    pub fn known_acked(&self, member: ReplicaId) -> OpNumber {
+        self.acked(member).max(self[member].admission.known_acked)
     }
 
-    /// Forgets the acknowledgements and removals that a recovery may have given up.
+    /// Forgets the acknowledgements and member removals that a `recover` may have rolled back.
     pub fn forget_timeline(&mut self, ctx: &mut Context, state: &State) {
         self.reset_activity(ctx, state);
         ctx.removed = state.meta().addresses.removed().without(self.me);
         for (member, peer) in (0..).map(ReplicaId).zip(&mut self.records) {
-            (peer.admission.held, peer.is_removed) = (OpNumber(0), ctx.removed.contains(member));
+            (peer.admission.known_acked, peer.is_removed) = (OpNumber(0), ctx.removed.contains(member));
         }
     }
 
-    /// A peer refuses this incarnation.
+    /// Handles a peer's rejection of this incarnation.
     pub fn on_refused(
         &mut self,
         ctx: &mut Context,
@@ -330,9 +345,10 @@ impl Peers {
         incarnation: u32,
         reason: Refusal,
     ) {
-        // The peer may have been restarted to correct its configuration.
+        // Ignore a rejection from an earlier incarnation of the peer, which may since have restarted with a
+        // corrected configuration.
         let is_outdated = incarnation < self[by].admitted.number && self[by].start_id() == 0;
-        // A fenced directory may know of a removal that the group has given up.
+        // A fenced peer may reject this replica because of a removal that `recover` has rolled back.
         let is_fenced = !self[by].is_admitted() && state.meta().timeline.fences(by);
         if is_outdated || is_fenced && reason != Refusal::REPEATED || self[by].is_foreign(state, incarnation)
         {
@@ -340,7 +356,7 @@ impl Peers {
         }
         let mine = ctx.config.incarnation;
         if let Refusal::Restarted { known } = reason {
-            // A refusal by any voter is final, at any time (D6, L11).
+            // This kind of rejection is fatal, from any voter and at any time (D6, L11).
             let is_incarnation = known <= compat::INCARNATION_MAX;
             let is_duplicate =
                 is_incarnation && (known > mine || self[by].start_id() != 0) && self[by].is_admitted();
@@ -350,7 +366,7 @@ impl Peers {
                 && ctx.start_id != 0
                 && state.role() != Role::Forming
             {
-                // An older release admits only a higher incarnation, which the next start then takes.
+                // A peer of an older release admits only an incarnation above `known`, so make the next start use one.
                 state.update_meta(ctx, |meta| meta.skip_incarnations(known));
             }
             let fatal = if is_duplicate {
@@ -361,27 +377,29 @@ impl Peers {
             return state.stop(ctx, fatal);
         }
         let is_first = !std::mem::replace(&mut self[by].admission.refuses_us, true);
-        let rest = state.voters().voters().difference(self.matching(|peer| peer.admission.refuses_us));
-        // Of two configurations, that of the running group wins.
-        if !state.has_log() && (by == state.leader() || !state.voters().is_quorum(rest)) {
+        let remaining_voters =
+            state.voters().voters().difference(self.matching(|peer| peer.admission.refuses_us));
+        // If configurations differ, the running group's wins: only a replica without a log stops.
+        if !state.has_log() && (by == state.leader() || !state.voters().is_quorum(remaining_voters)) {
             state.stop(ctx, Fatal::TurnedAway { by, reason });
         } else if is_first {
             ctx.warn(Warning::TurnedAway { by, reason });
         }
     }
 
-    /// Stops this replica if so many members belong to another cluster that its own directory must be the wrong one.
+    /// Records that `member` has a different cluster ID. Stops this replica if so many members do that its
+    /// own data directory must be the wrong one.
     pub fn mark_foreign(&mut self, ctx: &mut Context, state: &mut State, member: ReplicaId) {
         if std::mem::replace(&mut self[member].admission.is_foreign, true) {
             return;
         }
         let members = self.matching(|peer| peer.admission.is_foreign);
-        // The voters of an old log may have been replaced, so then it takes a majority of all members.
+        // If voters can change, the set in the local log may be outdated, so require a majority of all members.
         let is_outvoted = match state.view_version().has_dynamic_voters() {
             true => 2 * members.len() > self.iter().count(),
             false => !state.voters().is_quorum(state.voters().voters().difference(members)),
         };
-        // A log in memory may be the last copy of its cluster's state.
+        // Keep running with an in-memory log, which may be the last copy of its cluster's state.
         if is_outvoted && (ctx.config.durable || !state.has_log()) {
             state.stop(ctx, Fatal::OtherFounding { members });
         } else {

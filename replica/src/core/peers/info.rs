@@ -1,10 +1,11 @@
 //! Peer info: each member's clock, memory limit, path MTU, lease grant and protocol version.
 //!
-//! A member reports during the handshake, with its vote, and periodically to its leader.
+//! A member sends its info during the handshake, with its view-change vote, and periodically to its leader.
 //!
-//! A datagram above the path MTU is fragmented, which bypasses the fast path, or dropped. The leader therefore limits its batches to
-//! the smallest reported payload. Only batches use jumbo frames. Every member can receive them in fragments, so a log that holds
-//! some stays transferable.
+//! A datagram above the path MTU is either dropped or IP-fragmented, and fragments bypass the fast path. The
+//! leader therefore limits its batches to the smallest payload size that any member reports. Only batches use
+//! jumbo frames. A member without jumbo frames can still receive such a batch in fragments, so state transfer
+//! works for any log.
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
@@ -16,20 +17,20 @@ use crate::wire::compat;
 use crate::wire::info::{PeerInfo, Version};
 use crate::wire::message::{COMMAND_OVERHEAD, PEER_MESSAGE_OVERHEAD};
 
-/// No memory limit is known.
+/// The value that stands for an unknown memory limit.
 pub const UNBOUNDED: u64 = u64::MAX;
 
 /// The properties of a host, which can change at any time.
 #[derive(Copy, Clone, Debug, Default)]
 pub(super) struct Host {
-    /// Its Unix time in milliseconds when this replica's monotonic clock was 0.
+    /// The host's Unix time, in milliseconds, at the moment when this replica's monotonic clock was 0.
     clock_origin: Option<i64>,
     state_bytes: Option<u64>,
-    /// `None` means standard frames, as opposed to jumbo frames.
+    /// The largest payload that fits the host's path MTU. `None` means that of a standard, non-jumbo frame.
     payload_bytes: Option<usize>,
 }
 
-/// What is constant for an incarnation, or only grows.
+/// The properties of a peer that never decrease during one incarnation.
 #[derive(Copy, Clone, Debug, Default)]
 pub(super) struct Capabilities {
     pub supported: Version,
@@ -52,7 +53,7 @@ impl Peer {
         self.admitted.host.clock_origin
     }
 
-    /// Records what the member's clock shows now; 0 if it has none.
+    /// Records the member's current wall-clock time. `unix_ms` is 0 if the time is unknown.
     pub fn set_clock(&mut self, now: u64, unix_ms: u64) {
         self.admitted.host.set_clock(now, unix_ms);
     }
@@ -71,12 +72,12 @@ impl Peer {
         self.admitted.capabilities.lease_grant_ns
     }
 
-    /// Whether it accepts several Prepares in one GSO batch (F12).
+    /// Returns whether the peer accepts several Prepares in one GSO batch (F12).
     pub fn accepts_gso(&self) -> bool {
         self.admitted.capabilities.accepts_gso
     }
 
-    /// Whether it knows that `member` exists.
+    /// Returns whether the peer knows that `member` exists.
     pub fn knows(&self, member: ReplicaId) -> bool {
         member.index() < usize::from(self.admitted.capabilities.members)
     }
@@ -85,15 +86,17 @@ impl Peer {
         self.admitted.capabilities.supported >= version
     }
 
-    /// Whether it has stored that the group runs `version`.
+    /// Returns whether the peer has persisted that the group runs `version` or later.
     pub fn runs(&self, version: Version) -> bool {
         self.admitted.capabilities.active >= version
     }
 }
 
 impl Peers {
-    /// Returns whether the group is new. It stays new after the move to version 2, which a lost peer info can
-    /// cause by making its sender look like release 0.1.1.
+    /// Returns whether the group is newly bootstrapped.
+    ///
+    /// The group still counts as new in the first view of protocol version 2. It can end up there instead of
+    /// at the latest version if an info message is lost, because the sender then looks like release 0.1.1.
     fn is_new(&self, state: &State) -> bool {
         self.started_empty
             && [View(0), compat::first_reconfigurable_view(ReplicaId(0))].contains(&state.view())
@@ -152,7 +155,7 @@ impl Peers {
             host.state_bytes = Some(state_bytes);
         }
         host.payload_bytes = info.payload_bytes.map(|bytes| bytes as usize).or(host.payload_bytes);
-        // A member that is not admitted may belong to another history.
+        // Trust only an admitted member's set of voters. Other members may have a conflicting history.
         let is_trusted = ctx.start_id == 0 || self[from].incarnation() == Some(incarnation);
         if let Some((voters, _)) =
             info.voters.filter(|_| is_trusted && !self[from].is_foreign(state, incarnation))
@@ -167,11 +170,11 @@ impl Peers {
             // The sender missed the upgrade.
             self.send_info(ctx, state, from);
         }
-        self.follow_version(ctx, state);
+        self.upgrade_if_agreed(ctx, state);
     }
 
-    /// Upgrades if a peer has, or if all members of a new group support it (M8).
-    pub fn follow_version(&self, ctx: &mut Context, state: &mut State) {
+    /// Upgrades to the latest protocol version if a peer has done so, or if all members of a new group support it (M8).
+    pub fn upgrade_if_agreed(&self, ctx: &mut Context, state: &mut State) {
         let others = || self.others().iter().map(|member| &self[member]);
         let is_new = |peer: &Peer| peer.admitted.capabilities.was_new && peer.supports(Version::LATEST);
         if others().any(|peer| peer.runs(Version::LATEST)) || (self.is_new(state) && others().all(is_new)) {
@@ -179,8 +182,10 @@ impl Peers {
         }
     }
 
-    /// Whether this is a new group whose newest common version is 2 (M8). That takes a view change, in which members without a log take
-    /// no part, so this returns true at most once, after the first commit.
+    /// Returns whether a new group should move to protocol version 2, because that is the newest that all members support (M8).
+    ///
+    /// Returns true at most once, and only after the first commit: the move needs a view change, in which
+    /// members without a log take no part.
     pub fn take_initial_upgrade(&mut self, state: &State) -> bool {
         let common =
             |peers: &Self| peers.others().iter().map(|id| peers[id].admitted.capabilities.supported).min();
@@ -200,12 +205,13 @@ impl Peers {
         }
     }
 
-    /// Call when a view ends. A member that is down limits the group only until then, and old clock readings may be outdated.
+    /// Discards the peers' limits and clock readings when a view ends. A member that is down then no longer
+    /// restricts the group, and outdated clock readings are not reused.
     pub fn forget_hosts(&mut self) {
         self.others().iter().for_each(|member| self[member].admitted.host = Host::default());
     }
 
-    /// The lowest memory limit among `voters`, and whose it is.
+    /// Returns the lowest memory limit among `voters`, and the voter that has it.
     pub fn state_bytes_max(&self, voters: ReplicaSet) -> (u64, ReplicaId) {
         voters.iter().map(|id| (self[id].state_bytes_max(), id)).min().unwrap_or((UNBOUNDED, self.me))
     }
@@ -221,7 +227,8 @@ impl Peers {
     }
 
     fn payload_bytes(&self, peer: &Peer) -> usize {
-        // The longest command takes half of the window in full fragments, so half-size ones still fit.
+        // Fragments may shrink to half the standard size: the longest command then fills the whole op window
+        // instead of half of it.
         let min = COMMAND_OVERHEAD + (self.standard_payload_bytes - COMMAND_OVERHEAD).div_ceil(2);
         peer.admitted.host.payload_bytes.map_or(self.standard_payload_bytes, |bytes| bytes.max(min))
     }
@@ -235,7 +242,7 @@ impl Peers {
         self.common_payload_bytes().min(self.standard_payload_bytes)
     }
 
-    /// The longest batch. State transfer must be able to forward it.
+    /// Returns the maximum batch size. It leaves room for the headers with which state transfer forwards a batch.
     pub fn batch_bytes_max(&self) -> usize {
         self.common_payload_bytes() - PEER_MESSAGE_OVERHEAD
     }
@@ -253,8 +260,8 @@ impl Peers {
         crate::wire::message::part_bytes_max(self.client_payload_bytes())
     }
 
-    /// Looks at up to `batches` applied batches after `after`, and returns the last op that is too long for the path to `member`.
-    /// The member can get it only in a snapshot.
+    /// Scans up to `batches` applied batches after the op `after`, and returns the last op of the last batch
+    /// that exceeds the path MTU to `member`. The member can receive such ops only as part of a snapshot.
     pub fn last_oversized(
         &self,
         state: &State,

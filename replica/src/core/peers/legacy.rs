@@ -1,18 +1,17 @@
-//! The handshake with releases that have no start IDs.
+//! The legacy handshake, for peers of older releases that have no start IDs.
 //!
-//! ```text
-//!  this replica                                   peer
-//!  Hello ──────────────────────────────────────>
-//!        <────────────────────────────────────── Info, and a Welcome that names this incarnation
-//!  Founding, if its storage ID is new ─────────> reports its cluster ID (D8)
-//!  Met, if it was met in another incarnation ──> checks its directory for a rollback, replies Remembers (D7, D9)
-//! ```
+//! 1. This replica sends a Hello. The peer responds with its info, and a Welcome that echoes this replica's incarnation.
+//! 2. If the peer's storage ID is new, this replica queries its cluster ID with a `Founding` message (D8).
+//! 3. If this replica knew an earlier incarnation of the peer, it reports that in a `Met` message. The
+//!    peer checks its data directory for a rollback, and confirms with `Remembers` (D7, D9).
 //!
-//! Each query goes out with another Hello, and a Welcome admits the peer once no query is open. A Hello admits nobody, because it
-//! can be replayed, even with authentication. A Welcome proves that its sender was alive after this incarnation started. Of two
-//! incarnations, the higher one counts.
+//! Each query is sent together with another Hello, and a Welcome admits the peer once all queries are
+//! answered. A Hello never admits its sender, because it can be replayed, even with authentication. A Welcome
+//! proves that its sender was alive after this incarnation started. If two incarnations of a peer compete,
+//! the higher one wins.
 //!
-//! A replica uses this handshake only with a peer that has used it first, so no packet loss makes two newer members fall back to it.
+//! A replica uses this handshake only with a peer that has used it first, so packet loss cannot make two
+//! newer members fall back to it.
 
 use electrode::types::ReplicaId;
 
@@ -39,8 +38,8 @@ pub struct Greeting {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queries {
-    /// Welcomes that arrived without proof that the peer supports the group's version.
-    unversioned: u8,
+    /// The number of Welcomes that arrived without proof that the peer supports the group's version.
+    unversioned_welcomes: u8,
     cluster: Query<u64>,
     rollback: Query<()>,
 }
@@ -48,15 +47,17 @@ pub(super) struct Queries {
 #[derive(Clone, Debug, Default)]
 struct Query<T> {
     response: Option<T>,
-    /// Welcomes that arrived without a response. They show that the peer hears this replica.
-    skipped: u8,
+    /// The number of Welcomes that arrived while the query was unanswered. They show that the peer receives
+    /// this replica's messages.
+    unanswered_welcomes: u8,
 }
 
 impl<T> Query<T> {
     /// Whether the query has to be sent again to a peer that supports at least `version`.
-    fn repeat(&mut self, greeting: Greeting, version: Version) -> bool {
-        let is_open = self.response.is_none() && !compat::waives_query(version, self.skipped);
-        self.skipped = self.skipped.saturating_add((is_open && greeting.is_welcome).into());
+    fn should_resend(&mut self, greeting: Greeting, version: Version) -> bool {
+        let is_open = self.response.is_none() && !compat::waives_query(version, self.unanswered_welcomes);
+        self.unanswered_welcomes =
+            self.unanswered_welcomes.saturating_add((is_open && greeting.is_welcome).into());
         is_open
     }
 }
@@ -71,31 +72,33 @@ impl Peer {
     }
 
     pub fn mark_legacy(&mut self, incarnation: u32) {
-        self.admission.legacy = incarnation;
+        self.admission.legacy_incarnation = incarnation;
     }
 
     pub fn is_legacy(&self, incarnation: u32) -> bool {
         if incarnation == self.admitted.number {
             self.start_id() == 0
         } else {
-            incarnation == self.admission.legacy
+            incarnation == self.admission.legacy_incarnation
         }
     }
 }
 
 impl Handshake {
-    /// Whether the sender is acceptable. If not, it gets a refusal or a query.
+    /// Returns whether the sender of a greeting is acceptable. If not, sends it a refusal or a query.
     pub fn check(&self, ctx: &mut Context, state: &mut State, peers: &mut Peers, greeting: Greeting) -> bool {
         let Greeting { from, incarnation, storage_id, .. } = greeting;
         let (ours, theirs) = (ctx.config.config_hash, greeting.config_hash);
         let (stored, admitted) = (peers[from].admission.storage_id, peers[from].incarnation());
-        let replaces = is_replacement(storage_id) && storage_id != stored;
+        let is_new_replacement = is_replacement(storage_id) && storage_id != stored;
         let (reason, warning) = if theirs != ours {
             let warning = Warning::PeerConfigMismatch { peer: from, theirs, ours };
             (Refusal::ConfigMismatch { theirs: ours, yours: theirs }, Some(warning))
-        } else if state.meta().fenced().contains(from) && !replaces || !state.meta().timeline.is_first() {
+        } else if state.meta().fenced().contains(from) && !is_new_replacement
+            || !state.meta().timeline.is_first()
+        {
             (Refusal::FENCED, None)
-        } else if admitted == Some(incarnation) && !replaces {
+        } else if admitted == Some(incarnation) && !is_new_replacement {
             return true;
         } else if greeting.is_welcome
             && Some(incarnation) > admitted
@@ -104,22 +107,24 @@ impl Handshake {
             return false;
         } else {
             let has_other_storage =
-                stored != 0 && storage_id != stored && !replaces && !ctx.planted(Plant::A17);
+                stored != 0 && storage_id != stored && !is_new_replacement && !ctx.planted(Plant::A17);
             let is_unverified =
-                (stored == 0 || has_other_storage || replaces) && Some(incarnation) >= admitted;
+                (stored == 0 || has_other_storage || is_new_replacement) && Some(incarnation) >= admitted;
             if is_unverified && !self.check_cluster_id(ctx, state, peers, greeting) {
                 return false;
             }
-            // An ordinary storage ID is the directory's first incarnation.
+            // Except for a replacement, the storage ID equals the directory's first incarnation, so it is a
+            // lower bound for the incarnation.
             let has_promised = state.may_have_promised(from);
-            let known = admitted.unwrap_or(if replaces || is_replacement(stored) || !has_promised {
-                0
-            } else {
-                stored
-            });
-            // A replacement that repeats its predecessor's incarnation is indistinguishable from it.
+            let known =
+                admitted.unwrap_or(if is_new_replacement || is_replacement(stored) || !has_promised {
+                    0
+                } else {
+                    stored
+                });
+            // Reject a replacement that reuses its predecessor's incarnation, because their packets would be indistinguishable.
             if incarnation >= known && admitted != Some(incarnation) && !(has_other_storage && has_promised) {
-                return !has_promised || self.check_rollback(ctx, state, peers, greeting, replaces);
+                return !has_promised || self.check_rollback(ctx, state, peers, greeting, is_new_replacement);
             }
             let warning = Warning::PeerRestarted { peer: from, known, now: incarnation };
             (Refusal::Restarted { known }, (incarnation > known).then_some(warning))
@@ -150,7 +155,7 @@ impl Handshake {
             return true;
         }
         let version = self.sender_version(ctx, state, peers, greeting);
-        if peers[from].reports(incarnation).queries.cluster.repeat(greeting, version) {
+        if peers[from].reports(incarnation).queries.cluster.should_resend(greeting, version) {
             ctx.send(
                 from,
                 PeerMessage::Founding { number: state.meta().cluster_id(), answers: 0, asks: true },
@@ -162,7 +167,7 @@ impl Handshake {
             peers.mark_foreign(ctx, state, from);
             return false;
         }
-        // An initial voter without the backup would order other ops under the backup's op numbers (D14).
+        // An initial voter that did not start from the backup would reuse the backup's op numbers for different ops (D14).
         if state.meta().is_restored()
             && ctx.config.votes(from)
             && !is_replacement(greeting.storage_id)
@@ -172,44 +177,44 @@ impl Handshake {
             ctx.send(from, PeerMessage::Refused { incarnation, reason: Refusal::NOT_RESTORED });
             return false;
         }
-        // It may have come back with another directory.
+        // A peer that had another cluster ID may have restarted with a different data directory.
         peers[from].admission.is_foreign = false;
         true
     }
 
-    /// Sends the peer what its directory must contain, because a restored older copy looks like any other.
-    /// Returns whether the check is complete.
+    /// Sends the peer what this replica remembers of it, because the peer cannot detect on its own that its
+    /// data directory is an older copy. Returns whether the check is complete.
     fn check_rollback(
         &self,
         ctx: &mut Context,
         state: &State,
         peers: &mut Peers,
         greeting: Greeting,
-        replaces: bool,
+        is_new_replacement: bool,
     ) -> bool {
         let Greeting { from, incarnation, .. } = greeting;
         let last = state.meta().peer_incarnation(from);
-        if (last == 0 && !replaces)
+        if (last == 0 && !is_new_replacement)
             || last == incarnation
-            || ctx.planted(if replaces { Plant::P17 } else { Plant::P15 })
+            || ctx.planted(if is_new_replacement { Plant::P17 } else { Plant::P15 })
         {
             return true;
         }
-        let version = if replaces {
+        let version = if is_new_replacement {
             Version::RECONFIGURATION
         } else {
             self.sender_version(ctx, state, peers, greeting)
         };
-        let is_open = peers[from].reports(incarnation).queries.rollback.repeat(greeting, version);
+        let is_open = peers[from].reports(incarnation).queries.rollback.should_resend(greeting, version);
         if is_open {
-            let held = peers.held(from);
+            let held = peers.known_acked(from);
             ctx.send(from, PeerMessage::Met { incarnation, life: last, in_view: state.view(), held });
             ctx.send_hello(from);
         }
         !is_open
     }
 
-    /// Answers an acceptable Hello. Returns whether it is the first of its incarnation.
+    /// Responds to an acceptable Hello. Returns whether it is the first Hello from the sender's incarnation.
     pub fn welcome(
         &mut self,
         ctx: &mut Context,
@@ -218,15 +223,15 @@ impl Handshake {
         greeting: Greeting,
     ) -> bool {
         let Greeting { from, incarnation, config_hash, .. } = greeting;
-        // The info goes first, because a Welcome may be all that a new leader waits for.
+        // Send the info first, because a new leader may start its view as soon as the Welcome arrives.
         let version = peers[from].recent_reports(incarnation).map(|reports| reports.capabilities.supported);
         peers.send_info_as(ctx, state, from, version.unwrap_or_default());
         ctx.send(from, PeerMessage::Welcome { config_hash, incarnation, born: ctx.config.born });
-        // A Hello can be replayed, so it prompts at most one Hello in return. The timer sends the others.
-        if incarnation <= peers[from].admission.announced {
+        // A Hello can be replayed, so send a Hello in return only once per incarnation. The Hello timer handles retries.
+        if incarnation <= peers[from].admission.announced_incarnation {
             return false;
         }
-        peers[from].admission.announced = incarnation;
+        peers[from].admission.announced_incarnation = incarnation;
         if peers[from].incarnation() != Some(incarnation) {
             ctx.send_hello(from);
             self.schedule_hello(ctx, ctx.config.hello_ns);
@@ -236,14 +241,15 @@ impl Handshake {
 }
 
 impl Peers {
-    /// Whether the sender of a Welcome supports the group's stored version (M8). Its info may have been lost, so it is never refused.
+    /// Returns whether the sender of a Welcome supports the group's stored version (M8). If not, the sender
+    /// is queried again rather than refused, because its info message may have been lost.
     fn check_version(&mut self, ctx: &mut Context, state: &State, greeting: Greeting) -> bool {
         let (member, reports) = (greeting.from, self[greeting.from].reports(greeting.incarnation));
         if Some(reports.capabilities.supported) >= state.meta().protocol_version {
             return true;
         }
-        reports.queries.unversioned = reports.queries.unversioned.saturating_add(1);
-        match reports.queries.unversioned {
+        reports.queries.unversioned_welcomes = reports.queries.unversioned_welcomes.saturating_add(1);
+        match reports.queries.unversioned_welcomes {
             ..QUERIES_MAX => ctx.send_hello(member),
             QUERIES_MAX => ctx.report(ReplicaEvent::Outdated { member, version: state.version().0 }),
             _ => {}
@@ -251,7 +257,8 @@ impl Peers {
         false
     }
 
-    /// A cluster ID never changes. The lack of one counts only in a response, because it may be outdated.
+    /// Records a peer's cluster ID. A non-zero ID is always valid, because it never changes. An ID of 0 (none
+    /// yet) may be outdated, so it is accepted only in a response to this incarnation's query.
     pub fn on_cluster_id(&mut self, from: ReplicaId, incarnation: u32, id: u64, is_response: bool) {
         let Some(reports) = self[from].recent_reports(incarnation) else { return };
         let known = &mut reports.queries.cluster.response;

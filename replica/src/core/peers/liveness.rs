@@ -1,4 +1,5 @@
-//! Reports once when a member becomes unreachable, and once when it responds again or the leader takes over monitoring it.
+//! Liveness monitoring of peers. Logs one warning when a member becomes unreachable, and one event when it
+//! responds again or the leader takes over monitoring it.
 
 use electrode::types::ReplicaId;
 
@@ -8,8 +9,8 @@ use crate::core::context::{Context, NEVER};
 use crate::core::events::ReplicaEvent;
 use crate::core::state::{Role, State};
 
-/// In leader timeouts. It is long enough for a restart.
-const TIMEOUT: u64 = 10;
+/// The time after which a member counts as unreachable, in leader timeouts. It is long enough for a restart.
+const UNREACHABLE_AFTER_TIMEOUTS: u64 = 10;
 
 #[derive(Clone, Debug)]
 pub(super) struct Liveness {
@@ -32,10 +33,10 @@ impl Peer {
 }
 
 impl Peers {
-    /// A message arrived that is not a replay.
+    /// Records a message from a member that is not a replay.
     pub fn on_heard(&mut self, ctx: &mut Context, state: &State, from: ReplicaId, incarnation: u32) {
-        // The leader also needs to reach the member's process, which only the response to a ping proves. A
-        // kernel acknowledges even if its port is closed.
+        // For the leader, only the response to a ping proves that the member's process is reachable. The
+        // member's kernel acknowledges Prepares even if the UDP port is closed.
         if !state.is_leader() {
             self.mark_reachable(ctx, from);
         } else if self[from].incarnation() == Some(incarnation) {
@@ -51,7 +52,8 @@ impl Peers {
         }
     }
 
-    /// `has_donor` says that a recovering replica needs no more responses.
+    /// Reports the members that should be responding but are not. `has_donor` is true if this replica is
+    /// recovering and needs no more responses, because it has found a donor.
     pub fn check_liveness(
         &mut self,
         ctx: &mut Context,
@@ -59,7 +61,7 @@ impl Peers {
         leader_heard_at: u64,
         has_donor: bool,
     ) {
-        let (now, timeout) = (ctx.now, TIMEOUT * ctx.config.leader_timeout_ns);
+        let (now, timeout) = (ctx.now, UNREACHABLE_AFTER_TIMEOUTS * ctx.config.leader_timeout_ns);
         if now < self.check_liveness_at {
             return;
         }
@@ -67,7 +69,7 @@ impl Peers {
         let has_met_all = self.unseen_initial_voters(ctx).is_empty();
         for member in self.others().iter() {
             // Learners talk only to the leader.
-            let is_expected = match state.role() {
+            let is_monitored = match state.role() {
                 Role::Forming => state.may_be_voter(member) && (has_met_all || !self[member].is_admitted()),
                 Role::Leader => true,
                 Role::Follower => member == state.leader(),
@@ -76,7 +78,7 @@ impl Peers {
                 Role::Freezing | Role::Stopped => false,
             };
             let peer = &mut self[member].liveness;
-            if !is_expected {
+            if !is_monitored {
                 if state.is_follower() && std::mem::take(&mut peer.is_unreachable) {
                     ctx.report(ReplicaEvent::LeftToLeader { member, leader: state.leader() });
                 }
@@ -86,14 +88,14 @@ impl Peers {
                 continue;
             }
             let heard_at = peer.heard_at.max(if state.is_follower() { leader_heard_at } else { 0 });
-            // A leader that was paused has not pinged yet.
-            let had_time = !state.is_leader() || now >= peer.pinged_at.saturating_add(timeout / 4);
+            // Give the member time to answer a ping. A leader whose process was paused may not have sent one yet.
+            let had_time_to_respond = !state.is_leader() || now >= peer.pinged_at.saturating_add(timeout / 4);
             if state.is_leader() && now >= heard_at + timeout / 2 {
                 peer.pinged_at = peer.pinged_at.min(now);
                 ctx.send_hello(member);
             }
             let is_overdue = now >= heard_at + timeout;
-            if is_overdue && had_time && !peer.is_unreachable {
+            if is_overdue && had_time_to_respond && !peer.is_unreachable {
                 peer.is_unreachable = true;
                 ctx.warn(Warning::Silent { member });
             } else if !is_overdue && peer.is_unreachable {

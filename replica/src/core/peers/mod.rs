@@ -1,7 +1,8 @@
-//! One record per member, including this replica.
+//! The peer table: one record per member, including this replica.
 //!
-//! A record's parts have three lifetimes. Admission and liveness last as long as this replica runs. An [`Incarnation`] lasts until the
-//! member restarts. [`Activity`] lasts until either that or this replica's next role change.
+//! The parts of a record have different lifetimes. The admission and liveness state last as long as this
+//! replica runs. An [`Incarnation`] lasts until the member restarts. [`Activity`] is reset when the member
+//! restarts or this replica changes its role.
 
 mod handshake;
 mod info;
@@ -32,7 +33,7 @@ pub struct Peer {
     is_removed: bool,
     /// The incarnation that passed the handshake. Its number is 0 if none has.
     admitted: Incarnation,
-    /// The incarnation that is in the handshake. Its reports count once it is admitted.
+    /// The incarnation whose handshake is in progress. What it has reported takes effect once it is admitted.
     candidate: Incarnation,
     pub activity: Activity,
 }
@@ -42,27 +43,27 @@ pub struct Peer {
 struct Incarnation {
     number: u32,
     start_id: u64,
-    /// Its storage ID and start, until they are stored.
+    /// The storage ID and start record of a provisionally admitted incarnation, which are not persisted yet.
     provisional: Option<(u32, KnownStart)>,
-    /// Its view when its history was last compared.
+    /// The peer's view when its commit history was last compared with ours.
     checked_view: Option<View>,
     queries: legacy::Queries,
     capabilities: info::Capabilities,
     host: info::Host,
-    /// When it last reported a backlog, and how long that would take to apply.
+    /// When the peer last reported an apply backlog, and its estimate of the time to apply it.
     apply_delay: (u64, u64),
 }
 
 /// What a peer has done since this replica took its current role.
 #[derive(Clone, Debug)]
 pub struct Activity {
-    /// When it last sent a pre-vote.
+    /// When the peer last sent a pre-vote.
     pub suspected_at: u64,
-    /// When it last reported that it waits for the current view to start.
+    /// When the peer last reported that it is waiting for the current view to start.
     pub waiting_at: u64,
     pub vote: Option<(Vote, Voters)>,
     pub recovery_response: Option<(View, Option<ViewStart>)>,
-    /// At the leader: when it last sent something that was not a replay.
+    /// When the leader last received a packet from the peer that was not a replay.
     pub heard_at: u64,
     pub progress: Progress,
 }
@@ -84,6 +85,7 @@ impl Activity {
 impl Peer {
     fn new(ctx: &Context, index: usize) -> Self {
         let mut peer = Self {
+            // `met` holds the stored storage ID of each peer.
             admission: handshake::Admission::new(ctx.config.met.get(index).copied().unwrap_or(0)),
             liveness: liveness::Liveness::new(ctx.now),
             is_removed: ctx.removed.iter().any(|member| member.index() == index),
@@ -97,7 +99,7 @@ impl Peer {
         peer
     }
 
-    /// The only incarnation whose messages count.
+    /// Returns the admitted incarnation. Messages from other incarnations are ignored.
     pub fn incarnation(&self) -> Option<u32> {
         self.is_admitted().then_some(self.admitted.number)
     }
@@ -110,7 +112,8 @@ impl Peer {
         self.admitted.apply_delay = (now, delay_ns);
     }
 
-    /// How long it needs to apply its committed ops. A busy member keeps reporting that.
+    /// Returns how long the peer needs to apply its committed ops. An old report counts as 0, because a busy
+    /// member keeps reporting.
     pub fn apply_delay_ns(&self, ctx: &Context) -> u64 {
         let (reported_at, delay_ns) = self.admitted.apply_delay;
         if ctx.is_within(reported_at, ctx.config.leader_timeout_ns) { delay_ns } else { 0 }
@@ -120,7 +123,7 @@ impl Peer {
         self.apply_delay_ns(ctx) > ctx.config.leader_timeout_ns
     }
 
-    /// The reports of an incarnation. An unknown one becomes the candidate.
+    /// Returns the record of an incarnation. An unknown incarnation becomes the new candidate.
     fn reports(&mut self, number: u32) -> &mut Incarnation {
         if number == self.admitted.number {
             return &mut self.admitted;
@@ -142,14 +145,14 @@ impl Peer {
 pub struct Peers {
     me: ReplicaId,
     records: Vec<Peer>,
-    /// Stands in for a voter that the log names and the configuration does not list yet.
+    /// A placeholder record for voters that appear in the log but not yet in the configuration.
     unlisted: Peer,
-    /// The payload of a frame that is not a jumbo frame.
+    /// The payload size of a standard, non-jumbo frame.
     standard_payload_bytes: usize,
     check_liveness_at: u64,
-    /// This incarnation started without stored state.
+    /// Whether this incarnation started without stored state.
     started_empty: bool,
-    /// This replica is an initial voter of a new group, and has not seen the first op commit.
+    /// Whether this replica is an initial voter of a new group and has not yet seen the first op commit.
     pub(super) awaits_first_commit: bool,
 }
 
@@ -170,8 +173,8 @@ impl Peers {
         self.records.push(Peer::new(ctx, self.records.len()));
     }
 
-    /// The only place where a member's incarnation changes. Nothing that the previous one said or did counts afterwards. With 0, no
-    /// incarnation counts until the next handshake.
+    /// Changes a member's admitted incarnation; no other code does. The votes, acks and reports of the
+    /// previous incarnation no longer count. With 0, no incarnation is admitted until the next handshake.
     fn set_incarnation(&mut self, ctx: &mut Context, state: &State, member: ReplicaId, incarnation: u32) {
         let peer = &mut self[member];
         peer.renew_challenge();
@@ -190,7 +193,7 @@ impl Peers {
         ctx.push(Action::ExpectIncarnation { peer: member, incarnation });
     }
 
-    /// Cuts off the members that the log has removed (M9).
+    /// Disconnects the members whose removal is recorded in the log (M9).
     pub fn drop_removed(&mut self, ctx: &mut Context, state: &State) {
         ctx.removed = state.meta().addresses.removed().without(self.me);
         for member in self.others().intersection(ctx.removed).iter() {
@@ -223,10 +226,11 @@ impl Peers {
         self.matching(|_| true).without(self.me)
     }
 
-    /// Call when the role has changed. A new leader gives every peer a full timeout to respond.
+    /// Resets every peer's activity after a role change. A new leader gives each peer a full timeout to respond.
     pub fn reset_activity(&mut self, ctx: &Context, state: &State) {
         for (index, peer) in self.records.iter_mut().enumerate() {
-            peer.admission.held = peer.admission.held.max(peer.activity.progress.acked().min(state.commit()));
+            peer.admission.known_acked =
+                peer.admission.known_acked.max(peer.activity.progress.acked().min(state.commit()));
             peer.activity = Activity::new(ctx, ctx.now, state.last_op());
             if state.is_leader() && peer.is_admitted() && index != self.me.index() {
                 peer.activity.progress.start(ctx, state.last_op());
@@ -239,7 +243,7 @@ impl Peers {
         self.matching(|peer| ctx.is_within(peer.activity.suspected_at, ctx.config.leader_timeout_ns))
     }
 
-    /// At the leader: the members that it has heard recently, and itself.
+    /// Returns this leader and the members that it has recently heard from.
     pub fn responsive(&self, ctx: &Context) -> ReplicaSet {
         let is_recent = |peer: &Peer| ctx.is_within(peer.activity.heard_at, ctx.config.step_down_ns);
         self.matching(|peer| peer.is_admitted() && is_recent(peer)).with(self.me)
@@ -259,12 +263,13 @@ impl Peers {
         }
     }
 
-    /// When this leader last heard a quorum; never outdated if it is the only voter.
+    /// Returns when this leader last heard from a quorum, or the maximum time if it is the only voter.
     pub fn quorum_heard_at(&self, voters: Voters) -> u64 {
         self.quorum_value(voters, |peer| peer.activity.heard_at).unwrap_or(NEVER)
     }
 
-    /// The highest value that enough voters reach to form a quorum with this one; `None` if it is the only voter.
+    /// Returns the highest `v` such that the voters whose `value` is at least `v` form a quorum together with
+    /// this replica. Returns `None` if this replica is the only voter.
     pub fn quorum_value(&self, voters: Voters, value: impl Fn(&Peer) -> u64) -> Option<u64> {
         let mut values: Vec<u64> =
             voters.voters().without(self.me).iter().map(|id| value(&self[id])).collect();

@@ -1,9 +1,9 @@
-//! The leader's view of each follower's log, with flow control and retransmission (L6).
+//! Tracks each follower's replication progress at the leader, with flow control and retransmission (L6).
 //!
-//! Each follower has its own congestion window. It takes part in broadcasts while it has been sent the whole log and its window has
-//! room. Otherwise it lags, and is served from the log as its acks arrive, in bursts that leave room for new
-//! Prepares. What it reports
-//! as missing is retransmitted at once. If it makes no progress, it gets probes at growing intervals.
+//! Each follower has its own congestion window. A follower takes part in broadcasts while it has been sent
+//! the whole log and its window has room. Otherwise it is lagging: the leader sends it batches from the log
+//! as its acks arrive, in bursts that leave room for new Prepares. Ops that a follower reports as missing are
+//! retransmitted immediately. A follower that makes no progress is probed with exponential backoff.
 
 use std::collections::BTreeMap;
 
@@ -19,46 +19,48 @@ use crate::core::log::LogEntry;
 use crate::core::pacer::{self, Pacer};
 use crate::core::state::State;
 
-/// The smallest window: two bursts of Prepares, each of which gets one ack.
+/// The minimum congestion window, in datagrams. It covers two bursts of Prepares, each of which is acknowledged once.
 const WINDOW_DATAGRAMS_MIN: u64 = 32;
 /// After this many timeouts, the leader no longer assumes that it knows where the follower's log ends.
-const SILENT_TIMEOUTS: u32 = 3;
-/// Batches in one burst for a lagging follower, and the pause after it.
-const BURST: u64 = 32;
+const UNRESPONSIVE_TIMEOUTS: u32 = 3;
+/// The number of batches in one burst to a lagging follower. Each burst is followed by a pause of [`PAUSE_NS`].
+const BURST_BATCHES: u64 = 32;
 const PAUSE_NS: u64 = 100_000;
 /// The kernel wakes the leader only for a quorum, so the acks of a lagging follower are polled this many times per round trip.
 const POLLS_PER_RTT: u64 = 8;
-/// A follower is far behind if it lacks more committed ops than this many repairs hold. Under load it gets two ops for each new one.
-const FAR_REPAIRS: u64 = 16;
-/// Those ops are spread over this many bursts, because many ops commit at once after a pause.
-const SPREAD: u64 = 16;
+/// A follower is far behind if it lacks more than this many times `repair_ops` committed ops. Under load, it
+/// is then sent two ops for each newly committed op.
+const FAR_BEHIND_FACTOR: u64 = 16;
+/// The number of bursts over which that catch-up budget is spread, because many ops can commit at once after a pause.
+const BUDGET_SPREAD_BURSTS: u64 = 16;
 
 #[derive(Clone, Debug)]
 pub struct Progress {
-    /// The follower has passed the handshake. Before that, its gate is closed.
+    /// Whether the follower has completed the handshake. Until then, it accepts no Prepares.
     is_started: bool,
     acked: OpNumber,
     /// Acknowledgements up to this op may come from an earlier incarnation.
     stale_upto: OpNumber,
-    /// The stream to the follower began after op `base` and has reached `sent`. Its packets are numbered by their last ops.
+    /// Congestion control for the ops sent to the follower, `base + 1 ..= sent`. A packet's sequence number is its last op.
     flow: Sender,
     base: OpNumber,
     sent: OpNumber,
     probe_at: u64,
-    /// `acked` has grown since `probe_at` was set.
+    /// Whether `acked` has advanced since `probe_at` was set.
     has_advanced: bool,
     /// When to send from the log next.
     send_at: u64,
-    /// While the follower is far behind: the ops that it has earned, and those that it may get now.
+    /// Paces a follower that is far behind. `catch_up_budget` is the total number of ops that it may be sent,
+    /// and `burst_budget` the number for the current burst.
     pacer: Pacer,
-    earned: u64,
-    credit: u64,
+    catch_up_budget: u64,
+    burst_budget: u64,
     /// The receive limit of a follower with a backlog, and when it expires.
     limit: Option<(OpNumber, u64)>,
 }
 
 impl Progress {
-    /// The follower is assumed to hold the log up to `last_op` until it says otherwise.
+    /// Creates the progress of a follower, which is assumed to hold the log up to `last_op` until it reports otherwise.
     pub(super) fn new(config: &ReplicaConfig, last_op: OpNumber) -> Self {
         let datagram = (HEADER_BYTES + config.payload_bytes_max) as u64;
         let window = WINDOW_DATAGRAMS_MIN * datagram..=WINDOW_BYTES_MAX;
@@ -73,13 +75,14 @@ impl Progress {
             has_advanced: false,
             send_at: NEVER,
             pacer: Pacer::default(),
-            earned: 0,
-            credit: 0,
+            catch_up_budget: 0,
+            burst_budget: 0,
             limit: None,
         }
     }
 
-    /// The endpoint keeps a member's highest ack across its incarnations, and rollback detection needs it (D7).
+    /// Takes over the progress of the follower's previous incarnation. Its highest ack is retained, because
+    /// the endpoint also retains it and rollback detection needs it (D7).
     pub(super) fn inherit(&mut self, previous: Self, last_op: OpNumber) {
         (self.acked, self.stale_upto) =
             (previous.acked, if previous.is_started { last_op } else { previous.stale_upto });
@@ -92,7 +95,7 @@ impl Progress {
         (self.base, self.sent) = (op, op);
     }
 
-    /// An incarnation of the follower was admitted.
+    /// Starts replication to a newly admitted incarnation of the follower.
     pub(super) fn start(&mut self, ctx: &Context, last_op: OpNumber) {
         self.is_started = true;
         self.restart_timer(ctx.now, last_op);
@@ -120,7 +123,7 @@ impl Progress {
         self.sent >= op
     }
 
-    /// Whether it can take part in the broadcast of the batch that starts at `first`.
+    /// Returns whether the follower can take part in the broadcast of the batch that starts at `first`.
     pub fn is_ready_for(&self, first: OpNumber) -> bool {
         self.sent.next() == first && self.has_room()
     }
@@ -134,7 +137,7 @@ impl Progress {
         self.send_at = self.send_at.min(ctx.now);
     }
 
-    /// Whether the follower has acknowledged all that it accepts.
+    /// Returns whether the follower has acknowledged all ops up to its receive limit.
     pub fn is_at_limit(&self) -> bool {
         self.limit.is_some_and(|(limit, _)| self.acked >= limit)
     }
@@ -144,7 +147,7 @@ impl Progress {
         self.sent = entry.last;
     }
 
-    /// The follower holds the log up to `have`, and lacks `missing`.
+    /// Handles the follower's report that it holds the log up to `have` and lacks `missing`.
     pub fn on_report(
         &mut self,
         ctx: &mut Context,
@@ -158,7 +161,7 @@ impl Progress {
         let batches_upto = |op| have.0 + 1..=state.log().get(op).map_or(op, |entry| entry.last).0;
         match missing {
             _ if !is_stream_intact => self.restart_after(have),
-            // A probe opens a gap that reaches beyond the stream, and proves no loss.
+            // Only a gap within the sent ops proves a loss. A gap that reaches further was caused by a probe.
             Missing::Gap { after, upto } if upto < self.sent => {
                 self.flow.on_gap(ctx.now, after.0 + 1..=upto.0)
             }
@@ -167,7 +170,7 @@ impl Progress {
             Missing::Requested(upto) => self.flow.on_gap(ctx.now, batches_upto(upto)),
         }
         if self.base < have && have <= self.stale_upto.min(self.acked) {
-            // The acks of an earlier incarnation hide those of this one.
+            // The endpoint reports no ack below the previous incarnation's highest, so treat this report as an ack.
             self.flow.on_ack(ctx.now, have.0);
         }
         if !is_stream_intact || self.flow.has_lost() {
@@ -188,26 +191,30 @@ impl Progress {
 
     fn send_from_log(&mut self, ctx: &mut Context, state: &State, to: ReplicaId) {
         let (now, commit, repair_ops) = (ctx.now, state.commit(), ctx.config.repair_ops);
-        let load =
-            self.pacer.sample(now, commit).filter(|_| self.sent.0 + FAR_REPAIRS * repair_ops < commit.0);
+        let load = self
+            .pacer
+            .sample(now, commit)
+            .filter(|_| self.sent.0 + FAR_BEHIND_FACTOR * repair_ops < commit.0);
         if let Some(load) = &load {
-            self.earned = (self.earned + 2 * (commit.0 - load.start_commit.0)).min(SPREAD * repair_ops);
-            self.credit = self.credit.max(self.earned / SPREAD);
+            self.catch_up_budget = (self.catch_up_budget + 2 * (commit.0 - load.start_commit.0))
+                .min(BUDGET_SPREAD_BURSTS * repair_ops);
+            self.burst_budget = self.burst_budget.max(self.catch_up_budget / BUDGET_SPREAD_BURSTS);
         }
         self.send_at = now + PAUSE_NS;
-        for _ in 0..BURST {
+        for _ in 0..BURST_BATCHES {
             let Some(entry) = self.next_batch(now, state) else {
-                let waits = !self.is_at_limit()
+                let waits_for_window = !self.is_at_limit()
                     && self.flow.timeouts() == 0
                     && (self.sent < state.last_op() || self.flow.has_lost());
-                self.send_at = if waits { self.poll_at(ctx) } else { NEVER };
+                self.send_at = if waits_for_window { self.poll_at(ctx) } else { NEVER };
                 return;
             };
             let ops = entry.last.0 - entry.first.0 + 1;
-            (self.credit, self.earned) = (self.credit.saturating_sub(ops), self.earned.saturating_sub(ops));
+            (self.burst_budget, self.catch_up_budget) =
+                (self.burst_budget.saturating_sub(ops), self.catch_up_budget.saturating_sub(ops));
             ctx.counters.repairs += 1;
             resend(ctx, state, entry, ReplicaSet::EMPTY.with(to));
-            if load.is_some() && self.credit == 0 {
+            if load.is_some() && self.burst_budget == 0 {
                 self.send_at = now + pacer::PAUSE_NS;
                 return;
             }
@@ -219,14 +226,14 @@ impl Progress {
         ctx.now + interval.min(ctx.config.repair_quiet_ns).max(PAUSE_NS)
     }
 
-    /// The newest op of a probe, which makes the follower acknowledge everything or report a gap. It lies beyond the stream only for a
-    /// follower that may have got further by state transfer.
+    /// Returns the last op to send in a probe, which makes the follower either acknowledge everything or
+    /// report a gap. The op is beyond `sent` only if the follower may have advanced through state transfer.
     fn probe_end(&self, state: &State) -> OpNumber {
         let is_streaming = self.flow.bytes_in_flight() > 0 && self.sent >= state.log().first_op();
-        if is_streaming && self.flow.timeouts() < SILENT_TIMEOUTS { self.sent } else { state.last_op() }
+        if is_streaming && self.flow.timeouts() < UNRESPONSIVE_TIMEOUTS { self.sent } else { state.last_op() }
     }
 
-    /// How many of the oldest unacknowledged batches the timer resends now.
+    /// Checks the retransmission timer, and returns how many of the oldest unacknowledged batches to resend.
     fn probes_due(&mut self, ctx: &Context, last_op: OpNumber) -> usize {
         if ctx.now < self.probe_at {
             return 0;
@@ -241,12 +248,12 @@ impl Progress {
     }
 }
 
-/// What a follower lacks.
+/// The ops that a follower reports as missing.
 #[derive(Copy, Clone, Debug)]
 pub enum Missing {
-    /// The ops from the end of its log up to this one. They may be on their way.
+    /// The ops from the end of the follower's log up to this one. They may still be in transit.
     UpTo(OpNumber),
-    /// The same from an older release, which has no other way to report a gap.
+    /// Like `UpTo`, but from an older release, which has no other way to report a gap. The ops count as lost.
     Requested(OpNumber),
     /// The ops `after + 1 ..= upto`, although a later one has arrived.
     Gap { after: OpNumber, upto: OpNumber },
@@ -258,7 +265,7 @@ pub fn resend(ctx: &mut Context, state: &State, entry: &LogEntry, targets: Repli
 }
 
 impl Peers {
-    /// Records the endpoint's highest acknowledgement from a member. Returns whether it is progress.
+    /// Records the endpoint's highest acknowledgement from a member. Returns whether it has advanced.
     pub fn on_acked(&mut self, now: u64, member: ReplicaId, op: OpNumber, last_op: OpNumber) -> bool {
         if op <= self.acked(member) || !self.contains(member) {
             return false;
@@ -280,7 +287,7 @@ impl Peers {
         true
     }
 
-    /// A new batch goes to the followers that are ready for it. Returns whether all are.
+    /// Records that a new batch is sent to the followers that are ready for it. Returns whether all followers are.
     pub fn on_broadcast(&mut self, ctx: &Context, entry: &LogEntry) -> bool {
         let mut reaches_all = true;
         for (index, peer) in self.records.iter_mut().enumerate() {
@@ -307,7 +314,8 @@ impl Peers {
         progress.map(|progress| progress.probe_at.min(progress.send_at)).min().unwrap_or(NEVER)
     }
 
-    /// Sends the probes and the bursts from the log that are due. Every follower in the view holds the `inherited` ops.
+    /// Sends the probes and catch-up bursts that are due. Ops up to `inherited` are not probed, because every
+    /// follower in the view holds them.
     pub fn resend_due(&mut self, ctx: &mut Context, state: &State, inherited: OpNumber) {
         // Each batch is sent once, oldest first, to all followers that lack it.
         let mut probes: BTreeMap<OpNumber, (&LogEntry, ReplicaSet)> = BTreeMap::new();

@@ -12,13 +12,15 @@ use crate::core::state::State;
 use crate::machine::StateMachine;
 use crate::wire::message::{ClientRequest, Packet, READ, ReplyStatus};
 
-/// Fills stop for the rest of a period once this many have found no free slot. A fill costs as much as a read, which is wasted if
-/// there are far more keys than slots. Frequent queries still get in soon.
+/// The number of cache insertions (fills) per period that may fail for lack of a free slot before filling
+/// stops. A fill costs as much as a read, which is wasted if there are far more keys than slots. Frequent
+/// queries are still cached soon.
 const COLLISIONS_MAX: u32 = 16;
 const PERIOD_NS: u64 = 1_000_000;
 
-/// Fills pause for 1 s after 256 invalidations and 50 ms without a hit. If every key is written before it is read again, they cost
-/// the leader several per cent. The 50 ms let a client that batches its requests try a single one.
+/// Filling pauses for 1 s after 256 invalidations and 50 ms without a hit. If every key is written before it
+/// is read again, useless fills cost the leader several per cent of its throughput. The 50 ms give a client
+/// that batches its requests time to send an unbatched one, which can hit the cache.
 const INVALIDATIONS_MAX: usize = 256;
 const WITHOUT_HIT_NS: u64 = 50_000_000;
 const PAUSE_NS: u64 = 1_000_000_000;
@@ -33,7 +35,7 @@ pub struct CacheFill {
 }
 
 impl CacheFill {
-    /// `None` for a client in this process, whose requests do not pass the kernel.
+    /// Encodes the request. Returns `None` for a client in this process, whose requests bypass the kernel.
     fn new(caller: Caller, command: &[u8]) -> Option<Self> {
         let (Caller { address, client, request, attempt }, mut message) = (caller, Vec::new());
         (address.port() != 0
@@ -47,9 +49,9 @@ pub struct CacheFills {
     pending: Vec<CacheFill>,
     collisions_left: u32,
     period_end: u64,
-    /// The time of the first invalidation since the last hit, and their number.
+    /// The time of the first invalidation since the last hit, and the number of invalidations since then.
     invalidations: Option<(u64, usize)>,
-    /// The last writer that this follower redirected.
+    /// The address of the last client whose write this follower redirected.
     redirected: Option<SocketAddr>,
 }
 
@@ -58,6 +60,7 @@ impl CacheFills {
         if ctx.now >= self.period_end {
             (self.collisions_left, self.period_end) = (COLLISIONS_MAX, ctx.now + PERIOD_NS);
         }
+        // `kernel_answers` enables the kernel read cache.
         if ctx.config.kernel_answers && self.collisions_left > 0 {
             self.pending.extend(CacheFill::new(caller, query));
         }
@@ -71,7 +74,7 @@ impl CacheFills {
         std::mem::take(&mut self.pending)
     }
 
-    /// Returns whether to continue filling.
+    /// Records a fill that found no free slot. Returns whether to continue filling.
     pub fn on_collision(&mut self) -> bool {
         self.collisions_left = self.collisions_left.saturating_sub(1);
         self.collisions_left > 0
@@ -95,7 +98,7 @@ impl CacheFills {
         }
     }
 
-    /// A write by the last redirected client, and the response that fits any write.
+    /// Returns a sample write from the last redirected client, and a redirect response that is valid for any write.
     pub fn take_redirect(&mut self, ctx: &Context, state: &State) -> Option<(CacheFill, Vec<u8>)> {
         let caller = Caller { address: self.redirected.take()?, client: 0, request: 0, attempt: 1 };
         let (write, addresses, mut response) =
@@ -111,7 +114,8 @@ impl CacheFills {
     }
 }
 
-/// Appends the current response to an encoded request, and returns its cache key. `None` if it cannot be cached.
+/// Executes the encoded read `request`, appends its reply to `response`, and returns the cache key. Returns
+/// `None` if the read cannot be cached.
 pub fn cache_entry(
     state: &State,
     service: &Service<impl StateMachine>,

@@ -16,24 +16,26 @@ use crate::core::peers::{Peer, Peers};
 use crate::core::plant::Plant;
 use crate::core::state::{Role, State};
 
-/// A lease is shorter than its grants by one part in this many.
+/// The margin for clock drift: a lease is shorter than its grants by the grant's duration divided by this.
 ///
 /// NTP daemons slew CLOCK_MONOTONIC: chrony by up to 1/12 by default, and the kernel's tick adjustment allows 1/10. If the leader's
 /// clock is slow by `r` and a follower's is fast by `r`, the lease may last `(1 - r) / (1 + r)` of the grant. 4/5 covers `r` = 1/9.
-const DRIFT: u64 = 5;
+const DRIFT_MARGIN_DIVISOR: u64 = 5;
 
-/// This replica's promise to the last leader that it followed. It ends when another view starts, since no view starts during a lease.
+/// This replica's promise to its last leader not to vote before a deadline. The grant is dropped when another
+/// view starts, because that proves that the old lease has ended.
 #[derive(Debug, Default)]
 pub struct LeaseGrant {
     /// The leader's view, if it is known.
     view: Option<View>,
     until: u64,
-    /// A view that its own leader has left.
+    /// A view whose leader has left it, so that a grant for it is no longer binding.
     released: Option<View>,
 }
 
 impl LeaseGrant {
-    /// The previous incarnation may have renewed a grant for as long as its kernel programs ran.
+    /// Returns the grant to assume at startup. The previous incarnation's kernel programs may have renewed a
+    /// grant for as long as they ran, and a grant lasts at most `vow_ns_max`.
     pub fn inherited(ctx: &Context, state: &State) -> Self {
         let view = (!state.meta().needs_recovery()).then_some(state.last_normal_view());
         if view.is_some_and(|view| state.leader_of(view) == ctx.config.me) {
@@ -42,7 +44,7 @@ impl LeaseGrant {
         Self { view, until: ctx.now.max(ctx.config.recover_at_ns) + ctx.config.vow_ns_max, released: None }
     }
 
-    /// The replica stops following the leader of `view`, which it last heard at `heard_at`.
+    /// Sets the grant's expiry when this replica stops following the leader of `view`, which it last heard at `heard_at`.
     pub fn on_frozen(&mut self, ctx: &Context, view: View, heard_at: u64) {
         self.view = Some(view);
         self.until = if self.released == self.view { 0 } else { heard_at + ctx.config.vow_ns };
@@ -56,7 +58,8 @@ impl LeaseGrant {
         ctx.now >= self.until || ctx.planted(Plant::P19)
     }
 
-    /// A member has left all views before `view`. Returns whether that ends the grant early.
+    /// Records that `member` has left all views before `view`. Returns whether this ends the grant early,
+    /// because the grant was made to that member.
     pub fn release(&mut self, ctx: &Context, state: &State, member: ReplicaId, view: View) -> bool {
         let granted = if matches!(state.role(), Role::Follower | Role::Freezing) {
             Some(state.view())
@@ -81,7 +84,7 @@ pub struct Lease {
     /// The op that will renew the lease, and when it was first sent.
     renewal: Option<(OpNumber, u64)>,
     renew_at: u64,
-    /// A client has read since the last renewal.
+    /// Whether a client has read since the last renewal.
     is_used: bool,
 }
 
@@ -98,7 +101,7 @@ impl Lease {
         self.is_used && self.renewal.is_none() && now >= self.renew_at
     }
 
-    /// Whether to send an op now, so that later reads need not wait for one.
+    /// Returns whether to send an op now to renew the lease before it expires, so that later reads need not wait.
     pub(super) fn is_due(&self, now: u64) -> bool {
         self.needs_renewal(now) && now < self.until
     }
@@ -109,7 +112,8 @@ impl Lease {
         }
     }
 
-    /// The state must include all that earlier leaders committed (L18).
+    /// Returns the renewal op and its send time once that op is applied. Only then does the state include
+    /// everything that earlier leaders committed (L18).
     pub fn applied_renewal(&self, ctx: &Context, state: &State) -> Option<(OpNumber, u64)> {
         self.renewal
             .filter(|(op, _)| *op <= if ctx.planted(Plant::J2) { state.commit() } else { state.applied() })
@@ -125,7 +129,7 @@ impl Lease {
         let grant = peers.quorum_value(state.voters(), grant).unwrap_or(longest);
         if grant > 0 {
             let start = if ctx.planted(Plant::P18) { ctx.now } else { sent_at };
-            let length = if ctx.planted(Plant::P26) { grant } else { grant - grant / DRIFT };
+            let length = if ctx.planted(Plant::P26) { grant } else { grant - grant / DRIFT_MARGIN_DIVISOR };
             *self = Self {
                 until: self.until.max(start + length),
                 renew_at: sent_at + length / 2,

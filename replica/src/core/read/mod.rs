@@ -1,7 +1,8 @@
 //! Linearizable reads, which take no log entry.
 //!
-//! At the leader, a read waits for the first op that is sent after it arrives (ReadIndex, L9). A quorum for that op shows that the
-//! replica still led at that time. All waiting reads share one op, which is a barrier if nobody writes. Under a [`lease`] they need none.
+//! At the leader, a read waits for the first op that is sent after the read arrives (ReadIndex, L9). A quorum
+//! of acks for that op shows that the replica was still the leader. All waiting reads share one op, which is
+//! a no-op (barrier) if there are no writes. While the leader holds a [`lease`], reads do not wait for an op.
 
 mod cache;
 mod lease;
@@ -20,7 +21,7 @@ use crate::machine::{RequestKind, StateMachine, expiry_ms};
 pub use cache::{CacheFill, cache_entry};
 pub use lease::LeaseGrant;
 
-/// Query bytes that may wait at the leader.
+/// The maximum total size of the queries waiting at the leader.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// Whether a request is a query that the group's protocol version allows.
@@ -29,7 +30,7 @@ pub fn is_query(machine: &impl StateMachine, state: &State, request: &[u8]) -> b
         && machine.required_protocol_version(request) <= state.version().0
 }
 
-/// All read state. It ends with the replica's role.
+/// The state of all read paths. It is reset when the replica's role changes.
 #[derive(Debug, Default)]
 pub struct Reads {
     pub lease: lease::Lease,
@@ -76,8 +77,8 @@ impl Reads {
         self.waiting.iter().any(|(_, _, query)| expiry_ms(machine, query).is_some())
     }
 
-    /// Passes on the reads that wait for an op up to `confirmed`. Stops at one whose result has expired by `time_ms`, because only an op
-    /// moves the state machine's clock.
+    /// Moves the reads that wait for an op up to `confirmed` to `ready`. Stops at a read whose data has
+    /// expired by `time_ms`: it must wait for another op, because only ops advance the state machine's clock.
     pub fn release(
         &mut self,
         ready: &mut VecDeque<Read>,

@@ -1,7 +1,9 @@
-//! Quorum reads (L16): a follower asks a quorum where their logs end, and reads once it has applied the longest.
+//! Quorum reads (L16): a follower asks a quorum for the last op (tail) of their logs, and reads once it has
+//! applied the highest of these ops.
 //!
-//! They need no clocks, and avoid the leader if enough followers are up. Reads share the next query. A read is redirected to the leader
-//! if it takes too long, depends on the time or has a result that needs fragments.
+//! Quorum reads need no clocks, and avoid the leader if enough followers are up. All reads that arrive while
+//! one query is in flight share the next query. A read is redirected to the leader if it takes too long,
+//! depends on the time, or has a result larger than one datagram.
 
 use std::collections::VecDeque;
 
@@ -19,10 +21,10 @@ use crate::machine::StateMachine;
 use crate::wire::message::{LOCAL, READ};
 use crate::wire::voters::Voters;
 
-/// In retry intervals.
-const TIMEOUT: u64 = 4;
-/// For how many leader timeouts a failure is remembered.
-const BACKOFF: u64 = 3;
+/// The timeout of a quorum read, in retry intervals.
+const TIMEOUT_RETRIES: u64 = 4;
+/// How long quorum reads pause after a timeout, and how long slow voters are avoided, in leader timeouts.
+const BACKOFF_TIMEOUTS: u64 = 3;
 
 /// One query, and the reads that arrived before it was sent.
 #[derive(Debug)]
@@ -31,9 +33,9 @@ struct Query {
     sent_at: u64,
     voters: Voters,
     responded: ReplicaSet,
-    longest: OpNumber,
+    highest_op: OpNumber,
     targets: ReplicaSet,
-    /// When all voters were asked, because the first targets were too slow.
+    /// When the query was extended to all voters, because its first targets were too slow.
     widened_at: Option<u64>,
     reads: Vec<(Caller, Bytes)>,
 }
@@ -41,12 +43,12 @@ struct Query {
 #[derive(Debug, Default)]
 pub struct QuorumReads {
     queued: Vec<(Caller, Bytes)>,
-    open: Option<Query>,
-    /// These wait for ops to be applied.
+    in_flight: Option<Query>,
+    /// Queries that a quorum has answered, and that wait until the highest reported op is applied.
     confirmed: VecDeque<Query>,
-    /// The reads in all three stages.
+    /// The total number of reads in `queued`, `in_flight` and `confirmed`.
     count: u64,
-    /// The voters that responded when all were asked, and until when they are asked first.
+    /// The voters that responded first when all were queried, and the time until which they are the preferred targets.
     fastest: (ReplicaSet, u64),
     paused_until: u64,
     /// The round trip to the voter that completes a quorum.
@@ -63,13 +65,13 @@ impl QuorumReads {
     }
 
     fn timeout_at(&self, ctx: &Context) -> u64 {
-        let timeout = TIMEOUT * self.retry_ns(ctx).max(2 * ctx.config.commit_notice_delay_ns);
-        self.confirmed.front().or(self.open.as_ref()).map_or(NEVER, |query| query.sent_at + timeout)
+        let timeout = TIMEOUT_RETRIES * self.retry_ns(ctx).max(2 * ctx.config.commit_notice_delay_ns);
+        self.confirmed.front().or(self.in_flight.as_ref()).map_or(NEVER, |query| query.sent_at + timeout)
     }
 
     pub fn deadline(&self, ctx: &Context) -> u64 {
-        let open = self.open.as_ref().filter(|open| open.widened_at.is_none());
-        open.map_or(NEVER, |open| open.sent_at + self.retry_ns(ctx)).min(self.timeout_at(ctx))
+        let in_flight = self.in_flight.as_ref().filter(|in_flight| in_flight.widened_at.is_none());
+        in_flight.map_or(NEVER, |in_flight| in_flight.sent_at + self.retry_ns(ctx)).min(self.timeout_at(ctx))
     }
 
     pub fn is_idle(&self) -> bool {
@@ -97,41 +99,49 @@ impl QuorumReads {
                 super::is_query(machine, state, query) && machine.expires_at_ms(query).is_none()
             }) == Some(true);
         if accepts {
-            let sent = self.open.as_mut().filter(|_| ctx.planted(Plant::P28));
-            sent.map_or(&mut self.queued, |open| &mut open.reads).push((caller, ctx.payloads.copy(query)));
+            let sent = self.in_flight.as_mut().filter(|_| ctx.planted(Plant::P28));
+            sent.map_or(&mut self.queued, |in_flight| &mut in_flight.reads)
+                .push((caller, ctx.payloads.copy(query)));
             self.count += 1;
         }
         accepts
     }
 
     pub fn on_tail(&mut self, ctx: &Context, from: ReplicaId, number: u64, last: OpNumber) {
-        let query = if self.open.is_some() { &mut self.open } else { &mut self.expired };
-        let Some(open) = query.as_mut().filter(|open| open.number == number && open.voters.has(from)) else {
+        let query = if self.in_flight.is_some() { &mut self.in_flight } else { &mut self.expired };
+        let Some(in_flight) =
+            query.as_mut().filter(|in_flight| in_flight.number == number && in_flight.voters.has(from))
+        else {
             return;
         };
-        (open.responded, open.longest) = (open.responded.with(from), open.longest.max(last));
-        if open.responded.len() + usize::from(ctx.planted(Plant::P27)) >= open.voters.quorum() {
-            let queried_at = open.widened_at.filter(|_| !open.targets.contains(from)).unwrap_or(open.sent_at);
-            // A longer time is a stall of the voter or of this replica.
+        (in_flight.responded, in_flight.highest_op) =
+            (in_flight.responded.with(from), in_flight.highest_op.max(last));
+        if in_flight.responded.len() + usize::from(ctx.planted(Plant::P27)) >= in_flight.voters.quorum() {
+            let queried_at = in_flight
+                .widened_at
+                .filter(|_| !in_flight.targets.contains(from))
+                .unwrap_or(in_flight.sent_at);
+            // Discard longer samples, which measure a stall of the voter or of this replica.
             if ctx.now - queried_at <= ctx.config.leader_timeout_ns {
                 self.rtt.record(ctx.now - queried_at);
             }
-            if open.widened_at.is_some() {
-                self.fastest = (open.responded, ctx.now + BACKOFF * ctx.config.leader_timeout_ns);
+            if in_flight.widened_at.is_some() {
+                self.fastest =
+                    (in_flight.responded, ctx.now + BACKOFF_TIMEOUTS * ctx.config.leader_timeout_ns);
             }
-            self.confirmed.extend(self.open.take());
+            self.confirmed.extend(self.in_flight.take());
             self.expired = None;
         }
     }
 
-    /// Passes on the reads whose ops are applied.
+    /// Moves the reads of each confirmed query to `ready` once its highest op is applied.
     pub fn release(&mut self, ctx: &mut Context, state: &State, ready: &mut VecDeque<Read>, time_ms: u64) {
-        while self.confirmed.front().is_some_and(|query| query.longest <= state.applied())
+        while self.confirmed.front().is_some_and(|query| query.highest_op <= state.applied())
             && let Some(Query { reads, voters, .. }) = self.confirmed.pop_front()
         {
             self.count -= reads.len() as u64;
             for (caller, query) in reads {
-                // Quorums of other voters need not overlap with the one that responded.
+                // If the voters have changed, a new quorum need not overlap with the one that responded, so redirect the read.
                 if voters == state.voters() {
                     ready.push_back(Read { kind: ReadKind::Quorum, caller, query, time_ms });
                 } else {
@@ -145,18 +155,18 @@ impl QuorumReads {
     /// Sends a query for the new reads.
     pub fn send_query(&mut self, ctx: &mut Context, state: &State) {
         let voters = state.voters();
-        if self.open.is_none() && !self.queued.is_empty() {
+        if self.in_flight.is_none() && !self.queued.is_empty() {
             ctx.counters.tail_questions += 1;
             let (number, reads) = (ctx.counters.tail_questions, std::mem::take(&mut self.queued));
-            let (responded, longest) = (ReplicaSet::EMPTY, OpNumber(0));
+            let (responded, highest_op) = (ReplicaSet::EMPTY, OpNumber(0));
             let targets =
-                if ctx.now < self.fastest.1 { self.fastest.0 } else { neighbours(ctx.config.me, state) };
-            self.open = Some(Query {
+                if ctx.now < self.fastest.1 { self.fastest.0 } else { default_targets(ctx.config.me, state) };
+            self.in_flight = Some(Query {
                 number,
                 sent_at: ctx.now,
                 voters,
                 responded,
-                longest,
+                highest_op,
                 targets,
                 widened_at: None,
                 reads,
@@ -165,29 +175,32 @@ impl QuorumReads {
         }
     }
 
-    /// Asks all voters if the first ones are silent. Gives up if that does not help or this replica lags.
+    /// Queries all voters if the first targets do not respond. On timeout, which also occurs if this replica
+    /// lags, redirects all reads to the leader.
     pub fn tick(&mut self, ctx: &mut Context, state: &State) {
         if ctx.now >= self.timeout_at(ctx) {
-            let Self { queued, open, confirmed, count, rtt, .. } = std::mem::take(self);
-            (self.rtt, self.expired) = (rtt, open.as_ref().map(|open| Query { reads: Vec::new(), ..*open }));
-            self.paused_until = ctx.now + BACKOFF * ctx.config.leader_timeout_ns;
+            let Self { queued, in_flight, confirmed, count, rtt, .. } = std::mem::take(self);
+            (self.rtt, self.expired) =
+                (rtt, in_flight.as_ref().map(|in_flight| Query { reads: Vec::new(), ..*in_flight }));
+            self.paused_until = ctx.now + BACKOFF_TIMEOUTS * ctx.config.leader_timeout_ns;
             ctx.counters.requests_not_leader += count;
-            let reads = confirmed.into_iter().chain(open).flat_map(|query| query.reads).chain(queued);
+            let reads = confirmed.into_iter().chain(in_flight).flat_map(|query| query.reads).chain(queued);
             reads.for_each(|(caller, _)| caller.redirect(ctx, state));
         } else if ctx.now >= self.deadline(ctx)
-            && let Some(open) = &mut self.open
+            && let Some(in_flight) = &mut self.in_flight
         {
-            open.widened_at = Some(ctx.now);
+            in_flight.widened_at = Some(ctx.now);
             ctx.push(Action::AskTails {
-                number: open.number,
-                targets: open.voters.voters().difference(open.responded),
+                number: in_flight.number,
+                targets: in_flight.voters.voters().difference(in_flight.responded),
             });
         }
     }
 }
 
-/// Completes a quorum with the voters whose IDs follow `me`, which spreads the load. The leader comes last.
-fn neighbours(me: ReplicaId, state: &State) -> ReplicaSet {
+/// Returns just enough voters to form a quorum with `me`. It takes those whose IDs follow `me`, which spreads
+/// the load, and the leader only as a last resort.
+fn default_targets(me: ReplicaId, state: &State) -> ReplicaSet {
     let voters = state.voters();
     let others = voters.voters().without(me).without(state.leader());
     let ring = others.iter().filter(|other| *other > me).chain(others.iter().filter(|other| *other < me));

@@ -1,4 +1,4 @@
-//! Replies to clients.
+//! The sender of a client request, and helpers for replying to it.
 
 use std::net::SocketAddr;
 
@@ -30,7 +30,7 @@ impl Caller {
         ClientReply { status, leader: state.leader(), view: state.view(), client, request, attempt, result }
     }
 
-    /// A result that does not fit a datagram is sent empty.
+    /// Sends a reply. A result that does not fit one datagram is replaced with an empty one.
     pub fn reply(self, ctx: &mut Context, state: &State, status: ReplyStatus, result: &[u8]) {
         let reply = self.response(state, status, empty_if_oversized(result, ctx.config.part_bytes_max()));
         self.send(ctx, &reply);
@@ -41,7 +41,7 @@ impl Caller {
         ctx.send_datagram(self.address, reply.encoded_bytes(), |out| reply.encode(out));
     }
 
-    /// Names the leader, with the member addresses that the client's configuration may lack.
+    /// Redirects the client to the leader. The reply includes member addresses that the client's configuration may lack.
     pub fn redirect(self, ctx: &mut Context, state: &State) {
         self.reply(ctx, state, ReplyStatus::NotLeader, &state.meta().addresses.for_clients());
     }

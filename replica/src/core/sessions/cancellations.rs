@@ -1,4 +1,4 @@
-//! The cancellations that a leader has in its log or pipeline, and has not applied yet (W3).
+//! Tracks the write cancellations that are in the leader's log or pipeline but are not applied yet (W3).
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,13 @@ use crate::wire::batch;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::ReplyStatus;
 
-/// The client that waits for each, by session and request.
+/// The pending cancellations by client ID and request number, each with the caller that awaits its confirmation, if any.
 #[derive(Debug, Default)]
 pub struct Cancellations(BTreeMap<(u64, u64), Option<Caller>>);
 
 impl Cancellations {
-    /// A new leader admits writes before it has applied the log that it inherited.
+    /// Collects the unapplied cancellations in a new leader's log. The leader needs them because it admits
+    /// writes before it has applied that log.
     pub fn inherited(ctx: &Context, state: &State) -> Self {
         if !state.is_leader() || ctx.planted(Plant::W5) {
             return Self::default();
@@ -31,9 +32,9 @@ impl Cancellations {
         self.0.insert(caller.id(), Some(caller));
     }
 
-    /// Returns whether the write is being cancelled. Its client then gets the confirmation.
+    /// Returns whether the write is being cancelled. If so, registers `caller` to receive the confirmation.
     #[inline]
-    pub fn wait(&mut self, caller: Caller) -> bool {
+    pub fn register_waiter(&mut self, caller: Caller) -> bool {
         self.0.get_mut(&caller.id()).map(|waiting| *waiting = Some(caller)).is_some()
     }
 
@@ -46,7 +47,7 @@ impl Cancellations {
 
 pub(super) fn confirm(ctx: &mut Context, state: &State, caller: Caller, applied: Cancellation) {
     let status = if applied.is_evicted { ReplyStatus::SessionUnknown } else { ReplyStatus::BadRequest };
-    // The metrics have counted the refusal already.
+    // Bypass the reply counters, which already counted this write when it was rejected.
     let reply = caller.response(state, status, Cancellation::CONFIRMED);
     ctx.send_datagram(caller.address, reply.encoded_bytes(), |out| reply.encode(out));
 }

@@ -1,6 +1,7 @@
 //! The leader's state of client sessions: writes in flight, and commands and results that travel in fragments.
 //!
-//! It ends with the leadership, and clients then start again. The replicated part is the [client table](super::client_table).
+//! This state is discarded when the leader steps down, and clients then retry. The replicated part of a
+//! session is in the [client table](super::client_table).
 
 mod caller;
 mod cancellations;
@@ -15,7 +16,7 @@ use electrode::types::View;
 use super::client_table::Lookup;
 use super::context::Context;
 use super::in_flight::{InFlight, InFlightLookup};
-use super::large::{Added, Allowance, Assemblies, RESULT_BYTES_MAX, Results, Validator};
+use super::large::{Added, Allowance, RESULT_BYTES_MAX, ReassemblyBuffers, Results, Validator};
 use super::peers::Peers;
 use super::plant::Plant;
 use super::service::Service;
@@ -33,18 +34,18 @@ use reorder::ReorderBuffer;
 pub enum Dedup {
     New,
     /// The client has its reply, or will get it when the write commits.
-    Known,
+    Duplicate,
     UnknownSession,
 }
 
 #[derive(Debug, Default)]
 pub struct Sessions {
     in_flight: InFlight,
-    /// The sessions and numbers of the conditional writes in flight.
+    /// The client IDs and request numbers of the conditional writes in flight.
     conditional: BTreeSet<(u64, u64)>,
-    pub early: ReorderBuffer,
+    pub reorder_buffer: ReorderBuffer,
     pub cancellations: Cancellations,
-    assemblies: Assemblies,
+    reassembly: ReassemblyBuffers,
     results: Results,
     validator: Validator,
     /// For [`Plant::B4`]: the last accepted request of each session.
@@ -52,10 +53,11 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// Call when the role has changed.
+    /// Discards the session state after a role change.
     pub fn reset(&mut self, ctx: &Context, state: &State) {
         self.cancellations = Cancellations::inherited(ctx, state);
-        (self.in_flight, self.conditional, self.early, self.assemblies, self.results) = Default::default();
+        (self.in_flight, self.conditional, self.reorder_buffer, self.reassembly, self.results) =
+            Default::default();
     }
 
     #[cfg(any(test, feature = "simulation"))]
@@ -64,9 +66,9 @@ impl Sessions {
     }
 
     pub fn expire(&mut self, now: u64) {
-        self.assemblies.expire(now);
+        self.reassembly.expire(now);
         self.results.expire(now);
-        self.early.expire(now);
+        self.reorder_buffer.expire(now);
     }
 
     /// Looks a write up, and answers it if it is stale, cancelled or already applied.
@@ -81,7 +83,7 @@ impl Sessions {
     ) -> Dedup {
         let Caller { address, client, request, .. } = caller;
         if ctx.planted(Plant::B4) && self.accepted.get(&client) >= Some(&request) {
-            return Dedup::Known;
+            return Dedup::Duplicate;
         }
         // Writes in flight are newer than the client table.
         let lookup = match self.in_flight.lookup(client, request, address) {
@@ -90,18 +92,19 @@ impl Sessions {
             InFlightLookup::Absent => service.lookup(client, request),
             InFlightLookup::Duplicate => {
                 ctx.counters.requests_in_flight += 1;
-                return Dedup::Known;
+                return Dedup::Duplicate;
             }
         };
-        let is_open = matches!(lookup, Lookup::New | Lookup::Unknown);
-        let lookup = match service.cancellation(client).filter(|_| is_open && !ctx.planted(Plant::W4)) {
+        let is_unapplied = matches!(lookup, Lookup::New | Lookup::Unknown);
+        let lookup = match service.cancellation(client).filter(|_| is_unapplied && !ctx.planted(Plant::W4)) {
             Some(last) if request == last.request => {
                 cancellations::confirm(ctx, state, caller, last);
-                return Dedup::Known;
+                return Dedup::Duplicate;
             }
             Some(last) if request < last.request => Lookup::Stale,
-            _ if is_open && self.cancellations.wait(caller) => return Dedup::Known,
-            // The table would evict a later write of the session after this cancellation.
+            _ if is_unapplied && self.cancellations.register_waiter(caller) => return Dedup::Duplicate,
+            // The cancellation is still in the table, so any later write of the session would be too, as
+            // eviction is oldest first. The write is therefore new.
             Some(last) if !last.is_evicted => Lookup::New,
             _ => lookup,
         };
@@ -117,10 +120,10 @@ impl Sessions {
                 self.reply_applied(ctx, state, peers, caller, is_conditional, result);
             }
         }
-        Dedup::Known
+        Dedup::Duplicate
     }
 
-    /// Whether a write is applied, or precedes whatever this leader accepts from now on.
+    /// Returns whether a write is applied or in flight, so that any write accepted from now on is ordered after it.
     pub fn is_ordered(&self, service: &Service<impl StateMachine>, (client, request): (u64, u64)) -> bool {
         self.in_flight.has_reached(client, request)
             || matches!(service.lookup(client, request), Lookup::Cached(_) | Lookup::Stale)
@@ -166,7 +169,7 @@ impl Sessions {
         let mut reply = if result.len() <= RESPONSE_BYTES_MAX || result.len() <= peers.client_result_bytes() {
             caller.response(state, ReplyStatus::Ok, empty_if_oversized(result, ctx.config.part_bytes_max()))
         } else {
-            description = self.keep_result(ctx.now, caller, result);
+            description = self.buffer_result(ctx.now, caller, result);
             caller.response(state, ReplyStatus::Large, &description)
         };
         if is_conditional {
@@ -175,22 +178,24 @@ impl Sessions {
         caller.send(ctx, &reply);
     }
 
-    /// Returns the command once it is complete. Only fragments that ask for it are acknowledged.
+    /// Adds a fragment, and returns the command once it is complete. A fragment is acknowledged only if its `asks` flag is set.
     pub fn add_fragment(
         &mut self,
         ctx: &mut Context,
         from: SocketAddr,
         fragment: &Fragment<'_>,
     ) -> Option<Vec<u8>> {
-        let (received, command) = match self.assemblies.add(ctx.now, fragment) {
+        let (received, command) = match self.reassembly.add(ctx.now, fragment) {
             Added::Whole(command) => (fragment.total_bytes, Some(command)),
             Added::Have(received) => (received, None),
         };
-        // The reply acknowledges a command that fits the initial window. A longer one must not occupy its window until the commit.
+        // A command that fits the initial window needs no final ack, because its reply serves as one. A
+        // longer command is acknowledged now, so that it does not occupy the client's window until it
+        // commits.
         let is_long =
             |command: &Vec<u8>| window_end(command.len(), 0, ctx.config.payload_bytes_max) < command.len();
         if fragment.asks && fragment.attempt & Sack::FLAG != 0 && command.as_ref().is_none_or(is_long) {
-            let (sack, me) = (self.assemblies.sack(ctx.now, fragment, received), ctx.config.me);
+            let (sack, me) = (self.reassembly.sack(ctx.now, fragment, received), ctx.config.me);
             ctx.send_datagram(from, FRAGMENT_HEADER_BYTES + Sack::BYTES, |out| {
                 sack.encode(me, fragment, out)
             });
@@ -203,25 +208,25 @@ impl Sessions {
 
     /// Keeps a reassembled command, so that a retry need not send it again.
     pub fn keep_command(&mut self, now: u64, caller: Caller, command: Vec<u8>) {
-        self.assemblies.put_back(now, caller.client, caller.request, command);
+        self.reassembly.put_back(now, caller.client, caller.request, command);
     }
 
     pub fn discard_fragments(&mut self, caller: Caller) {
-        self.assemblies.forget(caller.client, caller.request);
+        self.reassembly.forget(caller.client, caller.request);
     }
 
     pub fn fragment_bytes(&self) -> usize {
-        self.assemblies.bytes()
+        self.reassembly.bytes()
     }
 
     /// Keeps a result that does not fit a datagram, and tells the client to pull it.
     pub fn offer_result(&mut self, ctx: &mut Context, state: &State, caller: Caller, result: &[u8]) {
-        let description = self.keep_result(ctx.now, caller, result);
+        let description = self.buffer_result(ctx.now, caller, result);
         caller.reply(ctx, state, ReplyStatus::Large, &description);
     }
 
-    /// Returns the description for a `Large` reply.
-    fn keep_result(&mut self, now: u64, caller: Caller, result: &[u8]) -> [u8; 12] {
+    /// Buffers a large result, and returns its descriptor for a `Large` reply.
+    fn buffer_result(&mut self, now: u64, caller: Caller, result: &[u8]) -> [u8; 12] {
         debug_assert!(result.len() <= RESULT_BYTES_MAX);
         self.results.keep(now, caller.address, caller.client, caller.request, Bytes::copy_from_slice(result));
         ClientReply::describe_large(result)

@@ -1,6 +1,6 @@
 //! The reorder buffer: ordered writes that reached the leader before their predecessors (W1).
 //!
-//! To its client, a buffered write is a datagram that is still on its way. It may be dropped at any time.
+//! A buffered write may be dropped at any time. To the client, that is the same as a lost datagram.
 
 use super::Caller;
 use crate::core::large::session_cache::{Limits, SessionCache, Size};
@@ -21,7 +21,7 @@ impl Size for EarlyWrite {
     }
 }
 
-/// Early writes, by the session and number of their predecessors.
+/// Out-of-order writes, keyed by the client ID and request number of their predecessors.
 #[derive(Debug)]
 pub struct ReorderBuffer(SessionCache<EarlyWrite>);
 
@@ -32,16 +32,18 @@ impl Default for ReorderBuffer {
 }
 
 impl ReorderBuffer {
-    /// Keeps the latest copy of a write. Returns the earlier copy, which the leader can reject.
+    /// Buffers a write until its predecessor arrives. If another attempt of the same write is buffered, keeps
+    /// the later attempt and returns the caller of the earlier one, which the leader can reject.
     pub fn insert(&mut self, now: u64, (client, request): (u64, u64), write: EarlyWrite) -> Option<Caller> {
         let (new, attempt) = (write.caller, |caller: Caller| caller.attempt & !Sack::FLAG);
-        let held = self.0.get(now, client, request).map(|held| held.caller);
-        let held = held.filter(|held| (held.client, held.request) == (new.client, new.request));
-        if held.is_some_and(|held| attempt(held) > attempt(new)) {
+        let buffered = self.0.get(now, client, request).map(|buffered| buffered.caller);
+        let buffered =
+            buffered.filter(|buffered| (buffered.client, buffered.request) == (new.client, new.request));
+        if buffered.is_some_and(|buffered| attempt(buffered) > attempt(new)) {
             return Some(new);
         }
         self.0.insert(now, client, request, write);
-        held.filter(|held| attempt(*held) < attempt(new))
+        buffered.filter(|buffered| attempt(*buffered) < attempt(new))
     }
 
     pub fn take_successor(&mut self, predecessor: Caller) -> Option<EarlyWrite> {

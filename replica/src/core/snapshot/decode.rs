@@ -7,7 +7,7 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::restore::restore_machine;
 use super::{
-    CHECKED_FROM, COUNTED, Checksum, HAS_ADDRESSES, HAS_VOTERS, Header, MAGIC, MEASURED, PartialHeader,
+    CHECKSUM_START, COUNTED, Checksum, HAS_ADDRESSES, HAS_VOTERS, Header, MAGIC, MEASURED, PartialHeader,
     Restored, SessionHeader, SnapshotError, VotersRecord,
 };
 use crate::core::client_table::ClientTable;
@@ -33,8 +33,8 @@ pub(crate) fn decode<M: StateMachine>(
     if !(layout == MEASURED || layout == COUNTED && header.image_version.get() == 0) {
         return Err(SnapshotError::Version(format));
     }
-    let mut checksum = Checksum::of_length(total_bytes - CHECKED_FROM as u64);
-    checksum.add(&chunk.as_ref()[CHECKED_FROM..]);
+    let mut checksum = Checksum::of_length(total_bytes - CHECKSUM_START as u64);
+    checksum.add(&chunk.as_ref()[CHECKSUM_START..]);
     let position = size_of::<Header>();
     let mut body = Body { chunks, chunk, position, checksum, expected: header.checksum.get() };
     if body.is_corrupt() {
@@ -42,12 +42,12 @@ pub(crate) fn decode<M: StateMachine>(
     }
     let mut rest = body.by_ref().take(total_bytes - position as u64);
     let restored = decode_body(&header, &mut rest, machine, client_sessions_max);
-    // Corruption explains any other error.
+    // Read to the end: a checksum mismatch takes precedence over any decoding error that the corruption caused.
     while body.next_chunk() {}
     if body.checksum.value() == Some(body.expected) { restored } else { Err(SnapshotError::Checksum) }
 }
 
-/// Reads across the chunks. It withholds the last one unless the checksum matches.
+/// A reader over the snapshot's chunks. It yields the last chunk only if the checksum matches.
 struct Body<I: Iterator> {
     chunks: I,
     chunk: I::Item,

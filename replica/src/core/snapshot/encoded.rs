@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use zerocopy::{FromBytes, FromZeros, IntoBytes};
 
 use super::{
-    CHECKED_FROM, CHUNK_BYTES, Checksum, HAS_ADDRESSES, HAS_VOTERS, Header, MAGIC, SnapshotError,
+    CHECKSUM_START, CHUNK_BYTES, Checksum, HAS_ADDRESSES, HAS_VOTERS, Header, MAGIC, SnapshotError,
     VotersRecord,
 };
 use crate::wire::address::MemberAddresses;
@@ -56,7 +56,7 @@ pub(crate) struct Summary {
     pub clock_ms: u64,
     pub image_version: u32,
     pub checksum: u64,
-    /// The state's digest, or the machine's tag.
+    /// The state's digest, or a tag that identifies the state machine.
     pub contents: u64,
     pub total_bytes: u64,
 }
@@ -88,14 +88,14 @@ pub(crate) struct Checker {
 
 impl Checker {
     pub fn new(total_bytes: u64) -> Self {
-        let checksum = Checksum::of_length(total_bytes.saturating_sub(CHECKED_FROM as u64));
+        let checksum = Checksum::of_length(total_bytes.saturating_sub(CHECKSUM_START as u64));
         Self { total_bytes, summary: None, checksum }
     }
 
     pub fn add(&mut self, mut chunk: &[u8]) {
         if self.summary.is_none() {
             self.summary = Some(Summary::parse(chunk, self.total_bytes));
-            chunk = chunk.get(CHECKED_FROM..).unwrap_or_default();
+            chunk = chunk.get(CHECKSUM_START..).unwrap_or_default();
         }
         self.checksum.add(chunk);
     }
@@ -110,7 +110,8 @@ impl Checker {
     }
 }
 
-/// Copies a valid snapshot without the voters and member addresses with which it ends. `open` returns a reader at its start.
+/// Copies a valid snapshot to `sink`, omitting its trailing sections: the voters and member addresses. `open`
+/// must return a new reader at the start of the snapshot.
 pub(crate) fn copy_without_membership<R: Read>(
     open: impl Fn() -> R,
     total_bytes: u64,

@@ -1,25 +1,27 @@
-//! Computes a snapshot's header without holding its bytes.
+//! Computes a snapshot's header without buffering the encoded snapshot.
 //!
-//! The checksum starts from the total length. An encoding that assumed the wrong length finds the right one, but no valid checksum.
+//! The checksum is seeded with the total length, which is unknown before encoding. The first pass assumes the
+//! image's size hint. If the hint is wrong, that pass yields only the true length, and a second pass computes
+//! the checksum.
 
 use std::io;
 
 use zerocopy::IntoBytes;
 
-use super::{CHECKED_FROM, CHECKSUM_SEED, ChunkWriter, Header, Snapshot};
+use super::{CHECKSUM_SEED, CHECKSUM_START, ChunkWriter, Header, Snapshot};
 use crate::digest::Chain;
 
-/// The result of one encoding.
-pub(crate) struct Measured {
+/// The result of one encoding pass.
+pub(crate) struct Measurement {
     header: Header,
-    /// The encoding assumed the right length, so the header is valid.
+    /// Whether the pass assumed the right length, so that the header is valid.
     pub(crate) is_exact: bool,
     /// Length of header and body.
     pub(crate) total_bytes: u64,
     body_crc: u32,
 }
 
-impl Measured {
+impl Measurement {
     pub(crate) const HEADER_BYTES: usize = size_of::<Header>();
 
     pub(crate) fn header(&self) -> &[u8] {
@@ -34,26 +36,28 @@ impl Measured {
 }
 
 impl Snapshot {
-    /// Finds the valid header, and discards the body. `on_chunk` can cancel this.
-    pub(crate) fn measure(&self, on_chunk: impl Fn() -> io::Result<()>) -> io::Result<Measured> {
+    /// Computes the valid header, discarding the encoded body. `on_chunk` is called after each chunk, and can
+    /// cancel the work by returning an error.
+    pub(crate) fn measure(&self, on_chunk: impl Fn() -> io::Result<()>) -> io::Result<Measurement> {
         let first = self.encode_body(None, |_| on_chunk())?;
         if first.is_exact { Ok(first) } else { self.encode_body(Some(&first), |_| on_chunk()) }
     }
 
-    /// Passes everything after the header to `sink`. With an `earlier` encoding the result is exact, or an error if the two differ.
+    /// Encodes everything after the header into `sink`. If an `earlier` pass is given, its length is used, so
+    /// the header is valid; the call then fails if the two passes produce different bytes.
     pub(crate) fn encode_body(
         &self,
-        earlier: Option<&Measured>,
+        earlier: Option<&Measurement>,
         mut sink: impl FnMut(&[u8]) -> io::Result<()>,
-    ) -> io::Result<Measured> {
-        let framing_bytes = (Measured::HEADER_BYTES + self.tail_bytes()) as u64;
-        let assumed =
+    ) -> io::Result<Measurement> {
+        let framing_bytes = (Measurement::HEADER_BYTES + self.tail_bytes()) as u64;
+        let assumed_bytes =
             earlier.map_or(framing_bytes + self.image.bytes_hint as u64, |earlier| earlier.total_bytes);
-        let mut header = self.header(assumed - framing_bytes);
+        let mut header = self.header(assumed_bytes - framing_bytes);
         let mut chain = Chain::seeded(CHECKSUM_SEED)
-            .word(assumed - CHECKED_FROM as u64)
-            .chunk(&header.as_bytes()[CHECKED_FROM..]);
-        let (mut total_bytes, mut body_crc) = (Measured::HEADER_BYTES as u64, 0);
+            .word(assumed_bytes - CHECKSUM_START as u64)
+            .chunk(&header.as_bytes()[CHECKSUM_START..]);
+        let (mut total_bytes, mut body_crc) = (Measurement::HEADER_BYTES as u64, 0);
         let mut out = ChunkWriter::new(|chunk| {
             chain = chain.chunk(chunk);
             body_crc = crc32c::crc32c_append(body_crc, chunk);
@@ -64,13 +68,13 @@ impl Snapshot {
         self.write_tail(&mut out)?;
         out.finish()?;
         header.checksum = chain.value().into();
-        let is_exact = total_bytes == assumed;
+        let is_exact = total_bytes == assumed_bytes;
         match earlier {
             Some(_) if !is_exact => Err(io::Error::other("the state's length changed between two encodings")),
             Some(earlier) if earlier.body_crc != body_crc => {
                 Err(io::Error::other("the snapshot changed between two encodings"))
             }
-            _ => Ok(Measured { header, is_exact, total_bytes, body_crc }),
+            _ => Ok(Measurement { header, is_exact, total_bytes, body_crc }),
         }
     }
 }

@@ -17,7 +17,7 @@ pub enum Origin {
     App,
     /// A raw state machine, or an application on an earlier release. The store never writes this format.
     NotStore,
-    /// Only decoding the image can tell.
+    /// The header does not identify the state machine.
     Unknown,
 }
 

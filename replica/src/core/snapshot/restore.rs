@@ -1,4 +1,4 @@
-//! Loads the image of a snapshot into a state machine, and checks that the two belong together.
+//! Loads a snapshot's image into a state machine, and checks that the same kind of state machine wrote it.
 
 use std::io::{Read, Take};
 
@@ -17,7 +17,8 @@ pub(super) fn restore_machine(
 ) -> Result<(), SnapshotError> {
     let restored = read_image(header, rest, machine);
     let (stored, digest) = (header.contents.get(), machine.stats().digest);
-    // This comes first because a real digest can look like an application's tag.
+    // The stored value is either a digest or a tag that identifies the state machine. Compare digests first,
+    // because a digest can look like a tag by chance.
     if stored == digest {
         return restored;
     }
@@ -33,7 +34,8 @@ pub(super) fn restore_machine(
         );
     }
     restored?;
-    // A machine may have had no digest when it wrote the image, or may have none any more.
+    // A mismatch is an error only if both digests exist: the state machine may have gained or lost digest
+    // support since it wrote the image.
     if header.is_counted() || (!machine_id::is_tag(stored) && stored != 0 && digest != 0) {
         return Err(SnapshotError::Inconsistent("the restored state has the wrong digest"));
     }

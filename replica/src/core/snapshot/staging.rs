@@ -5,25 +5,28 @@ use electrode::types::OpNumber;
 
 use crate::machine::Factory;
 
-/// One incoming snapshot. Dropping it discards it. A storage that cannot write it reports that through its own methods.
-pub(crate) trait Staged: Send {
+/// A sink for one incoming snapshot, which is discarded if the sink is dropped. Write errors are reported by
+/// the storage's own methods.
+pub(crate) trait StagedSnapshot: Send {
     fn write(&mut self, chunk: &[u8]);
 
-    /// Hands the verified snapshot to the storage. Returns the bytes for `Action::InstallLog`, which are empty if it needs none.
+    /// Hands the verified snapshot to the storage. Returns the bytes for `Action::InstallLog`, which are
+    /// empty if the storage does not need them again.
     fn commit(self: Box<Self>, op: OpNumber) -> Bytes;
 }
 
-/// How a storage takes incoming snapshots. The default collects each in memory, for a storage that needs it whole.
+/// A factory of sinks for incoming snapshots. The default buffers each snapshot in memory, for storage
+/// implementations that need all its bytes at once.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Staging(Factory<Box<dyn Staged>>);
+pub struct Staging(Factory<Box<dyn StagedSnapshot>>);
 
 impl Staging {
-    pub(crate) fn new(begin: impl Fn() -> Box<dyn Staged> + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(begin: impl Fn() -> Box<dyn StagedSnapshot> + Send + Sync + 'static) -> Self {
         Self(Factory::new(begin))
     }
 
-    pub(crate) fn begin(&self) -> Box<dyn Staged> {
+    pub(crate) fn begin(&self) -> Box<dyn StagedSnapshot> {
         self.0.make()
     }
 }
@@ -34,7 +37,7 @@ impl Default for Staging {
     }
 }
 
-impl Staged for Vec<u8> {
+impl StagedSnapshot for Vec<u8> {
     fn write(&mut self, chunk: &[u8]) {
         self.extend_from_slice(chunk);
     }
@@ -44,7 +47,7 @@ impl Staged for Vec<u8> {
     }
 }
 
-impl Staged for std::io::Sink {
+impl StagedSnapshot for std::io::Sink {
     fn write(&mut self, _: &[u8]) {}
 
     fn commit(self: Box<Self>, _: OpNumber) -> Bytes {

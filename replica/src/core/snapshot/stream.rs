@@ -9,11 +9,11 @@ use bytes::{Bytes, BytesMut};
 use crate::util::CHUNK_BYTES;
 
 /// Chunks that the encoder may write ahead of the reader.
-const AHEAD: usize = 16;
+const WRITE_AHEAD_CHUNKS: usize = 16;
 /// Chunks retained behind the read position, for retransmissions.
-const BEHIND: usize = 64;
-/// A reader can go back this far.
-pub(crate) const RETAINED_BYTES: u64 = (BEHIND * CHUNK_BYTES) as u64;
+const RETAINED_CHUNKS: usize = 64;
+/// How far a reader can seek back, in bytes.
+pub(crate) const RETAINED_BYTES: u64 = (RETAINED_CHUNKS * CHUNK_BYTES) as u64;
 
 /// The encoder's end of a [`SnapshotStream`].
 pub type ChunkSender = SyncSender<Bytes>;
@@ -26,14 +26,14 @@ pub struct SnapshotStream {
     begin: u64,
     end: u64,
     chunks: VecDeque<Bytes>,
-    /// Behind a lock only because a replica is `Sync`.
+    /// The channel from the encoder. The mutex exists only to keep the replica `Sync`.
     receiver: Option<Mutex<Receiver<Bytes>>>,
 }
 
 impl SnapshotStream {
     /// Creates both ends of a stream of `total_bytes`.
     pub fn new(total_bytes: u64) -> (ChunkSender, Self) {
-        let (sender, receiver) = sync_channel(AHEAD);
+        let (sender, receiver) = sync_channel(WRITE_AHEAD_CHUNKS);
         (
             sender,
             Self {
@@ -58,7 +58,11 @@ impl SnapshotStream {
     pub fn incremental(bytes: &Bytes) -> Self {
         let whole = Self::whole(bytes);
         let (sender, receiver) = sync_channel(whole.chunks.len());
-        whole.chunks.into_iter().try_for_each(|chunk| sender.send(chunk)).expect("there is room for all");
+        whole
+            .chunks
+            .into_iter()
+            .try_for_each(|chunk| sender.send(chunk))
+            .expect("the channel has room for all chunks");
         Self { end: 0, chunks: VecDeque::new(), receiver: Some(Mutex::new(receiver)), ..whole }
     }
 
@@ -113,7 +117,7 @@ impl SnapshotStream {
     }
 
     fn discard_old(&mut self, offset: u64) {
-        while self.begin + ((BEHIND + 1) * CHUNK_BYTES) as u64 <= offset && !self.chunks.is_empty() {
+        while self.begin + ((RETAINED_CHUNKS + 1) * CHUNK_BYTES) as u64 <= offset && !self.chunks.is_empty() {
             self.chunks.pop_front();
             self.begin += CHUNK_BYTES as u64;
         }

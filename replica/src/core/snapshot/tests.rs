@@ -26,8 +26,8 @@ fn decode_error(bytes: &[u8]) -> SnapshotError {
 }
 
 fn fix_checksum(bytes: &mut [u8]) {
-    let sum = checksum(&bytes[CHECKED_FROM..]);
-    bytes[CHECKED_FROM - 8..CHECKED_FROM].copy_from_slice(&sum.to_le_bytes());
+    let sum = checksum(&bytes[CHECKSUM_START..]);
+    bytes[CHECKSUM_START - 8..CHECKSUM_START].copy_from_slice(&sum.to_le_bytes());
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn detects_every_truncation_and_corruption() {
     let bytes = service(3).snapshot(OpNumber(3)).encode();
     for cut in 0..bytes.len() {
         decode_error(&bytes[..cut]);
-        if cut >= CHECKED_FROM {
+        if cut >= CHECKSUM_START {
             let mut truncated = bytes[..cut].to_vec();
             fix_checksum(&mut truncated);
             assert!(matches!(decode_error(&truncated), SnapshotError::Truncated(_)), "cut to {cut}");
@@ -147,7 +147,7 @@ fn stream_matches_encode_for_any_size_hint() {
             let mut stream = stream.recv().unwrap();
             assert!(read(&mut stream, bytes) == expected, "{hint}, {bytes}");
             writer.join().unwrap().unwrap();
-            assert!(stream.begin() > 1_000_000, "most of it is gone");
+            assert!(stream.begin() > 1_000_000, "old chunks are discarded");
             assert_eq!(stream.read_at(0, 10), None);
             assert!(stream.is_written());
             assert_eq!(stream.read_at(stream.begin(), 10).unwrap().len(), 10, "recent chunks are retained");
@@ -162,7 +162,7 @@ fn stopped_encoder_breaks_stream() {
     let (sender, mut stream) = SnapshotStream::new(100_000);
     sender.send(vec![7; CHUNK_BYTES].into()).unwrap();
     assert_eq!(stream.read_at(0, 10).unwrap(), [7; 10][..]);
-    assert_eq!(stream.read_at(60_000, 10_000), None, "not yet");
+    assert_eq!(stream.read_at(60_000, 10_000), None, "the range is not encoded yet");
     assert!(!stream.is_broken());
     drop(sender);
     assert_eq!(stream.read_at(60_000, 10_000), None);
@@ -173,7 +173,7 @@ fn stopped_encoder_breaks_stream() {
     snapshot.image = Image::new(1, move |out| {
         out.write_all(&vec![0; length.fetch_add(1, std::sync::atomic::Ordering::Relaxed)])
     });
-    let error = snapshot.write(|_| panic!("its length is not known")).unwrap_err();
+    let error = snapshot.write(|_| panic!("no stream is created without a stable length")).unwrap_err();
     assert!(error.to_string().contains("length changed"), "{error}");
 }
 

@@ -1,4 +1,4 @@
-//! Decodes an encoded snapshot as a stream, to prove that it can replace a log or an older backup.
+//! Checks that a snapshot can be decoded, before it replaces a log or an older backup.
 
 use std::fmt;
 use std::io::{self, BufReader, Read};
@@ -17,7 +17,7 @@ use crate::util::CHUNK_BYTES;
 pub struct Verifier(Arc<VerifyImage>);
 
 impl Verifier {
-    /// The verifier for images like this one, if the machine has set one with [`Image::with_verifier`].
+    /// Returns the verifier of `image`, if the state machine has set one with [`Image::with_verifier`].
     pub fn of(image: &Image) -> Option<Self> {
         image.verifier.clone().map(Self)
     }
@@ -60,7 +60,7 @@ impl fmt::Debug for Verifier {
 }
 
 impl Snapshot {
-    /// Frees this copy of the state, which makes room for the one that the verifier builds.
+    /// Returns the verifier and drops the snapshot. This frees memory for the copy of the state that verification builds.
     pub(crate) fn into_verifier(self) -> Option<Verifier> {
         Verifier::of(&self.image)
     }

@@ -33,6 +33,7 @@ struct Response {
     end: u32,
 }
 
+/// Requests the result from `offset` on, and summarises the fragments that the leader sends.
 fn pull(replica: &mut Replica, port: u16, offset: u32) -> Response {
     replica.on_fragment_ack(0, address(port), FragmentAck { client: 7, request: READ | 1, have: offset });
     let mut response = Response::default();

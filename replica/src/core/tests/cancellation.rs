@@ -1,4 +1,4 @@
-//! A refusal is final once its write is cancelled (W3).
+//! Tests of write cancellation, which ensures that a delayed duplicate of a rejected write is never applied (W3).
 
 use std::time::Instant;
 
@@ -11,13 +11,13 @@ use crate::client::session::{Group, RequestError, Session, Step};
 use crate::wire::cancellation::Cancellation;
 
 /// A session whose first write was refused because the state was full. The state now has room.
-struct Refused {
+struct RejectedWrite {
     network: Network,
     group: Group,
     session: Session,
 }
 
-impl Refused {
+impl RejectedWrite {
     fn new() -> Self {
         let group = Group::new(&crate::ClusterConfig::new(1, (1..=3).map(address).collect()));
         let mut this = Self { network: Network::new(3, 0), group, session: Session::with_id(7, 0) };
@@ -45,8 +45,8 @@ impl Refused {
         session.on_packet(group, &reply.unwrap(), Instant::now())
     }
 
-    /// Delivers a late copy, and returns whether the write is applied.
-    fn duplicate(&mut self) -> bool {
+    /// Delivers a delayed duplicate of the write, and returns whether it is applied.
+    fn deliver_duplicate(&mut self) -> bool {
         submit(self.network.leader(), 0, 7, 1, &set("v"));
         self.network.run(20);
         self.network.leader().service().keys() > 0
@@ -55,28 +55,28 @@ impl Refused {
 
 #[test]
 fn refusal_survives_snapshots_and_view_changes() {
-    let mut refused = Refused::new();
+    let mut refused = RejectedWrite::new();
     assert_eq!(refused.exchange(), Step::Failed(RequestError::Full));
     for member in 0..3 {
-        assert!(!refused.duplicate());
+        assert!(!refused.deliver_duplicate());
         refused.network.restart(member);
         refused.network.run(3000);
     }
-    assert!(!refused.duplicate());
+    assert!(!refused.deliver_duplicate());
     refused.session.begin_as(&refused.group, RequestKind::Write, &set("w"), Instant::now());
-    assert_eq!((refused.exchange(), refused.session.id()), (Step::Done, 7), "its session goes on");
+    assert_eq!((refused.exchange(), refused.session.id()), (Step::Done, 7), "the session stays usable");
 }
 
 #[test]
 fn duplicate_before_cancellation_succeeds() {
-    let mut refused = Refused::new();
-    assert!(refused.duplicate());
+    let mut refused = RejectedWrite::new();
+    assert!(refused.deliver_duplicate());
     assert_eq!(refused.exchange(), Step::Done);
 }
 
 #[test]
 fn unconfirmed_cancellation_has_unknown_outcome() {
-    let Refused { group, mut session, .. } = Refused::new();
+    let RejectedWrite { group, mut session, .. } = RejectedWrite::new();
     assert!(matches!(
         session.on_time(&group, session.deadline(&group)),
         Step::Failed(RequestError::Unknown { .. })

@@ -6,7 +6,7 @@ use crate::wire::message::{ClientReply, Fragment};
 
 const MAX: u64 = 10_000;
 
-fn bounded(members: usize, state_bytes: u64) -> Replica {
+fn leader_with_limit(members: usize, state_bytes: u64) -> Replica {
     let mut replica = leading(members);
     replica.set_state_bytes_max(state_bytes);
     replica
@@ -24,39 +24,40 @@ fn limit_report(state_bytes: u64) -> PeerMessage {
     PeerMessage::Host { unix_ms: 0, state_bytes }
 }
 
-fn done() -> (ReplyStatus, Vec<u8>) {
+fn ok_reply() -> (ReplyStatus, Vec<u8>) {
     (ReplyStatus::Ok, vec![1])
 }
 
-fn full() -> (ReplyStatus, Vec<u8>) {
+fn full_reply() -> (ReplyStatus, Vec<u8>) {
     (ReplyStatus::BadRequest, ClientReply::FULL.to_vec())
 }
 
 /// Sets keys until one is refused, and returns the number accepted.
 fn fill(replica: &mut Replica) -> u64 {
-    let accepted = (1..).find(|key| first_write(replica, *key, &set_key(*key, 200)) == full()).unwrap() - 1;
+    let accepted =
+        (1..).find(|key| first_write(replica, *key, &set_key(*key, 200)) == full_reply()).unwrap() - 1;
     assert!(replica.status().state_bytes <= replica.state_bytes_max().unwrap());
     accepted
 }
 
 #[test]
 fn full_state_refuses_growth_but_allows_deletes() {
-    let mut replica = bounded(3, MAX);
+    let mut replica = leader_with_limit(3, MAX);
     let accepted = fill(&mut replica);
     assert!((40..50).contains(&accepted), "{accepted}");
     let before = replica.status();
     assert_eq!((before.last_op, before.refused_writes), (op(accepted), 1), "the refused write is not logged");
 
     // A retry of an applied write still gets its cached reply.
-    assert_eq!(first_write(&mut replica, 1, &set_key(1, 200)), done());
-    assert_eq!(first_write(&mut replica, 1000, &set_key(1000, 200)), full());
-    assert_eq!(first_write(&mut replica, 1001, &del_key(1)), done());
-    assert_eq!(first_write(&mut replica, 1002, &set_key(1000, 200)), done());
+    assert_eq!(first_write(&mut replica, 1, &set_key(1, 200)), ok_reply());
+    assert_eq!(first_write(&mut replica, 1000, &set_key(1000, 200)), full_reply());
+    assert_eq!(first_write(&mut replica, 1001, &del_key(1)), ok_reply());
+    assert_eq!(first_write(&mut replica, 1002, &set_key(1000, 200)), ok_reply());
 }
 
 #[test]
 fn writes_in_flight_count_towards_limit() {
-    let mut replica = bounded(3, MAX);
+    let mut replica = leader_with_limit(3, MAX);
     let clients = 1..=100;
     for client in clients.clone() {
         submit(&mut replica, 0, client, 1, &set_key(client, 200));
@@ -68,13 +69,13 @@ fn writes_in_flight_count_towards_limit() {
         replica.on_quorum(0, replica.log().last_op());
         actions.extend(drain(&mut replica));
     }
-    assert_eq!(replies(&actions).len(), clients.count(), "everybody is answered");
+    assert_eq!(replies(&actions).len(), clients.count(), "every client gets a reply");
     assert_eq!(replica.status().keys, 100 - refused as u64);
 }
 
 #[test]
 fn large_write_is_refused_before_logging() {
-    let mut replica = bounded(3, MAX);
+    let mut replica = leader_with_limit(3, MAX);
     let long = set_key(1, 9_000);
     // Another client's incomplete upload counts towards the limit.
     let fragment = Fragment {
@@ -88,7 +89,7 @@ fn large_write_is_refused_before_logging() {
     };
     (0..4).for_each(|at| replica.on_fragment(0, address(9), Fragment { offset: at * 300, ..fragment }));
     let refused = upload(&mut replica, 1, 1, &long);
-    assert_eq!(replies(&refused), [(1, full().0, full().1)]);
+    assert_eq!(replies(&refused), [(1, full_reply().0, full_reply().1)]);
     assert_eq!(replica.log().last_op(), op(0));
     // The incomplete upload expires.
     replica.on_tick(60_000 * MS);
@@ -99,7 +100,7 @@ fn large_write_is_refused_before_logging() {
 
 #[test]
 fn lowest_limit_applies() {
-    let mut replica = bounded(3, 1 << 40);
+    let mut replica = leader_with_limit(3, 1 << 40);
     assert_eq!(replica.status().state_bytes_max, Some(1 << 40));
     deliver(&mut replica, 0, 1, limit_report(MAX));
     deliver(&mut replica, 0, 2, limit_report(2 * MAX));
@@ -113,8 +114,8 @@ fn lowest_limit_applies() {
 fn follower_reports_limit_on_change_and_on_fingerprint() {
     let fingerprint = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
     let mut replica = following(3);
-    assert_eq!(deliver(&mut replica, 0, 0, fingerprint.clone()), [], "nothing is known");
-    // While all writes are refused, no fingerprint prompts a report.
+    assert_eq!(deliver(&mut replica, 0, 0, fingerprint.clone()), [], "there is no limit to report");
+    // A change is reported immediately, because the leader sends no fingerprints while it rejects all writes.
     replica.set_state_bytes_max(MAX);
     let report = send_to(0, limit_report(MAX));
     assert_eq!(drain(&mut replica), std::slice::from_ref(&report));
@@ -123,7 +124,7 @@ fn follower_reports_limit_on_change_and_on_fingerprint() {
 
 #[test]
 fn warns_once_each_time_state_fills() {
-    let mut replica = bounded(3, MAX);
+    let mut replica = leader_with_limit(3, MAX);
     let mut warnings = |client: u64, command: &[u8]| {
         submit(&mut replica, 0, client, 1, command);
         let actions = drain(&mut replica);

@@ -43,7 +43,7 @@ impl Group {
 
     /// Asserts that a write is deferred, while replica 2 is reachable.
     #[track_caller]
-    fn defers(&mut self, now_ms: u64, wall_ms: u64) {
+    fn assert_write_deferred(&mut self, now_ms: u64, wall_ms: u64) {
         self.leader.set_wall_clock(wall_ms);
         self.leader.on_member_heard(now_ms * MS, id(2), incarnation_of(2));
         submit(&mut self.leader, now_ms * MS, 99, 1, &set("v"));
@@ -53,7 +53,7 @@ impl Group {
     }
 
     /// Commits a write at the leader's monotonic and wall-clock times, and returns its timestamp.
-    fn stamp(&mut self, now_ms: u64, wall_ms: u64) -> u64 {
+    fn write_timestamp(&mut self, now_ms: u64, wall_ms: u64) -> u64 {
         self.clients += 1;
         self.leader.set_wall_clock(wall_ms);
         submit(&mut self.leader, now_ms * MS, self.clients, 1, &set("v"));
@@ -90,8 +90,8 @@ fn single_wrong_clock_is_outvoted() {
             [(id(0), wrong as i64 - NOON as i64)][..],
             "{wrong}"
         );
-        assert_eq!(group.stamp(0, wrong), NOON);
-        assert_eq!(group.stamp(500, wrong + 500), NOON + 500);
+        assert_eq!(group.write_timestamp(0, wrong), NOON);
+        assert_eq!(group.write_timestamp(500, wrong + 500), NOON + 500);
         assert_eq!(group.report_clock(600, wrong + 600, 1, NOON + 600), [], "already reported");
         // The clock is corrected, then goes wrong again.
         assert_eq!(group.report_clock(700, NOON + 700, 1, NOON + 700), []);
@@ -100,21 +100,21 @@ fn single_wrong_clock_is_outvoted() {
 }
 
 #[test]
-fn time_ahead_slows_but_never_goes_back() {
+fn cluster_time_slows_down_instead_of_going_back() {
     let mut group = Group::new();
     group.report_clock(10, NOON + 1000, 1, NOON + 1000);
-    assert_eq!(group.stamp(10, NOON + 1000), NOON + 1000);
+    assert_eq!(group.write_timestamp(10, NOON + 1000), NOON + 1000);
     // All clocks are set back.
     group.report_clock(10, NOON, 1, NOON);
     let mut last = NOON + 1000;
-    for passed in (100..=2000).step_by(100) {
-        let stamp = group.stamp(10 + passed, NOON + passed);
+    for elapsed in (100..=2000).step_by(100) {
+        let stamp = group.write_timestamp(10 + elapsed, NOON + elapsed);
         assert_eq!(stamp, last + 50, "half speed");
         last = stamp;
     }
-    assert_eq!(group.stamp(2110, NOON + 2100), NOON + 2100);
+    assert_eq!(group.write_timestamp(2110, NOON + 2100), NOON + 2100);
     // Frequent sampling does not stop the time.
-    let stamps: Vec<u64> = (2111..2200).map(|now| group.stamp(now, 1)).collect();
+    let stamps: Vec<u64> = (2111..2200).map(|now| group.write_timestamp(now, 1)).collect();
     assert!(stamps.is_sorted() && stamps[88] >= NOON + 2140, "{stamps:?}");
 }
 
@@ -131,17 +131,17 @@ fn unconfirmed_clock_jump_is_delayed() {
         actions.iter().any(is_hello)
     };
     assert_eq!([0, 1, 2].map(got_hello), [false, true, true], "a Hello prompts a clock report");
-    assert_eq!(group.stamp(1000, NOON), NOON);
-    assert_eq!(group.stamp(2000, NOON + YEAR), NOON + 1000);
-    assert_eq!(group.stamp(9000, NOON + YEAR), NOON + 8000);
-    assert_eq!(group.stamp(10_000, NOON + YEAR), NOON + YEAR);
+    assert_eq!(group.write_timestamp(1000, NOON), NOON);
+    assert_eq!(group.write_timestamp(2000, NOON + YEAR), NOON + 1000);
+    assert_eq!(group.write_timestamp(9000, NOON + YEAR), NOON + 8000);
+    assert_eq!(group.write_timestamp(10_000, NOON + YEAR), NOON + YEAR);
 }
 
 #[test]
 fn earlier_of_two_clocks_wins() {
     let mut group = Group::new();
     group.report_clock(0, NOON + YEAR, 1, NOON);
-    assert_eq!(group.stamp(0, NOON + YEAR), NOON);
+    assert_eq!(group.write_timestamp(0, NOON + YEAR), NOON);
 }
 
 #[test]
@@ -168,44 +168,44 @@ fn clock_is_reported_in_handshake_and_on_fingerprint() {
 #[test]
 fn new_leader_extrapolates_idle_time() {
     let mut group = Group::after_failover(3, NOON + 6000);
-    assert_eq!(group.stamp(6000, NOON + 6000), NOON + 6000);
+    assert_eq!(group.write_timestamp(6000, NOON + 6000), NOON + 6000);
     group.report_clock(6130, NOON + 6130, 2, NOON + 6130);
-    assert_eq!(group.stamp(6130, NOON + 6130), NOON + 6130);
+    assert_eq!(group.write_timestamp(6130, NOON + 6130), NOON + 6130);
 }
 
 #[test]
 fn writes_wait_while_the_leaders_clock_is_unconfirmed() {
-    // A log that was only just replayed, and three wrong clocks.
-    for (applied_ms, own) in [(6000, NOON), (0, NOON + YEAR), (0, NOON - YEAR), (0, NOON - 3000)] {
-        let mut group = Group::after_failover(applied_ms, own + 6000);
+    // In the first case the log was only just replayed. In the other three, the leader's clock is wrong.
+    for (applied_ms, own_clock) in [(6000, NOON), (0, NOON + YEAR), (0, NOON - YEAR), (0, NOON - 3000)] {
+        let mut group = Group::after_failover(applied_ms, own_clock + 6000);
         let voters = PeerMessage::Voters { who: Voters::initial(3), members: 3 };
         deliver(&mut group.leader, 6000 * MS, 2, voters);
-        group.defers(6000, own + 6000);
-        group.defers(8000, own + 8000);
-        group.report_clock(8000, own + 8000, 2, NOON + 8000);
-        assert_eq!(group.stamp(8000, own + 8000), NOON + 8000);
+        group.assert_write_deferred(6000, own_clock + 6000);
+        group.assert_write_deferred(8000, own_clock + 8000);
+        group.report_clock(8000, own_clock + 8000, 2, NOON + 8000);
+        assert_eq!(group.write_timestamp(8000, own_clock + 8000), NOON + 8000);
     }
 }
 
 #[test]
 fn writes_wait_one_second_for_members_that_never_report_a_clock() {
     let mut group = Group::after_failover(6000, NOON + 6000);
-    group.defers(6990, NOON + 6990);
-    assert_eq!(group.stamp(7000, NOON + 7000), NOON + 7000);
+    group.assert_write_deferred(6990, NOON + 6990);
+    assert_eq!(group.write_timestamp(7000, NOON + 7000), NOON + 7000);
 }
 
 #[test]
-fn one_slow_clock_does_not_hold_the_time_back_while_a_voter_is_down() {
+fn slow_clock_is_ignored_while_voter_is_down() {
     let mut group = Group::after_failover(0, NOON + 6000);
     group.report_clock(6000, NOON + 6000, 2, NOON - YEAR);
-    assert_eq!(group.stamp(60_000, NOON + 60_000), NOON + 60_000);
+    assert_eq!(group.write_timestamp(60_000, NOON + 60_000), NOON + 60_000);
 }
 
 #[test]
 fn writes_wait_for_a_third_clock_if_two_disagree_after_a_restart() {
     let mut group = Group::after_failover(6000, NOON + 6000);
     group.report_clock(6000, NOON + 6000, 2, NOON - YEAR);
-    group.defers(6000, NOON + 6000);
+    group.assert_write_deferred(6000, NOON + 6000);
     group.report_clock(6010, NOON + 6010, 0, NOON + 6010);
-    assert_eq!(group.stamp(6010, NOON + 6010), NOON + 6010);
+    assert_eq!(group.write_timestamp(6010, NOON + 6010), NOON + 6010);
 }

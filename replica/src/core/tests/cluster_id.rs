@@ -1,4 +1,7 @@
-//! Tests of cluster IDs, which tell apart the directories of separate bootstraps (D8).
+//! Tests of cluster IDs, which distinguish the data directories of separately bootstrapped clusters (D8).
+//!
+//! In released names, `Founding` stands for the cluster ID, `born` for a storage ID, `met` for the peers'
+//! storage IDs and `past` for the stored metadata.
 
 use super::*;
 
@@ -34,7 +37,7 @@ fn from_old_cluster(me: u8, durable: bool) -> Replica {
 
 /// Delivers all messages between the replicas, and returns their other actions.
 fn exchange(replicas: &mut [Replica]) -> Vec<(u8, Action)> {
-    let mut rest = Vec::new();
+    let mut other_actions = Vec::new();
     for _ in 0..100 {
         for at in 0..replicas.len() {
             let (from, incarnation) = (replicas[at].config().me, replicas[at].config().incarnation);
@@ -45,12 +48,12 @@ fn exchange(replicas: &mut [Replica]) -> Vec<(u8, Action)> {
                             other.on_peer_message(0, from, incarnation, message);
                         }
                     }
-                    action => rest.push((from.0, action)),
+                    action => other_actions.push((from.0, action)),
                 }
             }
         }
     }
-    rest
+    other_actions
 }
 
 /// Commits op 1 at the leader `group[0]` and its followers.
@@ -79,7 +82,8 @@ fn first_op_determines_cluster_id() {
     assert!(![0, ids[0]].contains(&cluster_id(&mut other)));
 }
 
-/// A follower that starts from a snapshot has not seen op 1. It repeats the request, which may be lost.
+/// A follower that starts from a snapshot cannot derive the cluster ID from op 1. It keeps requesting the ID,
+/// because a request may be lost.
 #[test]
 fn follower_requests_missing_cluster_id() {
     let mut follower = following(3);
@@ -91,7 +95,7 @@ fn follower_requests_missing_cluster_id() {
     };
     assert!(sends_request(&mut follower) && sends_request(&mut follower));
     receive(&mut follower, 0, 2, cluster_id_message(77));
-    assert_eq!(cluster_id(&mut follower), 0, "it is not the leader");
+    assert_eq!(cluster_id(&mut follower), 0, "the ID is accepted only from the leader");
     receive(&mut follower, 0, 0, cluster_id_message(78));
     assert_eq!(cluster_id(&mut follower), 78);
     assert!(!sends_request(&mut follower));
@@ -111,8 +115,8 @@ fn old_directory_does_not_stop_new_cluster() {
         group[2].on_tick(100 * MS);
         actions.extend(exchange(&mut group));
         assert!(group[0].is_leading() && group[1].is_normal(), "{actions:?}");
-        let stops = (2, Action::Fatal(Fatal::OtherFounding { members: ids(&[0, 1]) }));
-        assert_eq!(actions.contains(&stops), durable, "an in-memory log may be the last copy: {actions:?}");
+        let fatal = (2, Action::Fatal(Fatal::OtherFounding { members: ids(&[0, 1]) }));
+        assert_eq!(actions.contains(&fatal), durable, "an in-memory log may be the last copy: {actions:?}");
         let warns = |by| actions.contains(&(by, Action::Warn(Warning::OtherFounding { member: id(2) })));
         assert!(durable || warns(0) && warns(1), "{actions:?}");
     }
@@ -132,7 +136,7 @@ fn member_with_state_rejects_new_bootstrap() {
     assert_ne!(group[1].role(), RoleName::Stopped);
 }
 
-/// A new member may admit one of the old cluster before it learns its own cluster ID.
+/// A new member may admit a member of the old cluster before it learns its own cluster ID.
 #[test]
 fn foreign_peer_is_dropped_once_cluster_id_is_known() {
     let mut new = Replica::new(0, config(1, 5)).unwrap();
@@ -142,12 +146,12 @@ fn foreign_peer_is_dropped_once_cluster_id_is_known() {
     drain(&mut new);
     receive(&mut new, 0, 0, cluster_id_message(78));
     assert_eq!(cluster_id(&mut new), 78);
-    let forgets = [
+    let expected = [
         Action::SaveMember { peer: id(4), born: 0 },
         Action::ExpectIncarnation { peer: id(4), incarnation: 0 },
         Action::Warn(Warning::OtherFounding { member: id(4) }),
     ];
-    assert_eq!(drain(&mut new), forgets);
+    assert_eq!(drain(&mut new), expected);
 }
 
 /// Release 0.1.0 does not understand the query.
@@ -166,7 +170,7 @@ fn unanswered_cluster_id_query_is_waived() {
     assert_eq!(queries.count(), 8);
 }
 
-/// The voters in this replica's own log may have been demoted since.
+/// The voters in this replica's log may since have been demoted, so it takes a majority of all members to stop it.
 #[test]
 fn only_foreign_majority_stops_replica_after_voter_change() {
     for (members, foreign_members) in
@@ -198,7 +202,7 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
     }
 }
 
-/// Without D14, members that hold ops 1 to 9 follow a leader that is about to order op 1.
+/// Without this check (D14), members restored with ops 1 to 9 would follow an empty leader that reuses op number 1.
 #[test]
 fn restored_member_rejects_leader_without_backup() {
     for (plants, follows) in [(Plants::NONE, false), (Plant::R1.into(), true)] {

@@ -9,15 +9,16 @@ use electrode::abi::{HEADER_BYTES, MEMBERS_MAX};
 const LEADER: usize = 25;
 
 #[derive(Debug, Default)]
-struct Search {
-    took: Duration,
+struct SearchStats {
+    elapsed: Duration,
     queries: usize,
-    /// Copies of the requests that went to members that are gone.
-    lost_copies: usize,
+    /// The number of requests that were sent to members that are down.
+    lost_requests: usize,
 }
 
-/// Runs sessions that know `listed` members until each has sent its write to the leader. Only follower 1 responds.
-fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
+/// Runs client sessions, whose configuration lists `listed` members, until each has sent its write to the
+/// leader. Of the other members, only follower 1 responds.
+fn search(listed: usize, sessions: u64, first_target: usize) -> SearchStats {
     let mut follower = following_with(ReplicaConfig { payload_bytes_max: 1300, ..config(1, 3) });
     for member in 3..MEMBERS_MAX as u8 {
         let entry =
@@ -27,11 +28,11 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
     follower.state.unchecked().set_view(View(RECONFIGURABLE.0 + LEADER as u64));
     let mut config = crate::config::ClusterConfig::new(1, (1..=listed as u16).map(address).collect());
     config.observers = listed - 3;
-    let (group, start, mut search) = (Group::new(&config), Instant::now(), Search::default());
+    let (group, start, mut search) = (Group::new(&config), Instant::now(), SearchStats::default());
     let mut waiting: Vec<Session> =
         (1..=sessions).map(|client| Session::with_id(client, first_target).with_discovery()).collect();
     while !waiting.is_empty() {
-        let now = start + search.took;
+        let now = start + search.elapsed;
         waiting.retain_mut(|session| {
             let mut step = if session.is_busy() {
                 session.on_time(&group, now)
@@ -48,7 +49,7 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
                     (Packet::Request(_), LEADER) => return false,
                     (Packet::Request(request), 1) => follower.on_request(0, address(99), request),
                     (Packet::Have(query), 1) => follower.on_fragment_ack(0, address(99), query),
-                    _ => search.lost_copies += usize::from(!is_query),
+                    _ => search.lost_requests += usize::from(!is_query),
                 }
                 step = match &drain(&mut follower)[..] {
                     [Action::Reply { bytes, .. }] => {
@@ -61,7 +62,7 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
             assert!(matches!(step, Step::Wait(_)), "{step:?}");
             true
         });
-        search.took += Duration::from_millis(1);
+        search.elapsed += Duration::from_millis(1);
     }
     search
 }
@@ -69,17 +70,17 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
 #[test]
 fn new_client_finds_leader_before_first_retry() {
     let search = search(MEMBERS_MAX, 1, 2);
-    assert!(search.took < Duration::from_millis(10) && search.lost_copies == 1, "{search:?}");
+    assert!(search.elapsed < Duration::from_millis(10) && search.lost_requests == 1, "{search:?}");
 }
 
 #[test]
-fn sessions_share_one_sweep() {
+fn sessions_share_leader_queries() {
     let search = search(MEMBERS_MAX, 200, 2);
-    assert!(search.queries <= MEMBERS_MAX && search.lost_copies == 200, "{search:?}");
+    assert!(search.queries <= MEMBERS_MAX && search.lost_requests == 200, "{search:?}");
 }
 
 #[test]
 fn client_learns_more_addresses_than_redirect_holds() {
     let search = search(3, 1, 1);
-    assert!(search.took < Duration::from_millis(400), "{search:?}");
+    assert!(search.elapsed < Duration::from_millis(400), "{search:?}");
 }

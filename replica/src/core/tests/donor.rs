@@ -61,23 +61,23 @@ fn pending_snapshot_is_announced() {
 #[test]
 fn snapshot_in_transfer_is_not_replaced() {
     let mut replica = leading(3);
-    let offered = |replica: &mut Replica| {
+    let request_snapshot = |replica: &mut Replica| {
         receive(replica, MS, 1, get_snapshot(0, 0));
         let actions = drain(replica);
         select!(sent(&actions, 1), PeerMessage::SnapshotChunk { op, total_bytes, .. } => (op.0, *total_bytes))
             .next()
     };
     commit_write(&mut replica, 1, 1);
-    assert_eq!(offered(&mut replica), Some((1, 0)), "it is being encoded");
+    assert_eq!(request_snapshot(&mut replica), Some((1, 0)), "the snapshot is being encoded");
     replica.on_snapshot(MS, op(1), Bytes::from_static(b"first"));
-    assert_eq!(offered(&mut replica), Some((1, 5)));
+    assert_eq!(request_snapshot(&mut replica), Some((1, 5)));
     commit_write(&mut replica, 2, 2);
     replica.on_snapshot(MS, op(2), Bytes::from_static(b"second"));
-    assert_eq!(offered(&mut replica), Some((1, 5)));
+    assert_eq!(request_snapshot(&mut replica), Some((1, 5)));
     // After ten idle seconds the snapshot expires, and the next request takes a new one.
     replica.on_tick(11_000 * MS);
     drain(&mut replica);
-    assert_eq!(offered(&mut replica).map(|(op, _)| op), Some(2));
+    assert_eq!(request_snapshot(&mut replica).map(|(op, _)| op), Some(2));
 }
 
 /// Otherwise the log after the snapshot would be compacted, and the member would fetch snapshots for ever.
@@ -88,11 +88,12 @@ fn log_is_reserved_while_receiver_restores() {
     replica.on_snapshot(0, op(1), vec![0; 200 << 20].into());
     for (ms, reserved) in [(19_999, Some(op(1))), (20_000, None)] {
         replica.on_tick(ms * MS);
-        assert_eq!(replica.snapshot_receivers().map(|(_, holds)| holds).min(), reserved);
+        assert_eq!(replica.snapshot_receivers().map(|(_, reserved_op)| reserved_op).min(), reserved);
     }
 }
 
-/// Under full load the log grows faster than a snapshot is encoded, so every snapshot would arrive outdated.
+/// Under full load, the log exceeds its normal limit while a snapshot is encoded. If it were compacted, every
+/// snapshot would be outdated on arrival.
 #[test]
 fn reserved_log_may_grow_to_state_limit() {
     let mut replica = leading_with(ReplicaConfig { log_bytes_max: 100, ..config(0, 3) });
@@ -110,11 +111,11 @@ fn reserved_log_may_grow_to_state_limit() {
     receive(&mut replica, 0, 1, get_snapshot(0, 0));
     assert_eq!(write(&mut replica, 2..=500).0, 2);
     replica.on_acked(id(1), op(400));
-    assert_eq!(write(&mut replica, 501..=501).0, 401, "only what it lacks");
+    assert_eq!(write(&mut replica, 501..=501).0, 401, "only ops that the receiver lacks are retained");
     assert!(write(&mut replica, 502..=2000).1 <= 1 << 20, "bounded by the state limit");
 }
 
-/// Each attempt copies the state, so requests must not trigger one each.
+/// Each attempt copies the state, so a failed snapshot must not be retried on every request.
 #[test]
 fn failed_snapshot_is_retried_after_delay() {
     let mut replica = leader_with_one_op();
@@ -131,7 +132,7 @@ fn failed_snapshot_is_retried_after_delay() {
     assert!(encodes(10_001 * MS, false));
 }
 
-/// The commits of a busy leader wait for a few packets of a snapshot at most.
+/// Pacing ensures that a busy leader's Prepares queue behind at most a few snapshot packets.
 #[test]
 fn busy_donor_paces_snapshot() {
     let mut replica = leading(3);
@@ -238,7 +239,7 @@ fn backup_chunk(replica: &mut Replica, request: SnapshotRequest) -> (u64, u64, V
 fn backup_chunks_fit_request_size() {
     let mut replica = leader_with_one_op();
     let request = SnapshotRequest { nonce: 7, op: op(0), oldest: op(1), offset: 0, bytes: 43 };
-    assert_eq!(backup_chunk(&mut replica, request), (1, 0, Vec::new()), "it is being encoded");
+    assert_eq!(backup_chunk(&mut replica, request), (1, 0, Vec::new()), "the snapshot is being encoded");
     replica.on_snapshot(MS, op(1), Bytes::from_static(b"first"));
     assert_eq!(backup_chunk(&mut replica, request), (1, 5, b"fir".to_vec()));
     let rest = SnapshotRequest { op: op(1), offset: 3, ..request };
@@ -277,11 +278,19 @@ fn second_reader_served_at(first_reader: impl Fn(u64) -> Option<PeerMessage>) ->
 fn stalled_receiver_yields_to_waiting_one() {
     let reads = |offset| Some(PeerMessage::GetSnapshot { op: op(1), offset });
     let repairs = need_prepares(1, 2);
-    assert_eq!(second_reader_served_at(|_| None), Some(3), "it is gone");
-    assert_eq!(second_reader_served_at(|_| reads(0)), Some(3), "it sends but does not receive");
-    assert_eq!(second_reader_served_at(|_| Some(repairs.clone())), Some(3), "it has caught up by the log");
-    assert_eq!(second_reader_served_at(reads), None, "it is slow");
-    assert_eq!(second_reader_served_at(|_| reads(60 << 10)), None, "it waits for the encoder");
+    assert_eq!(second_reader_served_at(|_| None), Some(3), "the first receiver is down");
+    assert_eq!(second_reader_served_at(|_| reads(0)), Some(3), "the first receiver repeats the same request");
+    assert_eq!(
+        second_reader_served_at(|_| Some(repairs.clone())),
+        Some(3),
+        "the first receiver has switched to the log"
+    );
+    assert_eq!(second_reader_served_at(reads), None, "the first receiver is slow but makes progress");
+    assert_eq!(
+        second_reader_served_at(|_| reads(60 << 10)),
+        None,
+        "the first receiver waits for the encoder"
+    );
 }
 
 /// An unread snapshot holds a copy of the state and an encoder thread.
@@ -290,7 +299,7 @@ fn repairs_do_not_keep_unread_snapshot_alive() {
     let (mut replica, _chunks) = encoding_donor();
     deliver(&mut replica, 9000 * MS, 1, need_prepares(1, 2));
     replica.on_tick(10_000 * MS);
-    assert_eq!(replica.snapshot_receivers().map(|(_, holds)| holds).min(), None);
+    assert_eq!(replica.snapshot_receivers().map(|(_, reserved_op)| reserved_op).min(), None);
 }
 
 #[test]

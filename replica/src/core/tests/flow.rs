@@ -1,4 +1,4 @@
-//! Flow control between replicas, on links with delay and loss.
+//! Tests of flow control between replicas, on links with delay and loss.
 
 use std::collections::VecDeque;
 
@@ -34,7 +34,7 @@ fn replicate(delays: [u64; 2]) -> (u64, [u64; 2]) {
             };
             for member in targets.iter() {
                 batches[member.index() - 1] += 1;
-                // A probe beyond the stream opens a gap, and gets no ack.
+                // A probe for an op beyond those already sent leaves a gap at the follower, so it is not acknowledged.
                 if leader.peers[member].activity.progress.was_sent(last) {
                     acks[member.index() - 1].push_back((now + delays[member.index() - 1] * MS, last));
                 }
@@ -60,7 +60,7 @@ fn window_follows_quorum() {
 }
 
 #[test]
-fn small_writes_do_not_overtake_a_large_one_that_waits() {
+fn small_writes_do_not_overtake_queued_large_write() {
     let mut leader = leading_with(ReplicaConfig { window_ops: 8, ..config(0, 3) });
     for client in 1..=30 {
         submit(&mut leader, 0, client, 1, &set(&"v".repeat(if client == 7 { 1000 } else { 1 })));
@@ -74,12 +74,12 @@ fn small_writes_do_not_overtake_a_large_one_that_waits() {
     assert_eq!(answered, (1..=30).map(|client| (client, ReplyStatus::Ok, vec![1])).collect::<Vec<_>>());
 }
 
-/// Runs a transfer from `donor` over a link with a round trip of 30 ms, which loses every `period`th response. The receiver is called
+/// Runs a transfer from `donor` over a link with a round trip of 30 ms, which loses every `loss_period`th response. The receiver is called
 /// with each response and once per millisecond, until it returns true. Returns the round trips and the responses.
 fn transfer(
     donor: &mut Replica,
     ctx: &mut Context,
-    period: u64,
+    loss_period: u64,
     mut receiver: impl FnMut(&mut Context, Option<PeerMessage>) -> bool,
 ) -> (u64, u64) {
     let (mut link, mut responses) = (VecDeque::<(u64, PeerMessage)>::new(), 0);
@@ -94,7 +94,7 @@ fn transfer(
         while let Some(Action::Send { message, .. }) = ctx.output.pop() {
             for response in sent(&deliver(donor, ctx.now, 1, message), 1) {
                 responses += 1;
-                link.extend((responses % period != 0).then(|| (ctx.now + 30 * MS, response.clone())));
+                link.extend((responses % loss_period != 0).then(|| (ctx.now + 30 * MS, response.clone())));
             }
         }
     }
@@ -132,13 +132,13 @@ fn snapshot_transfer_is_pipelined_and_survives_loss() {
     let mut state = donor_of(1).service().snapshot(op(1));
     (state.image, state.contents) = (Image::new(7, move |out| out.write_all(&pair)), 0);
     let (snapshot, restorer) = (state.encode(), Restorer::new(Factory::default(), &Store::default()));
-    // One block per round trip would take 384.
-    for (period, round_trips_max) in [(u64::MAX, 12), (13_001, 25), (997, 450)] {
+    // Without pipelining, the transfer would take 384 round trips, one per block.
+    for (loss_period, round_trips_max) in [(u64::MAX, 12), (13_001, 25), (997, 450)] {
         let (mut donor, mut ctx) = (donor_of(1), Context::new(0, config(1, 3)));
         deliver(&mut donor, 0, 1, get_snapshot(0, 0));
         donor.on_snapshot_stream(0, op(1), SnapshotStream::incremental(&snapshot));
         let mut download = Download::new(&ctx);
-        let (round_trips, chunks) = transfer(&mut donor, &mut ctx, period, |ctx, response| {
+        let (round_trips, chunks) = transfer(&mut donor, &mut ctx, loss_period, |ctx, response| {
             if let Some(PeerMessage::SnapshotChunk { op, total_bytes, offset, bytes, .. }) = response
                 && let Some(ChunkResult::Complete(whole)) =
                     download.on_chunk(ctx, &restorer, Some(&Chunk { op, total_bytes, offset, bytes }))
@@ -150,18 +150,18 @@ fn snapshot_transfer_is_pipelined_and_survives_loss() {
             false
         });
         let needed = (snapshot.len() / ctx.config.chunk_bytes()) as u64;
-        assert!(round_trips <= round_trips_max, "{round_trips} round trips at period {period}");
-        assert!(chunks <= needed * 12 / 10, "{chunks} chunks for {needed} at period {period}");
+        assert!(round_trips <= round_trips_max, "{round_trips} round trips at period {loss_period}");
+        assert!(chunks <= needed * 12 / 10, "{chunks} chunks for {needed} at period {loss_period}");
     }
 }
 
 #[test]
 fn log_transfer_is_pipelined_and_survives_loss() {
-    for (period, round_trips_max) in [(u64::MAX, 8), (997, 100)] {
+    for (loss_period, round_trips_max) in [(u64::MAX, 8), (997, 100)] {
         let (mut donor, mut ctx) = (donor_of(10_000), Context::new(0, config(1, 3)));
         let (mut fetch, mut fetched) =
             (Some(Fetch::start(&mut ctx, id(0), View(0), op(0), op(10_000), None)), None);
-        let (round_trips, batches) = transfer(&mut donor, &mut ctx, period, |ctx, response| {
+        let (round_trips, batches) = transfer(&mut donor, &mut ctx, loss_period, |ctx, response| {
             let running = fetch.as_mut().unwrap();
             if let Some(PeerMessage::NewState { ordered_in, first, last, payload, .. }) = response {
                 running.on_batch(ctx, LogEntry { view: ordered_in, first, last, payload });

@@ -62,7 +62,7 @@ fn gap_is_requested_immediately_in_ranges() {
         log(&mut replica, 0, at, 0);
     }
     assert_eq!(repair_requests(&drain(&mut replica)), [(5, 7)]);
-    assert!(replica.next_deadline().unwrap() > MS * 5, "nothing is missing, nothing is due");
+    assert!(replica.next_deadline().unwrap() > MS * 5, "the repair timer has stopped");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn repair_request_backs_off() {
 fn commit_beyond_log_triggers_repair() {
     let mut replica = following(3);
     replica.on_commit(View(0), op(2));
-    assert_eq!(repair_requests(&drain(&mut replica)), [], "it may just have overtaken the Prepare");
+    assert_eq!(repair_requests(&drain(&mut replica)), [], "the Commit may have overtaken the Prepare");
     replica.on_tick(5 * MS);
     assert_eq!(repair_requests(&drain(&mut replica)), [(0, 2)]);
 
@@ -149,7 +149,7 @@ fn compacts_stable_ops_once_applied() {
     assert_eq!(replica.status().log_first_op, op(3));
     introduce(&mut replica, 0, 2);
     receive(&mut replica, 0, 2, stable(3));
-    assert_eq!(replica.status().log_first_op, op(3), "only the leader can say so");
+    assert_eq!(replica.status().log_first_op, op(3), "the message is accepted only from the leader");
 }
 
 /// The snapshot of a leader with three ops.
@@ -168,7 +168,7 @@ fn chunk(bytes: &Bytes, from: usize, to: usize) -> PeerMessage {
     PeerMessage::SnapshotChunk { view: View(0), op: op(3), total_bytes, offset, bytes }
 }
 
-/// The corruption may have happened in transit. Three in a row mean that the donor is faulty.
+/// A snapshot may have been corrupted in transit. Three corrupt snapshots in a row mean that the donor is faulty.
 #[test]
 fn corrupt_snapshot_is_fetched_again() {
     let (_, good) = snapshot_of_three();
@@ -179,7 +179,7 @@ fn corrupt_snapshot_is_fetched_again() {
         let gone = PeerMessage::StateGone { view: View(0), oldest: op(3) };
         receive(&mut replica, 0, 0, gone);
         receive(&mut replica, 0, 2, chunk(bytes, 0, bytes.len()));
-        assert!(!drain(&mut replica).contains(&Action::Freeze), "only the leader was asked");
+        assert!(!drain(&mut replica).contains(&Action::Freeze), "chunks are accepted only from the leader");
         receive(&mut replica, 0, 0, chunk(bytes, 0, bytes.len()));
         assert_eq!(drain(&mut replica), [Action::Freeze]);
         replica.on_frozen(0, 0);
@@ -241,7 +241,7 @@ fn lagging_follower_installs_snapshot() {
     replica.on_gap(0, op(0), op(5));
     drain(&mut replica);
     receive(&mut replica, 0, 2, gone.clone());
-    assert_eq!(drain(&mut replica), [], "only the leader can say so");
+    assert_eq!(drain(&mut replica), [], "the message is accepted only from the leader");
     receive(&mut replica, 0, 0, gone);
     assert_eq!(drain(&mut replica), [send_to(0, get_snapshot(0, 0))]);
 

@@ -1,4 +1,6 @@
 //! Tests of bootstrap and of the legacy handshake.
+//!
+//! In released names, `born` is a storage ID, `met` holds the peers' storage IDs, and `TurnedAway` means rejected by a peer.
 
 use super::*;
 
@@ -10,81 +12,91 @@ fn welcome_from(me: u8, to: u8) -> Action {
     send_to(to, welcome_message(incarnation_of(to), me))
 }
 
-/// D6: the storage ID is stored before the peer counts.
+/// Returns the action that persists a peer's storage ID, which must precede the peer's admission (D6).
 fn save_member(peer: u8) -> Action {
     Action::SaveMember { peer: id(peer), born: incarnation_of(peer) }
 }
 
-fn expect(peer: u8) -> Action {
+fn expect_incarnation(peer: u8) -> Action {
     Action::ExpectIncarnation { peer: id(peer), incarnation: incarnation_of(peer) }
 }
 
-fn open(role: GateRole) -> Action {
+fn open_gate(role: GateRole) -> Action {
     Action::OpenGate { role, view: View(0), leader: id(0), last_op: op(0), commit: op(0) }
 }
 
-/// D3: the views are stored before the gate opens.
+/// Returns the action that persists the views, which must precede opening the gate (D3).
 fn save_state() -> Action {
     Action::SaveState { view: View(0), last_normal_view: View(0) }
 }
 
-fn refused(replica: &mut Replica, by: u8, reason: Refusal) -> Vec<Action> {
+fn deliver_refusal(replica: &mut Replica, by: u8, reason: Refusal) -> Vec<Action> {
     let me = replica.config().incarnation;
     receive(replica, 0, by, PeerMessage::Refused { incarnation: me, reason });
     drain(replica)
 }
 
-fn fatal(actions: &[Action]) -> String {
-    let [Action::Fatal(fatal)] = actions else { panic!("{actions:?}") };
-    fatal.to_string()
+fn fatal_message(actions: &[Action]) -> String {
+    let [Action::Fatal(fatal_message)] = actions else { panic!("{actions:?}") };
+    fatal_message.to_string()
 }
 
-fn welcomed(replica: &mut Replica, now: u64, by: u8) {
-    welcomed_by(replica, now, by, incarnation_of(by));
+fn deliver_welcome(replica: &mut Replica, now: u64, by: u8) {
+    receive_welcome(replica, now, by, incarnation_of(by));
 }
 
 #[test]
 fn leader_opens_once_all_voters_are_admitted() {
     let mut replica = Replica::new(0, config(0, 3)).unwrap();
     assert_eq!(drain(&mut replica), [hello_from(0, 1), hello_from(0, 2)]);
-    welcomed(&mut replica, 0, 2);
-    assert_eq!(drain(&mut replica), [save_member(2), expect(2)]);
-    assert!(!replica.is_leading(), "a quorum, but the third may be on its way");
+    deliver_welcome(&mut replica, 0, 2);
+    assert_eq!(drain(&mut replica), [save_member(2), expect_incarnation(2)]);
+    assert!(!replica.is_leading(), "the leader waits for the third voter");
     hello(&mut replica, 0, 1);
-    assert_eq!(drain(&mut replica), [welcome_from(0, 1), hello_from(0, 1)], "it may have missed the first");
+    assert_eq!(
+        drain(&mut replica),
+        [welcome_from(0, 1), hello_from(0, 1)],
+        "the peer may have missed the first Hello"
+    );
     assert!(!replica.is_leading(), "a Hello may be a replay");
-    welcomed(&mut replica, 0, 1);
-    assert_eq!(drain(&mut replica), [save_member(1), expect(1), save_state(), open(GateRole::Lead)]);
+    deliver_welcome(&mut replica, 0, 1);
+    assert_eq!(
+        drain(&mut replica),
+        [save_member(1), expect_incarnation(1), save_state(), open_gate(GateRole::Lead)]
+    );
 }
 
 #[test]
 fn leader_opens_without_dead_minority() {
     let mut replica = Replica::new(0, config(0, 5)).unwrap();
-    welcomed(&mut replica, 0, 1);
+    deliver_welcome(&mut replica, 0, 1);
     replica.on_tick(10_000 * MS);
     assert!(!replica.is_leading(), "two of five");
-    welcomed(&mut replica, 10_000 * MS, 2);
+    deliver_welcome(&mut replica, 10_000 * MS, 2);
     drain(&mut replica);
     replica.on_tick(10_199 * MS);
     assert!(!replica.is_leading());
     replica.on_tick(10_200 * MS);
-    assert!(drain(&mut replica).contains(&open(GateRole::Lead)));
+    assert!(drain(&mut replica).contains(&open_gate(GateRole::Lead)));
     // A member that comes later is added.
     hello(&mut replica, 10_300 * MS, 4);
     assert_eq!(drain(&mut replica), [welcome_from(0, 4), hello_from(0, 4)]);
-    welcomed(&mut replica, 10_300 * MS, 4);
-    assert_eq!(drain(&mut replica), [save_member(4), expect(4)]);
+    deliver_welcome(&mut replica, 10_300 * MS, 4);
+    assert_eq!(drain(&mut replica), [save_member(4), expect_incarnation(4)]);
 }
 
 #[test]
 fn follower_opens_after_leaders_welcome() {
     let mut replica = bootstrapping(config(1, 3));
-    welcomed(&mut replica, 0, 2);
-    assert_eq!(drain(&mut replica), [save_member(2), expect(2)]);
+    deliver_welcome(&mut replica, 0, 2);
+    assert_eq!(drain(&mut replica), [save_member(2), expect_incarnation(2)]);
     hello(&mut replica, 0, 0);
     assert_eq!(drain(&mut replica), [welcome_from(1, 0), hello_from(1, 0)]);
-    welcomed(&mut replica, 0, 0);
-    assert_eq!(drain(&mut replica), [save_member(0), expect(0), save_state(), open(GateRole::Follow)]);
+    deliver_welcome(&mut replica, 0, 0);
+    assert_eq!(
+        drain(&mut replica),
+        [save_member(0), expect_incarnation(0), save_state(), open_gate(GateRole::Follow)]
+    );
 }
 
 #[test]
@@ -102,8 +114,8 @@ fn hello_backs_off_until_welcomed() {
     }
     receive(&mut replica, at, 0, welcome);
     drain(&mut replica);
-    let silence = at + replica.config().leader_timeout_ns;
-    assert_eq!(replica.next_deadline(), Some(silence));
+    let timeout_at = at + replica.config().leader_timeout_ns;
+    assert_eq!(replica.next_deadline(), Some(timeout_at));
 }
 
 #[test]
@@ -129,7 +141,7 @@ fn wiped_follower_is_rejected_and_stops() {
 
     let mut restarted = bootstrapping(ReplicaConfig { incarnation: new, ..config(1, 3) });
     receive(&mut restarted, 0, 0, refusal);
-    let text = fatal(&drain(&mut restarted));
+    let text = fatal_message(&drain(&mut restarted));
     assert!(
         text.contains("rejected by replica 0") && text.contains("data directory has no record"),
         "{text}"
@@ -145,21 +157,21 @@ fn wiped_leader_is_rejected_and_stops() {
     let refusal = send_to(0, PeerMessage::Refused { incarnation: new, reason });
     assert_eq!(drain(&mut follower)[1..], [refusal]);
 
-    // It stops whether it is still waiting for a quorum or has found one that did not know it (L11).
+    // The wiped leader stops whether it is still bootstrapping or already leads members that never knew its old directory (L11).
     let mut forming = bootstrapping(config(0, 3));
-    fatal(&refused(&mut forming, 2, reason));
-    fatal(&refused(&mut leading(3), 2, reason));
+    fatal_message(&deliver_refusal(&mut forming, 2, reason));
+    fatal_message(&deliver_refusal(&mut leading(3), 2, reason));
 }
 
-/// D6: the lost directory may have made promises to other members, which this replica cannot know.
+/// Other members may rely on votes or acks of the lost directory, which this replica cannot know (D6).
 #[test]
 fn wiped_member_is_rejected_by_non_leaders() {
     let incarnation = incarnation_of(2) + 1;
     let hello_again = hello_message(incarnation);
     let mut forming = Replica::new(0, config(1, 3)).unwrap();
-    welcomed(&mut forming, 0, 2);
+    deliver_welcome(&mut forming, 0, 2);
     let mut follower = following(3);
-    welcomed(&mut follower, 0, 2);
+    deliver_welcome(&mut follower, 0, 2);
     for replica in [&mut forming, &mut follower] {
         drain(replica);
         replica.on_peer_message(0, id(2), incarnation, hello_again.clone());
@@ -192,7 +204,7 @@ fn wiped_member_stays_rejected_after_restarts() {
 #[test]
 fn wiped_member_is_rejected_despite_clock_rollback() {
     let mut replica = Replica::new(0, config(1, 3)).unwrap();
-    welcomed(&mut replica, 0, 2);
+    deliver_welcome(&mut replica, 0, 2);
     drain(&mut replica);
     let storage_id = incarnation_of(2) - 50;
     for incarnation in [storage_id, incarnation_of(2) + 1, incarnation_of(2) + 2] {
@@ -220,18 +232,18 @@ fn storage_ids_survive_restart() {
     let refused = send_to(2, PeerMessage::Refused { incarnation: storage_id, reason });
     assert_eq!(drain(&mut replica).last(), Some(&refused));
     // A peer that kept its directory is admitted, and its storage ID is not stored again.
-    welcomed(&mut replica, 0, 0);
-    assert_eq!(drain(&mut replica)[0], expect(0));
+    deliver_welcome(&mut replica, 0, 0);
+    assert_eq!(drain(&mut replica)[0], expect_incarnation(0));
 }
 
 #[test]
 fn rejection_by_any_voter_is_fatal() {
     for by in [0, 2] {
-        fatal(&refused(&mut following(3), by, Refusal::Restarted { known: 1 }));
+        fatal_message(&deliver_refusal(&mut following(3), by, Refusal::Restarted { known: 1 }));
     }
 }
 
-/// An incarnation that never joined a view has made no promises.
+/// An incarnation that never joined a view has sent no votes or acks, so it may start afresh.
 #[test]
 fn aborted_first_start_can_be_repeated() {
     let restart_config =
@@ -276,22 +288,25 @@ fn config_mismatch_is_fatal_without_leader_or_quorum() {
     let reason = Refusal::ConfigMismatch { theirs: 0xbad, yours: HASH };
 
     let mut follower = bootstrapping(config(1, 5));
-    assert!(matches!(refused(&mut follower, 2, reason)[..], [Action::Warn(Warning::TurnedAway { .. })]));
-    assert!(refused(&mut follower, 2, reason).is_empty(), "once is enough");
-    let text = fatal(&refused(&mut follower, 0, reason));
+    assert!(matches!(
+        deliver_refusal(&mut follower, 2, reason)[..],
+        [Action::Warn(Warning::TurnedAway { .. })]
+    ));
+    assert!(deliver_refusal(&mut follower, 2, reason).is_empty(), "the warning is not repeated");
+    let text = fatal_message(&deliver_refusal(&mut follower, 0, reason));
     assert!(text.contains("0x0000000000000bad") && text.contains("0x0000000000c0ffee"), "{text}");
 
     // A leader can do without some of its followers, but not without a quorum.
     let mut leader = bootstrapping(config(0, 5));
     for by in [1, 2] {
-        assert!(matches!(refused(&mut leader, by, reason)[..], [Action::Warn(_)]));
+        assert!(matches!(deliver_refusal(&mut leader, by, reason)[..], [Action::Warn(_)]));
     }
-    fatal(&refused(&mut leader, 3, reason));
+    fatal_message(&deliver_refusal(&mut leader, 3, reason));
 
     // A misconfigured member cannot stop a running group.
     let mut leader = leading(3);
     for by in [1, 2] {
-        assert!(matches!(refused(&mut leader, by, reason)[..], [Action::Warn(_)]));
+        assert!(matches!(deliver_refusal(&mut leader, by, reason)[..], [Action::Warn(_)]));
     }
     assert!(leader.is_leading());
 }
@@ -303,10 +318,11 @@ fn requests_during_bootstrap_get_try_again() {
     assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::TryAgain, vec![])]);
 }
 
-/// A quorum that lost its directories looks like a new group, as do the survivors of an incomplete bootstrap.
+/// A quorum without state cannot know that the group is new: its members may have lost their directories, or
+/// be left over from an incomplete bootstrap.
 #[test]
 fn bootstrap_waits_for_all_voters_unless_group_exists() {
-    let waits = |replica: &mut Replica| {
+    let assert_waits = |replica: &mut Replica| {
         let mut warned = 0;
         for now in (0..20_000).step_by(10) {
             replica.on_tick(now * MS);
@@ -324,14 +340,14 @@ fn bootstrap_waits_for_all_voters_unless_group_exists() {
     };
     let strict = |me| ReplicaConfig { begins_with_all: true, ..config(me, 3) };
     let mut leader = Replica::new(0, strict(0)).unwrap();
-    welcomed(&mut leader, 0, 1);
-    waits(&mut leader);
-    welcomed(&mut leader, 20_000 * MS, 2);
+    deliver_welcome(&mut leader, 0, 1);
+    assert_waits(&mut leader);
+    deliver_welcome(&mut leader, 20_000 * MS, 2);
     assert!(leader.is_leading());
 
     let mut follower = Replica::new(0, strict(1)).unwrap();
-    welcomed(&mut follower, 0, 0);
-    waits(&mut follower);
+    deliver_welcome(&mut follower, 0, 0);
+    assert_waits(&mut follower);
     assert_eq!(follower.role(), RoleName::Forming, "or a restart would assume that the group exists");
     // A query does not prove that the group exists, but a StartView does.
     deliver(&mut follower, 20_000 * MS, 0, PeerMessage::AskStartView { view: View(0) });
@@ -346,9 +362,11 @@ fn bootstrap_waits_for_all_voters_unless_group_exists() {
 #[test]
 fn superseded_process_reports_duplicate_id() {
     let mut replica = following(3);
-    let error = fatal(&refused(&mut replica, 0, Refusal::Restarted { known: incarnation_of(1) + 7 }));
+    let error =
+        fatal_message(&deliver_refusal(&mut replica, 0, Refusal::Restarted { known: incarnation_of(1) + 7 }));
     assert!(error.contains("duplicate replica ID"), "{error}");
     let mut replica = bootstrapping(config(1, 3));
-    let error = fatal(&refused(&mut replica, 0, Refusal::Restarted { known: incarnation_of(1) + 7 }));
+    let error =
+        fatal_message(&deliver_refusal(&mut replica, 0, Refusal::Restarted { known: incarnation_of(1) + 7 }));
     assert!(error.contains("its data directory has no record"), "{error}");
 }

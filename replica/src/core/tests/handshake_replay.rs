@@ -30,7 +30,7 @@ fn admits_peer(actions: &[Action]) -> bool {
         .any(|action| matches!(action, Action::ExpectIncarnation { .. } | Action::SaveMember { .. }))
 }
 
-/// Restarts replica 2 of three in mode `disk`, in a view that replica 1 led.
+/// Restarts replica 2 of three in `disk` mode, in a view that replica 1 led. `born` is its storage ID.
 fn restarted(peer_storage_ids: Vec<u32>) -> Replica {
     let config = ReplicaConfig {
         incarnation: INCARNATION,
@@ -80,7 +80,7 @@ fn hello_from_earlier_cluster_stops_no_member() {
         assert_eq!(replica.role(), RoleName::Forming, "the old cluster's leader is not followed");
         hello(&mut replica, 0, 0);
         assert_eq!(kinds(&drain(&mut replica))[1..3], [1, 0], "the current leader gets a Welcome");
-        welcomed_by(&mut replica, 0, 0, incarnation_of(0));
+        receive_welcome(&mut replica, 0, 0, incarnation_of(0));
         assert!(admits_peer(&drain(&mut replica)));
         assert_eq!(replica.role(), RoleName::Follower);
         // The refusal names the old incarnation, so the current leader ignores it.
@@ -124,7 +124,7 @@ fn restarted_leader_ends_view_once_admitted() {
     assert_eq!(kinds(&actions), [1, 0, 0, 1], "a rollback query and a Hello");
     assert!(!actions.contains(&Action::Freeze));
     // The admitted incarnation counts until the new one responds.
-    welcomed_by(&mut replica, 0, 0, incarnation_of(0));
+    receive_welcome(&mut replica, 0, 0, incarnation_of(0));
     assert_eq!(drain(&mut replica), []);
     for hello_at in [20, 60, 140] {
         replica.on_tick(hello_at * MS);
@@ -138,7 +138,8 @@ fn restarted_leader_ends_view_once_admitted() {
     );
 }
 
-/// A new peer ignored the earlier requests, and should not have to wait for their timers.
+/// A peer ignores requests that arrive before the handshake. They are resent right after the Welcome, without
+/// waiting for their retry timers.
 #[test]
 fn pending_requests_follow_welcome() {
     let mut voter = restarted(vec![incarnation_of(0), incarnation_of(1), 0]);
@@ -160,7 +161,8 @@ fn pending_requests_follow_welcome() {
         &mut start(0),
         PeerMessage::Recovery { nonce: u64::from(INCARNATION) << 32 | 1, view: View(0) },
     );
-    // D4: programs of the previous incarnation may still acknowledge.
+    // No Recovery is sent before `recover_at_ns`, because the previous incarnation's kernel programs may
+    // still acknowledge ops (D4).
     let mut early = start(MS);
     hello(&mut early, 0, 1);
     assert_eq!(kinds(&drain(&mut early)), [1, 1, 0, 0]);

@@ -1,11 +1,11 @@
-//! No peer message may trip an assertion, whatever its numbers say. Stopping with an error is allowed.
+//! Fuzz test with forged peer messages. No field values may trip an assertion, although the replica may stop with an error.
 
 use fastrand::Rng;
 
 use super::network::Network;
 use super::*;
 
-/// A message whose numbers are close enough to the replica's own to get past its checks.
+/// Returns a random message whose views and op numbers are close enough to the replica's to pass its plausibility checks.
 fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
     let base = if rng.u8(..30) == 0 { RECONFIGURABLE } else { replica.view() };
     let [view, other] = [[1, 1, 1, 2, 0], [0, 0, 1, 2, 3]]

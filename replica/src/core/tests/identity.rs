@@ -1,15 +1,15 @@
-//! The handshake with start IDs (D18), the protection of committed ops (D17), and outdated membership requests (M10).
+//! Tests of the handshake with start IDs (D18), the protection of committed ops (D17), and outdated membership requests (M10).
 
 use super::*;
 use crate::core::identity::Entropy;
 use crate::wire::history::{History, Position, StartedView, VIEWS_MAX};
 use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus, Step};
 
-fn at(view: u64, last: u64) -> Position {
+fn log_position(view: u64, last: u64) -> Position {
     Position { view: View(view), op: op(last) }
 }
 
-/// Starts a member of three from `meta`, with ops 1 to 3 of view 0.
+/// Starts a member of a three-member group with the metadata `meta`, and ops 1 to 3 of view 0 in its log.
 fn start(me: u8, mut meta: ReplicaMeta, incarnation: u32, random: u64) -> Replica {
     meta.record_incarnation(0, incarnation);
     meta.starts.record_start(Entropy { unix_ms: 0, random: random << 32 });
@@ -18,7 +18,7 @@ fn start(me: u8, mut meta: ReplicaMeta, incarnation: u32, random: u64) -> Replic
     Replica::start(0, config, stored_log(0, entries(0, 3))).unwrap()
 }
 
-/// Delivers the messages between the two until there are none. Returns the actions of `other`.
+/// Exchanges messages between two replicas until the handshake is complete. Returns the actions of `other`.
 fn handshake(first: &mut Replica, other: &mut Replica) -> Vec<Action> {
     let forward = |from: &mut Replica, to: &mut Replica| {
         let (actions, ReplicaConfig { me, incarnation, .. }) = (drain(from), from.config());
@@ -37,6 +37,7 @@ fn copied_directory_is_detected_at_any_incarnation() {
         handshake(&mut peer, &mut start(2, ReplicaMeta::default(), 500, 2));
         let mut peer = start(1, peer.state.meta().clone(), 8, 3);
         let mut copy = start(2, ReplicaMeta::default(), incarnation, 4);
+        // `Forgot` is the rollback warning, and `life` the incarnation that the copy lacks.
         assert!(handshake(&mut peer, &mut copy).contains(&Action::Warn(Warning::Forgot { life: 500 })));
         assert_eq!((copy.role(), peer.peers[id(2)].incarnation()), (RoleName::Recovering, Some(incarnation)));
     }
@@ -79,27 +80,30 @@ fn histories_conflict_if_a_view_started_twice_or_without_a_commit() {
         stable: op(0),
         views: vec![StartedView { view: View(view), origin, id }],
     };
-    let known = history(at(2, 50), 2, at(1, 10), 7);
+    let known = history(log_position(2, 50), 2, log_position(1, 10), 7);
     for (other, conflicts) in [
-        (history(at(3, 99), 3, at(2, 50), 8), false),
-        (history(at(1, 5), 1, at(0, 0), 8), false),
-        (history(at(2, 99), 2, at(1, 10), 0), false),
-        (history(at(2, 99), 2, at(1, 10), 8), true),
-        (history(at(3, 99), 3, at(2, 49), 8), true),
-        (history(at(3, 99), 3, at(1, 60), 8), true),
-        (history(at(1, 11), 1, at(0, 0), 8), true),
+        (history(log_position(3, 99), 3, log_position(2, 50), 8), false),
+        (history(log_position(1, 5), 1, log_position(0, 0), 8), false),
+        (history(log_position(2, 99), 2, log_position(1, 10), 0), false),
+        (history(log_position(2, 99), 2, log_position(1, 10), 8), true),
+        (history(log_position(3, 99), 3, log_position(2, 49), 8), true),
+        (history(log_position(3, 99), 3, log_position(1, 60), 8), true),
+        (history(log_position(1, 11), 1, log_position(0, 0), 8), true),
     ] {
         assert_eq!([known.conflicts_with(&other), other.conflicts_with(&known)], [conflicts; 2], "{other:?}");
     }
-    // A leader of view 1 may have gone on alone after op 10.
-    assert_eq!([at(1, 30), at(2, 30), at(2, 60)].map(|log| known.committed_in(log).0), [10, 30, 50]);
+    // View 2 started from op 10 of view 1, so any later ops in a log of view 1 were not committed.
+    assert_eq!(
+        [log_position(1, 30), log_position(2, 30), log_position(2, 60)].map(|log| known.committed_in(log).0),
+        [10, 30, 50]
+    );
 }
 
 #[test]
 fn longest_history_fits_recovery_status() {
     let mut replica = start(1, ReplicaMeta::default(), 7, 1);
     (0..99).for_each(|view| {
-        replica.state.history_mut().add(StartedView { view: View(view), origin: at(0, 0), id: 1 })
+        replica.state.history_mut().add(StartedView { view: View(view), origin: log_position(0, 0), id: 1 })
     });
     let status = replica.on_recovery_request(RecoveryRequest { nonce: 1, resume: None }, true);
     assert_eq!(status.identity.history.views.len(), VIEWS_MAX);
@@ -151,9 +155,9 @@ fn unrecovered_replacement_leaves_old_directory_valid() {
 fn conflict_with_absent_member_survives_many_views() {
     let mut group = History { stable: op(50), ..History::default() };
     for view in 1..500 {
-        group.add(StartedView { view: View(view), origin: at(view - 1, view), id: 1 });
-        group.committed = at(view, view + 1);
+        group.add(StartedView { view: View(view), origin: log_position(view - 1, view), id: 1 });
+        group.committed = log_position(view, view + 1);
     }
-    let absent = |last| History { committed: at(50, last), ..History::default() };
+    let absent = |last| History { committed: log_position(50, last), ..History::default() };
     assert!(group.conflicts_with(&absent(52)) && !group.conflicts_with(&absent(51)));
 }

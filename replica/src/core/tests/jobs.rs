@@ -1,11 +1,11 @@
-//! A state machine that lags behind the commits, in virtual time.
+//! Tests of state machines that lag behind the commit number, in virtual time.
 
 use super::network::Network;
 use super::*;
 
 const TICK_NS: u64 = 5 * MS;
 
-/// Each member applies `ops_per_tick`, and hangs with 0.
+/// A group in which each member applies `ops_per_tick` ops per tick. With 0, its state machine hangs.
 struct Group {
     network: Network,
     ops_per_tick: [u64; 3],
@@ -186,7 +186,7 @@ fn commits_and_snapshots_end_at_batch_boundaries() {
     assert!(snapshots > 10);
 }
 
-/// D15. With J3, a crash would leave op 1 in the machine's files and not in the log.
+/// Tests rule D15. With the planted bug J3, a crash would leave op 1 in the state machine's files but not in the log.
 #[test]
 fn on_disk_machine_applies_only_stored_ops() {
     use crate::machine::on_disk::{OnDisk, file_counter::FileCounter};

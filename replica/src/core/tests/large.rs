@@ -1,4 +1,6 @@
 //! Tests of fragmented commands and results.
+//!
+//! On the wire, `Part` is a fragment and `Have` its ack. A fragment's `asks` flag requests an ack.
 
 use super::*;
 use crate::machine::RESPONSE_BYTES_MAX;
@@ -11,7 +13,7 @@ fn command() -> Vec<u8> {
     set(&"v".repeat(LENGTH))
 }
 
-/// A client sends one window of its command.
+/// Delivers one window of a client's command, starting at offset `from`.
 fn send(replica: &mut Replica, client: u64, request: u64, command: &[u8], from: usize) -> Vec<Action> {
     for fragment in window(client, request, 1, command, from, 400) {
         replica.on_fragment(0, address(client as u16), fragment);
@@ -84,7 +86,7 @@ fn fragmented_command_takes_consecutive_ops_and_one_reply() {
     // Only the reader's address gets the result.
     replica.on_fragment_ack(0, address(8), pull(0));
     assert_eq!(replies(&drain(&mut replica)), [(8, ReplyStatus::TryAgain, b"busy".to_vec())]);
-    // Unknown and expired results.
+    // Requests for unknown or expired results get TryAgain.
     replica.on_fragment_ack(0, address(7), FragmentAck { request: READ | 2, ..pull(0) });
     assert_eq!(replies(&drain(&mut replica)), [(7, ReplyStatus::TryAgain, b"busy".to_vec())]);
     replica.on_tick(60_000 * MS);
@@ -175,7 +177,7 @@ fn late_fragment_does_not_disturb_next_command() {
     assert!(acked_bytes(&send(&mut replica, 7, 2, &command, known)) > known);
 }
 
-/// A write that is applied returns its result, however long the old value is.
+/// A Swap is either applied and returns the whole old value, or not applied at all.
 #[test]
 fn applied_write_returns_its_result() {
     for length in (900..1500).step_by(37) {

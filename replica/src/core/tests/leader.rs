@@ -35,14 +35,14 @@ fn deduplicates_in_flight_cached_and_stale_requests() {
     submit(&mut replica, 0, 1, 1, &set("a"));
     assert_eq!(prepares(&drain(&mut replica)), [(1, 1)]);
 
-    // In flight: nothing happens, but the reply goes to where the client is now.
+    // A retry of a request in flight only updates the reply address.
     let retry = ClientRequest { client: 1, request: 1, attempt: 2, command: &set("a") };
     replica.on_request(0, address(99), retry);
     assert_eq!(drain(&mut replica), []);
     replica.on_quorum(0, op(1));
     assert_eq!(replies(&drain(&mut replica)), [(99, ReplyStatus::Ok, vec![1])]);
 
-    // Committed: the cached reply, and no second op.
+    // A retry of a committed request gets the cached reply, and no second op.
     submit(&mut replica, 0, 1, 1, &set("a"));
     assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::Ok, vec![1])]);
     assert_eq!(replica.status().last_op, op(1));
@@ -78,7 +78,7 @@ fn invalid_request_gets_no_op() {
         submit(&mut replica, 0, 1, request, command);
         assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::BadRequest, vec![])]);
     }
-    // The longest that takes one op can be read back in one datagram.
+    // The longest value that fits one op can be read back in one datagram.
     let room = config(0, 3).part_bytes_max() - COMMAND_HEADER_BYTES - "k".len();
     let longest = "x".repeat(room);
     submit(&mut replica, 0, 1, 1, &set(&longest));
@@ -147,7 +147,7 @@ fn unbatched_requests_pipeline_up_to_window() {
     replica.on_quorum(late, op(3));
     drain(&mut replica);
     submit(&mut replica, late, 6, 1, &set("v"));
-    assert_eq!(prepares(&drain(&mut replica)), [(6, 6)], "TryAgain left no trace");
+    assert_eq!(prepares(&drain(&mut replica)), [(6, 6)], "a write that got TryAgain is accepted later");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn quorum_within_batch_commits_prefix() {
     replica.on_quorum(0, op(2));
     assert_eq!(replies(&drain(&mut replica)).len(), 2);
     replica.on_quorum(0, op(1));
-    assert_eq!(drain(&mut replica), [], "an old count changes nothing");
+    assert_eq!(drain(&mut replica), [], "an outdated quorum report changes nothing");
     replica.on_quorum(0, op(3));
     assert_eq!(replies(&drain(&mut replica)), [(3, ReplyStatus::Ok, vec![1])]);
 }
@@ -228,7 +228,7 @@ fn commit_is_piggybacked_or_announced_when_idle() {
     replica.on_tick(30 + MS);
     assert_eq!(drain(&mut replica), [Action::CommitNotice { commit: op(2) }]);
 
-    // From then on a heartbeat, and nothing else once the log is empty.
+    // From then on, the leader sends only heartbeats.
     for beat in 1..=3 {
         let at = 30 + MS + beat * 50 * MS;
         while let Some(deadline) = replica.next_deadline().filter(|deadline| *deadline < at) {

@@ -32,7 +32,11 @@ fn transfer_drains_writes_and_redirects_held_requests() {
     let actions = drain(&mut replica);
     let saved = actions.iter().position(|action| matches!(action, Action::SaveState { .. })).unwrap();
     let (before, after) = actions.split_at(saved);
-    assert_eq!([sent(before, 1), sent(before, 2)], [[&start_view_change(2)]; 2], "all save at the same time");
+    assert_eq!(
+        [sent(before, 1), sent(before, 2)],
+        [[&start_view_change(2)]; 2],
+        "the view is announced before it is saved"
+    );
     assert_eq!(sent(after, 2), [&start_view_change(2), &PeerMessage::DoViewChange { view: View(2), vote }]);
     assert!(!replica.transfer_leadership(0), "the next leader may still need this log");
 
@@ -47,8 +51,8 @@ fn transfer_drains_writes_and_redirects_held_requests() {
 
 #[test]
 fn transfer_ends_immediately_without_successor() {
-    assert!(following(3).transfer_leadership(0), "it is not the leader");
-    assert!(leading(1).transfer_leadership(0), "it is alone");
+    assert!(following(3).transfer_leadership(0), "a follower has nothing to transfer");
+    assert!(leading(1).transfer_leadership(0), "there is no other voter");
     let mut replica = leading(3);
     commit_write(&mut replica, 7, 1);
     drain(&mut replica);

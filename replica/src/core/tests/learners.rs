@@ -6,6 +6,7 @@ use super::*;
 fn following_learner() -> Replica {
     let replica = connected(with_learner(LEARNER));
     assert_eq!(replica.role(), RoleName::Follower);
+    // `observes` is true for a learner.
     assert!(replica.status().observes);
     replica
 }
@@ -18,12 +19,12 @@ fn learner_counts_for_neither_bootstrap_nor_check_quorum() {
     assert!(!leader.is_leading(), "one of three voters");
     introduce(&mut leader, 1000 * MS, 1);
     introduce(&mut leader, 1000 * MS, 2);
-    assert!(leader.is_leading(), "nobody else is waited for");
+    assert!(leader.is_leading(), "all voters are admitted");
     drain(&mut leader);
     // Only the learner responds from now on.
     for now in (1000..4000).step_by(10) {
         leader.on_tick(now * MS);
-        welcomed_by(&mut leader, now * MS, LEARNER, incarnation_of(LEARNER));
+        receive_welcome(&mut leader, now * MS, LEARNER, incarnation_of(LEARNER));
         leader.on_member_heard(now * MS, id(LEARNER), incarnation_of(LEARNER));
         drain(&mut leader);
     }
@@ -69,7 +70,7 @@ fn learner_cannot_start_view_change() {
     assert!(actions.contains(&Action::Freeze));
 }
 
-/// A learner has made no promises, so its directory may be lost, rolled back or replaced.
+/// No quorum relies on a learner, so its directory may be lost, rolled back or replaced.
 #[test]
 fn wiped_learner_is_admitted() {
     let mut leader = connected(with_learner(0));
@@ -82,12 +83,12 @@ fn wiped_learner_is_admitted() {
 #[test]
 fn added_learner_is_admitted_in_every_role() {
     // Members other than the initial voters take part only in reconfigurable views.
-    let late = View(RECONFIGURABLE.0 + 1);
+    let reconfigurable_view = View(RECONFIGURABLE.0 + 1);
     let mut candidate = following(3);
-    receive(&mut candidate, 0, 0, PeerMessage::StartViewChange { view: late });
+    receive(&mut candidate, 0, 0, PeerMessage::StartViewChange { view: reconfigurable_view });
     candidate.on_frozen(0, 0);
     assert_eq!(candidate.role(), RoleName::ViewChange);
-    let stored = StoredState::View { view: late, last_normal_view: late };
+    let stored = StoredState::View { view: reconfigurable_view, last_normal_view: reconfigurable_view };
     let recovering = Replica::start(0, config(2, 3), stored).unwrap();
     for mut replica in
         [Replica::new(0, config(0, 3)).unwrap(), leading(3), following(3), candidate, recovering]

@@ -9,7 +9,7 @@ fn events_until(replica: &mut Replica, from_ms: u64, to_ms: u64, responsive: &[u
         replica.on_tick(now * MS);
         for peer in responsive {
             replica.on_member_heard(now * MS, id(*peer), incarnation_of(*peer));
-            welcomed_by(replica, now * MS, *peer, incarnation_of(*peer));
+            receive_welcome(replica, now * MS, *peer, incarnation_of(*peer));
         }
         while let Some(action) = replica.next_action() {
             match action {
@@ -26,37 +26,42 @@ fn events_until(replica: &mut Replica, from_ms: u64, to_ms: u64, responsive: &[u
 #[test]
 fn leader_reports_unreachable_and_recovered_member() {
     let mut leader = leading(3);
-    assert_eq!(events_until(&mut leader, 0, 2900, &[1]), [""; 0], "a restart takes that long");
+    assert_eq!(
+        events_until(&mut leader, 0, 2900, &[1]),
+        [""; 0],
+        "no report within the time allowed for a restart"
+    );
     let events = events_until(&mut leader, 2900, 60_000, &[1]);
     assert!(events.len() == 1 && events[0].contains("replica 2 does not respond"), "{events:?}");
     assert_eq!(events_until(&mut leader, 60_000, 70_000, &[1, 2]), ["replica 2 is reachable again"]);
-    assert_eq!(events_until(&mut leader, 70_000, 80_000, &[1]).len(), 1, "once more");
+    assert_eq!(events_until(&mut leader, 70_000, 80_000, &[1]).len(), 1, "a second outage is reported too");
 }
 
 #[test]
 fn bootstrap_reports_missing_members() {
-    let mut alone = Replica::new(0, config(1, 3)).unwrap();
-    let events = events_until(&mut alone, 0, 60_000, &[]);
+    let mut isolated = Replica::new(0, config(1, 3)).unwrap();
+    let events = events_until(&mut isolated, 0, 60_000, &[]);
     for member in [0, 2] {
         let silent = format!("replica {member} does not respond");
         assert_eq!(events.iter().filter(|events| events.contains(&silent)).count(), 1, "{events:?}");
     }
 }
 
-/// A follower does not hear other followers, so it must withdraw its earlier reports about them.
+/// Followers do not hear from each other, so a replica that becomes a follower must withdraw its earlier
+/// reports about other followers.
 #[test]
 fn follower_leaves_monitoring_to_leader() {
-    let mut late = Replica::new(0, config(1, 3)).unwrap();
-    events_until(&mut late, 0, 60_000, &[]);
-    assert!(late.is_unreachable(id(0)) && late.is_unreachable(id(2)));
-    introduce(&mut late, 60_000 * MS, 0);
-    let events = events_until(&mut late, 60_000, 70_000, &[0]);
+    let mut late_joiner = Replica::new(0, config(1, 3)).unwrap();
+    events_until(&mut late_joiner, 0, 60_000, &[]);
+    assert!(late_joiner.is_unreachable(id(0)) && late_joiner.is_unreachable(id(2)));
+    introduce(&mut late_joiner, 60_000 * MS, 0);
+    let events = events_until(&mut late_joiner, 60_000, 70_000, &[0]);
     let about_2: Vec<_> = events.iter().filter(|events| events.contains("replica 2")).collect();
     assert!(about_2.len() == 1 && about_2[0].contains("the leader, replica 0, now reports"), "{events:?}");
-    assert!(!late.is_unreachable(id(2)));
+    assert!(!late_joiner.is_unreachable(id(2)));
 }
 
-/// Only a leader monitors learners, and this replica leads again before the learner returns.
+/// Only a leader monitors learners. It must remember an unreachable learner during a view change, because it may lead again.
 #[test]
 fn unreachable_state_survives_view_change() {
     let mut leader = leading_with(ReplicaConfig { observers: 1, ..config(0, 3) });
@@ -71,8 +76,8 @@ fn unreachable_state_survives_view_change() {
 
 #[test]
 fn view_change_reports_reason() {
-    let mut alone = leading(3);
-    let events = events_until(&mut alone, 0, 2000, &[]);
+    let mut isolated = leading(3);
+    let events = events_until(&mut isolated, 0, 2000, &[]);
     assert_eq!(events[0], "leaves view 0: this leader cannot reach a quorum");
     let mut follower = follower(1, 3);
     deliver(&mut follower, 400 * MS, 2, PeerMessage::Suspect { view: View(0) });
@@ -81,16 +86,19 @@ fn view_change_reports_reason() {
 
 #[test]
 fn partitioned_follower_reports_leader() {
-    let mut alone = follower(1, 3);
-    let events = events_until(&mut alone, 0, 60_000, &[]);
+    let mut isolated = follower(1, 3);
+    let events = events_until(&mut isolated, 0, 60_000, &[]);
     assert!(events.len() == 1 && events[0].contains("replica 0 does not respond"), "{events:?}");
-    assert!(alone.is_unreachable(id(0)) && !alone.is_unreachable(id(2)), "nothing is expected of the others");
+    assert!(
+        isolated.is_unreachable(id(0)) && !isolated.is_unreachable(id(2)),
+        "only the leader is monitored"
+    );
     // The kernel may hear the leader although the process does not.
-    alone.on_leader_heard(60_000 * MS);
-    assert_eq!(events_until(&mut alone, 60_000, 61_000, &[]), ["replica 0 is reachable again"]);
+    isolated.on_leader_heard(60_000 * MS);
+    assert_eq!(events_until(&mut isolated, 60_000, 61_000, &[]), ["replica 0 is reachable again"]);
 }
 
-/// The member's kernel acknowledges and its process sends, but it answers no ping.
+/// The member's kernel acknowledges ops and its process sends messages, but it never responds to a ping.
 #[test]
 fn member_that_only_sends_is_unreachable() {
     let mut leader = leading(3);
@@ -99,7 +107,7 @@ fn member_that_only_sends_is_unreachable() {
         leader.on_tick(now * MS);
         leader.on_member_heard(now * MS, id(1), incarnation_of(1));
         leader.on_acked(id(1), op(0));
-        welcomed_by(&mut leader, now * MS, 2, incarnation_of(2));
+        receive_welcome(&mut leader, now * MS, 2, incarnation_of(2));
         let silent = |action| matches!(action, Action::Warn(Warning::Silent { .. })).then_some(now);
         events.extend(drain(&mut leader).into_iter().filter_map(silent));
     }
@@ -118,7 +126,7 @@ fn leader_pings_quiet_member() {
         let is_ping = |message: &&PeerMessage| matches!(message, PeerMessage::Hello { .. });
         if sent(&actions, 2).iter().any(is_ping) {
             pings += 1;
-            welcomed_by(&mut leader, now * MS, 2, incarnation_of(2));
+            receive_welcome(&mut leader, now * MS, 2, incarnation_of(2));
         }
         assert!(!leader.is_unreachable(id(2)));
     }

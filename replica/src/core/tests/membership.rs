@@ -1,4 +1,7 @@
 //! Tests of membership changes: promotion, demotion and addresses.
+//!
+//! In released names, `RollCall` is the wait for a liveness probe, `there` counts the healthy voters, `Place`
+//! carries a member address, and `Places` a checksum of all addresses.
 
 use super::*;
 
@@ -7,7 +10,7 @@ fn initial_voters() -> Voters {
 }
 
 fn report_support(replica: &mut Replica, peer: u8) {
-    // These groups exist already. A new one would move to version 2 by itself.
+    // Pretend that the group is not new. A new group would move to protocol version 2 automatically.
     replica.peers.awaits_first_commit = false;
     deliver(replica, 0, peer, PeerMessage::Voters { who: initial_voters(), members: 4 });
 }
@@ -28,11 +31,11 @@ fn empty_vote() -> PeerMessage {
     PeerMessage::DoViewChangeAmong { view: RECONFIGURABLE, vote: vote(0, 0, 0), who: initial_voters() }
 }
 
-/// The same leader in the first view in which voters can change, its barrier committed.
+/// Returns such a leader in the first view that supports voter changes, with that view's initial no-op committed.
 fn reconfigurable_leader() -> Replica {
     let mut replica = leader();
-    let waits = replica.change_vote(0, id(LEARNER), true, false);
-    assert_eq!(waits, ChangeProgress::UnderWay(WaitReason::View));
+    let waiting = replica.change_vote(0, id(LEARNER), true, false);
+    assert_eq!(waiting, ChangeProgress::UnderWay(WaitReason::View));
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(0, 0);
     let actions = drain(&mut replica);
@@ -113,10 +116,10 @@ fn promotion_waits_for_catch_up() {
         replica.on_quorum(0, last);
     }
     drain(&mut replica);
-    let lacks = ChangeProgress::UnderWay(WaitReason::Log { member: id(LEARNER), ops: window / 2 });
-    assert_eq!(replica.change_vote(0, id(LEARNER), true, false), lacks);
+    let lagging = ChangeProgress::UnderWay(WaitReason::Log { member: id(LEARNER), ops: window / 2 });
+    assert_eq!(replica.change_vote(0, id(LEARNER), true, false), lagging);
     let has_an_op = drain(&mut replica).iter().any(|action| matches!(action, Action::Prepare { .. }));
-    assert!(has_an_op, "in an idle group it would have nothing to acknowledge");
+    assert!(has_an_op, "an idle leader sends the learner an op to acknowledge");
     acknowledge(&mut replica, &[1, 2, LEARNER]);
     assert_eq!(
         change_with_acks(&mut replica, LEARNER, true, false),
@@ -140,9 +143,9 @@ fn change_that_breaks_quorum_is_refused() {
     assert_eq!(refused(&mut replica, 0, 200, true), ChangeRejection::Unknown(id(200)));
     let late = 10_000 * MS;
     let silent = ChangeProgress::UnderWay(WaitReason::Answer(id(LEARNER)));
-    assert_eq!(replica.change_vote(late, id(LEARNER), true, false), silent, "it may answer now");
+    assert_eq!(replica.change_vote(late, id(LEARNER), true, false), silent, "the learner may still respond");
     let quorum = ChangeRejection::Quorum { there: 1, size: 2, quorum: 2 };
-    assert_eq!(refused(&mut replica, late, 2, false), quorum, "nobody was heard lately");
+    assert_eq!(refused(&mut replica, late, 2, false), quorum, "no peer has responded recently");
     assert_eq!(prepared_voters(&drain(&mut replica)), None);
 
     let mut alone = leading_with(config(0, 1));
@@ -150,7 +153,7 @@ fn change_that_breaks_quorum_is_refused() {
     assert_eq!(following(3).change_vote(0, id(1), false, false), ChangeProgress::NotLeader);
 }
 
-/// The two remaining voters need each other, and one has failed since its last heartbeat.
+/// After the demotion, a quorum would need both remaining voters, but one of them has failed since its last heartbeat.
 #[test]
 fn recent_heartbeat_does_not_replace_probe() {
     for dry_run in [true, false] {
@@ -161,11 +164,11 @@ fn recent_heartbeat_does_not_replace_probe() {
             replica.on_member_heard(now, id(1), incarnation_of(1));
             replica.change_vote(now, id(1), false, dry_run)
         });
-        let (waits, rejection) = (
+        let (waiting, rejection) = (
             ChangeProgress::UnderWay(WaitReason::RollCall),
             ChangeRejection::Quorum { there: 1, size: 2, quorum: 2 },
         );
-        assert_eq!(statuses, [waits.clone(), waits, ChangeProgress::Refused(rejection)]);
+        assert_eq!(statuses, [waiting.clone(), waiting, ChangeProgress::Refused(rejection)]);
         let actions = drain(&mut replica);
         assert!(prepares(&actions).len() == 1 && prepared_voters(&actions).is_none());
     }
@@ -176,8 +179,8 @@ fn change_waits_for_support_of_responsive_members() {
     let mut replica = Replica::new(0, with_learner(0)).unwrap();
     (1..=LEARNER).for_each(|peer| introduce(&mut replica, 0, peer));
     for old in [1, 2, LEARNER] {
-        let waits = ChangeProgress::UnderWay(WaitReason::Release(id(old)));
-        assert_eq!(replica.change_vote(0, id(LEARNER), true, false), waits);
+        let waiting = ChangeProgress::UnderWay(WaitReason::Release(id(old)));
+        assert_eq!(replica.change_vote(0, id(LEARNER), true, false), waiting);
         report_support(&mut replica, old);
     }
     assert_eq!(change_with_acks(&mut replica, LEARNER, true, true), ChangeProgress::Possible);
@@ -246,8 +249,8 @@ fn new_leader_waits_for_acks_before_refusing() {
 #[test]
 fn demoted_leader_transfers_leadership_first() {
     let mut replica = reconfigurable_leader();
-    let waits = ChangeProgress::UnderWay(WaitReason::Successor(id(0)));
-    assert_eq!(change_with_acks(&mut replica, 0, false, false), waits);
+    let waiting = ChangeProgress::UnderWay(WaitReason::Successor(id(0)));
+    assert_eq!(change_with_acks(&mut replica, 0, false, false), waiting);
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(0, 0);
     let view = View(RECONFIGURABLE.0 + 1);
@@ -310,7 +313,7 @@ fn recovery_response_includes_voters() {
     );
 }
 
-/// M7.
+/// Tests rule M7.
 #[test]
 fn new_address_takes_effect_on_commit() {
     let mut replica = reconfigurable_leader();
@@ -345,15 +348,15 @@ fn running_member_is_not_moved() {
         assert_eq!(status, ChangeProgress::UnderWay(WaitReason::RollCall));
     }
     acknowledge(&mut replica, &[1, 2]);
-    let mut moves =
+    let mut request_move =
         |now, member| replica.change_address(now, id(member), Some(address(1)), address(9), false);
     assert_eq!(
-        [0, 1].map(|member| moves(0, member)),
+        [0, 1].map(|member| request_move(0, member)),
         [0, 1].map(|member| ChangeProgress::UnderWay(WaitReason::Stop(id(member))))
     );
     // No peer has responded since.
-    assert_eq!(moves(1000 * MS, 0), ChangeProgress::Refused(ChangeRejection::Needed(id(0))));
-    assert_eq!(moves(1000 * MS, 1), ChangeProgress::UnderWay(WaitReason::Commit));
+    assert_eq!(request_move(1000 * MS, 0), ChangeProgress::Refused(ChangeRejection::Needed(id(0))));
+    assert_eq!(request_move(1000 * MS, 1), ChangeProgress::UnderWay(WaitReason::Commit));
 }
 
 #[test]
@@ -419,7 +422,7 @@ fn responsive_member_without_acks_does_not_count() {
         submit(&mut first, 0, 7, 1, &set("v"));
         acknowledge(&mut first, &[1, 2]);
         assert_eq!(change_acked_by(&mut first, &[1], remove), refused);
-        assert!(first.is_leading() && first.view() == View(0), "a rollback is still possible");
+        assert!(first.is_leading() && first.view() == View(0), "a downgrade is still possible");
     }
     let relocate =
         |replica: &mut Replica, now| replica.change_address(now, id(1), Some(address(1)), address(9), false);

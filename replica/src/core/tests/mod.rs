@@ -86,17 +86,18 @@ fn address(port: u16) -> SocketAddr {
     ([10, 1, 0, 1], port).into()
 }
 
-/// Each member has a different incarnation, so that a mix-up fails the test.
+/// Returns a member's incarnation. Each member has a different one, so that a mix-up fails the test.
 fn incarnation_of(member: u8) -> u32 {
     100 + u32::from(member)
 }
 
+/// Returns a configuration with small datagrams and without leases (`vow_ns`), in which a quorum may bootstrap.
 fn config(me: u8, members: usize) -> ReplicaConfig {
     let config = ReplicaConfig::new(id(me), members, incarnation_of(me), HASH);
     ReplicaConfig { payload_bytes_max: 400, begins_with_all: false, vow_ns: 0, vow_ns_max: 0, ..config }
 }
 
-/// Three voters and one learner.
+/// Returns the configuration of a group with three voters and one learner.
 fn with_learner(me: u8) -> ReplicaConfig {
     ReplicaConfig { observers: 1, ..config(me, 3) }
 }
@@ -148,7 +149,7 @@ fn drain(replica: &mut Replica) -> Vec<Action> {
     std::iter::from_fn(|| replica.next_action()).filter(|action| !is_ignored(action)).collect()
 }
 
-/// Delivers a peer's response that it has no cluster ID yet.
+/// Delivers a peer's response to the cluster ID query (`Founding`), stating that it has no ID yet.
 fn report_no_cluster_id(replica: &mut Replica, now: u64, from: u8, incarnation: u32) {
     let own_incarnation = replica.config().incarnation;
     replica.on_peer_message(
@@ -175,27 +176,27 @@ fn hello(replica: &mut Replica, now: u64, from: u8) {
 }
 
 /// Delivers a Welcome from the given incarnation of a peer.
-fn welcomed_by(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
+fn receive_welcome(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
     report_no_cluster_id(replica, now, by, incarnation);
     let welcome = welcome_message(replica.config().incarnation, by);
     replica.on_peer_message(now, id(by), incarnation, welcome);
 }
 
-/// Admits a restarted peer, which passes the rollback check.
+/// Admits a restarted peer, which confirms the rollback query (`Met`) with `Remembers`.
 fn rejoin(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
-    welcomed_by(replica, now, by, incarnation);
+    receive_welcome(replica, now, by, incarnation);
     let request = drain(replica);
     let Some(PeerMessage::Met { life: previous, .. }) = sent(&request, by).first() else {
         panic!("{request:?}")
     };
     replica.on_peer_message(now, id(by), incarnation, PeerMessage::Remembers { life: *previous });
-    welcomed_by(replica, now, by, incarnation);
+    receive_welcome(replica, now, by, incarnation);
 }
 
 /// Completes the handshake with a peer.
 fn introduce(replica: &mut Replica, now: u64, peer: u8) {
     hello(replica, now, peer);
-    welcomed_by(replica, now, peer, incarnation_of(peer));
+    receive_welcome(replica, now, peer, incarnation_of(peer));
 }
 
 fn introduce_all(replica: &mut Replica) {
@@ -218,7 +219,7 @@ fn leading(members: usize) -> Replica {
     leading_with(config(0, members))
 }
 
-/// Replica 1, following replica 0.
+/// Returns a follower of replica 0.
 fn following_with(config: ReplicaConfig) -> Replica {
     let mut replica = Replica::new(0, config).unwrap();
     introduce(&mut replica, 0, 0);
@@ -301,7 +302,7 @@ fn first_write(replica: &mut Replica, client: u64, command: &[u8]) -> (ReplyStat
     (*status, result.clone())
 }
 
-/// The payload of one Prepare.
+/// Encodes `(client, request, command)` entries as the payload of one Prepare.
 pub(crate) fn payload(entries: &[(u64, u64, &[u8])]) -> Bytes {
     let mut bytes = Vec::new();
     batch::encode_header(0, &mut bytes);
@@ -311,7 +312,7 @@ pub(crate) fn payload(entries: &[(u64, u64, &[u8])]) -> Bytes {
     bytes.into()
 }
 
-/// The replies among some actions: address, status and result.
+/// Returns the destination port, status and result of each reply in `actions`.
 fn replies(actions: &[Action]) -> Vec<(u16, ReplyStatus, Vec<u8>)> {
     let reply = |action: &Action| {
         let Action::Reply { to, bytes } = action else { return None };
@@ -321,12 +322,12 @@ fn replies(actions: &[Action]) -> Vec<(u16, ReplyStatus, Vec<u8>)> {
     actions.iter().filter_map(reply).collect()
 }
 
-/// First and last op of the Prepares among some actions.
+/// Returns the first and last op of each Prepare in `actions`.
 fn prepares(actions: &[Action]) -> Vec<(u64, u64)> {
     select!(actions, Action::Prepare { first, last, .. } => (first.0, last.0)).collect()
 }
 
-/// First op and targets of the resends among some actions.
+/// Returns the first op and the target mask of each retransmission in `actions`.
 fn resends(actions: &[Action]) -> Vec<(u64, u32)> {
     select!(actions, Action::Resend { first, targets, .. } => (first.0, targets.mask())).collect()
 }
@@ -426,7 +427,7 @@ fn ignores_unknown_members_and_incarnations() {
     for (from, incarnation) in [(3, 1), (200, 1), (0, incarnation_of(0)), (1, 0)] {
         replica.on_peer_message(0, id(from), incarnation, hello_message(1));
     }
-    // Known, but not in this incarnation.
+    // The member is known, but this incarnation of it is not.
     replica.on_peer_message(0, id(1), incarnation_of(1) + 1, need_prepares(0, 1));
     assert_eq!(drain(&mut replica), []);
     assert_eq!(replica.status().counters.ignored, ignored + 5);

@@ -51,7 +51,7 @@ impl Network {
         for _ in 0..ms / 5 {
             self.now += 5 * MS;
             for member in self.running().iter() {
-                // Like the driver, which never ticks a follower that keeps hearing its leader.
+                // Tick only at deadlines, as the driver does. A follower that keeps hearing its leader is then never ticked.
                 if self.replicas[member.index()].next_deadline().is_some_and(|at| at <= self.now) {
                     self.replicas[member.index()].on_tick(self.now);
                 }

@@ -4,13 +4,13 @@ use super::*;
 use crate::core::batcher::Batching;
 use crate::wire::message::PEER_MESSAGE_OVERHEAD;
 
-const SHORT: usize = 300;
+const SMALL_PAYLOAD_BYTES: usize = 300;
 
 fn mtu_report(payload_bytes: usize) -> PeerMessage {
     PeerMessage::Reach { payload_bytes: payload_bytes as u32 }
 }
 
-fn longest(actions: &[Action]) -> usize {
+fn longest_prepare(actions: &[Action]) -> usize {
     select!(actions, Action::Prepare { payload, .. } => payload.len()).max().expect("something was prepared")
 }
 
@@ -25,13 +25,16 @@ fn write(replica: &mut Replica, client: u64) -> Vec<Action> {
 fn batches_fit_smallest_path_mtu() {
     let mut leader = leading(3);
     let full_size = write(&mut leader, 1);
-    assert_eq!((prepares(&full_size), longest(&full_size)), (vec![(1, 1)], 400 - PEER_MESSAGE_OVERHEAD));
+    assert_eq!(
+        (prepares(&full_size), longest_prepare(&full_size)),
+        (vec![(1, 1)], 400 - PEER_MESSAGE_OVERHEAD)
+    );
 
-    receive(&mut leader, 0, 2, mtu_report(SHORT));
+    receive(&mut leader, 0, 2, mtu_report(SMALL_PAYLOAD_BYTES));
     commit_all(&mut leader);
     let short = write(&mut leader, 2);
     assert_eq!(prepares(&short), [(2, 2), (3, 3)]);
-    assert!(longest(&short) <= SHORT - PEER_MESSAGE_OVERHEAD);
+    assert!(longest_prepare(&short) <= SMALL_PAYLOAD_BYTES - PEER_MESSAGE_OVERHEAD);
 
     // The limit has a floor, or a command could need more ops than the window allows.
     commit_all(&mut leader);
@@ -40,7 +43,7 @@ fn batches_fit_smallest_path_mtu() {
 
     commit_all(&mut leader);
     receive(&mut leader, 0, 2, mtu_report(9000));
-    assert_eq!(longest(&write(&mut leader, 4)), longest(&full_size));
+    assert_eq!(longest_prepare(&write(&mut leader, 4)), longest_prepare(&full_size));
 }
 
 #[test]
@@ -48,7 +51,7 @@ fn path_mtu_change_is_broadcast() {
     let mut leader = leading(3);
     leader.set_path_payload_bytes(400);
     assert_eq!(drain(&mut leader), [], "the default needs no report");
-    for bytes in [SHORT, 400] {
+    for bytes in [SMALL_PAYLOAD_BYTES, 400] {
         leader.set_path_payload_bytes(bytes);
         let actions = drain(&mut leader);
         assert_eq!(
@@ -57,7 +60,7 @@ fn path_mtu_change_is_broadcast() {
         );
         leader.set_path_payload_bytes(bytes);
         assert_eq!(drain(&mut leader), []);
-        assert!(longest(&write(&mut leader, bytes as u64)) <= bytes);
+        assert!(longest_prepare(&write(&mut leader, bytes as u64)) <= bytes);
     }
     // A later handshake carries the limit too.
     hello(&mut leader, 0, 1);
@@ -68,7 +71,7 @@ fn path_mtu_change_is_broadcast() {
 fn oversized_batch_is_replaced_by_snapshot() {
     let mut leader = leading(3);
     write(&mut leader, 1);
-    receive(&mut leader, 0, 2, mtu_report(SHORT));
+    receive(&mut leader, 0, 2, mtu_report(SMALL_PAYLOAD_BYTES));
     let request = need_prepares(0, 1);
     receive(&mut leader, 0, 2, request.clone());
     assert!(matches!(drain(&mut leader)[..], [Action::Resend { .. }]), "no snapshot has the op yet");
@@ -83,7 +86,7 @@ fn oversized_batch_is_replaced_by_snapshot() {
 #[test]
 fn snapshot_covers_oversized_batches() {
     let mut leader = leading(3);
-    receive(&mut leader, 0, 2, mtu_report(SHORT));
+    receive(&mut leader, 0, 2, mtu_report(SMALL_PAYLOAD_BYTES));
     write(&mut leader, 1);
     commit_all(&mut leader);
     let request = get_snapshot(0, 0);
@@ -100,7 +103,7 @@ fn snapshot_covers_oversized_batches() {
     receive(&mut leader, 0, 2, mtu_report(400));
     write(&mut leader, 2);
     commit_all(&mut leader);
-    receive(&mut leader, 0, 2, mtu_report(SHORT));
+    receive(&mut leader, 0, 2, mtu_report(SMALL_PAYLOAD_BYTES));
     assert_eq!(snapshot(&mut leader), Some(leader.log().last_op()));
 }
 
@@ -115,15 +118,15 @@ fn jumbo_leader() -> Replica {
 #[test]
 fn jumbo_frames_need_all_members() {
     let mut leader = jumbo_leader();
-    let room = |leader: &Replica| leader.batch_bytes_max() + PEER_MESSAGE_OVERHEAD;
+    let payload_limit = |leader: &Replica| leader.batch_bytes_max() + PEER_MESSAGE_OVERHEAD;
     deliver(&mut leader, 0, 1, mtu_report(2000));
-    assert_eq!(room(&leader), 400, "replica 2 has not reported, and may run 0.1.0");
+    assert_eq!(payload_limit(&leader), 400, "replica 2 has not reported, and may run 0.1.0");
     deliver(&mut leader, 0, 2, mtu_report(900));
-    assert_eq!(room(&leader), 900);
+    assert_eq!(payload_limit(&leader), 900);
     submit(&mut leader, 0, 1, 1, &set(&"v".repeat(700)));
     assert_eq!(prepares(&drain(&mut leader)), [(1, 1)], "the command fits one jumbo op");
     rejoin(&mut leader, 0, 2, incarnation_of(2) + 1);
-    assert_eq!(room(&leader), 400, "a restart may change the configuration");
+    assert_eq!(payload_limit(&leader), 400, "a restart may change the configuration");
 
     let mut plain = leading(3);
     plain.set_path_payload_bytes(8892);
@@ -152,12 +155,13 @@ fn clients_and_snapshots_get_no_jumbo_frames() {
     );
 }
 
+/// A member announces its support for GSO batches with a `Trains` message.
 #[test]
 fn gso_needs_support_of_all_current_incarnations() {
     let mut leader = leading(3);
     deliver(&mut leader, 0, 1, PeerMessage::Trains);
     leader.on_peer_message(0, id(2), incarnation_of(2) - 1, PeerMessage::Trains);
-    assert!(!leader.sends_gso(), "it may have gone back to an earlier release");
+    assert!(!leader.sends_gso(), "an earlier incarnation's report does not count");
     deliver(&mut leader, 0, 2, PeerMessage::Trains);
     leader.on_old_message(0, id(2), incarnation_of(2) - 1, PeerMessage::Trains);
     assert!(leader.sends_gso());

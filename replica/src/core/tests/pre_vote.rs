@@ -73,7 +73,7 @@ fn slow_disks_extend_step_down_timeout() {
     assert_eq!(leads_until(true), Some(500), "a follower suspects the leader");
 }
 
-/// Its heartbeats may reach all followers while it receives nothing.
+/// The leader's heartbeats may reach all followers although the leader receives nothing.
 #[test]
 fn isolated_idle_leader_steps_down() {
     let tick = |replica: &mut Replica, now: u64| {
@@ -110,7 +110,7 @@ fn replays_do_not_satisfy_check_quorum() {
     assert!(drain(&mut replica).contains(&Action::Freeze));
 }
 
-/// Neither could start the next view alone, and the follower may need the leader's log.
+/// Neither voter could start the next view alone, and the follower may need the leader's log.
 #[test]
 fn leader_of_two_does_not_step_down() {
     let mut replica = leading(2);
@@ -144,12 +144,12 @@ fn leader_stays_while_follower_catches_up() {
 /// When the leader dies, some members have entered its view and some still wait for it. Together they are a quorum.
 #[test]
 fn start_view_change_counts_as_pre_vote() {
-    let mut entered = follower(1, 3);
-    let silent = entered.config().leader_timeout_ns + 1;
-    assert_eq!(deliver(&mut entered, 0, 2, start_view_change(0)), [], "the leader is heard");
-    entered.on_tick(silent);
-    assert!(!drain(&mut entered).contains(&Action::Freeze), "that pre-vote has expired");
-    assert_eq!(deliver(&mut entered, silent, 2, start_view_change(0)), [Action::Freeze]);
+    let mut replica = follower(1, 3);
+    let after_timeout = replica.config().leader_timeout_ns + 1;
+    assert_eq!(deliver(&mut replica, 0, 2, start_view_change(0)), [], "the leader is heard");
+    replica.on_tick(after_timeout);
+    assert!(!drain(&mut replica).contains(&Action::Freeze), "that pre-vote has expired");
+    assert_eq!(deliver(&mut replica, after_timeout, 2, start_view_change(0)), [Action::Freeze]);
 }
 
 /// The old leader missed a view change, and returns after the new leader has failed.

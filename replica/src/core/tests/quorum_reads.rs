@@ -11,7 +11,7 @@ fn reader(me: u8, voters: usize) -> Replica {
     connected(config)
 }
 
-/// Returns the number and targets of each `AskTails`.
+/// Returns the sequence number and targets of each query for log tails (`AskTails`).
 fn queries(actions: &[Action]) -> Vec<(u64, u32)> {
     select!(actions, Action::AskTails { number, targets } => (*number, targets.mask())).collect()
 }
@@ -38,7 +38,11 @@ fn statuses(actions: &[Action]) -> Vec<(u16, ReplyStatus)> {
 #[test]
 fn read_waits_for_longest_log_in_quorum() {
     let mut replica = reader(3, 5);
-    assert_eq!(queries(&read(&mut replica, 0, 8)), [(1, 0b10010)], "the next two, and not the leader");
+    assert_eq!(
+        queries(&read(&mut replica, 0, 8)),
+        [(1, 0b10010)],
+        "the next two voters, skipping the leader"
+    );
     assert_eq!(
         respond(&mut replica, 1, &[(3, 0), (4, 0), (4, 0), (5, 0)]),
         [],
@@ -47,7 +51,7 @@ fn read_waits_for_longest_log_in_quorum() {
     assert_eq!(respond(&mut replica, 1, &[(1, 1)]), []);
     assert!(replica.awaits_commit());
     log(&mut replica, 1, &set("v"));
-    assert_eq!(drain(&mut replica), [], "it may never be committed");
+    assert_eq!(drain(&mut replica), [], "the op is not committed yet");
     replica.on_commit(View(0), op(1));
     assert_eq!(replies(&drain(&mut replica)), [(8, OK, b"\x02v".to_vec())]);
     assert!(!replica.awaits_commit());
@@ -85,7 +89,7 @@ fn query_widens_if_voter_is_unresponsive() {
     assert_eq!(statuses(&respond(&mut replica, 1, &[(0, 0)])), [(8, OK)]);
     assert_eq!(queries(&read(&mut replica, 6 * MS, 9)), [(2, 0b011)], "the slow voter is skipped");
     respond(&mut replica, 2, &[(1, 0), (0, 0)]);
-    assert_eq!(queries(&read(&mut replica, 1000 * MS, 10)), [(3, 0b100)], "it may be back");
+    assert_eq!(queries(&read(&mut replica, 1000 * MS, 10)), [(3, 0b100)], "the slow voter is tried again");
 }
 
 #[test]
@@ -125,7 +129,7 @@ fn redirects_writes_and_expiring_or_large_reads() {
     assert_eq!(statuses(&respond(&mut replica, 1, &[(1, 0), (2, 0)])), [(10, REDIRECT)]);
 }
 
-/// After two changes the voters that were asked may know nothing of what is committed.
+/// After two voter changes, the queried voters need not overlap with the quorum that commits ops.
 #[test]
 fn voter_change_invalidates_query() {
     let mut replica = reader(1, 3);

@@ -6,7 +6,7 @@ use super::*;
 fn read_waits_for_op_sent_after_it() {
     let mut replica = leading(3);
     prepare_write(&mut replica, 7);
-    // Two reads, one barrier.
+    // Both reads share one no-op (barrier).
     submit(&mut replica, 0, 8, READ | 1, &get());
     submit(&mut replica, 0, 9, READ | 1, &get());
     let actions = drain(&mut replica);
@@ -45,7 +45,7 @@ fn barrier_has_no_queueing_time() {
     assert_eq!((queued.count(), queued.sum_ns()), (2, 0));
 }
 
-/// Otherwise a deposed leader would serve them.
+/// A deposed leader must not serve the reads that were waiting.
 #[test]
 fn waiting_reads_are_dropped_on_step_down() {
     let mut replica = leading(3);
@@ -95,10 +95,10 @@ fn waiting_reads_are_bounded_in_bytes() {
     for client in 1..=63 {
         submit(&mut replica, 0, client, READ | 2, &get);
     }
-    assert_eq!(replies(&drain(&mut replica)), [], "room again");
+    assert_eq!(replies(&drain(&mut replica)), [], "the queue has room again");
 }
 
-/// A configuration with lease grants of 300 ms.
+/// Returns a configuration with lease grants (`vow_ns`) of 300 ms.
 fn lease_config(me: u8, members: usize) -> ReplicaConfig {
     ReplicaConfig { vow_ns: 300 * MS, vow_ns_max: 300 * MS, ..config(me, members) }
 }
@@ -125,7 +125,7 @@ fn acknowledge(replica: &mut Replica, by: &[u8]) {
     by.iter().for_each(|peer| replica.on_acked(id(*peer), op(1)));
 }
 
-/// Whether a read at that time is answered without a round.
+/// Returns whether a read at time `ms` is answered under the lease, without waiting for an op.
 fn serves_lease_read_at(replica: &mut Replica, ms: u64, request: u64) -> bool {
     submit(replica, ms * MS, 8, READ | request, &get());
     replica.read_by_lease(ms * MS);
@@ -165,7 +165,7 @@ fn lease_ends_before_grants_despite_clock_slew() {
     }
 }
 
-/// Otherwise a leader without writes would keep serving expired keys.
+/// Only ops expire keys, so a leader without writes would otherwise keep serving expired keys.
 #[test]
 fn read_of_expired_key_waits_for_op() {
     let mut replica = leader_with_grants([300; 4]);
@@ -195,7 +195,7 @@ fn lease_is_limited_by_shortest_grant_in_quorum() {
 
 #[test]
 fn lease_needs_quorum_of_grants() {
-    // Members of an earlier release grant no lease. Later cases: too few acks, and a suspended host.
+    // Three members run an older release, which grants no lease. The cases further down have too few acks, and a suspended host.
     let mut replica = leader_with_grants([300, 0, 0, 0]);
     acknowledge(&mut replica, &[1, 2, 3, 4]);
     assert!(!serves_lease_read_at(&mut replica, 1101, 2));
@@ -274,7 +274,7 @@ fn leader_leaving_releases_grant() {
     assert_eq!(votes(&drain(&mut replica)), 1, "the leader leaves the view after another member");
 }
 
-/// Its previous incarnation may have granted a lease.
+/// The member's previous incarnation may have granted a lease.
 #[test]
 fn restarted_member_waits_before_voting() {
     let stored = stored_log(0, Vec::new());
@@ -344,7 +344,7 @@ fn invalidations_without_hits_pause_cache_fills() {
     }
 }
 
-/// L18. Op 1 is committed, but waits for a job.
+/// Op 1 is committed but not applied, because its job has not run (L18).
 #[test]
 fn lease_and_announced_commit_wait_for_apply() {
     let cases = [(Plants::NONE, (0, false)), (Plant::J1.into(), (1, false)), (Plant::J2.into(), (0, true))];

@@ -31,7 +31,7 @@ fn fetches(actions: &[Action]) -> bool {
     actions.iter().any(|a| matches!(a, Action::Send { message: PeerMessage::GetState { .. }, .. }))
 }
 
-/// B3, U5: without a log it must not vote, serve or acknowledge.
+/// A replica without a log must not vote, serve or acknowledge (U5, planted bug B3).
 #[test]
 fn recovering_replica_does_not_participate() {
     let mut replica = recovering(3, 4);
@@ -51,7 +51,7 @@ fn recovering_replica_does_not_participate() {
     assert_eq!(drain(&mut replica), [send_to(1, not_normal)]);
 }
 
-/// D4: on some kernels programs outlive their process for a while.
+/// On some kernels, eBPF programs outlive their process for a while (D4).
 #[test]
 fn recovery_waits_for_old_programs_to_expire() {
     let config = ReplicaConfig { incarnation: INCARNATION, recover_at_ns: 500 * MS, ..config(2, 3) };
@@ -71,7 +71,10 @@ fn recovery_needs_quorum_including_latest_leader() {
     // Views 0 and 3 are led by replica 0, view 4 by replica 1.
     let mut replica = recovering(3, 3);
     assert!(!fetches(&respond(&mut replica, 0, nonce(1), 3, start(5, 4))), "one response");
-    assert!(!fetches(&respond(&mut replica, 1, nonce(1), 4, None)), "its leader's answer is missing");
+    assert!(
+        !fetches(&respond(&mut replica, 1, nonce(1), 4, None)),
+        "the leader of view 4 has not offered its log"
+    );
     assert!(fetches(&respond(&mut replica, 1, nonce(1), 4, start(5, 5))));
 
     let mut replica = recovering(3, 3);
@@ -99,19 +102,19 @@ fn recovery_completes_with_leaders_log() {
     assert_eq!((replica.status().commit, replica.status().applied), (op(1), op(1)));
 }
 
-/// The leader may be gone, or have left the view, before all is fetched.
+/// The leader may fail or leave its view before the fetch is complete.
 #[test]
 fn stalled_recovery_retries_with_new_nonce() {
     let mut replica = recovering(3, 0);
     respond(&mut replica, 1, nonce(1), 0, None);
     respond(&mut replica, 0, nonce(1), 0, start(2, 1));
-    let give_up = replica.config().view_change_timeout_ns;
-    replica.on_tick(give_up);
+    let timeout = replica.config().view_change_timeout_ns;
+    replica.on_tick(timeout);
     let request = PeerMessage::Recovery { nonce: nonce(2), view: View(0) };
     assert!(drain(&mut replica).contains(&send_to(1, request)));
 }
 
-/// A large transfer takes much longer than the stall that ends an attempt.
+/// A short stall ends a recovery attempt, which must not discard the progress of a long transfer.
 #[test]
 fn retry_resumes_fetch_within_same_view() {
     let from_start = PeerMessage::GetState { view: View(3), after: op(0), upto: op(9) };
@@ -152,7 +155,7 @@ fn losing_majority_of_logs_is_fatal() {
     assert_eq!(recovery_error(5, &[(1, true)]), None);
 }
 
-/// The other half is not a quorum, but if its view is still running, its leader can serve the recovery.
+/// The surviving half is not a quorum, but its leader can serve the recovery if its view is still running.
 #[test]
 fn losing_half_of_logs_is_fatal_without_running_view() {
     let peers = [(0, true), (1, false), (3, false)];
@@ -239,9 +242,9 @@ fn stored_log_triggers_one_snapshot_at_a_time() {
         drain(replica).iter().any(|action| matches!(action, Action::EncodeSnapshot(_)))
     };
     assert!(takes_snapshot(&mut replica, 0, 3));
-    assert!(!takes_snapshot(&mut replica, 0, 4), "it is being written");
+    assert!(!takes_snapshot(&mut replica, 0, 4), "a snapshot is already being written");
     replica.on_snapshot_stored(op(1));
-    assert!(!takes_snapshot(&mut replica, 0, 5), "an older one");
+    assert!(!takes_snapshot(&mut replica, 0, 5), "the stored snapshot was not the pending one");
     replica.on_snapshot_stored(op(2));
     assert!(takes_snapshot(&mut replica, 0, 6), "batches stored meanwhile count");
     replica.on_snapshot_failed(0);

@@ -18,7 +18,7 @@ struct Link {
     ns_per_byte: u64,
     queue_bytes: u64,
     datagram_bytes_max: usize,
-    /// The share of datagrams that is lost. As many are duplicated, and as many are delayed.
+    /// The percentage of datagrams that are lost. The same percentage applies to duplication and to delay.
     fault_percent: u64,
 }
 
@@ -40,11 +40,12 @@ struct Cost {
     datagrams: usize,
 }
 
-struct World {
+struct Simulation {
     link: Link,
     commit_ns: u64,
-    /// The leader has neither selective acks nor short blocks, like 0.1.1.
-    is_old: bool,
+    /// Whether the leader behaves like release 0.1.1, which supports neither selective acks nor requests for
+    /// less than a full window of fragments.
+    is_old_release: bool,
     replicas: [Replica; 3],
     group: Group,
     sessions: Vec<Session>,
@@ -57,7 +58,7 @@ struct World {
     cost: Cost,
 }
 
-impl World {
+impl Simulation {
     fn new(link: Link, sessions: u64) -> Self {
         let cluster = ClusterConfig::new(1, (1..=3).map(address).collect());
         let payload_bytes_max = cluster.payload_bytes_max as usize;
@@ -68,7 +69,7 @@ impl World {
         Self {
             link,
             commit_ns: 0,
-            is_old: false,
+            is_old_release: false,
             replicas: [leader, follower(1, 3), follower(2, 3)],
             group: Group::new(&cluster),
             sessions: (1..=sessions).map(|client| Session::with_id(client, 0)).collect(),
@@ -96,7 +97,7 @@ impl World {
         (self.random >> 33) % 100 < self.link.fault_percent
     }
 
-    /// Sends a payload to a member, or else to the client.
+    /// Sends a payload to `member`, or to the client if that is `None`.
     fn transmit(&mut self, member: Option<usize>, payload: &[u8]) {
         let (link, bytes) = (self.link, HEADER_BYTES + payload.len());
         self.cost.bytes += bytes;
@@ -125,11 +126,12 @@ impl World {
         }
     }
 
+    /// Delivers a request, a fragment (`Part`) or a fragment ack (`Have`) to a member.
     fn serve(&mut self, member: usize, payload: &[u8]) {
         let (replica, from) = (&mut self.replicas[member], address(99));
         match Packet::parse(payload).unwrap() {
             Packet::Request(request) => replica.on_request(self.now, from, request),
-            Packet::Part(fragment) if self.is_old => {
+            Packet::Part(fragment) if self.is_old_release => {
                 replica.on_fragment(
                     self.now,
                     from,
@@ -137,7 +139,7 @@ impl World {
                 );
             }
             Packet::Part(fragment) => replica.on_fragment(self.now, from, fragment),
-            Packet::Have(ack) if self.is_old && ack.have as usize > 2 * MB => panic!("{ack:?}"),
+            Packet::Have(ack) if self.is_old_release && ack.have as usize > 2 * MB => panic!("{ack:?}"),
             Packet::Have(ack) => replica.on_fragment_ack(self.now, from, ack),
             other => panic!("{other:?}"),
         }
@@ -155,7 +157,7 @@ impl World {
                 Ok(Packet::Reply(reply)) if reply.status == ReplyStatus::Ok && self.commit_ns > 0 => {
                     self.schedule(self.now + self.commit_ns, Event::Response(bytes.to_vec()));
                 }
-                Ok(Packet::Part(fragment)) if self.is_old => {
+                Ok(Packet::Part(fragment)) if self.is_old_release => {
                     let mut bytes = Vec::new();
                     Fragment { attempt: 0, ..fragment }.encode(&mut bytes);
                     self.transmit(None, &bytes);
@@ -165,7 +167,7 @@ impl World {
         }
     }
 
-    /// Every session makes the request, and gets a result that ends with `expected`.
+    /// Runs the request on every session, and asserts that each result ends with `expected`.
     fn run(&mut self, kind: RequestKind, command: &[u8], expected: &[u8]) -> Cost {
         let (start, now) = (self.now, self.instant());
         for index in 0..self.sessions.len() {
@@ -219,10 +221,10 @@ impl World {
 #[test]
 fn warm_window_sends_megabyte_in_few_round_trips() {
     for rtt in [30 * MS, 200 * MS] {
-        let mut world = World::new(Link { rtt, ..FAST }, 1);
-        world.write_and_read(MB);
-        world.sessions = vec![Session::with_id(2, 0)];
-        for cost in world.write_and_read(MB) {
+        let mut sim = Simulation::new(Link { rtt, ..FAST }, 1);
+        sim.write_and_read(MB);
+        sim.sessions = vec![Session::with_id(2, 0)];
+        for cost in sim.write_and_read(MB) {
             assert!(cost.ns < 4 * rtt && cost.bytes < MB * 12 / 10, "{cost:?}");
         }
     }
@@ -231,8 +233,9 @@ fn warm_window_sends_megabyte_in_few_round_trips() {
 #[test]
 fn sessions_fill_slow_link_without_flooding() {
     for (sessions, queue_bytes) in [(1, 64_000), (1, 1_000_000), (8, 64_000), (8, 1_000_000)] {
-        let (mut world, needed) = (World::new(Link { queue_bytes, ..SLOW }, sessions), sessions * MB as u64);
-        for cost in (0..2).flat_map(|_| world.write_and_read(MB)) {
+        let (mut sim, needed) =
+            (Simulation::new(Link { queue_bytes, ..SLOW }, sessions), sessions * MB as u64);
+        for cost in (0..2).flat_map(|_| sim.write_and_read(MB)) {
             assert!((cost.bytes as u64) < needed * 14 / 10, "{cost:?}");
             assert!(cost.ns < needed * SLOW.ns_per_byte * 5 / 2, "{cost:?}");
         }
@@ -242,40 +245,42 @@ fn sessions_fill_slow_link_without_flooding() {
 #[test]
 fn transfers_survive_loss_duplication_and_reordering() {
     for (seed, bytes) in (0..8).zip([2000, 20_000, 50_000, 200_000].into_iter().cycle()) {
-        for (fault_percent, is_old) in [(1, false), (10, false), (3, true)] {
-            let mut world = World::new(Link { fault_percent, ..FAST }, 2);
-            (world.random, world.is_old) = (seed, is_old);
-            world.group = world.group.with_timeout(Duration::from_secs(20));
-            world.write_and_read(bytes);
+        for (fault_percent, is_old_release) in [(1, false), (10, false), (3, true)] {
+            let mut sim = Simulation::new(Link { fault_percent, ..FAST }, 2);
+            (sim.random, sim.is_old_release) = (seed, is_old_release);
+            sim.group = sim.group.with_timeout(Duration::from_secs(20));
+            sim.write_and_read(bytes);
         }
     }
-    World::new(Link { fault_percent: 1, ..FAST }, 1).write_and_read(MB);
+    Simulation::new(Link { fault_percent: 1, ..FAST }, 1).write_and_read(MB);
 }
 
 #[test]
 fn slow_commit_does_not_resend_command() {
-    for is_old in [false, true] {
-        let mut world = World { commit_ns: 1500 * MS, is_old, ..World::new(FAST, 1) };
-        let [write, _] = world.write_and_read(100_000);
+    for is_old_release in [false, true] {
+        let mut sim = Simulation { commit_ns: 1500 * MS, is_old_release, ..Simulation::new(FAST, 1) };
+        let [write, _] = sim.write_and_read(100_000);
         assert!(write.bytes < 120_000, "{write:?}");
     }
 }
 
 #[test]
 fn command_passes_path_mtu_black_hole() {
-    for (bytes, is_old) in [1300, 3000, 100_000].into_iter().flat_map(|bytes| [(bytes, false), (bytes, true)])
+    for (bytes, is_old_release) in
+        [1300, 3000, 100_000].into_iter().flat_map(|bytes| [(bytes, false), (bytes, true)])
     {
-        let mut world = World { is_old, ..World::new(Link { datagram_bytes_max: 1280, ..FAST }, 1) };
-        world.run(RequestKind::Write, &set(&"v".repeat(bytes)), &[]);
+        let mut sim =
+            Simulation { is_old_release, ..Simulation::new(Link { datagram_bytes_max: 1280, ..FAST }, 1) };
+        sim.run(RequestKind::Write, &set(&"v".repeat(bytes)), &[]);
     }
 }
 
 #[test]
 fn measured_rtt_avoids_duplicates() {
     for (rtt, bytes, datagrams) in [(200 * MS, 64, 2), (700 * MS, 64, 2), (200 * MS, 2000, 3)] {
-        let mut world = World::new(Link { rtt, ..FAST }, 1);
+        let mut sim = Simulation::new(Link { rtt, ..FAST }, 1);
         for round in 0..30 {
-            let [write, read] = world.write_and_read(bytes);
+            let [write, read] = sim.write_and_read(bytes);
             assert!(round < 8 || write.datagrams == datagrams, "{write:?}");
             assert!(round < 8 || read.datagrams == if bytes == 64 { 2 } else { 5 }, "{read:?}");
         }
@@ -284,20 +289,20 @@ fn measured_rtt_avoids_duplicates() {
 
 #[test]
 fn slow_response_does_not_delay_failover() {
-    let mut world = World { commit_ns: 900 * MS, ..World::new(Link { rtt: MS, ..FAST }, 1) };
-    world.run(RequestKind::Write, &set("v"), &[]);
-    let now = world.instant();
-    world.sessions[0].begin_as(&world.group, RequestKind::Write, &set("v"), now);
-    assert!(world.sessions[0].resend_at() <= now + world.group.retry());
+    let mut sim = Simulation { commit_ns: 900 * MS, ..Simulation::new(Link { rtt: MS, ..FAST }, 1) };
+    sim.run(RequestKind::Write, &set("v"), &[]);
+    let now = sim.instant();
+    sim.sessions[0].begin_as(&sim.group, RequestKind::Write, &set("v"), now);
+    assert!(sim.sessions[0].resend_at() <= now + sim.group.retry());
 }
 
 #[test]
 fn sessions_sharing_warm_window_do_not_flood() {
     for (sessions, bytes) in [(8, 200_001), (32, 32_768)] {
-        let mut world = World::new(Link { queue_bytes: 250_000, ..SLOW }, 1);
-        world.write_and_read(MB);
-        world.sessions = (0..sessions).map(|client| Session::with_id(client as u64 + 2, 0)).collect();
-        let sent: usize = (0..4).map(|_| world.write_and_read(bytes)[0].bytes).sum();
+        let mut sim = Simulation::new(Link { queue_bytes: 250_000, ..SLOW }, 1);
+        sim.write_and_read(MB);
+        sim.sessions = (0..sessions).map(|client| Session::with_id(client as u64 + 2, 0)).collect();
+        let sent: usize = (0..4).map(|_| sim.write_and_read(bytes)[0].bytes).sum();
         assert!(sent < 4 * sessions * bytes * 14 / 10, "{sent}");
     }
 }

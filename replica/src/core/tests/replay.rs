@@ -100,7 +100,7 @@ fn replayed_batch_does_not_extend_recovery() {
     assert!(has_retried);
 }
 
-/// The sender may have recovered since.
+/// The sender of a replayed NotNormal may have recovered in the meantime.
 #[test]
 fn replay_does_not_declare_state_lost() {
     let mut replica = Replica::start(0, config(2, 3), stored_view(0)).unwrap();
@@ -115,7 +115,7 @@ fn replay_does_not_declare_state_lost() {
     }
 }
 
-/// Members report the voters only once, in the handshake, and other packets may overtake that.
+/// Members report the set of voters only once, in the handshake, and other packets may overtake that report.
 #[test]
 fn reordered_voters_report_is_accepted() {
     let mut replica = Replica::start(0, config(2, 3), stored_view(0)).unwrap();
@@ -131,10 +131,10 @@ fn reordered_voters_report_is_accepted() {
 fn replayed_recovery_does_not_end_view() {
     let recovery = PeerMessage::Recovery { nonce: 7, view: View(0) };
     let mut replica = following(3);
-    let silent = replica.config().leader_timeout_ns + 1;
-    assert_eq!(replay(&mut replica, silent, 0, &recovery), []);
+    let after_timeout = replica.config().leader_timeout_ns + 1;
+    assert_eq!(replay(&mut replica, after_timeout, 0, &recovery), []);
     assert_eq!(
-        deliver(&mut replica, silent, 0, recovery.clone()),
+        deliver(&mut replica, after_timeout, 0, recovery.clone()),
         [Action::Freeze],
         "the leader has just lost its log"
     );
@@ -145,18 +145,22 @@ fn replayed_recovery_does_not_end_view() {
 fn replayed_pre_votes_do_not_end_view() {
     for pre_vote in [PeerMessage::Suspect { view: View(0) }, start_view_change(0)] {
         let mut replica = follower(1, 5);
-        let silent = replica.config().leader_timeout_ns + 1;
-        replica.on_tick(silent);
+        let after_timeout = replica.config().leader_timeout_ns + 1;
+        replica.on_tick(after_timeout);
         drain(&mut replica);
         for peer in 2..5 {
-            assert_eq!(replay(&mut replica, silent, peer, &pre_vote), [], "{pre_vote:?}");
+            assert_eq!(replay(&mut replica, after_timeout, peer, &pre_vote), [], "{pre_vote:?}");
         }
-        deliver(&mut replica, silent, 2, pre_vote.clone());
-        assert_eq!(deliver(&mut replica, silent, 3, pre_vote.clone()), [Action::Freeze], "{pre_vote:?}");
+        deliver(&mut replica, after_timeout, 2, pre_vote.clone());
+        assert_eq!(
+            deliver(&mut replica, after_timeout, 3, pre_vote.clone()),
+            [Action::Freeze],
+            "{pre_vote:?}"
+        );
     }
 }
 
-/// A real keepalive postpones the next request.
+/// A genuine keepalive postpones the next request, but a replayed one must not.
 #[test]
 fn replayed_keepalive_does_not_stall_download() {
     let mut replica = following(3);
@@ -207,24 +211,24 @@ fn idempotent_messages_are_harmless() {
 /// The peer may have restarted with the right configuration.
 #[test]
 fn outdated_refusal_is_ignored() {
-    let refusal = |mine| PeerMessage::Refused {
-        incarnation: mine,
+    let refusal = |own_incarnation| PeerMessage::Refused {
+        incarnation: own_incarnation,
         reason: Refusal::ConfigMismatch { theirs: 1, yours: HASH },
     };
     let mut replica = Replica::new(0, config(1, 3)).unwrap();
     let restarted = incarnation_of(0) + 1;
-    welcomed_by(&mut replica, 0, 2, incarnation_of(2));
-    welcomed_by(&mut replica, 0, 2, incarnation_of(2) + 1);
+    receive_welcome(&mut replica, 0, 2, incarnation_of(2));
+    receive_welcome(&mut replica, 0, 2, incarnation_of(2) + 1);
     drain(&mut replica);
     replay(&mut replica, 0, 2, &refusal(incarnation_of(1)));
     assert_eq!(drain(&mut replica), [], "from a superseded incarnation");
     replica.on_old_message(0, id(0), restarted, refusal(incarnation_of(1) - 1));
     assert_eq!(drain(&mut replica), [], "for an earlier incarnation");
     replica.on_old_message(0, id(0), restarted, refusal(incarnation_of(1)));
-    assert!(matches!(drain(&mut replica)[..], [Action::Fatal(_)]), "without its leader it cannot work");
+    assert!(matches!(drain(&mut replica)[..], [Action::Fatal(_)]), "a rejection by the leader is fatal");
 }
 
-/// The MTU may have grown since.
+/// The path MTU may have grown since the replayed report (`Reach`) was sent.
 #[test]
 fn replayed_path_mtu_is_ignored() {
     let report = |payload_bytes| PeerMessage::Reach { payload_bytes };
@@ -237,7 +241,7 @@ fn replayed_path_mtu_is_ignored() {
     assert_eq!(leader.batch_bytes_max(), full_size);
 }
 
-/// The limit may have been raised since.
+/// The limit may have been raised since the replayed report was sent.
 #[test]
 fn replayed_state_limit_is_ignored() {
     let report = |state_bytes| PeerMessage::Host { unix_ms: 0, state_bytes };

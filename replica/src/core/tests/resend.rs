@@ -46,12 +46,12 @@ fn each_batch_is_resent_once_for_all_targets() {
     assert_eq!(
         tick(&mut replica, 20 * MS),
         [(1, 0b1000), (2, 0b1000), (3, 0b1000), (4, 0b1000), (6, 0b1000)],
-        "progress"
+        "members that made progress get no resend"
     );
     assert_eq!(
         tick(&mut replica, 40 * MS),
         [(2, 0b0100), (3, 0b0100), (4, 0b0100), (5, 0b0110), (6, 0b0110)],
-        "the fourth member is silent and not due; the others get four batches each at most, and the newest"
+        "replica 3 is backing off; the others get up to four batches each, plus the newest"
     );
 }
 
@@ -60,7 +60,7 @@ fn probes_back_off() {
     let mut replica = with_prepared(3, 10, |_| ());
     replica.on_acked(id(1), op(10));
     replica.on_quorum(0, op(10));
-    assert_eq!(tick(&mut replica, 20 * MS).len(), 10, "first everything");
+    assert_eq!(tick(&mut replica, 20 * MS).len(), 10, "the first timeout resends all batches");
     let mut at = 20 * MS;
     for wait in [40, 80, 160, 320, 640, 1000, 1000] {
         // Replica 1 keeps responding, or the leader would step down.
@@ -95,18 +95,18 @@ fn progress_suppresses_resends() {
 #[test]
 fn repair_is_immediate_and_deduplicated() {
     let mut replica = with_prepared(3, 10, |_| ());
-    let mut need = |now: u64, have: u64, upto: u64, view: u64| {
+    let mut request_repair = |now: u64, have: u64, upto: u64, view: u64| {
         let request = PeerMessage::NeedPrepares { view: View(view), have: op(have), upto: op(upto) };
         receive(&mut replica, now, 2, request);
         let sent = resends(&drain(&mut replica));
         sent.iter().map(|resend| resend.0).collect::<Vec<u64>>()
     };
-    assert_eq!(need(1, 2, 4, 0), [3, 4], "what was asked for");
-    assert_eq!(need(2, 2, 6, 0), [5, 6], "batches in flight are not resent");
-    assert_eq!(need(3, 2, 6, 0), [0u64; 0]);
-    assert_eq!(need(2 * MS, 2, 5, 0), [3, 4, 5], "it was lost again");
-    assert_eq!(need(4 * MS, 10, u64::MAX, 0), [0u64; 0], "there is no more");
-    assert_eq!(need(4 * MS, 2, 4, 1), [0u64; 0], "another view");
+    assert_eq!(request_repair(1, 2, 4, 0), [3, 4], "what was asked for");
+    assert_eq!(request_repair(2, 2, 6, 0), [5, 6], "batches in flight are not resent");
+    assert_eq!(request_repair(3, 2, 6, 0), [0u64; 0]);
+    assert_eq!(request_repair(2 * MS, 2, 5, 0), [3, 4, 5], "the retransmission was lost too");
+    assert_eq!(request_repair(4 * MS, 10, u64::MAX, 0), [0u64; 0], "the log has no further ops");
+    assert_eq!(request_repair(4 * MS, 2, 4, 1), [0u64; 0], "another view");
 }
 
 #[test]
@@ -162,7 +162,8 @@ fn far_behind_follower_gets_two_ops_per_commit() {
         tick(&mut leader, now).len()
     };
     assert_eq!(burst(MS, 800, 200), 32);
-    // After a pause 48 ops commit at once. That earns 96 ops, and each burst sends a sixteenth of the remainder.
+    // After a pause, 48 ops commit at once. That adds 96 ops to the catch-up budget, and each burst sends a
+    // sixteenth of what is left.
     assert_eq!(burst(2 * MS, 848, 232), 6);
     assert_eq!([1, 2, 4].map(|n| burst(2 * MS + n * 100_000, 848, 232)), [0, 5, 5]);
     assert_eq!(burst(5 * MS, 848, 248), 32, "nothing commits any more");

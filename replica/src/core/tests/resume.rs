@@ -1,4 +1,4 @@
-//! Groups in which fewer than a quorum of logs are intact (D10, D13).
+//! Tests of resuming a group in which fewer than a quorum of logs are intact (D10, D13).
 
 use fastrand::Rng;
 
@@ -14,7 +14,7 @@ struct Group {
     now: u64,
     rng: Rng,
     /// The length of the log with which the first view started.
-    started_with: Option<u64>,
+    first_view_ops: Option<u64>,
     events: Vec<Action>,
 }
 
@@ -29,7 +29,7 @@ impl Group {
             let config =
                 ReplicaConfig { past: meta, met: peer_storage_ids, durable: true, ..config(me, members) };
 
-            // A damaged log may claim a view of which it holds nothing.
+            // A damaged log may have lost all ops of its stored last normal view.
             let last_normal_view = View(4 + u64::from(state == Incomplete && me == 0));
             let log = entries(4, ops);
             Replica::start(
@@ -45,7 +45,7 @@ impl Group {
             down: ReplicaSet::EMPTY,
             now: 0,
             rng: Rng::with_seed(seed),
-            started_with: None,
+            first_view_ops: None,
             events: Vec::new(),
         }
     }
@@ -60,7 +60,7 @@ impl Group {
                     Action::Send { to, message } => network.push((replica.config().me, to, message)),
                     Action::Freeze => replica.on_frozen(self.now, 0),
                     Action::OpenGate { last_op, .. } => {
-                        self.started_with = self.started_with.or(Some(last_op.0))
+                        self.first_view_ops = self.first_view_ops.or(Some(last_op.0))
                     }
                     Action::Say(_) | Action::Fatal(_) => self.events.push(action),
                     _ => {}
@@ -80,7 +80,7 @@ impl Group {
         coordinator.on_response(&self.replicas[member].on_recovery_request(request, true).encode());
     }
 
-    fn survey(&mut self) -> Coordinator {
+    fn collect_statuses(&mut self) -> Coordinator {
         let mut coordinator = Coordinator::new(self.replicas.len(), 7);
         for member in ReplicaSet::all(self.replicas.len()).difference(self.down).iter() {
             self.exchange(&mut coordinator, member.index());
@@ -90,10 +90,10 @@ impl Group {
 
     fn run(&mut self, ms: u64) -> Option<u64> {
         let end = self.now + ms * MS;
-        while self.started_with.is_none() && self.now < end {
+        while self.first_view_ops.is_none() && self.now < end {
             self.step();
         }
-        self.started_with
+        self.first_view_ops
     }
 }
 
@@ -118,7 +118,7 @@ fn resumes_from_best_log_in_any_order() {
         let mut group = Group::new(&logs, seed);
         if needs_operator {
             assert_eq!(group.run(3000), None, "seed {seed}");
-            let mut coordinator = group.survey();
+            let mut coordinator = group.collect_statuses();
             coordinator.plan(best == 0).unwrap().unwrap();
             for member in 0..members {
                 group.exchange(&mut coordinator, member);
@@ -145,7 +145,7 @@ fn waits_for_member_that_may_hold_tail() {
 fn fenced_member_stops_with_log_unchanged() {
     let mut group = Group::new(&[(Intact, 5), (Incomplete, 3), (Intact, 1)], 0);
     group.down = ReplicaSet::EMPTY.with(id(0));
-    let mut coordinator = group.survey();
+    let mut coordinator = group.collect_statuses();
     assert!(
         matches!(coordinator.plan(false), Err(crate::RecoveryError::Missing(missing)) if missing == group.down)
     );
@@ -165,11 +165,11 @@ fn recovery_needs_quorum_and_authorization() {
     let mut group = Group::new(&[(Incomplete, 5); 3], 0);
     group.down = ReplicaSet::from_mask(0b110);
     assert!(
-        matches!(group.survey().plan(true), Err(crate::RecoveryError::NoQuorum(missing)) if missing == group.down)
+        matches!(group.collect_statuses().plan(true), Err(crate::RecoveryError::NoQuorum(missing)) if missing == group.down)
     );
 
     group.down = ReplicaSet::EMPTY;
-    let mut coordinator = group.survey();
+    let mut coordinator = group.collect_statuses();
     coordinator.plan(false).unwrap();
     let status = group.replicas[0]
         .on_recovery_request(RecoveryRequest::parse(&coordinator.request(id(0))).unwrap(), false);
@@ -178,7 +178,7 @@ fn recovery_needs_quorum_and_authorization() {
     assert!(matches!(coordinator.plan(true), Err(crate::RecoveryError::Unauthorized)));
 }
 
-/// The copies of an older release's directories do not say what is committed.
+/// Data directories of an older release do not record which ops are committed, so the election must wait for the best log.
 #[test]
 fn restarted_members_start_from_best_log() {
     for seed in 0..30 {

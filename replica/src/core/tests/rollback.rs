@@ -1,4 +1,8 @@
 //! Tests of rollback detection and replacement in the legacy handshake (D7, D9).
+//!
+//! `Met` is the rollback query. It carries the last incarnation (`life`) and acknowledged op (`held`) that
+//! the sender remembers. `Remembers` is its response, and `Forgot` the rollback warning. `born` is a storage
+//! ID.
 
 use super::*;
 
@@ -46,7 +50,7 @@ fn restarted_peer_is_admitted_after_rollback_check() {
     leader.on_peer_message(0, id(2), INCARNATION, PeerMessage::Remembers { life: incarnation_of(2) });
     leader.on_peer_message(0, id(2), INCARNATION, hello);
     assert!(matches!(sent(&drain(&mut leader), 2)[0], PeerMessage::Welcome { .. }));
-    welcomed_by(&mut leader, 0, 2, INCARNATION);
+    receive_welcome(&mut leader, 0, 2, INCARNATION);
     assert_eq!(
         saved_meta_in(&drain_all(&mut leader)).peer_incarnation(id(2)),
         INCARNATION,
@@ -59,7 +63,7 @@ fn restarted_peer_is_admitted_after_rollback_check() {
 fn unanswered_rollback_query_is_waived() {
     let mut leader = leading(3);
     let queries = (0..).take_while(|_| {
-        welcomed_by(&mut leader, 0, 2, INCARNATION);
+        receive_welcome(&mut leader, 0, 2, INCARNATION);
         !drain(&mut leader).contains(&Action::ExpectIncarnation { peer: id(2), incarnation: INCARNATION })
     });
     assert_eq!(queries.count(), 8);
@@ -79,7 +83,7 @@ fn intact_directory_passes_rollback_check() {
 }
 
 #[test]
-fn rollback_is_stored_and_recovers_in_far_view() {
+fn rollback_is_persisted_and_skips_views() {
     // The directory lacks an incarnation, or an op of its last incarnation.
     for (known, held) in [(300, 3), (200, 4)] {
         let mut replica = restarted(&[100, 200, INCARNATION]);
@@ -140,7 +144,7 @@ fn incarnations_of_older_releases_count_as_known() {
     let mut meta = ReplicaMeta::default();
     meta.record_incarnation(500, 501);
     meta.record_incarnation(501, 510);
-    // Another release had the directory in between.
+    // An older release, which records no incarnations, ran on the directory in between.
     meta.record_incarnation(530, 540);
     let known: Vec<u32> = [1, 500, 501, 502, 510, 511, 530, 531, 540]
         .into_iter()
@@ -156,7 +160,7 @@ fn incarnations_of_older_releases_count_as_known() {
 /// The storage ID of a replacement.
 const REPLACEMENT: u32 = 1 << 31 | 5;
 
-/// D9: replica 2 of three, whose directory is lost.
+/// Starts a replacement for replica 2 of three, whose directory is lost (D9).
 fn replacement(meta: ReplicaMeta) -> Replica {
     let config = ReplicaConfig {
         incarnation: INCARNATION,
@@ -169,7 +173,7 @@ fn replacement(meta: ReplicaMeta) -> Replica {
 }
 
 #[test]
-fn replacement_recovers_in_far_view() {
+fn replacement_skips_views_before_recovery() {
     let mut lost = meta_with(&[INCARNATION]);
     lost.mark_log_incomplete();
     let mut replica = replacement(lost);
@@ -188,7 +192,7 @@ fn replacement_recovers_in_far_view() {
     assert_eq!(again.view(), view, "one recovery is enough");
 }
 
-/// This holds even if the peer never saw the lost directory, and however often the query is lost.
+/// The query is sent even if the peer never saw the lost directory, and is never waived, however often it is lost.
 #[test]
 fn replacement_always_gets_rollback_query() {
     for knows_predecessor in [false, true] {
@@ -214,7 +218,7 @@ fn replacement_always_gets_rollback_query() {
     }
 }
 
-/// Peers could not tell its acks from its predecessor's.
+/// Peers could not distinguish the replacement's acks from its predecessor's.
 #[test]
 fn replacement_with_reused_incarnation_is_rejected() {
     let mut leader = leading(3);
@@ -236,7 +240,7 @@ fn replacement_with_reused_incarnation_is_rejected() {
     assert!(exchange(REPLACEMENT + 1, hello_message(REPLACEMENT + 1)).contains(&refused));
 }
 
-/// D7 cannot prevent this loss, so it is reported.
+/// Rollback detection (D7) cannot prevent data loss if the replica has already rejoined, so the loss is reported.
 #[test]
 fn reports_truncation_and_late_rollback_detection() {
     let mut replica = restarted(&[100, 200, INCARNATION]);
@@ -248,10 +252,10 @@ fn reports_truncation_and_late_rollback_detection() {
     assert!(actions.contains(&Action::Warn(Warning::ServedFromCopy)), "{actions:?}");
 }
 
-/// Replica 2 returns and leaves the rollback query open; replica 3 is new and leaves the cluster-ID query open.
+/// Replica 2 restarts and never answers the rollback query. Replica 3 is new and never answers the cluster ID query.
 #[test]
 fn queries_are_not_waived_for_newer_releases() {
-    let proofs: [fn(&mut Replica, u8); 3] = [
+    let version_signals: [fn(&mut Replica, u8); 3] = [
         |replica, _| replica.state.set_view(RECONFIGURABLE),
         |replica, _| replica.require_version(crate::wire::info::Version::RECONFIGURATION),
         |replica, peer| {
@@ -259,11 +263,13 @@ fn queries_are_not_waived_for_newer_releases() {
             replica.on_peer_message(0, id(peer), INCARNATION, voters);
         },
     ];
-    for (prove, peer) in proofs.into_iter().flat_map(|prove| [(prove, 2), (prove, 3)]) {
+    for (signal_version, peer) in
+        version_signals.into_iter().flat_map(|signal_version| [(signal_version, 2), (signal_version, 3)])
+    {
         let mut replica = Replica::new(0, config(0, 5)).unwrap();
         introduce(&mut replica, 0, 2);
         replica.state.update_meta(&mut replica.ctx, |meta| meta.set_cluster_id(77));
-        prove(&mut replica, peer);
+        signal_version(&mut replica, peer);
         for _ in 0..300 {
             let welcome = welcome_message(incarnation_of(0), peer);
             replica.on_peer_message(0, id(peer), INCARNATION, welcome);

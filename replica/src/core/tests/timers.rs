@@ -1,11 +1,11 @@
-//! Timers of the state machine (L17).
+//! Tests of state machine timers (L17).
 
 use super::*;
 use crate::{App, At, Invalidations, Typed};
 
 const START_MS: u64 = 1_700_000_000_000;
 
-/// Has one timer, 123 ms after the start, and records when it fires.
+/// An application with one timer, due 123 ms after the start. It records when the timer fires.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Alarm<const CLEARS: bool>(Vec<u64>);
 

@@ -1,8 +1,9 @@
-//! Protocol versions (M8) and the permanent removal of members (M9).
+//! Tests of protocol versions (M8) and of the permanent removal of members (M9).
 
 use super::network::Network;
 use super::*;
 
+/// Starts three voters and the given number of learners. The members in `old` behave like release 0.1.1.
 fn started(learners: usize, old: &[u8]) -> Network {
     let mut network = Network { old: ids(old), ..Network::new(3, learners) };
     old.iter().for_each(|old| network.replicas[usize::from(*old)].peers.awaits_first_commit = false);

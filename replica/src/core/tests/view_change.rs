@@ -29,7 +29,7 @@ fn vote_follows_drain_and_persist() {
     assert_eq!(replica.status().last_op, op(2));
 }
 
-/// A new leader with its own vote cast; its log holds ops 1 and 2 of view 0, the first of them committed.
+/// Returns the next leader after it has cast its own vote. Its log holds ops 1 and 2 of view 0, and op 1 is committed.
 pub(super) fn candidate() -> Replica {
     let mut replica = follower(1, 3);
     log_op(&mut replica, 0, 1, "a");
@@ -49,10 +49,10 @@ fn elected_leader_commits_inherited_ops_with_barrier() {
     let opens = position(&actions, |action| matches!(action, Action::OpenGate { role: GateRole::Lead, .. }));
     assert!(
         !actions[..opens].iter().any(is_save),
-        "D3: the view is on disk since the vote, and no log is kept"
+        "D3: the view was saved before the vote, and `memory` mode stores no log"
     );
     assert_eq!(sent(&actions, 0), [&start_view(1, 0, 2, 1)]);
-    assert_eq!(prepares(&actions), [(3, 3)], "L10: a barrier, by whose quorum op 2 commits");
+    assert_eq!(prepares(&actions), [(3, 3)], "L10: op 2 commits together with a new no-op");
     assert_eq!(replica.status().commit, op(1));
     replica.on_quorum(0, op(3));
     assert_eq!(replica.status().commit, op(3));
@@ -66,7 +66,7 @@ fn best_log_is_staged_before_install() {
     let request = PeerMessage::GetState { view: View(1), after: op(2), upto: op(4) };
     assert_eq!(sent(&actions, 2), [&request], "logs of one view are prefixes of each other");
     deliver(&mut replica, 0, 2, batch_of(1, 0, 4, "d"));
-    assert_eq!(replica.status().last_op, op(2), "staged (U6)");
+    assert_eq!(replica.status().last_op, op(2), "the log is unchanged until the fetch completes (U6)");
     let actions = deliver(&mut replica, 0, 2, batch_of(1, 0, 3, "c"));
     assert_eq!(prepares(&actions), [(5, 5)]);
     assert_eq!(replica.role(), RoleName::Leader);
@@ -127,24 +127,28 @@ fn follower_installs_start_view_once() {
     log_op(&mut replica, 0, 2, "b");
     leave_view(&mut replica, 1, 1);
     drain(&mut replica);
-    assert_eq!(deliver(&mut replica, 0, 0, start_view(1, 0, 2, 2)), [], "view 1 is not replica 0's");
+    assert_eq!(deliver(&mut replica, 0, 0, start_view(1, 0, 2, 2)), [], "replica 0 does not lead view 1");
     let actions = deliver(&mut replica, 0, 1, start_view(1, 0, 2, 2));
     let opens = position(&actions, |action| matches!(action, Action::OpenGate { last_op: OpNumber(2), .. }));
     assert!(!actions[..opens].iter().any(is_save));
     assert_eq!(replica.status().applied, op(2));
     log_op(&mut replica, 1, 3, "c");
-    assert_eq!(deliver(&mut replica, 0, 1, start_view(1, 0, 2, 2)), [], "P4: a copy does not install again");
+    assert_eq!(
+        deliver(&mut replica, 0, 1, start_view(1, 0, 2, 2)),
+        [],
+        "P4: a duplicate StartView is ignored"
+    );
     assert_eq!(replica.status().last_op, op(3));
 }
 
-/// A replica that missed a view learns of it from any of its packets, and queries only its leader.
+/// A replica that missed a view learns of it from any packet in that view, and queries only that view's leader.
 #[test]
 fn lagging_replica_requests_start_view() {
     let mut replica = follower(2, 3);
     replica.on_newer_view(0, View(4));
     assert_eq!(sent(&drain(&mut replica), 1), [&PeerMessage::AskStartView { view: View(4) }]);
     replica.on_newer_view(0, View(4));
-    assert_eq!(drain(&mut replica), [], "not for every packet");
+    assert_eq!(drain(&mut replica), [], "the request is rate-limited");
     assert_eq!(deliver(&mut replica, 0, 1, start_view(4, 3, 1, 1)), [Action::Freeze]);
     replica.on_frozen(0, 0);
     let request = PeerMessage::GetState { view: View(4), after: op(0), upto: op(1) };
@@ -206,18 +210,18 @@ fn voter_waits_while_leader_fetches() {
 /// Otherwise a partitioned replica would run ahead in views, and disrupt the group when it returns.
 #[test]
 fn view_advances_only_with_quorum() {
-    let mut alone = follower(2, 5);
-    leave_view(&mut alone, 1, 1);
+    let mut isolated = follower(2, 5);
+    leave_view(&mut isolated, 1, 1);
     for now in 1..100 {
-        alone.on_tick(now * 100 * MS);
+        isolated.on_tick(now * 100 * MS);
     }
-    assert_eq!(alone.view(), View(1), "two of five");
-    assert!(drain(&mut alone).contains(&send_to(0, start_view_change(1))), "it keeps announcing");
+    assert_eq!(isolated.view(), View(1), "two of five");
+    assert!(drain(&mut isolated).contains(&send_to(0, start_view_change(1))), "it keeps announcing");
     for peer in [3, 4] {
-        deliver(&mut alone, 10_000 * MS, peer, start_view_change(1));
+        deliver(&mut isolated, 10_000 * MS, peer, start_view_change(1));
     }
-    alone.on_tick(10_250 * MS);
-    assert_eq!(alone.view(), View(2));
+    isolated.on_tick(10_250 * MS);
+    assert_eq!(isolated.view(), View(2));
 }
 
 /// B4: the client table records committed requests, not accepted ones.
@@ -253,8 +257,8 @@ fn slow_fetch_is_retried_before_next_view() {
     assert_eq!(replica.view(), View(2), "no answer for a whole period");
 }
 
-/// Of five replicas, one is down and this one cannot reach the new leader. The others have joined the view
-/// and stopped announcing it.
+/// Of five replicas, one is down and this one cannot reach the new leader. The others have joined the view,
+/// and no longer send StartViewChange.
 #[test]
 fn stale_announcements_do_not_advance_view() {
     let mut replica = follower(1, 5);
@@ -306,12 +310,12 @@ fn in_view_change(me: u8, members: u8) -> Replica {
 
 /// Returns the second in which the replica abandons view 1, while the `waiting` peers announce it.
 fn abandons_view_at(mut replica: Replica, waiting: &[u8]) -> u64 {
-    let is_gone = |now: &u64| {
+    let has_left_view = |now: &u64| {
         waiting.iter().for_each(|peer| drop(deliver(&mut replica, *now, *peer, start_view_change(1))));
         replica.on_tick(*now);
         replica.view() > View(1) || drain(&mut replica).contains(&Action::Freeze)
     };
-    (100..1000).map(|step| step * 10 * MS).find(is_gone).expect("the view times out") / SECOND
+    (100..1000).map(|step| step * 10 * MS).find(has_left_view).expect("the view times out") / SECOND
 }
 
 /// A member that took a second to persist the view needs longer still to persist its log.

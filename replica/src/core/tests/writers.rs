@@ -1,4 +1,4 @@
-//! Ordered and fenced writes (W1, W2).
+//! Tests of ordered writes, which apply in submission order (W1), and of fenced writes, which apply only in a given view (W2).
 
 use std::pin::Pin;
 use std::task::{self, Poll, Waker};
@@ -20,7 +20,7 @@ fn append(value: &[u8]) -> Vec<u8> {
     encoded(Command::Append { key: b"k", value })
 }
 
-/// Some values need fragments.
+/// Returns the value of write `number`. Every tenth value is large enough to need fragments.
 fn value(number: u8) -> Vec<u8> {
     vec![number; if number % 10 == 3 { 900 } else { 1 }]
 }
@@ -28,15 +28,16 @@ fn value(number: u8) -> Vec<u8> {
 #[derive(Copy, Clone, Default)]
 struct Scenario {
     is_fenced: bool,
-    /// The write that the leader refuses.
+    /// The number of a write that is malformed, so that the leader rejects it.
     malformed: Option<u8>,
     /// The client is cut off for longer than its timeout.
     has_outage: bool,
     plants: Plants,
 }
 
-/// Pipelines writes over a link that loses, duplicates and reorders, while the leader restarts twice. Returns their outcomes, and
-/// how many were applied, unless the state is not that of a prefix.
+/// Pipelines writes over a link that loses, duplicates and reorders packets, while the leader restarts twice.
+/// Returns the outcome of each write, and the number applied. That number is `None` if the applied writes are
+/// not a prefix of those submitted.
 fn run(seed: u64, scenario: Scenario) -> (Vec<Result<Vec<u8>, WriteError>>, Option<usize>) {
     let (mut network, mut random, start) =
         (Network::new(3, 0), fastrand::Rng::with_seed(seed), Instant::now());
@@ -105,13 +106,15 @@ fn run(seed: u64, scenario: Scenario) -> (Vec<Result<Vec<u8>, WriteError>>, Opti
     (outcomes, (0..count).flat_map(value).eq(stored.drain(1..)).then_some(count.into()))
 }
 
-/// Checks that a prefix was applied and that every outcome is true. Returns its length and the errors.
+/// Checks that a prefix of the writes was applied, and that every reported outcome is correct. Returns the
+/// length of the prefix and the errors.
 fn check(seed: u64, scenario: Scenario) -> (usize, Vec<WriteError>) {
     let (outcomes, applied) = run(seed, scenario);
     let applied = applied.unwrap_or_else(|| panic!("seed {seed}: not a prefix"));
     for (number, outcome) in outcomes.iter().enumerate() {
-        let is_true = matches!(outcome, Err(WriteError::Unknown(_))) || outcome.is_ok() == (number < applied);
-        assert!(is_true, "seed {seed}: {applied} applied, but write {number} returned {outcome:?}");
+        let is_correct =
+            matches!(outcome, Err(WriteError::Unknown(_))) || outcome.is_ok() == (number < applied);
+        assert!(is_correct, "seed {seed}: {applied} applied, but write {number} returned {outcome:?}");
     }
     (applied, outcomes.into_iter().filter_map(Result::err).collect())
 }
@@ -138,7 +141,7 @@ fn nothing_is_applied_after_a_failed_write() {
 }
 
 #[test]
-fn fenced_writes_end_with_their_view_and_learn_their_outcome() {
+fn fenced_writes_fail_definitively_after_view_change() {
     let fenced = Scenario { is_fenced: true, ..Scenario::default() };
     for seed in seeds() {
         let (_, errors) = check(seed, fenced);
@@ -148,7 +151,7 @@ fn fenced_writes_end_with_their_view_and_learn_their_outcome() {
     assert_eq!(run(0, Scenario { plants: Plant::W2.into(), ..fenced }).1, Some(WRITES.into()));
 }
 
-/// Sends a copy of a session's first write. Returns what the replica does.
+/// Delivers one attempt of a session's first write, and returns the resulting actions.
 fn send(replica: &mut Replica, client: u64, attempt: u16, conditions: Conditions) -> Vec<Action> {
     let mut bytes = Vec::new();
     conditions.encode(&mut bytes);
@@ -162,14 +165,14 @@ fn fenced_is_reported_only_after_barrier() {
     let status = |replica: &mut Replica, client, view| {
         replies(&send(replica, client, 1, Conditions { view: Some(View(view)), after: None }))[0].1
     };
-    for (plants, early) in
+    for (plants, status_before_barrier) in
         [(Plants::NONE, ReplyStatus::TryAgain), (Plant::W3.into(), ReplyStatus::BadRequest)]
     {
-        // It inherits the write of client 2.
+        // The new leader has client 2's uncommitted write in its log.
         let mut replica = candidate();
         replica.ctx.config.plants = plants;
         deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 1, 1)));
-        assert_eq!(status(&mut replica, 2, 0), early);
+        assert_eq!(status(&mut replica, 2, 0), status_before_barrier);
         replica.on_quorum(0, op(3));
         assert_eq!(status(&mut replica, 2, 0), ReplyStatus::Ok);
         assert_eq!(status(&mut replica, 7, 0), ReplyStatus::BadRequest);
@@ -178,11 +181,11 @@ fn fenced_is_reported_only_after_barrier() {
 }
 
 #[test]
-fn early_writes_follow_their_predecessor_without_a_retry_or_a_commit() {
+fn buffered_writes_are_admitted_with_predecessor() {
     let mut replica = leading(3);
     let after = |client| Conditions { view: None, after: Some((client, 1)) };
     assert_eq!(send(&mut replica, 3, 1, after(2)), []);
-    // The copy in the buffer is never rejected, or its client could conclude that the write was not applied.
+    // The buffered attempt is never rejected, because the client could then wrongly conclude that the write was not applied.
     for (attempt, rejected) in [(1, None), (1, None), (2, Some(1)), (1, Some(1))] {
         assert_eq!(replies(&send(&mut replica, 2, attempt, after(1))).first().map(|reply| reply.0), rejected);
     }

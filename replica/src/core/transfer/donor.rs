@@ -1,7 +1,7 @@
 //! The sending side of state transfer and of backups.
 //!
-//! A snapshot holds only committed ops, so it is valid for anybody. Another thread encodes it as fast as its reader reads. While
-//! clients write, the donor paces it.
+//! A snapshot holds only committed ops, so it is valid for any receiver in any view. A background thread
+//! encodes it as fast as the receiver reads. While clients are writing, the donor limits the transfer rate.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -23,14 +23,14 @@ use crate::machine::StateMachine;
 use crate::wire::message::{CHUNK_HEADER_BYTES, SnapshotChunk, SnapshotRequest};
 use crate::wire::peer::PeerMessage;
 
-/// An unused snapshot is dropped after this time, and a failed one is retried.
+/// The time after which an unused snapshot is dropped. Also the delay before a failed snapshot is retried.
 const IDLE_NS: u64 = 10_000_000_000;
 /// How long a slow member takes to restore one MiB.
 const RESTORE_MIB_NS: u64 = 50_000_000;
-/// A member that makes no progress for this many of its longest retry intervals yields to one that waits.
+/// A receiver that makes no progress for this many maximum retry intervals loses its snapshot to a waiting member.
 const STALLED_RETRIES: u64 = 3;
-/// The stall timeout for a member that waits for its restore. It doubles each time such a member yields, so
-/// slow restores finish eventually.
+/// The stall timeout for a receiver that has paused until its state machine's restore catches up. It doubles
+/// each time such a receiver is preempted, so that slow restores finish eventually.
 const RESTORE_PAUSE_NS: u64 = 30_000_000_000;
 /// A reader that gets nothing from the encoder for this long is sent a keepalive.
 const KEEPALIVE_NS: u64 = 50_000_000;
@@ -39,8 +39,8 @@ const POLL_NS: u64 = 1_000_000;
 /// The smallest burst under load, which gives about 25 MB/s.
 const BURST_CHUNKS: u64 = 4;
 /// A snapshot is sent this many times as fast as the log grows, because the retained log is limited to the snapshot's size.
-const AHEAD_OF_LOG: u64 = 3;
-/// Requests that may wait: twice what a reader has in flight.
+const LOG_GROWTH_FACTOR: u64 = 3;
+/// The maximum number of queued block requests, which is twice what a receiver has in flight.
 const PENDING_MAX: usize = (2 * RETAINED_BYTES / BLOCK_BYTES) as usize;
 /// Batches that are sampled to measure the log's growth.
 const SAMPLE_BATCHES: usize = 256;
@@ -61,8 +61,8 @@ impl Reader {
 struct OutgoingSnapshot {
     reader: Reader,
     op: OpNumber,
-    /// The reader needs the log after this op.
-    holds: OpNumber,
+    /// The log after this op is retained for the receiver.
+    reserved_after: OpNumber,
     /// `None` until the encoder has started.
     stream: Option<SnapshotStream>,
     /// Bytes that are requested and not sent yet, in ascending order and without overlap.
@@ -94,7 +94,7 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// A member that waits for its restore keeps requesting the end of the snapshot.
+    /// Returns whether the receiver has paused for its restore. It signals this by repeatedly requesting the end of the snapshot.
     fn is_restoring(&self, now: u64) -> bool {
         self.total_bytes() == Some(self.offset) && now < self.requested_at + IDLE_NS / 10
     }
@@ -111,9 +111,10 @@ impl OutgoingSnapshot {
         self.stream.is_none() || now >= self.sent_at + KEEPALIVE_NS
     }
 
-    /// A member is silent while it restores the state, and needs the log afterwards.
+    /// Returns when the snapshot expires. A member gets extra time to restore it, because the member sends
+    /// nothing meanwhile but needs the retained log afterwards.
     fn expires_at(&self) -> u64 {
-        let restores = self.reader.member().is_some() && self.is_encoded() && self.holds == self.op;
+        let restores = self.reader.member().is_some() && self.is_encoded() && self.reserved_after == self.op;
         self.requested_at
             + IDLE_NS
             + (self.total_bytes().filter(|_| restores).unwrap_or(0) >> 20) * RESTORE_MIB_NS
@@ -125,10 +126,10 @@ pub struct Donor {
     snapshots: Vec<OutgoingSnapshot>,
     /// No snapshot is encoded before this time, because the last one failed.
     retry_at: u64,
-    /// That snapshot was for a member or a backup.
+    /// Whether the failed snapshot was for a member or a backup, rather than for local storage.
     has_failed_reader: bool,
-    yielded_restores: u32,
-    /// The network device spreads the chunks over time, at `bytes_per_s`.
+    preempted_restores: u32,
+    /// Whether the network device paces the chunks, at `bytes_per_s`.
     device_paces: bool,
     bytes_per_s: Option<NonZeroU64>,
 }
@@ -156,12 +157,12 @@ impl Donor {
 
     /// The members that fetch a snapshot or the log after it, and the op that each has reached or will reach with the snapshot.
     pub fn receivers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
-        self.snapshots.iter().filter_map(|out| Some((out.reader.member()?, out.holds)))
+        self.snapshots.iter().filter_map(|out| Some((out.reader.member()?, out.reserved_after)))
     }
 
-    /// No receiver needs the log up to this op.
+    /// Returns the last op that can be compacted without affecting any receiver.
     pub fn unneeded_upto(&self) -> OpNumber {
-        self.receivers().map(|(_, holds)| holds).min().unwrap_or(OpNumber(u64::MAX))
+        self.receivers().map(|(_, reserved_after)| reserved_after).min().unwrap_or(OpNumber(u64::MAX))
     }
 
     /// Keeps the log within `log_bytes_max`, except for what receivers need. Otherwise a large snapshot would always arrive outdated.
@@ -176,23 +177,25 @@ impl Donor {
         let (limit, size) =
             (ctx.config.log_bytes_max, |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX));
         state.compact(self.unneeded_upto(), limit);
-        let Some(acked) = self.receivers().map(|(member, holds)| holds.max(peers.acked(member))).min() else {
+        let Some(acked) =
+            self.receivers().map(|(member, reserved_after)| reserved_after.max(peers.acked(member))).min()
+        else {
             return;
         };
         let snapshot_bytes = self.snapshots.iter().map(|out| out.total_bytes().unwrap_or(state_bytes)).max();
         let limit = limit.saturating_add(limit.max(snapshot_bytes.map_or(0, size)));
         state.compact(acked, limit);
-        // Under full load the log outgrows a snapshot, which is encoded with spare CPU. What a receiver still lacks may take as much
-        // memory as the state may.
+        // Under full load the log can outgrow the snapshot, which is encoded at low priority. Ops that a
+        // receiver still lacks are therefore retained up to the state size limit.
         state.compact(state.applied(), limit.max(size(state_bytes_max)));
     }
 
-    /// A member that is catching up has reached `have`. If it got a snapshot, the log after that op stays reserved for it.
+    /// Records that a member has caught up to `have`. If it fetched a snapshot, the log after that op stays reserved for it.
     pub fn on_progress(&mut self, now: u64, member: ReplicaId, have: OpNumber) {
         if let Some(out) =
             self.snapshots.iter_mut().find(|out| out.reader == Reader::Member(member) && out.is_encoded())
         {
-            (out.holds, out.requested_at) = (out.holds.max(have), now);
+            (out.reserved_after, out.requested_at) = (out.reserved_after.max(have), now);
         }
     }
 
@@ -229,7 +232,8 @@ impl Donor {
         }
     }
 
-    /// A member requests the snapshot of `op` from `offset` on, or else the start of a newer one.
+    /// Handles a member's request for the snapshot at `op`, from `offset` on. If that snapshot is
+    /// unavailable, sends the start of a newer one.
     pub fn on_get_snapshot(
         &mut self,
         ctx: &mut Context,
@@ -239,32 +243,33 @@ impl Donor {
         to: ReplicaId,
         (op, offset): (OpNumber, u64),
     ) {
-        // The ops after the snapshot must be in the log and, unless the transfer has begun, fit the member's path.
+        // The ops after the snapshot must still be in the log. For a new transfer, they must also fit the member's path MTU.
         let oversized =
             if offset == 0 { peers.last_oversized(state, to, OpNumber(0), usize::MAX) } else { None };
         let oldest = state.log().first_op().max(oversized.unwrap_or_default().next());
         let is_usable =
             |out: &OutgoingSnapshot| out.op.next() >= oldest && (op == out.op || out.can_send_from(0));
-        let waits_for = match self.open(ctx, state, executor, Reader::Member(to), is_usable) {
-            None => self.may_encode(ctx, state).then_some(state.applied()),
-            Some(index) => {
-                let out = &mut self.snapshots[index];
-                let offset = if op == out.op { offset } else { 0 };
-                if std::mem::replace(&mut out.offset, offset) != offset {
-                    out.advanced_at = ctx.now;
+        let keepalive_op =
+            match self.find_or_start_snapshot(ctx, state, executor, Reader::Member(to), is_usable) {
+                None => self.may_encode(ctx, state).then_some(state.applied()),
+                Some(index) => {
+                    let out = &mut self.snapshots[index];
+                    let offset = if op == out.op { offset } else { 0 };
+                    if std::mem::replace(&mut out.offset, offset) != offset {
+                        out.advanced_at = ctx.now;
+                    }
+                    out.request(offset);
+                    self.send_chunks(ctx, state, peers);
+                    self.snapshots[index].needs_keepalive(ctx.now).then_some(self.snapshots[index].op)
                 }
-                out.request(offset);
-                self.send_chunks(ctx, state, peers);
-                self.snapshots[index].needs_keepalive(ctx.now).then_some(self.snapshots[index].op)
-            }
-        };
-        if let Some(op) = waits_for {
+            };
+        if let Some(op) = keepalive_op {
             let (view, bytes) = (state.view(), Bytes::new());
             ctx.send(to, PeerMessage::SnapshotChunk { view, op, total_bytes: 0, offset: 0, bytes });
         }
     }
 
-    /// A client requests a chunk of a backup.
+    /// Handles a client's request for a chunk of a backup.
     pub fn on_backup_request(
         &mut self,
         ctx: &mut Context,
@@ -279,7 +284,8 @@ impl Donor {
             (out.op == op && out.can_send_from(offset)) || (out.op >= oldest && out.can_send_from(0))
         };
         if oldest <= state.applied()
-            && let Some(index) = self.open(ctx, state, executor, Reader::Client(to), is_usable)
+            && let Some(index) =
+                self.find_or_start_snapshot(ctx, state, executor, Reader::Client(to), is_usable)
             && let out = &mut self.snapshots[index]
             && let Some(stream) = &mut out.stream
         {
@@ -300,12 +306,13 @@ impl Donor {
                 return;
             }
         }
-        let wait = SnapshotChunk { nonce, op: state.applied(), total_bytes: 0, offset: 0, bytes: &[] };
-        ctx.send_datagram(to, CHUNK_HEADER_BYTES, |out| wait.encode(out));
+        let keepalive = SnapshotChunk { nonce, op: state.applied(), total_bytes: 0, offset: 0, bytes: &[] };
+        ctx.send_datagram(to, CHUNK_HEADER_BYTES, |out| keepalive.encode(out));
     }
 
-    /// Returns the index of the reader's snapshot. Starts one if it has none that is usable, or returns `None` if it has to wait.
-    fn open(
+    /// Returns the index of the receiver's snapshot, and requests a new snapshot if there is no usable one.
+    /// Returns `None` if the receiver has to wait.
+    fn find_or_start_snapshot(
         &mut self,
         ctx: &mut Context,
         state: &State,
@@ -323,9 +330,9 @@ impl Donor {
         if !self.may_encode(ctx, state) {
             return None;
         }
-        // A stalled member yields to any member, and a learner yields to a voter. It starts again later.
-        let restore_pause_ns = RESTORE_PAUSE_NS << self.yielded_restores.min(10);
-        let yields = |out: &OutgoingSnapshot| {
+        // Any member preempts a stalled receiver, and a voter preempts a learner. The preempted transfer restarts later.
+        let restore_pause_ns = RESTORE_PAUSE_NS << self.preempted_restores.min(10);
+        let is_preempted = |out: &OutgoingSnapshot| {
             let pause_ns = if out.is_restoring(now) {
                 restore_pause_ns
             } else {
@@ -335,9 +342,9 @@ impl Donor {
             let members = reader.member().zip(out.reader.member());
             members.is_some_and(|(new, old)| is_stalled || (voters.has(new) && !voters.has(old)))
         };
-        let yielded = self.snapshots.extract_if(.., |out| !out.is_encoded() && yields(out));
-        self.yielded_restores += yielded.filter(|out| out.is_restoring(now)).count() as u32;
-        // The memory bound allows a copy of the state for one member and one client.
+        let preempted = self.snapshots.extract_if(.., |out| !out.is_encoded() && is_preempted(out));
+        self.preempted_restores += preempted.filter(|out| out.is_restoring(now)).count() as u32;
+        // To bound memory, at most one snapshot for a member and one for a client are encoded at a time.
         if self
             .snapshots
             .iter()
@@ -349,7 +356,7 @@ impl Donor {
         self.snapshots.push(OutgoingSnapshot {
             reader,
             op,
-            holds: op,
+            reserved_after: op,
             stream: None,
             pending: VecDeque::new(),
             send_at: 0,
@@ -371,7 +378,7 @@ impl Donor {
             if let Some(LoadSample { start_commit, elapsed_ns: ns }) = out.pacer.sample(now, state.commit()) {
                 let sample = state.log().entries_from(start_commit.next()).take(SAMPLE_BATCHES);
                 let growth: u64 = sample.map(|entry| entry.payload.len() as u64).sum();
-                let (min, wanted) = (BURST_CHUNKS * chunk_bytes, AHEAD_OF_LOG * growth);
+                let (min, wanted) = (BURST_CHUNKS * chunk_bytes, LOG_GROWTH_FACTOR * growth);
                 if self.device_paces {
                     let rate = |bytes: u64, ns: u64| bytes * 1_000_000_000 / ns.max(1);
                     let rate = rate(min, PAUSE_NS).max(rate(wanted, ns));
@@ -403,10 +410,10 @@ impl Donor {
         state.applied() > OpNumber(0) && ctx.now >= self.retry_at
     }
 
-    /// The snapshot that was requested at op `requested` is that of `op`.
+    /// Records that the snapshot requested at op `requested` was actually taken at `op`.
     pub fn on_taken(&mut self, requested: OpNumber, op: OpNumber) {
         if let Some(out) = self.snapshots.iter_mut().find(|out| out.op == requested && out.stream.is_none()) {
-            (out.op, out.holds) = (op, op);
+            (out.op, out.reserved_after) = (op, op);
         }
     }
 
@@ -421,7 +428,8 @@ impl Donor {
         (self.retry_at, self.has_failed_reader) = (now + IDLE_NS, false);
     }
 
-    /// Follows [`Self::on_encoding_failed`] if a reader waited for the snapshot.
+    /// Records that a receiver was waiting for the failed snapshot, and drops the snapshot at op `stalled`,
+    /// if any. Call this after [`Self::on_encoding_failed`].
     pub fn abandon(&mut self, stalled: Option<OpNumber>) {
         self.snapshots.retain(|out| Some(out.op) != stalled);
         self.has_failed_reader = true;

@@ -1,8 +1,8 @@
 //! The receiving side of state transfer.
 //!
-//! Everything is staged until it is complete (U6), so votes describe the old log until then. If the donor's log starts too late, the
-//! receiver fetches a snapshot and then the batches after it. It requests both in blocks, as many at a time as its congestion window
-//! allows.
+//! Fetched data is staged and installed only when complete (U6), so the replica votes with its old log until
+//! then. If the donor has compacted the missing ops, the receiver fetches a snapshot and then the batches
+//! after it. It requests both in blocks, as many at a time as its congestion window allows.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +25,11 @@ use crate::wire::peer::PeerMessage;
 const AHEAD_OPS: u64 = 16 * 1024;
 /// Bytes per request. For snapshots, this is part of the wire protocol.
 pub(super) const BLOCK_BYTES: u64 = 32 * 1024;
-/// The interval between progress events. A small snapshot arrives before the first.
+/// The interval between progress events. A small snapshot completes before the first event.
 const REPORT_NS: u64 = 5_000_000_000;
-/// How often a download checks a restore that it waits for.
+/// How often a paused download checks whether the restore has caught up.
 const POLL_NS: u64 = 1_000_000;
-/// How often it tells the donor to keep the snapshot meanwhile.
+/// How often a paused download sends a keepalive, so that the donor retains the snapshot.
 const KEEPALIVE_NS: u64 = 100_000_000;
 
 fn requester(ctx: &Context, start: u64) -> Requester {
@@ -55,16 +55,17 @@ pub struct Fetch {
     view: View,
     upto: OpNumber,
     fetched: Fetched,
-    early: BTreeMap<OpNumber, LogEntry>,
+    out_of_order: BTreeMap<OpNumber, LogEntry>,
     download: Option<Download>,
-    /// Op `n` takes the positions `n - 1 .. n`.
+    /// Schedules the requests. It works on ranges, in which op `n` is `n - 1 .. n`.
     requester: Requester,
     /// The ops that fill a block, estimated from the last batch.
     block_ops: u64,
 }
 
 impl Fetch {
-    /// Starts to fetch ops `keep + 1 ..= upto`. It continues an `earlier` fetch of the same log, which only grows within a view.
+    /// Starts to fetch ops `keep + 1 ..= upto`. If `earlier` is a fetch from the same donor and view, its
+    /// progress is reused, because a log only grows within a view.
     pub fn start(
         ctx: &mut Context,
         donor: ReplicaId,
@@ -88,7 +89,7 @@ impl Fetch {
                 view,
                 upto,
                 fetched: Fetched { keep, snapshot: None, entries: Vec::new() },
-                early: BTreeMap::new(),
+                out_of_order: BTreeMap::new(),
                 download: None,
                 requester: requester(ctx, keep.0),
                 block_ops: ctx.config.repair_ops,
@@ -148,8 +149,8 @@ impl Fetch {
         let ops = entry.first.0 - 1..entry.last.0;
         let block_ops = (BLOCK_BYTES / entry.payload.len().max(1) as u64).saturating_mul(ops.end - ops.start);
         self.block_ops = block_ops.clamp(1, ctx.config.repair_ops);
-        self.early.insert(entry.first, entry);
-        while let Some(entry) = self.early.remove(&self.last_op().next()) {
+        self.out_of_order.insert(entry.first, entry);
+        while let Some(entry) = self.out_of_order.remove(&self.last_op().next()) {
             self.fetched.entries.push(entry);
         }
         let have = self.last_op();
@@ -158,16 +159,16 @@ impl Fetch {
         is_new || have > before
     }
 
-    /// The donor's log starts at `oldest`.
+    /// Switches to a snapshot download if the donor's log, which starts at `oldest`, no longer holds the missing ops.
     pub fn on_compacted(&mut self, ctx: &mut Context, oldest: OpNumber) -> bool {
         if self.download.is_some() || oldest <= self.last_op().next() {
             return false;
         }
         if self.fetched.snapshot.take().is_some() {
             ctx.report(ReplicaEvent::TransferRestarts);
-            // The outdated state makes room for the next one.
+            // Free the outdated data before downloading the next snapshot.
             self.fetched.entries.clear();
-            self.early.clear();
+            self.out_of_order.clear();
         }
         self.download = Some(Download::new(ctx));
         self.request(ctx);
@@ -187,7 +188,7 @@ impl Fetch {
                 self.download = None;
                 if snapshot.op() > self.last_op() {
                     self.fetched.entries.clear();
-                    self.early.clear();
+                    self.out_of_order.clear();
                     self.fetched.snapshot = Some(snapshot);
                 }
                 self.requester = requester(ctx, self.last_op().0);
@@ -212,7 +213,7 @@ pub enum ChunkResult {
     Complete(IncomingSnapshot),
 }
 
-/// Requests a snapshot. Its op and length are 0 until the donor reports them.
+/// A snapshot download. Its op and length are 0 until the donor reports them.
 #[derive(Debug)]
 pub struct Download {
     op: OpNumber,
@@ -220,7 +221,7 @@ pub struct Download {
     total_bytes: u64,
     requester: Requester,
     report_at: u64,
-    /// While the restore is behind: since when, and when to check it next.
+    /// Set while the download is paused for the restore to catch up: when the pause began, and when to poll next.
     waiting: Option<(u64, u64)>,
     keepalive_at: u64,
     is_stalled: bool,
@@ -258,7 +259,8 @@ impl Download {
         self.waiting.map(|(since, _)| since)
     }
 
-    /// Sends the requests that are due. They stay close enough together for the donor to repeat the oldest block.
+    /// Sends the requests that are due. They stay within the range that the donor retains, so that it can
+    /// retransmit the oldest block.
     pub fn request(&mut self, ctx: &mut Context, donor: ReplicaId) {
         if self.waiting_since().is_some_and(|since| ctx.now >= since.max(self.keepalive_at) + KEEPALIVE_NS) {
             self.keepalive_at = ctx.now;
@@ -273,7 +275,8 @@ impl Download {
         }
     }
 
-    /// Returns `None` if the chunk is of no use. Without a chunk, it only checks the restore.
+    /// Handles a chunk, or only polls the restore if `chunk` is `None`. Returns `None` if the chunk is a
+    /// duplicate or otherwise unusable.
     pub fn on_chunk(
         &mut self,
         ctx: &mut Context,
@@ -300,7 +303,7 @@ impl Download {
             return None;
         }
         if self.snapshot.is_some() && chunk.total_bytes != self.total_bytes {
-            // Either length may be the wrong one.
+            // The reported length has changed. Restart, because it is unknown which length is right.
             *self = Self { report_at: self.report_at, ..Self::new(ctx) };
             return Some(ChunkResult::Partial);
         }

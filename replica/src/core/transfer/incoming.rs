@@ -1,8 +1,8 @@
 //! Restores a snapshot into a new state machine while it arrives.
 //!
-//! [`StateMachine::restore`] pulls its input, so it runs on a thread that reads from a bounded queue. The replica requests nothing
-//! while the queue is full. A real node polls the queue. A simulated replica waits for the thread, whose
-//! timing then never changes what the core does.
+//! [`StateMachine::restore`] blocks on its input, so it runs on a thread that reads from a bounded queue. The
+//! replica requests no more data while the queue is full. A real node polls the queue. A simulated replica
+//! blocks on the thread instead, so that thread timing cannot affect the core's behaviour.
 //!
 //! The receiver holds less than 13 MiB of encoded bytes: [`QUEUED_BYTES`], a request window of 4 MiB, and a few chunks.
 //! A machine without [`StateMachine::restores_concurrently`] is restored only when the whole snapshot is installed.
@@ -20,15 +20,15 @@ use bytes::Bytes;
 use electrode::types::OpNumber;
 
 use crate::core::service::Service;
-use crate::core::snapshot::{CHUNK_BYTES, Staged, Staging};
-use crate::machine::{Factory, STACK_BYTES, StateMachine, guarded, panic_message};
+use crate::core::snapshot::{CHUNK_BYTES, StagedSnapshot, Staging};
+use crate::machine::{Factory, STACK_BYTES, StateMachine, catch_app_panic, panic_message};
 
-/// Enough to keep receiving while the storage syncs.
+/// The capacity of the restore thread's queue. It is enough to keep receiving while the storage syncs.
 const QUEUED_BYTES: usize = 8 << 20;
 const CHUNK_LEN: u64 = CHUNK_BYTES as u64;
 
 /// A restored `Service`, whose type is erased so that the protocol's components need no type parameter.
-type Outcome = Result<(Box<dyn Any + Send>, Box<dyn Staged>), String>;
+type Outcome = Result<(Box<dyn Any + Send>, Box<dyn StagedSnapshot>), String>;
 type Restore = Box<dyn FnOnce(&mut dyn Iterator<Item = Vec<u8>>) -> Outcome + Send>;
 
 /// Provides the state machine and the storage for each snapshot.
@@ -37,14 +37,14 @@ pub struct Restorer<M> {
     pub factory: Factory<M>,
     pub staging: Staging,
     pub is_concurrent: bool,
-    stragglers: Arc<Stragglers>,
+    abandoned_threads: Arc<AbandonedThreads>,
 }
 
-/// The threads of abandoned restores. They use the data directory, so the replica outlives them.
+/// The threads of abandoned restores. They use the data directory, so they are joined when the replica is dropped.
 #[derive(Debug, Default)]
-struct Stragglers(Mutex<Vec<JoinHandle<Outcome>>>);
+struct AbandonedThreads(Mutex<Vec<JoinHandle<Outcome>>>);
 
-impl Drop for Stragglers {
+impl Drop for AbandonedThreads {
     fn drop(&mut self) {
         self.0
             .get_mut()
@@ -55,13 +55,13 @@ impl Drop for Stragglers {
 }
 
 impl<M: StateMachine> Restorer<M> {
-    /// `current` is a state machine from the same factory.
+    /// Creates a restorer. `current`, a state machine from the same factory, determines whether restores may run concurrently.
     pub fn new(factory: Factory<M>, current: &M) -> Self {
         Self {
             factory,
             staging: Staging::default(),
             is_concurrent: current.restores_concurrently(),
-            stragglers: Arc::default(),
+            abandoned_threads: Arc::default(),
         }
     }
 
@@ -108,8 +108,8 @@ impl<M: StateMachine> Restorer<M> {
             released: 0,
             is_abandoned,
             worker,
-            may_wait: true,
-            stragglers: Arc::clone(&self.stragglers),
+            may_block: true,
+            abandoned_threads: Arc::clone(&self.abandoned_threads),
         }
     }
 }
@@ -119,7 +119,8 @@ enum Worker {
         queue: Option<SyncSender<Vec<u8>>>,
         thread: io::Result<JoinHandle<Outcome>>,
     },
-    /// The snapshot becomes a single chunk, so its checksum is verified first. The mutex only keeps the replica `Sync`.
+    /// Buffers the whole snapshot, and restores it at install time after verifying its checksum. The mutex
+    /// exists only to keep the replica `Sync`.
     Deferred {
         bytes: Vec<u8>,
         restore: Mutex<Restore>,
@@ -143,8 +144,8 @@ pub struct IncomingSnapshot {
     released: u64,
     is_abandoned: Arc<AtomicBool>,
     worker: Option<AssertUnwindSafe<Worker>>,
-    may_wait: bool,
-    stragglers: Arc<Stragglers>,
+    may_block: bool,
+    abandoned_threads: Arc<AbandonedThreads>,
 }
 
 impl IncomingSnapshot {
@@ -168,16 +169,17 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Passes on what has arrived before `received`. Returns false if that, or [`Self::finish`] once all has arrived, has to wait.
-    pub fn feed(&mut self, received: u64, may_wait: bool) -> bool {
-        self.may_wait = may_wait;
-        // The last chunk waits for the end, so no work is spent on a small snapshot that is abandoned.
+    /// Passes the data before offset `received` to the worker, blocking if `may_block` is true. Returns false
+    /// if the worker's queue is full, or if all data has arrived and [`Self::finish`] would still block.
+    pub fn feed(&mut self, received: u64, may_block: bool) -> bool {
+        self.may_block = may_block;
+        // Hold back the latest chunk, so that no work is wasted on a small snapshot that is later abandoned.
         while self.released + CHUNK_LEN < received.min(self.total_bytes) {
             if !self.release_chunk() {
                 return false;
             }
         }
-        may_wait || received < self.total_bytes || (self.release_chunk() && self.close())
+        may_block || received < self.total_bytes || (self.release_chunk() && self.close())
     }
 
     fn release_chunk(&mut self) -> bool {
@@ -187,7 +189,7 @@ impl IncomingSnapshot {
         };
         // If the thread has failed, `finish` reports why.
         match self.worker.as_deref_mut() {
-            Some(Worker::Thread { queue: Some(queue), .. }) if self.may_wait => drop(queue.send(chunk)),
+            Some(Worker::Thread { queue: Some(queue), .. }) if self.may_block => drop(queue.send(chunk)),
             Some(Worker::Thread { queue: Some(queue), .. }) => {
                 if let Err(TrySendError::Full(chunk)) = queue.try_send(chunk) {
                     self.chunks.insert(self.released, chunk);
@@ -223,7 +225,7 @@ impl IncomingSnapshot {
             Worker::Deferred { .. } if self.is_abandoned.load(Ordering::Relaxed) => return None,
             Worker::Deferred { bytes, restore } => {
                 let restore = restore.into_inner().ok()?;
-                return Some(guarded(|| restore(&mut iter::once(bytes))).unwrap_or_else(Err));
+                return Some(catch_app_panic(|| restore(&mut iter::once(bytes))).unwrap_or_else(Err));
             }
         };
         drop(queue);
@@ -238,13 +240,13 @@ impl IncomingSnapshot {
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
-        if self.may_wait || self.close() {
+        if self.may_block || self.close() {
             self.join();
         } else if let Some(AssertUnwindSafe(Worker::Thread { thread: Ok(thread), .. })) = self.worker.take()
-            && let Ok(mut stragglers) = self.stragglers.0.lock()
+            && let Ok(mut abandoned_threads) = self.abandoned_threads.0.lock()
         {
-            stragglers.retain(|thread| !thread.is_finished());
-            stragglers.push(thread);
+            abandoned_threads.retain(|thread| !thread.is_finished());
+            abandoned_threads.push(thread);
         }
     }
 }

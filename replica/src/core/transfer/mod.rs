@@ -1,4 +1,5 @@
-//! State transfer (VR section 5.2). The receiver pulls bounded blocks, so a slow or absent one costs the donor little.
+//! State transfer (VR section 5.2). The receiver pulls blocks of bounded size, so a slow or failed receiver
+//! costs the donor little.
 
 mod donor;
 mod fetch;

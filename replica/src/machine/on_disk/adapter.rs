@@ -39,9 +39,9 @@ struct Shared {
 #[non_exhaustive]
 pub struct OnDisk {
     shared: Arc<Shared>,
-    /// The machine is dropped before its directory.
+    /// The open machine and its directory. The tuple order drops the machine first.
     opened: Option<(Box<dyn DiskStateMachine>, Arc<Directory>)>,
-    /// The directory that a restored checkpoint names.
+    /// The ID of the directory that the restored checkpoint refers to.
     checkpoint_id: u64,
     /// The replica's current op. It is below `committed` during replay.
     op: u64,
@@ -106,17 +106,18 @@ impl OnDisk {
         &self.shared.directories
     }
 
-    /// Whether a restart continues from the machine's files, so that checkpoints stand in for stored snapshots.
+    /// Returns whether a restart continues from the machine's files. If so, the replica stores checkpoints
+    /// instead of full snapshots.
     pub(crate) fn is_durable(&self) -> bool {
         self.directories().lifetime == Lifetime::Durable
     }
 
-    /// Whether the files are ahead of the replica.
+    /// Returns whether the machine's files contain ops that the replica has not replayed yet.
     pub(crate) fn is_replaying(&self) -> bool {
         self.committed > self.op
     }
 
-    /// Opens the files with which a member starts, unless they came from a backup.
+    /// Opens the machine's files at startup, unless restoring a backup has already opened them, and cleans up old directories.
     pub(crate) fn open(&mut self) -> Result<(), MachineError> {
         if self.opened.is_none() {
             let directory = match self.is_durable() {
@@ -126,7 +127,7 @@ impl OnDisk {
             self.resume(directory)?;
         }
         if !self.commits_each_op {
-            if !self.is_durable() && self.directories().keeps_none() {
+            if !self.is_durable() && self.directories().has_no_retained_dirs() {
                 self.keep_files();
             }
             self.directories().collect_garbage(self.directory()?.id, self.op)?;
@@ -136,7 +137,7 @@ impl OnDisk {
 
     /// Like [`Self::open`], on a copy of the files in a member's data directory.
     pub(crate) fn open_copy(&mut self, data_dir: &Path) -> Result<(), MachineError> {
-        // Without a checkpoint, the log is complete.
+        // Without a checkpoint, the log contains every op, so the files are not needed.
         if self.op == 0 {
             return Ok(());
         }
@@ -172,9 +173,9 @@ impl OnDisk {
         Ok(&self.opened.as_ref().ok_or(NOT_OPEN)?.1)
     }
 
-    /// Commits the current batch, if one has begun. Returns the bytes of its entries.
+    /// Commits the current batch, if one has begun. Returns the size of its entries in bytes.
     pub(crate) fn end_batch(&mut self) -> Result<u64, MachineError> {
-        self.replay.check_reached(self.op)?;
+        self.replay.check_replayed_upto(self.op)?;
         let Some(entries) = self.batch.take() else { return Ok(0) };
         let limit = self
             .oldest_needed
@@ -207,7 +208,7 @@ impl OnDisk {
         self.opened.iter().for_each(|(_, directory)| self.directories().keep(directory, self.op));
     }
 
-    /// Ends the replay, for a backup whose log is gone. Returns the machine's last op.
+    /// Discards the pending replay after restoring a backup, which comes without a log. Returns the machine's last op.
     pub(crate) fn skip_replay(&mut self) -> u64 {
         (self.op, self.replay) = (self.committed, Replay::default());
         self.op
@@ -215,7 +216,9 @@ impl OnDisk {
 
     fn try_apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), MachineError> {
         self.op = at.op();
-        // A temporary machine may have committed this op's timer already.
+        // If the machine has already applied this op, return the recorded response. With `commits_each_op`,
+        // the op number does not show that, because this op's timer may have been committed before its
+        // command.
         if !self.replay.0.is_empty() || (self.op <= self.committed && !self.commits_each_op) {
             response.extend_from_slice(&self.replay.response(command, at)?);
             return Ok(());
@@ -258,7 +261,7 @@ impl OnDisk {
                 self.open_directory(
                     self.directories().create(|dir| (self.shared.restore)(dir, version, image))?,
                 )?;
-                // This record replaces the donor's.
+                // Commit a new record, which supersedes any records that came with the snapshot.
                 self.oldest_needed = committed;
                 self.commit(committed, &entries)?;
                 self.replay = Replay(entries.into());

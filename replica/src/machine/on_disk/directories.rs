@@ -1,4 +1,4 @@
-//! The directories of a member's machines.
+//! Manages the directories in which an on-disk state machine keeps its files.
 //!
 //! Each snapshot is restored into a new directory, which takes effect with the log record that installs its checkpoint. A directory is
 //! deleted once no machine, image or checkpoint refers to it.
@@ -15,7 +15,7 @@ use crate::util::{lock, random_id};
 
 /// The directory that a member uses until it restores a snapshot.
 pub(super) const INITIAL_ID: u64 = 0;
-const UNFINISHED: &str = ".new";
+const UNFINISHED_SUFFIX: &str = ".new";
 
 pub(super) fn name(id: u64) -> String {
     format!("state-{id:016x}")
@@ -28,13 +28,13 @@ fn parse_name(text: &str) -> Option<u64> {
 pub(super) struct Directory {
     pub id: u64,
     pub path: PathBuf,
-    is_kept: AtomicBool,
+    is_retained: AtomicBool,
 }
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        if !*self.is_kept.get_mut() {
-            // If this fails, the next start finds the directory.
+        if !*self.is_retained.get_mut() {
+            // If this fails, garbage collection handles the directory after the next start.
             let _ = fs::remove_dir_all(&self.path);
         }
     }
@@ -47,7 +47,7 @@ pub(crate) enum Lifetime {
     Temporary,
     /// Until the member has fetched the state again, as with durability `memory`.
     UntilReplaced,
-    /// A restart continues from them.
+    /// Across restarts, which continue from the files.
     Durable,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Directories {
     /// The op of the stored checkpoint.
     checkpoint: AtomicU64,
     /// The directories that a restart may need, each with the op of the first checkpoint that supersedes it.
-    kept: Mutex<Vec<(u64, Arc<Directory>)>>,
+    retained: Mutex<Vec<(u64, Arc<Directory>)>>,
     deletions: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -74,12 +74,12 @@ impl Directories {
             lifetime,
             deletions: Mutex::default(),
             checkpoint: AtomicU64::new(0),
-            kept: Mutex::default(),
+            retained: Mutex::default(),
         })
     }
 
     fn directory(&self, id: u64) -> Directory {
-        Directory { id, path: self.root.join(name(id)), is_kept: AtomicBool::new(false) }
+        Directory { id, path: self.root.join(name(id)), is_retained: AtomicBool::new(false) }
     }
 
     /// Creates a directory with the files that `fill` writes.
@@ -89,7 +89,7 @@ impl Directories {
     ) -> Result<Arc<Directory>, MachineError> {
         let mut directory = self.directory(random_id());
         let finished = directory.path.clone();
-        directory.path.as_mut_os_string().push(UNFINISHED);
+        directory.path.as_mut_os_string().push(UNFINISHED_SUFFIX);
         fs::create_dir_all(&directory.path)?;
         fill(&directory.path)?;
         fs::rename(&directory.path, &finished)?;
@@ -126,7 +126,7 @@ impl Directories {
         for entry in fs::read_dir(&self.root)? {
             let file_name = entry?.file_name();
             let text = file_name.to_string_lossy();
-            let unfinished = text.strip_suffix(UNFINISHED);
+            let unfinished = text.strip_suffix(UNFINISHED_SUFFIX);
             match parse_name(unfinished.unwrap_or(&text)).filter(|id| *id != current) {
                 Some(id) if unfinished.is_none() => {
                     self.keep_until(op + 1, Arc::new(self.directory(id)));
@@ -141,21 +141,21 @@ impl Directories {
     /// Retains `directory`, to which the checkpoints from `op` on will refer.
     pub(super) fn keep(&self, directory: &Arc<Directory>, op: u64) {
         if self.lifetime != Lifetime::Temporary {
-            lock(&self.kept).iter_mut().for_each(|(until, _)| *until = op.min(*until));
+            lock(&self.retained).iter_mut().for_each(|(until, _)| *until = op.min(*until));
             self.keep_until(u64::MAX, Arc::clone(directory));
         }
     }
 
-    pub(super) fn keeps_none(&self) -> bool {
-        lock(&self.kept).is_empty()
+    pub(super) fn has_no_retained_dirs(&self) -> bool {
+        lock(&self.retained).is_empty()
     }
 
     fn keep_until(&self, op: u64, directory: Arc<Directory>) {
-        directory.is_kept.store(true, Ordering::Relaxed);
-        lock(&self.kept).push((op, directory));
+        directory.is_retained.store(true, Ordering::Relaxed);
+        lock(&self.retained).push((op, directory));
     }
 
-    /// Returns the op up to which no restart needs the records.
+    /// Returns the op up to which the machine's batch records are no longer needed for a restart.
     pub(super) fn unneeded_upto(&self) -> u64 {
         if self.lifetime == Lifetime::Durable { self.checkpoint.load(Ordering::Relaxed) } else { u64::MAX }
     }
@@ -165,9 +165,10 @@ impl Directories {
         if self.checkpoint.fetch_max(op, Ordering::Relaxed) >= op {
             return;
         }
-        for (_, directory) in lock(&self.kept).extract_if(.., |(until, _)| *until <= op) {
-            directory.is_kept.store(false, Ordering::Relaxed);
-            // Deleting gigabytes would delay heartbeats. Without a thread, the directory is dropped here.
+        for (_, directory) in lock(&self.retained).extract_if(.., |(until, _)| *until <= op) {
+            directory.is_retained.store(false, Ordering::Relaxed);
+            // Delete in the background, because deleting gigabytes would delay heartbeats. If the thread
+            // cannot be spawned, the directory is deleted here.
             let thread =
                 std::thread::Builder::new().name("delete-state".into()).spawn(move || drop(directory));
             let mut deletions = lock(&self.deletions);
@@ -177,7 +178,8 @@ impl Directories {
     }
 }
 
-/// Closing a file releases the process's POSIX locks on it, so no machine may have these files open.
+/// Syncs `path` recursively. No machine may have these files open, because closing a file releases the
+/// process's POSIX locks on it.
 fn sync_tree(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         fs::read_dir(path)?.try_for_each(|entry| sync_tree(&entry?.path()))?;

@@ -15,7 +15,8 @@ struct Contents {
     records: BTreeMap<u64, Vec<u8>>,
 }
 
-/// The file `current` holds the last commit, and `synced` what a power loss would leave.
+/// A counter stored in two files. `current` holds the last committed state, and `synced` holds the state that
+/// would survive a power loss.
 pub struct FileCounter {
     dir: PathBuf,
     contents: Contents,

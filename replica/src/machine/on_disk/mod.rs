@@ -21,7 +21,7 @@ pub(crate) use self::directories::{Directories, Lifetime};
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{At, Image, RESPONSE_BYTES_MAX, RequestKind};
 
-/// The bytes of log and records between two checkpoints. They bound the work of a restart.
+/// A checkpoint is taken after this many bytes of log and batch records, which bounds the work of a restart.
 pub(crate) const CHECKPOINT_BYTES: u64 = 8 << 20;
 
 /// Any error of a [`DiskStateMachine`].
@@ -33,8 +33,9 @@ pub type MachineError = Box<dyn std::error::Error + Send + Sync>;
 /// The rules of [`StateMachine`](crate::StateMachine) apply, except that nothing is applied twice. The node calls [`Self::apply`] for
 /// each command of a batch, then [`Self::commit`]. Reads and snapshots happen between batches.
 ///
-/// **Commit atomically.** After any crash, the files must hold the state after some batch, at least the last one before [`Self::sync`].
-/// A commit need not sync, because the node's log supplies the batches that a power loss undoes.
+/// **Commit atomically.** After any crash, the files must hold the state at the end of some batch, and
+/// include every batch committed before the last [`Self::sync`]. A commit need not sync, because the node
+/// replays from its log the batches that a power loss undoes.
 ///
 /// An error stops the member, unless the method says otherwise. Report a failure that every member would have, such as a violated
 /// constraint, in the response instead.
@@ -87,8 +88,9 @@ pub trait DiskStateMachine: Any + Send {
     /// Writes the files for a snapshot of layout `version` into the empty directory `dir`. The node syncs them, opens them as a new
     /// machine, and then deletes the old machine's directory.
     ///
-    /// This runs on another thread while the snapshot arrives, and must read all of it. The checksum is verified last, so do not
-    /// allocate by a length in it without a limit. After an error, the old machine stays in use.
+    /// This runs on another thread while the snapshot arrives, and must read all of it. The checksum is
+    /// verified last, so bound any length read from the snapshot before allocating. After an error, the old
+    /// machine stays in use.
     fn restore(dir: &Path, version: u32, snapshot: &mut dyn Read) -> Result<(), MachineError>
     where
         Self: Sized;
@@ -114,13 +116,15 @@ pub trait DiskStateMachine: Any + Send {
     }
 }
 
-/// The end of a batch, for [`DiskStateMachine::commit`]. Members form different batches, so commands must not observe any of this.
+/// The metadata that [`DiskStateMachine::commit`] stores with a batch. Batch boundaries differ between
+/// members, so the results of commands must not depend on it.
 #[derive(Copy, Clone, Debug)]
 #[non_exhaustive]
 pub struct Batch<'a> {
     /// The batch's last op.
     pub op: u64,
-    /// Opaque bytes with which the node answers retries after a restart: the responses, and 16 bytes for each.
+    /// Opaque bytes with which the node answers retries after a restart. They hold the batch's responses,
+    /// with 16 bytes of overhead each.
     pub record: &'a [u8],
     /// Records with a lower op are obsolete.
     pub oldest_needed: u64,

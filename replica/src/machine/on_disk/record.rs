@@ -72,7 +72,7 @@ impl Replay {
             reached = op;
         }
         let mut replay = Self(entries.into());
-        while replay.check_reached(checkpoint).is_err() {
+        while replay.check_replayed_upto(checkpoint).is_err() {
             Entry::take(&mut replay.0);
         }
         Ok((replay, last))
@@ -86,7 +86,7 @@ impl Replay {
     }
 
     /// Checks that every command up to `op` was replayed.
-    pub fn check_reached(&self, op: u64) -> Result<(), &'static str> {
+    pub fn check_replayed_upto(&self, op: u64) -> Result<(), &'static str> {
         if (&self.0[..]).try_get_u64_le().is_ok_and(|next| next <= op) { Err(DIVERGED) } else { Ok(()) }
     }
 }

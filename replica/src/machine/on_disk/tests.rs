@@ -1,4 +1,5 @@
-//! Single-threaded tests of D15. A machine that crashes between any two steps must match one that never restarts.
+//! Single-threaded tests of on-disk state machines (D15). A machine that crashes between any two steps must
+//! match one that never restarts.
 
 use std::fs;
 use std::path::Path;
@@ -34,9 +35,9 @@ impl Member {
     }
 
     /// Executes the next op of a log with duplicates, no-ops, timers and evicted sessions.
-    fn step(&mut self, log: u64) -> Result<(), Halt> {
+    fn step(&mut self, log_seed: u64) -> Result<(), Halt> {
         self.applied = self.applied.next();
-        let mut rng = fastrand::Rng::with_seed(log << 32 | self.applied.0);
+        let mut rng = fastrand::Rng::with_seed(log_seed << 32 | self.applied.0);
         let entry = match rng.u64(0..7) {
             0 => (0, 0, &b""[..]),
             client => (client, 1 + self.applied.0 / 4, [&b"add"[..], b"later"][rng.usize(0..2)]),
@@ -46,8 +47,8 @@ impl Member {
         self.service.execute(self.applied, self.applied.0 / 3, entry).map(drop)
     }
 
-    fn run_to(&mut self, log: u64, op: u64) {
-        (self.applied.0..op).for_each(|_| self.step(log).unwrap());
+    fn run_to(&mut self, log_seed: u64, op: u64) {
+        (self.applied.0..op).for_each(|_| self.step(log_seed).unwrap());
         self.service.on_disk().unwrap().end_batch().unwrap();
     }
 

@@ -1,4 +1,4 @@
-//! Hashes serde values so that equal values agree, whatever the order of their hash tables.
+//! Hashes serde values so that equal values have equal hashes, regardless of the iteration order of hash tables.
 //!
 //! Serde serialises a `HashSet` and a `Vec` alike, so element order counts only if the type's name is that of
 //! a list. Empty values hash to 0, and a struct skips such fields, so a new field with an empty default
@@ -14,7 +14,8 @@ use serde::ser::{self, Error as _, Serialize};
 use crate::digest::Chain;
 use crate::machine::on_disk::MachineError;
 
-/// After this many values, an empty write shows progress and lets the node cancel the scan.
+/// The hasher makes a zero-length write to its output after this many values. That reports progress and lets
+/// the node cancel the scan.
 const VALUES_PER_WRITE: u64 = 256;
 
 /// Collects the items of a [`StateDigest`](super::StateDigest).
@@ -36,7 +37,7 @@ impl<'a> StateHasher<'a> {
     ///
     /// Fails if the item cannot be serialised, or if the node is stopping.
     pub fn add<T: Serialize + ?Sized>(&mut self, item: &T) -> Result<(), MachineError> {
-        self.sum = self.sum.wrapping_add(pair(0, self.hash(item, false)?));
+        self.sum = self.sum.wrapping_add(hash_pair(0, self.hash(item, false)?));
         Ok(())
     }
 
@@ -66,7 +67,7 @@ impl fmt::Debug for StateHasher<'_> {
     }
 }
 
-fn pair(key: u64, value: u64) -> u64 {
+fn hash_pair(key: u64, value: u64) -> u64 {
     Chain::default().word(key).word(value).value()
 }
 
@@ -74,7 +75,7 @@ fn bytes(bytes: impl AsRef<[u8]>) -> u64 {
     if bytes.as_ref().is_empty() { 0 } else { Chain::default().bytes(bytes.as_ref()).value() }
 }
 
-/// The name of a type without its path, its parameters and the pointers around it.
+/// Returns the name of a type without its path, its generic parameters and any enclosing references or smart pointers.
 fn base_name(name: &str) -> &str {
     let name = name.trim_start_matches('&');
     let (path, parameters) = name.split_once('<').unwrap_or((name, ""));
@@ -90,7 +91,8 @@ fn base_name(name: &str) -> &str {
 struct Value<'a, 'b> {
     hasher: &'a mut StateHasher<'b>,
     type_name: &'static str,
-    /// The value is part of a stand-in for another type, as with `#[serde(into)]`. Its lists may come from hash tables.
+    /// Whether the value was converted from another type for serialisation, as with `#[serde(into)]`. Its
+    /// lists may then come from hash tables, so their order is ignored.
     is_converted: bool,
     is_ordered: bool,
     /// The index of the next element, or the hash of the last key.
@@ -99,7 +101,7 @@ struct Value<'a, 'b> {
 }
 
 impl Value<'_, '_> {
-    fn named(self, name: &str, variant: &str) -> Self {
+    fn with_serde_name(self, name: &str, variant: &str) -> Self {
         Self {
             is_converted: self.is_converted || base_name(self.type_name) != name,
             sum: bytes(variant),
@@ -108,7 +110,8 @@ impl Value<'_, '_> {
     }
 
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.sum = self.sum.wrapping_add(pair(self.position, self.hasher.hash(value, self.is_converted)?));
+        self.sum =
+            self.sum.wrapping_add(hash_pair(self.position, self.hasher.hash(value, self.is_converted)?));
         self.position = self.position.wrapping_add(self.is_ordered.into());
         Ok(())
     }
@@ -120,7 +123,7 @@ impl Value<'_, '_> {
 
     fn field<T: Serialize + ?Sized>(&mut self, name: impl AsRef<[u8]>, value: &T) -> Result<(), Error> {
         if let hash @ 1.. = self.hasher.hash(value, self.is_converted)? {
-            self.sum = self.sum.wrapping_add(pair(bytes(name), hash));
+            self.sum = self.sum.wrapping_add(hash_pair(bytes(name), hash));
         }
         Ok(())
     }
@@ -181,7 +184,7 @@ impl ser::Serializer for Value<'_, '_> {
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> Result<u64, Error> {
-        let this = self.named(name, "");
+        let this = self.with_serde_name(name, "");
         this.hasher.hash(value, this.is_converted)
     }
 
@@ -192,7 +195,7 @@ impl ser::Serializer for Value<'_, '_> {
         variant: &str,
         value: &T,
     ) -> Result<u64, Error> {
-        let mut this = self.named(name, variant);
+        let mut this = self.with_serde_name(name, variant);
         this.element(value).map(|()| this.sum)
     }
 
@@ -211,11 +214,11 @@ impl ser::Serializer for Value<'_, '_> {
     }
 
     fn serialize_tuple_struct(self, name: &str, _: usize) -> Result<Self, Error> {
-        Ok(self.named(name, ""))
+        Ok(self.with_serde_name(name, ""))
     }
 
     fn serialize_tuple_variant(self, name: &str, _: u32, variant: &str, _: usize) -> Result<Self, Error> {
-        Ok(self.named(name, variant))
+        Ok(self.with_serde_name(name, variant))
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Self, Error> {
@@ -223,11 +226,11 @@ impl ser::Serializer for Value<'_, '_> {
     }
 
     fn serialize_struct(self, name: &str, _: usize) -> Result<Self, Error> {
-        Ok(self.named(name, ""))
+        Ok(self.with_serde_name(name, ""))
     }
 
     fn serialize_struct_variant(self, name: &str, _: u32, variant: &str, _: usize) -> Result<Self, Error> {
-        Ok(self.named(name, variant))
+        Ok(self.with_serde_name(name, variant))
     }
 }
 
@@ -342,12 +345,12 @@ mod tests {
     #[test]
     fn a_new_field_counts_once_it_is_not_empty() {
         #[derive(Serialize)]
-        struct Grown {
+        struct WithNewFields {
             note: &'static str,
             counts: [u64; 2],
             items: Vec<u8>,
         }
-        let digests = ["", "a"].map(|note| digest(Grown { note, counts: [0; 2], items: vec![1] }));
+        let digests = ["", "a"].map(|note| digest(WithNewFields { note, counts: [0; 2], items: vec![1] }));
         assert_eq!(digests.map(|new| new == digest(Listed { items: vec![1] })), [true, false]);
     }
 }

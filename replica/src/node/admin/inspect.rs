@@ -1,4 +1,4 @@
-//! Closures that read a node's local state, at once or when it has changed.
+//! Runs closures on a node's local state, either immediately or after each change until a condition holds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,7 @@ use std::task::Poll;
 use super::Admin;
 use crate::client::queue::Queue;
 use crate::client::{Call, Reason};
-use crate::machine::guarded;
+use crate::machine::catch_app_panic;
 use crate::node::driver::LocalState;
 use crate::node::runtime::Command;
 
@@ -20,7 +20,7 @@ impl Admin {
             let mut reply = Some(reply);
             Command::Task(Box::new(move |state| {
                 if let Some(waiting) = reply.take().filter(|reply| !reply.is_closed()) {
-                    match guarded(|| poll(state)).unwrap_or(Err(Reason::Refused)).transpose() {
+                    match catch_app_panic(|| poll(state)).unwrap_or(Err(Reason::Refused)).transpose() {
                         Some(result) => _ = waiting.send(result),
                         None => reply = Some(waiting),
                     }
@@ -50,9 +50,9 @@ impl Admin {
         read: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Call<T, Reason> {
         let has_started = Arc::new(AtomicBool::new(false));
-        let starts = Arc::clone(&has_started);
+        let started_flag = Arc::clone(&has_started);
         let call = self.read_state(move |state| {
-            starts.store(true, Ordering::Relaxed);
+            started_flag.store(true, Ordering::Relaxed);
             state.downcast().map(read)
         });
         self.timers.clone().with_timeout(call, move || has_started.load(Ordering::Relaxed))

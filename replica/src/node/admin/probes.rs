@@ -75,8 +75,9 @@ impl Probes {
         self.monitor.sample(timeout).map(|metrics| metrics.to_openmetrics())
     }
 
-    /// Waits until the group can spare this node: enough other voters hold all committed ops and acknowledge a new one.
-    /// Of two voters, either may stop. No data is lost, but the group is unavailable until it returns.
+    /// Waits until this node is safe to stop: enough other voters hold all committed ops and acknowledge a
+    /// new one. In a group of two voters, either may stop. No data is lost then, but the group is unavailable
+    /// until that voter returns.
     ///
     /// # Errors
     /// Returns the latest reason after `timeout`. Unreachable voters can delay that by two seconds.

@@ -1,4 +1,4 @@
-//! The safe-to-stop check: whether a group can spare one of its replicas.
+//! The safe-to-stop check, which determines whether a replica can stop without costing its group data or its quorum.
 
 mod progress;
 
@@ -18,7 +18,7 @@ use crate::wire::progress::ProgressReport;
 /// The pause between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why the group cannot spare a member now. The numbers are member IDs.
+/// Why a member cannot safely stop now. The numbers are member IDs.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotSafe {
@@ -28,7 +28,7 @@ pub enum NotSafe {
     /// A voter, with its role and view, has not joined the leader's view.
     #[error("replica {0} is not ready ({1:?} in view {2})")]
     NotReady(u8, RoleName, u64),
-    /// A follower does not hear the leader.
+    /// A follower receives no messages from the leader.
     #[error("replica {0} has no contact with a leader")]
     Partitioned(u8),
     /// A voter lacks committed ops.
@@ -43,7 +43,7 @@ pub enum NotSafe {
     /// A needed voter responds, but makes no progress.
     #[error("replica {0} does not acknowledge new ops (check its disk and its link to the leader)")]
     Stalled(u8),
-    /// The member holds the only copy.
+    /// The member is the only voter.
     #[error("there is no other voter")]
     OnlyVoter,
     /// The check needs another round.
@@ -54,25 +54,28 @@ pub enum NotSafe {
     Io(io::ErrorKind),
 }
 
-/// Compares successive status rounds.
+/// The state of a safe-to-stop check, which queries the members' statuses in rounds and compares successive rounds.
 #[derive(Debug, Default)]
 pub struct StopCheck {
-    /// The commit number of the previous round. Replicas respond at different times, so all must hold this one, not the current one.
+    /// The highest commit number of the previous round. Logs are compared with this instead of the current
+    /// commit number, because replicas respond at different times.
     committed: Option<OpNumber>,
     progress: ProgressCheck,
     /// Voters that had not acknowledged the probe in the last round.
     stalled: Vec<usize>,
 }
 
-/// The statuses of a round, and why a stop is not safe, if it is not.
+/// The statuses collected in a round, and the reason if a stop is unsafe.
 pub type Round = (Vec<Option<NodeStatus>>, Option<NotSafe>);
 
 impl StopCheck {
-    /// Checks whether `leaving`, or else any one replica, may stop. That takes at least two rounds.
+    /// Runs one round of the check for replica `leaving`, or for an arbitrary replica if it is `None`.
+    /// Confirming that a stop is safe takes at least two rounds.
     pub fn round(&mut self, client: &StatusClient, leaving: Option<usize>) -> io::Result<Round> {
         let (query, mut reports) = (self.progress.query(), BTreeMap::new());
         let initial_voters = client.group.voters();
-        // Removed members stay listed, and may never respond again.
+        // Wait only for the voters and the stopping member. Removed members stay in the configuration, and
+        // may never respond again.
         let sufficient = |statuses: &[Option<NodeStatus>]| {
             let mut needed = voters(statuses, initial_voters).into_iter().chain(leaving);
             leader(statuses).is_some() && needed.all(|id| statuses.get(id).is_some_and(Option::is_some))
@@ -97,7 +100,7 @@ impl StopCheck {
         let is_joining =
             |id: &usize| statuses.get(*id).and_then(Option::as_ref).is_some_and(|status| !is_serving(status));
         if voters.iter().filter(|id| Some(**id) != leaving).any(is_joining) {
-            // A joining voter gets the current target by state transfer, which it does not acknowledge.
+            // A joining voter receives the probe op by state transfer and so never acknowledges it. Start over with a new probe.
             self.progress.reset();
         }
         self.committed = statuses.iter().flatten().map(|status| status.replica.commit).max();
@@ -148,7 +151,7 @@ pub fn has_quorum_without(
 /// without a durable log recover. The check waits for a rejoining voter, but not for an unreachable one,
 /// which may never return.
 ///
-/// A `stalled` voter counts as unreachable. `None` there means that progress is not known yet.
+/// A voter in `stalled` counts as unreachable. `stalled` is `None` if progress is not known yet.
 fn unsafe_reason(
     statuses: &[Option<NodeStatus>],
     voters: &[usize],

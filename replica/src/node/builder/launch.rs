@@ -8,7 +8,7 @@ use electrode::types::ReplicaId;
 
 use crate::client::calls::Calls;
 use crate::client::session;
-use crate::machine::{Factory, StateMachine, guarded};
+use crate::machine::{Factory, StateMachine, catch_app_panic};
 use crate::node::admin::Admin;
 use crate::node::admin::probes::Probes;
 use crate::node::driver::watch::StatusPublisher;
@@ -34,8 +34,9 @@ pub(crate) struct NodeOptions {
     pub drop_privileges: bool,
 }
 
-/// Not generic, so that all applications share one copy of the replica. A debug build compiles it once, with this crate. Other
-/// builds compile it only where it is used.
+/// Starts a node with a boxed state machine. This function is not generic, so all applications share one
+/// instantiation of the replica code. A debug build compiles it once, with this crate. Other builds compile
+/// it only where it is used.
 #[cfg_attr(debug_assertions, inline(never))]
 #[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn start_boxed(
@@ -71,14 +72,14 @@ pub(super) fn start<M: StateMachine>(
     }
     let (mut notify, mut notice_thread) = (None, None);
     if let Some(mut notices) = options.notices {
-        warnings.iter().for_each(|warning| _ = guarded(|| notices(Notice::Warning(warning))));
+        warnings.iter().for_each(|warning| _ = catch_app_panic(|| notices(Notice::Warning(warning))));
         (notify, notice_thread) = Some(forward_notices(notices).map_err(OpenError::Thread)?).unzip();
     }
-    let mut driver = guarded(|| opened.into_driver(factory)).map_err(OpenError::Panicked)??;
+    let mut driver = catch_app_panic(|| opened.into_driver(factory)).map_err(OpenError::Panicked)??;
     driver.set_hints(options.hints);
     notify.clone().into_iter().for_each(|notify| driver.set_notice_callback(notify));
 
-    // The endpoint authenticates the packets of the node's own sessions, so they do without the client key.
+    // The endpoint authenticates the packets of the node's own sessions, so they need no client key.
     let own_clients = session::Group::new(&group)
         .reading_at(group.follower_reads.then_some(id.index()))
         .with_timeout(options.timeout.unwrap_or(clients.timeout()));
@@ -97,7 +98,7 @@ pub(super) fn start<M: StateMachine>(
     let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
     driver.register_clients(own_clients);
     driver.register_clients(clients.clone());
-    // The clients now know the address that this member is bound to.
+    // This must follow `register_clients`, which gives the clients the address that this member is bound to.
     let clients = clients.with_local_member(id.index());
 
     let (monitor, (commands, command_receiver)) = (Monitor::default(), mpsc::channel());

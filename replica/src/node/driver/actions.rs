@@ -72,7 +72,7 @@ impl<M: StateMachine> Driver<M> {
                     let targets = self.replica.prepare_targets(last).intersection(self.peers);
                     let round = Round { targets, ..self.round(first, last, commit) };
                     self.endpoint.elec_broadcast(&round, &payload)?;
-                    self.broadcast.push(last);
+                    self.unflushed_broadcasts.push(last);
                 }
                 Action::Resend { first, last, commit, payload, targets } => {
                     self.inbox.path_mtu.suspect(targets);
@@ -80,6 +80,7 @@ impl<M: StateMachine> Driver<M> {
                     self.endpoint.resend(&round, targets, &payload)?;
                 }
                 Action::CommitNotice { commit } => self.endpoint.send_commit(commit, self.peers)?,
+                // A quorum read asks the members for the last op in their logs.
                 Action::AskTails { number, targets } => {
                     let own_tail = self.endpoint.request_tails(number, targets)?;
                     self.replica.on_tail(self.replica.config().me, self.replica.view(), number, own_tail);
@@ -110,17 +111,18 @@ impl<M: StateMachine> Driver<M> {
                     self.inbox.path_mtu.suspect(self.peers);
                     self.freeze()?;
                 }
+                // `SavePast` stores the metadata for rollback detection.
                 Action::SaveState { .. } | Action::SavePast(_) | Action::SaveMember { .. } => {
                     self.persistence.pending = Some(action);
                 }
                 Action::LogAppend(entry) => self.persistence.storage.enqueue(&entry)?,
                 Action::InstallLog { view, keep, snapshot, entries } => {
-                    // The history of how this view started must be durable before its log is (D17).
+                    // The history record, which describes how this view started, must be durable before the view's log is (D17).
                     self.persistence.save_history(&self.replica, self.timer.start_ns, true);
                     self.persistence.storage.install(view, keep, snapshot, &entries)?;
                 }
                 Action::StoreSnapshot { op, bytes } => self.persistence.storage.snapshot(op, bytes)?,
-                // With a pinned log, the endpoint acknowledges when it logs.
+                // With a pinned log, the endpoint has already acknowledged the op when it logged it.
                 Action::Acknowledge { op } if !self.endpoint.is_log_pinned() => {
                     self.endpoint.acknowledge(op)?
                 }
@@ -140,7 +142,7 @@ impl<M: StateMachine> Driver<M> {
                 Action::Warn(warning) => report(warning, &self.endpoint, &mut self.inbox.events),
                 Action::Say(event) => self.inbox.events.core_event(event),
                 Action::Fatal(fatal) => {
-                    // The queued messages give the peers the reason.
+                    // Flush first, because the queued messages tell the peers why this replica stops.
                     self.endpoint.flush()?;
                     return Err(fatal.into());
                 }
@@ -148,7 +150,7 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Freezes and drains, and only then reads the time of the leader's last packet (U1 to U3).
+    /// Freezes the gate and drains the kernel log, and only then reads the time of the leader's last packet (U1 to U3).
     fn freeze(&mut self) -> Result<(), DriverError> {
         // Queued messages must leave in the view in which they were created.
         self.endpoint.flush()?;

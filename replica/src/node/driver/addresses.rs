@@ -18,7 +18,8 @@ pub(super) struct Addresses {
     configured: Vec<SocketAddr>,
     /// The current addresses as other hosts know them. Those of unresolved members are unspecified.
     advertised: Vec<SocketAddr>,
-    /// Whether a later start may ask if the group has run before (D16). It would ask only the members in cluster.toml.
+    /// Whether this member runs with `--join`. If it restarts with an empty directory, it then asks the
+    /// members in cluster.toml whether the group already exists (D16), so that file must list all members.
     joins: bool,
     /// The clients in this process, which follow address changes.
     clients: Vec<session::Group>,
@@ -46,7 +47,7 @@ impl Addresses {
         addresses::drop_reassigned(&mut members, &configured, replica.addresses());
         let bound = endpoint.members()[me];
         let mut targets = addresses::for_endpoint(&members, me, bound);
-        // The log keeps the address of a removed member, which DNS may since have given to another.
+        // The log keeps the address of a removed member, which DNS may since have assigned to another member.
         for removed in
             replica.addresses().removed().iter().map(ReplicaId::index).filter(|removed| *removed != me)
         {
@@ -93,8 +94,8 @@ impl Addresses {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Sets the configured addresses of a new driver, from which those of its endpoint were derived.
-    pub(in crate::node) fn advertise(&mut self, members: Vec<SocketAddr>, joins: bool) {
+    /// Initialises a new driver with the configured member addresses, before their translation for the endpoint.
+    pub(in crate::node) fn init_addresses(&mut self, members: Vec<SocketAddr>, joins: bool) {
         self.addresses = Addresses { joins, ..Addresses::new(members) };
     }
 
@@ -109,7 +110,9 @@ impl<M: StateMachine> Driver<M> {
     pub fn change_address(&mut self, member: ReplicaId, to: SocketAddr, dry_run: bool) -> ChangeProgress {
         self.count_acks();
         let Self { endpoint, replica, addresses, .. } = self;
-        // Older releases cannot follow an unspecified address in the log, so placeholders stay. A resolved name overrides them.
+        // Use the endpoint's placeholder addresses for unresolved members, because older releases cannot
+        // handle an unspecified address in the log. Once a name resolves, it overrides the logged
+        // placeholder.
         let (now, me, mut members) =
             (endpoint.now_ns(), replica.config().me.index(), endpoint.members().to_vec());
         members[me] = addresses.advertised[me];

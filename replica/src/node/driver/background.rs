@@ -13,26 +13,29 @@ use electrode::types::OpNumber;
 use super::Driver;
 use super::events::Events;
 use crate::core::{PinnedState, Replica, hang_timeout_ns};
-use crate::machine::{Image, StateMachine, guarded};
+use crate::machine::{Image, StateMachine, catch_app_panic};
 use crate::platform::lower_thread_priority;
 use crate::wire::peer::StateReport;
 
-/// A donor gives up after this many hang timeouts without progress. The limit then grows, so a slow snapshot succeeds in the end.
-const DONOR_TIMEOUTS: u64 = 10;
+/// An outgoing snapshot is cancelled after this many hang timeouts without progress. Each cancellation
+/// multiplies the limit by `TIMEOUT_GROWTH`, so a slow snapshot eventually succeeds.
+const SNAPSHOT_STALLS_MAX: u64 = 10;
 const TIMEOUT_GROWTH: u64 = 4;
 
 #[derive(Default)]
 struct Progress {
-    /// Grows whenever application code starts or stops running. It is odd while that runs.
-    steps: AtomicU64,
+    /// A sequence number that increases whenever application code starts or stops running. It is odd while application code runs.
+    sequence: AtomicU64,
     is_cancelled: AtomicBool,
 }
 
 impl Progress {
-    /// Calls `run`, and records whether application code is running during and after the call.
+    /// Calls `run`. If `is_application` is true, `run` enters application code. Otherwise it is I/O that the
+    /// application has called, which does not count towards a hang.
     fn track<T>(&self, is_application: bool, run: impl FnOnce() -> T) -> T {
-        let step =
-            |is_odd: bool| self.steps.store((self.steps.load(Relaxed) | 1) + 1 + u64::from(is_odd), Relaxed);
+        let step = |is_odd: bool| {
+            self.sequence.store((self.sequence.load(Relaxed) | 1) + 1 + u64::from(is_odd), Relaxed)
+        };
         step(is_application);
         let result = run();
         step(!is_application);
@@ -77,8 +80,9 @@ impl<F> Supervised<F> {
 
 impl<F> Drop for Supervised<F> {
     fn drop(&mut self) {
-        // The panic hook reports a panic. It must not escape, because this thread may be unwinding already.
-        let _ = self.1.track(true, || guarded(|| drop(self.0.take())));
+        // Ignore a panic, which the panic hook has already reported. It must not propagate, because this
+        // thread may already be unwinding.
+        let _ = self.1.track(true, || catch_app_panic(|| drop(self.0.take())));
     }
 }
 
@@ -86,9 +90,11 @@ struct Entry {
     progress: Arc<Progress>,
     /// The op of a snapshot that a member or a backup waits for.
     outgoing_op: Option<OpNumber>,
-    /// The steps at the last check, when that was, and for how many checks they have not changed.
-    steps: u64,
+    /// The progress sequence number at the last check.
+    sequence: u64,
+    /// The time of the last check.
     checked_at: u64,
+    /// The number of consecutive checks that found no progress.
     stalls: u64,
 }
 
@@ -117,7 +123,7 @@ impl Background {
                 verify.call(|verify, progress| verify(version, &mut TrackedStream(bytes, progress)))
             }));
         }
-        self.images.push(Entry { progress, outgoing_op, steps: 0, checked_at: 0, stalls: 0 });
+        self.images.push(Entry { progress, outgoing_op, sequence: 0, checked_at: 0, stalls: 0 });
     }
 
     #[inline]
@@ -146,8 +152,8 @@ impl Background {
         let hash = move || {
             lower_thread_priority();
             let (start, version) = (Instant::now(), digest.0.version);
-            let digest =
-                guarded(|| digest.compute()).and_then(|result| result.map_err(|error| error.to_string()));
+            let digest = catch_app_panic(|| digest.compute())
+                .and_then(|result| result.map_err(|error| error.to_string()));
             (
                 digest.map(|digest| StateReport { op, version, digest, history, has_alarm: false }),
                 start.elapsed(),
@@ -164,10 +170,10 @@ impl Background {
         let timeout = hang_timeout_ns(replica.config());
         images.retain_mut(Entry::is_in_use);
         for entry in images.iter_mut().filter(|entry| now.saturating_sub(entry.checked_at) >= timeout) {
-            let steps = entry.progress.steps.load(Relaxed);
-            let is_stalled = steps == entry.steps && steps % 2 == 1;
-            (entry.steps, entry.checked_at, entry.stalls) =
-                (steps, now, if is_stalled { entry.stalls + 1 } else { 0 });
+            let sequence = entry.progress.sequence.load(Relaxed);
+            let is_stalled = sequence == entry.sequence && sequence % 2 == 1;
+            (entry.sequence, entry.checked_at, entry.stalls) =
+                (sequence, now, if is_stalled { entry.stalls + 1 } else { 0 });
             if is_stalled {
                 let text = format!(
                     "a snapshot or digest has made no progress in the application for over {} ms",
@@ -176,7 +182,7 @@ impl Background {
                 events.warn(&text);
             }
             let stalls_max =
-                TIMEOUT_GROWTH.saturating_pow(*abandoned_snapshots).saturating_mul(DONOR_TIMEOUTS);
+                TIMEOUT_GROWTH.saturating_pow(*abandoned_snapshots).saturating_mul(SNAPSHOT_STALLS_MAX);
             if let stalled @ Some(_) = entry.outgoing_op.take_if(|_| entry.stalls >= stalls_max) {
                 entry.progress.is_cancelled.store(true, Relaxed);
                 *abandoned_snapshots += 1;
@@ -192,7 +198,7 @@ impl<M: StateMachine> Driver<M> {
     pub(crate) fn release(mut self, rest: impl Sized) -> Result<(), String> {
         let mut images = std::mem::take(&mut self.background.images);
         images.iter().for_each(|entry| entry.progress.is_cancelled.store(true, Relaxed));
-        let dropped = guarded(|| drop(self)).and(guarded(|| drop(rest)));
+        let dropped = catch_app_panic(|| drop(self)).and(catch_app_panic(|| drop(rest)));
         while images.iter_mut().any(Entry::is_in_use) {
             thread::sleep(Duration::from_millis(1));
         }

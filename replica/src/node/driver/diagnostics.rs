@@ -108,7 +108,8 @@ impl Diagnostics {
         }
     }
 
-    /// An explicitly chosen XDP hook stays in use, even on an interface with VLANs.
+    /// Warns if XDP may accept frames from other VLANs. That can happen because an explicitly chosen XDP hook
+    /// stays in use even on an interface with VLANs.
     fn check_vlans(&mut self, endpoint: &Endpoint, events: &mut Events) {
         let ignores_tags = endpoint.accepts_foreign_vlans();
         if ignores_tags && !self.ignores_vlan_tags {
@@ -161,13 +162,14 @@ pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events)
             let text = format!("{warning} They are expected at {}", addresses.collect::<Vec<_>>().join(", "));
             events.warn_always(EventFields::default(), &text);
         }
-        // Never suppressed as a repetition: the member was reachable since the last report.
+        // The member is unreachable. This warning is not rate-limited, because each one reports a new outage.
         Warning::Silent { member } => {
             let (remote, local) = (endpoint.members()[member.index()], endpoint.local_addr());
             let text =
                 format!("{warning}. Local address {local}, remote address {}", address_of(endpoint, member));
             events.warn_always(EventFields::member(member).at(remote), &text);
         }
+        // A peer has a different cluster ID.
         Warning::OtherFounding { .. } => {
             events.warn_about(warning.fields(), &events.with_hint(Remedy::Bootstrap, warning))
         }

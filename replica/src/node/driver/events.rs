@@ -60,7 +60,7 @@ pub(crate) type Hints = fn(Remedy) -> Option<&'static str>;
 struct RecentWarning {
     text: String,
     at: Instant,
-    /// The number of repeats since it was last emitted.
+    /// The number of times that the warning was suppressed since it was last emitted.
     suppressed: u64,
 }
 

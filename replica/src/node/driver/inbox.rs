@@ -22,7 +22,7 @@ use crate::wire::recovery::{self, Datagram};
 const PENDING_REQUESTS_MAX: usize = 4;
 /// The minimum time between two warnings about a configuration mismatch.
 const WARN_EVERY_NS: u64 = 1_000_000_000;
-/// The simulated operator matches this text.
+/// The warning about outdated member addresses. The simulator's operator model matches on this text.
 const STALE_ADDRESSES: &str = "members were added or moved without this replica's knowledge. It learns their addresses from any \
      member that it knows; if none of those is running, give it an up-to-date cluster.toml from another host";
 
@@ -97,6 +97,7 @@ impl Inbox {
                         if fresh && message.is_plausible(replica.view()) {
                             replica.on_unlisted_message(now, &message);
                         }
+                        // A higher `sum` means that the sender knows of more member address changes than this replica.
                         if matches!(message, PeerMessage::Places { sum } if sum > replica.addresses().sum())
                             && !replica.has_quorum()
                         {
@@ -127,7 +128,7 @@ impl Inbox {
                         .or_else(|| recovery::RecoveryRequest::parse(payload).map(AdminRequest::Recovery));
                     request.into_iter().for_each(|request| self.queue_admin_request(from, request));
                 }
-                // Responses for clients, and status requests beyond the limit.
+                // Ignore responses that are meant for clients, and status requests beyond the limit.
                 Ok(_) => {}
             },
             Event::Misconfigured { from, config_hash, keys_differ }
@@ -185,6 +186,7 @@ mod tests {
 
     #[test]
     fn peer_messages_from_non_members_are_ignored() {
+        // `born` is the sender's storage ID.
         let hello = PeerMessage::Hello { config_hash: HASH, born: 7 };
         for sender in [None, Some(0), Some(3), Some(255)] {
             assert_eq!(deliver(&mut replica(), sender, true, &hello), [], "{sender:?}");

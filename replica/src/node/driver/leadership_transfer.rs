@@ -9,7 +9,7 @@ use crate::machine::StateMachine;
 
 /// The longest sleep of the run loop during a transfer.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How long a former leader stays to redirect requests that are already on their way.
+/// How long a former leader keeps running, to redirect requests that are already in flight.
 const LINGER: Duration = Duration::from_millis(100);
 
 /// Why [`Admin::transfer_leadership`](crate::Admin::transfer_leadership) failed.
@@ -48,7 +48,7 @@ impl Transfer {
         }
         let voter = |id| replica.voters().voters().iter().find(|voter| voter.0 == id);
         let to = to.map(|id| voter(id).ok_or(TransferError::NotVoter(id))).transpose()?;
-        // Enough to drain the view, to let the lease grants expire, and for a view change.
+        // The deadline allows time to commit the ops in flight, for the lease grants to expire, and for a view change.
         Ok(Self { to, view: replica.view(), deadline: Instant::now() + 4 * driver.leader_timeout() })
     }
 

@@ -1,7 +1,8 @@
 //! The driver's end of the [local transport](crate::node::local).
 //!
-//! The replica sees each local client as an address with port 0, from which no datagram comes. Address 0 belongs to the node's own
-//! sessions, which run here because callers of [`Node`](crate::Node) have no timers or sockets.
+//! The replica identifies each local client by a pseudo-address with port 0, which no network client uses.
+//! The IP address 0.0.0.0 stands for the node's own sessions. The driver runs those sessions, because callers
+//! of [`Node`](crate::Node) have no timers or sockets.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -43,11 +44,11 @@ pub(super) fn deliver<M: StateMachine>(replica: &mut Replica<M>, now: u64, from:
 pub(crate) struct Local {
     pub transport: LocalTransport,
     pub consumer: Consumer,
-    /// The node's own sessions, shared with its watchdog. A driver without a node has neither these nor a status.
+    /// The node's own sessions, shared with its watchdog. This and `status` are `None` if the driver runs without a node.
     pub calls: Option<Arc<Mutex<Calls>>>,
     completed: Vec<(Request, Outcome)>,
     pub status: Option<StatusPublisher>,
-    /// Counts polls, so that the watchdog can tell that the calls' timers are running.
+    /// The number of polls so far. While it increases, the watchdog knows that the driver is handling request timeouts.
     pub polls: Arc<AtomicU64>,
     replies: Packets,
     /// The view whose leader the calls were directed to.
@@ -84,7 +85,8 @@ impl Local {
         lock(self.calls.as_ref()?).deadline()
     }
 
-    /// Takes what was submitted and runs the timers of the calls. Returns the numbers of requests and of packets.
+    /// Drains the submission queue and handles the calls' retries and timeouts. Returns the numbers of
+    /// requests and of packets that were dequeued.
     pub fn poll<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64) -> (usize, usize) {
         // Requests leave the queue under this lock, so the watchdog cannot reorder them.
         let calls = self.calls.as_deref().map(lock);

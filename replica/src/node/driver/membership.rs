@@ -111,7 +111,7 @@ impl<M: StateMachine> Driver<M> {
     pub fn remove_member(&mut self, member: ReplicaId, dry_run: bool) -> ChangeProgress {
         self.count_acks();
         // The address is unspecified if the host name no longer resolves. Every release that supports removal
-        // accepts that in the log.
+        // accepts an unspecified address in the log.
         let address = self.addresses.advertised().get(member.index()).copied();
         self.replica.remove_member(self.endpoint.now_ns(), member, address, dry_run)
     }

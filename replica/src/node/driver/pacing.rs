@@ -8,7 +8,7 @@ use crate::machine::StateMachine;
 
 #[derive(Default)]
 pub(super) struct SnapshotPacer {
-    /// Determined once per transfer.
+    /// Whether the qdisc paces the current transfer. It is checked once per transfer, and is `None` between transfers.
     device_paces: Option<bool>,
 }
 

@@ -38,7 +38,7 @@ pub(super) struct PathMtu {
 }
 
 impl PathMtu {
-    /// Schedules probes: at startup, when a view ends, and after a retransmission.
+    /// Marks the paths to `members` for probing. The driver calls this at startup, when a view ends, and after a retransmission.
     pub fn suspect(&mut self, members: ReplicaSet) {
         self.has_new_suspect |= !members.difference(self.suspects).is_empty();
         self.suspects = ReplicaSet::from_mask(self.suspects.mask() | members.mask());
@@ -131,7 +131,7 @@ impl PathMtu {
                 events.info_about(fields, &format!("large packets reach replica {member} again"));
             }
         }
-        // The probe itself must not be fragmented.
+        // Lift the size limits while probing, because the large probe must not be fragmented.
         endpoint.set_mtu_black_holes(ReplicaSet::EMPTY, 0);
         // The large probe goes first, because a member with many status requests drops the last ones.
         for (nonce, bytes) in [(LARGE, replica.datagram_bytes_max()), (SMALL, MIN_MTU_PAYLOAD_BYTES)] {
@@ -140,7 +140,7 @@ impl PathMtu {
             for member in self.suspects.iter() {
                 send_to(endpoint, events, member, &probe)?;
             }
-            // Otherwise GSO would combine the two probes, and both would be lost.
+            // Flush each probe separately. Otherwise GSO would combine the two, and both would be lost.
             endpoint.flush()?;
         }
         endpoint.set_mtu_black_holes(black_holes, MIN_MTU_PAYLOAD_BYTES);

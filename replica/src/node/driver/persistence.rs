@@ -1,4 +1,5 @@
-//! Writes what must be stored before the replica continues: its metadata and, with durability `process`, drained log entries.
+//! The driver's writes to storage: the replica's metadata and, with durability `process`, the entries drained
+//! from the kernel log. Both must be stored before the replica continues.
 
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ pub(super) struct EventSink<'a, M> {
 impl<M: StateMachine> EventSink<'_, M> {
     pub fn dispatch(&mut self, event: &Event<'_>) {
         match event {
+            // The endpoint requests that the entries drained from the pinned log be stored.
             Event::Keep(request) => self.result = self.store_drained(request),
             event => self.inbox.dispatch(self.replica, self.now, event),
         }
@@ -51,10 +53,12 @@ pub(super) struct Persistence {
     pub pending: Option<Action>,
     /// Whether the failure of the pending write was reported.
     has_warned: bool,
-    /// The last history passed to the storage, and the earliest time of the next.
+    /// The last commit-history record that was saved.
     history: HistoryRecord,
-    history_at: u64,
-    /// The minimum log size between two snapshots, if their interval grows with the state.
+    /// The earliest time at which the next commit-history record may be written.
+    next_history_write_at: u64,
+    /// The minimum number of log bytes between two snapshots. It is `None` if the snapshot interval is fixed,
+    /// instead of growing with the state.
     snapshot_bytes_min: Option<u64>,
     pinned_log: Option<KernelLog>,
     state_dirs: Option<Arc<Directories>>,
@@ -67,7 +71,7 @@ impl Persistence {
             pending: None,
             has_warned: false,
             history: HistoryRecord::default(),
-            history_at: 0,
+            next_history_write_at: 0,
             snapshot_bytes_min: None,
             pinned_log: None,
             state_dirs: None,
@@ -88,10 +92,11 @@ impl Persistence {
         replica: &mut Replica<impl StateMachine>,
         events: &mut Events,
     ) -> Result<bool, DriverError> {
-        // Earlier messages need not wait for the disk.
+        // Send the messages that are already queued, because they do not depend on this write.
         endpoint.flush()?;
         let saved = match &action {
             Action::SaveState { view, last_normal_view } => self.storage.save_state(*view, *last_normal_view),
+            // Stores the metadata for rollback detection.
             Action::SavePast(meta) => self.storage.save_past(meta),
             Action::SaveMember { peer, born: storage_id } => self.storage.save_member(*peer, *storage_id),
             _ => Ok(()),
@@ -121,7 +126,7 @@ impl Persistence {
         if replica.config().durable && (sync || (timeline, history) != (saved.timeline, &saved.history)) {
             *saved = HistoryRecord { timeline, history: history.clone() };
             self.storage.save_history(saved, sync);
-            self.history_at = now + HISTORY_INTERVAL_NS;
+            self.next_history_write_at = now + HISTORY_INTERVAL_NS;
         }
     }
 
@@ -150,15 +155,15 @@ impl Persistence {
             return Ok(Some(progress.durable));
         }
         if let Some(dirs) = self.state_dirs.as_ref().filter(|_| replica.is_state_loaded()) {
-            // Until now, the files of an earlier run may have been the only copy of the state.
+            // Delete the previous run's files only once the state is loaded, because until then they may be its only copy.
             dirs.on_checkpoint_stored(replica.applied().0);
         }
         Ok(None)
     }
 
-    /// Queues the history if it is due, and starts the writes of this step.
+    /// Queues the commit-history record if it is due, and starts the writes of this step.
     pub fn end_step(&mut self, replica: &Replica<impl StateMachine>, now: u64) {
-        if now >= self.history_at {
+        if now >= self.next_history_write_at {
             self.save_history(replica, now, false);
         }
         self.storage.start_writing();

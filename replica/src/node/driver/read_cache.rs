@@ -5,26 +5,26 @@ use crate::machine::{Invalidations, StateMachine};
 use electrode::Endpoint;
 use electrode::endpoint::Validity;
 
-/// The cache is cleared after this long without a read, because invalidation costs each write a little.
+/// The cache is cleared after this long without a read, because a non-empty cache adds invalidation work to every write.
 const IDLE_NS: u64 = 10_000_000_000;
 /// How long a follower's kernel serves a cached redirect to the leader.
 const REDIRECT_TTL_NS: u64 = 100_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
-    /// The end of the lease and the cluster time, at the last update.
-    times: (u64, u64),
+    /// The lease expiry and the cluster time as of the last update.
+    lease_and_cluster_time: (u64, u64),
     /// A buffer for invalidations.
     invalidations: Invalidations,
     /// The time of the last read.
     last_read_at: u64,
-    /// Whether the entries are a leader's.
-    leads: bool,
+    /// Whether this replica was the leader at the last update, so that the cache may hold query responses.
+    was_leader: bool,
     pub suspended: SuspendTime,
 }
 
 impl ReadCache {
-    /// Applies invalidations, adds entries and extends the kernel's lease. It must run before any response leaves.
+    /// Applies invalidations, adds entries and extends the kernel's lease. It must run before any response is sent.
     pub fn update(&mut self, endpoint: &mut Endpoint, replica: &mut Replica<impl StateMachine>, now: u64) {
         if let Some((CacheFill { by: client, message }, response)) = replica.take_redirect()
             && let Some(mut cache) = endpoint.read_cache()
@@ -33,24 +33,25 @@ impl ReadCache {
             cache.insert(&message, &response, Validity { on: 0, until: None });
             cache.allow_until(now + REDIRECT_TTL_NS, self.suspended.ns);
         }
+        // `kernel_answers` enables the kernel read cache.
         if !replica.config().kernel_answers {
             return replica.track_invalidations(false);
         }
-        let times = (replica.lease_until(), replica.applied_time_ms());
-        if times == self.times && !replica.has_cache_updates() {
+        let lease_and_cluster_time = (replica.lease_until(), replica.applied_time_ms());
+        if lease_and_cluster_time == self.lease_and_cluster_time && !replica.has_cache_updates() {
             return;
         }
-        self.times = times;
+        self.lease_and_cluster_time = lease_and_cluster_time;
         let Some(mut cache) = endpoint.read_cache() else { return };
         if !replica.is_leading() {
             // Another leader may accept writes from now on.
-            if std::mem::take(&mut self.leads) {
+            if std::mem::take(&mut self.was_leader) {
                 cache.allow_until(0, 0);
                 cache.clear();
             }
             return replica.track_invalidations(false);
         }
-        self.leads = true;
+        self.was_leader = true;
         if !cache.is_empty() {
             replica.take_invalidations(&mut self.invalidations);
             if self.invalidations.all || now > self.last_read_at + IDLE_NS {
@@ -59,7 +60,8 @@ impl ReadCache {
             self.invalidations.keys.sort_unstable();
             self.invalidations.keys.dedup();
             let before = cache.len();
-            // A refreshed entry reveals the change, so the kernel must not serve the others until they are current too.
+            // Disable the cache while entries are refreshed. Otherwise a client could read a new value from
+            // one entry and then a stale value from another.
             if !self.invalidations.keys.is_empty() && before > 1 {
                 cache.allow_until(0, 0);
             }
@@ -97,7 +99,7 @@ impl ReadCache {
     }
 }
 
-/// The boot clock gains more than this on the monotonic clock only if the host was suspended.
+/// The tolerance for clock jitter. If the boot clock advances by this much more than the monotonic clock, the host was suspended.
 const JITTER_NS: u64 = 5_000_000;
 
 /// The total time for which the host has been suspended.

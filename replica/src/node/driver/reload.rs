@@ -22,7 +22,7 @@ use crate::util::lock;
 const REPORT_NS: u64 = 3_000_000_000;
 const REPORT_CHARS: usize = 400;
 
-/// The result for cluster.toml, its text, and the callers that wait for it.
+/// The result of reloading cluster.toml, the log message that describes it, and the callers that wait for it.
 type Report = (Result<Vec<String>, ReloadError>, String, Vec<Waiter>);
 type Waiter = oneshot::Sender<Result<Vec<String>, Arc<ReloadError>>>;
 
@@ -31,10 +31,10 @@ pub(crate) struct Reloader {
     keys: Option<KeySource>,
     settings: Option<Box<SettingsSource>>,
     hook: Option<Arc<Mutex<Box<ReloadHook>>>>,
-    /// A reload completes when the hook returns. The next one waits for that.
+    /// The thread that runs the reload hook, and the report to send when it returns. The next reload starts only after that.
     running_hook: Option<(AppThread<Option<String>>, Report)>,
     waiters: Vec<Waiter>,
-    /// The key file's result and report, until cluster.toml has been read too.
+    /// The result and log message of reloading the key file, held until cluster.toml has been reloaded too.
     keys_result: Option<(Result<(), ReloadError>, String)>,
     last: Reloads,
     last_ns: u64,
@@ -62,6 +62,7 @@ impl Reloader {
     pub fn status(&self, now: u64) -> Option<Reloads> {
         self.settings.as_ref()?.path.as_ref()?;
         let chars = if now < self.last_ns + REPORT_NS { REPORT_CHARS } else { 0 };
+        // `said` is the text of the last reload's report.
         Some(Reloads { said: self.last.said.chars().take(chars).collect(), ..self.last })
     }
 
@@ -111,7 +112,8 @@ impl Reloader {
             reports.push(format!("warning: {warning}"));
         }
         if let Some((keys, report)) = self.keys_result.take() {
-            // Errors come first, because the status truncates the report. Unchanged settings come after the keys.
+            // The status truncates the report, so put the more important part first: the key file's, if it
+            // failed or if no setting changed.
             let keys_first = keys.is_err() || result.as_ref().is_ok_and(Vec::is_empty);
             reports.insert(usize::from(!keys_first), report);
             result = keys.and(result);
@@ -140,7 +142,8 @@ impl<M: StateMachine> Driver<M> {
 
     pub(super) fn poll_reload(&mut self) {
         let is_hook_idle = !self.reloader.poll_hook(&mut self.inbox.events, &self.endpoint);
-        // One signal may request both files. Checking in this order keeps them in one reload.
+        // One signal may request a reload of both files. Checking the settings request before the key request
+        // ensures that both are reported as one reload.
         let is_requested =
             is_hook_idle && self.reloader.settings.as_ref().is_some_and(|settings| settings.take_request());
         if let Some((result, report)) = self
@@ -181,7 +184,7 @@ impl<M: StateMachine> Driver<M> {
     }
 }
 
-/// Repeated warnings are not suppressed, because each follows a request.
+/// Logs a reload's result. Warnings are not rate-limited, because each one answers an explicit request.
 fn report_reload(events: &mut Events, is_ok: bool, report: &str) {
     match is_ok {
         true => events.info(report),

@@ -1,8 +1,9 @@
 //! The run loop.
 //!
-//! Waking the driver's thread, and being woken by it, takes longer than a round over the fast path. So while a leader's thread is
-//! parked, a thread that [rings the doorbell](crate::node::local::LocalTransport::ring) of the local
-//! transport runs the driver inline. It holds the driver only for that turn, so a busy client thread delays
+//! Waking the driver's thread, and being woken by it, takes longer than a replication round over the fast
+//! path. So while a leader's thread is parked, a client thread that [rings the
+//! doorbell](crate::node::local::LocalTransport::ring) of the local transport runs a few driver steps itself,
+//! which is called an *inline turn*. It locks the driver only for that turn, so a busy client thread delays
 //! neither timers nor packets.
 
 use std::borrow::BorrowMut;
@@ -20,11 +21,12 @@ use super::{Driver, DriverError, io_error, step};
 use crate::machine::StateMachine;
 use crate::util::lock;
 
-/// Steps in one inline turn. The calling thread has its own clients to serve.
+/// The maximum number of steps in one inline turn. It is limited because the calling thread has its own clients to serve.
 const INLINE_STEPS_MAX: usize = 16;
-/// After a ring, the driver's thread parks without busy-polling for this long, so that it does not block the next inline turn.
+/// For this long after a client rings the doorbell, the driver's thread parks without busy-polling, so that
+/// it does not block the next inline turn.
 const INLINE_PRIORITY: Duration = Duration::from_millis(10);
-/// Deadlines that differ by at most this much are the same deadline, read from the clock twice.
+/// Deadlines that differ by at most this much count as equal, because they are computed from separate clock readings.
 const CLOCK_SLACK: Duration = Duration::from_micros(100);
 /// How long local clients have to get their last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,21 +34,22 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The result of running the driver, or its panic.
 pub(super) type Outcome = std::thread::Result<Result<(), DriverError>>;
 
-/// A driver, owned or borrowed, as its thread shares it with inline turns and the [standby](super::standby).
+/// An owned or borrowed driver, shared between its own thread, client threads that run it inline, and the
+/// [standby](super::standby) thread.
 pub(super) struct Shared<D> {
     pub slot: Mutex<Slot<D>>,
-    /// The number of the job for which the driver's thread has unlocked the slot, or 0.
+    /// The sequence number of the job that the driver's thread is running with `slot` unlocked, or 0 if there is none.
     pub running_job: AtomicU64,
-    /// The number of a job that has run too long. It must end after its current call.
+    /// The sequence number of a job that has run too long. That job must end after its current state machine call.
     pub overdue_job: AtomicU64,
 }
 
 pub(super) struct Slot<D> {
     /// `None` once the loop has ended.
     pub driver: Option<D>,
-    /// When the driver's thread wakes by itself, if it is parked.
+    /// The wake-up deadline of the driver's thread, if it is parked.
     parked_until: Option<Instant>,
-    /// A failed inline turn ends the loop.
+    /// The error or panic of an inline turn. The driver's thread ends the loop with it.
     inline_failure: Option<Outcome>,
 }
 
@@ -74,7 +77,7 @@ impl<D> Shared<D> {
     }
 }
 
-/// The lock of the driver's thread, which it releases for application code.
+/// The lock that the driver's thread holds on the driver. It is released while application code runs.
 struct DriverLock<'a, D> {
     shared: &'a Shared<D>,
     guard: Option<MutexGuard<'a, Slot<D>>>,
@@ -148,7 +151,7 @@ fn run_loop<M: StateMachine>(
                 sleep(readiness, timeout)?;
             }
         } else {
-            // No thread has asked for the driver yet, so it need not be released.
+            // No client thread has tried to run the driver inline yet, so sleep without releasing the lock.
             if is_idle {
                 driver.endpoint.wait(timeout, wake_policy).map_err(DriverError::from)?;
             }
@@ -178,7 +181,7 @@ fn inline_turn<M: StateMachine>(slot: &mut Slot<Driver<M>>) -> bool {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Enables inline turns.
+    /// Makes the driver shareable, and lets client threads run it inline.
     pub(super) fn share(self) -> Arc<Shared<Self>> {
         let transport = self.inbox.local.as_ref().map(|local| local.transport.clone());
         let shared = Arc::new(Shared::new(self));

@@ -9,7 +9,7 @@ use crate::machine::StateMachine;
 
 /// The longest sleep, which bounds the time to notice a signal.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// A follower is woken before its tick once 1/n of the kernel log is full.
+/// A follower is woken before its next timed poll once `log_slots / LOG_WAKE_DIVISOR` ops are waiting in the kernel log.
 const LOG_WAKE_DIVISOR: u64 = 4;
 /// A follower is idle after this many empty polls.
 const IDLE_POLLS: u32 = 8;
@@ -43,9 +43,9 @@ impl SleepPlanner {
 
     /// Returns whether the follower polls on a timer and need not be woken for each op.
     ///
-    /// If the kernel acknowledges, the leader does not wait for this process. With durability `disk`, the
-    /// process acknowledges, so the first op wakes it. It takes later ops when the running sync completes,
-    /// which also wakes it.
+    /// If the kernel sends the acks, the leader does not wait for this process, so a busy follower can poll.
+    /// With durability `disk`, the process sends the acks, so an op must wake it unless a sync is in
+    /// progress. The end of that sync wakes the process anyway, and it then reads the ops that have arrived.
     fn polls_on_timer(&self, acks_after_sync: bool, is_storing: bool) -> bool {
         if acks_after_sync { is_storing } else { self.idle_polls < IDLE_POLLS }
     }

@@ -1,7 +1,8 @@
 //! Keeps the protocol running during a long call of the application.
 //!
-//! A hand-off to an apply thread would cost more than a round over the fast path. So the driver's thread runs application code itself,
-//! but unlocks the driver for that time. The standby thread takes over the steps if it finds the same job running twice in a row.
+//! A hand-off to an apply thread would cost more than a round over the fast path. So the driver's thread runs
+//! application code itself, but unlocks the driver for that time. The standby thread checks periodically, and
+//! takes over the event loop if two consecutive checks find the same job running.
 
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,13 +16,13 @@ use crate::client::queue::set_owner_thread;
 use crate::machine::StateMachine;
 use crate::node::app_thread::AppThread;
 
-/// The standby arms no doorbells, so it polls at least this often while it drives.
+/// The standby thread does not request wake-ups, so it polls at least this often while it runs the event loop.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The maximum time between checks, even with a long heartbeat interval, because a reload may shorten that interval.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(25);
 
-/// How the loop has ended.
-pub(crate) struct Ended<M> {
+/// The result of the event loop, with the driver that ran it.
+pub(crate) struct LoopExit<M> {
     pub driver: Driver<M>,
     pub outcome: Outcome,
     /// The loop's thread, which may still be in a job.
@@ -35,7 +36,7 @@ impl<M: StateMachine> Driver<M> {
         self,
         control: impl Fn(&mut Self) -> Option<Duration> + Clone + Send + 'static,
         should_abandon: &mut dyn FnMut() -> bool,
-    ) -> Option<Ended<M>> {
+    ) -> Option<LoopExit<M>> {
         let config = self.replica.config();
         let name = format!("electrode-node-{}", config.me);
         let interval = Duration::from_nanos(config.heartbeat_ns / 2).clamp(POLL_INTERVAL, CHECK_INTERVAL_MAX);
@@ -50,7 +51,7 @@ impl<M: StateMachine> Driver<M> {
             Ok(started) => started,
             Err(error) => {
                 let outcome = Ok(Err(io_error("starting the node's thread")(error)));
-                return Some(Ended { driver: shared.take(), outcome, thread: None });
+                return Some(LoopExit { driver: shared.take(), outcome, thread: None });
             }
         };
         let mut last_job = 0;
@@ -77,7 +78,7 @@ impl<M: StateMachine> Driver<M> {
                 break ended;
             }
         };
-        Some(Ended { driver, outcome, thread: Some(thread) })
+        Some(LoopExit { driver, outcome, thread: Some(thread) })
     }
 
     /// Returns how long to sleep, or `None` to stop.
@@ -97,7 +98,7 @@ impl<M: StateMachine> Driver<M> {
     }
 }
 
-/// Drives until `job` ends. Returns the driver if the loop ends first.
+/// Runs the event loop until `job` ends. Returns the driver and the outcome if the loop stops first.
 fn drive_during_job<M: StateMachine>(
     shared: &Shared<Driver<M>>,
     job: u64,
@@ -106,7 +107,7 @@ fn drive_during_job<M: StateMachine>(
 ) -> Option<(Driver<M>, Outcome)> {
     shared.overdue_job.store(job, Ordering::Relaxed);
     let is_running = || shared.running_job.load(Ordering::Relaxed) == job;
-    // The driver's thread may sleep with the lock, so this must not wait for it.
+    // Use `try_lock`, because after the job the driver's thread may sleep while it holds the lock.
     while is_running() {
         let mut slot = shared.slot.try_lock().ok().filter(|_| is_running())?;
         let driver = slot.driver.as_mut()?;

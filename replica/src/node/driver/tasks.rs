@@ -9,7 +9,7 @@ use crate::client::Reason;
 use crate::core::MachineCall;
 use crate::machine::StateMachine;
 
-/// Polled again after each slice of applied ops, until it is ready.
+/// A closure that reads the local state. It is polled again whenever more ops have been applied, until it is ready.
 pub(crate) type Task = Box<dyn FnMut(LocalState<'_>) -> Poll<()> + Send>;
 
 #[derive(Copy, Clone)]
@@ -37,10 +37,10 @@ pub(crate) struct Tasks {
     waiting: Vec<(Task, MachineCall)>,
     /// The applied op that the waiting tasks last saw, and whether the state was loaded.
     seen: (OpNumber, bool),
-    /// The number of tasks added since all were last polled. Only a poll removes cancelled tasks, so this
-    /// triggers one even if the state is idle.
+    /// The number of tasks added since all tasks were last polled. Cancelled tasks are removed only when
+    /// polled, so a high count triggers a poll of all tasks even if the state has not changed.
     added: usize,
-    /// Whether the last work was tasks. Tasks and jobs alternate.
+    /// Whether the last time slice ran tasks rather than a job of the replica. The two alternate when both are due.
     ran_last: bool,
 }
 

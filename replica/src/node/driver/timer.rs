@@ -1,4 +1,5 @@
-//! Times the stages of a batch that begin and end within one step. The core cannot, because it gets one timestamp per step.
+//! Measures the send and apply latencies within one driver step. The core cannot measure them, because it
+//! gets only one timestamp per step.
 
 use electrode::Endpoint;
 use electrode::types::OpNumber;
@@ -16,7 +17,7 @@ pub(super) struct StepTimer {
 }
 
 impl StepTimer {
-    /// Call this when the packets of a step have left.
+    /// Records the latencies of the current step. Call this after its packets were sent.
     pub fn on_flush(&mut self, endpoint: &Endpoint, replica: &Replica<impl StateMachine>, has_sent: bool) {
         let has_applied = std::mem::replace(&mut self.applied_op, replica.applied()) < replica.applied();
         if !replica.is_leading() || !(has_sent || has_applied) {

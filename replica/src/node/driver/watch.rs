@@ -49,7 +49,7 @@ pub enum Stopped {
         /// The panic message.
         message: String,
     },
-    /// A stop gave up after 100 leader timeouts. The node's files and address may stay in use until the blocked call returns.
+    /// Shutdown timed out after 100 leader timeouts. The node's files and address may stay in use until the blocked call returns.
     #[error("the application or the disk hangs, so the node could not release everything")]
     Hung,
 }
@@ -88,7 +88,8 @@ impl Watch {
 }
 
 pub(crate) struct StatusPublisher {
-    /// Subscriptions end with the node's thread, even if a blocked driver is left behind.
+    /// A weak reference, so that subscriptions end when the node's thread exits, even if a hung driver still
+    /// holds this publisher.
     sender: Weak<watch::Sender<Status>>,
     applied: Arc<AtomicU64>,
     /// The published view, role, quorum and version, to compare without locking the channel.

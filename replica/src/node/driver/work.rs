@@ -1,4 +1,4 @@
-//! Runs application code in slices, between the other parts of a step.
+//! Runs application code in time slices, between the other parts of a driver step.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
@@ -15,18 +15,18 @@ use crate::machine::StateMachine;
 const SLICE: Duration = Duration::from_millis(5);
 /// The time slice during a view change or recovery, which can take many round trips that each wait for a slice.
 const VIEW_CHANGE_SLICE: Duration = Duration::from_micros(100);
-/// Calls between two readings of the clock, at most.
+/// The maximum number of state machine calls between two checks of the clock.
 const CALLS_PER_CHECK: u32 = 16;
-/// Jobs between two sends, at most: committed ops release reads and wake tasks.
+/// The maximum number of jobs between two sends. More than one is useful, because applying ops can unblock reads and tasks.
 const JOBS_MAX: usize = 3;
 
-/// Decides how a driver's work runs.
+/// Provides access to a driver and runs its application work: directly, with the driver unlocked, or in simulated time.
 pub(super) trait Host<M> {
     type Error: From<DriverError>;
 
     fn driver(&mut self) -> &mut Driver<M>;
 
-    /// Returns `None` if the work goes on after this call.
+    /// Runs `work` for one time slice and returns it. Returns `None` if the work is still running when this call returns.
     fn run(&mut self, work: Work<M>) -> Result<Option<Work<M>>, Self::Error>;
 }
 
@@ -43,7 +43,7 @@ impl<M: StateMachine> Host<M> for Driver<M> {
     }
 }
 
-/// Runs one slice, if there is work. Returns whether it took its whole time.
+/// Runs pending work for one time slice. Returns whether the work used up the slice.
 pub(super) fn run_work<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<bool, H::Error> {
     let Some(work) = host.driver().start_work() else { return Ok(false) };
     Ok(host.run(work)?.is_some_and(|work| host.driver().finish_work(work)))
@@ -53,7 +53,7 @@ pub(super) fn run_work<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<bool
 pub(super) fn work_and_send<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<(), H::Error> {
     let driver = host.driver();
     if driver.waits_for_syncs() && driver.has_work() {
-        // The disks and the other members work while this thread applies.
+        // Start disk writes and send packets first, so that they overlap with applying ops.
         driver.execute_actions()?;
         driver.send()?;
     }

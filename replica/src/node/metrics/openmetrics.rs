@@ -12,7 +12,7 @@ use crate::machine::RequestKind;
 #[derive(Default)]
 struct Page {
     text: String,
-    /// The name of the current family's samples.
+    /// The sample name of the metric family that is being written.
     name: String,
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::mpsc::sync_channel;
 
-use crate::machine::guarded;
+use crate::machine::catch_app_panic;
 use crate::node::app_thread::AppThread;
 use crate::node::driver::{Notice, NoticeCallback};
 
@@ -17,7 +17,7 @@ pub(in crate::node) fn forward_notices(
     let (queue, notices) = sync_channel::<(u64, bool, String)>(NOTICES_MAX);
     let thread = AppThread::spawn("electrode-notices".into(), move || {
         // Panics are ignored here, because the panic hook already reports them.
-        let mut call = |notice: Notice<'_>| drop(guarded(|| callback(notice)));
+        let mut call = |notice: Notice<'_>| drop(catch_app_panic(|| callback(notice)));
         for (dropped, is_warning, text) in notices {
             if dropped > 0 {
                 call(Notice::Warning(&format!(

@@ -1,7 +1,9 @@
-//! Takes trial snapshots of an [`App`](crate::App) while its state is small, to report a broken one before it is needed.
+//! Takes trial snapshots of an [`App`](crate::App) while its state is small, to report broken serialisation
+//! before a snapshot is needed.
 //!
-//! In `memory` mode, the first real snapshot is taken when a member has already lost its state. In the other modes, the state may be
-//! too large by then for a shared clone to be detected reliably.
+//! In `memory` mode, the first real snapshot is taken when a member has already lost its state. In the other
+//! modes, the state may by then be too large to reliably detect a clone that shares mutable state with the
+//! original.
 
 use std::io;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -21,9 +23,10 @@ const FIRST_OP: u64 = 16;
 const INTERVAL_OPS_MAX: u64 = 1 << 20;
 /// After this op, only followers in `memory` mode take trial snapshots, because a clone may be slow.
 const EARLY_OPS: u64 = 1 << 14;
-/// The trials end once the encoded state is larger.
+/// The trials end once the encoded state exceeds this size.
 const IMAGE_BYTES_MAX: usize = 16 << 20;
-/// An image is held for this many ops, so that a shared clone changes, but at most for [`HOLD_TIME`].
+/// A trial snapshot is encoded only after this many further ops, or after [`HOLD_TIME`]. A clone that shares
+/// state with the original changes meanwhile, which the encoding detects.
 const HOLD_OPS: u64 = 8;
 const HOLD_TIME: Duration = Duration::from_secs(1);
 
@@ -48,7 +51,7 @@ impl SnapshotProbe {
         Self::Waiting { until_op: FIRST_OP }
     }
 
-    /// Returns a warning when a trial has failed. No trial follows that one.
+    /// Advances the current trial. Returns a warning if it failed, after which no more trials run.
     #[inline]
     pub fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<String> {
         let applied = driver.replica().applied().0;

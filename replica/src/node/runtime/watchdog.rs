@@ -22,14 +22,14 @@ use crate::util::lock;
 
 /// The event loop counts as blocked after this long without a poll. Even an idle loop polls twice in this time.
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
-/// A stop leaves blocked threads behind after this many hang timeouts.
+/// Shutdown detaches blocked threads after this many hang timeouts.
 pub(crate) const STOP_TIMEOUTS: u32 = 10;
 
 /// The state that a node's handles share with its watchdog.
 #[derive(Debug)]
 pub(crate) struct Timers {
     timeout: Duration,
-    /// When each local read began. Dropping its sender fires its timeout.
+    /// The start time and timeout channel of each local read. Dropping the sender makes the read time out.
     reads: Mutex<Vec<(Instant, oneshot::Sender<()>)>>,
     pub is_stopping: AtomicBool,
 }
@@ -39,7 +39,7 @@ impl Timers {
         Self { timeout, reads: Mutex::default(), is_stopping: false.into() }
     }
 
-    /// Gives a call the node's timeout, unless it `is_exempt` by then.
+    /// Applies the node's timeout to `call`. The timeout no longer applies once `is_exempt` returns true.
     pub fn with_timeout<T: 'static>(
         self: Arc<Self>,
         mut call: Call<T, Reason>,
@@ -69,8 +69,8 @@ pub(crate) struct Watchdog {
     calls: Arc<Mutex<Calls>>,
     notices: Option<Box<NoticeCallback>>,
     polls: Arc<AtomicU64>,
-    /// The last count of polls, and when it was read.
-    seen: (u64, Instant),
+    /// The driver's poll count at the last check, and the time of that check.
+    last_check: (u64, Instant),
     blocked: Duration,
     has_warned: bool,
 }
@@ -91,13 +91,14 @@ impl Watchdog {
             calls,
             notices,
             polls,
-            seen: (0, Instant::now()),
+            last_check: (0, Instant::now()),
             blocked: Duration::ZERO,
             has_warned: false,
         }
     }
 
-    /// Returns whether to stop without the event loop.
+    /// Fires timeouts and warns about a blocked event loop. Returns true if a requested shutdown should stop
+    /// waiting for the loop.
     pub fn check(&mut self, hang_timeout: Duration) -> bool {
         let blocked = self.fire_timeouts();
         if blocked >= hang_timeout.max(BLOCKED_AFTER) && !std::mem::replace(&mut self.has_warned, true) {
@@ -110,7 +111,7 @@ impl Watchdog {
         blocked >= hang_timeout * STOP_TIMEOUTS && self.timers.is_stopping.load(Relaxed)
     }
 
-    /// Returns for how long the event loop has not run.
+    /// Fails the calls that have timed out, and returns how long the event loop has been blocked.
     pub fn fire_timeouts(&mut self) -> Duration {
         let (now, polls) = (Instant::now(), self.polls.load(Relaxed));
         let is_expired = |(start, timer): &mut (Instant, oneshot::Sender<()>)| {
@@ -118,8 +119,8 @@ impl Watchdog {
         };
         let fired: Vec<_> = lock(&self.timers.reads).extract_if(.., is_expired).collect();
         drop(fired);
-        let (earlier_polls, read_at) = std::mem::replace(&mut self.seen, (polls, now));
-        // A pause of the whole process does not count.
+        let (earlier_polls, read_at) = std::mem::replace(&mut self.last_check, (polls, now));
+        // Cap the increment, so that a pause of the whole process is not mistaken for a hung event loop.
         self.blocked += (now - read_at).min(BLOCKED_AFTER);
         if polls != earlier_polls {
             (self.blocked, self.has_warned) = (Duration::ZERO, false);

@@ -9,16 +9,17 @@ use electrode::types::ReplicaId;
 use crate::client::session::{Group, random_id};
 use crate::client::socket::ignore_transient;
 use crate::core::ReplicaConfig;
-use crate::core::identity::{Census, Finding};
+use crate::core::identity::{Census, CensusResult};
 
 const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(super) struct CensusDriver {
-    /// Responds at this member's own address.
+    /// The socket that answers other members' queries, bound to this member's own address.
     server: UdpSocket,
-    /// Sends requests from another port, because packets to a member's address are encrypted with the members' key.
+    /// The socket that sends queries. It uses another port, because replies to a member's address would be
+    /// encrypted with the members' key.
     client: UdpSocket,
     me: ReplicaId,
     census: Census,
@@ -42,7 +43,7 @@ impl CensusDriver {
     }
 
     /// Exchanges requests and responses until the member can start or `deadline` has passed.
-    pub fn run(&mut self, group: &Group, may_bootstrap: bool, deadline: Instant) -> io::Result<Finding> {
+    pub fn run(&mut self, group: &Group, may_bootstrap: bool, deadline: Instant) -> io::Result<CensusResult> {
         let (mut out, mut buffer, mut send_at) = (Vec::new(), [0; 2048], Instant::now());
         let members = group.members().len();
         loop {
@@ -67,9 +68,9 @@ impl CensusDriver {
                     ignore_transient(self.server.send_to(&out, from))?;
                 }
             }
-            let finding = self.census.finding(now, members);
-            if finding == Finding::HasRun
-                || finding == Finding::IsNew && may_bootstrap
+            let finding = self.census.result(now, members);
+            if finding == CensusResult::ExistingGroup
+                || finding == CensusResult::NewGroup && may_bootstrap
                 || Instant::now() >= deadline
             {
                 return Ok(finding);

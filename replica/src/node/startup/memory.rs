@@ -4,8 +4,8 @@ use std::fs::read_to_string;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// The state may use 1/n of the memory. Taking or fetching a snapshot needs up to three copies, and logs and
-/// clients need memory too.
+/// The default state limit is the available memory divided by this. Taking or fetching a snapshot needs up to
+/// three copies of the state, and logs and clients need memory too.
 const MEMORY_DIVISOR: u64 = 4;
 
 /// Returns the state limit if `members` share this host, or `None` if the memory size is unknown.

@@ -85,7 +85,7 @@ pub enum OpenError {
         /// The cause.
         source: std::io::Error,
     },
-    /// The caller of [`Startup::wait`](crate::Startup::wait) gave up.
+    /// The caller of [`Startup::wait`](crate::Startup::wait) cancelled the wait.
     #[error("the start was cancelled")]
     Cancelled,
     /// The application panicked while its state was created or loaded.
@@ -129,6 +129,7 @@ impl OpenOptions {
             id,
             data_dir: None,
             kernel_logs: electrode::pinned_log::DIR.into(),
+            // By default, an empty data directory is an error.
             if_empty: IfEmpty::Wrong,
             backup: None,
             waits_for_all: true,
@@ -152,7 +153,7 @@ impl OpenOptions {
             return Err(OpenError::OnDiskSettings);
         }
         let needs_key = self.group.client_key_file.is_some();
-        let key_file = self.keys.as_mut().map(|keys| keys.read_for(needs_key)).transpose()?;
+        let key_file = self.keys.as_mut().map(|keys| keys.read_for_member(needs_key)).transpose()?;
         let bound = self.group.bind_address(self.id).map_err(OpenError::listen(&self.group, self.id))?;
         let restore = match &self.backup {
             Some(_) if self.if_empty == IfEmpty::Lost => return Err(BackupError::Replacement.into()),
@@ -162,7 +163,7 @@ impl OpenOptions {
             }
             None => None,
         };
-        // D4: the directory's lock proves that the previous process has exited, and its programs ended with it.
+        // D4: the directory's lock proves that the previous process has exited, and so that its eBPF programs have stopped.
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
         let mut stored = match &self.data_dir {
             Some(dir) => {
@@ -184,6 +185,7 @@ impl OpenOptions {
         if let Some(restore) = &restore {
             restore.claim(&mut stored)?;
         } else if stored.first_life && stored.past.is_restored() {
+            // The metadata (`past`) records a restore, but the member has not completed its first start (`first_life`).
             return Err(BackupError::Unfinished(self.data_dir.unwrap_or_default()).into());
         }
         let mut config = endpoint_config(&self.group, id, stored.persisted.incarnation);
@@ -261,7 +263,7 @@ impl Opened {
             storage::check_machine(dir, &machine, &stored.log)?;
         }
         let durable = group.durability != Durability::Memory;
-        // A repeated restore continues from the files that its checkpoint names.
+        // If an earlier attempt already restored an on-disk machine, reuse its files instead of restoring the backup again.
         let has_files = stored.snapshot.is_some() && machine.as_on_disk().is_some();
         let mut loaded = match restore.filter(|_| !has_files) {
             Some(restore) => Some(restore.install(factory.make(), &mut stored, durable)?),
@@ -305,7 +307,7 @@ impl Opened {
             // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
-        driver.advertise(group.replicas.clone(), group.joins);
+        driver.init_addresses(group.replicas.clone(), group.joins);
         driver.set_key_source(keys);
         driver.manage_files(stored.kernel_log, state_dirs);
         Ok(driver)
@@ -358,10 +360,12 @@ pub(crate) fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation:
 
 pub(crate) fn replica_config(group: &ClusterConfig, me: ReplicaId, incarnation: u32) -> ReplicaConfig {
     let mut replica = ReplicaConfig::new(me, group.voters(), incarnation, group.config_hash());
+    // `observers` is the number of learners.
     replica.observers = group.observers;
     replica.window_ops = group.window_ops();
     replica.durable = group.durability != Durability::Memory;
     apply_timing(&mut replica, group);
+    // The duration of a lease grant.
     replica.vow_ns = if group.read_leases { replica.vow_ns_max.min(replica.leader_timeout_ns) } else { 0 };
     replica
 }

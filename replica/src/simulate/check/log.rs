@@ -215,7 +215,7 @@ impl Checker {
             let acks = self.acks.get(&view);
             fail!("C4", node, "op {op} has its quorum in view {view} with {others} peer acks: {acks:?}");
         }
-        // A leader with a full disk may never announce this commit.
+        // Record the commit now, because a leader with a full disk may never announce it.
         if self.durability == Durability::Memory { self.record_commit(node, op) } else { Ok(()) }
     }
 
@@ -267,6 +267,7 @@ impl Checker {
                 }
                 None => {
                     self.committed.push(self.contents[&value].clone());
+                    // `elections` counts committed changes to the set of voters.
                     self.coverage.elections += u64::from(self.voter_changes.contains_key(&value));
                 }
             }

@@ -20,6 +20,7 @@ impl Checker {
         disk: &Disk,
         restored: bool,
     ) -> Checked {
+        // `lives` counts process starts.
         self.coverage.lives += 1;
         let before = std::mem::take(&mut self.replicas[node]);
         let replica = &mut self.replicas[node];
@@ -53,7 +54,8 @@ impl Checker {
         }
     }
 
-    /// D10: a replica votes again without a recovery. Its log must be uncertain at worst, and a prefix of the log of `view`.
+    /// D10: checks a replica that resumes voting without a recovery. Its log must not be known to be
+    /// incomplete, and must be a prefix of the leader's log in `view`.
     pub(in super::super) fn on_resume_voting(&mut self, node: usize, view: View, disk: &Disk) -> Checked {
         if disk.identity.log_state() != LogState::Uncertain && disk.identity.timeline.is_first() {
             fail!("C3", node, "resumes voting with an incomplete log");

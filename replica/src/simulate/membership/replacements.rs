@@ -1,5 +1,5 @@
-//! Long series of replacements under random faults. Each new voter has a fresh index, and each removed voter is switched off.
-//! Every other one is also removed for good.
+//! Tests a long series of voter replacements under random faults. Each new voter has a fresh index, and each
+//! demoted voter is shut down. Every second demoted voter is also removed permanently.
 
 use std::sync::{Arc, Mutex};
 
@@ -48,10 +48,12 @@ impl Series {
     fn new(seed: u64, replacements: usize) -> Self {
         let mut rng = Rng::with_seed(seed);
         let faults = FaultProfile {
+            // The future voters start as learners.
             observers: replacements,
             clients: 1,
             fsync_ns_max: 500 * US,
-            // The load never pauses, so the smallest logs would outrun every slower snapshot.
+            // Keep snapshots fast. The load never pauses, so a small log would be compacted past a slow
+            // snapshot before it is ready.
             encode_ns_max: MS,
             // The series itself ends the faults, changes the voters and stops members.
             storm_ns: u64::MAX / 2,
@@ -131,8 +133,8 @@ impl Series {
         })
     }
 
-    /// Removes a member for good under faults, and waits until every voter has cut it off.
-    fn forget(&self, node: usize) -> Result<(), String> {
+    /// Removes a member permanently under faults, and waits until no voter lists it as a peer.
+    fn remove_member(&self, node: usize) -> Result<(), String> {
         let faults_end_at = self.start_faults();
         self.run_until(&format!("the removal of replica {node}"), STEP_NS, |world| {
             let is_done = world.checker.voters().iter().all(|voter| {
@@ -182,7 +184,7 @@ impl Series {
             (world.nodes[old].restart, world.nodes[old].dies_in) = (RestartMode::Never, Some(0));
             drop(world);
             if old % 2 == 0 {
-                self.forget(old)?;
+                self.remove_member(old)?;
             }
             self.fail_over()?;
         }

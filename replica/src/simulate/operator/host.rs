@@ -26,7 +26,7 @@ use crate::wire::batch;
 pub const UPDATE_CONFIG: &str = "member save";
 pub const RECOVER: &str = "run recover";
 
-/// A data directory, and what the checks know about it.
+/// A data directory, with the facts that the invariant checks record about it.
 #[derive(Clone, Default)]
 pub struct Volume {
     pub files: SimFiles,
@@ -55,11 +55,11 @@ pub struct Host {
     /// The addresses in its cluster.toml.
     pub configured: Vec<SocketAddr>,
     pub volume: Volume,
-    /// The real volume, while the replica runs on the bare mount point.
+    /// The real volume while it is not mounted. The replica then runs on the empty mount point.
     pub unmounted: Option<Volume>,
     /// A copy of the volume and of cluster.toml.
     pub backup: Option<(Volume, Vec<SocketAddr>)>,
-    /// Its Unix time in milliseconds at the start of the simulation.
+    /// The host's wall clock at the start of the simulation, in Unix milliseconds.
     pub epoch_ms: u64,
     /// The operator has switched it off for good.
     pub is_retired: bool,
@@ -73,9 +73,9 @@ pub struct Host {
     /// The writes that the process had applied at its last step, and at the last background sync.
     pub applied: Vec<Write>,
     pub applied_at_sync: Vec<Write>,
-    /// Messages that the simulator has not taken yet.
+    /// Log messages that the simulator has not collected yet.
     pub output: Arc<Mutex<Vec<String>>>,
-    /// The messages of this start that a later view has not made obsolete.
+    /// The log messages since the process started, except those that a later view has made obsolete.
     pub messages: Vec<String>,
 }
 

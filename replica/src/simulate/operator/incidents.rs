@@ -1,4 +1,5 @@
-//! Draws the history of a group, and then random series of faults and operator actions. A repair ends each series.
+//! Generates the incidents of a seed. It first grows the group, and then runs random series of faults and
+//! operator actions, each followed by a repair.
 
 use super::host::{RECOVER, Volume};
 use super::site::Site;
@@ -53,7 +54,7 @@ impl Site {
         let mut actions = ACTIONS.to_vec();
         self.rng.shuffle(&mut actions);
         actions.truncate(self.rng.usize(4..=ACTIONS.len()));
-        // This operator does not wait for missing members.
+        // An impatient operator runs `recover` without waiting for missing members.
         let is_impatient = self.rng.bool();
         for _ in 0..self.rng.usize(1..=3) {
             for _ in 0..self.rng.usize(2..10) {
@@ -62,10 +63,10 @@ impl Site {
                 self.is_writing = self.rng.u8(..8) > 0;
                 let pause = self.rng.u64(..300) >> self.rng.u8(..3).pow(2);
                 self.run(pause)?;
-                if let Some(console) =
+                if let Some(admin_host) =
                     self.hosts.iter().position(|host| is_impatient && host.has_logged(RECOVER))
                 {
-                    self.recover(console, true, 100)?;
+                    self.recover(admin_host, true, 100)?;
                     self.run(pause)?;
                 }
             }
@@ -81,7 +82,7 @@ impl Site {
             "{} initial voters, {}, --join: {}",
             self.hosts.len(),
             self.config.durability,
-            self.joins
+            self.uses_join
         );
         self.act(Action::SetDate, &self.members())?;
         self.members().into_iter().for_each(|member| self.start(member, IfEmpty::New));
@@ -91,7 +92,7 @@ impl Site {
             if self.rng.u8(..8) == 0 {
                 self.act(Action::CopyRunning, &self.members())?;
             }
-            self.add()?;
+            self.add_learner()?;
             if self.rng.u8(..5) > 0 {
                 self.set_vote(member, true)?;
             }
@@ -116,7 +117,7 @@ impl Site {
         Ok(())
     }
 
-    /// Draws one member usually, and otherwise any number.
+    /// Picks the members that an action affects: usually one, sometimes several.
     fn draw_members(&mut self) -> Vec<usize> {
         let mut members = self.members();
         self.rng.shuffle(&mut members);
@@ -167,10 +168,10 @@ impl Site {
                 let rounds = [1, 4, 100, 100][self.rng.usize(..4)];
                 self.recover(first, coin_flip, rounds)?;
             }
-            Action::Add if self.hosts.len() < MEMBERS_MAX => self.add()?,
+            Action::Add if self.hosts.len() < MEMBERS_MAX => self.add_learner()?,
             Action::Add | Action::ChangeVote => self.set_vote(first, coin_flip)?,
             Action::Move => self.move_member(first)?,
-            Action::Forget => self.forget(first)?,
+            Action::Forget => self.remove_member(first)?,
             _ => members.iter().for_each(|member| self.act_on_host(action, *member)),
         }
         Ok(())
@@ -204,6 +205,7 @@ impl Site {
             }
             _ => {}
         }
+        // A normal restart, for which an empty data directory is an error.
         self.start(member, IfEmpty::Wrong);
     }
 }

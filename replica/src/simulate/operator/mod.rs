@@ -1,8 +1,8 @@
 //! Simulates an operator, who grows a group, damages it and repairs it as the error messages advise.
 //!
 //! Members run the production driver, storage, bootstrap probe and recovery coordinator, over UDP and
-//! simulated files. The checks are end to end, because a recovery or a restore may end one history and start
-//! another, which the invariants C1 to C14 rule out.
+//! simulated files. Only end-to-end properties are checked. The invariants C1 to C14 do not apply, because a
+//! recovery or a restore may legitimately discard committed ops.
 //!
 //! | module | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Datagrams between simulated sockets.
+//! The UDP sockets and the network of the operator simulation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The procedures of the manual, and a repair that does only what the members' messages advise.
+//! The manual's operating procedures, and a repair loop that takes only the actions that the members' log messages recommend.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -8,7 +8,7 @@ use electrode::simulation::Clock;
 use super::host::{Host, RECOVER, UPDATE_CONFIG, Volume, id};
 use super::network::DELAY_MS_MAX;
 use super::oracle::Writes;
-use super::site::{CONSOLE, Site, address};
+use super::site::{OPERATOR_ADDRESS, Site, address};
 use crate::core::ChangeProgress;
 use crate::core::identity::{Coordinator, RecoveryError};
 use crate::node::driver::Driver;
@@ -29,7 +29,7 @@ impl Site {
     }
 
     /// Repeats a membership request. Returns whether it was completed.
-    pub fn change(
+    pub fn request_change(
         &mut self,
         request: impl Fn(&mut Driver<Writes>) -> ChangeProgress,
     ) -> Result<bool, Violation> {
@@ -51,13 +51,13 @@ impl Site {
     }
 
     pub fn set_vote(&mut self, member: usize, votes: bool) -> Checked {
-        let is_done = self.change(|driver| driver.change_vote(id(member), votes, false))?;
+        let is_done = self.request_change(|driver| driver.change_vote(id(member), votes, false))?;
         trace!(self, "> set the vote of r{member} to {votes}; done: {is_done}");
         Ok(())
     }
 
     /// Adds a learner. The other hosts keep their old cluster.toml, unless the request fails.
-    pub fn add(&mut self) -> Checked {
+    pub fn add_learner(&mut self) -> Checked {
         let (member, epoch_ms) = (self.hosts.len(), self.hosts[0].epoch_ms);
         trace!(self, "> add r{member}");
         self.addresses.push(address(member, 0));
@@ -69,20 +69,21 @@ impl Site {
         trace!(self, "> move r{member}");
         self.hosts[member].kill();
         self.addresses[member].set_port(7000 + (self.now / MS % 50_000) as u16);
+        // `Wrong` is a normal restart, for which an empty data directory is an error.
         self.announce_address(member, IfEmpty::Wrong)
     }
 
-    fn announce_address(&mut self, member: usize, flag: IfEmpty) -> Checked {
+    fn announce_address(&mut self, member: usize, if_empty: IfEmpty) -> Checked {
         let address = self.addresses[member];
-        if !self.change(|driver| driver.change_address(id(member), address, false))? {
+        if !self.request_change(|driver| driver.change_address(id(member), address, false))? {
             self.update_config_files();
         }
-        self.start(member, flag);
+        self.start(member, if_empty);
         Ok(())
     }
 
-    pub fn forget(&mut self, member: usize) -> Checked {
-        let is_done = self.change(|driver| driver.remove_member(id(member), false))?;
+    pub fn remove_member(&mut self, member: usize) -> Checked {
+        let is_done = self.request_change(|driver| driver.remove_member(id(member), false))?;
         trace!(self, "> forget r{member}; done: {is_done}");
         if is_done {
             self.hosts[member].kill();
@@ -111,7 +112,8 @@ impl Site {
         self.start(member, IfEmpty::Lost);
     }
 
-    /// Starts members together on older volumes, and tells the oracle what the manual promises for that.
+    /// Restarts members together from older copies of their volumes. Relaxes the oracle to the guarantees
+    /// that the manual gives for such a restore.
     pub fn restore(&mut self, volumes: Vec<(usize, Volume)>) -> Checked {
         let restored: Vec<usize> = volumes.iter().map(|(member, _)| *member).collect();
         for (member, volume) in volumes {
@@ -146,8 +148,8 @@ impl Site {
         Ok(())
     }
 
-    /// Mounts the volumes that were missing at startup. A volume is outdated only if its replica has voted or
-    /// acknowledged without it.
+    /// Mounts the volumes that were missing at startup. A volume counts as outdated only if its replica has
+    /// voted or acknowledged while running without it.
     pub fn mount_volumes(&mut self) -> Checked {
         let mut outdated = Vec::new();
         for member in self.members() {
@@ -165,41 +167,42 @@ impl Site {
         if outdated.is_empty() { Ok(()) } else { self.restore(outdated) }
     }
 
-    fn exchange(&mut self, console: usize, coordinator: &mut Coordinator) -> Checked {
-        for member in
-            (0..self.hosts.len()).filter(|member| self.network.connects(console, *member)).collect::<Vec<_>>()
+    fn exchange(&mut self, admin_host: usize, coordinator: &mut Coordinator) -> Checked {
+        for member in (0..self.hosts.len())
+            .filter(|member| self.network.connects(admin_host, *member))
+            .collect::<Vec<_>>()
         {
             let mut out = Vec::new();
             self.group.encode_payload(&coordinator.request(id(member)), &mut out);
-            self.network.send(self.now, &mut self.rng, CONSOLE, self.addresses[member], out);
+            self.network.send(self.now, &mut self.rng, OPERATOR_ADDRESS, self.addresses[member], out);
         }
         self.run(3)?;
-        for datagram in self.console.drain(..) {
+        for datagram in self.operator_inbox.drain(..) {
             coordinator.on_response(electrode::wire::parse(&datagram).expect("a member sent it").1);
         }
         Ok(())
     }
 
-    /// Runs `recover` on the host `console`, and interrupts it after `rounds` of requests.
+    /// Runs `recover` on the given host, and interrupts it after `rounds` rounds of requests.
     pub fn recover(
         &mut self,
-        console: usize,
+        admin_host: usize,
         without_missing: bool,
         rounds: u64,
     ) -> Result<Option<RecoveryError>, Violation> {
         // The command finds the members through its host's cluster.toml.
-        let listed = (0..self.hosts.len()).fold(self.hosts[console].configured.len(), |listed, member| {
+        let listed = (0..self.hosts.len()).fold(self.hosts[admin_host].configured.len(), |listed, member| {
             let host = &self.hosts[member];
             let responds =
-                member < listed && host.replica().is_some() && self.network.connects(console, member);
+                member < listed && host.replica().is_some() && self.network.connects(admin_host, member);
             if responds { listed.max(host.members().len()) } else { listed }
         });
         let mut coordinator = Coordinator::new(listed, self.rng.u64(..));
-        (0..4).try_for_each(|_| self.exchange(console, &mut coordinator))?;
+        (0..4).try_for_each(|_| self.exchange(admin_host, &mut coordinator))?;
         let plan = coordinator.plan(without_missing);
         trace!(self, "> recover, without missing: {without_missing}: {plan:?}");
         let Ok(Some(recovery)) = plan else { return Ok(plan.err()) };
-        // The flag overrides the check for an outdated cluster.toml.
+        // `without_missing` skips the check for an outdated cluster.toml, so unlisted members may form a second group.
         self.oracle.may_fork |= without_missing && listed < self.hosts.len();
         let participants = coordinator.responders().difference(recovery.fenced);
         let held: BTreeSet<_> =
@@ -216,16 +219,16 @@ impl Site {
         self.oracle.on_recovery(self.now, complete.unwrap_or_default().as_nanos() as u64, &held);
         for (member, host) in self.hosts.iter_mut().enumerate() {
             host.volume.has_promised |= participants.contains(id(member));
-            // A power loss can take writes from a log that its replica had applied.
+            // A power loss can remove applied writes from a log, so require only those that a participant still holds.
             host.volume
                 .known_committed
                 .retain(|write| held.contains(write) || !participants.contains(id(member)));
-            // The manual asks that the absent members cannot form a quorum of their own.
+            // The manual requires the operator to ensure that the absent members cannot form a quorum of their own.
             self.oracle.may_fork |= host.voters.iter().any(|voters| voters.is_quorum(recovery.fenced));
         }
         for _ in 0..rounds {
             if !coordinator.is_done() {
-                self.exchange(console, &mut coordinator)?;
+                self.exchange(admin_host, &mut coordinator)?;
             }
         }
         Ok(None)
@@ -242,7 +245,7 @@ impl Site {
         })
     }
 
-    /// Ends all faults, and follows the messages until all members serve (C18).
+    /// Ends all faults, and follows the advice in the log messages until all members are healthy (C18).
     pub fn repair(&mut self) -> Checked {
         trace!(self, "> repair");
         self.network.heal(self.now);
@@ -265,7 +268,7 @@ impl Site {
                 }
             }
             if step > 0 {
-                self.check_one_group()?;
+                self.check_no_split_brain()?;
             }
             self.follow_advice()?;
         }
@@ -276,8 +279,8 @@ impl Site {
         Err(Violation::new("C18", 0, format!("following the messages does not repair the group: {states:?}")))
     }
 
-    /// C17: two leaders do not take turns in acknowledging writes if one reaches the other.
-    fn check_one_group(&self) -> Checked {
+    /// C17: checks for split brain. Two leaders must not alternate in acknowledging writes if one can reach the other.
+    fn check_no_split_brain(&self) -> Checked {
         match self.serving_leaders.windows(3).find(|leaders| {
             leaders[0] == leaders[2] && leaders[0] != leaders[1] && self.reaches(leaders[0], leaders[1])
         }) {
@@ -291,14 +294,14 @@ impl Site {
     fn follow_advice(&mut self) -> Checked {
         let members = self.members();
         let is_advised = |text: &str| members.iter().any(|member| self.hosts[*member].has_logged(text));
-        let (updates, recovers) =
+        let (needs_config_update, needs_recovery) =
             (is_advised(UPDATE_CONFIG) || is_advised("cluster.toml"), is_advised(RECOVER));
         let lost = (0..self.hosts.len()).find(|member| {
             !members.contains(member) && is_advised(&format!("replica {member} does not respond"))
         });
         let foreign =
             members.iter().copied().find(|member| self.hosts[*member].has_logged("different cluster ID"));
-        if updates && self.hosts.iter().any(|host| host.configured != self.addresses) {
+        if needs_config_update && self.hosts.iter().any(|host| host.configured != self.addresses) {
             self.update_config_files();
         } else if members.iter().any(|member| self.hosts[*member].is_down()) {
             for member in members {
@@ -311,7 +314,7 @@ impl Site {
                     self.start(member, IfEmpty::Wrong);
                 }
             }
-        } else if recovers {
+        } else if needs_recovery {
             match self.recover(members[0], false, TIMEOUT_MS / 3)? {
                 Some(RecoveryError::UnlistedMembers(_)) => self.update_config_files(),
                 Some(RecoveryError::Missing(_) | RecoveryError::AllEmpty) => {
@@ -324,7 +327,7 @@ impl Site {
                 _ => {}
             }
         } else if let Some(member) = members.iter().find(|member| self.hosts[**member].replica().is_none()) {
-            // Its bootstrap probe waits for members that are permanently gone.
+            // This member's bootstrap probe is waiting for members that are permanently gone. Start it as a replacement.
             self.launch(*member, IfEmpty::Lost);
         } else if let Some(member) = foreign.or(lost) {
             self.replace(member);

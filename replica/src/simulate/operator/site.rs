@@ -13,7 +13,7 @@ use super::oracle::{Oracle, check_retained};
 use crate::client::session::Group;
 use crate::config::{ClusterConfig, Durability};
 use crate::core::ReplicaConfig;
-use crate::core::identity::{Census, Entropy, Finding};
+use crate::core::identity::{Census, CensusResult, Entropy};
 use crate::core::plant::Plants;
 use crate::core::status::RoleName;
 use crate::node::startup::open::replica_config;
@@ -25,8 +25,8 @@ use crate::util::lock;
 use crate::wire::message::{ClientRequest, ReplyStatus};
 
 const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 1, 0, 1)), 9000);
-/// Members accept the operator's requests from their own host.
-pub const CONSOLE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9000);
+/// The source address of the operator's requests. It is loopback, which members trust.
+pub const OPERATOR_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9000);
 const WRITE_INTERVAL_NS: u64 = 15 * MS;
 const SYNC_INTERVAL_NS: u64 = 40 * MS;
 
@@ -42,7 +42,7 @@ pub struct Site {
     pub group: Group,
     log_bytes_max: usize,
     /// The members start with `--join`.
-    pub joins: bool,
+    pub uses_join: bool,
     pub hosts: Vec<Host>,
     /// The hosts' actual addresses.
     pub addresses: Vec<SocketAddr>,
@@ -51,8 +51,8 @@ pub struct Site {
     pub is_writing: bool,
     /// The member that acknowledged each write, in order, since the list was last cleared.
     pub serving_leaders: Vec<usize>,
-    /// Datagrams for [`CONSOLE`].
-    pub console: Vec<Vec<u8>>,
+    /// Datagrams for [`OPERATOR_ADDRESS`].
+    pub operator_inbox: Vec<Vec<u8>>,
 }
 
 pub fn address(member: usize, subnet: u8) -> SocketAddr {
@@ -81,7 +81,7 @@ impl Site {
             bugs: setting.plants,
             group: Group::new(&config),
             log_bytes_max: [400, 2000, 1 << 20][rng.usize(..3)],
-            joins: rng.bool(),
+            uses_join: rng.bool(),
             hosts: (0..initial_voters)
                 .map(|_| Host { configured: config.replicas.clone(), ..Host::default() })
                 .collect(),
@@ -90,7 +90,7 @@ impl Site {
             oracle: Oracle::default(),
             is_writing: true,
             serving_leaders: Vec::new(),
-            console: Vec::new(),
+            operator_inbox: Vec::new(),
             config,
             rng,
         }
@@ -100,6 +100,7 @@ impl Site {
     fn replica_config(&self, member: usize) -> ReplicaConfig {
         ReplicaConfig {
             observers: self.hosts[member].configured.len() - self.config.voters(),
+            // The longest lease grant.
             vow_ns_max: 30 * MS,
             resend_max_ns: 100 * MS,
             hello_ns: 2 * MS,
@@ -115,8 +116,8 @@ impl Site {
         }
     }
 
-    /// Starts a member that is down. `flag` applies unless the site uses `--join`.
-    pub fn start(&mut self, member: usize, flag: IfEmpty) {
+    /// Starts a member that is down. `if_empty` decides how an empty data directory is treated, unless the members use `--join`.
+    pub fn start(&mut self, member: usize, if_empty: IfEmpty) {
         let host = &mut self.hosts[member];
         if !host.is_down() {
             return;
@@ -124,16 +125,17 @@ impl Site {
         host.messages.clear();
         (host.configured[member], host.started_at, host.is_retired) =
             (self.addresses[member], self.now, false);
-        if self.joins && !host.volume.has_state() {
+        if self.uses_join && !host.volume.has_state() {
             trace!(self, "r{member} probes for an existing group");
             let probe = Census::new(&self.replica_config(member), self.rng.u64(..));
             self.hosts[member].process = Process::Joining(probe);
         } else {
-            self.launch(member, flag);
+            self.launch(member, if_empty);
         }
     }
 
     pub fn launch(&mut self, member: usize, empty: IfEmpty) {
+        // `lives` counts process starts.
         self.coverage.lives += 1;
         let (config, host) = (self.replica_config(member), &mut self.hosts[member]);
         let entropy = Entropy { unix_ms: host.epoch_ms + self.now / MS, random: self.rng.u64(..) };
@@ -236,9 +238,9 @@ impl Site {
         for (to, bytes) in socket.take_sent() {
             self.network.send(self.now, &mut self.rng, addresses[member], to, bytes);
         }
-        match probe.finding(self.now - *started_at, addresses.len()) {
-            Finding::HasRun => self.launch(member, IfEmpty::Lost),
-            Finding::IsNew => {
+        match probe.result(self.now - *started_at, addresses.len()) {
+            CensusResult::ExistingGroup => self.launch(member, IfEmpty::Lost),
+            CensusResult::NewGroup => {
                 // The member cannot detect an existing group that is unable to contact it.
                 let since = self.hosts[member].started_at;
                 let is_contacted = (0..self.hosts.len()).any(|other| {
@@ -283,8 +285,8 @@ impl Site {
         let (replica, state) = (driver.replica(), &driver.replica().service().machine().0);
         for (to, bytes) in host.socket.take_sent() {
             self.trace.mix(&[now, member as u64, bytes.len() as u64]);
-            if to == CONSOLE {
-                self.console.push(bytes);
+            if to == OPERATOR_ADDRESS {
+                self.operator_inbox.push(bytes);
             } else if to != CLIENT {
                 self.network.send(now, &mut self.rng, host.configured[member], to, bytes);
             } else if let Some(reply) =

@@ -73,7 +73,12 @@ impl World {
     }
 
     /// Delivers a duplicate of the last matching packet.
-    pub(super) fn repeat(&mut self, from: usize, to: usize, filter: &PacketFilter) -> Result<(), String> {
+    pub(super) fn duplicate_packet(
+        &mut self,
+        from: usize,
+        to: usize,
+        filter: &PacketFilter,
+    ) -> Result<(), String> {
         let seen =
             self.scenario().last_seen(from, to, filter).ok_or("no such packet was seen on this link")?;
         let frame = seen.frame.clone();

@@ -152,7 +152,7 @@ impl Runner {
             Command::Drop { link, filter } => world.scenario().add_rule(*link, filter, false),
             Command::Hold { link, filter } => world.scenario().add_rule(*link, filter, true),
             Command::Release { link } => world.release(*link),
-            Command::Repeat { from, to, filter } => return world.repeat(*from, *to, filter),
+            Command::Repeat { from, to, filter } => return world.duplicate_packet(*from, *to, filter),
             Command::Replay { link, filter } => return world.replay(*link, filter),
             Command::Forge { from, to, filter } => return world.scenario_forge(*from, *to, filter),
             Command::Heal { node } => world.heal(*node),
@@ -214,7 +214,7 @@ impl Runner {
             let mut world = lock(&self.shared);
             world.heal(None);
             for node in 0..world.nodes.len() {
-                // This fails if no program is stalled.
+                // Ignore the error that no program is stalled.
                 let _ = world.resume(node, &PacketFilter::ANY);
                 world.unpause(node);
                 world.scenario().socket_full[node] = false;
@@ -311,6 +311,7 @@ impl World {
                 (found == *answered, if found { "it was answered" } else { "it is open" }.to_owned())
             }
             Expect::Voter { node, votes } => {
+                // `observes` marks a learner.
                 let found = !self.status(*node)?.observes;
                 (found == *votes, if found { "it is a voter" } else { "it is a learner" }.to_owned())
             }

@@ -4,8 +4,8 @@
 //! overwrite padding that an earlier group wrote ahead. `fallocate` does not help, because the first write to each of its blocks
 //! still changes metadata. Writes cover whole, aligned blocks, so that they can bypass the page cache.
 //!
-//! A write repeats the acknowledged records in its first block, byte for byte. They survive a power loss as long as each sector is
-//! left either old or new, which buffered appends need too.
+//! A write rewrites the acknowledged records in its first block with identical bytes. They survive a power
+//! loss as long as sector writes are atomic, which buffered appends also rely on.
 //!
 //! Durability `process` relies on the page cache and does not wait for syncs, so it uses plain appends.
 
@@ -16,11 +16,11 @@ use super::segment::PADDING;
 use crate::storage::Durability;
 use crate::storage::files::{BLOCK_BYTES, FileWriter};
 
-/// Buffered bytes that are written before the group is complete.
+/// Once the buffer reaches this size, it is written even if the group is not complete.
 const BUFFER_BYTES: usize = 4 << 20;
-/// Padding that a small group adds when it reaches the end of the file. That group waits for it.
+/// The amount of padding that a small group appends when it reaches the end of the file. Writing it delays that group's commit.
 pub(super) const PREALLOCATE_BYTES: u64 = 256 << 10;
-/// Larger groups do not preallocate: writing their blocks twice costs more than it saves.
+/// The largest group that preallocates. For larger groups, writing each block twice costs more than it saves.
 pub(super) const SMALL_GROUP_BYTES: u64 = PREALLOCATE_BYTES / 4;
 
 pub(super) struct Appender {
@@ -30,15 +30,16 @@ pub(super) struct Appender {
     buffer: Vec<u8>,
     start: usize,
     offset: u64,
-    /// Where the written records end, and where the committed ones do.
+    /// The file offset at which the written records end.
     written: u64,
+    /// The file offset at which the committed records end.
     committed: u64,
     /// Length of the file, with its padding.
     allocated: u64,
 }
 
 impl Appender {
-    /// Continues a file that holds exactly `contents`.
+    /// Creates an appender for a file that holds exactly `contents`.
     pub(super) fn new(file: Box<dyn FileWriter>, contents: &[u8], options: Options) -> Self {
         let end = contents.len() as u64;
         let mut appender = Self {
@@ -64,7 +65,7 @@ impl Appender {
         *self = Self { buffer: std::mem::take(&mut self.buffer), start: self.start, ..next };
     }
 
-    /// Where the last group ends.
+    /// Returns the offset at which the last committed group ends.
     pub(super) fn committed(&self) -> u64 {
         self.committed
     }
@@ -112,7 +113,8 @@ impl Appender {
         self.options.mode == Durability::Disk && self.file.supports_write_at()
     }
 
-    /// Where the next write starts. It repeats the records in a partial block, as the page cache would.
+    /// Returns the offset of the next write. Block writes start at the beginning of the last partial block
+    /// and rewrite its records.
     fn next_offset(&self) -> u64 {
         self.written - if self.writes_blocks() { self.written % BLOCK_BYTES as u64 } else { 0 }
     }
@@ -125,7 +127,8 @@ impl Appender {
         wanted.next_multiple_of(BLOCK_BYTES as u64).min(self.options.segment_bytes_max).max(end)
     }
 
-    /// Pads the buffered bytes to `length`. They move only if the buffer was reallocated.
+    /// Pads the buffered bytes to `length` and aligns them in memory for direct I/O. They move only if the
+    /// buffer was reallocated.
     fn pad_and_align(&mut self, length: usize) {
         self.buffer.resize(length + BLOCK_BYTES, PADDING);
         let start = self.buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;

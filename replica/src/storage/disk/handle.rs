@@ -39,13 +39,13 @@ pub(super) struct DiskStorage {
     initial_snapshot: Option<SnapshotRef>,
     /// Last op that was queued.
     end: OpNumber,
-    /// The writer may be asleep although batches are queued.
+    /// Whether commands were queued without waking the writer, so that `start_writing` must wake it.
     must_wake: bool,
     /// Last op that was reported as durable.
     reported: OpNumber,
     loss_window: Duration,
     /// The cluster ID and the voters that were saved last. Both derive from the log.
-    saved: (u64, Option<Voters>),
+    saved_cluster_id_and_voters: (u64, Option<Voters>),
 }
 
 struct Workers {
@@ -155,7 +155,7 @@ impl DiskStorage {
                 must_wake: false,
                 reported: end,
                 loss_window,
-                saved: (0, None),
+                saved_cluster_id_and_voters: (0, None),
             },
             stepper,
         ))
@@ -200,7 +200,7 @@ impl DiskStorage {
             return Err(error.clone());
         }
         queue.snapshot = Some(snapshot);
-        self.shared.to_housekeep.notify_one();
+        self.shared.housekeeper_wakeup.notify_one();
         Ok(())
     }
 
@@ -225,8 +225,10 @@ impl Storage for DiskStorage {
     fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         self.wait(|_| true)?;
         let from_log = (meta.cluster_id(), meta.voters());
-        if std::mem::replace(&mut self.saved, from_log) != from_log && self.workers.writes_on_poll {
-            // A power loss must not leave these without the ops that set them.
+        if std::mem::replace(&mut self.saved_cluster_id_and_voters, from_log) != from_log
+            && self.workers.writes_on_poll
+        {
+            // Sync the log first, so that a power loss cannot keep the new cluster ID or voters but lose the ops that set them.
             self.flush_to_disk()?;
         }
         meta_file::write(&*self.files, meta).inspect_err(|e| self.shared.fail(e.clone()))
@@ -309,7 +311,8 @@ impl Storage for DiskStorage {
             step(writer);
         }
         let progress = self.shared.poll()?;
-        // D12: a leader commits nothing more while its disk is a whole loss window behind.
+        // D12: stop reporting progress while the oldest unsynced write is older than the loss window, so that
+        // a leader commits nothing more.
         let is_overdue =
             || self.workers.writes_on_poll && self.shared.lock().backlog.age() > self.loss_window;
         if progress.durable != self.reported && !is_overdue() {
@@ -323,7 +326,7 @@ impl Storage for DiskStorage {
         self.shared.wake_all();
         let has_threads = !self.workers.threads.is_empty();
         for thread in self.workers.threads.drain(..) {
-            // A panic of the thread has been reported by its hook.
+            // The panic hook has already reported any panic of the thread.
             let _ = thread.join();
         }
         if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.writes_on_poll) {
@@ -381,13 +384,13 @@ impl Worker for Housekeeper {
 
 fn run_writer(writer: Writer) {
     let shared = Arc::clone(&writer.shared);
-    run(&shared, &shared.to_write, writer);
+    run(&shared, &shared.writer_wakeup, writer);
 }
 
 fn run_housekeeper(housekeeper: Housekeeper) {
     lower_thread_priority();
     let shared = Arc::clone(&housekeeper.shared);
-    run(&shared, &shared.to_housekeep, housekeeper);
+    run(&shared, &shared.housekeeper_wakeup, housekeeper);
 }
 
 /// Syncs each write at most `interval` after it was made, and sleeps while there is none.
@@ -396,20 +399,20 @@ fn run_syncer(shared: &Shared, syncer: &Mutex<Syncer>, interval: Duration) {
     while queue.failed.is_none() && !queue.closing {
         let left = interval.saturating_sub(queue.backlog.age());
         queue = if queue.backlog.is_empty() {
-            wait(&shared.to_sync, queue)
+            wait(&shared.syncer_wakeup, queue)
         } else if left.is_zero() {
             drop(queue);
             sync(syncer);
             shared.lock()
         } else {
-            shared.to_sync.wait_timeout(queue, left).unwrap_or_else(PoisonError::into_inner).0
+            shared.syncer_wakeup.wait_timeout(queue, left).unwrap_or_else(PoisonError::into_inner).0
         };
     }
 }
 
 /// Runs a worker until the storage closes or fails.
 fn run<W: Worker>(shared: &Shared, condvar: &Condvar, mut worker: W) {
-    /// A thread that panics must not leave the replica waiting.
+    /// Fails the storage if the worker panics, so that the replica does not wait forever.
     struct Guard<'a>(&'a Shared);
     impl Drop for Guard<'_> {
         fn drop(&mut self) {

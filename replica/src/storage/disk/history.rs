@@ -1,4 +1,5 @@
-//! The file `history`: a lower bound of what the replica knows to be committed (D17).
+//! The `history` file, which stores the last op known to be committed and how recent views started (D17). It
+//! may lag behind the replica.
 //!
 //! It is one sector, which the writer overwrites: a magic number, the ID of the timeline, the [`History`] and a CRC-32C.
 
@@ -10,7 +11,7 @@ pub(super) const FILE: &str = "history";
 const MAGIC: [u8; 8] = *b"elechi1\n";
 const BODY_BYTES: usize = 508;
 
-/// What a replica knows about its group's log, ready to be stored.
+/// A replica's commit history, with the ID of the timeline that it belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HistoryRecord {
     pub(crate) timeline: u64,
@@ -42,7 +43,8 @@ impl HistoryRecord {
 pub(super) struct HistoryFile(Box<dyn FileWriter>);
 
 impl HistoryFile {
-    /// Also returns the stored history, if it belongs to `timeline`. The peers supply one that is missing or damaged.
+    /// Opens the file, and returns it with the stored history. If that is missing, damaged or from another
+    /// timeline, the history is reset, and the replica relearns it from its peers.
     pub(super) fn open(
         files: &dyn Files,
         timeline: Timeline,

@@ -103,14 +103,14 @@ impl Journal {
     }
 
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        let location = BatchLocation::new(entry, self.current());
+        let location = BatchLocation::new(entry, self.current_segment());
         self.index.append(location)?;
         self.replay_bytes += location.replay_bytes;
         self.put(|to, salt, synced| record::put_entry(to, salt, synced, entry, false))
     }
 
-    /// See [`crate::storage::Storage::install`]. It is durable after the next commit. Replay ignores an
-    /// installation unless all its records are present.
+    /// Replaces the log's suffix; see [`crate::storage::Storage::install`]. The change is durable after the
+    /// next commit. Replay ignores it unless all its records are present.
     pub(super) fn install(
         &mut self,
         view: View,
@@ -119,16 +119,16 @@ impl Journal {
         entries: &[LogEntry],
     ) -> Result<(), StorageError> {
         let snapshot = snapshot.filter(|(op, _)| *op > self.index.base());
-        let (covered, segment) = (snapshot.as_ref().map(|(op, _)| *op), self.current());
+        let (covered, segment) = (snapshot.as_ref().map(|(op, _)| *op), self.current_segment());
         let base = covered.unwrap_or(self.index.base());
         let entries = || entries.iter().filter(|entry| entry.last > base);
         let locations = entries().map(|entry| BatchLocation::new(entry, segment));
         // A batch that straddles `keep` is dropped whole. The record stores the adjusted op, because that
         // batch's segment may be deleted before a replay.
         let keep = self.index.install(keep, covered, locations.clone())?;
-        // Truncated batches still count, because they stay in their segments.
+        // Do not subtract the truncated batches, because they stay in their segments and are still replayed.
         self.replay_bytes += locations.map(|locations| locations.replay_bytes).sum::<u64>();
-        // The file takes effect with the record that refers to it.
+        // Write the snapshot file first. It takes effect only with the WAL record that refers to it.
         let snapshot = snapshot
             .map(|(op, incoming)| match incoming {
                 Incoming::File(file) => file.finish(),
@@ -148,10 +148,11 @@ impl Journal {
         Ok(())
     }
 
-    /// Records a snapshot of this log whose file is complete. From the next commit on, it replaces the log up to its op.
-    pub(super) fn adopt(&mut self, snapshot: SnapshotRef) -> Result<(), StorageError> {
+    /// Appends a reference to a finished local snapshot file. From the next commit on, the snapshot replaces
+    /// the log up to its op.
+    pub(super) fn record_snapshot(&mut self, snapshot: SnapshotRef) -> Result<(), StorageError> {
         if snapshot.op <= self.index.base() || self.index.end() < snapshot.op {
-            // An installation has superseded the snapshot.
+            // The log was replaced while the snapshot was being written, so the snapshot is obsolete.
             self.garbage.push(snapshot_file::name(snapshot.number));
             return Ok(());
         }
@@ -161,10 +162,11 @@ impl Journal {
         Ok(())
     }
 
-    /// Ends a group. It is on disk when this returns, or with durability `process` in the page cache.
+    /// Performs a group commit of the appended records. When this returns, they are on disk, or with
+    /// durability `process` in the page cache.
     pub(super) fn commit(&mut self) -> Result<Progress, StorageError> {
-        self.appender.write().map_err(|e| self.failed("writing")(e))?;
-        if self.appender.commit().map_err(|e| self.failed("syncing")(e))? {
+        self.appender.write().map_err(|e| self.io_error("writing")(e))?;
+        if self.appender.commit().map_err(|e| self.io_error("syncing")(e))? {
             self.find_obsolete();
             self.garbage.append(&mut self.replaced);
         }
@@ -174,22 +176,22 @@ impl Journal {
         Ok(self.progress())
     }
 
-    /// Where the last group ends.
+    /// Returns the position at which the committed records end.
     pub(super) fn end(&self) -> Position {
-        Position { segment: self.current(), bytes: self.appender.committed() }
+        Position { segment: self.current_segment(), bytes: self.appender.committed() }
     }
 
-    fn current(&self) -> u64 {
+    fn current_segment(&self) -> u64 {
         *self.segments.back().expect("a log has a segment")
     }
 
-    fn failed(&self, what: &'static str) -> impl FnOnce(std::io::Error) -> StorageError + use<> {
-        StorageError::io(what, self.files.path(&segment::name(self.current())))
+    fn io_error(&self, what: &'static str) -> impl FnOnce(std::io::Error) -> StorageError + use<> {
+        StorageError::io(what, self.files.path(&segment::name(self.current_segment())))
     }
 
     fn set_snapshot(&mut self, snapshot: SnapshotRef) {
         self.replay_bytes = replay_bytes(&self.index);
-        if let Some((old, _)) = self.snapshot.replace((snapshot, self.current())) {
+        if let Some((old, _)) = self.snapshot.replace((snapshot, self.current_segment())) {
             self.replaced.push(snapshot_file::name(old.number));
         }
     }
@@ -197,11 +199,11 @@ impl Journal {
     /// Adds a record. `encode` gets the buffer, the segment's salt and its synced length.
     fn put(&mut self, encode: impl FnOnce(&mut Vec<u8>, u32, u64)) -> Result<(), StorageError> {
         let (salt, synced) = (self.salt, self.appender.committed());
-        self.appender.push(|to| encode(to, salt, synced)).map_err(|e| self.failed("writing")(e))
+        self.appender.push(|to| encode(to, salt, synced)).map_err(|e| self.io_error("writing")(e))
     }
 
     fn begin_segment(&mut self) -> Result<(), StorageError> {
-        let number = self.current() + 1;
+        let number = self.current_segment() + 1;
         let salt = fastrand::u32(..);
         let header = segment::header(self.owner, number, salt, self.index.end());
         let unsynced = Unsynced(Arc::clone(&self.files));
@@ -214,8 +216,8 @@ impl Journal {
 
     /// Marks the segments before both the first live batch and the snapshot's record as garbage.
     fn find_obsolete(&mut self) {
-        let log_segment = self.index.front().map_or(self.current(), |location| location.segment);
-        let snapshot_segment = self.snapshot.map_or(self.current(), |(_, segment)| segment);
+        let log_segment = self.index.front().map_or(self.current_segment(), |location| location.segment);
+        let snapshot_segment = self.snapshot.map_or(self.current_segment(), |(_, segment)| segment);
         while self.segments.front().is_some_and(|&oldest| oldest < log_segment.min(snapshot_segment)) {
             self.garbage.extend(self.segments.pop_front().map(segment::name));
         }

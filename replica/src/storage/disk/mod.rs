@@ -28,9 +28,9 @@
 //!
 //! Records are written and synced in groups, one group at a time. Each record stores how much of its segment
 //! was synced when it was written. Replay can thus distinguish the torn tail of an unacknowledged group,
-//! which it truncates, from damage to acknowledged records, which prevents a start. For the last group, the
-//! watermark decides. A replica whose log is or may be shorter than its watermark recovers from the others
-//! before it votes (D10).
+//! which it truncates, from damage to acknowledged records, which prevents a start. No later record covers
+//! the last group, so the watermark shows whether that group may have been acknowledged. A replica whose log
+//! is or may be shorter than its watermark recovers from the others before it votes (D10).
 //!
 //! # I/O errors are permanent (D5)
 //!
@@ -90,7 +90,7 @@ struct BatchLocation {
 }
 
 impl BatchLocation {
-    /// The record header and the index entries of a batch.
+    /// The approximate size of a batch's record header and index entries.
     const OVERHEAD_BYTES: u64 = 256;
 
     fn new(entry: &LogEntry, segment: u64) -> Self {
@@ -120,13 +120,13 @@ pub(super) struct Options {
     pub(super) mode: Durability,
     /// A [`Stepper`] does the background work instead of threads.
     pub(super) stepped: bool,
-    /// Length from which the next group goes to a new segment.
+    /// The segment size at which the writer starts a new segment.
     pub(super) segment_bytes_max: u64,
     /// How long a write may stay unsynced.
     pub(super) loss_window: Duration,
-    /// `process`: the host restarted while the log had unsynced writes, so any of its later segments may be damaged.
+    /// Whether, in `process` mode, the host restarted while the log had unsynced writes. Any recent segment may then be damaged.
     pub(super) lost_power: bool,
-    /// The snapshot's bytes are left to [`super::Storage::open_snapshot`].
+    /// Whether the caller streams the snapshot through [`super::Storage::open_snapshot`], instead of getting it in memory.
     pub(super) streams_snapshot: bool,
     pub(super) entropy: Entropy,
 }

@@ -19,10 +19,10 @@ use crate::storage::{Durability, IfEmpty, Opened, Persisted, Salvaged, StorageEr
 
 /// The readable part of a log.
 pub(in crate::storage) struct FoundLog {
-    /// `None`: no segment can be used.
+    /// The replayed log, or `None` if no segment is usable.
     replayed: Option<Replayed>,
-    /// A readable snapshot file that reaches further than the damaged log, and is installed on top of it.
-    orphan: Option<(OpNumber, Bytes)>,
+    /// A readable snapshot whose op is beyond the end of the damaged log, and which therefore replaces that log.
+    newer_snapshot: Option<(OpNumber, Bytes)>,
     pub(in crate::storage) state: LogState,
     pub(in crate::storage) warnings: Vec<String>,
 }
@@ -65,16 +65,21 @@ impl FoundLog {
         let path = files.path(&segment::name(end.segment));
         let warning = problem
             .map(|problem| format!("{}: the log ends at byte {}: {problem}", path.display(), end.bytes));
-        Ok(Self { replayed: Some(replayed), orphan: None, state, warnings: warning.into_iter().collect() })
+        Ok(Self {
+            replayed: Some(replayed),
+            newer_snapshot: None,
+            state,
+            warnings: warning.into_iter().collect(),
+        })
     }
 
     fn salvage(files: &dyn Files, owner: Owner, damage: &str) -> Result<Self, StorageError> {
         let prefix = replay::valid_prefix(files, owner)?;
         let end = prefix.as_ref().map_or(OpNumber(0), |prefix| prefix.index.end());
-        let orphan = snapshot_file::newest(files, owner)?.filter(|(op, _)| *op > end);
-        let end = orphan.as_ref().map_or(end, |(op, _)| *op);
+        let newer_snapshot = snapshot_file::newest(files, owner)?.filter(|(op, _)| *op > end);
+        let end = newer_snapshot.as_ref().map_or(end, |(op, _)| *op);
         let warning = format!("{damage}; the log is readable only up to op {end}");
-        Ok(Self { replayed: prefix, orphan, state: LogState::Incomplete, warnings: vec![warning] })
+        Ok(Self { replayed: prefix, newer_snapshot, state: LogState::Incomplete, warnings: vec![warning] })
     }
 
     pub(in crate::storage) fn into_log(
@@ -82,15 +87,15 @@ impl FoundLog {
         files: &dyn Files,
         owner: Owner,
     ) -> Result<Salvaged, StorageError> {
-        let Some(replayed) = self.replayed.filter(|_| self.orphan.is_none()) else {
-            return Ok((self.orphan, Vec::new()));
+        let Some(replayed) = self.replayed.filter(|_| self.newer_snapshot.is_none()) else {
+            return Ok((self.newer_snapshot, Vec::new()));
         };
         let snapshot = replayed.read_snapshot(files, owner)?;
         Ok((snapshot, replayed.index.into_spans().into_iter().map(|(entry, _)| entry).collect()))
     }
 }
 
-/// Opens log, snapshot and state. A directory that is refused stays unchanged.
+/// Opens the log, the snapshot and the state file. A directory that fails validation stays unchanged.
 pub(in crate::storage) fn open(
     files: Arc<dyn Files>,
     owner: Owner,
@@ -101,7 +106,7 @@ pub(in crate::storage) fn open(
     let stored = StateFile::find(&*files, mode, id, config_hash, if_empty)?;
     let mut meta = meta_file::read(&*files)?;
     let last_incarnation = stored.as_ref().map_or(0, |stored| stored.persisted().incarnation);
-    let FoundLog { replayed, orphan, state: log_state, mut warnings } = if stored.is_some() {
+    let FoundLog { replayed, newer_snapshot, state: log_state, mut warnings } = if stored.is_some() {
         FoundLog::read(&*files, owner, last_incarnation, options.lost_power)?
     } else {
         // An interrupted first start may have left an empty log.
@@ -109,12 +114,12 @@ pub(in crate::storage) fn open(
         if replayed.as_ref().is_some_and(|replayed| !replayed.is_empty()) {
             return Err(StorageError::OrphanLog { path: files.path("") });
         }
-        FoundLog { replayed, orphan: None, state: LogState::Intact, warnings: Vec::new() }
+        FoundLog { replayed, newer_snapshot: None, state: LogState::Intact, warnings: Vec::new() }
     };
 
     remove_matching(&*files, is_unfinished)?;
     let log_state = if options.lost_power { LogState::Incomplete } else { log_state };
-    // The loss is recorded before the repair removes its evidence.
+    // Record the data loss before repairing the log, because a repaired log looks intact.
     if log_state != LogState::Intact && stored.as_ref().is_some_and(StateFile::has_saved_view) {
         meta.degrade_log(log_state);
         meta_file::write(&*files, &meta)?;
@@ -133,7 +138,7 @@ pub(in crate::storage) fn open(
     if mode == Durability::Process {
         syncer::sync_segments(&*files, replayed.segments[0], replayed.end().segment)?;
     }
-    let installed = replayed.installed;
+    let installed = replayed.installed_view;
     let mut snapshot = match options.streams_snapshot {
         true => replayed.snapshot.map(|(snapshot, _)| (snapshot.op, Bytes::new())),
         false => replayed.read_snapshot(&*files, owner)?,
@@ -144,21 +149,21 @@ pub(in crate::storage) fn open(
     );
     let (mut journal, mut log) =
         Journal::resume(Arc::clone(&files), owner, numbers.clone(), replayed, options)?;
-    // D11: only now is the record that refers to the current snapshot known to be durable.
+    // D11: delete the other snapshots only now that the record that refers to the current one is known to be durable.
     remove_matching(&*files, |name| {
         snapshot_file::number(name).is_some_and(|number| Some(number) != current)
     })?;
-    if orphan.is_some() {
+    if newer_snapshot.is_some() {
         let first = journal.end().segment;
         journal.install(
             installed,
             OpNumber(0),
-            orphan.clone().map(|(op, bytes)| (op, Incoming::Bytes(bytes))),
+            newer_snapshot.clone().map(|(op, bytes)| (op, Incoming::Bytes(bytes))),
             &[],
         )?;
         journal.commit()?;
         syncer::sync_segments(&*files, first, journal.end().segment)?;
-        (snapshot, log) = (orphan, Vec::new());
+        (snapshot, log) = (newer_snapshot, Vec::new());
     }
 
     // The state file is written after the log, so that an interrupted first start can be repeated.
@@ -173,8 +178,8 @@ pub(in crate::storage) fn open(
     )?;
     let Persisted { view, last_normal_view, incarnation, .. } = *state.persisted();
     if last_normal_view < installed {
-        // The replica crashed between an installation and the state that follows it. The view must be durable before the
-        // installation's record can be deleted.
+        // The replica crashed after installing a view's log but before saving that view in the state file.
+        // Save it now, because the WAL record that holds the view may be deleted later.
         state.save(&*files, view.max(installed), installed)?;
     }
     let persisted = state.persisted().clone();
@@ -194,16 +199,16 @@ fn create_log(files: &dyn Files, owner: Owner) -> Result<Replayed, StorageError>
     replay::replay(files, owner)?.ok_or_else(|| StorageError::NoLog { path: files.path("") })
 }
 
-/// Preserves every segment and snapshot that `kept` does not use in full, as `NAME.damaged-N`. Returns the new names.
-fn set_aside(files: &dyn Files, kept: Option<&Replayed>) -> Result<Vec<String>, StorageError> {
+/// Preserves every segment and snapshot that `usable_log` does not use in full, as `NAME.damaged-N`. Returns the new names.
+fn set_aside(files: &dyn Files, usable_log: Option<&Replayed>) -> Result<Vec<String>, StorageError> {
     let mut names = list(files)?;
     names.sort_unstable();
     let free_name = |name: &str| {
         let mut candidates = (1..=names.len() + 1).map(|copy| format!("{name}.damaged-{copy}"));
         candidates.find(|candidate| !names.contains(candidate)).expect("there are more candidates than files")
     };
-    let last_segment = kept.map(|kept| kept.end().segment);
-    let snapshot = kept.and_then(|kept| kept.snapshot).map(|(snapshot, _)| snapshot.number);
+    let last_segment = usable_log.map(|usable_log| usable_log.end().segment);
+    let snapshot = usable_log.and_then(|usable_log| usable_log.snapshot).map(|(snapshot, _)| snapshot.number);
     let is_unused = |name: &&String| {
         segment::number(name) > last_segment
             || snapshot_file::number(name).is_some_and(|number| Some(number) != snapshot)
@@ -216,9 +221,9 @@ fn set_aside(files: &dyn Files, kept: Option<&Replayed>) -> Result<Vec<String>, 
         renamed.map_err(StorageError::io("renaming", files.path(name)))?;
         preserved.push(new_name);
     }
-    if let Some(kept) = kept.filter(|kept| kept.last.torn.is_some()) {
-        let copy = free_name(&segment::name(kept.end().segment));
-        write_atomic(files, &copy, &[&kept.last.bytes])?;
+    if let Some(usable_log) = usable_log.filter(|usable_log| usable_log.last.torn.is_some()) {
+        let copy = free_name(&segment::name(usable_log.end().segment));
+        write_atomic(files, &copy, &[&usable_log.last.bytes])?;
         preserved.push(copy);
     }
     Ok(preserved)

@@ -20,7 +20,7 @@ pub(super) const QUEUED_BYTES_MAX: usize = 64 << 20;
 pub(super) enum Command {
     Append(LogEntry),
     Install(Installation),
-    Adopt(SnapshotRef),
+    RecordSnapshot(SnapshotRef),
     History { record: super::HistoryRecord, sync: bool },
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Queue {
     pub(super) garbage: VecDeque<String>,
     pub(super) backlog: Backlog,
     pub(super) closing: bool,
-    /// Whether the descriptor is readable.
+    /// Whether the event descriptor has been signalled since the last poll.
     is_signalled: bool,
 }
 
@@ -59,11 +59,11 @@ pub(super) struct Queue {
 pub(super) struct Shared {
     queue: Mutex<Queue>,
     /// Signalled when commands are queued.
-    pub(super) to_write: Condvar,
+    pub(super) writer_wakeup: Condvar,
     /// Signalled when there is a snapshot to write or a file to delete.
-    pub(super) to_housekeep: Condvar,
+    pub(super) housekeeper_wakeup: Condvar,
     /// Signalled when writes need a background sync.
-    pub(super) to_sync: Condvar,
+    pub(super) syncer_wakeup: Condvar,
     /// Signalled when commands complete.
     pub(super) done: Condvar,
     /// Readable after progress or a failure. `None` if the replica's thread writes the log itself.
@@ -98,21 +98,21 @@ impl Shared {
                 closing: false,
                 is_signalled: false,
             }),
-            to_write: Condvar::new(),
-            to_housekeep: Condvar::new(),
-            to_sync: Condvar::new(),
+            writer_wakeup: Condvar::new(),
+            housekeeper_wakeup: Condvar::new(),
+            syncer_wakeup: Condvar::new(),
             done: Condvar::new(),
             fd: has_writer.then(EventFd::new).transpose()?,
         })
     }
 
-    /// Ignores poisoning, because the queue is never left inconsistent.
+    /// Locks the queue. Ignores poisoning, because the queue is never left inconsistent.
     pub(super) fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn wake_all(&self) {
-        for condvar in [&self.to_write, &self.to_housekeep, &self.to_sync, &self.done] {
+        for condvar in [&self.writer_wakeup, &self.housekeeper_wakeup, &self.syncer_wakeup, &self.done] {
             condvar.notify_all();
         }
     }
@@ -125,7 +125,7 @@ impl Shared {
 
     pub(super) fn wake_writer(&self) {
         if self.has_writer() {
-            self.to_write.notify_one();
+            self.writer_wakeup.notify_one();
         }
     }
 
@@ -133,7 +133,7 @@ impl Shared {
     pub(super) fn delete(&self, queue: &mut Queue, names: Vec<String>) {
         if !names.is_empty() {
             queue.garbage.extend(names);
-            self.to_housekeep.notify_one();
+            self.housekeeper_wakeup.notify_one();
         }
     }
 

@@ -14,7 +14,8 @@ const MAGIC: u32 = u32::from_le_bytes(*b"ElR1");
 
 /// A batch that is appended to the log.
 const KIND_ENTRY: u8 = 1;
-/// Begins an installation; [`Install::entries`] records of kind `KIND_STAGED` belong to it.
+/// The start of an installation, which atomically replaces the log's suffix. [`Install::entries`] records of
+/// kind `KIND_STAGED` follow with the new batches.
 const KIND_INSTALL: u8 = 2;
 const KIND_STAGED: u8 = 3;
 /// A reference to a stored snapshot of this log.
@@ -45,7 +46,7 @@ pub(super) const HEADER_BYTES: usize = size_of::<Header>();
 struct InstallBody {
     keep: U64,
     entries: U64,
-    /// All zero if there is none.
+    /// All zero if the installation has no snapshot.
     snapshot: SnapshotBody,
 }
 
@@ -78,29 +79,29 @@ pub(super) enum Record {
     Snapshot(SnapshotRef),
 }
 
-/// Appends a batch to `to`.
-pub(super) fn put_entry(to: &mut Vec<u8>, salt: u32, synced: u64, entry: &LogEntry, staged: bool) {
+/// Appends a batch to `out`.
+pub(super) fn put_entry(out: &mut Vec<u8>, salt: u32, synced: u64, entry: &LogEntry, staged: bool) {
     let kind = if staged { KIND_STAGED } else { KIND_ENTRY };
     let LogEntry { view, first, last, payload } = entry;
-    put(to, salt, synced, kind, (view.0, first.0, last.0), payload);
+    put(out, salt, synced, kind, (view.0, first.0, last.0), payload);
 }
 
-/// Appends the first record of an installation to `to`.
-pub(super) fn put_install(to: &mut Vec<u8>, salt: u32, synced: u64, install: &Install) {
+/// Appends the first record of an installation to `out`.
+pub(super) fn put_install(out: &mut Vec<u8>, salt: u32, synced: u64, install: &Install) {
     let body = InstallBody {
         keep: install.keep.0.into(),
         entries: install.entries.into(),
         snapshot: install.snapshot.map_or(SnapshotBody::new_zeroed_body(), SnapshotBody::from),
     };
-    put(to, salt, synced, KIND_INSTALL, (install.view.0, 0, 0), body.as_bytes());
+    put(out, salt, synced, KIND_INSTALL, (install.view.0, 0, 0), body.as_bytes());
 }
 
-/// Appends a snapshot reference to `to`.
-pub(super) fn put_snapshot(to: &mut Vec<u8>, salt: u32, synced: u64, snapshot: SnapshotRef) {
-    put(to, salt, synced, KIND_SNAPSHOT, (0, 0, 0), SnapshotBody::from(snapshot).as_bytes());
+/// Appends a snapshot reference to `out`.
+pub(super) fn put_snapshot(out: &mut Vec<u8>, salt: u32, synced: u64, snapshot: SnapshotRef) {
+    put(out, salt, synced, KIND_SNAPSHOT, (0, 0, 0), SnapshotBody::from(snapshot).as_bytes());
 }
 
-fn put(to: &mut Vec<u8>, salt: u32, synced: u64, kind: u8, ops: (u64, u64, u64), body: &[u8]) {
+fn put(out: &mut Vec<u8>, salt: u32, synced: u64, kind: u8, ops: (u64, u64, u64), body: &[u8]) {
     let mut header = Header {
         magic: MAGIC.into(),
         kind,
@@ -114,8 +115,8 @@ fn put(to: &mut Vec<u8>, salt: u32, synced: u64, kind: u8, ops: (u64, u64, u64),
         crc: 0.into(),
     };
     header.crc = header.checksum(salt).into();
-    to.extend_from_slice(header.as_bytes());
-    to.extend_from_slice(body);
+    out.extend_from_slice(header.as_bytes());
+    out.extend_from_slice(body);
 }
 
 /// Decodes the record at `at`, and returns it with the offset of the next.

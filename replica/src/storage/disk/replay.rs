@@ -24,8 +24,8 @@ pub(super) struct Replayed {
     pub(super) index: WalIndex<(LogEntry, BatchLocation)>,
     /// The snapshot, and the segment whose record refers to it.
     pub(super) snapshot: Option<(SnapshotRef, u64)>,
-    /// The view of the newest installation, which is a lower bound of the last normal view.
-    pub(super) installed: View,
+    /// The view in which the log's suffix was last replaced, which is a lower bound on the last normal view.
+    pub(super) installed_view: View,
 }
 
 impl Replayed {
@@ -132,7 +132,7 @@ fn replay_until(
     }
     let scan = read(last)?;
 
-    let State { index, snapshot, installed, .. } = state.expect("there is a segment");
+    let State { index, snapshot, installed_view, .. } = state.expect("there is a segment");
     if index.has_hole() {
         return Err(StorageError::Damaged {
             path: files.path(&segment::name(first)),
@@ -145,14 +145,14 @@ fn replay_until(
         snapshot_file::scan(files, owner, snapshot, |_| ())?;
     }
     let snapshot = snapshot.map(|(snapshot, record)| (snapshot, record.segment));
-    Ok(Some(Replayed { segments: numbers.into(), last: scan, index, snapshot, installed }))
+    Ok(Some(Replayed { segments: numbers.into(), last: scan, index, snapshot, installed_view }))
 }
 
 struct State {
     index: WalIndex<(LogEntry, BatchLocation)>,
     snapshot: Option<(SnapshotRef, Position)>,
     staged_remaining: u64,
-    installed: View,
+    installed_view: View,
 }
 
 impl State {
@@ -161,7 +161,7 @@ impl State {
             index: WalIndex::after_deleted(end_of_deleted),
             snapshot: None,
             staged_remaining: 0,
-            installed: View(0),
+            installed_view: View(0),
         }
     }
 
@@ -187,7 +187,7 @@ impl State {
             }
             Record::Install(install) => {
                 self.staged_remaining = install.entries;
-                self.installed = install.view;
+                self.installed_view = install.view;
                 self.index.truncate(install.keep);
                 if let Some(snapshot) = install.snapshot {
                     self.index.snapshot(snapshot.op);

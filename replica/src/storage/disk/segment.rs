@@ -1,7 +1,7 @@
 //! A WAL segment: a header, then records. The last segment may end in padding.
 //!
-//! A segment gets its name only after its header and the whole previous segment are synced. So only the
-//! unsynced tail of the last segment can be torn.
+//! A new segment is renamed into place only after its header and the whole previous segment are synced. So
+//! only the unsynced tail of the last segment can be torn.
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId};
@@ -15,7 +15,8 @@ use crate::storage::files::Files;
 
 const MAGIC: [u8; 8] = *b"elecwal\n";
 const VERSION: u32 = 1;
-/// Fills preallocated space. Lost or erased blocks read as 0x00 or 0xff, and must not look like a clean end of the log.
+/// The byte that fills preallocated space. It is neither 0x00 nor 0xff, because lost or erased blocks read as
+/// those and must not look like a clean end of the log.
 pub(super) const PADDING: u8 = 0xe7;
 
 #[repr(C)]
@@ -99,7 +100,7 @@ impl Scan {
 /// Which damage a scan tolerates.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Tolerance {
-    /// None, because other segments follow.
+    /// No damage, for segments other than the last.
     Strict,
     /// A torn tail, unless a later record proves that it was synced.
     TornTail,

@@ -10,9 +10,9 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::Owner;
 use crate::core::snapshot::encoded::ReadChunks;
-use crate::core::snapshot::{Measured, Snapshot};
+use crate::core::snapshot::{Measurement, Snapshot};
 use crate::storage::StorageError;
-use crate::storage::files::{Files, UNFINISHED, Unfinished, read_if_exists, write_atomic};
+use crate::storage::files::{Files, UNFINISHED, UnfinishedFile, read_if_exists, write_atomic};
 
 const MAGIC: [u8; 8] = *b"elecsnap";
 const VERSION: u32 = 1;
@@ -60,20 +60,20 @@ pub(super) enum Source {
 }
 
 /// Why a snapshot was not written.
-pub(super) enum NotWritten {
+pub(super) enum SnapshotWriteError {
     /// Encoding failed or was cancelled. The storage remains usable.
     State(io::Error),
     /// The storage has failed.
     Storage(StorageError),
 }
 
-impl From<io::Error> for NotWritten {
+impl From<io::Error> for SnapshotWriteError {
     fn from(error: io::Error) -> Self {
         Self::State(error)
     }
 }
 
-impl From<StorageError> for NotWritten {
+impl From<StorageError> for SnapshotWriteError {
     fn from(error: StorageError) -> Self {
         Self::Storage(error)
     }
@@ -90,23 +90,24 @@ pub(super) fn discard(files: &dyn Files, number: u64) -> Result<(), StorageError
     }
 }
 
-/// Like [`write`], but encodes `state` on the fly and verifies the file before it gets its name. An error
-/// from `check_cancelled` cancels it.
+/// Like [`write`], but encodes `state` on the fly and verifies the file before renaming it into place. An
+/// error from `check_cancelled` cancels the write.
 pub(super) fn write_state(
     files: &dyn Files,
     owner: Owner,
     number: u64,
     state: Snapshot,
     check_cancelled: impl Fn() -> io::Result<()>,
-) -> Result<SnapshotRef, NotWritten> {
+) -> Result<SnapshotRef, SnapshotWriteError> {
     let (name, op) = (name(number), state.op());
     let reference =
-        |measured: &Measured| SnapshotRef { number, op, bytes: measured.total_bytes, crc: measured.crc() };
+        |measured: &Measurement| SnapshotRef { number, op, bytes: measured.total_bytes, crc: measured.crc() };
     let headers =
-        |measured: &Measured| [header(owner, reference(measured)).as_bytes(), measured.header()].concat();
-    let mut file = Unfinished::create(files, &name)?;
-    // A first encoding finds the length, and lets the second detect a state that is still changing.
-    let mut earlier = if !file.can_rewrite() {
+        |measured: &Measurement| [header(owner, reference(measured)).as_bytes(), measured.header()].concat();
+    let mut file = UnfinishedFile::create(files, &name)?;
+    // A first encoding pass measures the length and checksum. The second pass is compared with it, to detect
+    // a state that is still changing.
+    let mut previous_pass = if !file.can_rewrite() {
         Some(state.measure(&check_cancelled)?)
     } else if state.image.is_immutable {
         None
@@ -114,10 +115,10 @@ pub(super) fn write_state(
         Some(state.encode_body(None, |_| check_cancelled())?)
     };
     let snapshot = loop {
-        let placeholder = vec![0; size_of::<Header>() + Measured::HEADER_BYTES];
-        let provisional = earlier.as_ref().map_or(placeholder, headers);
+        let placeholder = vec![0; size_of::<Header>() + Measurement::HEADER_BYTES];
+        let provisional = previous_pass.as_ref().map_or(placeholder, headers);
         file.write(&provisional)?;
-        let measured = write_body(&mut file, &state, earlier.as_ref(), &check_cancelled)?;
+        let measured = write_body(&mut file, &state, previous_pass.as_ref(), &check_cancelled)?;
         if measured.is_exact {
             let headers = headers(&measured);
             if headers != provisional {
@@ -125,8 +126,8 @@ pub(super) fn write_state(
             }
             break reference(&measured);
         }
-        // An immutable image misstated its size. The next encoding is exact.
-        (file, earlier) = (Unfinished::create(files, &name)?, Some(measured));
+        // The size hint of an immutable image was wrong, so write the file again with the measured size.
+        (file, previous_pass) = (UnfinishedFile::create(files, &name)?, Some(measured));
     };
     if let Some(verifier) = state.into_verifier() {
         let mut reader = files.reader(&format!("{name}{UNFINISHED}"))?;
@@ -138,20 +139,20 @@ pub(super) fn write_state(
 }
 
 fn write_body(
-    file: &mut Unfinished<&dyn Files>,
+    file: &mut UnfinishedFile<&dyn Files>,
     state: &Snapshot,
-    earlier: Option<&Measured>,
+    previous_pass: Option<&Measurement>,
     check_cancelled: impl Fn() -> io::Result<()>,
-) -> Result<Measured, NotWritten> {
+) -> Result<Measurement, SnapshotWriteError> {
     let mut stored = Ok(());
-    let measured = state.encode_body(earlier, |chunk| {
+    let measured = state.encode_body(previous_pass, |chunk| {
         check_cancelled()?;
         if stored.is_ok() {
             stored = file.write(chunk);
         }
         if stored.is_ok() { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
     });
-    // The state machine may have replaced or ignored the storage's error.
+    // Check for a storage error first, because the state machine's encoder may have replaced or ignored it.
     stored?;
     Ok(measured?)
 }
@@ -226,7 +227,7 @@ pub(super) fn scan(
 /// Reads the whole body into memory.
 pub(super) fn read(files: &dyn Files, owner: Owner, snapshot: SnapshotRef) -> Result<Bytes, StorageError> {
     let mut body = Vec::new();
-    // A damaged header can state any length, which the scan reports.
+    // Ignore an allocation failure: a damaged header can state any length, and the scan reports that damage.
     let _ = body.try_reserve_exact(snapshot.bytes as usize);
     scan(files, owner, snapshot, |chunk| body.extend_from_slice(chunk))?;
     Ok(body.into())
@@ -322,7 +323,7 @@ mod tests {
             let files = RealFiles::open(dir.path()).unwrap();
             let owner = Owner { id: ReplicaId(0), config_hash: 1 };
             let written = write_state(&files, owner, 1, snapshot(), || Ok(()));
-            assert_eq!(matches!(written, Err(NotWritten::State(_))), decoded_bytes != BYTES);
+            assert_eq!(matches!(written, Err(SnapshotWriteError::State(_))), decoded_bytes != BYTES);
             assert_eq!(dir.path().join(name(1)).exists(), decoded_bytes == BYTES);
             assert_eq!(snapshot().encode_verified().is_ok(), decoded_bytes == BYTES);
         }

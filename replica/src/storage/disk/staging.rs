@@ -11,11 +11,11 @@ use zerocopy::IntoBytes;
 use super::queue::Shared;
 use super::snapshot_file::{self, Header, SnapshotRef};
 use super::{FileNumbers, Owner};
-use crate::core::snapshot::{Staged, Staging};
+use crate::core::snapshot::{StagedSnapshot, Staging};
 use crate::storage::StorageError;
-use crate::storage::files::{Files, Unfinished};
+use crate::storage::files::{Files, UnfinishedFile};
 
-/// The snapshot of an installation.
+/// A received snapshot that is ready to be installed, in memory or in a temporary file.
 pub(super) enum Incoming {
     Bytes(Bytes),
     File(Box<StagedFile>),
@@ -42,7 +42,7 @@ impl StagingArea {
         Staging::new(move || {
             let Some(files) = files.upgrade() else { return Box::new(io::sink()) };
             let snapshot = SnapshotRef { number: numbers.next(), op: OpNumber(0), bytes: 0, crc: 0 };
-            let file = Unfinished::create(Arc::clone(&files), &snapshot_file::name(snapshot.number));
+            let file = UnfinishedFile::create(Arc::clone(&files), &snapshot_file::name(snapshot.number));
             let is_append_only = file.as_ref().is_ok_and(|file| !file.can_rewrite());
             let file = file.map_err(|error| shared.fail(error)).ok();
             let mut staged = StagedFile {
@@ -62,7 +62,7 @@ impl StagingArea {
         })
     }
 
-    /// The file that was committed for `op`, or else `bytes`.
+    /// Returns the staged file that was committed for `op`, or `bytes` if there is none.
     pub(super) fn take(&self, op: OpNumber, bytes: Bytes) -> Incoming {
         self.committed
             .try_iter()
@@ -79,7 +79,7 @@ pub(super) struct StagedFile {
     owner: Owner,
     snapshot: SnapshotRef,
     /// `None` after an error, which fails the whole storage (D5).
-    file: Option<Unfinished<Arc<dyn Files>>>,
+    file: Option<UnfinishedFile<Arc<dyn Files>>>,
 }
 
 impl StagedFile {
@@ -101,7 +101,7 @@ impl StagedFile {
     }
 }
 
-impl Staged for StagedFile {
+impl StagedSnapshot for StagedFile {
     fn write(&mut self, chunk: &[u8]) {
         self.snapshot.bytes += chunk.len() as u64;
         self.snapshot.crc = crc32c::crc32c_append(self.snapshot.crc, chunk);

@@ -1,5 +1,5 @@
-//! Background syncs of the files that a commit does not wait for: the history, plus the log (`process`) or
-//! the watermark (`disk`).
+//! Background syncs of the files that a commit does not wait for: the history file in both modes, the log in
+//! `process` mode, and the watermark in `disk` mode.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ pub(super) struct Syncer {
 }
 
 impl Syncer {
-    /// Syncs everything written so far. An error ends the storage (D5).
+    /// Syncs everything written so far. An error fails the storage permanently (D5).
     pub(super) fn step(&mut self) {
         let (last, obsolete) = {
             let mut queue = self.shared.lock();
@@ -79,7 +79,7 @@ impl Syncer {
     }
 }
 
-/// Makes the segments `first..=last` durable, and the names of all but the first.
+/// Syncs the segments `first..=last`, and also the directory if segments were created after `first`.
 pub(super) fn sync_segments(files: &dyn Files, first: u64, last: u64) -> Result<(), StorageError> {
     (first..=last).try_for_each(|number| sync_file(files, &segment::name(number)))?;
     if first < last {

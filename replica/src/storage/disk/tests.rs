@@ -16,7 +16,8 @@ use super::segment;
 use crate::core::log::LogEntry;
 use crate::storage::files::{Files, SimFiles};
 
-/// U6: this must hold without a later `save_state`, and after the installation's record is deleted.
+/// U6: the view of an installed log must survive a restart even without a later `save_state`, and even after
+/// its WAL record is deleted.
 #[test]
 fn install_persists_its_view() {
     let files = SimFiles::new();
@@ -50,7 +51,7 @@ fn a_snapshot_is_premature_until_the_log_outgrows_the_last_one() {
     while stepper.run_housekeeping() || stepper.write() {}
     assert!(opened.storage.is_snapshot_premature());
 
-    // Neither a restart nor a view change resets the count.
+    // Neither a restart nor a view change resets the count of log bytes since the snapshot.
     drop(opened);
     let (mut opened, stepper) = model::open(&files).unwrap();
     assert!(opened.storage.is_snapshot_premature());

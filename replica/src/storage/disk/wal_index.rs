@@ -24,7 +24,7 @@ impl Span for LogEntry {
 #[derive(Debug)]
 pub(super) struct WalIndex<T> {
     spans: VecDeque<T>,
-    /// Everything up to here is in the snapshot.
+    /// The last op that the snapshot covers.
     base: OpNumber,
     /// The batches up to this op were in deleted segments. A later snapshot or truncation must cover them.
     deleted_upto: OpNumber,
@@ -87,8 +87,8 @@ impl<T: Span> WalIndex<T> {
     }
 
     /// Atomically [truncates](Self::truncate), applies a [snapshot](Self::snapshot) and [stages](Self::stage)
-    /// batches. Returns the last op after the truncation. The time must not grow with the retained log,
-    /// because clients wait meanwhile.
+    /// batches. Returns the last op after the truncation. Its running time must not depend on the length of
+    /// the retained log, because clients are blocked meanwhile.
     pub(super) fn install(
         &mut self,
         keep: OpNumber,
@@ -104,7 +104,7 @@ impl<T: Span> WalIndex<T> {
             snapshot.into_iter().for_each(|op| index.snapshot(op));
             spans.clone().try_for_each(|span| index.stage(span)).map(|()| end)
         };
-        // A dry run needs only the last retained batch.
+        // Validate the change on a copy first, so that an error changes nothing. The copy needs only the last retained batch.
         let last = self.spans.iter().rfind(|span| span.ops().1 <= keep);
         change(&mut Self { spans: last.cloned().into_iter().collect(), ..*self })?;
         change(self)

@@ -33,8 +33,9 @@ struct Record {
     segment: U64,
     bytes: U64,
     /// CRC-32C of the host's boot ID and the volume's mount ID.
-    boot: U32,
-    /// Differs from that of `replica.json` if a version without watermarks has run since.
+    boot_and_mount_hash: U32,
+    /// The incarnation that wrote this record. It differs from the one in `replica.json` if a release without
+    /// watermarks has run since.
     incarnation: U32,
     crc: U32,
 }
@@ -50,11 +51,12 @@ impl Record {
     }
 }
 
-fn boot(files: &dyn Files) -> Option<u32> {
+fn boot_and_mount_hash(files: &dyn Files) -> Option<u32> {
     Some(crc32c::crc32c((files.boot_id().ok()? + &files.mount_id().ok()?).as_bytes()))
 }
 
-/// Classifies a log that `incarnation` wrote and whose valid records stop at `end`. `is_torn`: unreadable bytes follow.
+/// Determines whether the log that `incarnation` wrote may have lost acknowledged entries. Its valid records
+/// stop at `end`, and `is_torn` is true if unreadable bytes follow them.
 pub(super) fn classify(
     files: &dyn Files,
     incarnation: u32,
@@ -65,12 +67,14 @@ pub(super) fn classify(
     let bytes = read_if_exists(files, FILE)?;
     let record = bytes.as_deref().and_then(|bytes| Record::read_from_bytes(bytes).ok());
     let record = record.filter(|record| record.magic == MAGIC && record.crc.get() == record.checksum());
-    let marked = record.map(|record| Position { segment: record.segment.get(), bytes: record.bytes.get() });
+    let watermark =
+        record.map(|record| Position { segment: record.segment.get(), bytes: record.bytes.get() });
     let is_exact = record.is_some_and(|record| {
-        Some(record.boot.get()) == boot(files) && record.incarnation.get() == incarnation
+        Some(record.boot_and_mount_hash.get()) == boot_and_mount_hash(files)
+            && record.incarnation.get() == incarnation
     });
     let is_unreadable = bytes.is_some() && record.is_none();
-    Ok(if Some(end) < marked.max(legacy) {
+    Ok(if Some(end) < watermark.max(legacy) {
         LogState::Incomplete
     } else if is_unreadable || is_torn && !is_exact {
         LogState::Uncertain
@@ -88,9 +92,16 @@ pub(super) struct Watermark {
 impl Watermark {
     /// Replaces the watermark durably. The caller has persisted the result of [`classify`].
     pub(super) fn create(files: &dyn Files, incarnation: u32, end: Position) -> Result<Self, StorageError> {
-        let (boot, incarnation) = (boot(files).unwrap_or(0).into(), incarnation.into());
-        let mut record =
-            Record { magic: MAGIC, segment: 0.into(), bytes: 0.into(), boot, incarnation, crc: 0.into() };
+        let (boot_and_mount_hash, incarnation) =
+            (boot_and_mount_hash(files).unwrap_or(0).into(), incarnation.into());
+        let mut record = Record {
+            magic: MAGIC,
+            segment: 0.into(),
+            bytes: 0.into(),
+            boot_and_mount_hash,
+            incarnation,
+            crc: 0.into(),
+        };
         record.set(end);
         let file = write_atomic(files, FILE, &[record.as_bytes()])?;
         if read_if_exists(files, LEGACY_FILE)?.is_some() {

@@ -1,5 +1,5 @@
 //! The background workers: one writes the log, and one does the slow work of writing snapshots and deleting
-//! files. Threads or a simulation call their steps.
+//! files. Their `step` methods are called by the storage's threads, or directly by a simulation.
 
 use std::collections::VecDeque;
 use std::io;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::history::HistoryFile;
 use super::journal::Journal;
 use super::queue::{Command, Shared};
-use super::snapshot_file::{self, NotWritten, SnapshotRef, Source};
+use super::snapshot_file::{self, SnapshotRef, SnapshotWriteError, Source};
 use super::watermark::Watermark;
 use super::{FileNumbers, Owner};
 use crate::machine::panic_message;
@@ -48,7 +48,7 @@ impl Writer {
                     self.shared.delete(&mut queue, std::mem::take(&mut garbage));
                 }
                 if queue.backlog.add(self.journal.end().segment, garbage) {
-                    self.shared.to_sync.notify_one();
+                    self.shared.syncer_wakeup.notify_one();
                 }
                 self.shared.signal(&mut queue);
                 if self.shared.has_writer() {
@@ -68,7 +68,7 @@ impl Writer {
         for command in commands {
             match command {
                 Command::Append(entry) => self.journal.append(&entry)?,
-                Command::Adopt(snapshot) => self.journal.adopt(snapshot)?,
+                Command::RecordSnapshot(snapshot) => self.journal.record_snapshot(snapshot)?,
                 Command::History { record, sync } => self.history.write(&*self.files, &record, sync)?,
                 Command::Install(install) => {
                     match self.journal.install(install.view, install.keep, install.snapshot, &install.entries)
@@ -102,7 +102,7 @@ pub(super) struct Housekeeper {
 }
 
 impl Housekeeper {
-    /// Deletes the obsolete files and writes the pending snapshot. Returns false as [`Writer::step`] does.
+    /// Deletes the obsolete files and writes the pending snapshot. Returns false if there was no work or the storage has failed.
     pub(super) fn step(&mut self) -> bool {
         let (garbage, snapshot) = {
             let mut queue = self.shared.lock();
@@ -112,29 +112,30 @@ impl Housekeeper {
             (std::mem::take(&mut queue.garbage), queue.snapshot.take())
         };
         let removed = remove_in_order(&*self.files, &Vec::from(garbage));
-        let written =
-            removed.map_err(NotWritten::from).and_then(|()| snapshot.map(|s| self.write(s)).transpose());
+        let written = removed
+            .map_err(SnapshotWriteError::from)
+            .and_then(|()| snapshot.map(|s| self.write(s)).transpose());
         match written {
             Ok(Some(snapshot)) => {
                 let mut queue = self.shared.lock();
-                self.shared.push(&mut queue, Command::Adopt(snapshot));
+                self.shared.push(&mut queue, Command::RecordSnapshot(snapshot));
                 true
             }
             Ok(None) => true,
-            Err(NotWritten::State(error)) => {
+            Err(SnapshotWriteError::State(error)) => {
                 let mut queue = self.shared.lock();
                 queue.snapshot_error = Some(error.to_string());
                 self.shared.signal(&mut queue);
                 true
             }
-            Err(NotWritten::Storage(error)) => {
+            Err(SnapshotWriteError::Storage(error)) => {
                 self.shared.fail(error);
                 false
             }
         }
     }
 
-    fn write(&self, snapshot: Source) -> Result<SnapshotRef, NotWritten> {
+    fn write(&self, snapshot: Source) -> Result<SnapshotRef, SnapshotWriteError> {
         let number = self.numbers.next();
         match snapshot {
             Source::Encoded(op, bytes) => {
@@ -150,7 +151,7 @@ impl Housekeeper {
                     || snapshot_file::write_state(&*self.files, self.owner, number, *state, check_cancelled);
                 let written = catch_unwind(AssertUnwindSafe(write))
                     .unwrap_or_else(|panic| Err(io::Error::other(panic_message(&*panic)).into()));
-                if matches!(written, Err(NotWritten::State(_))) {
+                if matches!(written, Err(SnapshotWriteError::State(_))) {
                     snapshot_file::discard(&*self.files, number)?;
                 }
                 written

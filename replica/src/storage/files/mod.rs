@@ -47,11 +47,13 @@ pub trait Files: Send + Sync {
     fn sync_dir(&self) -> io::Result<()>;
     /// Returns a file's path for messages, or the directory's for an empty name.
     fn path(&self, name: &str) -> PathBuf;
-    /// Syncs a file that another thread is writing. The default does nothing, so a power loss may set the watermark back.
+    /// Syncs a file that another thread is writing. The default does nothing, in which case a power loss may
+    /// revert the sync watermark to an older value.
     fn sync_file(&self, _name: &str) -> io::Result<()> {
         Ok(())
     }
-    /// A value that changes whenever unsynced writes may have been lost. Without one, every restart counts as a power loss.
+    /// Returns the host's boot ID, which changes whenever unsynced writes may have been lost. If it is
+    /// unsupported, every restart counts as a power loss.
     fn boot_id(&self) -> io::Result<String> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -61,13 +63,14 @@ pub trait Files: Send + Sync {
     }
 }
 
-/// A file that is being written. It keeps its identity when it is renamed.
+/// A file that is open for writing. The handle stays valid when the file is renamed.
 pub trait FileWriter: Send {
     /// Appends all of `bytes`.
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
     /// Makes the written data durable.
     fn sync(&mut self) -> io::Result<()>;
-    /// Replaces the first bytes of the file, at most one sector. The default does nothing, so the watermark advances only at a start.
+    /// Replaces the first bytes of the file, at most one sector. The default does nothing, in which case the
+    /// sync watermark is updated only at startup.
     fn overwrite(&mut self, _bytes: &[u8]) -> io::Result<()> {
         Ok(())
     }
@@ -82,14 +85,14 @@ pub trait FileWriter: Send {
 }
 
 /// A temporary file that is renamed into place once it is complete and synced.
-pub(crate) struct Unfinished<F> {
+pub(crate) struct UnfinishedFile<F> {
     files: F,
     name: String,
     file: Box<dyn FileWriter>,
     unsynced_bytes: usize,
 }
 
-impl<F: Deref<Target: Files>> Unfinished<F> {
+impl<F: Deref<Target: Files>> UnfinishedFile<F> {
     pub(crate) fn create(files: F, name: &str) -> Result<Self, StorageError> {
         let file = files
             .create(&format!("{name}{UNFINISHED}"))
@@ -139,7 +142,7 @@ pub(crate) fn write_atomic(
     name: &str,
     parts: &[&[u8]],
 ) -> Result<Box<dyn FileWriter>, StorageError> {
-    let mut file = Unfinished::create(files, name)?;
+    let mut file = UnfinishedFile::create(files, name)?;
     parts.iter().try_for_each(|part| file.write(part))?;
     file.finish()
 }

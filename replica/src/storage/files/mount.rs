@@ -1,4 +1,4 @@
-//! Identifies one mount of a volume. Its unsynced writes can be lost without a reboot, if it fails or is detached (D12).
+//! Identifies one mount of a volume. A volume that fails or is detached can lose unsynced writes without a reboot (D12).
 
 use std::fs::{self, File};
 use std::io;
@@ -17,14 +17,15 @@ pub(super) fn id(dir: &File) -> io::Result<String> {
         return Ok(String::new());
     }
     let device = dir.metadata()?.dev();
-    // The fallback also changes with each bind mount, so a killed container then recovers as after a power loss.
-    let of_mount = || Some(statx(dir, "", AtFlags::EMPTY_PATH, UNIQUE_MOUNT_ID).ok()?.stx_mnt_id);
-    Ok(format!("{device:x}-{:x}", superblock(device).or_else(of_mount).unwrap_or(0)))
+    // Fall back on the kernel's mount ID. That also changes with each bind mount, so a replica in a killed
+    // container then recovers as it would after a power loss.
+    let mount_id = || Some(statx(dir, "", AtFlags::EMPTY_PATH, UNIQUE_MOUNT_ID).ok()?.stx_mnt_id);
+    Ok(format!("{device:x}-{:x}", sysfs_inode(device).or_else(mount_id).unwrap_or(0)))
 }
 
 /// Identifies a mounted ext4, XFS or F2FS file system by the inode of its sysfs directory. That directory
 /// exists while the file system is mounted anywhere, and sysfs never reuses inode numbers.
-fn superblock(device: u64) -> Option<u64> {
+fn sysfs_inode(device: u64) -> Option<u64> {
     let link = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
     let entry = |kind| Path::new("/sys/fs").join(kind).join(link.file_name()?).metadata().ok();
     ["ext4", "xfs", "f2fs"].into_iter().find_map(entry).map(|entry| entry.ino())

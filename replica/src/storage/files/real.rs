@@ -41,7 +41,7 @@ impl RealFiles {
         Self::lock(path, true)
     }
 
-    /// The path of a file that is about to be changed.
+    /// Returns the path of a file to modify, or an error if the directory was opened read-only.
     fn writable(&self, name: &str) -> io::Result<PathBuf> {
         if self.read_only { Err(io::ErrorKind::ReadOnlyFilesystem.into()) } else { Ok(self.path.join(name)) }
     }
@@ -76,7 +76,7 @@ impl Files for RealFiles {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
-            // The storage's own file names are UTF-8.
+            // Skip names that are not UTF-8, because the storage creates none.
             if entry.file_type()?.is_file()
                 && let Ok(name) = entry.file_name().into_string()
             {
@@ -98,7 +98,7 @@ impl Files for RealFiles {
         Ok(Box::new(RealWriter {
             file: File::create(self.writable(name)?)?,
             is_direct: false,
-            refuses_direct: false,
+            direct_unsupported: false,
         }))
     }
 
@@ -137,11 +137,11 @@ struct RealWriter {
     /// `O_DIRECT` is set.
     is_direct: bool,
     /// The file system has no direct I/O, or needs a larger alignment.
-    refuses_direct: bool,
+    direct_unsupported: bool,
 }
 
 impl RealWriter {
-    /// The file, with `O_DIRECT` set or cleared.
+    /// Sets or clears `O_DIRECT`, and returns the file.
     fn with_direct(&mut self, direct: bool) -> io::Result<&File> {
         if self.is_direct != direct {
             crate::platform::set_direct_io(&self.file, direct)?;
@@ -155,13 +155,14 @@ impl RealWriter {
         let blocks = &bytes[..bytes.len() - bytes.len() % BLOCK_BYTES];
         let is_aligned =
             offset.is_multiple_of(BLOCK_BYTES as u64) && bytes.as_ptr().addr().is_multiple_of(BLOCK_BYTES);
-        if self.refuses_direct || !is_aligned || blocks.is_empty() {
+        if self.direct_unsupported || !is_aligned || blocks.is_empty() {
             return Ok(0);
         }
         match self.with_direct(true).and_then(|file| file.write_all_at(blocks, offset)) {
-            // EINVAL rejects the request before any I/O, so the buffered write is not a retry in the sense of D5.
+            // Fall back on a buffered write. D5 forbids retrying failed I/O, but EINVAL rejects the request
+            // before any I/O happens.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                self.refuses_direct = true;
+                self.direct_unsupported = true;
                 Ok(0)
             }
             written => written.map(|()| blocks.len()),
@@ -206,9 +207,9 @@ mod tests {
     fn a_file_without_direct_io_gets_buffered_writes() {
         // No kernel offers direct I/O on this device.
         let file = File::options().write(true).open("/dev/null").unwrap();
-        let mut writer = RealWriter { file, is_direct: false, refuses_direct: false };
+        let mut writer = RealWriter { file, is_direct: false, direct_unsupported: false };
         writer.write_at(0, &Blocks([1; 2 * BLOCK_BYTES]).0).unwrap();
-        assert!(writer.refuses_direct && !writer.is_direct);
+        assert!(writer.direct_unsupported && !writer.is_direct);
     }
 
     #[test]
@@ -216,11 +217,11 @@ mod tests {
         for refused_from in 0..4 {
             let temporary = tempfile::NamedTempFile::new().unwrap();
             let mut writer =
-                RealWriter { file: temporary.reopen().unwrap(), is_direct: false, refuses_direct: false };
+                RealWriter { file: temporary.reopen().unwrap(), is_direct: false, direct_unsupported: false };
             let mut expected = Vec::new();
             for (block, length) in [2 * BLOCK_BYTES, BLOCK_BYTES + 7, BLOCK_BYTES].into_iter().enumerate() {
                 let blocks = Blocks([block as u8 + 1; 2 * BLOCK_BYTES]);
-                writer.refuses_direct |= block >= refused_from;
+                writer.direct_unsupported |= block >= refused_from;
                 writer.write_at((block * BLOCK_BYTES) as u64, &blocks.0[..length]).unwrap();
                 expected.truncate(block * BLOCK_BYTES);
                 expected.extend_from_slice(&blocks.0[..length]);

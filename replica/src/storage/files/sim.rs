@@ -35,12 +35,13 @@ pub struct SimFiles(Arc<Mutex<Disk>>);
 struct Disk {
     inodes: Vec<Inode>,
     names: BTreeMap<String, usize>,
-    /// Names as of the last sync of the directory, and what was changed since.
+    /// The directory entries as of the last directory sync.
     synced_names: BTreeMap<String, usize>,
+    /// The directory changes since the last directory sync.
     changes: Vec<Change>,
     /// Incremented by each kill, which invalidates the open writers.
     generation: u64,
-    /// Power losses so far.
+    /// The boot ID, which counts the power losses so far.
     boot: u64,
     mounts: u64,
     /// The number of operations so far.
@@ -61,7 +62,8 @@ struct Inode {
     holes: Vec<Range<usize>>,
     /// The earlier contents of each sector that was overwritten since the last fsync, by offset. A power loss may bring back any of them.
     overwritten: BTreeMap<usize, Vec<Vec<u8>>>,
-    /// The same for sectors whose fsync failed. Later fsyncs do not write them.
+    /// The earlier contents of the sectors whose fsync failed. Later fsyncs do not write them, so a power
+    /// loss always reverts them.
     stale: BTreeMap<usize, Vec<Vec<u8>>>,
 }
 
@@ -125,7 +127,7 @@ impl SimFiles {
         self.remount(rng);
     }
 
-    /// The volume fails and is mounted again. It loses what a power loss does, but the host keeps its boot ID.
+    /// Simulates a volume that fails and is mounted again. It loses data as in a power loss, but the host keeps its boot ID.
     pub(crate) fn remount(&self, rng: &mut Rng) {
         self.kill();
         let disk = &mut *self.disk();
@@ -178,7 +180,8 @@ impl Inode {
         self.bytes.extend_from_slice(beyond);
     }
 
-    /// Overwritten sectors revert independently. Of the unsynced appends a prefix remains, in which sectors may be missing.
+    /// Simulates a power loss. Each overwritten sector may revert independently. Only a prefix of the
+    /// unsynced appends survives, and sectors within it may be zeroed.
     fn lose_power(&mut self, rng: &mut Rng) {
         for (at, versions) in std::mem::take(&mut self.overwritten) {
             if let Some(old) = versions.get(rng.usize(..=versions.len())) {
@@ -354,7 +357,7 @@ impl FileWriter for SimWriter {
         let (written, result) = match disk.operation(true) {
             Outcome::Succeeds => (bytes.len(), Ok(())),
             Outcome::Fails(e) if was_stopped => (0, Err(e)),
-            // Half of it may have been written.
+            // A failed write still writes the first half of its bytes.
             Outcome::Fails(e) => (bytes.len() / 2, Err(e)),
         };
         disk.inodes[self.inode].write_at(offset as usize, &bytes[..written]);

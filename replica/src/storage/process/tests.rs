@@ -60,6 +60,7 @@ fn process_crash_loses_nothing() {
     drop(host.run_until(3));
     let opened = host.start(false);
     assert_eq!(opened.log, (1..=3).map(|op| entry(OpNumber(op))).collect::<Vec<_>>());
+    // `past` is the replica's persistent metadata, and `first_life` is true at a first start.
     assert!(!opened.past.needs_recovery() && !opened.first_life && opened.warnings.is_empty());
 }
 

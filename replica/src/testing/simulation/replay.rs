@@ -1,8 +1,10 @@
 //! Replays the committed log on one state machine, and checks that the clients' history is linearizable in the log's order.
 //!
-//! A call becomes open once all calls that completed before it began are matched. A write must be open at its op, and have that op's
-//! response. An open read is matched at the first state that gives its response. No search is needed, because an earlier match
-//! never makes another call fail.
+//! A call is *matched* once the replay has found its linearization point. It is *open*, and so may be
+//! matched, once all calls that completed before it began are matched. A write must be open when its op is
+//! replayed, and must have received that op's response. An open read is matched at the first state that
+//! produces its response. No backtracking is needed, because matching a read early never makes another call
+//! fail.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -91,7 +93,8 @@ impl<'a, M: StateMachine> Replay<'a, M> {
         }
     }
 
-    /// Stops at the first failure. Calls can remain unmatched, because the log of an aborted run is incomplete.
+    /// Replays `log` up to the first failure. Unmatched calls are not an error here, because the log of an
+    /// aborted run is incomplete.
     pub(super) fn run(&mut self, log: &[Committed]) -> Result<(), String> {
         let replayed = catch(|| {
             self.check_state()?;
@@ -167,7 +170,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
             result
         };
         let expected = read(0);
-        // The time at which a member ran the query is not known.
+        // Accept any response that depends on the time, because it is unknown when the member ran the query.
         let depends_on_time = || read(LATER_MS) != expected && read(0) == expected;
         if expected == response.result || depends_on_time() {
             self.open_reads.remove(&index);

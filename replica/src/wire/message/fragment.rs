@@ -45,8 +45,9 @@ pub struct Fragment<'a> {
     pub client: u64,
     /// Number within the session.
     pub request: u64,
-    /// As in [`super::ClientRequest`]; 0 for all but a command's last fragment. Bit 15 is for selective acks.
-    /// In a result, 1 means that the leader accepts requests for short blocks.
+    /// In a command's last fragment, the attempt number as in [`super::ClientRequest`], and 0 in its other
+    /// fragments. Bit 15 requests or marks a selective ack. In a result, 1 means that the leader accepts
+    /// requests for fewer than [`WINDOW_FRAGMENTS`] fragments.
     pub attempt: u16,
     /// The length of the whole command or result.
     pub total_bytes: u32,
@@ -137,7 +138,8 @@ impl FragmentAck {
     /// In [`Fragment::attempt`] of a result: the leader accepts requests for fewer than [`WINDOW_FRAGMENTS`] fragments.
     pub(crate) const SHORT_BLOCKS: u16 = 1;
 
-    /// Requests `fragments` of a result. The top byte holds their number, or 0 for [`WINDOW_FRAGMENTS`].
+    /// Builds a request for `fragments` fragments of a result, starting at `offset`. The top byte of `have`
+    /// holds the count, with 0 for [`WINDOW_FRAGMENTS`].
     pub(crate) fn for_block(client: u64, request: u64, offset: usize, fragments: usize) -> Self {
         Self { client, request, have: ((fragments % WINDOW_FRAGMENTS) << 24 | offset) as u32 }
     }
@@ -148,8 +150,9 @@ impl FragmentAck {
         (received & 0xff_ffff, fragments.unwrap_or(WINDOW_FRAGMENTS))
     }
 
-    /// Asks a member who leads, for a client that knows the addresses of `members` members. Earlier releases take this for a
-    /// request for an unknown result, and their refusal also names the leader.
+    /// Builds a query for the current leader. `members` is the number of addresses that the client knows.
+    /// Older releases treat the query as a request for an unknown result, but their refusal also names the
+    /// leader.
     pub(crate) fn leader_query(client: u64, members: usize) -> Self {
         Self { client, request: Self::LEADER_QUERY, have: members as u32 }
     }

@@ -68,9 +68,9 @@ impl<'a> ReadBatch<'a> {
         reads.resize(reads.len().next_multiple_of(8), 0);
     }
 
-    /// Returns the padded length of a batch with room for `count` results of `result_bytes`. Each read takes
-    /// at least one datagram header, so that the separate replies of user space amplify little more than for
-    /// single reads.
+    /// Returns the padded length of a batch with room for `count` results of `result_bytes`. It reserves at
+    /// least a datagram header per read. This limits traffic amplification when user space sends a separate
+    /// reply for each read.
     pub fn bytes(count: usize, reads_bytes: usize, result_bytes: usize) -> usize {
         let per_result = (RESULT_HEADER_BYTES + result_bytes.next_multiple_of(8)).max(HEADER_BYTES);
         (REQUEST_HEADER_BYTES + reads_bytes).max(REPLY_HEADER_BYTES + count * per_result)

@@ -10,14 +10,15 @@ use super::Fragment;
 /// The byte ranges of a command that the leader has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sack {
-    /// All bytes before this offset.
+    /// The cumulative ack: all bytes before this offset have arrived.
     pub received: u32,
-    /// Some later ranges. Unused ones are empty.
+    /// Up to four later ranges that have arrived. Unused entries are empty.
     pub ranges: [Range<u32>; 4],
 }
 
 impl Sack {
-    /// In [`Fragment::attempt`]: from a client, it requests selective acks; from the leader, it marks one. Older releases only echo it.
+    /// A flag in [`Fragment::attempt`]. A client sets it to request selective acks, and the leader sets it on
+    /// each such ack. Older releases only echo it.
     pub const FLAG: u16 = 1 << 15;
     pub const BYTES: usize = 37;
 

@@ -76,6 +76,7 @@ impl PeerMessage {
             view_ok(&start.origin) && op_ok(&start.length) && op_ok(&start.last_op) && op_ok(&start.commit)
         };
         match self {
+            // These carry no view or op. See `PeerMessage` for the meaning of each.
             Self::Hello { .. }
             | Self::Welcome { .. }
             | Self::Refused { .. }

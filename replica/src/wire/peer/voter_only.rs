@@ -6,7 +6,7 @@ impl PeerMessage {
     /// Returns whether the sender must be a voter, and whether the receiver must be.
     pub(crate) fn requires_voter(&self) -> [bool; 2] {
         match self {
-            // A removed member may know none of the current voters.
+            // Accept these from any member, because a removed member may know none of the current voters.
             Self::Refused { reason: Refusal::REMOVED | Refusal::REPEATED, .. } => [false; 2],
             Self::Suspect { .. }
             | Self::StartViewChange { .. }

@@ -27,13 +27,13 @@ pub struct Failpoint {
     fault: Fault,
     pub is_armed: AtomicBool,
     pub has_fired: AtomicBool,
-    /// The number of threads that are sleeping in it.
+    /// The number of threads that this failpoint is currently delaying.
     pub delayed_threads: AtomicUsize,
 }
 
 static FAILPOINTS: Mutex<Vec<Arc<Failpoint>>> = Mutex::new(Vec::new());
 
-/// Connects a machine or a request to a failpoint, because serde passes no context.
+/// An index into `FAILPOINTS`. Machines and requests carry an index rather than a reference, because they pass through serde.
 #[derive(Copy, Clone, Default, Serialize, Deserialize)]
 pub struct FailpointId(Option<usize>);
 
@@ -51,7 +51,7 @@ impl FailpointId {
         (Self(Some(failpoints.len() - 1)), failpoint)
     }
 
-    /// Panics and errors recur, but only one call is delayed.
+    /// Injects the fault if the failpoint is armed for `call`. Panics and errors occur every time, but a delay or hang only once.
     fn try_call(self, call: &str) -> io::Result<()> {
         let failpoint = self.0.map(|index| Arc::clone(&FAILPOINTS.lock().unwrap()[index]));
         let Some(failpoint) =
@@ -83,7 +83,8 @@ impl FailpointId {
 
 const MESSAGES: [&str; 2] = ["request", "response"];
 
-/// The flag marks a decoded request, so that its caller's own copy drops harmlessly.
+/// A request (`KIND` 0) or response (`KIND` 1): its failpoint, a number, and whether dropping it triggers the
+/// failpoint. The flag is set only on the member's copy, so that the client's copy drops harmlessly.
 pub struct Message<const KIND: usize>(pub FailpointId, pub u64, pub bool);
 
 impl<const KIND: usize> Serialize for Message<KIND> {
@@ -110,7 +111,7 @@ impl<const KIND: usize> Drop for Message<KIND> {
 }
 
 thread_local! {
-    /// The failpoint of the machine that this thread made last, and restores next.
+    /// The failpoint of this thread's newest machine, for use by `deserialize` and `upgrade`.
     static LAST_CREATED: Cell<FailpointId> = Cell::default();
 }
 
@@ -167,7 +168,7 @@ impl<const CHECKS: bool> App for Counter<CHECKS> {
     type Query = Message<0>;
     type Answer = Message<1>;
     const CHECKS_STATE: bool = CHECKS;
-    /// Clients send version 0.
+    /// With `CHECKS`, this differs from the version 0 that clients send, so `upgrade_command` runs.
     const VERSION: u32 = CHECKS as u32;
 
     fn upgrade(_: u32, old: &mut dyn Read) -> Result<Self, RestoreError> {
@@ -202,7 +203,7 @@ impl<const CHECKS: bool> App for Counter<CHECKS> {
         self.has_timer = false;
     }
 
-    /// The state is always full, so that the leader calls `grows`.
+    /// Reports a size above the limit, so that the leader calls `grows`.
     fn state_bytes(&self) -> Option<u64> {
         self.point.call("state_bytes");
         Some(1 << 60)
@@ -234,7 +235,7 @@ impl StateMachine for Raw {
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
         self.0.try_call("raw restore")?;
-        // Another version makes the counter upgrade the image.
+        // Pass a different version, so that the counter's `upgrade` runs.
         LAST_CREATED.set(self.0);
         self.1.restore(version + 1, image)
     }

@@ -1,4 +1,5 @@
-//! Every call into application code panics, fails, is slow and hangs, with the outcomes that library.md lists.
+//! Injects a panic, an error, a delay and a hang into every call of application code, and checks the outcomes
+//! that library.md lists.
 
 mod machines;
 
@@ -22,19 +23,19 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(150);
 enum Phase {
     Write,
     Read,
-    Donate,
+    SendSnapshot,
     Restore,
     BackUp,
     /// Replaces its stored log with a snapshot.
     Compact,
-    Compare,
+    CheckDivergence,
     Start,
     Stop,
 }
 
 #[derive(Copy, Clone, Debug, PartialEq)]
 enum Outcome {
-    /// The call cannot return an error, or would only block its own caller.
+    /// Not tested: the call cannot return an error, or a hang would block only its own caller.
     Skip,
     Succeeds,
     /// The request or the start returns an error.
@@ -49,12 +50,13 @@ enum Outcome {
 use Outcome::*;
 use Phase::*;
 
-/// The outcomes of a panic, an error and a hang. A slow call always succeeds.
+/// Each call, the phases in which it is tested, and the expected outcomes of a panic, an error and a hang. A
+/// slow call always succeeds.
 ///
 /// Only the kernel read cache calls `cache_key` and `invalidations`, so the unit tests of `Service` cover those.
 #[rustfmt::skip]
 const CALLS: &[(&str, &[Phase], [Outcome; 3])] = &[
-    ("disk image",           &[Donate, BackUp], [FailsOver, FailsOver, FailsOver]),
+    ("disk image",           &[SendSnapshot, BackUp], [FailsOver, FailsOver, FailsOver]),
     ("Drop",                 &[Stop],           [Warns,     Skip,      Warns]),
     ("disk Drop",            &[Stop],           [Warns,     Skip,      Warns]),
     ("request Serialize",    &[Write, Read],    [Fails,     Fails,     Skip]),
@@ -70,12 +72,12 @@ const CALLS: &[(&str, &[Phase], [Outcome; 3])] = &[
     ("on_timer",             &[Write],          [Stops,     Skip,      FailsOver]),
     ("next_timer_ms",        &[Write],          [Stops,     Skip,      FailsOver]),
     ("state_bytes",          &[Write],          [Stops,     Skip,      FailsOver]),
-    ("Clone",                &[Donate, BackUp], [FailsOver, Skip,      FailsOver]),
-    ("Clone",                &[Compare],        [Warns,     Skip,      FailsOver]),
-    ("Serialize",            &[Donate, BackUp], [FailsOver, FailsOver, FailsOver]),
-    ("Serialize",            &[Compare],        [Warns,     Warns,     Warns]),
+    ("Clone",                &[SendSnapshot, BackUp], [FailsOver, Skip,      FailsOver]),
+    ("Clone",                &[CheckDivergence],        [Warns,     Skip,      FailsOver]),
+    ("Serialize",            &[SendSnapshot, BackUp], [FailsOver, FailsOver, FailsOver]),
+    ("Serialize",            &[CheckDivergence],        [Warns,     Warns,     Warns]),
     ("Serialize",            &[Compact],        [FailsOver, FailsOver, Warns]),
-    ("clone Drop",           &[Donate, BackUp], [Succeeds,  Skip,      Warns]),
+    ("clone Drop",           &[SendSnapshot, BackUp], [Succeeds,  Skip,      Warns]),
     ("Deserialize",          &[Restore],        [Stops,     Stops,     FailsOver]),
     ("Drop",                 &[Restore],        [Stops,     Skip,      FailsOver]),
     ("Default",              &[Start],          [Fails,     Skip,      Skip]),
@@ -85,7 +87,7 @@ const CALLS: &[(&str, &[Phase], [Outcome; 3])] = &[
     ("raw apply",            &[Write],          [Stops,     Stops,     FailsOver]),
     ("raw advance",          &[Write],          [Stops,     Skip,      FailsOver]),
     ("raw reclaim_ops",      &[Write],          [Stops,     Skip,      FailsOver]),
-    ("raw image",            &[Donate, BackUp], [FailsOver, Skip,      FailsOver]),
+    ("raw image",            &[SendSnapshot, BackUp], [FailsOver, Skip,      FailsOver]),
     ("raw restore",          &[Restore],        [Stops,     Stops,     FailsOver]),
     ("raw upgrade",          &[Restore],        [Stops,     Stops,     FailsOver]),
     ("disk open",            &[Start],          [Fails,     Fails,     Skip]),
@@ -95,9 +97,9 @@ const CALLS: &[(&str, &[Phase], [Outcome; 3])] = &[
     ("disk commit",          &[Write, Restore], [Stops,     Stops,     FailsOver]),
     ("disk sync",            &[Restore],        [Stops,     Stops,     FailsOver]),
     ("disk restore",         &[Restore],        [Stops,     Stops,     FailsOver]),
-    ("disk snapshot",        &[Donate, BackUp], [FailsOver, FailsOver, FailsOver]),
-    ("disk state_digest",    &[Compare],        [Warns,     Warns,     FailsOver]),
-    ("disk scan",            &[Compare],        [Warns,     Warns,     Warns]),
+    ("disk snapshot",        &[SendSnapshot, BackUp], [FailsOver, FailsOver, FailsOver]),
+    ("disk state_digest",    &[CheckDivergence],        [Warns,     Warns,     FailsOver]),
+    ("disk scan",            &[CheckDivergence],        [Warns,     Warns,     Warns]),
 ];
 
 struct Cluster {
@@ -123,7 +125,7 @@ impl Drop for Cluster {
 impl Cluster {
     fn new(call: &'static str, phase: Phase, fault: Fault, padding: u64) -> Self {
         let (mut group, (point, failpoint)) = (Group::loopback(3).unwrap(), FailpointId::new(call, fault));
-        group.set_durability(if call.starts_with("disk") && phase != Donate || phase == Compact {
+        group.set_durability(if call.starts_with("disk") && phase != SendSnapshot || phase == Compact {
             Durability::Disk
         } else {
             Durability::Memory
@@ -163,7 +165,7 @@ impl Cluster {
                 Disk::open(dir, point, padding).map(TypedDisk::new)
             }),
             Some("raw") => boxed(&self.group, id, move || Raw(point, Counter::new(FailpointId::default()))),
-            _ if self.phase == Compare || self.call == "upgrade_command" => {
+            _ if self.phase == CheckDivergence || self.call == "upgrade_command" => {
                 boxed(&self.group, id, move || Counter::<true>::new(point))
             }
             _ => boxed(&self.group, id, move || Counter::<false>::new(point)),
@@ -172,14 +174,14 @@ impl Cluster {
         self.nodes.push(
             builder
                 .bootstrap(is_first)
-                .replaces_lost(!is_first && self.phase != Donate)
+                .replaces_lost(!is_first && self.phase != SendSnapshot)
                 .start()
                 .map_err(text)?,
         );
         Ok(())
     }
 
-    /// All machines have the same API.
+    /// Returns a typed handle. `Disk` fits any node, because all the test machines share their request and response types.
     fn node(&self, id: u8) -> Node<Disk> {
         self.nodes[usize::from(id)].clone().into()
     }
@@ -202,13 +204,14 @@ impl Cluster {
     }
 
     fn act(&mut self) -> Result<(), String> {
-        if matches!(self.phase, Donate | Restore | Start) {
+        if matches!(self.phase, SendSnapshot | Restore | Start) {
             self.failpoint.is_armed.store(false, SeqCst);
-            // The leader compacts its log meanwhile.
+            // Give the leader time to compact its log, so that member 2 will need a snapshot.
             thread::sleep(LEADER_TIMEOUT);
             self.nodes.pop();
-            // A replacement causes an election, which would change the donor.
-            if self.phase != Donate {
+            // Keep the directory when testing the donor: starting as a replacement causes an election, which
+            // would change the donor.
+            if self.phase != SendSnapshot {
                 std::fs::remove_dir_all(self.root.path().join("2")).unwrap();
             }
         }
@@ -218,14 +221,14 @@ impl Cluster {
         match self.phase {
             Write => client.write(request).wait().map(drop).map_err(text),
             Read => client.read(request).wait().map(drop).map_err(text),
-            Donate | Restore | Start => {
+            SendSnapshot | Restore | Start => {
                 self.start(2, false)?;
                 eventually(|| {
                     (self.failpoint.has_fired.load(SeqCst) || self.nodes[2].status().applied > 0)
                         .then_some(())
                         .ok_or("no transfer")
                 });
-                // A clone is dropped after the transfer.
+                // Give the donor time to drop its clone of the state after the transfer.
                 thread::sleep(LEADER_TIMEOUT);
                 Ok(())
             }
@@ -240,7 +243,7 @@ impl Cluster {
                 electrode_replica::pack(&" ".repeat(1 << 19), &mut command).unwrap();
                 (0..16).try_for_each(|_| self.nodes[1].write(command.clone()).wait().map(drop).map_err(text))
             }
-            Compare => Ok(()),
+            CheckDivergence => Ok(()),
             Stop => self.node(0).stop().wait().map_err(text),
         }
     }
@@ -257,11 +260,11 @@ fn text(error: impl ToString) -> String {
 fn check(call: &'static str, phase: Phase, fault: Fault, outcome: Outcome) {
     let mut cluster = Cluster::new(call, phase, fault, 0);
     let result = cluster.trigger_fault();
-    // The request may wait for an election, but only its own fault rejects it.
-    let is_late =
+    // The request may time out during an election. Otherwise it must fail only if that is the expected outcome.
+    let timed_out =
         result.as_ref().is_err_and(|error| error.starts_with("outcome unknown") || error.contains("in time"));
     assert!(
-        is_late || result.is_err() == (outcome == Fails || (phase, fault) == (Stop, Fault::Hang)),
+        timed_out || result.is_err() == (outcome == Fails || (phase, fault) == (Stop, Fault::Hang)),
         "{result:?}"
     );
     if outcome == FailsOver {
@@ -283,7 +286,7 @@ fn check(call: &'static str, phase: Phase, fault: Fault, outcome: Outcome) {
         _ => {}
     }
     let count = eventually(|| cluster.add(1));
-    // Every member that is left catches up, and the faulty one does once its fault has ended.
+    // The healthy members catch up. So does the faulty one once its failpoint is disarmed, unless it has stopped.
     for id in [1, 2 - cluster.victim, cluster.victim] {
         if id == cluster.victim && (outcome == Stops || phase == Stop || (phase, outcome) == (Start, Fails)) {
             break;

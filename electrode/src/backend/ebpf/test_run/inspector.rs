@@ -25,7 +25,7 @@ use crate::read_cache::CacheEntry;
 use crate::types::{OpNumber, View};
 use crate::words::mac_word;
 
-/// A valid next hop; nothing reads the address.
+/// A next-hop word with only its valid bit set. Test runs never read the MAC address.
 const RESOLVED: u64 = 1 << 48;
 
 impl From<&elec_control> for Control {
@@ -42,6 +42,7 @@ impl From<&elec_control> for Control {
             ring_on_quorum: raw.ring_on_quorum,
             commit: raw.commit,
             last_leader_ns: raw.last_leader_ns,
+            // The model calls the leader's progress `heard_*`, and the read cache's words `answer*`.
             heard_op: raw.leader_op,
             heard_count: raw.leader_seq,
             answer_until_ns: raw.cache_until_ns,
@@ -91,7 +92,7 @@ fn key_of(raw: &elec_key) -> Option<Key> {
     (raw.valid != 0).then(|| Key::new(raw.id as u32, secret).expect("the map holds only valid keys"))
 }
 
-/// A second mapping of every map.
+/// Separate memory mappings of all maps, through which tests read and set the programs' state.
 pub(super) struct Inspector {
     control: Mapping,
     config: Mapping,
@@ -195,7 +196,8 @@ impl Inspector {
         self.fetch_read_cache(kernel);
     }
 
-    /// Copies the read cache's metadata, without the queries and responses.
+    /// Copies the read cache's client allowlist (`callers`) and the metadata of its entries (`answers`),
+    /// without the queries and responses.
     fn fetch_read_cache(&self, kernel: &mut Kernel) {
         for (slot, client) in kernel.callers.iter_mut().enumerate() {
             // SAFETY: an element of one word, and there is no concurrent writer.
@@ -213,7 +215,7 @@ impl Inspector {
         // SAFETY: an element begins with a slot header, and there is no concurrent writer.
         let raw: SlotHeader = unsafe { read(element) };
         let bytes = (raw.payload_bytes as usize).min(self.slots.stride() - SLOT_HEADER_BYTES);
-        // SAFETY: within the element; nobody writes while this borrow of the memory lasts, which is this function.
+        // SAFETY: the range is within the element, and nothing writes to it before this function returns.
         let body = unsafe { std::slice::from_raw_parts(element.add(SLOT_HEADER_BYTES), bytes) };
         slot.copy_from(&raw, body);
     }

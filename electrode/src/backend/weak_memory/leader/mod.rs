@@ -9,7 +9,7 @@ use loom::sync::atomic::{AtomicU64, Ordering};
 
 use super::memory::{LoomMemory, MEMBERS};
 use super::program::{self, Vote, VoteOutcome};
-use super::{Explored, Plant, Results, assert_sound, explore};
+use super::{ExplorationStats, Plant, Results, assert_sound, explore};
 use crate::abi::Verdict;
 use crate::backend::{RoundSlot, Wake, shared};
 use crate::endpoint::leader::Leader;
@@ -20,7 +20,7 @@ use crate::words::{self, GateState, GateWord};
 
 const VIEW: View = View(3);
 const ORIGIN: Origin = Origin { group: 7, config_hash: 0xfeed, sender: Some(ReplicaId(0)), incarnation: 20 };
-const FIRST: Epoch = Epoch(1);
+const FIRST_EPOCH: Epoch = Epoch(1);
 
 /// A step of user space.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -136,12 +136,12 @@ impl UserSpace {
                     })
                 })
             };
-            let sent: ReplicaSet = acks().map(|(ack, _)| ReplicaId(ack.sender)).collect();
+            let ack_senders: ReplicaSet = acks().map(|(ack, _)| ReplicaId(ack.sender)).collect();
             let completes = |v: &Verdict| matches!(v, Verdict::PassQuorum | Verdict::DropQuorumQuiet);
-            let crossed = acks().filter(|(_, outcome)| completes(&outcome.verdict)).count();
+            let quorum_reached = acks().filter(|(_, outcome)| completes(&outcome.verdict)).count();
             assert!(
-                crossed <= usize::from(sent.len() >= round.threshold as usize),
-                "L3: {round:?} with acks of {sent:?} was completed {crossed} times"
+                quorum_reached <= usize::from(ack_senders.len() >= round.threshold as usize),
+                "L3: {round:?} with acks of {ack_senders:?} was completed {quorum_reached} times"
             );
             let vote = self.memory.round(round.op).vote.cell.load(Ordering::Acquire);
             if !words::vote_is_for(vote, round.epoch, round.op) {
@@ -149,8 +149,8 @@ impl UserSpace {
             }
             let bits = words::voters_of(vote);
             assert!(
-                bits.difference(sent).is_empty(),
-                "C4: {round:?} has votes of {bits:?}, sent were {sent:?}"
+                bits.difference(ack_senders).is_empty(),
+                "C4: {round:?} has votes of {bits:?}, sent were {ack_senders:?}"
             );
             for (ack, outcome) in acks() {
                 assert!(
@@ -160,18 +160,18 @@ impl UserSpace {
                 );
             }
             assert_eq!(
-                crossed,
+                quorum_reached,
                 usize::from(bits.len() >= round.threshold as usize),
                 "L3: {round:?} has votes of {bits:?}"
             );
         }
         self.check_match_indexes(results);
-        let woke = results.iter().filter(|(_, outcome)| outcome.woke).count();
-        assert!(woke <= 1, "one doorbell was claimed {woke} times");
-        let crossed = results
+        let wake_ups = results.iter().filter(|(_, outcome)| outcome.woke).count();
+        assert!(wake_ups <= 1, "one doorbell was claimed {wake_ups} times");
+        let quorum_reached = results
             .iter()
             .any(|(_, outcome)| matches!(outcome.verdict, Verdict::PassQuorum | Verdict::DropQuorumQuiet));
-        assert!(!self.asleep || !crossed || woke == 1, "a wake-up was lost");
+        assert!(!self.asleep || !quorum_reached || wake_ups == 1, "a wake-up was lost");
     }
 
     /// Checks that the match indexes reflect this epoch's counted acks (L2), and that they determine which rounds complete (L4).
@@ -198,8 +198,8 @@ impl UserSpace {
             let complete = self.completed.iter().filter(|done| **done == (round.epoch, round.op)).count();
             let earlier = self.started[..i].iter().filter(|before| before.epoch == self.epoch);
             let earlier_completed = earlier.clone().all(|b| self.completed.contains(&(b.epoch, b.op)));
-            let due = holders >= round.threshold as usize && earlier_completed;
-            assert_eq!(complete, usize::from(due), "L4: {round:?}, acked up to {acked:?}");
+            let should_complete = holders >= round.threshold as usize && earlier_completed;
+            assert_eq!(complete, usize::from(should_complete), "L4: {round:?}, acked up to {acked:?}");
         }
     }
 }
@@ -211,12 +211,12 @@ fn counted(verdict: Verdict) -> bool {
 }
 
 fn run(bug: Plant, scenario: &Scenario) -> Vec<Verdict> {
-    let gate = GateWord { state: GateState::Lead, busy: false, epoch: FIRST, op: OpNumber(0) };
+    let gate = GateWord { state: GateState::Lead, busy: false, epoch: FIRST_EPOCH, op: OpNumber(0) };
     let memory = Arc::new(LoomMemory::new(bug, gate, VIEW, 0, scenario.window));
     let mut user = UserSpace {
         memory: Arc::clone(&memory),
-        leader: Leader::new(FIRST),
-        epoch: FIRST,
+        leader: Leader::new(FIRST_EPOCH),
+        epoch: FIRST_EPOCH,
         prepares_sent: Arc::new(AtomicU64::new(0)),
         started: Vec::new(),
         completed: Vec::new(),
@@ -235,7 +235,7 @@ fn run(bug: Plant, scenario: &Scenario) -> Vec<Verdict> {
                     continue;
                 }
                 let (epoch, op) = rounds[ack.round as usize - 1];
-                let epoch = if bug == Plant::SameEpoch { FIRST } else { epoch };
+                let epoch = if bug == Plant::SameEpoch { FIRST_EPOCH } else { epoch };
                 let outcome = program::vote(&memory, &vote(ack.sender, epoch, op));
                 results.lock().unwrap().push((ack, outcome));
             }
@@ -270,7 +270,7 @@ struct Scenario {
 impl Scenario {
     /// Returns the epoch and op of each round, in order.
     fn rounds(&self) -> Vec<(Epoch, OpNumber)> {
-        let mut epoch = FIRST;
+        let mut epoch = FIRST_EPOCH;
         let mut rounds = Vec::new();
         for step in self.setup.iter().chain(self.script) {
             match step {
@@ -282,7 +282,7 @@ impl Scenario {
         rounds
     }
 
-    fn explore(&self, bug: Plant) -> Result<Explored, String> {
+    fn explore(&self, bug: Plant) -> Result<ExplorationStats, String> {
         let scenario = self.clone();
         explore(self.preemptions, self.expected, move || run(bug, &scenario))
     }

@@ -1,4 +1,4 @@
-//! The leader's scenarios, and the planted bugs that they must detect.
+//! Race scenarios for the leader's ack counting, and tests that they detect each deliberately planted bug (`Plant`).
 
 use super::super::{Plant, assert_caught};
 use super::Step::{Begin, LeadAgain, Recount, Sleep};
@@ -19,7 +19,7 @@ fn one_round() -> Scenario {
     }
 }
 
-fn repeated() -> Scenario {
+fn duplicate_acks() -> Scenario {
     Scenario {
         name: "three acks from one member do not reach threshold 2",
         window: 1,
@@ -43,7 +43,7 @@ fn out_of_order() -> Scenario {
     }
 }
 
-fn reused() -> Scenario {
+fn slot_reuse() -> Scenario {
     Scenario {
         name: "a slot goes to the next round while the old one's acks arrive",
         window: 1,
@@ -55,11 +55,11 @@ fn reused() -> Scenario {
     }
 }
 
-fn too_early() -> Scenario {
+fn forged_early_ack() -> Scenario {
     Scenario {
         name: "a forged ack arrives while its round is published",
         acks: [vec![ack(2, 1), early(1, 2)], vec![ack(1, 1)]],
-        ..reused()
+        ..slot_reuse()
     }
 }
 
@@ -77,7 +77,7 @@ fn new_epoch() -> Scenario {
 
 #[test]
 fn round_completes_once_with_distinct_members() {
-    [one_round(), repeated()].iter().for_each(Scenario::assert_sound);
+    [one_round(), duplicate_acks()].iter().for_each(Scenario::assert_sound);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn match_index_survives_reordering() {
 
 #[test]
 fn vote_counts_only_in_its_round() {
-    [reused(), too_early()].iter().for_each(Scenario::assert_sound);
+    [slot_reuse(), forged_early_ack()].iter().for_each(Scenario::assert_sound);
 }
 
 #[test]
@@ -97,17 +97,17 @@ fn votes_of_old_epoch_do_not_count() {
 
 #[test]
 fn l1_relaxed_round_publish_is_detected() {
-    assert_caught(too_early().explore(Plant::RoundRelaxed), "L3");
+    assert_caught(forged_early_ack().explore(Plant::RoundRelaxed), "L3");
 }
 
 #[test]
 fn l1_publish_before_threshold_is_detected() {
-    assert_caught(too_early().explore(Plant::RoundPublishedFirst), "L3");
+    assert_caught(forged_early_ack().explore(Plant::RoundPublishedFirst), "L3");
 }
 
 #[test]
 fn l1_missing_invalidation_is_detected() {
-    assert_caught(reused().explore(Plant::RoundNotInvalidated), "L3");
+    assert_caught(slot_reuse().explore(Plant::RoundNotInvalidated), "L3");
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn l8_epoch_reuse_is_detected() {
 
 #[test]
 fn lost_wake_up_is_detected() {
-    for plant in [Plant::FenceLeftOut, Plant::SwapNoBarrier] {
-        assert_caught(one_round().explore(plant), "a wake-up was lost");
+    for bug in [Plant::FenceLeftOut, Plant::SwapNoBarrier] {
+        assert_caught(one_round().explore(bug), "a wake-up was lost");
     }
 }

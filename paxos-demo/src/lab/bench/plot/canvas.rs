@@ -110,7 +110,7 @@ impl Plot {
         }
     }
 
-    /// Returns the bars, of which a line chart has none.
+    /// Returns the bars, or an empty slice for a line chart.
     pub fn bars_drawn(&self) -> &[Bar] {
         match &self.content {
             Content::Bars(bars) => bars,

@@ -6,13 +6,15 @@ use crate::lab::report::{Run, Series, Setting, series};
 use electrode_replica::Durability;
 
 /// Identifies this chart's varied parameter to [`describe_setting`].
-pub const VARIED: &str = "guarantees";
+pub const VARIED_PARAMETER: &str = "guarantees";
 
 /// Draws the backends that ran both with and without a stronger guarantee.
 pub fn draw(runs: &[Run]) -> Option<Plot> {
     let all = series(runs);
-    let base = base(&all.iter().find(|data| has_guarantee(&data.setting)).map(|data| data.setting)?);
-    let related: Vec<_> = all.into_iter().filter(|data| self::base(&data.setting) == base).collect();
+    let base =
+        without_guarantees(&all.iter().find(|data| has_guarantee(&data.setting)).map(|data| data.setting)?);
+    let related: Vec<_> =
+        all.into_iter().filter(|data| self::without_guarantees(&data.setting) == base).collect();
     let same_backend = |a: &Series<'_>, b: &Series<'_>| (a.backend, a.offloads) == (b.backend, b.offloads);
     let has_run = |data: &Series<'_>, setting: Setting| {
         related.iter().any(|other| same_backend(data, other) && other.setting == setting)
@@ -38,15 +40,15 @@ pub fn draw(runs: &[Run]) -> Option<Plot> {
             Some(Bar { name: name(data), colour, point: point(data, runs, 0.0, THROUGHPUT)? })
         })
         .collect();
-    (bars.len() > 1).then(|| Plot::bars(describe_setting(&base, VARIED), "requests/s", bars))
+    (bars.len() > 1).then(|| Plot::bars(describe_setting(&base, VARIED_PARAMETER), "requests/s", bars))
 }
 
-fn base(setting: &Setting) -> Setting {
+fn without_guarantees(setting: &Setting) -> Setting {
     Setting { authentication: false, durability: Durability::Memory, ..*setting }
 }
 
 fn has_guarantee(setting: &Setting) -> bool {
-    base(setting) != *setting
+    without_guarantees(setting) != *setting
 }
 
 /// Returns a bar's label, with one line per guarantee.

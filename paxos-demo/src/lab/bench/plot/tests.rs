@@ -5,7 +5,8 @@ use crate::lab::fixtures::{host, run};
 use crate::lab::report::Batch;
 use electrode_replica::node::config::{Batching, Durability, QUORUM_WINDOW_DEFAULT};
 
-fn varied(change: impl Fn(&mut Run, usize)) -> Vec<Run> {
+/// Returns three repetitions for each backend. `change` sets the varied parameter from a step number, 1 to 3.
+fn sweep_runs(change: impl Fn(&mut Run, usize)) -> Vec<Run> {
     let mut runs = Vec::new();
     for repeat in 0..3 {
         for step in 1..4 {
@@ -19,7 +20,7 @@ fn varied(change: impl Fn(&mut Run, usize)) -> Vec<Run> {
     runs
 }
 
-fn drawn(runs: Vec<Run>) -> Vec<(String, String)> {
+fn render_charts(runs: Vec<Run>) -> Vec<(String, String)> {
     let dir = tempfile::tempdir().unwrap();
     let paths = draw(&[Report::new(host(), runs)], &dir.path().join("plots")).unwrap();
     let name = |path: &PathBuf| path.file_stem().unwrap().to_string_lossy().into_owned();
@@ -28,18 +29,21 @@ fn drawn(runs: Vec<Run>) -> Vec<(String, String)> {
 
 #[test]
 fn only_varied_parameters_are_drawn() {
-    let names = |runs| drawn(runs).into_iter().map(|(name, _)| name).collect::<Vec<_>>();
-    let clients = varied(|run, step| run.setting.clients = step * 4);
+    let names = |runs| render_charts(runs).into_iter().map(|(name, _)| name).collect::<Vec<_>>();
+    let clients = sweep_runs(|run, step| run.setting.clients = step * 4);
     assert_eq!(names(clients), ["latency-throughput-5"]);
-    let replicas = varied(|run, step| run.setting.replicas = 2 * step + 1);
+    let replicas = sweep_runs(|run, step| run.setting.replicas = 2 * step + 1);
     assert_eq!(names(replicas), ["throughput-replicas", "cpu-replicas"]);
-    assert_eq!(names(varied(|run, step| run.setting.payload_bytes = step * 100)), ["throughput-payload"]);
-    assert_eq!(names(varied(|run, step| run.setting.rate_rps = Some(step as u32 * 100))), ["latency-rate"]);
-    assert_eq!(names(varied(|_, _| {})), [""; 0]);
-    let authenticated = varied(|run, step| run.setting.authentication = step == 1);
+    assert_eq!(names(sweep_runs(|run, step| run.setting.payload_bytes = step * 100)), ["throughput-payload"]);
+    assert_eq!(
+        names(sweep_runs(|run, step| run.setting.rate_rps = Some(step as u32 * 100))),
+        ["latency-rate"]
+    );
+    assert_eq!(names(sweep_runs(|_, _| {})), [""; 0]);
+    let authenticated = sweep_runs(|run, step| run.setting.authentication = step == 1);
     assert_eq!(names(authenticated), ["promises"]);
-    assert_eq!(names(varied(|run, step| run.setting.log_slots = 1024 << step)), ["throughput-slots"]);
-    let offloads = varied(|run, step| {
+    assert_eq!(names(sweep_runs(|run, step| run.setting.log_slots = 1024 << step)), ["throughput-slots"]);
+    let offloads = sweep_runs(|run, step| {
         if run.backend == "ebpf" {
             run.offloads =
                 ["broadcast", "fast_ack", "quorum"][..step].iter().map(|s| (*s).to_owned()).collect();
@@ -50,7 +54,7 @@ fn only_varied_parameters_are_drawn() {
 
 #[test]
 fn chart_has_labels_and_footer() {
-    let (_, svg) = drawn(varied(|run, step| run.setting.replicas = 2 * step + 1)).swap_remove(0);
+    let (_, svg) = render_charts(sweep_runs(|run, step| run.setting.replicas = 2 * step + 1)).swap_remove(0);
     for text in [
         "requests/s",
         "replicas",
@@ -68,7 +72,7 @@ fn chart_has_labels_and_footer() {
 
 #[test]
 fn points_are_medians_with_quartiles() {
-    let runs = varied(|run, step| run.setting.replicas = 2 * step + 1);
+    let runs = sweep_runs(|run, step| run.setting.replicas = 2 * step + 1);
     let first = series(&runs)[0];
     let point = point(&first, &runs, 3.0, THROUGHPUT).unwrap();
     assert_eq!((point.y, point.quartiles), (2000.0, [1500.0, 2500.0]));
@@ -76,7 +80,7 @@ fn points_are_medians_with_quartiles() {
 
 #[test]
 fn sweep_with_most_values_is_drawn() {
-    let mut runs = varied(|run, step| run.setting.replicas = 2 * step + 1);
+    let mut runs = sweep_runs(|run, step| run.setting.replicas = 2 * step + 1);
     let mut other = run("udp", 0, 1.0);
     other.setting.payload_bytes = 9;
     runs.insert(0, other);
@@ -86,13 +90,13 @@ fn sweep_with_most_values_is_drawn() {
 
 #[test]
 fn curve_never_mixes_reports() {
-    let runs = || varied(|run, step| run.setting.replicas = 2 * step + 1);
+    let runs = || sweep_runs(|run, step| run.setting.replicas = 2 * step + 1);
     let more = [runs(), runs().into_iter().filter(|run| run.backend == "udp").collect()].concat();
     let reports = [Report::new(host(), runs()), Report::new(host(), more)];
     let (_, found) = sweep(&reports, &REPLICAS, |_| true).unwrap();
     assert_eq!(found.len(), 27, "the larger of the two");
     // Each report has a single value. Only merging them would give two.
-    let runs_with = |replicas| varied(|run, _| run.setting.replicas = replicas);
+    let runs_with = |replicas| sweep_runs(|run, _| run.setting.replicas = replicas);
     let reports = [3, 5].map(|replicas| Report::new(host(), runs_with(replicas)));
     assert!(sweep(&reports, &REPLICAS, |_| true).is_none());
 }
@@ -101,7 +105,7 @@ fn curve_never_mixes_reports() {
 fn incomparable_reports_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let report = |change: fn(&mut Report)| {
-        let mut report = Report::new(host(), varied(|run, step| run.setting.clients = step));
+        let mut report = Report::new(host(), sweep_runs(|run, step| run.setting.clients = step));
         change(&mut report);
         report
     };
@@ -140,14 +144,14 @@ fn incomparable_reports_are_rejected() {
 #[test]
 fn curve_ends_at_saturation() {
     // udp completes 2000 requests per second at rates of 2000, 4000 and 6000.
-    let mut runs = varied(|run, step| {
+    let mut runs = sweep_runs(|run, step| {
         run.setting.rate_rps = Some(step as u32 * 2000);
         run.throughput_rps = if run.backend == "udp" { 2000.0 } else { step as f64 * 1970.0 };
     });
     let points = |runs: &[Run]| {
         let x_values = |name| {
             let chart =
-                by_axis(&[Report::new(host(), runs.to_vec())], &RATE, "us", &[("", P50)], Scale::Linear);
+                line_chart(&[Report::new(host(), runs.to_vec())], &RATE, "us", &[("", P50)], Scale::Linear);
             chart.unwrap().curve(name).map(|curve| curve.points.iter().map(|p| p.x).collect::<Vec<_>>())
         };
         ["udp", "ebpf"].map(x_values)
@@ -161,11 +165,11 @@ fn curve_ends_at_saturation() {
     assert_eq!(points(&runs), [Some(vec![2000.0, 4000.0, 6000.0]), None]);
     // A backend that is saturated at the lowest rate has only a legend entry.
     runs.iter_mut().filter(|run| run.backend == "udp").for_each(|run| run.throughput_rps = 1.0);
-    let chart = by_axis(&[Report::new(host(), runs.clone())], &RATE, "us", &[("", P50)], Scale::Linear);
+    let chart = line_chart(&[Report::new(host(), runs.clone())], &RATE, "us", &[("", P50)], Scale::Linear);
     assert!(chart.is_none(), "no curve at all: {chart:?}");
     let ebpf = runs.iter_mut().filter(|run| run.backend == "ebpf");
     ebpf.for_each(|run| run.throughput_rps = run.setting.rate_rps.map_or(0.0, f64::from));
-    let (_, svg) = drawn(runs).swap_remove(0);
+    let (_, svg) = render_charts(runs).swap_remove(0);
     assert_eq!(svg.matches("udp: below 98 % at the lowest rate").count(), 1, "{svg}");
     assert!(!svg.contains("udp p50") && !svg.contains("ebpf: below"), "{svg}");
     assert!(svg.contains("curves end where less than 98% of requests completed"), "{svg}");
@@ -202,14 +206,14 @@ fn guarantee_bars_include_baseline() {
 fn bars_and_curves_share_colours() {
     let mut single_offload = run("ebpf", 0, 15.0);
     single_offload.offloads = vec!["quorum".into()];
-    let chart = offloads(&[run("udp", 0, 10.0), single_offload, run("ebpf", 0, 20.0)]).unwrap();
+    let chart = offloads_chart(&[run("udp", 0, 10.0), single_offload, run("ebpf", 0, 20.0)]).unwrap();
     let bars: Vec<_> = chart.bars_drawn().iter().map(|bar| (bar.name.as_str(), bar.colour)).collect();
     assert_eq!(bars, [("udp", 0), ("ebpf (quorum)", FIXED_COLOUR_NAMES.len()), ("ebpf", 1)]);
 }
 
 #[test]
 fn legend_is_above_all_points() {
-    let (_, svg) = drawn(varied(|run, step| run.setting.clients = step)).swap_remove(0);
+    let (_, svg) = render_charts(sweep_runs(|run, step| run.setting.clients = step)).swap_remove(0);
     let y = |line: &str| line.split(" y=\"").nth(1)?.split('"').next()?.parse::<f64>().ok();
     let lines: Vec<&str> = svg.lines().collect();
     let legend_ys: Vec<f64> = (1..lines.len())
@@ -250,7 +254,7 @@ fn first_report_with_most_bars_is_chosen() {
 
 #[test]
 fn slots_chart_notes_quorum_window() {
-    let (_, svg) = drawn(varied(|run, step| run.setting.log_slots = 1024 << step)).swap_remove(0);
+    let (_, svg) = render_charts(sweep_runs(|run, step| run.setting.log_slots = 1024 << step)).swap_remove(0);
     assert!(svg.contains("quorum window: min(4096, slots)"), "{svg}");
     assert!(LOG_SLOTS.note.contains(&QUORUM_WINDOW_DEFAULT.to_string()));
 }

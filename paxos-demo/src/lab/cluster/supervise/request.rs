@@ -24,12 +24,12 @@ pub(super) enum Event {
 
 /// The listening socket, which is removed on drop.
 #[derive(Debug)]
-pub(super) struct Requests {
+pub(super) struct RestartListener {
     listener: UnixListener,
     path: PathBuf,
 }
 
-impl Requests {
+impl RestartListener {
     /// Listens in `dir`. This process has locked the directory, so an existing socket is stale.
     pub fn listen(dir: &Path) -> io::Result<Self> {
         let path = dir.join(SOCKET_NAME);
@@ -49,7 +49,7 @@ impl Requests {
     }
 }
 
-impl Drop for Requests {
+impl Drop for RestartListener {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
     }
@@ -98,7 +98,7 @@ mod tests {
         fs::create_dir(&dir).unwrap();
         let fail = |_: &str| panic!("there is no listener");
         assert_eq!(request_restart(&dir, fail).unwrap_err().kind(), ErrorKind::NotFound);
-        let stale = Requests::listen(&dir).unwrap();
+        let stale = RestartListener::listen(&dir).unwrap();
         fs::rename(dir.join(SOCKET_NAME), dir.join("kept")).unwrap();
         drop(stale);
         fs::rename(dir.join("kept"), dir.join(SOCKET_NAME)).unwrap();
@@ -106,7 +106,7 @@ mod tests {
         let refused = std::iter::repeat_with(|| request_restart(&dir, fail)).find_map(Result::err).unwrap();
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
 
-        let requests = Requests::listen(&dir).unwrap();
+        let requests = RestartListener::listen(&dir).unwrap();
         assert!(requests.accept().is_none());
         std::thread::scope(|scope| {
             let client = scope.spawn(|| {

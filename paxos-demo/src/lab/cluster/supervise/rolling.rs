@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::request::{Event, Requester, Requests};
+use super::request::{Event, Requester, RestartListener};
 use super::{Down, POLL_INTERVAL, Supervisor};
 use crate::lab::cluster::ClusterError;
 use crate::lab::cluster::process::read_log_tail;
@@ -24,7 +24,7 @@ const CRASHES_MAX: u32 = 2;
 impl Supervisor {
     /// Performs a rolling restart if one was requested. The group keeps running if it fails.
     pub(super) fn handle_restart_request(&mut self, stop: &Stop) {
-        let Some(mut requester) = self.requests.as_ref().and_then(Requests::accept) else { return };
+        let Some(mut requester) = self.requests.as_ref().and_then(RestartListener::accept) else { return };
         println!("Restarting the replicas one by one ...");
         self.restarting = true;
         let outcome = self.restart_all(&mut requester, stop);
@@ -76,7 +76,7 @@ impl Supervisor {
         let mut reported = None;
         loop {
             self.poll_replicas()?;
-            if let Some(mut other) = self.requests.as_ref().and_then(Requests::accept) {
+            if let Some(mut other) = self.requests.as_ref().and_then(RestartListener::accept) {
                 let _ = other.send(&Event::Failed("another rolling restart is in progress".into()));
             }
             if let Some(id) = self.crashes.iter().position(|crashes| *crashes >= CRASHES_MAX) {
@@ -114,7 +114,7 @@ impl Supervisor {
     }
 }
 
-/// Picks followers first, so that leadership is transferred only once.
+/// Removes and returns the next replica to restart. Followers go first, so that leadership is transferred only once.
 fn take_next(todo: &mut Vec<usize>, leader: usize) -> Option<usize> {
     let follower = todo.iter().position(|id| *id != leader);
     (!todo.is_empty()).then(|| todo.remove(follower.unwrap_or(0)))

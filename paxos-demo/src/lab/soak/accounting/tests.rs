@@ -1,4 +1,8 @@
-//! Tests of the packet accounting, with synthetic counters. The parent module explains their names.
+//! Tests of the packet accounting, with synthetic counters.
+//!
+//! In counter names, `carrier` is a broadcast template (the datagram that the kernel copies to each peer),
+//! and `carried` counts its expected copies. `heard` means received, `vote` is an ack, `outside` is a
+//! non-member, and `rang` counts wake-ups of the process.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,8 +122,11 @@ fn one_loss_explains_one_packet() {
 /// Verdicts that the equations name individually: messages and broadcast templates.
 const BY_NAME: [&str; 6] =
     ["pass_message", "carrier", "carrier_malformed", "clone_sent", "clone_failed", "clone_unresolved"];
-/// Verdicts in no equation: foreign packets and cached reads, whose senders have no counters; doorbells,
-/// which are counted in addition to a packet's verdict; and quorum reads, which a soak test does not use.
+/// Verdicts that appear in no equation:
+///
+/// - foreign packets and cached reads, because their senders have no counters;
+/// - wake-ups, because they are counted in addition to a packet's verdict;
+/// - quorum reads, because a soak test does not use them.
 const UNACCOUNTED: [&str; 5] = ["pass_foreign", "rang", "tx_answer", "drop_answer_failed", "tx_tail"];
 
 #[test]

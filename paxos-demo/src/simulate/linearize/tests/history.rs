@@ -10,9 +10,9 @@ pub(super) struct Mix {
     pub operations: usize,
     /// The percentage of requests without a response.
     pub lost_percent: u32,
-    /// Whether written values are unique. Otherwise there are only three.
+    /// Whether written values are unique. Otherwise all writes use one of three values.
     pub unique: bool,
-    /// The share of deletes, as a percentage of one tenth of the requests.
+    /// One request in ten is a candidate for a delete. This percentage of them are deletes, and the rest are reads.
     pub del_percent: u32,
 }
 
@@ -39,13 +39,13 @@ enum InFlight {
     Executed(usize, Answer),
 }
 
-pub(super) struct Script {
+pub(super) struct GeneratedHistory {
     operations: Vec<NumberOperation>,
     client_ids: Vec<u64>,
     rng: fastrand::Rng,
 }
 
-impl Script {
+impl GeneratedHistory {
     pub fn new(seed: u64, mix: Mix) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut operations: Vec<NumberOperation> = Vec::new();

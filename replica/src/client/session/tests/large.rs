@@ -25,6 +25,7 @@ fn window(group: &Group, session: &Session, command: &[u8]) -> (usize, bool) {
     for (index, fragment) in fragments.iter().enumerate() {
         let offset = fragment.offset as usize;
         assert_eq!(&command[offset..offset + fragment.bytes.len()], fragment.bytes);
+        // Only the last fragment requests an ack.
         assert_eq!(fragment.asks, index + 1 == fragments.len());
     }
     let last = fragments.last().unwrap();
@@ -41,14 +42,14 @@ fn leader_without_sack_gets_one_window_per_ack() {
     let (mut session, command, now) = start_upload(&group, 3);
     assert_eq!(window(&group, &session, &command), (0, false));
     assert_eq!(session.sends(), 0, "nothing that could be applied");
-    let waits = Step::Wait(session.resend_at());
+    let wait_step = Step::Wait(session.resend_at());
     assert_eq!(session.on_packet(&group, &ack(&session, 5000), now), Step::Send, "some of it was lost");
     assert_eq!(window(&group, &session, &command), (5000, false));
     for ignored in [5000, 0, 4999, command.len(), usize::MAX] {
-        assert_eq!(session.on_packet(&group, &ack(&session, ignored), now), waits, "{ignored}");
+        assert_eq!(session.on_packet(&group, &ack(&session, ignored), now), wait_step, "{ignored}");
     }
     let unrelated = Packet::Have(FragmentAck { client: session.id() ^ 1, request: 1, have: 6000 });
-    assert_eq!(session.on_packet(&group, &unrelated, now), waits);
+    assert_eq!(session.on_packet(&group, &unrelated, now), wait_step);
     // A timeout sends a probe, after which the leader's ack may move backwards.
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
     assert_eq!((window(&group, &session, &command), session.packets().count()), ((0, false), 1));
@@ -113,7 +114,7 @@ fn write_is_not_applied_before_last_fragment() {
         send_last_fragment(group, session, command, now);
         refuse(group, session, now);
     })));
-    // Refusing a later attempt does not settle an earlier one.
+    // An earlier attempt may still be applied even if a later one is refused.
     assert!(!try_again(timeout_error(|group, session, command, now| {
         send_last_fragment(group, session, command, now);
         for n in [1, 3] {
@@ -179,8 +180,8 @@ fn download_resumes_and_never_mixes_results() {
         (announce(&mut session, &result), asks(&session), session.download_bytes()),
         (Step::Send, 0, Some(5000))
     );
-    let waits = Step::Wait(session.resend_at());
-    assert_eq!(announce(&mut session, &result), waits, "a duplicate announcement");
+    let wait_step = Step::Wait(session.resend_at());
+    assert_eq!(announce(&mut session, &result), wait_step, "a duplicate announcement");
     assert!(matches!(send(&mut session, &result, 0, 1000, false).0, Step::Wait(_)));
     assert_eq!(send(&mut session, &result, 2000, 3000, true).0, Step::Wait(now + RETRY / 16));
     assert_eq!(
@@ -257,7 +258,7 @@ fn offset() -> impl Strategy<Value = u32> {
     prop_oneof![0..3u32, 0..TOTAL, TOTAL - 2..TOTAL + 2, Just(u32::MAX)]
 }
 
-/// Feeds a session that reads with a large query. Each event has a kind, a member and three offsets.
+/// Feeds events to a session that is running a read with a large query. Each event has a kind, a member and three offsets.
 fn feed(events: Vec<(u8, u8, [u32; 3])>) {
     let (group, mut session, mut now) = (group(), Session::<()>::new(0), Instant::now());
     let data = vec![7; TOTAL as usize];

@@ -34,8 +34,8 @@ impl ProgressCheck {
         }
     }
 
-    /// Takes the leader's response to `query`. Returns the voters that have not reached the target, or `None` if it takes
-    /// another round to know.
+    /// Processes the leader's response to `query`. Returns the voters that have not acknowledged the target
+    /// op, or `None` if another round is needed.
     pub fn stalled(
         &mut self,
         query: ProgressQuery,

@@ -134,7 +134,7 @@ fn slow_disk_applies_backpressure() {
         }
         opened
     });
-    // Only the group being written and one full queue are accepted. On a slow host the count may be lower.
+    // The storage accepts only the batches being written plus one full queue. On a slow host the count may be lower.
     let mut sent = 0;
     while count.recv_timeout(std::time::Duration::from_millis(300)).is_ok() {
         sent += 1;
@@ -157,7 +157,7 @@ fn queued_batches_share_one_fsync() {
     let before = files.files.operations();
     files.block_syncs(false);
     while wait_for_progress(&mut *opened.storage).unwrap().durable < OpNumber(1000) {}
-    // Two groups, with one write and one sync each.
+    // Expect at most two group commits, with one write and one sync each.
     let operations = files.files.operations() - before;
     assert!(operations <= 4, "{operations} operations for 1000 batches");
 }

@@ -19,8 +19,9 @@ struct Run {
     states: Vec<LogModel>,
     /// The index of the newest state that is known to be durable.
     durable: usize,
-    /// Snapshots of this log, and the op of the newest that is known to be on disk.
+    /// The snapshots taken of this log.
     local_snapshots: Vec<(OpNumber, bytes::Bytes)>,
+    /// The op of the newest snapshot that is known to be on disk.
     snapshot: OpNumber,
     /// The commit number, below which no installation truncates.
     commit: u64,
@@ -111,7 +112,7 @@ impl Run {
         self.poll()
     }
 
-    /// Op of the newest snapshot that may be on disk; an installation never brings an older one.
+    /// Returns the op of the newest snapshot that may be on disk. The test never installs an older one.
     fn base(&self) -> u64 {
         self.local_snapshots.iter().map(|(op, _)| op.0).max().unwrap_or(0).max(self.current().base())
     }
@@ -132,6 +133,7 @@ impl Run {
 /// Opens the directory, and checks its contents against the previous run.
 fn restart(files: &SimFiles, before: Option<&Run>) -> Run {
     let (opened, stepper) = open(files).expect("the storage opens after any crash");
+    // `past` is the replica's persistent metadata.
     assert_ne!(opened.past.log_state(), LogState::Incomplete, "a crash alone never needs the operator");
     let mut run = Run {
         states: Vec::new(),

@@ -28,8 +28,8 @@ fn directory(contents: &Directory) -> SimFiles {
     files
 }
 
-/// Builds three segments and a snapshot. Only the last two batches share a sync. Returns the files, the log
-/// after the snapshot, and the offset of the last group.
+/// Builds three segments and a snapshot. Only the last two batches share a group commit. Returns the files,
+/// the log after the snapshot, and the offset of that last group.
 fn example() -> (Directory, Vec<LogEntry>, usize) {
     let files = SimFiles::new();
     let (mut opened, stepper) = open(&files).unwrap();
@@ -89,6 +89,7 @@ fn bit_flips_before_last_group_are_rejected() {
                 let (opened, _) = open(&directory(&bad)).unwrap();
                 assert_eq!(opened.log, log[..opened.log.len()], "{name} {at}");
                 assert!((log.len() - 2..log.len()).contains(&opened.log.len()), "{name} {at}");
+                // `past` is the replica's persistent metadata.
                 assert_eq!(opened.past.log_state(), LogState::Incomplete, "{name} {at}");
                 repairs += 1;
             } else if name == "history" {
@@ -131,7 +132,7 @@ fn torn_tail_is_truncated_at_any_offset() {
     }
 }
 
-/// The watermark distinguishes such damage from a torn tail.
+/// The watermark distinguishes damage to acknowledged records at the end of the log from a torn tail.
 #[test]
 fn damage_below_watermark_marks_log_incomplete() {
     let (good, log, last_group) = example();
@@ -161,7 +162,7 @@ fn damage_below_watermark_marks_log_incomplete() {
 fn missing_file_is_detected() {
     let (good, ..) = example();
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
-    // Earlier releases lacked these metadata files.
+    // Skip the last segment, and the metadata files that are optional because earlier releases lacked them.
     for name in good.keys().filter(|name| {
         ![last.as_str(), "past.json", "watermark", "starts.json", "history"].contains(&name.as_str())
     }) {

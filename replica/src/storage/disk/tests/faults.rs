@@ -96,7 +96,7 @@ fn failed_fsync_is_permanent_and_its_data_is_rewritten() {
     let error = opened.storage.poll().unwrap_err();
     assert!(matches!(&error, StorageError::Io { what: "syncing", .. }), "{error}");
     assert!(error.to_string().contains("wal-"), "{error}");
-    // The disk works again; the storage does not (D5).
+    // The storage stays failed although the disk works again (D5).
     for _ in 0..3 {
         assert!(!stepper.write());
         assert!(opened.storage.append(&batch(11, 11, 11)).is_err());
@@ -124,7 +124,7 @@ fn interrupted_first_start_can_be_repeated() {
         for seed in 0..8 {
             let files = SimFiles::new();
             files.fault_at(step, Fault::Stops);
-            // A start counts once it has saved a view.
+            // Every start counts as the first (`first_life`) until one has saved a view.
             let first = open(&files).and_then(|(mut opened, _)| opened.storage.save_state(View(0), View(0)));
             operations = files.operations();
             files.lose_power(&mut Rng::with_seed(seed));
@@ -163,7 +163,7 @@ fn snapshots_keep_the_directory_small() {
     assert_eq!(opened.log.len(), 5);
 }
 
-/// The log still holds the ops, and grows until a snapshot succeeds.
+/// A failed snapshot loses nothing, because the log keeps its ops until a snapshot succeeds.
 #[test]
 fn snapshot_encoding_failure_is_not_fatal() {
     let files = SimFiles::new();

@@ -17,7 +17,7 @@ use crate::test_store::Store;
 
 pub(super) const ID: ReplicaId = ReplicaId(2);
 pub(super) const HASH: u64 = 0x0123_4567_89ab_cdef;
-/// Small, so that segments rotate often.
+/// A small segment size, so that segments rotate often.
 pub(super) const SEGMENT_BYTES: u64 = 1500;
 
 pub(super) fn open(files: &SimFiles) -> Result<(Opened, Stepper), StorageError> {
@@ -55,7 +55,7 @@ pub(super) fn snapshot_of(
 /// The expected contents of the log at one point in time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct LogModel {
-    /// The snapshot that came with an installation.
+    /// The last snapshot passed to `install`.
     pub(super) installed: Option<(OpNumber, Bytes)>,
     pub(super) batches: Vec<LogEntry>,
 }

@@ -60,7 +60,8 @@ fn last_op(opened: &Opened) -> u64 {
     base + opened.log.len() as u64
 }
 
-/// A planted bug: the log is never synced, so obsolete files go before their replacement is durable (D11).
+/// A directory with a planted bug: it never syncs the log, so obsolete files are deleted before their
+/// replacement is durable (D11).
 struct SkipsSyncs(SimFiles);
 
 impl Files for SkipsSyncs {
@@ -90,7 +91,8 @@ impl Files for SkipsSyncs {
     }
 }
 
-/// Runs random operations, and kills the process or cuts the power at a random one, also during a start.
+/// Runs random operations, with process kills and power cuts at random points, including during startup.
+/// Returns whether every write that had to survive did.
 fn survives(seed: u64, wrap: fn(SimFiles) -> Arc<dyn Files>) -> bool {
     let (files, mut rng) = (SimFiles::new(), Rng::with_seed(seed));
     let (mut acknowledged, mut synced) = (0, 0);
@@ -166,7 +168,7 @@ fn obsolete_files_stay_until_the_snapshot_record_is_synced() {
     stepper.run_housekeeping();
     assert!(files.read(&segment::name(1)).is_err());
 
-    // The snapshot is of use even if every segment is then destroyed.
+    // The snapshot is recovered even if every segment is then destroyed.
     files.lose_power(&mut Rng::with_seed(0));
     files
         .list()
@@ -212,6 +214,7 @@ fn commits_wait_while_a_sync_is_overdue() {
 fn truncation_is_detected_despite_interrupted_repair() {
     for mode in [Durability::Disk, Durability::Process] {
         let (good, last) = (killed_after(11, mode), segment::name(2));
+        // `past` is the replica's persistent metadata.
         assert_eq!(open(&good.fork(), mode).0.past.log_state(), LogState::Intact);
         let bytes = good.read(&last).unwrap();
         for length in segment::HEADER_BYTES - 1..unpadded(&bytes).len() {
@@ -245,7 +248,7 @@ fn a_torn_tail_is_harmless_after_a_kill_and_uncertain_after_a_power_loss() {
 }
 
 #[test]
-fn the_watermark_of_version_0_1_1_still_counts() {
+fn legacy_watermark_is_honoured() {
     let files = killed_after(3, Durability::Disk);
     files.take(watermark::FILE);
     let length = unpadded(&files.read(&segment::name(1)).unwrap()).len() as u64;

@@ -1,4 +1,4 @@
-//! Padding at the end of the last segment, and writes of whole blocks.
+//! Tests of WAL preallocation: padding at the end of the last segment, and writes of whole blocks.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::storage::{Opened, StorageError, open_stepped};
 
 const SEGMENT_BYTES: u64 = 2 * PREALLOCATE_BYTES;
 
-/// An open storage. `opened.log` also holds what was appended since.
+/// An open storage. The tests add each appended entry to `opened.log`, which is thus the expected log.
 struct Wal {
     opened: Opened,
     stepper: Stepper,
@@ -30,7 +30,7 @@ impl Wal {
         Ok(Self { opened, stepper })
     }
 
-    /// Commits one group with payloads of these lengths. Returns whether it succeeded.
+    /// Writes one group commit, with a batch for each payload length. Returns whether it succeeded.
     fn commit(&mut self, lengths: &[usize]) -> bool {
         for length in lengths {
             let op = self.opened.log.len() as u64 + 1;
@@ -83,6 +83,7 @@ fn padding_does_not_hide_lost_records() {
         let from = segment::HEADER_BYTES + record * RECORD_BYTES;
         bytes[from..].iter_mut().take(length).for_each(|old| *old = byte);
         files.put(&name, bytes);
+        // `past` is the replica's persistent metadata.
         Wal::open(files).map(|wal| wal.opened.past.log_state())
     };
     assert_eq!(state_with(1, RECORD_BYTES, PADDING).unwrap(), LogState::Incomplete);

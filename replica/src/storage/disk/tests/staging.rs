@@ -1,4 +1,4 @@
-//! Incoming snapshots that are written as they arrive.
+//! Tests of incoming snapshots that are written to disk as they arrive.
 
 use electrode::types::{OpNumber, View};
 use fastrand::Rng;
