@@ -35,7 +35,7 @@ fn send(group: &mut Group, iterations: u64) -> Duration {
             group.flush();
         }
         elapsed += start.elapsed();
-        group.settle();
+        group.wait_for_all_acks();
         left -= chunk;
     }
     elapsed

@@ -49,7 +49,7 @@ fn run(group: &mut Group, phase: TimedPhase, ops: u64, iterations: u64) -> Durat
         }
         group.wait_until_logged(FOLLOWER);
         elapsed += start.elapsed();
-        group.settle();
+        group.wait_for_all_acks();
         left -= batch;
     }
     elapsed

@@ -31,9 +31,10 @@ fn bench_follower(criterion: &mut Criterion, authenticated: bool) {
         Ok(programs) => programs,
         Err(e) => return report_skipped(&format!("cost of the follower's programs: {e}")),
     };
-    let clock = INGRESS.map(|hook| programs.clock_overhead_ns(hook));
-    println!("reading the clock takes {clock:?} ns at {INGRESS:?}, which the figures exclude\n");
+    let clock_overhead_ns = INGRESS.map(|hook| programs.clock_overhead_ns(hook));
+    println!("reading the clock takes {clock_overhead_ns:?} ns at {INGRESS:?}, which the figures exclude\n");
     let tail = Cell::new(0);
+    // A `Verdict` is a packet's expected outcome: `Tx*` replies, `Drop*` consumes it, and `Pass*` hands it to the stack.
     for bytes in [64, 512, 1392] {
         for (checksum_name, checksum) in CHECKSUMS {
             let name = format!("{prefix}new_op_{bytes}_bytes_{checksum_name}");
@@ -62,6 +63,7 @@ fn bench_follower(criterion: &mut Criterion, authenticated: bool) {
     });
 }
 
+/// Measures the counting of acks. In verdict and benchmark names, a "vote" is a counted ack.
 fn bench_leader(criterion: &mut Criterion, authenticated: bool) {
     let prefix = if authenticated { "keyed_" } else { "" };
     let programs = match Programs::load(LEADER, authenticated) {
@@ -80,10 +82,10 @@ fn bench_leader(criterion: &mut Criterion, authenticated: bool) {
             next_ack(programs, checksum)
         });
     }
-    let vote = next_ack(&programs, Checksum::Partial);
-    programs.run(Hook::Tc, Some(Verdict::DropVote), 1, |_| vote.clone());
+    let ack = next_ack(&programs, Checksum::Partial);
+    programs.run(Hook::Tc, Some(Verdict::DropVote), 1, |_| ack.clone());
     let repeated = Some(Verdict::DropVoteRepeated);
-    measure(criterion, &programs, &format!("{prefix}vote_repeated"), repeated, &INGRESS, |_| vote.clone());
+    measure(criterion, &programs, &format!("{prefix}vote_repeated"), repeated, &INGRESS, |_| ack.clone());
 }
 
 /// Measures one case at each of `hooks`.
@@ -129,7 +131,7 @@ fn rounds(criterion: &mut Criterion, testbed: &Testbed) -> io::Result<()> {
             comparison.variant(name, |count| {
                 let runs = runs_during(&program, || {
                     group.rounds(count);
-                    group.settle();
+                    group.wait_for_all_acks();
                 });
                 assert!(runs.count >= count, "{runs:?} in {count} rounds");
                 Duration::from_nanos((runs.ns_per_run() * count as f64) as u64)
@@ -161,10 +163,10 @@ fn broadcasts(criterion: &mut Criterion) -> io::Result<()> {
                     group.queue();
                     group.flush();
                     if sent % CHUNK == 0 {
-                        group.settle();
+                        group.wait_for_all_acks();
                     }
                 }
-                group.settle();
+                group.wait_for_all_acks();
             });
             assert_eq!(runs.count, count * peers as u64, "a broadcast template and its clones");
             let double_counted_ns = pass_through_ns * (runs.count - count) as f64;

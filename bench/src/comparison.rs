@@ -70,7 +70,7 @@ impl<'a> Comparison<'a> {
         for backend in if members > 2 { testbed.backends() } else { testbed.unicast_backends() } {
             let mut group = Group::open(testbed, GroupConfig { members, backend, offloads, payload_bytes });
             self.variant(backend.name(), |iterations| routine(&mut group, iterations));
-            group.settle();
+            group.wait_for_all_acks();
             group.verify();
         }
         self.finish();

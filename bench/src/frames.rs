@@ -14,7 +14,7 @@ pub use electrode::model::frame::Checksum;
 pub const LEADER: ReplicaId = ReplicaId(0);
 /// The follower whose programs are measured.
 pub const FOLLOWER: ReplicaId = ReplicaId(1);
-/// The gate epoch of all members.
+/// The epoch of all members. An epoch starts whenever user space enables the programs through the shared gate word.
 pub const EPOCH: Epoch = Epoch(1);
 /// The incarnation of all members.
 pub const INCARNATION: u32 = 1;
@@ -109,6 +109,7 @@ mod tests {
             log_only: false,
             lease_required: false,
             authenticated,
+            // No kernel read cache.
             answers: 0,
             answer_seed: 0,
             partial_checksums: false,
@@ -121,6 +122,7 @@ mod tests {
         kernel.control.gate = GateWord { state, busy: false, epoch: EPOCH, op: OpNumber(6) }.pack();
         kernel.control.own_mac = words::mac_word(Some(MACS[1]));
         kernel.control.incarnation = [INCARNATION.into(); 32];
+        // Op 7 awaits two acks. The `vote` word records which peers have acknowledged it.
         *kernel.round_mut(OpNumber(7)) = Round {
             vote: words::vote_word(EPOCH, OpNumber(7)),
             op: 7,

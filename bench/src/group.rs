@@ -11,7 +11,7 @@ use electrode::{Endpoint, Event, Round};
 use crate::Testbed;
 
 /// Timeout of every wait. Exceeding it means that a packet was lost.
-const DEADLINE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// With kernel acks, followers drain their log after this many ops, as they do with `WakePolicy::Batch`.
 const DRAIN_EVERY: u64 = 64;
 /// With kernel acks, followers are also polled after this many leader polls without a quorum.
@@ -61,6 +61,7 @@ impl Group {
             testbed.open(endpoint).unwrap_or_else(|e| panic!("member {member} of {config:?}: {e}"))
         };
         let mut endpoints: Vec<_> = (0..config.members).map(open).collect();
+        // Opening an endpoint's gate enables its fast path, as leader or follower.
         endpoints[0].gate().lead(View(0), OpNumber(0)).expect("a new endpoint's gate can be opened");
         for follower in &mut endpoints[1..] {
             follower
@@ -157,9 +158,9 @@ impl Group {
     }
 
     /// Polls all members until the leader has every follower's ack for the last op.
-    pub fn settle(&mut self) {
+    pub fn wait_for_all_acks(&mut self) {
         let mut spin = SpinWait::default();
-        while !self.is_settled() {
+        while !self.all_acked() {
             self.poll_followers();
             self.poll_leader();
             spin.poll(|| format!("some follower lacks op {}: {:?}", self.op, self.logged), self);
@@ -170,7 +171,7 @@ impl Group {
         self.config.backend == Backend::Ebpf && self.config.offloads.fast_ack
     }
 
-    fn is_settled(&self) -> bool {
+    fn all_acked(&self) -> bool {
         let acked = |member| self.endpoints[0].acked(ReplicaId(member as u8)).0;
         self.committed == self.op
             && (1..self.config.members).all(|f| self.logged[f] == self.op && acked(f) == self.op)
@@ -182,7 +183,7 @@ impl Group {
         }
     }
 
-    /// Checks that the backend under test did the work. Call this after [`Self::settle`].
+    /// Checks that the backend under test did the work. Call this after [`Self::wait_for_all_acks`].
     ///
     /// # Panics
     /// If the kernel left more than a tenth of the offloaded work to user space, or user space did not log its ops.
@@ -200,8 +201,9 @@ impl Group {
             assert_mostly("copies by the kernel", leader.kernel(Verdict::CloneSent), self.op * peers);
         }
         if offloads.quorum {
-            let votes = [Verdict::DropVote, Verdict::DropQuorumQuiet, Verdict::PassQuorum];
-            let counted: u64 = votes.iter().map(|verdict| leader.kernel(*verdict)).sum();
+            // The verdicts of acks that the kernel counted. The last two complete a quorum, without and with a wake-up.
+            let ack_verdicts = [Verdict::DropVote, Verdict::DropQuorumQuiet, Verdict::PassQuorum];
+            let counted: u64 = ack_verdicts.iter().map(|verdict| leader.kernel(*verdict)).sum();
             assert_mostly("votes in the kernel", counted, self.op * (self.config.members as u64 / 2));
         }
         for follower in 1..self.config.members {
@@ -247,6 +249,6 @@ impl SpinWait {
         // Softirq work may have been deferred to ksoftirqd, which needs this CPU.
         std::thread::yield_now();
         let start = *self.start.get_or_insert_with(Instant::now);
-        assert!(start.elapsed() < DEADLINE, "{} after {DEADLINE:?}; {:?}", describe(), group.config);
+        assert!(start.elapsed() < TIMEOUT, "{} after {TIMEOUT:?}; {:?}", describe(), group.config);
     }
 }

@@ -29,7 +29,7 @@ use electrode_replica::node::config::MTU_DEFAULT;
 use paxos_demo::cli::{BackendChoice, HookChoice};
 use paxos_demo::config::{Batching, OffloadChoice};
 use paxos_demo::lab::bench::run::RunSpec;
-use paxos_demo::lab::report::{Batch, Latency, Run, Setting, jumbo};
+use paxos_demo::lab::report::{Batch, Latency, Run, Setting, non_default_mtu};
 use serde::Serialize;
 
 /// The report that `--json` writes.
@@ -114,7 +114,7 @@ impl System {
                 clients: params.clients,
                 payload_bytes: params.payload_bytes,
                 batch: self.batch(params.batch),
-                mtu: jumbo(params.mtu),
+                mtu: non_default_mtu(params.mtu),
                 ..Setting::default()
             },
             offloads: OffloadChoice::ALL,

@@ -73,11 +73,11 @@ impl Programs {
         let clock_ns =
             [clock_ns(libbpf_sys::BPF_PROG_TYPE_SCHED_CLS)?, clock_ns(libbpf_sys::BPF_PROG_TYPE_XDP)?];
         let programs = Self { skel, clock_ns };
-        programs.open_gate(me);
+        programs.enable_fast_path(me);
         Ok(programs)
     }
 
-    fn open_gate(&self, me: ReplicaId) {
+    fn enable_fast_path(&self, me: ReplicaId) {
         let maps = &self.skel.maps;
         let mut config = elec_config { leader: LEADER.0.into(), ..Default::default() };
         for (raw, member) in config.members.iter_mut().zip(frames::members()) {
@@ -103,6 +103,7 @@ impl Programs {
     /// Publishes a round that needs two acks, as the leader does before a broadcast (L1).
     pub fn begin_round(&self, op: u64) {
         let round = elec_round {
+            // Records which peers have acknowledged the op.
             vote: words::vote_word(EPOCH, OpNumber(op)),
             op,
             voters: 0b110,
@@ -165,6 +166,7 @@ fn params(me: ReplicaId) -> elec_params {
         window: WINDOW,
         incarnation: INCARNATION,
         port_be: own.port().to_be(),
+        // This member's ID (`self` in C).
         slf: me.0,
         members: frames::members().len() as u8,
         offload_broadcast: 1,

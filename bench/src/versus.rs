@@ -4,7 +4,7 @@ use std::path::Path;
 
 use comfy_table::Table;
 use paxos_demo::cli::{EXIT_DONE, EXIT_FAILED};
-use paxos_demo::lab::bench::table::{grouped, short};
+use paxos_demo::lab::bench::table::{format_rounded, format_thousands};
 use paxos_demo::lab::report::{Host, Pairs, Repeat, median};
 use serde::Serialize;
 
@@ -56,9 +56,12 @@ impl Ratios {
 
 /// The table cells of one system: the median of each metric, then the ratios.
 pub fn cells<R>(runs: &[&R], metrics: Metrics<R>, ratios: Option<&Ratios>) -> impl Iterator<Item = String> {
-    let medians = metrics.into_iter().zip([grouped, short, short, short]).map(|(metric, format)| {
-        median(&runs.iter().copied().map(metric).collect::<Vec<_>>()).map_or("-".to_owned(), format)
-    });
+    let medians = metrics
+        .into_iter()
+        .zip([format_thousands, format_rounded, format_rounded, format_rounded])
+        .map(|(metric, format)| {
+            median(&runs.iter().copied().map(metric).collect::<Vec<_>>()).map_or("-".to_owned(), format)
+        });
     let ratios =
         ratios.map(|Ratios { throughput, throughput_quartiles: [low, high], p50, p99, cpu, .. }| {
             let [throughput, p50, p99, cpu] = [throughput, p50, p99, cpu].map(|ratio| format!("{ratio:.2}"));

@@ -172,6 +172,7 @@ static __always_inline int elec_broadcast(struct __sk_buff *skb)
 	if (!elec_is_template(skb))
 		return TC_ACT_UNSPEC;
 	tmpl.datagrams = skb->gso_segs ?: 1;
+	/* The ELEC_CARRIER counters count broadcast templates. */
 	elec_count_many(ELEC_CARRIER, tmpl.datagrams);
 	/* Atomic, because the TX thread also sends templates. */
 	if (control)

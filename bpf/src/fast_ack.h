@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
  * Follower: logs a Prepare and rewrites it into an ack (rules F5 to F10). The caller has checked the view and
- * source. `gate` is the word that it loaded before those checks (F0), in state Follow.
+ * source. `gate` is the shared {state, busy, epoch, log tail} word as loaded before those checks (F0), in state Follow.
  */
 #ifndef ELEC_FAST_ACK_H
 #define ELEC_FAST_ACK_H

@@ -23,7 +23,7 @@ static __always_inline bool elec_from_member(struct elec_frame *f, const struct 
 }
 
 /*
- * Handles an application message or a Tail. With keys, one that claims to be from a member is authenticated here if
+ * Handles an application message or a quorum-read response. With keys, one from a member is authenticated here if
  * it fits the scratch buffer. User space validates every passed packet again.
  */
 static __always_inline int elec_handle_message(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
@@ -45,6 +45,7 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	struct elec_hdr *h = &f->l4.hdr;
 	struct elec_control *c = elec_control_get();
 	const struct elec_config *cfg = elec_config_get();
+	/* A vote is a follower's ack. ASK_TAIL is a quorum read's request for our last op, and TAIL is its response. */
 	bool vote = h->kind == ELEC_KIND_PREPARE_OK, is_ask_tail = h->kind == ELEC_KIND_ASK_TAIL;
 	__u32 from = h->sender;
 	__u64 gate;
@@ -59,7 +60,7 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	if (!cfg)
 		return ELEC_PASS_FROZEN;
 
-	/* F0: load the gate first. The configuration changes only while it is frozen. */
+	/* F0: first load the gate, the word that enables this program. The config changes only while it is frozen. */
 	gate = elec_load(&c->gate);
 	if (elec_state_of(gate) != (vote ? ELEC_STATE_LEAD : ELEC_STATE_FOLLOW))
 		return ELEC_PASS_FROZEN;
@@ -73,7 +74,7 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	    (is_ask_tail ? from == elec_params.self : !vote && from != cfg->leader) ||
 	    !elec_from_member(f, &cfg->members[elec_clamp(0, from, ELEC_MEMBERS_MAX - 1)]))
 		return ELEC_DROP_SOURCE;
-	/* A leader that restarted without its state must not get acks for its previous incarnation's ops. */
+	/* Drop packets of an unexpected incarnation (STRANGER), such as those sent before the sender restarted. */
 	if (!h->incarnation || h->incarnation != c->incarnation[elec_clamp(0, from, ELEC_MEMBERS_MAX - 1)])
 		return vote ? ELEC_DROP_VOTE_STRANGER : ELEC_DROP_SOURCE;
 	if (vote && from == elec_params.self)
@@ -99,6 +100,7 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	return elec_prepare(ctx, xdp, f, c, gate);
 }
 
+/* abi/shared.h describes the verdicts. ANSWER is a read cache response; QUIET means that no wake-up was requested. */
 static __always_inline enum elec_action elec_action_of(int verdict)
 {
 	switch (verdict) {

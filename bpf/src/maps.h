@@ -51,7 +51,7 @@ struct {
 	__type(value, struct elec_config);
 } elec_config SEC(".maps");
 
-/* The control page: the gate, the doorbells and per-peer state. */
+/* The control page: the gate that enables the programs, wake-up requests (doorbells) and per-peer state. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Leader: counts an ack as a vote (rules L1 to L3). The caller has checked the view and source. `gate` is the word
- * that it loaded before those checks (F0), in state Lead.
+ * Leader: counts an ack as a vote (rules L1 to L3). The caller has checked the view and source. `gate` is the shared
+ * {state, epoch} word as loaded before those checks (F0), in state Lead.
  */
 #ifndef ELEC_QUORUM_H
 #define ELEC_QUORUM_H
@@ -65,6 +65,7 @@ static __always_inline int elec_vote(struct elec_frame *f, struct elec_control *
 				return ELEC_DROP_VOTE;
 			if (votes > threshold)
 				return ELEC_DROP_VOTE_REPEATED;
+			/* Pass the packet if user space has requested a wake-up, else drop it quietly. */
 			return elec_claim_doorbell(&c->ring_on_quorum, ~0ull) ? ELEC_PASS_QUORUM :
 									   ELEC_DROP_QUORUM_QUIET;
 		}

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
  * Follower: responds to a quorum read with the log's tail (rule L16). The caller has checked the view and source.
- * `gate` is the word that it loaded before those checks (F0), in state Follow.
+ * `gate` is the shared {state, epoch, log tail} word as loaded before those checks (F0), in state Follow.
  */
 #ifndef ELEC_QUORUM_READ_H
 #define ELEC_QUORUM_READ_H

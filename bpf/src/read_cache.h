@@ -246,7 +246,7 @@ static __always_inline int elec_build_response(__u32 n)
 	return bytes;
 }
 
-/* Tries to serve a message from the cache. Its checksum has not been verified yet. */
+/* Tries to serve a message from the cache, and returns ELEC_TX_ANSWER on a hit. The checksum is not verified yet. */
 static __always_inline int elec_read_cache(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
 {
 	const __u32 payload = elec_l4_off() + ELEC_L4_BYTES;

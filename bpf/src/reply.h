@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Rewrites a packet into its reply: a PrepareOk (F9), a cached response (L14) or a Tail (L16). The checksums are
- * correct for every kind of device.
+ * Rewrites a packet into its reply: a PrepareOk (F9), a cached response (L14), or a Tail, which reports our last op
+ * for a quorum read (L16). The checksums are correct for every kind of device.
  */
 #ifndef ELEC_REPLY_H
 #define ELEC_REPLY_H

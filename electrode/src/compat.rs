@@ -31,6 +31,7 @@ pub(crate) mod cpu_yield {
 }
 
 pub(crate) mod endpoint {
+    pub use crate::endpoint::PlantedBugs as Plants;
     pub use crate::endpoint::{
         PersistRequest as Keeping, ReadCache as Answers, Refresh as Again, Validity as Rests,
         WakePolicy as Patience,
@@ -52,6 +53,7 @@ pub(crate) mod read_cache {
 
 pub(crate) mod rules {
     pub use crate::rules::{Progress as News, progress as news};
+    pub use crate::rules::{check_slot as room, is_expected_incarnation as incarnation_counts};
 }
 
 pub(crate) mod udp_offload {
@@ -64,6 +66,20 @@ pub(crate) mod udp_offload {
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation {
     pub use crate::simulation::{CacheTable as Answering, LeaderProgress as Heard};
+}
+
+#[cfg(target_os = "linux")]
+pub(crate) mod inspect {
+    pub use crate::inspect::{AttachedEndpoint as Installed, attached_endpoints as installed};
+}
+
+pub(crate) mod model {
+    pub use crate::model::PlantedBugs as Plants;
+}
+
+#[cfg(target_os = "linux")]
+pub(crate) mod probe {
+    pub use crate::probe::{CapabilityStatus as Need, MIN_KERNEL_VERSION as FLOOR};
 }
 
 #[doc(hidden)]

@@ -6,7 +6,7 @@
 //! 2. [`admit_gate`] (F2, L2)
 //! 3. [`admit_view`] (F3)
 //! 4. [`admit_leader`] (F4) for Prepare and Commit, [`admit_voter`] (L2) for PrepareOk
-//! 5. [`position`], [`room`] and [`duplicate`] (F5, F6, F8), or [`merge_max`] and [`vote_decision`] (L2, L3)
+//! 5. [`position`], [`check_slot`] and [`duplicate`] (F5, F6, F8), or [`merge_max`] and [`vote_decision`] (L2, L3)
 //!
 //! `Err` holds the verdict of a rejected packet.
 
@@ -28,7 +28,8 @@ pub fn admit_config(header: &Header, group: u32, config_hash: u64) -> Result<(),
     }
 }
 
-/// Checks that the gate is open for this kind of packet (F2, L2). Messages need no gate.
+/// Checks that the gate is open for this kind of packet (F2, L2). Messages need no gate. `AskTail` and `Tail`
+/// are a quorum read's request for a member's last op and its response.
 pub fn admit_gate(kind: Kind, state: GateState) -> Result<(), Verdict> {
     match (kind, state) {
         (Kind::Message, _)
@@ -58,11 +59,12 @@ pub fn admit_leader(
 ) -> Result<(), Verdict> {
     let known = header.sender == leader.0
         && has_address(members, header.sender, from)
-        && incarnation_counts(expected(leader), header.incarnation.get());
+        && is_expected_incarnation(expected(leader), header.incarnation.get());
     if known { Ok(()) } else { Err(Verdict::DropSource) }
 }
 
-/// Checks that an ack has another member's ID, address and expected incarnation (L2), and returns that member.
+/// Checks that an ack has another member's ID, address and expected incarnation (L2), and returns that
+/// member. `DropVoteStranger` means that the ack is from an unexpected incarnation or from this member.
 pub fn admit_voter(
     me: ReplicaId,
     members: &[SocketAddr],
@@ -74,13 +76,13 @@ pub fn admit_voter(
         return Err(Verdict::DropSource);
     }
     let sender = ReplicaId(header.sender);
-    if sender == me || !incarnation_counts(expected(sender), header.incarnation.get()) {
+    if sender == me || !is_expected_incarnation(expected(sender), header.incarnation.get()) {
         return Err(Verdict::DropVoteStranger);
     }
     Ok(sender)
 }
 
-/// Like [`admit_voter`], for an AskTail or Tail (L16).
+/// Like [`admit_voter`], for a quorum read's request or response (L16).
 pub fn admit_peer(
     me: ReplicaId,
     members: &[SocketAddr],
@@ -92,7 +94,7 @@ pub fn admit_peer(
 }
 
 /// Returns whether a packet's incarnation is the expected one. Zero matches none (D1).
-pub fn incarnation_counts(expected: u32, theirs: u32) -> bool {
+pub fn is_expected_incarnation(expected: u32, theirs: u32) -> bool {
     expected != 0 && expected == theirs
 }
 
@@ -178,7 +180,7 @@ pub fn append_decision(log: &LogState, batch: Incoming) -> Append {
     match position(log.gate.op, batch.first, batch.last) {
         Append::Duplicate => duplicate(batch.last, log.durable),
         Append::New if batch.payload_bytes > log.slot_payload_bytes => Append::TooLarge,
-        Append::New => room(log.gate.epoch, log.slot, log.released),
+        Append::New => check_slot(log.gate.epoch, log.slot, log.released),
         other => other,
     }
 }
@@ -202,7 +204,7 @@ pub fn duplicate(last: OpNumber, durable: Option<OpNumber>) -> Append {
 }
 
 /// Checks that a slot is free: it is released, or from an earlier epoch and thus drained (F6).
-pub fn room(epoch: Epoch, slot: SlotTag, released: OpNumber) -> Append {
+pub fn check_slot(epoch: Epoch, slot: SlotTag, released: OpNumber) -> Append {
     if slot.epoch == epoch && slot.last > released { Append::Full } else { Append::New }
 }
 

@@ -4,7 +4,7 @@
 pub use crate::backend::ebpf::test_run::{Bytecode, TestHook, TestRunError, outcome};
 pub use crate::backend::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
 pub use crate::clock::Clock;
-pub use crate::endpoint::Plants as EndpointPlants;
+pub use crate::endpoint::PlantedBugs as EndpointPlants;
 pub use crate::net::socket::Transport;
 
 #[doc(hidden)]

@@ -9,6 +9,8 @@
 //! | AskTail | `first` is the requester's incarnation | 0 | the recipients | none |
 //! | Tail | `first` is echoed; `last` is the log's tail | 0 | the requester | none |
 //!
+//! AskTail requests a member's last op for a quorum read, and Tail is the response.
+//!
 //! In a member's Commit or Message, `round_tag` is a sequence number for replay protection (U9). In a
 //! response from the kernel read cache, `leader_epoch` is [`FROM_KERNEL`](crate::read_cache::FROM_KERNEL).
 //!

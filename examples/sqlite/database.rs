@@ -130,11 +130,11 @@ impl Database {
 
     /// Starts a read transaction on a new connection. Also returns the database's size.
     fn begin_read(&self) -> rusqlite::Result<(Connection, i64)> {
-        let pinned = Connection::open_with_flags(self.dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        pinned.execute_batch("BEGIN")?;
+        let read_txn = Connection::open_with_flags(self.dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        read_txn.execute_batch("BEGIN")?;
         let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
-        let bytes: i64 = pinned.query_row(size, [], |row| row.get(0))?;
-        Ok((pinned, bytes))
+        let bytes: i64 = read_txn.query_row(size, [], |row| row.get(0))?;
+        Ok((read_txn, bytes))
     }
 }
 
@@ -207,15 +207,15 @@ impl DiskApp for Database {
     }
 
     fn snapshot(&self) -> Result<Image, MachineError> {
-        let (pinned, bytes) = self.begin_read()?;
+        let (read_txn, bytes) = self.begin_read()?;
         let path = self.dir.join(COPIES).join(self.snapshots.fetch_add(1, Relaxed).to_string());
         // An open read transaction makes SQLite's WAL grow. So copy the database to a local file, end the
         // transaction, and transfer the copy.
-        let state = Mutex::new((Some(pinned), None));
+        let state = Mutex::new((Some(read_txn), None));
         let image = Image::new(0, move |out| {
-            let (pinned, copy) = &mut *state.lock().expect("no writer panicked");
-            if let Some(pinned) = pinned.take() {
-                let copied = pinned
+            let (read_txn, copy) = &mut *state.lock().expect("no writer panicked");
+            if let Some(read_txn) = read_txn.take() {
+                let copied = read_txn
                     .backup(MAIN_DB, &path, None)
                     .map_err(io::Error::other)
                     .and_then(|()| File::open(&path));
@@ -234,8 +234,8 @@ impl DiskApp for Database {
     }
 
     fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
-        let (pinned, _) = self.begin_read()?;
-        Ok(Some(StateDigest::new(0, move |hasher| crate::digest::scan(&pinned, hasher))))
+        let (read_txn, _) = self.begin_read()?;
+        Ok(Some(StateDigest::new(0, move |hasher| crate::digest::scan(&read_txn, hasher))))
     }
 }
 

@@ -18,14 +18,14 @@ impl Serialize for Cell<'_> {
     }
 }
 
-pub fn scan(pinned: &Connection, hasher: &mut StateHasher<'_>) -> Result<(), MachineError> {
-    let mut selects = pinned.prepare(
+pub fn scan(read_txn: &Connection, hasher: &mut StateHasher<'_>) -> Result<(), MachineError> {
+    let mut selects = read_txn.prepare(
         r#"SELECT format('SELECT * FROM "%w"', name) FROM sqlite_schema WHERE type = 'table' AND name != '_batches'
            UNION SELECT 'SELECT sql FROM sqlite_schema'"#,
     )?;
     for select in selects.query_map([], |row| row.get::<_, String>(0))? {
         let select = select?;
-        let mut statement = pinned.prepare(&select)?;
+        let mut statement = read_txn.prepare(&select)?;
         let (columns, mut rows) = (statement.column_count(), statement.query([])?);
         while let Some(row) = rows.next()? {
             hasher.add(&(

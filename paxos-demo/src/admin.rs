@@ -39,7 +39,7 @@ pub enum AdminError {
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
     #[error(transparent)]
-    Reach(#[from] connect::ReachError),
+    Reach(#[from] connect::NamespaceError),
     #[error("cannot {action}: {source}")]
     System { action: &'static str, source: io::Error },
 }

@@ -12,7 +12,7 @@ pub use crate::admin::adopt::{AdoptArgs, AdoptError};
 pub use crate::admin::backup::{BackupArgs, BackupError};
 pub use crate::admin::check::{CheckArgs, CheckError};
 pub use crate::admin::client::{ClientArgs, ClientRequestArgs};
-pub use crate::admin::connect::ReachError;
+pub use crate::admin::connect::NamespaceError;
 pub use crate::admin::key::KeyArgs;
 pub use crate::admin::member::{MemberArgs, MemberError, MemberRequestArgs};
 pub use crate::admin::reload::{ReloadArgs, ReloadError};

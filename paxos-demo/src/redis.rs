@@ -127,6 +127,7 @@ impl Server {
         let address = listeners.address()?.unwrap_or_else(|| SocketAddr::from(([0; 4], 0)));
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         if let Some(transport) = transport.clone() {
+            // Before this thread sleeps, have the local replica process the queued requests.
             runtime.on_thread_park(move || transport.ring());
         }
         runtime.max_io_events_per_tick(EVENTS_PER_TICK).event_interval(POLLS_MAX);

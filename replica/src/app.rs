@@ -96,7 +96,8 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// cloning takes at most 0.5% of the time. Turn this off if a single clone takes too long.
     const CHECKS_STATE: bool = true;
 
-    /// Applies a committed command. Every member applies the same commands in the same order.
+    /// Applies a committed command. `at` holds its op number and cluster time. Every member applies the same
+    /// commands in the same order.
     fn apply(&mut self, command: Self::Command, at: At) -> Self::Answer;
 
     /// Runs a query on one member, without logging it.
@@ -309,7 +310,8 @@ impl<A: App> StateMachine for Typed<A> {
         is_shallow(command) && api::decode_payload::<A>(version, payload).is_ok() && !is_prefix()
     }
 
-    // Wrappers written for earlier releases forward only the old names.
+    // The former names of `response_bytes_max`, `cache_key` and `invalidations`. Wrappers written for earlier
+    // releases forward only these.
     fn answer_bytes_max(&self) -> usize {
         self.response_bytes_max()
     }

@@ -17,7 +17,7 @@ use crate::client::read_batch::ReadBatcher;
 use crate::client::session::Session;
 use crate::config::key_file::KeyIds;
 use crate::core::log::Log;
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::reply_counters::{Outcome, ReplyCounters};
 use crate::core::service::Service;
 use crate::core::snapshot::SnapshotStream;
@@ -182,6 +182,12 @@ pub(crate) mod simulate_workload {
     pub use crate::simulate::workload::Response as Answer;
 }
 
+pub(crate) mod core_plant {
+    pub use crate::core::plant::{
+        PlantedBug as Plant, PlantedBugs as Plants, UnknownPlantedBug as UnknownPlant,
+    };
+}
+
 #[doc(hidden)]
 #[rustfmt::skip]
 impl<N> Builder<N> {
@@ -316,7 +322,7 @@ impl Log {
 
 #[doc(hidden)]
 #[rustfmt::skip]
-impl Plant {
+impl PlantedBug {
     pub fn needs_story(self) -> bool { self.needs_scenario() }
 }
 
@@ -355,6 +361,7 @@ impl Chain {
 #[doc(hidden)]
 #[rustfmt::skip]
 impl<M: StateMachine> Driver<M> {
+    pub fn has_acted(&self) -> bool { self.all_actions_executed() }
     pub fn change_place(&mut self, member: ReplicaId, to: SocketAddr, dry_run: bool) -> ChangeProgress { self.change_address(member, to, dry_run) }
     pub fn depart(&mut self, abort: &AtomicBool) -> Result<(), DriverError> { self.shut_down(abort) }
     pub fn follow_settings(&mut self, settings: SettingsSource) { self.set_settings_source(settings) }
@@ -443,6 +450,6 @@ impl crate::core::batcher::Batcher {
 #[doc(hidden)]
 #[rustfmt::skip]
 impl crate::simulate::scenario::Scenario {
-    pub fn plant(&self) -> crate::core::plant::Plant { self.planted_bug() }
-    pub fn tell(&self, seed: u64, bugs: crate::core::plant::Plants, application: crate::simulate::scenario::Application) -> crate::simulate::scenario::ScenarioResult { self.run(seed, bugs, application) }
+    pub fn plant(&self) -> crate::core::plant::PlantedBug { self.planted_bug() }
+    pub fn tell(&self, seed: u64, bugs: crate::core::plant::PlantedBugs, application: crate::simulate::scenario::Application) -> crate::simulate::scenario::ScenarioResult { self.run(seed, bugs, application) }
 }

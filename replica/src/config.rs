@@ -135,7 +135,7 @@ pub struct ClusterConfig {
     pub observers: usize,
     /// The durability of an acknowledged write.
     pub durability: Durability,
-    /// The steps that are offloaded to the kernel.
+    /// The protocol steps that are offloaded to the kernel.
     pub offloads: OffloadChoice,
     /// How the leader fills a Prepare.
     pub batching: Batching,

@@ -348,6 +348,7 @@ impl CacheKey {
     }
 
     pub(crate) fn to_endpoint_key(self) -> Validity {
+        // `on` is the hash of the key that the cached response depends on.
         Validity { on: self.key, until: self.until_ms }
     }
 }

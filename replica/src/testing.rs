@@ -116,6 +116,7 @@ pub fn assert_invalidations<A: App>(
         for (query, (key, response)) in queries.iter().zip(before) {
             let stays_cached = |key: Validity| {
                 let expires = key.until.is_some_and(|until| until <= TIME_MS + number as u64);
+                // `on` identifies the cache key that the response depends on.
                 !invalidations.all && !invalidations.keys.contains(&key.on) && !expires
             };
             let (_, now) = read(&state, query);

@@ -8,6 +8,7 @@ use crate::workload::batch_socket::BatchSocket;
 
 pub(crate) mod databases {
     pub use crate::databases::keyspace_watch_name as name_of;
+    pub use crate::databases::prefixed_key as name_in;
 }
 
 pub(crate) mod workload {
@@ -15,6 +16,7 @@ pub(crate) mod workload {
 }
 
 pub(crate) mod root {
+    pub use crate::WRITE_RESULT_BYTES_MAX as KEPT_RESULT_BYTES_MAX;
     pub use crate::command_buffer as gathering;
     pub use crate::enforce_size_limit as fitting;
 }
@@ -62,4 +64,10 @@ impl<'a> crate::scripting::ScriptCommand<'a> {
 #[rustfmt::skip]
 impl crate::command_buffer::CommandBuffer {
     pub fn take_back(&mut self, start: usize) { self.pop(start) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::KvStore {
+    pub fn contents(&self) -> u64 { self.content_hash() }
 }

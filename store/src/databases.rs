@@ -13,7 +13,7 @@ pub const DATABASES: usize = 16;
 const MARK: [u8; 7] = *b"\xff\0db\xb1\x0e\xd7";
 
 /// Returns the stored name of `key` in `database`.
-pub fn name_in(database: u8, key: &[u8]) -> Cow<'_, [u8]> {
+pub fn prefixed_key(database: u8, key: &[u8]) -> Cow<'_, [u8]> {
     match database {
         0 => Cow::Borrowed(key),
         _ => Cow::Owned([&MARK, &[database][..], key].concat()),
@@ -41,7 +41,7 @@ mod tests {
     fn database_prefix_round_trips() {
         for key in [&b""[..], b"k", b"\xff\0db", &MARK, b"\xff\0db\xb1\x0e\xd7\x10k"] {
             for database in 0..DATABASES as u8 {
-                assert_eq!(database_of(&name_in(database, key)), (database, key));
+                assert_eq!(database_of(&prefixed_key(database, key)), (database, key));
             }
         }
     }

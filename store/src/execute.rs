@@ -10,9 +10,9 @@ use super::{
 pub const READ_RESULT_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + 32 * 1024;
 /// The longest result of a write, which the client table caches and which must fit one datagram. A command
 /// that would return more is not executed.
-pub const KEPT_RESULT_BYTES_MAX: usize = 1024;
-/// The most commands in a compound write. Their short results are guaranteed to fit [`KEPT_RESULT_BYTES_MAX`].
-pub const SHORT_COMMANDS_MAX: usize = (KEPT_RESULT_BYTES_MAX - 1) / SHORT_ENTRY_BYTES;
+pub const WRITE_RESULT_BYTES_MAX: usize = 1024;
+/// The most commands in a compound write. Their short results are guaranteed to fit [`WRITE_RESULT_BYTES_MAX`].
+pub const SHORT_COMMANDS_MAX: usize = (WRITE_RESULT_BYTES_MAX - 1) / SHORT_ENTRY_BYTES;
 
 impl KvStore {
     /// Applies a command and appends its result to `result`.
@@ -35,13 +35,13 @@ impl KvStore {
             Ok(Command::Commit { commands, .. }) => {
                 let start = result.len();
                 for command in commands.iter() {
-                    self.sweep();
+                    self.sweep_expired();
                     self.apply(command, result);
                     result.truncate(start);
                 }
                 Outcome::Done.encode(result);
             }
-            Ok(command) => self.apply_one(&command, KEPT_RESULT_BYTES_MAX, result),
+            Ok(command) => self.apply_one(&command, WRITE_RESULT_BYTES_MAX, result),
             Err(_) => self.apply_scripting(command, result),
         }
     }
@@ -65,8 +65,8 @@ impl KvStore {
         let mut results = Results::new(result);
         for command in commands.iter() {
             remaining -= 1;
-            self.sweep();
-            let bytes_max = KEPT_RESULT_BYTES_MAX - remaining * SHORT_ENTRY_BYTES;
+            self.sweep_expired();
+            let bytes_max = WRITE_RESULT_BYTES_MAX - remaining * SHORT_ENTRY_BYTES;
             results.push(|result| match Command::parse(command) {
                 Ok(command) => self.apply_one(&command, bytes_max, result),
                 Err(_) => Outcome::Invalid.encode(result),

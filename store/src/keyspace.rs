@@ -53,13 +53,13 @@ impl Keyspace {
     }
 
     pub fn set(&mut self, name: KeyRef<'_>, value: &[u8], deadline_ms: Option<u64>, clock_ms: u64) {
-        let chain = Chain::seeded(0x6b65_7920_7661_6c75).bytes(name.bytes).bytes(value);
+        let key_value_hash = Chain::seeded(0x6b65_7920_7661_6c75).bytes(name.bytes).bytes(value);
         self.bytes += value.len() as u64;
         let Some(pair) = self.pairs.get_mut(name) else {
             let key = name.to_key();
             self.bytes += key.bytes.len() as u64 + PAIR_OVERHEAD_BYTES;
             self.index(&key.bytes, deadline_ms, clock_ms);
-            let pair = Pair { value: value.into(), deadline_ms, chain };
+            let pair = Pair { value: value.into(), deadline_ms, key_value_hash };
             self.digest = self.digest.wrapping_add(pair.hash());
             self.pairs.insert(key, pair);
             return;
@@ -71,7 +71,7 @@ impl Keyspace {
             Some(old) => old.copy_from_slice(value),
             None => pair.value = value.into(),
         }
-        pair.chain = chain;
+        pair.key_value_hash = key_value_hash;
         let old = std::mem::replace(&mut pair.deadline_ms, deadline_ms);
         self.digest = self.digest.wrapping_add(pair.hash());
         self.reindex(name, old, deadline_ms, clock_ms);

@@ -48,7 +48,7 @@ pub use command::{
     COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Expiry, ExpiryCondition, SetCondition, SetOptions,
 };
 pub use databases::DATABASES;
-pub use execute::{KEPT_RESULT_BYTES_MAX, READ_RESULT_BYTES_MAX, SHORT_COMMANDS_MAX, integer};
+pub use execute::{READ_RESULT_BYTES_MAX, SHORT_COMMANDS_MAX, WRITE_RESULT_BYTES_MAX, integer};
 pub use outcome::{Failure, Outcome, enforce_size_limit};
 pub use pairs::{KvStore, PAIR_MEMORY_BYTES, Pair, Pairs};
 pub use scan::SCAN_KEYS_MAX;

@@ -93,7 +93,7 @@ mod tests {
             for key in chunk {
                 map.insert(
                     KeyRef::new(key).to_key(),
-                    Pair { value: key[..].into(), deadline_ms: None, chain: Default::default() },
+                    Pair { value: key[..].into(), deadline_ms: None, key_value_hash: Default::default() },
                 );
             }
             clones.push(map.clone());

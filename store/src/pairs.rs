@@ -34,13 +34,15 @@ pub struct Pair {
     /// When it expires, in unix milliseconds.
     pub deadline_ms: Option<u64>,
     /// The hash of key and value, cached so that changing the deadline does not rehash the value.
-    pub(super) chain: Chain,
+    pub(super) key_value_hash: Chain,
 }
 
 impl Pair {
     /// Returns this pair's contribution to the store's digest.
     pub(super) fn hash(&self) -> u64 {
-        self.deadline_ms.map_or(self.chain, |deadline_ms| self.chain.word(deadline_ms)).value()
+        self.deadline_ms
+            .map_or(self.key_value_hash, |deadline_ms| self.key_value_hash.word(deadline_ms))
+            .value()
     }
 }
 
@@ -100,7 +102,7 @@ impl KvStore {
                 }
             }
         }
-        self.sweep();
+        self.sweep_expired();
     }
 
     /// Returns the earliest deadline in the future.
@@ -119,7 +121,7 @@ impl KvStore {
 
     /// Frees up to [`SWEEP_PAIRS`] expired pairs.
     #[inline]
-    pub(super) fn sweep(&mut self) {
+    pub(super) fn sweep_expired(&mut self) {
         if self.keyspaces.iter().any(|keyspace| keyspace.expired > 0) {
             self.free_expired();
         }
@@ -253,7 +255,7 @@ impl KvStore {
     }
 
     /// Returns an order-independent hash of all pairs ([`electrode_replica::digest::Digest::contents`]).
-    pub fn contents(&self) -> u64 {
+    pub fn content_hash(&self) -> u64 {
         self.keyspaces.iter().fold(0, |sum, keyspace| sum.wrapping_add(keyspace.digest))
     }
 

@@ -1,4 +1,4 @@
-//! The [`StateMachine`] implementation and the snapshot format.
+//! The [`StateMachine`] implementation, and the format of the store's *image*: its part of a snapshot.
 //!
 //! - Version 0 has the number of pairs (`u64`), then each pair in key order: `key_bytes u32, value_bytes u32,
 //!   deadline_ms u64` (0 for none), key and value.
@@ -21,10 +21,10 @@ use super::pairs::PAIR_OVERHEAD_BYTES;
 use super::scripting::{ScriptCommand, Scripting, inner_command};
 use super::watches::Watches;
 use super::watches::patterns::Patterns;
-use super::{Command, KEPT_RESULT_BYTES_MAX, KvStore};
+use super::{Command, KvStore, WRITE_RESULT_BYTES_MAX};
 
 const _: () =
-    assert!(KEPT_RESULT_BYTES_MAX <= RESPONSE_BYTES_MAX, "every write result fits the client table");
+    assert!(WRITE_RESULT_BYTES_MAX <= RESPONSE_BYTES_MAX, "every write result fits the client table");
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -165,7 +165,11 @@ impl StateMachine for KvStore {
     }
 
     fn stats(&self) -> Stats {
-        Stats { bytes: Some(self.memory_bytes()), items: Some(self.len() as u64), digest: self.contents() }
+        Stats {
+            bytes: Some(self.memory_bytes()),
+            items: Some(self.len() as u64),
+            digest: self.content_hash(),
+        }
     }
 
     // These are the former names of four methods above. Wrapper state machines that were written for earlier

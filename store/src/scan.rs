@@ -88,7 +88,7 @@ pub(super) fn worst_cost(count: u32, pattern: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::databases::name_in;
+    use crate::databases::prefixed_key;
     use std::collections::BTreeSet;
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
         let mut keys = [BTreeSet::new(), BTreeSet::new()];
         for n in 0..1000_u32 {
             let database = n as u8 % 2;
-            let key = name_in(database, &n.to_be_bytes()).into_owned();
+            let key = prefixed_key(database, &n.to_be_bytes()).into_owned();
             store.set(&key, b"", None);
             keys[usize::from(database)].insert(key);
         }

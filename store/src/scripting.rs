@@ -18,7 +18,7 @@ use self::reservations::Reservations;
 use self::sources::Sources;
 use super::key::hash;
 use super::outcome::Results;
-use super::{Command, CommandError, Fields, KEPT_RESULT_BYTES_MAX, KvStore, Outcome, Strings, Watched};
+use super::{Command, CommandError, Fields, KvStore, Outcome, Strings, WRITE_RESULT_BYTES_MAX, Watched};
 
 pub use self::reservations::KEYS_MAX as RESERVED_KEYS_MAX;
 pub use super::scan::cursor_of;
@@ -254,7 +254,7 @@ impl KvStore {
         head.into_iter().for_each(|number| push(Outcome::Integer(number as i64)));
         for pair in names.iter().map(|name| self.get(name)) {
             bytes += FRAME_BYTES + pair.map_or(0, |pair| pair.value.len()) + NUMBER_BYTES;
-            if bytes > KEPT_RESULT_BYTES_MAX {
+            if bytes > WRITE_RESULT_BYTES_MAX {
                 break;
             }
             push(pair.map_or(Outcome::Absent, |pair| Outcome::Value(&pair.value)));

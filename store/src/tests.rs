@@ -80,7 +80,7 @@ fn layout_is_the_documented_one() {
 #[test]
 fn commands_newer_than_0_1_0_are_version_gated() {
     let set = encoded(Command::Set { key: b"k", value: b"v" });
-    let prefixed = databases::name_in(3, b"k");
+    let prefixed = databases::prefixed_key(3, b"k");
     let (keys, pairs) = ([&b"k"[..], &prefixed], [&prefixed[..], b"v"]);
     for gated in [
         Command::Flush { database: None },
@@ -152,7 +152,7 @@ fn malformed_command_is_invalid_and_changes_nothing() {
         assert_eq!(Command::parse(bytes), Err(error));
         let (mut store, mut result) = (KvStore::default(), Vec::new());
         store.apply(bytes, &mut result);
-        assert_eq!((Outcome::parse(&result), store.contents()), (Ok(Outcome::Invalid), 0));
+        assert_eq!((Outcome::parse(&result), store.content_hash()), (Ok(Outcome::Invalid), 0));
     }
 }
 
@@ -222,7 +222,7 @@ fn expired_pairs_are_freed_incrementally() {
         assert!(now < left && left - now <= 8, "{left} {now}");
         left = now;
     }
-    assert_eq!(store.contents(), 0);
+    assert_eq!(store.content_hash(), 0);
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn write_results_are_bounded() {
     let (mut executed, mut refused) = (0, 0);
     for command in [&old, &get, &mget, &incr] {
         for count in 1..=256 {
-            let contents = store.contents();
+            let contents = store.content_hash();
             let commands = vec![&command[..]; count];
             let result = run(&mut store, Command::Many { commands: Strings::new(&commands) });
             assert!(result.len() <= 1024, "{count}: {}", result.len());
@@ -327,7 +327,7 @@ fn write_results_are_bounded() {
                 }
                 outcome => {
                     assert_eq!(outcome, Outcome::Failure(Failure::ResultTooLong));
-                    assert_eq!(store.contents(), contents, "{count}");
+                    assert_eq!(store.content_hash(), contents, "{count}");
                     refused += 1;
                 }
             }
@@ -369,7 +369,7 @@ fn compound_command_count_is_limited() {
         store.read(&many, &mut read);
         assert_eq!(Outcome::parse(&applied), Ok(Outcome::Invalid));
         assert_eq!(Outcome::parse(&read), Ok(Outcome::Invalid));
-        assert_eq!(store.contents(), 0);
+        assert_eq!(store.content_hash(), 0);
     }
 }
 
@@ -378,16 +378,16 @@ fn changing_deadline_does_not_copy_value() {
     let mut store = KvStore::default();
     store.set(b"k", b"value", None);
     let value = Arc::as_ptr(&store.get(b"k").unwrap().value);
-    let contents = store.contents();
+    let contents = store.content_hash();
     let unmoved = |store: &KvStore| assert_eq!(Arc::as_ptr(&store.get(b"k").unwrap().value), value);
     assert_eq!(show(&mut store, expire(5)), "1");
     unmoved(&store);
     let mut fresh = KvStore::default();
     fresh.set(b"k", b"value", Some(5));
-    assert_eq!(store.contents(), fresh.contents());
+    assert_eq!(store.content_hash(), fresh.content_hash());
     assert_eq!(show(&mut store, Command::Persist { key: b"k" }), "1");
     unmoved(&store);
-    assert_eq!(store.contents(), contents);
+    assert_eq!(store.content_hash(), contents);
     store.advance(5);
     assert_eq!(show(&mut store, Command::Get { key: b"k" }), "\"value\"");
 }

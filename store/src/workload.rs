@@ -178,7 +178,7 @@ pub fn run(socket: UdpSocket, group: &Group, load: Load, control: &Control) -> R
     let mut run = Run::new(group, load, control);
     run.clients.iter_mut().take(1).for_each(|client| client.model.longest_command(&mut run.command));
     group.check(&run.command)?;
-    run.work(socket)?;
+    run.event_loop(socket)?;
     Ok(run.outcome)
 }
 
@@ -251,7 +251,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn work(&mut self, socket: UdpSocket) -> Result<(), LoadError> {
+    fn event_loop(&mut self, socket: UdpSocket) -> Result<(), LoadError> {
         let link = &mut Link::new(socket, self.group, self.leader, &self.load)?;
         let start = Instant::now();
         if self.arrivals.is_none() {

@@ -66,7 +66,7 @@ pub fn test_name() -> String {
 }
 
 /// Arguments that make this test binary run only `test`, even if it is ignored.
-pub fn only(test: &str) -> [String; 4] {
+pub fn single_test_args(test: &str) -> [String; 4] {
     ["--exact", test, "--include-ignored", "--nocapture"].map(str::to_owned)
 }
 
@@ -90,7 +90,7 @@ pub fn isolated() -> bool {
         return true;
     }
     let child = Command::new(env::current_exe().expect("cannot find the test binary"))
-        .args(only(&test_name()))
+        .args(single_test_args(&test_name()))
         .env(ISOLATED, "1")
         .stderr(Stdio::inherit())
         .output()

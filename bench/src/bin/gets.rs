@@ -9,7 +9,7 @@ use clap::Parser;
 use paxos_demo::cli::EXIT_DONE;
 use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::bench::run;
-use paxos_demo::lab::bench::table::{grouped, table};
+use paxos_demo::lab::bench::table::{format_thousands, table};
 use paxos_demo::lab::report::quantile;
 use paxos_demo::lab::stop::Stop;
 
@@ -56,7 +56,7 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
                 return Err(format!("wrong response: {problem}").into());
             }
             let (ours, baseline) = (ours.run.throughput_rps, earlier_baseline.map_or_else(baseline, Ok)?);
-            progress.end(&format!("{} and {} GETs/s", grouped(ours), grouped(baseline)));
+            progress.end(&format!("{} and {} GETs/s", format_thousands(ours), format_thousands(baseline)));
             pairs.push([ours, baseline, ours / baseline]);
         }
         let column_quantile = |column: usize, q| {
@@ -70,8 +70,8 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
         );
         rows.push(vec![
             clients.to_string(),
-            grouped(column_quantile(0, 0.5)),
-            grouped(column_quantile(1, 0.5)),
+            format_thousands(column_quantile(0, 0.5)),
+            format_thousands(column_quantile(1, 0.5)),
             ratio,
         ]);
     }

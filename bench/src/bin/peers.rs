@@ -13,7 +13,7 @@ use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::bench::run::{self, Measured};
 use paxos_demo::lab::bench::table::one_line;
 use paxos_demo::lab::bench::traffic::{self, Traffic};
-use paxos_demo::lab::report::{Batch, jumbo};
+use paxos_demo::lab::report::{Batch, non_default_mtu};
 use paxos_demo::lab::stop::Stop;
 use paxos_demo::store::VALUE_BYTES_MAX;
 
@@ -101,7 +101,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
         }
     });
     notes.extend(systems.iter().filter_map(|system| peers::note(*system)).map(str::to_owned));
-    notes.extend(jumbo(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
+    notes.extend(non_default_mtu(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
     notes.extend(args.reads.map(|percent| format!("{percent}% of the requests are reads.")));
     notes.extend(args.links.is_emulated().then(|| args.links.to_string()));
     #[cfg(feature = "etcd")]

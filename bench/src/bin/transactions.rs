@@ -7,7 +7,7 @@ use bench::transactions::{Run, Spec, System, Workload, measure};
 use clap::{Parser, ValueEnum};
 use paxos_demo::cli::EXIT_DONE;
 use paxos_demo::lab::bench::progress::Progress;
-use paxos_demo::lab::bench::table::{grouped, table};
+use paxos_demo::lab::bench::table::{format_thousands, table};
 use paxos_demo::lab::report::{Pairs, median};
 use paxos_demo::lab::stop::Stop;
 
@@ -66,7 +66,7 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
                     repeat,
                 };
                 let run = measure(&spec, &stop)?;
-                progress.end(&format!("{} transactions/s", grouped(run.per_second)));
+                progress.end(&format!("{} transactions/s", format_thousands(run.per_second)));
                 if let Some(problem) = run.problem {
                     return Err(format!("not serializable: {problem}").into());
                 }
@@ -110,7 +110,7 @@ fn row(runs: &[Run], workload: Workload, clients: usize) -> [String; 7] {
     [
         name(workload),
         clients.to_string(),
-        grouped(kernel_median(|run| run.per_second)),
+        format_thousands(kernel_median(|run| run.per_second)),
         format!("{:.3}", kernel_median(|run| run.aborts as f64 / run.transactions as f64)),
         format!("{:.2}", kernel_median(|run| run.kernel_reads as f64 / run.transactions as f64)),
         ratio_to(System::Process),

@@ -1,4 +1,4 @@
-//! `scripts/bench --visits`: measures writes to a service whose members all run in one process ([`bench::visits`]).
+//! `scripts/bench --visits`: measures writes to a page-visit counter whose members all run in one process ([`bench::visits`]).
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,7 +8,7 @@ use bench::visits::report::{Report, Run};
 use bench::visits::{self, Spec, System, WriteTarget};
 use clap::Parser;
 use paxos_demo::lab::bench::progress::Progress;
-use paxos_demo::lab::bench::table::{grouped, short};
+use paxos_demo::lab::bench::table::{format_rounded, format_thousands};
 use paxos_demo::lab::report::Host;
 use paxos_demo::lab::stop::Stop;
 use paxos_demo::measure;
@@ -101,6 +101,6 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
 }
 
 fn one_line(run: &Run) -> String {
-    let (rate, latency) = (grouped(run.writes_per_second), run.latency_us);
-    format!("{rate} writes/s, p50 {} us, p99 {} us", short(latency.p50), short(latency.p99))
+    let (rate, latency) = (format_thousands(run.writes_per_second), run.latency_us);
+    format!("{rate} writes/s, p50 {} us, p99 {} us", format_rounded(latency.p50), format_rounded(latency.p99))
 }

@@ -141,6 +141,7 @@ impl Frontend {
                 });
                 return Ok(false);
             }
+            // The `READ` bit marks the request numbers of reads, so a write must not have it.
             Ok(_) if client != 0 && number != 0 && number & READ == 0 => {}
             _ => return Err((ReplyStatus::BadRequest, Vec::new())),
         }
@@ -233,6 +234,7 @@ impl Frontend {
             refused_writes: 0,
             voters: None,
             transfer: None,
+            // The member is not a learner.
             observes: false,
             client_sessions: self.service.client_sessions() as u64,
             counters: Counters::default(),

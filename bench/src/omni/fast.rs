@@ -8,7 +8,8 @@
 //! | `Decide` to each | the commit index of the next broadcast |
 //!
 //! Elections, catch-up and trimming still use the library's own messages. An OmniPaxos ballot maps to the
-//! transport's view, and the log length to the transport's index.
+//! transport's view, and the log length to the transport's index. A follower joins the broadcasts by
+//! accepting the leader's invitation, which names the index after which they start.
 
 use electrode::Result;
 use electrode::transport::{PeerState, Record, Transport};

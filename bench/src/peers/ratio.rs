@@ -80,7 +80,7 @@ pub(super) mod tests {
         }
     }
 
-    /// A machine that is twice as slow in one repeat changes no ratio: both sides of a pair are slow.
+    /// A slowdown of the machine during one repetition affects both runs of the pair, so the ratio does not change.
     #[test]
     fn runs_are_paired_by_repeat_and_client_count() {
         let mut runs = Vec::new();

@@ -179,7 +179,7 @@ fn retry<T>(
 /// The completed requests and the machine's CPU time in the measured window.
 struct Window {
     requests: u64,
-    busy: Duration,
+    cpu_time: Duration,
 }
 
 /// Waits through the warm-up and the measured window, and samples the counters at both ends of the window.
@@ -210,7 +210,7 @@ fn measure_window(
     control.enter(Phase::Measure);
     wait(length)?;
     let after = read()?;
-    Ok(Window { requests: after.0 - before.0, busy: after.1.since(before.1) })
+    Ok(Window { requests: after.0 - before.0, cpu_time: after.1.since(before.1) })
 }
 
 fn report(
@@ -233,7 +233,7 @@ fn report(
         errors: outcome.errors,
         throughput_rps: round(rate, 1),
         latency_us: Latency::of(&outcome.latency),
-        cpu_us_per_request: round(window.busy.as_secs_f64() * 1e6 / window.requests.max(1) as f64, 2),
+        cpu_us_per_request: round(window.cpu_time.as_secs_f64() * 1e6 / window.requests.max(1) as f64, 2),
     };
     (run, CheckResult { checked: outcome.checked, problems: outcome.error_samples.clone() })
 }

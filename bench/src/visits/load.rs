@@ -81,7 +81,7 @@ async fn write(service: &impl Service, number: usize, pages: &[String], control:
 /// The duration and CPU time of the measured window.
 struct Window {
     seconds: f64,
-    busy: Duration,
+    cpu_time: Duration,
 }
 
 /// Waits through the warm-up and the measured window, then stops the writers.
@@ -99,7 +99,7 @@ fn measure_window(control: &Control, length: Duration, stop: &Stop) -> Result<Wi
         wait(length)?;
         control.enter(Phase::Drain);
         let (end, after) = read()?;
-        Ok(Window { seconds: (end - start).as_secs_f64(), busy: after.since(before) })
+        Ok(Window { seconds: (end - start).as_secs_f64(), cpu_time: after.since(before) })
     };
     let window = measure();
     control.enter(if window.is_ok() { Phase::Drain } else { Phase::Abort });
@@ -143,6 +143,6 @@ fn report(spec: &Spec, window: &Window, latency: &Histogram<u64>, errors: usize)
         errors: errors as u64,
         writes_per_second: round(writes as f64 / window.seconds, 1),
         latency_us: Latency::of(latency),
-        cpu_us_per_write: round(window.busy.as_secs_f64() * 1e6 / writes.max(1) as f64, 2),
+        cpu_us_per_write: round(window.cpu_time.as_secs_f64() * 1e6 / writes.max(1) as f64, 2),
     }
 }

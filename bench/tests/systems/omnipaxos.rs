@@ -102,6 +102,7 @@ fn acked_writes_survive_failovers() {
         let all = statuses(cluster);
         (all.len() == 3 && all.iter().all(|status| state(status) == state(&all[0]))).then_some(all)
     });
+    // `tx_ack` counts the acks that the kernel sent.
     assert!(survivors.iter().map(|status| status.node.verdicts["tx_ack"]).sum::<u64>() > 1000);
 }
 

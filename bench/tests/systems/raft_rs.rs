@@ -36,6 +36,7 @@ fn write_survives_kill_between_ack_and_drain() {
     let mut cluster = start(NODE, 3, BackendChoice::Ebpf, Durability::Process);
     let group = cluster.group().with_timeout(TIMEOUT);
     let mut client = paxos_demo::store::client::Client::over(cluster.client_socket().unwrap(), group);
+    // Write until the kernels of both followers send acks (`tx_ack`).
     eventually(&mut cluster, |cluster| {
         client.put(b"key", b"old").unwrap();
         (statuses(cluster).iter().filter(|status| status.node.verdicts.contains_key("tx_ack")).count() >= 2)

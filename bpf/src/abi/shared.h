@@ -100,7 +100,7 @@ struct elec_control {
 	__u64 leader_op; /* tagged {epoch, op}: highest op in the leader's Prepares (U9) */
 	__u64 leader_seq; /* tagged {epoch, seq}: highest sequence number in the leader's Commits (U9) */
 	__u64 cache_hit; /* the read cache had a hit since user space cleared this */
-	__u64 next_departure_ns; /* CLOCK_MONOTONIC at which the next long message may leave */
+	__u64 next_departure_ns; /* CLOCK_MONOTONIC at which the next paced message may leave */
 	__u64 pad3;
 	/* per peer */
 	__u64 acked[ELEC_MEMBERS_MAX]; /* tagged {epoch, op}: match index (L2) */

@@ -34,8 +34,8 @@ enum Role {
         inherited: OpNumber,
     },
     Follow,
-    /// The gate is frozen, so the kernel acknowledges nothing. The member keeps its old log until it has
-    /// fetched all of the new leader's log [12].
+    /// The gate, which switches the eBPF programs on and off, is frozen, so the kernel acknowledges nothing.
+    /// The member keeps its old log until it has fetched all of the new leader's log [12].
     ViewChange {
         votes: ReplicaSet,
         /// The leader's lines after this member's commit number.
@@ -63,7 +63,7 @@ pub struct Replica {
     incarnations: Vec<u32>,
     /// When the election timer was last reset.
     timer_start_ns: u64,
-    tick_ns: u64,
+    next_tick_ns: u64,
     /// For tests: the probability that an outgoing packet is dropped, and its random source.
     loss: (f64, fastrand::Rng),
 }
@@ -90,7 +90,7 @@ impl Replica {
             has_log: first_start,
             incarnations,
             timer_start_ns: 0,
-            tick_ns: 0,
+            next_tick_ns: 0,
             loss,
             endpoint,
         };
@@ -167,13 +167,13 @@ impl Replica {
             self.enter_view(highest_view)?;
         }
         let now = self.endpoint.now_ns();
-        if now > self.tick_ns + ELECTION_TIMEOUT_NS / 2 {
+        if now > self.next_tick_ns + ELECTION_TIMEOUT_NS / 2 {
             // This process was paused, so the elapsed time says nothing about the leader.
             self.timer_start_ns = now;
         }
-        if now >= self.tick_ns {
+        if now >= self.next_tick_ns {
             self.tick()?;
-            self.tick_ns = now + TICK_NS;
+            self.next_tick_ns = now + TICK_NS;
         }
         Ok(self.endpoint.flush()?)
     }

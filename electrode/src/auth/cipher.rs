@@ -33,7 +33,7 @@ impl Nonce {
     fn first() -> Self {
         let mut nonce = Self::default();
         #[cfg(test)]
-        if super::planted_bug::Plant::FixedSalt.is_active() {
+        if super::planted_bug::PlantedBug::FixedSalt.is_active() {
             return nonce;
         }
         getrandom::fill(&mut nonce.salt).expect("the operating system provides random bytes");
@@ -164,7 +164,7 @@ impl Position {
 mod tests {
     use std::collections::HashSet;
 
-    use super::super::planted_bug::Plant;
+    use super::super::planted_bug::PlantedBug;
     use super::*;
     use crate::types::ReplicaSet;
     use crate::wire::Origin;
@@ -186,7 +186,7 @@ mod tests {
     fn a_prepare_matches_the_documented_format() {
         let (mut header, mut out) = (message(), Vec::new());
         (header.view, header.first, header.last) = (4.into(), 10.into(), 12.into());
-        Plant::FixedSalt.with_active(|| {
+        PlantedBug::FixedSalt.with_active(|| {
             let mut sender = cipher();
             (0..2).for_each(|_| sender.encrypt_prepare(&mut header, b"hello", &mut out));
         });
@@ -222,7 +222,7 @@ mod tests {
     /// Each new cipher simulates a process that restarts from the same files.
     #[test]
     fn e1_nonces_are_unique_across_restarts_and_exhausted_counters() {
-        Plant::FixedSalt.assert_violates(|| {
+        PlantedBug::FixedSalt.assert_violates(|| {
             let (mut seen, receiver) = (HashSet::new(), cipher());
             (0..1000).all(|_| {
                 let mut sender = cipher();

@@ -3,11 +3,11 @@
 use std::cell::Cell;
 
 thread_local! {
-    static ACTIVE: Cell<Option<Plant>> = const { Cell::new(None) };
+    static ACTIVE: Cell<Option<PlantedBug>> = const { Cell::new(None) };
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Plant {
+pub(crate) enum PlantedBug {
     /// E1: every process uses the same salt.
     FixedSalt,
     /// E2: a key is forgotten while the kernel log still needs it.
@@ -16,7 +16,7 @@ pub(crate) enum Plant {
     ReplyWithOwnKey,
 }
 
-impl Plant {
+impl PlantedBug {
     pub fn is_active(self) -> bool {
         ACTIVE.get() == Some(self)
     }

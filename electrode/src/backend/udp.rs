@@ -78,6 +78,7 @@ impl FastPath for Udp {
         LeaderProgress::default()
     }
 
+    /// Does nothing, because the kernel holds no heartbeat sequence number to reset.
     fn restart_count(&mut self, _: Epoch, _: u64) {}
 
     fn expect_incarnation(&mut self, _: ReplicaId, _: u32) {}
@@ -104,6 +105,7 @@ impl FastPath for Udp {
 
     fn disarm(&mut self) {}
 
+    /// Returns `None`, because there are no kernel programs to wake user space.
     fn bell(&self) -> Option<BorrowedFd<'_>> {
         None
     }

@@ -9,7 +9,7 @@ use super::fragments::is_fragment;
 use crate::abi::{Header, Kind, Verdict};
 use crate::auth::cipher::Position;
 #[cfg(test)]
-use crate::auth::planted_bug::Plant;
+use crate::auth::planted_bug::PlantedBug;
 use crate::auth::{Cipher, Keys};
 use crate::config::EndpointConfig;
 
@@ -56,7 +56,7 @@ impl Encryption {
         let replaced = std::mem::replace(&mut self.members, Ciphers::new(keys));
         self.retired.extend(replaced.by_slot.into_iter().flatten());
         #[cfg(test)]
-        self.retired.retain(|_| !Plant::ForgetKey.is_active());
+        self.retired.retain(|_| !PlantedBug::ForgetKey.is_active());
         self.clients = Ciphers::new(client_keys);
         let is_rotating =
             |keys: &&Keys| keys.any_encrypts() && (0..2).all(|slot| keys.in_slot(slot).is_some());
@@ -81,12 +81,12 @@ impl Encryption {
         let default = if by_slot[*sending].is_some() { *sending } else { 1 - *sending };
         let slot = self.client_slots.as_ref().and_then(|slots| slots.get(&client).copied());
         #[cfg(test)]
-        let slot = if Plant::ReplyWithOwnKey.is_active() { Some(*sending) } else { slot };
+        let slot = if PlantedBug::ReplyWithOwnKey.is_active() { Some(*sending) } else { slot };
         by_slot[slot.unwrap_or(default)].as_mut()
     }
 
     /// Encrypts an outgoing datagram if it is a message to members. Fragments carry a datagram that is already encrypted.
-    pub fn encrypt_staged(&mut self, datagram: &mut [u8]) {
+    pub fn encrypt_queued(&mut self, datagram: &mut [u8]) {
         if let Some(cipher) = self.for_members()
             && let Ok((header, payload)) = Header::mut_from_prefix(datagram)
             && header.kind() == Some(Kind::Message)
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn e2_replaced_key_is_kept_until_drain() {
-        Plant::ForgetKey.assert_violates(|| {
+        PlantedBug::ForgetKey.assert_violates(|| {
             let (mut header, mut logged) = (message(), Vec::new());
             Cipher::new(&key(2)).encrypt_prepare(&mut header, b"acknowledged", &mut logged);
             let mut follower = Encryption::new(&config(Keys::new(key(2))));
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn e3_reply_uses_key_of_request() {
         for [sending_id, secondary_id] in [[1, 2], [2, 1], [2, 3], [3, 2]] {
-            Plant::ReplyWithOwnKey.assert_violates(|| {
+            PlantedBug::ReplyWithOwnKey.assert_violates(|| {
                 let mut member =
                     Encryption::new(&config(Keys::new(key(sending_id)).with(key(secondary_id)).unwrap()));
                 member.for_client(address(9)).is_some()

@@ -88,7 +88,7 @@ impl Gate<'_> {
         let endpoint = &mut *self.0;
         // L14: stop serving cached reads, because another member may become leader after the freeze.
         endpoint.clear_read_cache();
-        endpoint.path.freeze()?;
+        endpoint.fast_path.freeze()?;
         endpoint.drain(f)?;
         endpoint.persist(f)?;
         endpoint.save_kernel_progress();
@@ -155,7 +155,7 @@ impl Endpoint {
             self.save_kernel_progress();
         }
         self.gate.epoch = self.next_epoch();
-        self.path.open(&Opening {
+        self.fast_path.open(&Opening {
             state: self.gate.state,
             epoch: self.gate.epoch,
             view: self.gate.view,
@@ -170,7 +170,7 @@ impl Endpoint {
 
     /// Freezes without draining, because the caller cannot persist any more entries.
     pub(super) fn force_freeze(&mut self) -> Result<()> {
-        self.path.freeze()?;
+        self.fast_path.freeze()?;
         self.gate.state = GateState::Frozen;
         Ok(())
     }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use super::Plants;
+use super::PlantedBugs;
 use crate::abi::{self, Header};
 use crate::backend::FastPath;
 use crate::quorum::majority;
@@ -104,7 +104,8 @@ pub(crate) struct Leader {
     rounds: VecDeque<InFlight>,
     independent: usize,
     acked: [OpNumber; abi::MEMBERS_MAX],
-    /// An ack has reached user space since the last check. Used only by [`super::Plants::no_scan`].
+    /// An ack has reached user space since the last check. Used only by the planted bug
+    /// [`super::PlantedBugs::no_scan`], which skips periodic recounts.
     ack_arrived: bool,
     epoch: Epoch,
     /// The last op broadcast in this epoch. Acks for later ops are invalid.
@@ -175,8 +176,8 @@ impl Leader {
     }
 
     /// Returns a peer's match index in this epoch, from the acks seen by the kernel and by user space.
-    pub fn acked(&self, path: &(impl KernelAcks + ?Sized), peer: ReplicaId) -> OpNumber {
-        self.acked[peer.index()].max(path.acked(self.epoch, peer))
+    pub fn acked(&self, fast_path: &(impl KernelAcks + ?Sized), peer: ReplicaId) -> OpNumber {
+        self.acked[peer.index()].max(fast_path.acked(self.epoch, peer))
     }
 
     pub fn take_ack_arrived(&mut self) -> bool {
@@ -186,9 +187,9 @@ impl Leader {
     /// Recounts the acks, and passes each completed round to `done` (L4).
     pub fn recount(
         &mut self,
-        path: &(impl KernelAcks + ?Sized),
+        fast_path: &(impl KernelAcks + ?Sized),
         members: usize,
-        bugs: Plants,
+        bugs: PlantedBugs,
         mut done: impl FnMut(Completed),
     ) {
         if self.rounds.is_empty() {
@@ -196,13 +197,14 @@ impl Leader {
         }
         let mut acked = [OpNumber(0); abi::MEMBERS_MAX];
         for (peer, acked) in acked.iter_mut().enumerate().take(members) {
-            *acked = self.acked(path, ReplicaId(peer as u8));
+            *acked = self.acked(fast_path, ReplicaId(peer as u8));
         }
         while let Some(InFlight { round, .. }) = self.rounds.front() {
             let holders = round.voters.iter().filter(|p| acked[p.index()] >= round.last).count();
             let threshold = if bugs.single_vote_commits { 1 } else { round.threshold as usize };
+            // This planted bug trusts the kernel's ack bitmap as well as the match indexes.
             let holders = match bugs.count_by_bits {
-                true => holders.max(path.votes(self.epoch, round.last).len()),
+                true => holders.max(fast_path.votes(self.epoch, round.last).len()),
                 false => holders,
             };
             if round.independent || holders < threshold {
@@ -216,7 +218,7 @@ impl Leader {
             let before = self.rounds.len();
             self.rounds.retain(|in_flight| {
                 let round = &in_flight.round;
-                let kernel = path.votes(epoch, round.last);
+                let kernel = fast_path.votes(epoch, round.last);
                 let votes = ReplicaSet::from_mask(kernel.mask() | in_flight.votes.mask());
                 let complete =
                     round.independent && votes.intersection(round.voters).len() >= round.threshold as usize;
@@ -230,14 +232,14 @@ impl Leader {
     }
 
     /// Returns whether a recount would complete a round.
-    pub fn would_complete(&self, path: &(impl KernelAcks + ?Sized)) -> bool {
+    pub fn would_complete(&self, fast_path: &(impl KernelAcks + ?Sized)) -> bool {
         let complete = |in_flight: &InFlight| {
             let round = &in_flight.round;
             let votes = if round.independent {
-                let kernel = path.votes(self.epoch, round.last).mask();
+                let kernel = fast_path.votes(self.epoch, round.last).mask();
                 ReplicaSet::from_mask(kernel | in_flight.votes.mask()).intersection(round.voters).len()
             } else {
-                round.voters.iter().filter(|p| self.acked(path, *p) >= round.last).count()
+                round.voters.iter().filter(|p| self.acked(fast_path, *p) >= round.last).count()
             };
             votes >= round.threshold as usize
         };
@@ -280,7 +282,9 @@ mod tests {
 
     fn completed(leader: &mut Leader) -> Vec<u64> {
         let mut ops = vec![];
-        leader.recount(&Udp { multicast: None }, abi::MEMBERS_MAX, Plants::default(), |c| ops.push(c.last.0));
+        leader.recount(&Udp { multicast: None }, abi::MEMBERS_MAX, PlantedBugs::default(), |c| {
+            ops.push(c.last.0)
+        });
         ops
     }
 

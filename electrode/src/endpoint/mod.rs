@@ -166,7 +166,7 @@ impl<'a> From<Logged<'a>> for Event<'a> {
 /// Planted bugs, with which a simulation tests its checkers (see `paper-notes/rules.md`). All are off by default.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[doc(hidden)]
-pub struct Plants {
+pub struct PlantedBugs {
     /// A5, U8: user space appends without freezing the gate.
     pub append_beside_kernel: bool,
     /// A6, L4: one vote completes a round.
@@ -211,12 +211,12 @@ pub struct Endpoint {
     socket: BatchSocket,
     /// The socket that receives multicast packets, for `udp-multicast` only.
     group_socket: Option<BatchSocket>,
-    path: Box<dyn FastPath>,
+    fast_path: Box<dyn FastPath>,
     choice: Choice,
     /// `None` in a simulation.
     poller: Option<Poller>,
     clock: Clock,
-    planted_bugs: Plants,
+    planted_bugs: PlantedBugs,
     gate: GateControl,
     sender: Sender,
     receiver: Receiver,
@@ -276,7 +276,7 @@ impl Endpoint {
         }
         // Packets that are already queued must be sent with the old key.
         self.flush()?;
-        self.path.set_keys(keys)?;
+        self.fast_path.set_keys(keys)?;
         self.config.keys = Some(keys.clone());
         self.config.client_keys = self.config.client_keys.take().map(|_| keys.for_clients());
         if keys.any_encrypts() {
@@ -300,19 +300,19 @@ impl Endpoint {
     /// it to 0. Acks are cumulative, so the peer's first ack restores it.
     #[doc(alias = "match_index")]
     pub fn acked(&self, peer: ReplicaId) -> OpNumber {
-        self.leader.acked(&*self.path, peer)
+        self.leader.acked(&*self.fast_path, peer)
     }
 
     /// Returns whether the kernel logs a follower's Prepares and holds them for the next poll. Otherwise they
     /// arrive on the socket and wake the process.
     pub fn logs_in_kernel(&self) -> bool {
-        self.path.appends()
+        self.fast_path.appends()
     }
 
     /// Returns the peers that the broadcast offload currently reaches: those with a resolved next hop. Empty
     /// without the offload.
     pub fn reached_by_broadcast(&self) -> ReplicaSet {
-        self.path.reached(self.monitor.peers(&self.config))
+        self.fast_path.reached(self.monitor.peers(&self.config))
     }
 
     /// Delivers pending events to `f` without blocking, and returns their number (paper section 4.4).
@@ -331,7 +331,7 @@ impl Endpoint {
             f(event);
         };
         self.flush()?;
-        self.path.renew_lease();
+        self.fast_path.renew_lease();
         self.monitor_if_due();
         self.receive(budget, &mut f)?;
         self.report_progress(&mut f);
@@ -341,8 +341,8 @@ impl Endpoint {
     }
 
     /// Returns the enabled planted bugs. They are compiled out without the feature `simulation`.
-    fn planted_bugs(&self) -> Plants {
-        if cfg!(feature = "simulation") { self.planted_bugs } else { Plants::default() }
+    fn planted_bugs(&self) -> PlantedBugs {
+        if cfg!(feature = "simulation") { self.planted_bugs } else { PlantedBugs::default() }
     }
 
     /// Reports the events that follow from state rather than from one packet: quorums, commits and gaps.
@@ -354,7 +354,7 @@ impl Endpoint {
                 if planted_bugs.no_scan && !self.leader.take_ack_arrived() {
                     return;
                 }
-                self.leader.recount(&*self.path, members, planted_bugs, |done| {
+                self.leader.recount(&*self.fast_path, members, planted_bugs, |done| {
                     f(Event::Quorum { first: done.first, last: done.last, tag: done.tag });
                 });
             }
@@ -369,7 +369,7 @@ impl Endpoint {
     /// A member that lost its log must not start recovery before then. The caller must ensure that the
     /// previous process has exited.
     pub fn previous_incarnation_expiry_ns(&self) -> u64 {
-        self.path.earlier_life_ends_ns().max(self.orphaned_filters_expiry_ns)
+        self.fast_path.earlier_life_ends_ns().max(self.orphaned_filters_expiry_ns)
     }
 
     /// Returns the number of rounds that await a quorum. Opening the gate discards them.
@@ -411,9 +411,10 @@ impl Endpoint {
     pub fn stats(&self) -> Result<Stats> {
         let mut stats = self.stats.clone();
         stats.socket = self.socket.stats();
+        // Prepares that arrived out of order and could not be buffered.
         stats.dropped_early = self.receiver.follower().dropped;
-        stats.kernel = self.path.verdicts()?;
-        (stats.program_runs, stats.program_ns) = self.path.time_of_programs();
+        stats.kernel = self.fast_path.verdicts()?;
+        (stats.program_runs, stats.program_ns) = self.fast_path.time_of_programs();
         Ok(stats)
     }
 
@@ -443,7 +444,7 @@ impl Endpoint {
         for member in config.peers().iter() {
             let to = config.members[member.index()];
             if self.config.members.get(member.index()) != Some(&to) {
-                self.path.move_member(member, to);
+                self.fast_path.move_member(member, to);
             }
             if member.index() >= old_len {
                 self.expect_incarnation(member, config.peer_incarnation);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use socket2::Socket;
 
 use super::encryption::Encryption;
-use super::{CacheIndex, Endpoint, GateControl, Leader, PathMonitor, Plants, Receiver, Sender};
+use super::{CacheIndex, Endpoint, GateControl, Leader, PathMonitor, PlantedBugs, Receiver, Sender};
 use crate::backend::FastPath;
 #[cfg(ebpf)]
 use crate::backend::ebpf::orphaned_filters_expiry_ns;
@@ -101,7 +101,7 @@ impl Endpoint {
             }
             _ => Ok(()),
         };
-        let (path, choice): (Box<dyn FastPath>, Choice) = match config.backend {
+        let (fast_path, choice): (Box<dyn FastPath>, Choice) = match config.backend {
             Backend::Udp(send) => udp(&config, send, None)?,
             Backend::Ebpf | Backend::Auto => {
                 match ebpf(&config, &interface, &socket, payload_bytes_max, check_log) {
@@ -119,13 +119,15 @@ impl Endpoint {
             group_socket.iter_mut().for_each(BatchSocket::enable_gro);
         }
         let poller = Poller::new().map_err(Error::io("creating a poller"))?;
-        for source in
-            [Some(socket.as_fd()), group_socket.as_ref().map(AsFd::as_fd), path.bell()].into_iter().flatten()
+        // `bell` is the descriptor through which the kernel programs wake this process.
+        for source in [Some(socket.as_fd()), group_socket.as_ref().map(AsFd::as_fd), fast_path.bell()]
+            .into_iter()
+            .flatten()
         {
             poller.add(source).map_err(Error::io("watching a descriptor"))?;
         }
 
-        let mut endpoint = Self::from_parts(config, payload_bytes_max, socket, path, choice);
+        let mut endpoint = Self::from_parts(config, payload_bytes_max, socket, fast_path, choice);
         endpoint.monitor = monitor;
         endpoint.group_socket = group_socket;
         endpoint.poller = Some(poller);
@@ -138,7 +140,7 @@ impl Endpoint {
         config: EndpointConfig,
         payload_bytes_max: usize,
         socket: BatchSocket,
-        path: Box<dyn FastPath>,
+        fast_path: Box<dyn FastPath>,
         choice: Choice,
     ) -> Self {
         Self {
@@ -153,11 +155,11 @@ impl Endpoint {
             payload_bytes_max,
             socket,
             group_socket: None,
-            path,
+            fast_path,
             choice,
             poller: None,
             clock: Clock::Monotonic,
-            planted_bugs: Plants::default(),
+            planted_bugs: PlantedBugs::default(),
             events_since_wait: 0,
             orphaned_filters_expiry_ns: 0,
             stats: Stats::default(),
@@ -171,22 +173,22 @@ impl Endpoint {
     pub fn open_simulated(
         config: EndpointConfig,
         transport: Box<dyn crate::net::socket::Transport>,
-        path: Box<dyn FastPath>,
+        fast_path: Box<dyn FastPath>,
         clock: Clock,
-        bugs: Plants,
+        bugs: PlantedBugs,
     ) -> Result<Self> {
         config.validate()?;
         let capacity = config.payload_room(1500);
         let payload_bytes_max = config.payload_bytes_max.unwrap_or(capacity);
         let choice = Choice { backend: "simulated", hook: "none", reason: None };
         let socket = BatchSocket::simulated(transport);
-        let mut endpoint = Self::from_parts(config, payload_bytes_max, socket, path, choice);
+        let mut endpoint = Self::from_parts(config, payload_bytes_max, socket, fast_path, choice);
         endpoint.clock = clock;
         endpoint.planted_bugs = bugs;
         // The eBPF backend does the same when it opens.
         for peer in endpoint.config.peers().iter() {
             let incarnation = endpoint.config.peer_incarnation;
-            endpoint.path.expect_incarnation(peer, incarnation);
+            endpoint.fast_path.expect_incarnation(peer, incarnation);
         }
         Ok(endpoint)
     }

@@ -68,7 +68,8 @@ impl Endpoint {
     /// Returns the kernel read cache, or `None` if it is unavailable, its size
     /// ([`crate::config::EndpointConfig::answers`]) is 0, or encryption is enabled.
     pub fn read_cache(&mut self) -> Option<ReadCache<'_>> {
-        let kernel = self.path.answering().filter(|_| !self.encryption.is_on())?;
+        // `answering` returns the kernel's cache table.
+        let kernel = self.fast_path.answering().filter(|_| !self.encryption.is_on())?;
         Some(ReadCache { index: &mut self.read_cache, kernel })
     }
 

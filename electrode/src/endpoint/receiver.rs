@@ -94,26 +94,26 @@ impl Endpoint {
     /// Reports the commit number if it has advanced (F10), and any unreported gap in the log.
     pub(super) fn report_commit_and_gap(&mut self, f: &mut dyn FnMut(Event<'_>)) {
         let Receiver { follower, commit_reported, .. } = &mut self.receiver;
-        follower.commit = follower.commit.max(self.path.commit_seen(self.gate.epoch()));
+        follower.commit = follower.commit.max(self.fast_path.commit_seen(self.gate.epoch()));
         if follower.commit > *commit_reported {
             *commit_reported = follower.commit;
             f(Event::Commit { view: self.gate.view(), commit: follower.commit });
         }
-        if let Some((have, missing)) = follower.take_gap() {
-            f(Event::Gap { have, missing });
+        if let Some((last_contiguous, missing)) = follower.take_gap() {
+            f(Event::Gap { have: last_contiguous, missing });
         }
     }
 
     /// Delivers the kernel log (U2) and releases its slots.
     pub(super) fn drain(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
-        if self.gate.state() != GateState::Follow || !self.path.appends() {
+        if self.gate.state() != GateState::Follow || !self.fast_path.appends() {
             self.encryption.on_drained();
             return Ok(());
         }
         let from = self.receiver.follower.last_op;
         let (last_batch, stats) = (&mut self.receiver.last_batch, &mut self.stats);
         let (mut unreadable, has_keys) = (None, self.config.keys.is_some());
-        let tail = self.path.drain(from, &mut |logged: Logged<'_>| {
+        let tail = self.fast_path.drain(from, &mut |logged: Logged<'_>| {
             let payload = match has_keys && logged.leader_epoch.marks_encrypted() {
                 true => self.encryption.decrypt_logged(logged.position(), logged.payload),
                 false => Some(logged.payload),
@@ -132,12 +132,12 @@ impl Endpoint {
             if self.receiver.is_log_pinned {
                 self.receiver.must_persist = true;
             } else {
-                self.path.release(last_op);
+                self.fast_path.release(last_op);
             }
         }
         if let Some(op) = unreadable {
             // E2: every later drain fails too, so this member never votes without an op that it has acknowledged.
-            self.path.freeze()?;
+            self.fast_path.freeze()?;
             return Err(Error::Undecryptable { op });
         }
         self.encryption.on_drained();
@@ -156,7 +156,7 @@ impl Endpoint {
             self.force_freeze()?;
             return Err(Error::NotKept);
         }
-        self.path.release(self.receiver.follower.last_op);
+        self.fast_path.release(self.receiver.follower.last_op);
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl Endpoint {
             }
             let fresh = sender.is_some_and(|sender| {
                 let expected = self.receiver.incarnations[sender.index()];
-                if rules::incarnation_counts(expected, incarnation) {
+                if rules::is_expected_incarnation(expected, incarnation) {
                     self.receiver.replay.is_new_message(sender, seq)
                 } else {
                     incarnation > expected
@@ -290,6 +290,7 @@ impl Endpoint {
         match kind {
             Kind::PrepareOk => self.leader.on_ack(ReplicaId(header.sender), header),
             Kind::Prepare => self.on_prepare(header, payload, f)?,
+            // `admit` has already handled Commits, and the requests (`AskTail`) and responses (`Tail`) of quorum reads.
             Kind::Commit | Kind::Message | Kind::AskTail | Kind::Tail => {}
         }
         Ok(())
@@ -315,7 +316,8 @@ impl Endpoint {
         }
     }
 
-    /// Counts a packet by its claimed sender, before authentication.
+    /// Counts a packet by its claimed sender, before authentication. `heard` has the receive counters, and
+    /// `outside` is for non-members.
     fn count_received(&mut self, header: &Header) {
         match header.kind() {
             Some(Kind::Message) if usize::from(header.sender) >= self.config.members.len() => {
@@ -365,7 +367,7 @@ impl Endpoint {
             if verdict == Verdict::PassViewNew
                 && let Some(sender) = header.sender()
                 && self.has_address(sender, from)
-                && rules::incarnation_counts(
+                && rules::is_expected_incarnation(
                     self.receiver.incarnations[sender.index()],
                     header.incarnation.get(),
                 )
@@ -389,7 +391,7 @@ impl Endpoint {
             rules::admit_leader(self.gate.leader(), members, expected, header, from)?;
             self.receiver.follower.commit = self.receiver.follower.commit.max(header.commit());
             // Include the highest op and sequence number that the kernel has received from the leader.
-            self.receiver.replay.merge(self.path.heard(self.gate.epoch()));
+            self.receiver.replay.merge(self.fast_path.heard(self.gate.epoch()));
             if self.receiver.replay.is_new_from_leader(header) {
                 self.receiver.last_leader_ns = self.clock.now_ns();
             }
@@ -409,10 +411,11 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Freezes and drains at most once per poll, so that the kernel and user space never append concurrently (U8).
+    /// Takes over the log from the kernel by freezing and draining it, at most once per poll. The two must
+    /// never append concurrently (U8).
     fn acquire_log(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
-        if self.path.appends() && !self.receiver.owns_log && !self.planted_bugs().append_beside_kernel {
-            self.path.freeze()?;
+        if self.fast_path.appends() && !self.receiver.owns_log && !self.planted_bugs().append_beside_kernel {
+            self.fast_path.freeze()?;
             self.drain(f)?;
             self.receiver.owns_log = true;
             self.stats.taken_over += 1;
@@ -471,8 +474,8 @@ impl Endpoint {
         if self.gate.epoch() != Epoch(0) {
             return Err(self.gate.role_error("pinning the log", "be new"));
         }
-        if self.path.appends() {
-            self.path.pin_log(log)?;
+        if self.fast_path.appends() {
+            self.fast_path.pin_log(log)?;
         }
         self.receiver.is_log_pinned = true;
         Ok(())
@@ -486,13 +489,13 @@ impl Endpoint {
     /// Counts acks from `peer` only if they carry this incarnation. With 0, none count (L2).
     pub fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
         let before = std::mem::replace(&mut self.receiver.incarnations[peer.index()], incarnation);
-        self.path.expect_incarnation(peer, incarnation);
+        self.fast_path.expect_incarnation(peer, incarnation);
         if before != incarnation {
             // A new incarnation restarts its sequence numbers.
             let is_leader = peer == self.gate.leader();
             self.receiver.replay.set_incarnation(peer, incarnation, is_leader);
             if is_leader && self.gate.state() == GateState::Follow {
-                self.path.restart_count(self.gate.epoch(), self.receiver.replay.leader().count);
+                self.fast_path.restart_count(self.gate.epoch(), self.receiver.replay.leader().count);
             }
         }
     }
@@ -504,7 +507,7 @@ impl Endpoint {
     /// timestamps can be early by up to 25 ms.
     #[doc(alias = "heartbeat")]
     pub fn last_leader_ns(&self) -> u64 {
-        self.receiver.last_leader_ns.max(self.path.last_leader_ns())
+        self.receiver.last_leader_ns.max(self.fast_path.last_leader_ns())
     }
 
     /// Acknowledges ops up to `op` to the leader, with [`Acks::ByCaller`](crate::config::Acks::ByCaller).
@@ -544,14 +547,14 @@ impl Endpoint {
     /// F8: publishes the durable op, which is tagged with the epoch.
     pub(super) fn publish_durable(&mut self) {
         if let Some(durable) = self.receiver.follower.durable().filter(|op| op.0 > 0) {
-            self.path.durable(self.gate.epoch(), durable);
+            self.fast_path.durable(self.gate.epoch(), durable);
         }
     }
 
     /// Copies the kernel's commit number and replay protection state, because a new epoch resets them (F10, U9).
     pub(super) fn save_kernel_progress(&mut self) {
         self.receiver.follower.commit =
-            self.receiver.follower.commit.max(self.path.commit_seen(self.gate.epoch()));
-        self.receiver.replay.merge(self.path.heard(self.gate.epoch()));
+            self.receiver.follower.commit.max(self.fast_path.commit_seen(self.gate.epoch()));
+        self.receiver.replay.merge(self.fast_path.heard(self.gate.epoch()));
     }
 }

@@ -117,7 +117,7 @@ impl Endpoint {
             return Err(Error::Round { first: round.first.0, last: round.last.0, reason });
         }
         // L1: publish the round before its packet can be sent.
-        self.path.begin_round(&RoundSlot {
+        self.fast_path.begin_round(&RoundSlot {
             epoch: self.gate.epoch(),
             view: self.gate.view(),
             op: round.last,
@@ -272,6 +272,7 @@ impl Endpoint {
             let header =
                 self.with_sequence(Header { payload_bytes: (payload.len() as u16).into(), ..common });
             if targets.is_empty() {
+                // `outside` counts messages to non-members.
                 self.stats.sent.outside += 1;
             } else {
                 let (black_holes, bytes) = self.monitor.too_long_for(payload, targets);
@@ -356,8 +357,8 @@ impl Endpoint {
         if bytes > self.path_payload_bytes() || targets.len() < 2 || self.sender.refusals.take_probe() {
             return None;
         }
-        let reached = self.path.reached(targets).difference(self.sender.refusals.members());
-        let to = self.path.carrier()?;
+        let reached = self.fast_path.reached(targets).difference(self.sender.refusals.members());
+        let to = self.fast_path.carrier()?;
         (reached.len() > 1 && self.sender.templates.may_send()).then_some((to, reached))
     }
 
@@ -409,7 +410,7 @@ impl Endpoint {
             if let Some(keys) = &self.config.keys {
                 // Tags are computed only now, because a burst changes the flags of staged packets.
                 self.socket.each_staged(|datagram| {
-                    self.encryption.encrypt_staged(datagram);
+                    self.encryption.encrypt_queued(datagram);
                     keys.seal(datagram);
                 });
             }
@@ -417,7 +418,7 @@ impl Endpoint {
             self.sender.refusals.on_flush(&self.config.members, self.socket.refused());
             self.collect_missed();
             // Detect templates that did not reach the egress program.
-            if let Some(seen) = self.path.carriers_met() {
+            if let Some(seen) = self.fast_path.carriers_met() {
                 self.stats.carriers_lost += self.sender.templates.on_flush(seen);
             }
         }
@@ -428,7 +429,7 @@ impl Endpoint {
     /// with the fq qdisc. The library never installs fq. This queries the kernel in the calling thread's
     /// network namespace.
     pub fn can_pace(&self) -> bool {
-        self.path.egress_ifindex().is_some_and(|ifindex| has_fq(ifindex).unwrap_or(false))
+        self.fast_path.egress_ifindex().is_some_and(|ifindex| has_fq(ifindex).unwrap_or(false))
     }
 
     /// Paces messages to members at `bytes_per_s`. `None` disables pacing.
@@ -437,7 +438,7 @@ impl Endpoint {
     /// non-members overtake them. By default, fq queues 100 packets per address and drops the rest.
     pub fn set_pace(&mut self, bytes_per_s: Option<NonZeroU64>) {
         self.sender.is_paced = bytes_per_s.is_some();
-        self.path.set_pace(bytes_per_s.map_or(0, |rate| (1_000_000_000 << 10) / rate));
+        self.fast_path.set_pace(bytes_per_s.map_or(0, |rate| (1_000_000_000 << 10) / rate));
     }
 
     /// Queues a datagram in fragments, with payloads of `bytes` at most.
@@ -445,7 +446,7 @@ impl Endpoint {
         let header = Header { targets: targets.mask().into(), ..*header };
         let mut datagram = [header.as_bytes(), payload].concat();
         if let Some(keys) = &self.config.keys {
-            self.encryption.encrypt_staged(&mut datagram);
+            self.encryption.encrypt_queued(&mut datagram);
             keys.seal(&mut datagram);
         }
         let mut offset = 0;

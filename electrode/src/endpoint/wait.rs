@@ -60,7 +60,7 @@ impl Endpoint {
     pub fn arm(&mut self, policy: WakePolicy) -> bool {
         let wake = match self.gate.state() {
             GateState::Lead => Wake { on_quorum: self.leader.in_flight() > 0, ..Wake::default() },
-            GateState::Follow if self.path.appends() => {
+            GateState::Follow if self.fast_path.appends() => {
                 let next = self.last_op().next();
                 match policy {
                     WakePolicy::Eager => Wake {
@@ -86,25 +86,25 @@ impl Endpoint {
         if wake == Wake::default() {
             return true;
         }
-        self.path.arm(wake);
+        self.fast_path.arm(wake);
         // Earlier changes did not ring the doorbell, so check once more.
         let has_pending = match self.gate.state() {
-            GateState::Lead => self.leader.would_complete(&*self.path),
+            GateState::Lead => self.leader.would_complete(&*self.fast_path),
             _ => {
-                let tail = self.path.tail();
+                let tail = self.fast_path.tail();
                 wake.at_op.is_some_and(|op| tail >= op)
-                    || wake.at_commit.is_some_and(|op| self.path.commit_seen(self.gate.epoch()) >= op)
+                    || wake.at_commit.is_some_and(|op| self.fast_path.commit_seen(self.gate.epoch()) >= op)
             }
         };
         if has_pending {
-            self.path.disarm();
+            self.fast_path.disarm();
         }
         !has_pending
     }
 
     /// Disarms the doorbells that [`Endpoint::arm`] armed.
     pub fn disarm(&mut self) {
-        self.path.disarm();
+        self.fast_path.disarm();
     }
 
     /// Records work that arrived outside this endpoint, such as in-process requests. [`Endpoint::wait`]
@@ -116,13 +116,13 @@ impl Endpoint {
     /// Returns whether the kernel has counted a quorum that the next poll will report, even with a budget of
     /// zero. Makes no system call.
     pub fn has_quorum(&self) -> bool {
-        self.gate.state() == GateState::Lead && self.leader.would_complete(&*self.path)
+        self.gate.state() == GateState::Lead && self.leader.would_complete(&*self.fast_path)
     }
 
     /// Busy-polls for up to `time` if that is worthwhile. Returns whether events are pending.
     fn busy_poll(&mut self, time: Duration) -> bool {
         let events = std::mem::take(&mut self.events_since_wait);
-        let is_worthwhile = events > 0 && (events <= BUSY_POLL_EVENTS_MAX || self.path.appends());
+        let is_worthwhile = events > 0 && (events <= BUSY_POLL_EVENTS_MAX || self.fast_path.appends());
         if time.is_zero() || !is_worthwhile || self.gate.state() == GateState::Follow {
             return false;
         }
@@ -164,7 +164,7 @@ impl Endpoint {
     /// checks for network changes.
     #[doc(alias = "unpark")]
     pub fn wake_up(&mut self) {
-        self.path.disarm();
+        self.fast_path.disarm();
         self.check_network();
     }
 

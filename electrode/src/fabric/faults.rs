@@ -123,11 +123,11 @@ impl Faults {
         let delay = Arc::new(DelayRange::new(DEFAULT_DELAY));
         let delay_thread = delay::start(delay_out, Arc::clone(&delay))?;
         let mut attached =
-            vec![attach::tc(object.release(), delay_in, Direction::Ingress, TcMechanism::Auto)?];
+            vec![attach::tc(object.release_program(), delay_in, Direction::Ingress, TcMechanism::Auto)?];
         for host in 0..hosts {
             let port = netlink.index_of(&port_name(host))?;
             object.register_port(host, port)?;
-            attached.push(attach::tc(object.fault(), port, Direction::Egress, TcMechanism::Auto)?);
+            attached.push(attach::tc(object.inject_program(), port, Direction::Egress, TcMechanism::Auto)?);
         }
         Ok(Self { _attached: attached, object, delay, _delay_thread: delay_thread, hosts })
     }

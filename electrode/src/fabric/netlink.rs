@@ -1,4 +1,4 @@
-//! The netlink requests that build and change a fabric.
+//! The netlink requests that create and change virtual hosts and their bridge.
 
 use std::cell::RefCell;
 use std::io;

@@ -19,14 +19,14 @@ use crate::words::{GateState, GateWord};
 
 /// An endpoint with attached programs.
 #[derive(Clone, Debug, Serialize)]
-pub struct Installed {
+pub struct AttachedEndpoint {
     /// The attached programs.
     pub attachments: Vec<Attachment>,
     /// The processes that have the endpoint open. There are none after a crash.
     pub owners: Owners,
     /// The endpoint's identity, or `None` if another version of the library loaded it.
     pub identity: Option<Identity>,
-    /// The state of the gate, or `None` if another version of the library loaded the endpoint.
+    /// Whether and in which role the programs are enabled, or `None` if another version of the library loaded the endpoint.
     pub gate: Option<Gate>,
     /// Packet counts by outcome, summed over all CPUs. Empty if another version of the library loaded the endpoint.
     #[serde(serialize_with = "serialize_counters")]
@@ -77,7 +77,7 @@ pub fn network_namespace() -> Result<u64> {
 }
 
 /// Lists the endpoints with attached programs in this network namespace. Needs CAP_SYS_ADMIN and CAP_NET_ADMIN.
-pub fn installed() -> Result<Vec<Installed>> {
+pub fn attached_endpoints() -> Result<Vec<AttachedEndpoint>> {
     crate::backend::ebpf::object::quiet_libbpf();
     let capabilities = crate::privileges::capabilities::Capabilities::probe();
     for name in ["CAP_SYS_ADMIN", "CAP_NET_ADMIN"] {
@@ -90,7 +90,7 @@ pub fn installed() -> Result<Vec<Installed>> {
         }
     }
     let holders = Holders::read(Path::new("/proc")).map_err(Error::io("reading /proc"))?;
-    let mut found: Vec<(u32, Installed)> = Vec::new();
+    let mut found: Vec<(u32, AttachedEndpoint)> = Vec::new();
     for attachment in attachments()?.into_iter().filter(|a| a.electrode) {
         // The program may have been unloaded since it was listed.
         let Ok(program) = Program::by_id(attachment.program_id) else { continue };
@@ -110,13 +110,13 @@ pub fn installed() -> Result<Vec<Installed>> {
     Ok(found.into_iter().map(|(_, endpoint)| endpoint).collect())
 }
 
-fn describe(maps: &Maps) -> Installed {
+fn describe(maps: &Maps) -> AttachedEndpoint {
     let params = maps.params();
     // Count the configured members, because `params.members` is only the capacity.
     let members =
         maps.config().map(|config| config.members.iter().filter(|member| member.port_be != 0).count() as u8);
     let lease_required = params.as_ref().is_some_and(|p| p.lease_required != 0);
-    Installed {
+    AttachedEndpoint {
         attachments: Vec::new(),
         owners: Owners::default(),
         gate: params

@@ -19,7 +19,7 @@ use std::fmt;
 use serde::Serialize;
 
 #[cfg(ebpf)]
-pub use self::installed::{Gate, Identity, Installed, installed, network_namespace};
+pub use self::installed::{AttachedEndpoint, Gate, Identity, attached_endpoints, network_namespace};
 #[cfg(ebpf)]
 pub use self::object::{ObjectKind, still_loaded};
 #[cfg(ebpf)]
@@ -29,6 +29,9 @@ pub use self::sweep::{Sweep, sweep};
 
 use crate::error::{Error, Result};
 use crate::net::{ClsactFilter, Direction, Interface, Netlink, XdpMode, clsact_filters};
+
+#[doc(hidden)]
+pub use crate::compat::inspect::*;
 
 /// Where a program is attached.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize)]

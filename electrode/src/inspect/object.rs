@@ -133,7 +133,7 @@ impl Maps {
             .then(|| unsafe { bytes.as_ptr().cast::<elec_control>().read_unaligned() })
     }
 
-    /// Returns the configuration with which the gate was last opened.
+    /// Returns the view, leader and members with which the programs were last enabled.
     pub fn config(&self) -> Option<elec_config> {
         let bytes = first_value(self.config.as_ref()?)?;
         (bytes.len() == size_of::<elec_config>())

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::{AttachedTo, Attachment, Gate, Installed, Owners, installed};
+use super::{AttachedEndpoint, AttachedTo, Attachment, Gate, Owners, attached_endpoints};
 use crate::error::{Error, Result};
 use crate::net::{FilterId, RawTc};
 
@@ -26,7 +26,7 @@ pub fn sweep() -> Result<Sweep> {
     let mut tc = RawTc::open().map_err(|errno| Error::io("netlink socket")(error(errno)))?;
     let mut sweep = Sweep::default();
     let mut interfaces: Vec<(u32, String)> = Vec::new();
-    for Installed { attachments, owners, gate, .. } in installed()? {
+    for AttachedEndpoint { attachments, owners, gate, .. } in attached_endpoints()? {
         for attachment in attachments {
             if let Err(reason) = check_orphaned(attachment.hook, &owners, gate.as_ref()) {
                 sweep.kept.push((attachment, reason));
@@ -56,7 +56,8 @@ pub fn sweep() -> Result<Sweep> {
     Ok(sweep)
 }
 
-/// Succeeds if the attachment's owner is dead. Otherwise, returns the reason for keeping it.
+/// Succeeds if the attachment's owner is dead. Otherwise, returns the reason for keeping it. `gate` is the
+/// state that the programs share with their owner.
 fn check_orphaned(hook: AttachedTo, owners: &Owners, gate: Option<&Gate>) -> std::result::Result<(), String> {
     if let Some(process) = owners.processes.first() {
         return Err(format!("process {} ({}) owns it", process.pid, process.name));
@@ -67,8 +68,8 @@ fn check_orphaned(hook: AttachedTo, owners: &Owners, gate: Option<&Gate>) -> std
     let Some(gate) = gate else {
         return Err("another version of Electrode loaded it; use that version's elecctl".into());
     };
-    // A live owner keeps renewing the gate lease (F2), even if /proc does not show the process, for example
-    // because it runs in another PID namespace.
+    // A live owner keeps renewing the lease that enables its programs (F2), even if /proc does not show the
+    // process, for example because it runs in another PID namespace.
     if gate.lease_ms.is_some_and(|left| left > 0) {
         return Err(
             "its lease has not expired: the owner may still be running but not visible from here".into()

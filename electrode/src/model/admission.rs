@@ -1,6 +1,7 @@
 //! The model's validation of a packet, which precedes any change of state.
 //!
-//! Step numbers refer to the list in [`super::ingress`].
+//! Step numbers refer to the list in [`super::ingress`]. Each function returns the next step (`Pc`) or a
+//! final verdict. `kernel.plants` holds the planted bugs that a test has enabled.
 
 use super::frame::{self, Datagram};
 use super::ingress::{Next, Pc, Run};
@@ -24,6 +25,7 @@ impl Run {
             return Err(Verdict::PassHardwareAddress);
         }
         let offloaded = match header.kind() {
+            // `AskTail` is a quorum read's request for this member's last op, and `Tail` is the response.
             Some(Kind::Prepare | Kind::Commit | Kind::AskTail) => params.offload_fast_ack,
             Some(Kind::PrepareOk) => params.offload_quorum,
             Some(Kind::Message | Kind::Tail) | None => return self.start_message(datagram, kernel),

@@ -2,6 +2,7 @@
 //!
 //! For a new batch, the program takes the busy bit, fills the slot, publishes it by CAS and only then
 //! acknowledges (F7). For a duplicate, it rechecks the gate and writes nothing (F8).
+//! `kernel.plants` holds the planted bugs that a test has enabled.
 
 use super::ingress::{self, Next, Run};
 use super::{Kernel, Slot, cas};
@@ -10,28 +11,28 @@ use crate::rules::{self, Append, SlotTag};
 use crate::types::{Epoch, OpNumber};
 use crate::words::{self, GateState, GateWord};
 
-/// The program counter of an append: the next step to run. The `*Bell` steps handle a doorbell, which wakes user space.
+/// The program counter of an append: the next step to run. A doorbell is user space's request for a wake-up.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pc {
     Spin {
         tries: u32,
     },
     LoadDurable,
-    LoadWakeBell,
+    LoadDoorbellForResend,
     ReloadGate,
     LoadReleased,
     ReadSlot {
         released: OpNumber,
     },
     TakeBusy,
-    /// Runs only with the planted bugs [`super::Plants::shared_scratch`] and `stale_scratch`.
+    /// Runs only with the planted bugs [`super::PlantedBugs::shared_scratch`] and `stale_scratch`.
     StoreScratch,
     FillPayload,
     FillHeader,
     Publish,
     ClearBusy,
-    LoadOpBell,
-    RingOpBell {
+    LoadDoorbell,
+    RingDoorbell {
         threshold: u64,
         verdict: Verdict,
     },
@@ -40,10 +41,10 @@ pub(super) enum Pc {
 impl Pc {
     /// Returns whether the step changes shared memory.
     pub(super) fn writes(&self) -> bool {
-        use Pc::{ClearBusy, FillHeader, FillPayload, Publish, RingOpBell, StoreScratch, TakeBusy};
+        use Pc::{ClearBusy, FillHeader, FillPayload, Publish, RingDoorbell, StoreScratch, TakeBusy};
         matches!(
             self,
-            TakeBusy | StoreScratch | FillPayload | FillHeader | Publish | ClearBusy | RingOpBell { .. }
+            TakeBusy | StoreScratch | FillPayload | FillHeader | Publish | ClearBusy | RingDoorbell { .. }
         )
     }
 
@@ -93,13 +94,13 @@ impl Run {
                 let durable = words::op_in_epoch(kernel.control.durable, self.gate.epoch);
                 match rules::duplicate(self.header().last(), Some(durable)) {
                     Append::Duplicate => Pc::ReloadGate.next(),
-                    _ => Pc::LoadWakeBell.next(),
+                    _ => Pc::LoadDoorbellForResend.next(),
                 }
             }
             // F8: the leader has resent an op that is not yet durable. Wake user space regardless of the doorbell's threshold.
-            Pc::LoadWakeBell => match kernel.control.ring_at_op {
+            Pc::LoadDoorbellForResend => match kernel.control.ring_at_op {
                 0 => Err(Verdict::DropNotDurable),
-                threshold => Pc::RingOpBell { threshold, verdict: Verdict::DropNotDurable }.next(),
+                threshold => Pc::RingDoorbell { threshold, verdict: Verdict::DropNotDurable }.next(),
             },
             Pc::ReloadGate => {
                 let open = rules::still_open(self.gate, kernel.gate()) || kernel.plants.duplicate_unchecked;
@@ -109,7 +110,7 @@ impl Run {
             Pc::ReadSlot { released } => {
                 let slot = kernel.slot(self.header().first());
                 let tag = SlotTag { epoch: Epoch(slot.epoch as u16), last: OpNumber(slot.last) };
-                let room = rules::room(self.gate.epoch, tag, released);
+                let room = rules::check_slot(self.gate.epoch, tag, released);
                 match room.refusal() {
                     Some(refusal) if !kernel.plants.reuse_unreleased => Err(refusal),
                     _ if self.gate.busy => Err(Verdict::PassBusy),
@@ -148,29 +149,29 @@ impl Run {
                     leader_epoch: header.leader_epoch.get(),
                     payload: std::mem::take(&mut slot.payload),
                 };
-                if kernel.plants.publish_before_fill { Pc::LoadOpBell.next() } else { Pc::Publish.next() }
+                if kernel.plants.publish_before_fill { Pc::LoadDoorbell.next() } else { Pc::Publish.next() }
             }
             Pc::Publish => {
                 let published = kernel.swap_gate(self.busy_word(), self.published_word());
-                if published { Pc::LoadOpBell.next() } else { Pc::ClearBusy.next() }
+                if published { Pc::LoadDoorbell.next() } else { Pc::ClearBusy.next() }
             }
             // An atomic AND, because user space may have changed the other bits.
             Pc::ClearBusy => {
                 kernel.control.gate &= !(1 << crate::abi::BUSY_SHIFT);
                 Err(Verdict::PassRaced)
             }
-            Pc::LoadOpBell => {
+            Pc::LoadDoorbell => {
                 let ack_later = self.header().flags & crate::abi::FLAG_ACK_LATER != 0;
                 let ack_later = ack_later || kernel.params.log_only;
                 let verdict = if ack_later { Verdict::DropLogged } else { Verdict::TxAck };
                 match kernel.control.ring_at_op {
                     threshold if ingress::armed(threshold, self.header().last()) => {
-                        Pc::RingOpBell { threshold, verdict }.next()
+                        Pc::RingDoorbell { threshold, verdict }.next()
                     }
                     _ => Err(verdict),
                 }
             }
-            Pc::RingOpBell { threshold, verdict } => {
+            Pc::RingDoorbell { threshold, verdict } => {
                 let taken = cas(&mut kernel.control.ring_at_op, threshold, 0).is_ok();
                 self.ring(kernel, taken);
                 Err(verdict)

@@ -5,19 +5,19 @@
 //! 1. framing: [`frame::parse`](super::frame::parse) (`PassForeign`, `PassFraming`)
 //! 2. header: [`wire::parse`] (`PassMalformed`)
 //! 3. group and configuration hash (`PassConfig`); destination MAC address (`PassHardwareAddress`)
-//! 4. a Message or Tail goes to user space (`PassMessage`), after step 11 if it is from a member;
+//! 4. a Message or Tail (quorum read response) goes to user space (`PassMessage`), after step 11 if it is from a member;
 //!    a client's query may hit the read cache instead (`TxAnswer`)
 //! 5. the offload for this kind is enabled (`PassOffloadOff`)
 //! 6. gate word, loaded before any other shared state (F0; `PassFrozen`)
 //! 7. gate lease (F2; `PassLease`)
 //! 8. view (F3; `DropViewOld`, `PassViewNew`)
-//! 9. source (F4, L2; `DropSource`, `DropVoteStranger`)
+//! 9. source address and incarnation (F4, L2; `DropSource`, or `DropVoteStranger` for an ack from the wrong incarnation)
 //! 10. size and UDP checksum (`PassTooLarge`, `DropChecksum`)
 //! 11. with keys: target, key and tag (F4; `DropTarget`, `DropKey`, `DropTag`)
 //! 12. record the leader's heartbeat (U9) and commit number (F10); a Commit ends here (`DropCommit`)
 //!
-//! Steps 1 to 5 and 9 to 11 are in [`super::admission`]. [`super::append`] or [`super::vote`] follows. An
-//! AskTail skips step 12, reloads the gate and replies with its tail (L16; `TxTail`).
+//! Steps 1 to 5 and 9 to 11 are in [`super::admission`]. [`super::append`] or [`super::vote`] follows. A
+//! request for the last op (`AskTail`) skips step 12, reloads the gate and gets a reply (L16; `TxTail`).
 
 use std::sync::Arc;
 
@@ -42,8 +42,8 @@ pub enum Step {
 /// The next program counter, or the verdict that ends the run.
 pub(super) type Next = Result<Pc, Verdict>;
 
-/// The program counter, which names the next step. Every step except `Start` accesses shared memory once. The
-/// `*Bell` steps handle a doorbell, which wakes user space.
+/// The program counter, which names the next step. Every step except `Start` accesses shared memory once. A
+/// doorbell is user space's request for a wake-up.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pc {
     Start,
@@ -68,8 +68,8 @@ pub(super) enum Pc {
         expected: u64,
         tries: u32,
     },
-    LoadCommitBell,
-    RingCommitBell {
+    LoadCommitDoorbell,
+    RingCommitDoorbell {
         threshold: u64,
     },
     Append(append::Pc),
@@ -125,7 +125,7 @@ impl Run {
             Pc::SwapProgress { .. }
             | Pc::StoreLastLeader
             | Pc::SwapCommit { .. }
-            | Pc::RingCommitBell { .. } => true,
+            | Pc::RingCommitDoorbell { .. } => true,
             Pc::Append(pc) => pc.writes(),
             Pc::Vote(pc) => pc.writes(),
             _ => false,
@@ -207,6 +207,7 @@ impl Run {
                 kernel.control.last_leader_ns = kernel.control.virtual_now_ns;
                 Ok(Pc::RecheckGate)
             }
+            // Planted bug: adopt a gate word that may be newer than the configuration that was checked.
             Pc::RecheckGate if kernel.plants.torn_gate => {
                 self.gate = kernel.gate();
                 rules::admit_gate(self.kind(), self.gate.state)?;
@@ -220,15 +221,17 @@ impl Run {
                 let merged = rules::merge_max(expected, self.gate.epoch, self.header().commit());
                 let merged = merged.expect("only a greater word is swapped in");
                 match cas(&mut kernel.control.commit, expected, merged) {
-                    Ok(()) => Ok(Pc::LoadCommitBell),
+                    Ok(()) => Ok(Pc::LoadCommitDoorbell),
                     Err(found) => self.merge_commit(found, tries, kernel),
                 }
             }
-            Pc::LoadCommitBell => match kernel.control.ring_at_commit {
-                threshold if armed(threshold, self.header().commit()) => Ok(Pc::RingCommitBell { threshold }),
+            Pc::LoadCommitDoorbell => match kernel.control.ring_at_commit {
+                threshold if armed(threshold, self.header().commit()) => {
+                    Ok(Pc::RingCommitDoorbell { threshold })
+                }
                 _ => self.after_commit(kernel),
             },
-            Pc::RingCommitBell { threshold } => {
+            Pc::RingCommitDoorbell { threshold } => {
                 let claimed = cas(&mut kernel.control.ring_at_commit, threshold, 0).is_ok();
                 self.ring(kernel, claimed);
                 self.after_commit(kernel)

@@ -29,6 +29,9 @@ use crate::read_cache::CacheEntry;
 use crate::types::{Epoch, OpNumber, ReplicaId};
 use crate::words::GateWord;
 
+#[doc(hidden)]
+pub use crate::compat::model::*;
+
 /// What the hook does with a frame.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
@@ -53,7 +56,7 @@ pub struct Outcome {
 
 /// Planted bugs, which the checkers must detect (see `paper-notes/rules.md`). All are off by default.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Plants {
+pub struct PlantedBugs {
     /// A1, F7: the tail is raised before the slot is filled.
     pub publish_before_fill: bool,
     /// A2: a duplicate's ack takes its op from a variable that only new ops set.
@@ -104,10 +107,10 @@ pub struct Kernel {
     /// One counter per verdict (F11).
     pub counters: [u64; Verdict::ALL.len()],
     /// The planted bugs.
-    pub plants: Plants,
+    pub plants: PlantedBugs,
     /// Injects a fault: rewriting a packet into an ack fails (`DropAckFailed`).
     pub ack_fails: bool,
-    /// The op to acknowledge, used only by the planted bugs [`Plants::shared_scratch`] and [`Plants::stale_scratch`].
+    /// The op to acknowledge, used only by the planted bugs [`PlantedBugs::shared_scratch`] and [`PlantedBugs::stale_scratch`].
     scratch: u64,
 }
 
@@ -128,7 +131,7 @@ impl Kernel {
             answers_used: vec![false; params.answers as usize],
             callers: vec![0; params.answers as usize],
             counters: [0; Verdict::ALL.len()],
-            plants: Plants::default(),
+            plants: PlantedBugs::default(),
             ack_fails: false,
             scratch: 0,
             params,

@@ -15,8 +15,8 @@ use crate::types::{ReplicaSet, View};
 use crate::wire::Origin;
 use crate::words::GateState;
 
-/// The program counter of a cache lookup. In the model's state, `answers` names the cache's slots, and
-/// `callers` its client allowlist.
+/// The program counter of a cache lookup. In the model's state, the `answer*` fields belong to the cache,
+/// `callers` is its client allowlist, and `plants` holds the planted bugs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pc {
     LoadGate,

@@ -42,6 +42,7 @@ pub(super) fn kernel(me: u8, ipv6: bool) -> Kernel {
         log_only: false,
         lease_required: false,
         authenticated: false,
+        // The read cache is disabled.
         answers: 0,
         answer_seed: 0,
         partial_checksums: false,

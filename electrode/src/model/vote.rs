@@ -2,6 +2,7 @@
 //!
 //! The program checks that the op was sent, and raises the sender's match index, from which user space
 //! recounts (L4). It then sets the sender's bit in the round, which decides when to wake user space.
+//! `kernel.plants` holds the planted bugs that a test has enabled.
 
 use super::ingress::{self, Next, Run};
 use super::{Kernel, Round, cas};
@@ -10,7 +11,8 @@ use crate::rules::{self, RoundState, Tally};
 use crate::types::{Epoch, OpNumber, ReplicaSet, View};
 
 /// The program counter for counting one ack, or vote. `tries` is the number of compare-and-swap attempts
-/// left. The `*Bell` steps handle a doorbell, which wakes user space.
+/// left. The doorbell is user space's request for a wake-up. Without it, the ack that completes a quorum is
+/// dropped quietly.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pc {
     LoadVote,
@@ -19,14 +21,14 @@ pub(super) enum Pc {
     SwapAcked { round: RoundState, expected: u64, tries: u32 },
     ReadVoters { round: RoundState },
     SwapVote { round: RoundState, tries: u32 },
-    LoadQuorumBell,
-    TakeQuorumBell { armed: u64 },
+    LoadDoorbell,
+    ClaimDoorbell { armed: u64 },
 }
 
 impl Pc {
     /// Returns whether the step changes shared memory.
     pub(super) fn writes(&self) -> bool {
-        matches!(self, Pc::SwapAcked { .. } | Pc::SwapVote { .. } | Pc::TakeQuorumBell { .. })
+        matches!(self, Pc::SwapAcked { .. } | Pc::SwapVote { .. } | Pc::ClaimDoorbell { .. })
     }
 
     fn next(self) -> Next {
@@ -76,9 +78,9 @@ impl Run {
             }
             Pc::SwapVote { round, tries } => {
                 let vote = rules::vote_decision(&round, self.gate.epoch, self.header())?;
-                let by_or = kernel.plants.vote_by_or;
+                let skips_cas = kernel.plants.vote_by_or;
                 let word = &mut self.round(kernel).vote;
-                if by_or {
+                if skips_cas {
                     *word |= vote.word & !round.vote;
                 } else if let Err(found) = cas(word, round.vote, vote.word) {
                     return self.cast_vote(RoundState { vote: found, ..round }, tries);
@@ -86,14 +88,14 @@ impl Run {
                 match vote.tally {
                     Tally::Below => Err(Verdict::DropVote),
                     Tally::Above => Err(Verdict::DropVoteRepeated),
-                    Tally::Completes => Pc::LoadQuorumBell.next(),
+                    Tally::Completes => Pc::LoadDoorbell.next(),
                 }
             }
-            Pc::LoadQuorumBell => match kernel.control.ring_on_quorum {
+            Pc::LoadDoorbell => match kernel.control.ring_on_quorum {
                 0 => Err(Verdict::DropQuorumQuiet),
-                armed => Pc::TakeQuorumBell { armed }.next(),
+                armed => Pc::ClaimDoorbell { armed }.next(),
             },
-            Pc::TakeQuorumBell { armed } => {
+            Pc::ClaimDoorbell { armed } => {
                 let claimed = cas(&mut kernel.control.ring_on_quorum, armed, 0).is_ok();
                 Err(if claimed { Verdict::PassQuorum } else { Verdict::DropQuorumQuiet })
             }
@@ -101,6 +103,7 @@ impl Run {
     }
 
     fn match_index_epoch(&self, kernel: &Kernel) -> Epoch {
+        // This planted bug omits the epoch from match indexes.
         if kernel.plants.untagged_maxima { Epoch(0) } else { self.gate.epoch }
     }
 

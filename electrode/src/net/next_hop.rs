@@ -38,7 +38,7 @@ const GROUPS: [u32; 6] = [
     RTNLGRP_IPV6_RULE,
 ];
 
-/// Stores MAC addresses, encoded by [`mac_word`], in the control map.
+/// Stores MAC addresses, encoded by [`mac_word`], in the memory that is shared with the eBPF programs.
 pub(crate) trait NextHops: Send + Sync + 'static {
     /// Stores the address of a peer's next hop.
     fn set(&self, peer: usize, word: u64);
@@ -111,9 +111,9 @@ impl Table {
     fn refresh(&mut self) -> io::Result<()> {
         self.sink.set_ipsec_active(self.policies.covers_any());
         // Refresh the next hops even if the interface's own address cannot be read.
-        let own = self.netlink.mac_address(self.ifindex).map(|mac| self.sink.set_own(mac_word(mac)));
-        let hops = self.refresh_hops();
-        own.and(hops)
+        let mac_result = self.netlink.mac_address(self.ifindex).map(|mac| self.sink.set_own(mac_word(mac)));
+        let hops_result = self.refresh_hops();
+        mac_result.and(hops_result)
     }
 
     /// Updates `has_vlans`. Keeps the previous value on error, because a change makes the endpoint reattach

@@ -14,14 +14,14 @@ pub struct Capabilities {
     /// The names of the relevant capabilities that are held.
     pub held: Vec<&'static str>,
     /// The capabilities that the eBPF backend needs.
-    pub needed: Vec<Need>,
+    pub needed: Vec<CapabilityStatus>,
     /// The names of the needed capabilities that are not held. CAP_SYS_ADMIN substitutes for all but CAP_NET_ADMIN.
     pub missing: Vec<&'static str>,
 }
 
 /// A required capability, and whether the thread holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Need {
+pub struct CapabilityStatus {
     /// The capability and its purpose.
     #[serde(flatten)]
     pub capability: Capability,
@@ -43,12 +43,13 @@ impl Capabilities {
         }
         let lacks = |c: &&Capability| !(has(c.number) || c.in_sys_admin && has(SYS_ADMIN));
         let missing = NEEDED.iter().filter(lacks).map(|c| c.name).collect();
-        let needed = NEEDED.map(|capability| Need { capability, held: has(capability.number) }).to_vec();
+        let needed =
+            NEEDED.map(|capability| CapabilityStatus { capability, held: has(capability.number) }).to_vec();
         Self { held, needed, missing }
     }
 }
 
-impl fmt::Display for Need {
+impl fmt::Display for CapabilityStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let held = if self.held { "held" } else { "not held" };
         write!(f, "{} ({held}): {}", self.capability.name, self.capability.purpose)

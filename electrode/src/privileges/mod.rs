@@ -1,9 +1,9 @@
 //! The capabilities that the fast path needs, and functions to drop them.
 //!
 //! Opening an endpoint loads and attaches programs, which needs the capabilities in [`NEEDED`]. Using and
-//! closing it need none, because they go through descriptors, mapped memory or the guard process. Call
-//! [`drop_all`] once all endpoints are open, so that a compromised process cannot attach programs. On macOS,
-//! these functions do nothing.
+//! closing it need none, because they go through descriptors, mapped memory or the guard, a child process
+//! that removes clsact filters. Call [`drop_all`] once all endpoints are open, so that a compromised process
+//! cannot attach programs. On macOS, these functions do nothing.
 //!
 //! ```no_run
 //! # fn main() -> electrode::Result<()> {

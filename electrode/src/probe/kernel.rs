@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::trial::{self, Trial};
 
 /// The minimum kernel version for the fast path, which needs BPF compare-and-swap, `bpf_xdp_load_bytes` and BPF links.
-pub const FLOOR: (u32, u32) = (6, 1);
+pub const MIN_KERNEL_VERSION: (u32, u32) = (6, 1);
 /// The first kernel version with tcx links. On older kernels, TC programs attach as filters on a clsact qdisc.
 pub const TCX: (u32, u32) = (6, 6);
 
@@ -19,7 +19,7 @@ pub struct Kernel {
     pub release: String,
     /// The major and minor version, or `None` if the release could not be parsed.
     pub version: Option<(u32, u32)>,
-    /// Whether the version is at least [`FLOOR`].
+    /// Whether the version is at least [`MIN_KERNEL_VERSION`].
     pub new_enough: bool,
     /// How TC programs are attached: `tcx` or `clsact`.
     pub tc: &'static str,
@@ -41,7 +41,7 @@ impl Kernel {
         let version = parse_version(&release);
         Self {
             version,
-            new_enough: version.is_some_and(|v| v >= FLOOR),
+            new_enough: version.is_some_and(|v| v >= MIN_KERNEL_VERSION),
             tc: if version.is_some_and(|v| v >= TCX) { "tcx" } else { "clsact" },
             btf: Path::new("/sys/kernel/btf/vmlinux").exists(),
             jit: read_number("/proc/sys/net/core/bpf_jit_enable"),
@@ -54,7 +54,7 @@ impl Kernel {
 
     /// Returns the report's labels and texts.
     pub(super) fn lines(&self) -> Vec<(&'static str, String)> {
-        let min_version = format!("{}.{}", FLOOR.0, FLOOR.1);
+        let min_version = format!("{}.{}", MIN_KERNEL_VERSION.0, MIN_KERNEL_VERSION.1);
         let version = match (self.version, self.new_enough) {
             (None, _) => format!("{}: unrecognised version; {min_version} or later is needed", self.release),
             (_, false) => format!("{}: too old, {min_version} or later is needed", self.release),

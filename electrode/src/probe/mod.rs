@@ -15,12 +15,15 @@ use std::fmt;
 use serde::Serialize;
 
 pub use self::interfaces::InterfaceReport;
-pub use self::kernel::{FLOOR, Kernel, TCX, kernel_version};
+pub use self::kernel::{Kernel, MIN_KERNEL_VERSION, TCX, kernel_version};
 pub use self::trial::Trial;
-pub use crate::privileges::capabilities::{Capabilities, Need};
+pub use crate::privileges::capabilities::{Capabilities, CapabilityStatus};
 
 use crate::error::{Error, Result};
 use crate::net::{Interface, TEMPLATE_ADDR_V4};
+
+#[doc(hidden)]
+pub use crate::compat::probe::*;
 
 /// The result of [`probe`].
 #[derive(Clone, Debug, Serialize)]
@@ -169,7 +172,7 @@ fn problems(has_ebpf: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec
         );
     }
     if !kernel.new_enough {
-        let (major, minor) = FLOOR;
+        let (major, minor) = MIN_KERNEL_VERSION;
         let release = if kernel.release.is_empty() { "unknown" } else { &kernel.release };
         add(
             format!("kernel {release} is older than {major}.{minor}"),
@@ -210,7 +213,7 @@ mod tests {
         Kernel {
             release: release.into(),
             version: Some(version),
-            new_enough: version >= FLOOR,
+            new_enough: version >= MIN_KERNEL_VERSION,
             tc: if version >= TCX { "tcx" } else { "clsact" },
             btf: true,
             jit: Some(1),

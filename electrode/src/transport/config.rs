@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::config::EndpointConfig;
 
-/// What a follower's acknowledgement guarantees.
+/// What a follower guarantees when it acknowledges a record, which is a batch of log entries.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Durability {

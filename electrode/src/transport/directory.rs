@@ -1,4 +1,7 @@
 //! The transport's persistent state: its incarnation, and acknowledged records that the caller has not persisted (X4, X5).
+//!
+//! A record is a batch of log entries. It moves from the kernel's log, which is pinned on a BPF file system,
+//! to the journal files in this directory, and then to the caller's storage.
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -205,7 +208,7 @@ impl Directory {
     }
 
     /// Syncs the journal so that it survives a reboot, and removes the pinned log. The caller must have
-    /// frozen the gate and drained the kernel log.
+    /// stopped the kernel's acknowledgements and drained its log.
     pub fn close(&mut self) -> Result<()> {
         if let AckedRecords::Volatile { is_pinned, .. } = &mut self.state.acknowledged {
             *is_pinned = false;

@@ -1,4 +1,5 @@
-//! The follower side of reliable broadcast. It reassembles the records, and tracks which of them the caller has persisted.
+//! The follower side of reliable broadcast. It reassembles records (batches of log entries), and tracks which
+//! of them the caller has persisted.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -64,8 +65,8 @@ impl Follower {
         self.joined.take()
     }
 
-    /// Resets the ack and gap state when the gate is frozen. On reopening, the endpoint forgets which op was
-    /// acknowledged as durable, and discards the Prepares buffered after a gap.
+    /// Resets the ack and gap state when the endpoint stops acknowledging. When it resumes, the endpoint
+    /// forgets which op was acknowledged as durable, and discards the Prepares buffered after a gap.
     pub fn on_frozen(&mut self) {
         (self.acknowledged, self.gap) = (0, None);
     }

@@ -1,5 +1,5 @@
-//! The leader side of reliable broadcast. It sends records to the members that have joined, and retains each
-//! record until all of them have acknowledged it.
+//! The leader side of reliable broadcast. It sends records (batches of log entries) to the members that have
+//! accepted its invitation, and retains each record until all of them have acknowledged it.
 
 use std::collections::VecDeque;
 
@@ -21,7 +21,7 @@ struct Prepare {
     index: u64,
 }
 
-/// The Prepares that a member may still need, and the round parameters that they share.
+/// The Prepares that a member may still need, and the parameters of their rounds. A round is one broadcast and its acks.
 struct Backlog {
     prepares: VecDeque<Prepare>,
     /// The op before the first Prepare.

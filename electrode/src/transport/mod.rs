@@ -195,6 +195,7 @@ impl Transport {
         call: impl FnOnce(&mut Endpoint, &mut dyn FnMut(Event<'_>)) -> Result<T>,
     ) -> Result<T> {
         if self.has_failed {
+            // `NotKept` means that acknowledged records could not be stored.
             return Err(Error::NotKept);
         }
         let (now, mut stored) = (self.endpoint.now_ns(), Ok(()));

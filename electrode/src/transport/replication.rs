@@ -1,4 +1,5 @@
-//! The transport's leader and follower operations, including all gate transitions.
+//! The transport's leader and follower operations. They open and freeze the endpoint's gate, which controls
+//! whether the kernel acknowledges Prepares and counts acks.
 
 use super::leader::Leader;
 use super::wire::Control;

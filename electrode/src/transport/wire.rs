@@ -45,7 +45,7 @@ pub(super) fn take_word(bytes: &mut &[u8]) -> Option<u64> {
     take(bytes).map(u64::from_le_bytes)
 }
 
-/// The control messages between a leader and its followers.
+/// The control messages between a leader and its followers. `serial` identifies the invitation that a message refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Control {
     /// Invites a follower to the broadcasts. The Prepares after `op` carry the log entries after `index`.

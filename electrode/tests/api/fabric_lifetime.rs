@@ -1,4 +1,4 @@
-//! Tests that threads and processes enter the right namespace, and that nothing outlives its fabric.
+//! Tests that threads and processes enter the right namespace, and that nothing outlives its fabric (a network of virtual hosts).
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::{AsFd, AsRawFd};
@@ -197,7 +197,7 @@ fn sigkill_leaves_nothing() {
     }
     let observer = NetNs::new().unwrap();
     let child = Command::new(std::env::current_exe().unwrap())
-        .args(electrode_testkit::only("fabric_lifetime::child_with_a_fabric"))
+        .args(electrode_testkit::single_test_args("fabric_lifetime::child_with_a_fabric"))
         .env(OBSERVER, observer.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -34,6 +34,7 @@ fn a_removed_member_receives_only_explicit_unicasts() {
     let mut endpoint = Endpoint::open(config).unwrap();
     let (all, op) = (ReplicaSet::all(3), OpNumber(1));
     let round = Round::majority(3, ReplicaId(0), op..=op, OpNumber(0));
+    // `AskTail` is a quorum read's request for a member's last op, which `request_tails` sends.
     let everything = [Kind::Prepare, Kind::Prepare, Kind::Commit, Kind::Message, Kind::AskTail];
 
     for (set, expected) in [(ReplicaSet::EMPTY.with(ReplicaId(2)), &[][..]), (ReplicaSet::EMPTY, &everything)]

@@ -106,7 +106,7 @@ impl Recorder {
             }
             Event::Commit { commit, .. } => self.commit = commit.0,
             Event::Quorum { last, .. } => self.quorums.push(last.0),
-            Event::Gap { have, missing } => self.gaps.push((have.0, missing.0)),
+            Event::Gap { have: last_logged, missing } => self.gaps.push((last_logged.0, missing.0)),
             Event::Message { payload, .. } => self.messages.push(payload.to_vec()),
             Event::Misconfigured { keys_differ, .. } => {
                 self.misconfigured += 1;
@@ -128,7 +128,8 @@ impl Recorder {
     }
 }
 
-/// Polls every member once. This also renews the gate leases, which expire after half a second with clsact (F2).
+/// Polls every member once. This also keeps clsact filters enabled, which disable themselves after half a
+/// second without a poll (F2).
 pub fn poll_all(endpoints: &mut [Endpoint], seen: &mut [Recorder]) {
     for (endpoint, seen) in endpoints.iter_mut().zip(seen) {
         seen.poll(endpoint);
@@ -175,11 +176,11 @@ pub fn commit_in_one_flush(endpoints: &mut [Endpoint], lengths: &[usize]) {
 }
 
 /// Returns the number of packets that the endpoint's eBPF programs counted with this outcome.
-pub fn count(endpoint: &Endpoint, verdict: Verdict) -> u64 {
+pub fn kernel_count(endpoint: &Endpoint, verdict: Verdict) -> u64 {
     endpoint.stats().unwrap().kernel(verdict)
 }
 
 /// Returns how often user space rejected a packet with this verdict.
-pub fn refused(endpoint: &Endpoint, verdict: Verdict) -> u64 {
+pub fn user_space_count(endpoint: &Endpoint, verdict: Verdict) -> u64 {
     endpoint.stats().unwrap().refused.iter().filter(|(v, _)| *v == verdict).map(|(_, n)| n).sum()
 }

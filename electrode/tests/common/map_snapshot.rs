@@ -21,7 +21,7 @@ impl MapSnapshot {
         let handles = endpoint_maps(host);
         let mut maps = BTreeMap::from(MAPS.map(|name| (name, contents(&handles[name]))));
         let control = maps.get_mut("elec_control").expect("all maps were found");
-        // Next hops and the gate lease change regardless of the packets under test.
+        // Next hops and the programs' expiry time (`lease_ns`) change regardless of the packets under test.
         control[offset_of!(elec_control, next_hop)..].fill(0);
         control[offset_of!(elec_control, lease_ns)..][..size_of::<u64>()].fill(0);
         Self(maps)

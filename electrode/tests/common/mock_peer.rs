@@ -90,7 +90,7 @@ impl MockPeer {
     }
 
     pub fn datagram(&self, p: &Prepare) -> Vec<u8> {
-        self.sealed([self.header(p).as_bytes(), &p.payload].concat())
+        self.with_auth_tag([self.header(p).as_bytes(), &p.payload].concat())
     }
 
     fn header(&self, p: &Prepare) -> Header {
@@ -111,7 +111,7 @@ impl MockPeer {
         self
     }
 
-    fn sealed(&self, mut datagram: Vec<u8>) -> Vec<u8> {
+    fn with_auth_tag(&self, mut datagram: Vec<u8>) -> Vec<u8> {
         if let Some(keys) = &self.keys {
             keys.seal(&mut datagram);
         }
@@ -132,7 +132,7 @@ impl MockPeer {
         let prepare = Header { sender: 0, ..self.header(p) };
         let me = self.origin.sender.unwrap();
         let ack = wire::prepare_ok(&prepare, me, self.origin.incarnation, OpNumber(last));
-        self.sealed(ack.as_bytes().to_vec())
+        self.with_auth_tag(ack.as_bytes().to_vec())
     }
 
     pub fn ack(&self, to: SocketAddr, p: &Prepare, last: u64) {
@@ -143,14 +143,14 @@ impl MockPeer {
     pub fn commit_datagram(&self, commit: u64, commit_seq: u64) -> Vec<u8> {
         let all = ReplicaSet::from_mask(u32::MAX);
         let header = self.origin.commit(View(0), Epoch(1), OpNumber(commit), all);
-        self.sealed(Header { round_tag: commit_seq.into(), ..header }.as_bytes().to_vec())
+        self.with_auth_tag(Header { round_tag: commit_seq.into(), ..header }.as_bytes().to_vec())
     }
 
     /// Builds a Message datagram that targets all members.
     pub fn message_datagram(&self, payload: &[u8]) -> Vec<u8> {
         let all = ReplicaSet::from_mask(u32::MAX);
         let header = self.origin.message(View(0), all, payload.len() as u16);
-        self.sealed([header.as_bytes(), payload].concat())
+        self.with_auth_tag([header.as_bytes(), payload].concat())
     }
 
     /// Returns the next ack, or `None` on timeout.

@@ -48,9 +48,9 @@ pub struct NextPrepare {
 impl Progress {
     const OP_BITS: u32 = 40;
 
-    /// Repeatedly opens and freezes the follower's gate while `proceed(view)` is true. Returns the last
-    /// logged op at each freeze, by view. Each epoch (one opening of the gate) uses a new view, so an ack's
-    /// view identifies its epoch.
+    /// Repeatedly opens and freezes the follower's gate, which switches kernel logging on and off, while
+    /// `proceed(view)` is true. Returns the last logged op at each freeze, by view. Each epoch (one opening
+    /// of the gate) uses a new view, so an ack's view identifies its epoch.
     pub fn cycle_gate(&self, follower: &mut Endpoint, proceed: impl Fn(&u64) -> bool) -> BTreeMap<u64, u64> {
         let (mut drained, mut tails) = (LogChecker::default(), BTreeMap::new());
         let mut rng = fastrand::Rng::with_seed(1);

@@ -88,7 +88,7 @@ impl Victim {
     pub fn start(fabric: &Fabric, n: usize, me: usize, attachment: Attachment) -> Self {
         let list: Vec<_> = members(fabric, n).iter().map(ToString::to_string).collect();
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(electrode_testkit::only("leftovers::child_with_an_endpoint"))
+            .args(electrode_testkit::single_test_args("leftovers::child_with_an_endpoint"))
             .env(NETNS, fabric.host(me).netns().path())
             .env(ATTACHMENT, format!("{attachment:?}"))
             .env(MEMBERS, list.join(","))

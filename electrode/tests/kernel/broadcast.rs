@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use crate::common::broadcaster::{followers_of, payloads, resolve, resolved_leader};
 use crate::common::foreign::{ForeignHook, ForeignProgram, clsact_drop, command};
-use crate::common::group::{PORT, Recorder, count, group, members, poll_all, poll_all_until, round};
+use crate::common::group::{PORT, Recorder, group, kernel_count, members, poll_all, poll_all_until, round};
 use crate::common::hosts::fabric;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, TcMechanism};
@@ -27,7 +27,7 @@ fn check_every_target_subset(family: Family) {
     const N: usize = 5;
     let fabric = fabric(N, family);
     let (mut leader, receivers) = resolved_leader(&fabric, N);
-    let copies_before = count(&leader, Verdict::CloneSent);
+    let copies_before = kernel_count(&leader, Verdict::CloneSent);
     let (mut templates, mut copies) = (0, 0);
     // The sender's own bit is ignored.
     for mask in 0..1u32 << N {
@@ -42,8 +42,8 @@ fn check_every_target_subset(family: Family) {
         let wanted: Vec<_> = (0..1u32 << N).filter(|m| m >> i & 1 == 1).map(|m| m.to_le_bytes()).collect();
         assert_eq!(payloads(receiver), wanted, "member {i}");
     }
-    assert_eq!(count(&leader, Verdict::Carrier), templates);
-    assert_eq!(count(&leader, Verdict::CloneSent) - copies_before, copies);
+    assert_eq!(kernel_count(&leader, Verdict::Carrier), templates);
+    assert_eq!(kernel_count(&leader, Verdict::CloneSent) - copies_before, copies);
     assert_eq!(leader.stats().unwrap().socket.send_failed, 0);
 }
 
@@ -97,7 +97,10 @@ fn check_dropped_copy_is_reported(
     let missed = ReplicaSet::EMPTY.with(ReplicaId(2));
     assert_eq!(leader.take_missed(OpNumber(1)), missed);
     assert_eq!(leader.take_missed(OpNumber(1)), ReplicaSet::EMPTY, "reported only once");
-    assert_eq!((count(&leader, Verdict::CloneFailed), count(&leader, Verdict::CloneSent)), (1, 3));
+    assert_eq!(
+        (kernel_count(&leader, Verdict::CloneFailed), kernel_count(&leader, Verdict::CloneSent)),
+        (1, 3)
+    );
     send_round(&mut leader, N, 2, peers.without(ReplicaId(2)));
     assert_eq!(leader.take_missed(OpNumber(2)), ReplicaSet::EMPTY);
 
@@ -152,14 +155,15 @@ fn thirty_two_members() {
         poll_all_until(&mut endpoints, &mut seen, "a quorum of all 31", |s| s[0].quorums.last() == Some(&op));
     }
     // The exact count varies, because every half second one broadcast is sent by unicast to detect send errors.
-    let clones = count(&endpoints[0], Verdict::CloneSent);
+    let clones = kernel_count(&endpoints[0], Verdict::CloneSent);
     assert!(clones > 0 && clones.is_multiple_of(31), "{clones}");
-    assert!(count(&endpoints[0], Verdict::DropVote) > 0, "{:?}", endpoints[0].stats());
+    // `DropVote` counts the acks that the kernel consumed before their quorum was complete.
+    assert!(kernel_count(&endpoints[0], Verdict::DropVote) > 0, "{:?}", endpoints[0].stats());
     for (follower, seen) in endpoints[1..].iter_mut().zip(&mut seen[1..]) {
         seen.poll(follower);
         assert_eq!(seen.log.iter().map(|e| e.first).collect::<Vec<_>>(), [1, 2, 3]);
-        // The program acknowledged each Prepare, or passed it to user space if its lease (F2) had expired.
-        assert_eq!(count(follower, Verdict::TxAck) + count(follower, Verdict::PassLease), 3);
+        // The program acknowledged each Prepare, or passed it on because user space had not polled in time (`PassLease`, F2).
+        assert_eq!(kernel_count(follower, Verdict::TxAck) + kernel_count(follower, Verdict::PassLease), 3);
     }
 }
 
@@ -182,7 +186,7 @@ fn members_with_different_ports() {
             endpoints[0].elec_broadcast(&round(N, op, 0, N as u32 - 1), b"x").unwrap();
             seen.poll_until(&mut endpoints[0], "a quorum of all", |s| s.quorums.last() == Some(&op));
         }
-        assert_eq!(count(&endpoints[0], Verdict::CloneSent), 3 * (N as u64 - 1));
-        endpoints[1..].iter().for_each(|f| assert_eq!(count(f, Verdict::TxAck), 3));
+        assert_eq!(kernel_count(&endpoints[0], Verdict::CloneSent), 3 * (N as u64 - 1));
+        endpoints[1..].iter().for_each(|f| assert_eq!(kernel_count(f, Verdict::TxAck), 3));
     }
 }

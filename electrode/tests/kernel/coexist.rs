@@ -8,7 +8,7 @@ use crate::common::capture::{Capture, Frame, Tap, inject};
 use crate::common::foreign::{ForeignHook, ForeignProgram, clsact_drop, command, detach_tcx, tcx_programs};
 use crate::common::foreign_frames::{ForeignFrame, VLAN_TAGGED, foreign_frames};
 use crate::common::group::{PORT, Recorder, group, members, open_follower, poll_all, poll_all_until, round};
-use crate::common::hosts::{DEADLINE, fabric, pass_stubs};
+use crate::common::hosts::{DEADLINE, attach_xdp_stubs, fabric};
 use crate::common::mechanisms;
 use crate::common::mock_peer::{MockPeer, Prepare, receive, receive_all, socket};
 use electrode::abi::Verdict;
@@ -27,7 +27,7 @@ fn hooks() -> Vec<(Hook, TcMechanism)> {
 fn foreign_frames_pass(family: Family) {
     for (hook, tc) in hooks() {
         let fabric = fabric(3, family);
-        let _stubs = (hook == Hook::Xdp).then(|| pass_stubs(&fabric));
+        let _stubs = (hook == Hook::Xdp).then(|| attach_xdp_stubs(&fabric));
         let leader = MockPeer::new(&fabric, 0);
         let mut follower = open_follower(&fabric, 2, &|c| (c.hook, c.tc) = (hook, tc));
         let to = follower.local_addr();
@@ -99,7 +99,7 @@ fn other_sockets_are_unaffected() {
         [Family::V4, Family::V6].into_iter().flat_map(|f| hooks().into_iter().map(move |h| (f, h)))
     {
         let fabric = fabric(3, family);
-        let _stubs = (hook == Hook::Xdp).then(|| pass_stubs(&fabric));
+        let _stubs = (hook == Hook::Xdp).then(|| attach_xdp_stubs(&fabric));
         let _follower = open_follower(&fabric, 2, &|c| (c.hook, c.tc) = (hook, tc));
         let [echo, sender] = [1, 2].map(|i| socket(fabric.host(i), 9));
         for size in (0..64).chain([1451, 1452, 1453, 1471, 1472, 1473, 2999, 9001, 60000]) {
@@ -171,7 +171,7 @@ fn two_groups_share_interfaces() {
                 assert!(seen.log.iter().all(|e| e.payload == [number as u8; 100]));
                 assert_eq!(seen.misconfigured, 0);
                 let stats = follower.stats().unwrap();
-                // The program passes a Prepare to user space if its lease (F2) has expired.
+                // The program passes a Prepare on if user space has not polled in time (`PassLease`, F2).
                 let slow_path = stats.kernel(Verdict::PassLease);
                 assert_eq!(stats.kernel(Verdict::TxAck) + slow_path, 10, "{stats:?}");
                 assert_eq!(stats.kernel(Verdict::PassConfig), 0, "{stats:?}");

@@ -11,7 +11,7 @@ use crate::common::bpf_objects::{BpfObjects, hook_listing};
 use crate::common::counting::{AttachPoint, PacketCounter};
 use crate::common::foreign::command;
 use crate::common::group::members;
-use crate::common::hosts::{DEADLINE, fabric, pass_stubs, wait_until};
+use crate::common::hosts::{DEADLINE, attach_xdp_stubs, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, socket};
 use crate::common::victim::{Attachment, Victim, attachments};
 use crate::common::{StopOnDrop, has_tcx};
@@ -89,6 +89,7 @@ impl Testbed {
         output
     }
 
+    /// Starts and kills one endpoint. With `kill_guard`, this first kills the helper process that would clean up after it.
     fn cycle(&self, host: usize, attachment: Attachment, kill_guard: bool, name: &str) {
         let netns = self.fabric.host(host).netns();
         let before = hook_listing(netns);
@@ -125,8 +126,8 @@ impl Testbed {
             load.join().unwrap();
         });
 
-        // The victim's guard process removes its clsact filters. If the guard was killed too, `detach`
-        // removes them once their lease (F2) has expired.
+        // The victim's guard removes its clsact filters. If the guard was killed too, `detach` removes them
+        // once they have timed out and disabled themselves (F2).
         wait_until(&format!("{name}: everything is as before"), || {
             self.detach(host);
             hook_listing(netns) == before
@@ -164,7 +165,7 @@ fn repeated_crashes_leave_nothing() {
     mount_bpffs();
     let pinned = pins(BPFFS.as_ref());
     let testbed = Testbed::new();
-    let _stubs = pass_stubs(&testbed.fabric);
+    let _stubs = attach_xdp_stubs(&testbed.fabric);
     let started = Instant::now();
     let cycles = std::env::var(CYCLES_VARIABLE).map_or(by_tier(16, 100), |value| value.parse().unwrap());
     let attachments = attachments();

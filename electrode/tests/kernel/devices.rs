@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use crate::common::broadcaster::{followers_of, resolve};
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
-use crate::common::group::{PORT, commit, count, group, open};
-use crate::common::hosts::{fabric, pass_stubs, wait_until};
+use crate::common::group::{PORT, commit, group, kernel_count, open};
+use crate::common::hosts::{attach_xdp_stubs, fabric, wait_until};
 use electrode::Endpoint;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook};
@@ -31,10 +31,10 @@ fn assert_fast_path(fabric: &Fabric, members: &[SocketAddr]) {
     let mut endpoints = group(fabric, N, |c| (c.backend, c.members) = (Backend::Ebpf, members.to_vec()));
     resolve(&mut endpoints[0], followers_of(N));
     commit(&mut endpoints, PAYLOAD);
-    assert_eq!(count(&endpoints[0], Verdict::CloneSent), N as u64 - 1);
+    assert_eq!(kernel_count(&endpoints[0], Verdict::CloneSent), N as u64 - 1);
     for (member, endpoint) in endpoints.iter().enumerate().skip(1) {
         let stats = endpoint.stats().unwrap();
-        assert_eq!(count(endpoint, Verdict::TxAck), 1, "{member}, {}: {stats:?}", endpoint.choice());
+        assert_eq!(kernel_count(endpoint, Verdict::TxAck), 1, "{member}, {}: {stats:?}", endpoint.choice());
     }
 }
 
@@ -77,7 +77,7 @@ fn vlan() {
 fn vlan_added_later_is_detected() {
     require!(root);
     let fabric = fabric(2, Family::V4);
-    let _stubs = pass_stubs(&fabric);
+    let _stubs = attach_xdp_stubs(&fabric);
     let endpoint = open(&fabric, 2, 1, &|c| (c.backend, c.hook) = (Backend::Ebpf, Hook::Xdp));
     assert!(!endpoint.accepts_foreign_vlans());
     let netns = fabric.host(1).netns();

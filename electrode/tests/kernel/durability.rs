@@ -88,8 +88,8 @@ fn acks_come_from_the_caller_alone() {
     }
 }
 
-/// To close a gap, user space freezes the gate, appends to the log and reopens the gate. The kernel must
-/// still know afterwards which ops are durable.
+/// To close a gap, user space pauses the eBPF program, appends to the log and resumes the program. The kernel
+/// must still know afterwards which ops are durable.
 #[test]
 fn durable_op_survives_slow_path_append() {
     require!(root);
@@ -100,7 +100,7 @@ fn durable_op_survives_slow_path_append() {
         seen.poll_until(&mut follower, "the gap", |s| s.gaps == [(3, 4)]);
         leader.prepare_ops(to, [4]);
         seen.poll_until(&mut follower, "the gap closed", |s| s.log.len() == 5);
-        // `taken_over` counts how often user space froze the gate to append (U8).
+        // `taken_over` counts how often user space paused the program to append (U8).
         assert_eq!(follower.stats().unwrap().taken_over, u64::from(backend == Backend::Ebpf));
         assert_eq!(acks_of(&leader, &mut follower, &mut seen), [0u64; 0], "{backend:?}");
         leader.prepare_ops(to, [5]);
@@ -177,6 +177,7 @@ fn rounds_complete_with_caller_acks() {
     let stats = endpoints[0].stats().unwrap();
     // `Carrier` counts the broadcasts that the egress program cloned. There was one per op.
     assert_eq!(stats.kernel(Verdict::Carrier), 20, "{stats:?}");
+    // These count the acks before a quorum, and those that complete one with and without waking the leader.
     let ack_verdicts = [Verdict::DropVote, Verdict::PassQuorum, Verdict::DropQuorumQuiet];
     assert_eq!(ack_verdicts.map(|v| stats.kernel(v)).iter().sum::<u64>(), 8, "{stats:?}");
     wait_until("no ack came from a kernel", || {

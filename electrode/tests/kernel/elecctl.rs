@@ -239,7 +239,8 @@ fn watch_follows_the_counters() {
     child.wait().unwrap();
 }
 
-/// Starts a follower with clsact filters on host 1, runs the callback, and then kills it and its guard.
+/// Starts a follower with clsact filters on host 1, and runs the callback. Then kills the follower and its
+/// guard, the helper process that would remove the filters.
 fn crash(fabric: &Fabric, while_alive: impl FnOnce(u32)) {
     let victim = Victim::start(fabric, 2, 1, Attachment::Clsact);
     while_alive(victim.pid());
@@ -274,8 +275,8 @@ fn detach_removes_orphaned_filters() {
         assert!(status(&fabric).contains("clsact ingress"), "{}", status(&fabric));
     });
     assert!(status(&fabric).contains("none: the process has exited"), "{}", status(&fabric));
-    // `detach` removes nothing until the filters' lease (F2) has expired, because their owner might be alive
-    // in another PID namespace.
+    // `detach` removes nothing until the filters have timed out and disabled themselves (F2), because their
+    // owner might be alive in another PID namespace.
     wait_until("detach", || text(&elecctl_on(&fabric, 1, &["detach"])).contains("removed  "));
     assert!(status(&fabric).contains("no Electrode programs"), "{}", status(&fabric));
     assert!(!tc_shows_clsact(&fabric));

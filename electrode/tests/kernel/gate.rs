@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use crate::common::StopOnDrop;
-use crate::common::group::{PORT, Recorder, count, open, refused, round};
+use crate::common::group::{PORT, Recorder, kernel_count, open, round, user_space_count};
 use crate::common::hosts::{DEADLINE, fabric, pin_to_cpu};
 use crate::common::mock_peer::{IDLE_TIMEOUT, MockPeer, Prepare};
 use crate::common::stress::{LogChecker, NextPrepare, Progress, grow_receive_buffer, unique_payload};
@@ -162,6 +162,10 @@ fn acks_of_earlier_epoch_do_not_count() {
         quorums(&mut leader, &[]);
         followers[0].ack(to, &Prepare { leader_epoch: new.0, ..Prepare::op(1) }, 1);
         quorums(&mut leader, &[1]);
-        assert_eq!(count(&leader, Verdict::DropVoteStale) + refused(&leader, Verdict::DropVoteStale), 1);
+        // `DropVoteStale` counts the acks of earlier epochs.
+        assert_eq!(
+            kernel_count(&leader, Verdict::DropVoteStale) + user_space_count(&leader, Verdict::DropVoteStale),
+            1
+        );
     }
 }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use crate::common::broadcaster::{payloads, resolved_leader};
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::{ForeignHook, ForeignProgram};
-use crate::common::group::{Recorder, commit_in_one_flush, count, group, keys, members, open, round};
+use crate::common::group::{Recorder, commit_in_one_flush, group, kernel_count, keys, members, open, round};
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
 use crate::common::raw::set_option;
@@ -106,7 +106,7 @@ fn gso_batches_have_valid_checksums_with_and_without_tx_offload() {
             commit_in_one_flush(&mut endpoints, &[64]);
         }
         for follower in &endpoints[1..] {
-            assert_eq!(count(follower, Verdict::DropChecksum), 0, "{family:?}, keys: {has_keys}");
+            assert_eq!(kernel_count(follower, Verdict::DropChecksum), 0, "{family:?}, keys: {has_keys}");
         }
     }
 }
@@ -213,7 +213,7 @@ fn only_complete_batch_is_acknowledged() {
     pair.await_log(15);
     assert!(pair.leader.acks_so_far().iter().all(|op| *op <= 15));
     let verdicts = [Verdict::DropTag, Verdict::PassGap, Verdict::PassFraming];
-    assert_eq!(verdicts.map(|verdict| count(&pair.follower, verdict)), [1, 2, 2]);
+    assert_eq!(verdicts.map(|verdict| kernel_count(&pair.follower, verdict)), [1, 2, 2]);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn unsupported_batch_goes_to_user_space() {
     pair.send(&pair.segments(22..=29));
     pair.await_log(29);
     let verdicts = [Verdict::PassLogFull, Verdict::PassFraming];
-    assert_eq!(verdicts.map(|verdict| count(&pair.follower, verdict)), [4, 4]);
+    assert_eq!(verdicts.map(|verdict| kernel_count(&pair.follower, verdict)), [4, 4]);
 
     // A batch with too many segments, and one that contains a message.
     pair.send(&pair.segments(30..=30 + GSO_SEGMENTS_MAX as u64));

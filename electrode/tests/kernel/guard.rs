@@ -111,7 +111,7 @@ fn is_guard(pid: u32) -> bool {
         .is_ok_and(|status| status.contains("Name:\telec-guard") && !status.contains("State:\tZ"))
 }
 
-/// A child must not have access to the gate or the log.
+/// A child must not have access to the programs' control state or the kernel log.
 #[test]
 fn maps_are_not_inherited_by_fork() {
     require!(root);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
-use crate::common::group::{PORT, Recorder, count, members, open, open_follower, round};
+use crate::common::group::{PORT, Recorder, kernel_count, members, open, open_follower, round};
 use crate::common::hosts::{fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, socket};
 use electrode::abi::{Header, Verdict};
@@ -24,11 +24,11 @@ fn assert_rejected(
     verdict: Verdict,
     seen: &mut Recorder,
 ) {
-    let before = count(endpoint, verdict);
+    let before = kernel_count(endpoint, verdict);
     for datagram in datagrams {
         peer.socket.send_to(datagram, endpoint.local_addr()).unwrap();
     }
-    wait_until(verdict.name(), || count(endpoint, verdict) == before + datagrams.len() as u64);
+    wait_until(verdict.name(), || kernel_count(endpoint, verdict) == before + datagrams.len() as u64);
     let logged = seen.log.len();
     seen.poll(endpoint);
     assert_eq!(peer.acks_so_far(), [0u64; 0], "{} is answered", verdict.name());
@@ -109,9 +109,9 @@ fn forged_acks_do_not_count() {
     leader.flush().unwrap();
     let prepare = Prepare { leader_epoch: epoch.0, ..Prepare::op(1) };
     let mut expect = |leader: &mut Endpoint, verdict: Verdict, times: u64, send: &dyn Fn()| {
-        let before = count(leader, verdict);
+        let before = kernel_count(leader, verdict);
         send();
-        wait_until(verdict.name(), || count(leader, verdict) == before + times);
+        wait_until(verdict.name(), || kernel_count(leader, verdict) == before + times);
         seen.poll(leader);
         assert_eq!(seen.quorums, [0u64; 0], "{}", verdict.name());
     };

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use crate::common::capture::{Capture, Tap};
 use crate::common::group::{PORT, Recorder, group, open_follower, poll_all, poll_all_until, round};
-use crate::common::hosts::{fabric, fabric_with_offload, pass_stubs, wait_until};
+use crate::common::hosts::{attach_xdp_stubs, fabric, fabric_with_offload, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook};
@@ -47,6 +47,7 @@ fn run_ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
         let stats = follower.stats().unwrap();
         // If a lease expired anyway, the program passed the packet to user space.
         let slow_path = stats.kernel(Verdict::PassLease);
+        // `DropCommit` counts the Commits that the program handled.
         let fast_path = stats.kernel(Verdict::TxAck) + stats.kernel(Verdict::DropCommit);
         assert_eq!(fast_path + slow_path, 12, "{setting}: {stats:?}");
         assert_eq!(stats.socket.received, slow_path, "{setting}: {stats:?}");
@@ -64,7 +65,7 @@ fn with_and_without_offload(family: Family) {
     for (host_offload, port_offload) in [(true, true), (true, false), (false, false)] {
         let setting = format!("{family:?}, host offload {host_offload}, port offload {port_offload}");
         let fabric = fabric_with_offload(N, family, host_offload, port_offload);
-        let _stubs = pass_stubs(&fabric);
+        let _stubs = attach_xdp_stubs(&fabric);
         let wire = Capture::new(fabric.switch(), "port1", Tap::Wire);
         let endpoints = run_ten_rounds(&fabric, &setting);
         // XDP_TX has no checksum offload, so acks must have complete checksums.
@@ -91,7 +92,7 @@ fn ten_rounds_with_several_queues() {
     require!(root);
     let config = FabricConfig { hosts: N, queues: Some(2), ..FabricConfig::default() };
     let fabric = Fabric::new(config).unwrap();
-    let _stubs = pass_stubs(&fabric);
+    let _stubs = attach_xdp_stubs(&fabric);
     run_ten_rounds(&fabric, "two queues");
 }
 

@@ -10,7 +10,9 @@ use crate::common::broadcaster::{
 };
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
-use crate::common::group::{PORT, Recorder, commit, count, group, open, poll_all, poll_all_until, round};
+use crate::common::group::{
+    PORT, Recorder, commit, group, kernel_count, open, poll_all, poll_all_until, round,
+};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use electrode::abi::Verdict;
 use electrode::config::Backend;
@@ -46,7 +48,7 @@ fn any_one_peer_may_be_powered_off() {
         }
     }
     poll_all_until(&mut endpoints, &mut seen, "all logs", |s| s[1..].iter().all(|s| s.log.len() == N - 1));
-    assert_eq!(count(&endpoints[0], Verdict::CloneSent), (N as u64 - 1) * (N as u64 - 1));
+    assert_eq!(kernel_count(&endpoints[0], Verdict::CloneSent), (N as u64 - 1) * (N as u64 - 1));
     assert_eq!(seen[0].quorums, (1..N as u64).collect::<Vec<_>>());
 }
 
@@ -68,7 +70,10 @@ fn unresolved_peer_does_not_block_others() {
             assert_eq!(payloads(receiver), expected, "member {i} with {dead} off");
         }
         // The egress program received one broadcast (`Carrier`), and copied it to the two resolved peers.
-        assert_eq!((count(&leader, Verdict::Carrier), count(&leader, Verdict::CloneSent)), (1, 2));
+        assert_eq!(
+            (kernel_count(&leader, Verdict::Carrier), kernel_count(&leader, Verdict::CloneSent)),
+            (1, 2)
+        );
     }
 }
 
@@ -85,13 +90,13 @@ fn neighbour_gets_unicast_until_resolved() {
             assert_eq!(leader.reached_by_broadcast(), ReplicaSet::EMPTY);
             resolve(&mut leader, peers);
             skip_greeting(&receivers);
-            assert_eq!(count(&leader, Verdict::Carrier), iteration, "the first send is a unicast");
+            assert_eq!(kernel_count(&leader, Verdict::Carrier), iteration, "the first send is a unicast");
             let sent = leader.stats().unwrap().socket.sent;
             leader.broadcast_message(peers, b"copied").unwrap();
             leader.flush().unwrap();
             assert_eq!(leader.stats().unwrap().socket.sent, sent + 1, "one send for all");
             receivers.iter().for_each(|receiver| assert_eq!(payloads(receiver), [b"copied"]));
-            assert_eq!(count(&leader, Verdict::CloneSent), (iteration + 1) * 3);
+            assert_eq!(kernel_count(&leader, Verdict::CloneSent), (iteration + 1) * 3);
             // Empty the neighbour table, as a long idle period or a link reset would.
             fabric.flush_neighbours(0).unwrap();
             wait_until("the next hops are updated", || leader.reached_by_broadcast().is_empty());
@@ -186,7 +191,7 @@ fn neighbour_lost_before_flush_is_reported() {
         wait_until("the next hops are updated", || leader.reached_by_broadcast() == peers.difference(lost));
         leader.flush().unwrap();
         assert_eq!(leader.take_missed(OpNumber(1)), lost);
-        assert_eq!(count(&leader, Verdict::CloneUnresolved), lost.len() as u64);
+        assert_eq!(kernel_count(&leader, Verdict::CloneUnresolved), lost.len() as u64);
         for (receiver, i) in receivers.iter().zip(1u8..) {
             let expected: &[&[u8]] = if lost.contains(ReplicaId(i)) { &[] } else { &[b"copied"] };
             assert_eq!(payloads(receiver), expected, "member {i}");
@@ -235,6 +240,6 @@ fn member_address_change_is_followed() {
     endpoints.push(newcomer);
     resolve(&mut endpoints[0], followers_of(N));
     commit(&mut endpoints, b"x");
-    assert_eq!(count(&endpoints[0], Verdict::CloneSent), N as u64 - 1);
-    assert!((1..N).all(|member| count(&endpoints[member], Verdict::TxAck) == 1));
+    assert_eq!(kernel_count(&endpoints[0], Verdict::CloneSent), N as u64 - 1);
+    assert!((1..N).all(|member| kernel_count(&endpoints[member], Verdict::TxAck) == 1));
 }

@@ -66,6 +66,7 @@ fn all_offloads_over_ipv4() {
     for follower in &stats[1..] {
         assert_eq!(follower.kernel(Verdict::TxAck), 10);
         assert_eq!(follower.logged_by_kernel, 10);
+        // `DropCommit` counts the Commits that the program handled.
         assert_eq!(follower.kernel(Verdict::DropCommit), 2);
         assert_eq!(follower.socket.received, 0, "nothing reached the process: {follower:?}");
     }
@@ -92,6 +93,7 @@ fn each_offload_alone() {
         let stats = run_ten_rounds(3, Family::V4, |c| (c.backend, c.offloads) = (Backend::Ebpf, offloads));
         assert_eq!(stats[0].kernel(Verdict::Carrier) > 0, offloads.broadcast, "{offloads:?}");
         assert_eq!(stats[1].kernel(Verdict::TxAck) > 0, offloads.fast_ack, "{offloads:?}");
+        // Both verdicts count acks that completed a quorum, with and without waking the leader.
         let counted = stats[0].kernel(Verdict::PassQuorum) + stats[0].kernel(Verdict::DropQuorumQuiet);
         assert_eq!(counted > 0, offloads.quorum, "{offloads:?} {:?}", stats[0]);
     }
@@ -117,7 +119,8 @@ fn sockets_alone() {
     run_ten_rounds(3, Family::V6, |c| c.backend = "udp-multicast".parse().unwrap());
 }
 
-/// A follower sends one cumulative ack for all Prepares of a flush. Independent rounds need one ack each.
+/// A follower sends one cumulative ack for all Prepares of a flush. It logs the earlier ones without an ack
+/// (`DropLogged`). Independent rounds, which cumulative acks do not complete, need one ack each.
 #[test]
 fn burst_needs_one_ack() {
     require!(root);

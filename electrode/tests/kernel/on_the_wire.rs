@@ -74,9 +74,9 @@ fn copies_have_valid_checksums() {
 }
 
 fn ipv4_header_is_right(frame: &[u8]) -> bool {
-    let mut sealed = frame[14..34].to_vec();
-    electrode::model::frame::seal_ipv4(&mut sealed);
-    sealed == frame[14..34]
+    let mut recomputed = frame[14..34].to_vec();
+    electrode::model::frame::seal_ipv4(&mut recomputed);
+    recomputed == frame[14..34]
 }
 
 /// Covers TC and generic XDP. `native_xdp.rs` covers native XDP.

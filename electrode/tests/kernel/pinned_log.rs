@@ -1,4 +1,5 @@
-//! Tests of the pinned log: after a crash, every acknowledged op is in the kernel's log or the caller's storage.
+//! Tests of the kernel log when it is pinned on a BPF file system: after a crash, every acknowledged op is in
+//! that log or the caller's storage.
 
 use std::path::PathBuf;
 
@@ -129,7 +130,7 @@ fn unstored_ops_are_not_acknowledged() {
 
         let mut pair = Pair::new(backend);
         pair.leader.prepare_ops(to, [2, 1]);
-        // The kernel acknowledges op 1. Op 2 cannot be stored, so it is never acknowledged.
+        // The kernel acknowledges op 1. Op 2 cannot be stored (`NotKept`), so it is never acknowledged.
         assert!(matches!(pair.poll(false), Err(Error::NotKept)), "{backend:?}");
         let expected: &[u64] = if backend == Backend::Ebpf { &[1] } else { &[] };
         assert_eq!(pair.leader.acks_so_far(), expected, "{backend:?}");

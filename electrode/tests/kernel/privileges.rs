@@ -119,7 +119,8 @@ fn attachments() -> Vec<(&'static str, Hook, TcMechanism)> {
 /// Passes the attachment's name to [`child_that_drops_all`].
 const ATTACHMENT: &str = "ELECTRODE_TEST_ATTACHMENT";
 const NOBODY: u32 = 65534;
-/// The number of times to reopen the gate. It is large enough that the epoch counter wraps around.
+/// The number of times to reopen the gate, which enables the eBPF programs. It is large enough that the
+/// epoch, which counts the openings, wraps around.
 const EPOCHS: u64 = 8200;
 
 /// Switches to the user `nobody`, as a service manager would. Only the calling thread keeps the needed capabilities.
@@ -215,7 +216,7 @@ fn open_endpoint_needs_no_privileges() {
     require!(isolated, root);
     for (attachment, ..) in attachments() {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(electrode_testkit::only("privileges::child_that_drops_all"))
+            .args(electrode_testkit::single_test_args("privileges::child_that_drops_all"))
             .env(ATTACHMENT, attachment)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

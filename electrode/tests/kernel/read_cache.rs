@@ -4,7 +4,7 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use crate::common::group::{Recorder, open};
-use crate::common::hosts::{fabric, pass_stubs};
+use crate::common::hosts::{attach_xdp_stubs, fabric};
 use crate::common::mock_peer::{receive, socket};
 use electrode::Endpoint;
 use electrode::abi::Verdict;
@@ -18,6 +18,7 @@ use zerocopy::IntoBytes;
 
 const LEASE_NS: u64 = 60_000_000_000;
 const CACHE_KEY: u64 = 7;
+/// An entry is valid until the key that it depends `on` is invalidated, or until time 100.
 const VALIDITY: Validity = Validity { on: CACHE_KEY, until: Some(100) };
 /// How long to wait for a cached response. The kernel responds immediately or not at all.
 const TIMEOUT: Duration = Duration::from_millis(150);
@@ -71,20 +72,20 @@ impl Pair {
     fn insert(&mut self, query: &[u8], response: &[u8]) {
         let from = self.client.local_addr().unwrap();
         let until = self.leader.now_ns() + LEASE_NS;
-        let slept = self.leader.slept_ns();
+        let suspended_ns = self.leader.slept_ns();
         let mut cache = self.leader.read_cache().unwrap();
         cache.admit(from);
         // An entry that was recently hit survives the first attempt to evict it.
         if cache.insert(query, &response_to(query, response), VALIDITY) {
             cache.insert(query, &response_to(query, response), VALIDITY);
         }
-        cache.allow_until(until, slept);
+        cache.allow_until(until, suspended_ns);
     }
 }
 
 fn check_cache_hits(hook: Hook, family: Family) {
     let fabric = fabric(3, family);
-    let _stubs = (hook == Hook::Xdp).then(|| pass_stubs(&fabric));
+    let _stubs = (hook == Hook::Xdp).then(|| attach_xdp_stubs(&fabric));
     let mut pair = Pair::new(&fabric, hook);
     let longest = RESPONSE_BYTES_MAX - 32;
     // Covers checksums over odd lengths, and packets that grow and shrink.
@@ -115,9 +116,13 @@ fn check_cache_hits(hook: Hook, family: Family) {
     let batch = [head.as_bytes(), &query.repeat(16), &[0; 776]].concat();
     assert!(pair.misses(&batch));
     pair.insert(&query, &response);
-    let each = [&response_to(&query, b"")[..8], &response].concat();
-    assert_eq!(pair.send(&batch), Some([[15, 3, head[1], head[2]].as_bytes(), &each.repeat(16)].concat()));
+    let batched_response = [&response_to(&query, b"")[..8], &response].concat();
+    assert_eq!(
+        pair.send(&batch),
+        Some([[15, 3, head[1], head[2]].as_bytes(), &batched_response.repeat(16)].concat())
+    );
     let stats = pair.leader.stats().unwrap();
+    // These verdicts count the cached responses that the program sent and failed to send.
     assert_eq!((stats.kernel(Verdict::TxAnswer), stats.kernel(Verdict::DropAnswerFailed)), (hits + 1, 0));
 }
 
@@ -165,10 +170,10 @@ fn stale_entries_are_not_served() {
     pair.leader.read_cache().unwrap().expire(100);
     assert!(pair.misses(&query));
 
-    // The leader's lease expires, or its gate is frozen.
+    // The leader's lease expires, or it stops leading.
     pair.insert(&query, b"old");
-    let (now, slept) = (pair.leader.now_ns(), pair.leader.slept_ns());
-    pair.leader.read_cache().unwrap().allow_until(now, slept);
+    let (now, suspended_ns) = (pair.leader.now_ns(), pair.leader.slept_ns());
+    pair.leader.read_cache().unwrap().allow_until(now, suspended_ns);
     assert!(pair.misses(&query));
     pair.insert(&query, b"old");
     assert!(!pair.misses(&query));

@@ -167,6 +167,7 @@ fn duplicates_are_acknowledged_again() {
     await_verdict(&follower, Verdict::PassOverlap, 1);
     seen.poll(&mut follower);
     assert_eq!(leader.acks_so_far(), [0u64; 0]);
+    // `dropped_early` counts the out-of-order Prepares that user space discarded.
     assert_eq!((follower.last_op().0, follower.stats().unwrap().dropped_early), (10, 1));
     assert_log(&seen, 10);
 }

@@ -65,7 +65,7 @@ fn threads_that_start_meanwhile_are_not_missed() {
     require!(root);
     for process in 0..PROCESSES {
         let output = Command::new(std::env::current_exe().unwrap())
-            .args(electrode_testkit::only("thread_churn::child_with_thread_churn"))
+            .args(electrode_testkit::single_test_args("thread_churn::child_with_thread_churn"))
             .env("ELECTRODE_TEST_CHURN", "1")
             .output()
             .unwrap();

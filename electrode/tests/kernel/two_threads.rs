@@ -35,7 +35,8 @@ fn both_threads_send_and_nothing_is_lost_or_doubled() {
         for follower in &endpoints[1..] {
             let stats = follower.stats().unwrap();
             let by_program = stats.kernel(Verdict::DropLogged) + stats.kernel(Verdict::TxAck);
-            // Each Prepare was received exactly once, either by the program or by user space (`heard`).
+            // Each Prepare was received exactly once: by the program, with an ack or without (`DropLogged`),
+            // or by user space (`heard`).
             assert_eq!(by_program + stats.heard.prepares, follower.last_op().0, "{stats:?}");
             assert_eq!(stats.kernel(Verdict::TxAckRepeated) + stats.kernel(Verdict::PassGap), 0);
         }

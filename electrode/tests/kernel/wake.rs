@@ -71,7 +71,7 @@ fn batching_follower_sleeps_until_batch_is_full() {
     seen.poll(&mut follower);
     assert_eq!(seen.log.len(), 19);
     let wakeups = follower.stats().unwrap().kernel(Verdict::Rang);
-    assert!(wakeups <= 1, "the doorbell rang {wakeups} times");
+    assert!(wakeups <= 1, "the follower was woken {wakeups} times");
     // Commits and fewer than ten ops do not wake the follower.
     leader.prepare_ops(to, 21..=25);
     let started = Instant::now();
@@ -129,6 +129,7 @@ fn leader_wakes_for_quorum_ack() {
         leader.flush().unwrap();
         let ack = |i: usize| followers[i].ack(to, &Prepare { leader_epoch: epoch.0, ..Prepare::op(op) }, op);
         (0..2).for_each(ack);
+        // `DropVote` counts the acks before a quorum is complete.
         wait_until("two acks", || leader.stats().unwrap().kernel(Verdict::DropVote) == 2 * op);
         let started = Instant::now();
         leader.wait(Duration::from_millis(50), WakePolicy::Eager).unwrap();
@@ -139,6 +140,7 @@ fn leader_wakes_for_quorum_ack() {
         ack(3);
     }
     let stats = leader.stats().unwrap();
+    // Both verdicts count acks that completed a quorum, with and without waking the leader.
     let (woken, quiet) = (stats.kernel(Verdict::PassQuorum), stats.kernel(Verdict::DropQuorumQuiet));
     assert!(woken > 0 && woken + quiet == 5, "{stats:?}");
     assert_eq!(stats.socket.received, woken, "no other ack reaches the process: {stats:?}");

@@ -4,7 +4,7 @@ use electrode::types::OpNumber;
 use electrode_replica::wire::batch::{self, BATCH_HEADER_BYTES, BatchEntry};
 use paxos_demo::service::Service;
 use paxos_demo::store::scripting::ScriptCommand;
-use paxos_demo::store::{Command, KEPT_RESULT_BYTES_MAX, Outcome};
+use paxos_demo::store::{Command, Outcome, WRITE_RESULT_BYTES_MAX};
 
 use super::Target;
 use super::client_message::{check_command, check_outcome, commands};
@@ -31,15 +31,16 @@ const SESSIONS: usize = 4;
 fn seeds() -> Vec<Vec<u8>> {
     let commands = commands();
     let (front, back) = commands[1].split_at(4);
-    let part = |part, command| BatchEntry { part, parts: 2, ..BatchEntry::whole(7, 1, command) };
+    let fragment =
+        |fragment, command| BatchEntry { part: fragment, parts: 2, ..BatchEntry::whole(7, 1, command) };
     let mut batches: Vec<Vec<BatchEntry<'_>>> =
         (1..).zip(&commands).map(|(request, command)| vec![BatchEntry::whole(4, request, command)]).collect();
     batches.push(
         (1..).zip(&commands).map(|(request, command)| BatchEntry::whole(4, request, command)).collect(),
     );
     batches.push(vec![
-        part(0, front),
-        part(1, back),
+        fragment(0, front),
+        fragment(1, back),
         BatchEntry::NO_OP,
         BatchEntry::whole(7, 2, &commands[0]),
     ]);
@@ -79,7 +80,7 @@ fn run(input: &[u8]) {
         if let Some(result) = &result {
             check_outcome(result);
             assert!(Outcome::parse(result).is_ok(), "the result parses");
-            assert!(result.len() <= KEPT_RESULT_BYTES_MAX, "cached results are bounded");
+            assert!(result.len() <= WRITE_RESULT_BYTES_MAX, "cached results are bounded");
         }
         assert_eq!(second_service.apply(op, time_ms, *entry), result.as_deref(), "apply is deterministic");
         assert_eq!(service.digest(), second_service.digest());

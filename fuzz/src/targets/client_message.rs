@@ -106,7 +106,8 @@ fn seeds() -> Vec<Vec<u8>> {
     add(&|out| {
         SnapshotChunk { nonce: 9, op: OpNumber(1), total_bytes: 8, offset: 5, bytes: b"abc" }.encode(out)
     });
-    // A membership change and its status reply. `only_tries` selects a dry run.
+    // A request to promote a member to voter, and its reply. `only_tries` selects a dry run, and `standing`
+    // is the change's status.
     let change = ChangeVote { nonce: 9, member: ReplicaId(3), votes: true, only_tries: false };
     add(&|out| change.encode(out));
     add(&|out| ChangeReply { nonce: 9, standing: ChangeStatus::UnderWay, text: "later" }.encode(out));
@@ -173,6 +174,7 @@ fn run(input: &[u8]) {
             batch.replies(std::iter::repeat((4, READ))).for_each(|reply| check_outcome(reply.result));
             batch.encode(&mut written);
         }
+        // The reply to a membership change.
         Packet::VoteAnswer(response) => response.encode(&mut written),
         Packet::StatusReply { nonce, json } => encode_status_reply(nonce, json, &mut written),
         // A snapshot request, and a chunk of the snapshot.

@@ -72,6 +72,7 @@ fn kernel(flags: u8) -> Kernel {
         swap_tries: SWAP_TRIES,
     });
     kernel.config = Config { view: 3, leader: 0, members };
+    // The gate is the shared word that holds the programs' role, the epoch and the log's tail. Freezing it disables them.
     let state = match flags {
         _ if flags & FROZEN != 0 => GateState::Frozen,
         _ if flags & LEAD != 0 => GateState::Lead,
@@ -83,7 +84,7 @@ fn kernel(flags: u8) -> Kernel {
     kernel.control.released = 6;
     kernel.control.own_mac = words::mac_word(Some(MACS[1]));
     if flags & LEAD != 0 {
-        // Put one response into the read cache, and register member 1's address as a client that may be served from it.
+        // Put one response into the read cache (`answers`), allow member 1 as a client (`callers`), and start the lease.
         let query = Query::of(&cached_query()).expect("a valid query");
         let slot = slots(query.hash(0), 4)[0];
         kernel.answers[slot as usize] = CacheEntry::new(0, &query, &[7; 100]);
@@ -92,6 +93,7 @@ fn kernel(flags: u8) -> Kernel {
         kernel.control.answer_until_ns = 1;
     }
     (0..3).for_each(|member| kernel.control.incarnation[member] = 20 + member as u64);
+    // Open a round, which counts the acks ("votes") for op 12.
     let vote = words::vote_word(EPOCH, OpNumber(12));
     *kernel.round_mut(OpNumber(12)) =
         Round { vote, op: 12, view: 3, round_tag: 77, voters: 0b110, threshold: 2 };
@@ -116,6 +118,7 @@ fn seeds() -> Vec<Vec<u8>> {
         seeds.push([vec![flags], wrap(flags, &query)].concat());
     }
     let leader = Origin { sender: Some(ReplicaId(0)), incarnation: 20, ..client };
+    // A query for the follower's last op, as sent by a quorum read.
     seeds.push([&[WRAP], leader.ask_tail(View(3), 1, ReplicaSet::all(3)).as_bytes()].concat());
     for (datagram, role_flag) in super::wire::seeds().into_iter().zip([0, LEAD, 0, 0]) {
         for flags in [0, IPV6, LOG_ONLY, FROZEN] {
@@ -149,6 +152,7 @@ fn run(input: &[u8]) {
     match &outcome.action {
         Action::Pass => assert!(name.starts_with("pass_"), "{name} passes"),
         Action::Drop => assert!(name.starts_with("drop_"), "{name} drops"),
+        // A hit in the read cache.
         Action::Reply(reply) if outcome.verdict == Verdict::TxAnswer => {
             check_cached_response(&before, &frame, reply)
         }

@@ -41,6 +41,7 @@ fn seeds() -> Vec<Vec<u8>> {
             incarnation: 3,
             reason: Refusal::ConfigMismatch { theirs: u64::MAX, yours: 0 },
         },
+        // `have` is the sender's last op.
         PeerMessage::NeedPrepares { view, have: op, upto: OpNumber((1 << 48) - 1) },
         PeerMessage::Stable { view, op },
         PeerMessage::Suspect { view },
@@ -62,7 +63,7 @@ fn seeds() -> Vec<Vec<u8>> {
         PeerMessage::SnapshotChunk { view, op, total_bytes: 9, offset: 4, bytes },
         PeerMessage::Fingerprint { op, fingerprint: u64::MAX, oldest: OpNumber(1) },
         PeerMessage::AskFingerprint { op },
-        // These two messages serve rollback detection. `life` is an incarnation number.
+        // These two messages detect a rolled-back data directory: they report which incarnation (`life`) of a peer was last seen.
         PeerMessage::Met { incarnation: 3, life: u32::MAX, in_view: view, held: op },
         PeerMessage::Remembers { life: 2 },
         PeerMessage::Voters { who: voters, members: 5 },

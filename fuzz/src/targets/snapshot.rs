@@ -46,6 +46,7 @@ fn seeds() -> Vec<Vec<u8>> {
             snapshots.push(service.snapshot(OpNumber(op)).encode());
         }
     }
+    // The first fragment of a command that spans three log entries.
     let part = BatchEntry { part: 0, parts: 3, ..BatchEntry::whole(9, 1, b"begin") };
     service.apply(OpNumber(99), 6, part);
     snapshots.push(service.snapshot(OpNumber(99)).encode());
@@ -91,7 +92,7 @@ fn pairs_digest(bytes: &[u8]) -> u64 {
         store.set(key, value, (deadline != 0).then_some(deadline));
         rest = tail;
     }
-    store.contents()
+    store.content_hash()
 }
 
 fn run(input: &[u8]) {

@@ -59,7 +59,7 @@ fn batch(first: u64, last: u64) -> LogEntry {
     LogEntry { view: View(first % 3), first: OpNumber(first), last: OpNumber(last), payload }
 }
 
-/// Returns valid directories: fresh, with batches, with a snapshot and with installed logs.
+/// Returns valid directories: fresh, with batches, with a snapshot, and after `install` has replaced a log suffix.
 fn seeds() -> Vec<Vec<u8>> {
     let (mut seeds, files) = (Vec::new(), SimFiles::new());
     let mut add_seeds = || {

@@ -60,6 +60,7 @@ fn run(input: &[u8]) {
     if kind == Kind::Message {
         return;
     }
+    // The BPF programs store op numbers in a bit field of their state word, `GateWord`.
     for op in [header.last(), header.commit()] {
         let word = GateWord { state: GateState::Follow, busy: false, epoch: Epoch(1), op };
         assert_eq!(GateWord::unpack(word.pack()), word, "an accepted op fits the shared words");

@@ -13,7 +13,7 @@ use electrode_replica::{ClusterConfig, ConfigError};
 
 use self::next_config::NextConfig;
 use super::backup::{BackupArgs, BackupError, backup};
-use super::connect::{self, ReachError};
+use super::connect::{self, NamespaceError};
 use super::restore::{RestoreArgs, RestoreError, load, restore};
 use crate::store::client::Client;
 use crate::store::session::Group;
@@ -39,7 +39,7 @@ pub enum AdoptError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
-    Reach(#[from] ReachError),
+    Reach(#[from] NamespaceError),
     /// The socket or the client key is unusable.
     #[error("cannot query the replicas: {0}")]
     Ask(#[from] io::Error),

@@ -12,7 +12,7 @@ use electrode_replica::{Backup, BackupError as LibraryError, BackupInfo, BackupS
 use electrode_replica::{ClusterConfig, ConfigError};
 
 use super::backup_file::Contents;
-use super::connect::{self, ReachError};
+use super::connect::{self, NamespaceError};
 use super::rescue::{RescueError, rescue};
 use crate::store::session::Group;
 
@@ -49,7 +49,7 @@ pub enum BackupError {
     #[error("{0}{hint}", hint = crate::server::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     #[error(transparent)]
-    Reach(#[from] ReachError),
+    Reach(#[from] NamespaceError),
     /// No leader has a quorum.
     #[error(
         "no leader has a majority, so a backup could miss acknowledged writes. `client status` shows which \

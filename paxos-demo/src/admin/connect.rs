@@ -18,7 +18,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The reason why a group is unreachable from this namespace. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
-pub enum ReachError {
+pub enum NamespaceError {
     #[error(transparent)]
     Netns(#[from] FabricError),
     /// The addresses are valid only in another namespace.
@@ -41,16 +41,18 @@ pub(crate) fn enter_netns(
     netns: Option<&Path>,
     file: &Path,
     config: &ClusterConfig,
-) -> Result<(), ReachError> {
+) -> Result<(), NamespaceError> {
     if let Some(netns) = netns {
         return Ok(electrode::fabric::netns::enter_path(netns)?);
     }
     match reachability(file, config) {
         Reachability::Reachable => Ok(()),
-        Reachability::OtherNamespace(netns) => Err(ReachError::Elsewhere { config: file.to_owned(), netns }),
+        Reachability::OtherNamespace(netns) => {
+            Err(NamespaceError::Elsewhere { config: file.to_owned(), netns })
+        }
         Reachability::Gone => {
             let dir = file.canonicalize().ok().and_then(|file| Some(file.parent()?.to_owned()));
-            Err(ReachError::Gone { config: file.to_owned(), dir: dir.unwrap_or_default() })
+            Err(NamespaceError::Gone { config: file.to_owned(), dir: dir.unwrap_or_default() })
         }
     }
 }

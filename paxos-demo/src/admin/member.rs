@@ -12,7 +12,7 @@ use electrode_replica::client::membership::{Change, Member, Membership, Membersh
 use electrode_replica::core::status::RoleName;
 use electrode_replica::{ClusterConfig, ConfigError};
 
-use super::connect::{self, ReachError};
+use super::connect::{self, NamespaceError};
 use crate::store::client::Client;
 use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, leader, voters};
 
@@ -107,25 +107,26 @@ impl ExtraRequest {
             netns: matches.get_one("netns").cloned(),
             request: MemberRequestArgs::List,
         };
-        let mut operator = Operator::connect(&args)?;
+        let mut connection = Connection::connect(&args)?;
         match self {
             Self::Forget { id } => {
-                if operator.members.iter().all(|member| member.protocol_version < Some(3))
-                    && operator.members.iter().any(|member| member.answers)
+                // `answers` is true for the members that responded.
+                if connection.members.iter().all(|member| member.protocol_version < Some(3))
+                    && connection.members.iter().any(|member| member.answers)
                 {
                     return Err("this needs protocol version 3: run `paxos-demo member upgrade` first".into());
                 }
-                let id = operator.check_id(id)?;
-                let change = operator.group.forget(id);
+                let id = connection.check_id(id)?;
+                let change = connection.group.forget(id);
                 let change = change.map_err(|source| MemberError::Unchanged {
                     id,
                     what: "was not removed",
                     source,
                 })?;
-                operator.print_change(id, change, "is removed for good");
-                operator.warn_of_few_voters(id)?;
+                connection.print_change(id, change, "is removed for good");
+                connection.warn_of_few_voters(id)?;
             }
-            Self::Upgrade => match operator.group.upgrade()? {
+            Self::Upgrade => match connection.group.upgrade()? {
                 Change::Done => println!("The group runs protocol version 3, the newest."),
                 Change::Possible => println!("Dry run: the group can move to the newest protocol version."),
             },
@@ -146,7 +147,7 @@ pub enum MemberError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
-    Reach(#[from] ReachError),
+    Reach(#[from] NamespaceError),
     /// A socket operation failed.
     #[error("cannot reach the group: {0}")]
     Io(#[from] io::Error),
@@ -179,20 +180,20 @@ pub enum MemberError {
 
 /// Runs the request and waits until the change is complete.
 pub(crate) fn run(args: &MemberArgs) -> Result<(), MemberError> {
-    let mut operator = Operator::connect(args)?;
+    let mut connection = Connection::connect(args)?;
     match args.request {
-        MemberRequestArgs::List => operator.list(),
-        MemberRequestArgs::Save => operator.save(),
-        MemberRequestArgs::Add { id, address, no_vote } => operator.add(id, address, !no_vote).map(drop),
-        MemberRequestArgs::Remove { id } => operator.set_voter(operator.check_id(id)?, false).map(drop),
+        MemberRequestArgs::List => connection.list(),
+        MemberRequestArgs::Save => connection.save(),
+        MemberRequestArgs::Add { id, address, no_vote } => connection.add(id, address, !no_vote).map(drop),
+        MemberRequestArgs::Remove { id } => connection.set_voter(connection.check_id(id)?, false).map(drop),
         MemberRequestArgs::Move { id, address } => {
-            operator.set_address(operator.check_id(id)?, address).map(drop)
+            connection.set_address(connection.check_id(id)?, address).map(drop)
         }
         MemberRequestArgs::Replace { old, new, .. } if old == new => Err(MemberError::Same(old)),
         MemberRequestArgs::Replace { old, new, address } => {
-            operator.check_id(old)?;
-            match operator.add(new, address, true)? {
-                Change::Done => drop(operator.set_voter(old, false)?),
+            connection.check_id(old)?;
+            match connection.add(new, address, true)? {
+                Change::Done => drop(connection.set_voter(old, false)?),
                 Change::Possible => println!("Replica {old} would then be removed from the voters."),
             }
             Ok(())
@@ -200,15 +201,15 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), MemberError> {
     }
 }
 
-/// A connection to the group, and its member list. `Member::answers` is true for the members that responded.
-struct Operator<'a> {
+/// A connection to the group, and its member list.
+struct Connection<'a> {
     args: &'a MemberArgs,
     config: ClusterConfig,
     group: Membership,
     members: Vec<Member>,
 }
 
-impl<'a> Operator<'a> {
+impl<'a> Connection<'a> {
     fn connect(args: &'a MemberArgs) -> Result<Self, MemberError> {
         let config = ClusterConfig::load(&args.config)?;
         connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;

@@ -8,7 +8,7 @@ use electrode_replica::core::LogState;
 use electrode_replica::{ClusterConfig, ConfigError};
 use electrode_replica::{Membership, Recovery, RecoveryError};
 
-use super::connect::{self, ReachError};
+use super::connect::{self, NamespaceError};
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
@@ -34,7 +34,7 @@ pub(crate) enum RecoverError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
-    Reach(#[from] ReachError),
+    Reach(#[from] NamespaceError),
     #[error("{}{}", .0, hint(.0))]
     Recovery(#[from] RecoveryError),
 }

@@ -12,7 +12,7 @@ use electrode_replica::core::snapshot::SnapshotError;
 use electrode_replica::{Call, RawClient, Reason, WriteError};
 
 use super::backup_file::Contents;
-use super::connect::{self, ReachError};
+use super::connect::{self, NamespaceError};
 use crate::store::databases::database_of;
 use crate::store::{
     Command, CommandError, Expiry, KvStore, Outcome, Pair, SHORT_COMMANDS_MAX, SetOptions, Strings,
@@ -50,7 +50,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
-    Reach(#[from] ReachError),
+    Reach(#[from] NamespaceError),
     /// A file or socket operation failed.
     #[error("cannot {what}: {source}")]
     Io { what: String, source: io::Error },

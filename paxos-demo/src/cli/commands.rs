@@ -64,7 +64,7 @@ pub enum CommandError {
     #[cfg(not(electrode_server))]
     Simulate(#[from] crate::simulate::SimulateError),
     #[error(transparent)]
-    Reach(#[from] connect::ReachError),
+    Reach(#[from] connect::NamespaceError),
     #[error(transparent)]
     Netns(#[from] electrode::fabric::FabricError),
     /// A system call failed.

@@ -11,6 +11,7 @@ use crate::redis::pipeline::Pipeline;
 use crate::redis::remote::Remote;
 
 pub(crate) mod cli {
+    pub use crate::cli::NamespaceError as ReachError;
     pub use crate::cli::WaitCondition as Moment;
     #[cfg(not(electrode_server))]
     pub use crate::lab::stop;
@@ -68,6 +69,36 @@ pub(crate) mod server_privileges {
 }
 
 #[cfg(not(electrode_server))]
+pub(crate) mod bench_table {
+    pub use crate::lab::bench::table::{format_rounded as short, format_thousands as grouped};
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod bench_under_load {
+    pub use crate::lab::bench::under_load::LoadMonitor as Watch;
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod lab_cluster {
+    pub use crate::lab::cluster::Placement as Site;
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod lab_failover {
+    pub use crate::lab::failover::Downtime as Waits;
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod lab_report {
+    pub use crate::lab::report::non_default_mtu as jumbo;
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod soak_cut {
+    pub use crate::lab::soak::cut::CounterSnapshot as Cut;
+}
+
+#[cfg(not(electrode_server))]
 #[doc(hidden)]
 pub mod simulate_story {
     pub use crate::simulate::scenario::{
@@ -85,7 +116,7 @@ impl crate::lab::bench::progress::Progress {
 #[cfg(not(electrode_server))]
 #[doc(hidden)]
 #[rustfmt::skip]
-impl crate::lab::bench::under_load::Watch<'_> {
+impl crate::lab::bench::under_load::LoadMonitor<'_> {
     pub fn passed(&self) -> std::time::Duration { self.elapsed() }
 }
 
@@ -123,7 +154,7 @@ impl Remote {
 #[doc(hidden)]
 #[rustfmt::skip]
 impl crate::simulate::scenario::Scenario {
-    pub fn tell(&self, seed: u64, bugs: electrode_replica::core::plant::Plants) -> electrode_replica::simulate::scenario::ScenarioResult { self.run(seed, bugs) }
+    pub fn tell(&self, seed: u64, bugs: electrode_replica::core::plant::PlantedBugs) -> electrode_replica::simulate::scenario::ScenarioResult { self.run(seed, bugs) }
 }
 
 #[doc(hidden)]
@@ -155,4 +186,25 @@ impl crate::redis::wire::Excess {
 #[rustfmt::skip]
 impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> crate::redis::connection::Connection<S> {
     pub fn with_arguments_of(self, bytes_max: usize) -> Self { self.with_argument_limit(bytes_max) }
+}
+
+#[cfg(not(electrode_server))]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::lab::cluster::process::ReplicaProcess {
+    pub fn leave(&mut self, timeout: std::time::Duration) { self.stop_gracefully(timeout) }
+}
+
+#[cfg(not(electrode_server))]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::simulate::scenario::Scenario {
+    pub fn plant(&self) -> electrode_replica::core::plant::PlantedBug { self.planted_bug() }
+}
+
+#[cfg(not(electrode_server))]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::lab::cluster::Cluster {
+    pub fn leave(&mut self, id: usize) { self.stop_gracefully(id) }
 }

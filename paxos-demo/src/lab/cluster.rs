@@ -32,9 +32,9 @@ use self::dir::Dir;
 pub use self::error::ClusterError;
 use self::kernel_logs::KernelLogs;
 use self::process::ReplicaProcess;
-use self::settings::Settings;
+use self::settings::ConfigFiles;
 pub use self::spec::Spec;
-pub use self::topology::Site;
+pub use self::topology::Placement;
 use self::topology::{Topology, check_ports, create_topology, loopback_addresses};
 use self::xdp_ports::XdpPorts;
 use crate::lab::stop::Stop;
@@ -47,6 +47,9 @@ use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::key_file::edit;
 use electrode_replica::{ClusterConfig, Durability};
+
+#[doc(hidden)]
+pub use crate::compat::renamed::lab_cluster::*;
 
 /// The replicas' port on their virtual hosts. Groups that share hosts use consecutive ports.
 const PORT: u16 = 7100;
@@ -73,7 +76,7 @@ pub struct Cluster {
     _xdp_ports: XdpPorts,
     topology: Topology,
     kernel_logs: KernelLogs,
-    settings: Settings,
+    settings: ConfigFiles,
     dir: Dir,
     spec: Spec,
     config: ClusterConfig,
@@ -131,6 +134,7 @@ impl Cluster {
         }
         .map_err(ClusterError::XdpPorts)?;
         let mut config = ClusterConfig::new(1 + u32::from(spec.group_index()), addresses);
+        // `observers` is the number of learners.
         config.observers = spec.observers;
         config.durability = spec.durability;
         config.offloads = spec.offloads;
@@ -161,7 +165,7 @@ impl Cluster {
         let client_key_file = std::path::absolute(dir.path().join(CLIENT_KEY_FILE)).ok();
         config.client_key_file = client_key_file.filter(|file| spec.authenticated && file.exists());
         Group::with_key_of(&config)?;
-        let settings = Settings::write(dir.path(), &config, fabric)?;
+        let settings = ConfigFiles::write(dir.path(), &config, fabric)?;
         let key_file = dir.path().join(KEY_FILE);
         if spec.authenticated && !key_file.exists() {
             edit::apply_step(&key_file, edit::Step::New)?;
@@ -358,9 +362,9 @@ impl Cluster {
     }
 
     /// Stops a replica gracefully.
-    pub fn leave(&mut self, id: usize) {
+    pub fn stop_gracefully(&mut self, id: usize) {
         if let Some(mut process) = self.replicas[id].take() {
-            process.leave(STOP_TIMEOUT);
+            process.stop_gracefully(STOP_TIMEOUT);
         }
     }
 

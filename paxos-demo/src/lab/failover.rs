@@ -21,6 +21,9 @@ use crate::lab::workload::Load;
 use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::core::status::RoleName;
 
+#[doc(hidden)]
+pub use crate::compat::renamed::lab_failover::*;
+
 /// How long a group may take to recover. It normally needs about a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The group runs undisturbed for one to two times this duration before each kill.
@@ -52,18 +55,18 @@ pub struct FailoverReport {
     pub errors: u64,
     pub leader_timeout_ms: u64,
     /// The longest gap between responses just before a graceful stop, as a baseline for the machine's noise.
-    pub undisturbed_ms: Option<Waits>,
+    pub undisturbed_ms: Option<Downtime>,
     /// The time from a kill until any replica serves a request sent after it. For a graceful stop, the
     /// longest gap between responses.
-    pub group_ms: Waits,
+    pub group_ms: Downtime,
     /// The time from a kill until a retrying client completes a request started after it. For a graceful
     /// stop, the highest latency.
-    pub client_ms: Waits,
+    pub client_ms: Downtime,
 }
 
 /// Percentiles of the downtime, in milliseconds.
 #[derive(Copy, Clone, Debug, PartialEq, Serialize)]
-pub struct Waits {
+pub struct Downtime {
     pub p50: f64,
     pub p90: f64,
     pub p99: f64,
@@ -72,7 +75,7 @@ pub struct Waits {
     pub p99_by_timeout: f64,
 }
 
-impl Waits {
+impl Downtime {
     fn of(us: &Histogram<u64>, timeout_ms: u64) -> Self {
         let ms = |us: u64| (us as f64 / 100.0).round() / 10.0;
         let at = |q: f64| ms(us.value_at_quantile(q));
@@ -108,9 +111,9 @@ fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<
         progress.begin(&format!("leader was replica {id}"));
         let killed = Instant::now();
         if args.planned {
-            let undisturbed = probes.longest_waits(killed - QUIET_PERIOD).0;
+            let undisturbed = probes.max_gap_and_latency(killed - QUIET_PERIOD).0;
             undisturbed_us.saturating_record(undisturbed.as_micros() as u64);
-            cluster.leave(id);
+            cluster.stop_gracefully(id);
         } else {
             cluster.kill(id).map_err(system("kill the leader"))?;
         }
@@ -123,7 +126,7 @@ fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<
         let (group, client) = if args.planned {
             // The old leader keeps serving until it transfers leadership, so the downtime is the longest gap between responses.
             stop.sleep(QUIET_PERIOD);
-            (probes.longest_waits(killed).0, client.longest_waits(killed).1)
+            (probes.max_gap_and_latency(killed).0, client.max_gap_and_latency(killed).1)
         } else {
             let first = |prober: &Prober| Some(prober.first_response(killed, RECOVERY_TIMEOUT)? - killed);
             (first(&probes).ok_or_else(timed_out)?, first(&client).ok_or_else(timed_out)?)
@@ -159,9 +162,9 @@ fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<
         requests: background.as_ref().map_or(0, |outcome| outcome.requests),
         errors,
         leader_timeout_ms: args.leader_timeout_ms,
-        undisturbed_ms: args.planned.then(|| Waits::of(&undisturbed_us, args.leader_timeout_ms)),
-        group_ms: Waits::of(&group_us, args.leader_timeout_ms),
-        client_ms: Waits::of(&client_us, args.leader_timeout_ms),
+        undisturbed_ms: args.planned.then(|| Downtime::of(&undisturbed_us, args.leader_timeout_ms)),
+        group_ms: Downtime::of(&group_us, args.leader_timeout_ms),
+        client_ms: Downtime::of(&client_us, args.leader_timeout_ms),
     };
     Ok(Results::new(table(&report), &report, runner::bad_responses(errors)))
 }
@@ -186,13 +189,13 @@ fn table(report: &FailoverReport) -> String {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
     table.set_header(["downtime, ms", "p50", "p90", "p99", "max", "p99 / timeout"]);
-    let undisturbed = report.undisturbed_ms.map(|waits| ("baseline, before failover", waits));
+    let undisturbed = report.undisturbed_ms.map(|downtime| ("baseline, before failover", downtime));
     let measured =
         [("the group (any replica)", report.group_ms), ("a client with retries", report.client_ms)];
-    for (name, waits) in measured.into_iter().chain(undisturbed) {
-        let times = [waits.p50, waits.p90, waits.p99, waits.max].map(|ms| format!("{ms:.1}"));
+    for (name, downtime) in measured.into_iter().chain(undisturbed) {
+        let times = [downtime.p50, downtime.p90, downtime.p99, downtime.max].map(|ms| format!("{ms:.1}"));
         let row = std::iter::once(name.to_owned()).chain(times);
-        table.add_row(row.chain([format!("{:.2}", waits.p99_by_timeout)]));
+        table.add_row(row.chain([format!("{:.2}", downtime.p99_by_timeout)]));
     }
     let load = match report.rate_rps {
         0 => String::new(),
@@ -220,8 +223,8 @@ mod tests {
     fn percentiles_are_in_ms_and_relative_to_timeout() {
         let mut us = Histogram::new_with_max(120_000_000, 3).unwrap();
         (1..=100).for_each(|ms| us.record(ms * 1000).unwrap());
-        let waits = Waits::of(&us, 50);
-        assert_eq!((waits.p50.round(), waits.p90.round(), waits.max.round()), (50.0, 90.0, 100.0));
-        assert!((waits.p99_by_timeout - 1.98).abs() < 0.02, "{waits:?}");
+        let downtime = Downtime::of(&us, 50);
+        assert_eq!((downtime.p50.round(), downtime.p90.round(), downtime.max.round()), (50.0, 90.0, 100.0));
+        assert!((downtime.p99_by_timeout - 1.98).abs() < 0.02, "{downtime:?}");
     }
 }

@@ -9,8 +9,8 @@ use electrode_replica::client::node_status::NodeStatus;
 
 use super::bench::BenchError;
 use super::bench::progress::Progress;
-use super::bench::table::grouped;
-use super::bench::under_load::{Watch, under_load};
+use super::bench::table::format_thousands;
+use super::bench::under_load::{LoadMonitor, under_load};
 use super::cluster::Cluster;
 use super::workload::{Load, Outcome};
 use crate::lab::stop::Stop;
@@ -34,7 +34,7 @@ pub(super) struct HalfLoad<'a> {
 
 /// A measurement window.
 pub(super) struct Window<'a, 'b> {
-    monitor: &'a mut Watch<'b>,
+    monitor: &'a mut LoadMonitor<'b>,
 }
 
 impl<'a> HalfLoad<'a> {
@@ -83,7 +83,7 @@ impl<'a> HalfLoad<'a> {
                 work(&mut Window { monitor })
             })?;
         let outcome = outcomes.remove(0);
-        self.progress.end(&format!("{} requests", grouped(outcome.requests as f64)));
+        self.progress.end(&format!("{} requests", format_thousands(outcome.requests as f64)));
         Ok((result, outcome))
     }
 }
@@ -96,7 +96,7 @@ impl Window<'_, '_> {
         Ok(self.monitor.clusters()[0].statuses(POLL_INTERVAL)?)
     }
 
-    pub fn monitor(&self) -> &Watch<'_> {
+    pub fn monitor(&self) -> &LoadMonitor<'_> {
         self.monitor
     }
 

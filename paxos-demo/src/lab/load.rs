@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use self::report::{LoadReport, Window, counts};
-use crate::admin::connect::{self, ReachError};
+use crate::admin::connect::{self, NamespaceError};
 use crate::exit::{EXIT_FAILED, EXIT_USAGE};
 use crate::lab::args::LoadArgs;
 use crate::lab::bench::plan::{distinct, optional, vary};
 use crate::lab::bench::plot::COMPLETED_SHARE_MIN;
 use crate::lab::bench::progress::Progress;
-use crate::lab::bench::table::{grouped, short, table};
+use crate::lab::bench::table::{format_rounded, format_thousands, table};
 use crate::lab::bench::under_load::{POLL_INTERVAL, WARM_UP};
 use crate::lab::bench::{self, BenchError};
 use crate::lab::measure::process_cpu;
@@ -45,7 +45,7 @@ pub enum LoadRunError {
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
     #[error(transparent)]
-    Reach(#[from] ReachError),
+    Reach(#[from] NamespaceError),
     /// No replica responds.
     #[error(
         "no replica of {} responds. Check that the group is running with this file and that its addresses are reachable from here", .0.display()
@@ -123,7 +123,7 @@ fn run_all(args: &LoadArgs, start: Option<Instant>, stop: &Stop) -> Result<LoadR
         progress.begin(&setting.to_string());
         let (outcome, mut window) = measure(&mut client, setting, duration, stop, &mut progress)?;
         window.generators.push(generator.clone());
-        progress.end(&format!("{} requests/s", grouped(outcome.rate())));
+        progress.end(&format!("{} requests/s", format_thousands(outcome.rate())));
         windows.push(window);
         runs.push(Run { setting, repeat, ..Run::of(&outcome, node, config.offloads) });
     }
@@ -139,10 +139,11 @@ fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Set
         durability: config.durability,
         authentication: config.key_file.is_some(),
         log_slots: config.log_slots,
-        mtu: super::report::jumbo(config.mtu),
+        mtu: super::report::non_default_mtu(config.mtu),
         no_leases: !config.read_leases,
         no_kernel_reads: !config.kernel_reads,
         two_threads: config.leader_threads > 1,
+        // `--no-gso`: clients send each request in its own packet.
         apart: args.apart,
         ..Setting::default()
     };
@@ -228,9 +229,9 @@ fn format_report(LoadReport { report, windows }: &LoadReport) -> String {
         let mut row = vec![format!("{clients}{rate}"), payload_bytes.to_string()];
         row.extend([
             reads.map_or("usual".to_owned(), |percent| percent.to_string()),
-            grouped(run.throughput_rps),
+            format_thousands(run.throughput_rps),
         ]);
-        row.extend([p50, p99, p999, max].map(short));
+        row.extend([p50, p99, p999, max].map(format_rounded));
         row.extend([run.retries, run.errors].map(|count| count.to_string()));
         row.push(format!("{:.0} %", window.generator_cpu * 100.0));
         row
@@ -266,8 +267,8 @@ fn failure(report: &Report) -> Option<String> {
         Some(format!(
             "{} requests/s arrived but only {} completed, so latencies reflect a growing queue: lower --rate, \
              or raise concurrency with --clients ({})",
-            grouped(rate),
-            grouped(run.throughput_rps),
+            format_thousands(rate),
+            format_thousands(run.throughput_rps),
             run.setting
         ))
     })

@@ -10,7 +10,7 @@ use electrode_replica::Membership;
 
 use super::bench::BenchError;
 use super::bench::progress::Progress;
-use super::bench::table::{grouped, short, table};
+use super::bench::table::{format_rounded, format_thousands, table};
 use super::cluster::{Cluster, Spec};
 use super::half_load::{HalfLoad, Window};
 use super::report::{Latency, median};
@@ -55,12 +55,12 @@ fn measure(args: &RegroupArgs, stop: &Stop, progress: &mut Progress) -> Result<R
         errors += baseline.errors + changed.errors;
         pairs.push([baseline, changed].map(|outcome| Latency::of(&outcome.latency)));
     }
-    let rate = grouped(half_load.rate());
+    let rate = format_thousands(half_load.rate());
 
     let ratio = |[baseline, changed]: &[Latency; 2]| changed.p99 / baseline.p99.max(0.1);
     let row = |pair @ [baseline, changed]: &[Latency; 2]| {
-        let times =
-            [baseline.p50, changed.p50, baseline.max, changed.max, baseline.p99, changed.p99].map(short);
+        let times = [baseline.p50, changed.p50, baseline.max, changed.max, baseline.p99, changed.p99]
+            .map(format_rounded);
         times.into_iter().chain([format!("x{:.2}", ratio(pair))]).collect()
     };
     let header =

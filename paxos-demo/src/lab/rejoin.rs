@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::bench::disk::RawDisk;
 use super::bench::progress::Progress;
 use super::bench::run::bytes_sent;
-use super::bench::table::{grouped, short, table};
+use super::bench::table::{format_rounded, format_thousands, table};
 use super::bench::traffic::Traffic;
 use super::bench::{self, BenchError};
 use super::cluster::{Cluster, ClusterError, Spec};
@@ -112,6 +112,7 @@ fn measure(
         if options.wipe {
             cluster.wipe(id).map_err(system("delete a follower's data directory"))?;
         }
+        // Keep the follower down for `--downtime` seconds.
         stop.pause(Duration::from_secs(args.away.into()))?;
         let sent_before = bytes_sent(&cluster)?.unwrap_or_default();
         let started = Instant::now();
@@ -284,14 +285,14 @@ fn format_report(report: &RejoinReport) -> String {
             ..
         } = rejoin;
         vec![
-            short(before_us.p50),
-            short(during_us.p50),
-            short(before_us.p99),
-            short(during_us.p99),
+            format_rounded(before_us.p50),
+            format_rounded(during_us.p50),
+            format_rounded(before_us.p99),
+            format_rounded(during_us.p99),
             format!("x{:.2}", ratio(rejoin)),
-            short(median_p99_us[0]),
-            short(median_p99_us[1]),
-            short(during_us.max),
+            format_rounded(median_p99_us[0]),
+            format_rounded(median_p99_us[1]),
+            format_rounded(during_us.max),
             format!("{seconds:.1}"),
             format!("{} to {}", leader_mb.0, leader_mb.1),
             errors.to_string(),
@@ -317,7 +318,7 @@ fn format_report(report: &RejoinReport) -> String {
         report.replicas,
         report.state_mb,
         report.clients,
-        grouped(report.rate_rps),
+        format_thousands(report.rate_rps),
         report.backend,
         median(&report.rejoins.iter().map(ratio).collect::<Vec<_>>()).unwrap_or_default(),
     )

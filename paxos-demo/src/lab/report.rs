@@ -18,6 +18,9 @@ use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT, M
 pub use self::pairs::{Pairs, Repeat};
 pub use self::summary::{Series, Summary, name, series, summarise};
 
+#[doc(hidden)]
+pub use crate::compat::renamed::lab_report::*;
+
 /// Version of the schema.
 pub const SCHEMA: u32 = 1;
 /// The backend that the others are compared with.
@@ -169,6 +172,7 @@ impl Setting {
             rate: rate_rps.map(f64::from),
             reads,
             apart: no_gso,
+            // The burst size: requests arrive one at a time.
             together: 1,
             keys,
         }
@@ -176,7 +180,7 @@ impl Setting {
 }
 
 /// Returns the value for [`Setting::mtu`]: `None` for the default MTU, and `Some` for jumbo frames.
-pub fn jumbo(mtu: u32) -> Option<u32> {
+pub fn non_default_mtu(mtu: u32) -> Option<u32> {
     (mtu != MTU_DEFAULT).then_some(mtu)
 }
 

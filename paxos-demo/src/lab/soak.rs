@@ -17,15 +17,15 @@ use std::time::Duration;
 use serde::Serialize;
 
 use self::accounting::{Equation, balance};
-use self::cut::Cut;
+use self::cut::CounterSnapshot;
 use self::leaks::{MEMORY_SECONDS_MIN, Series, can_check_memory, find_leaks};
 use self::leftovers::Resources;
 use self::sample::Usage;
 use crate::lab::args::SoakArgs;
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::run::{STATUS_TIMEOUT, check_backend, converge};
-use crate::lab::bench::table::grouped;
-use crate::lab::bench::under_load::{Watch, under_load};
+use crate::lab::bench::table::format_thousands;
+use crate::lab::bench::under_load::{LoadMonitor, under_load};
 use crate::lab::bench::{BenchError, host};
 use crate::lab::cluster::{Cluster, ClusterError, Spec};
 use crate::lab::report::{Host, round};
@@ -98,7 +98,7 @@ fn measure(args: &SoakArgs, stop: &Stop, progress: &mut Progress) -> Result<Resu
     let success = format!(
         "{} requests in {} s: all responses correct, no resource growth{}, all packets accounted \
          for, nothing left behind.",
-        grouped(report.requests as f64),
+        format_thousands(report.requests as f64),
         report.seconds,
         if report.memory_judged { "" } else { &unchecked }
     );
@@ -141,7 +141,7 @@ pub fn soak(
     let requested = spec.backend;
     let mut cluster = start(spec, stop)?;
     let environment = backend(&cluster, requested)?;
-    let before = Cut::take(&cluster, stop)?;
+    let before = CounterSnapshot::take(&cluster, stop)?;
     let duration = Duration::from_secs_f64(args.seconds);
     let loaded = load(&mut cluster, args.clients, duration, stop, progress)?;
     close(cluster, &before, loaded, environment, args, stop)
@@ -151,7 +151,7 @@ pub fn soak(
 /// instead of an error, so that the samples of a long run are not lost.
 pub fn close(
     mut cluster: Cluster,
-    before: &Cut,
+    before: &CounterSnapshot,
     Loaded { outcome, series, ended_early }: Loaded,
     (backend, host): (String, Host),
     args: &SoakArgs,
@@ -161,7 +161,7 @@ pub fn close(
     let alive = ended_early.map_or_else(|| Ok(cluster.check_alive()?), Err);
     let after = alive.and_then(|()| {
         findings.extend(converge(&cluster, stop)?.err());
-        Cut::take(&cluster, stop)
+        CounterSnapshot::take(&cluster, stop)
     });
     let after = or_finding(after, "cannot complete the packet accounting", &mut findings)?;
     let equations = after.map_or_else(Vec::new, |after| balance(before, &after));
@@ -281,7 +281,11 @@ pub fn load(
 }
 
 /// Samples all processes for `duration`.
-fn sample(monitor: &mut Watch<'_>, duration: Duration, series: &mut [Series]) -> Result<(), BenchError> {
+fn sample(
+    monitor: &mut LoadMonitor<'_>,
+    duration: Duration,
+    series: &mut [Series],
+) -> Result<(), BenchError> {
     let interval = SAMPLE_INTERVAL.min(duration.div_f64(SAMPLES_MIN));
     monitor.begin(duration);
     loop {

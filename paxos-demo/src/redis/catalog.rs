@@ -25,7 +25,7 @@ pub struct Entry {
 /// How a command is executed.
 #[derive(Copy, Clone, Debug)]
 pub enum Handler {
-    /// Translated into one store command.
+    /// Translated into one store command. The [`Shape`] says how its result becomes a reply.
     Store(for<'a> fn(Args<'a>) -> Result<(C<'a>, Shape), Refusal>),
     /// Built from other commands and [executed optimistically](super::optimistic).
     Composed(fn(&mut Sandbox, Args<'_>) -> Result<Reply, Refusal>),

@@ -6,7 +6,7 @@ use super::options::{self, SYNTAX, number};
 use super::outcome::{Args, Refusal, Shape};
 use super::sandbox::Sandbox;
 use super::wire::Reply;
-use crate::store::databases::{database_of, name_in};
+use crate::store::databases::{database_of, prefixed_key};
 use crate::store::{Command, PAIR_MEMORY_BYTES, Pair, VALUE_BYTES_MAX};
 
 const NO_SUCH_KEY: Refusal = Refusal::Plain("ERR no such key");
@@ -104,7 +104,7 @@ pub fn copy(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
             _ => return Err(SYNTAX),
         }
     }
-    let (from, to) = (args[0], &*name_in(database, to));
+    let (from, to) = (args[0], &*prefixed_key(database, to));
     if from == to {
         return Err(Refusal::Plain("ERR source and destination objects are the same"));
     }

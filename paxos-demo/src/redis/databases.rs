@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::outcome::Refusal;
-use crate::store::databases::name_in;
+use crate::store::databases::prefixed_key;
 use crate::store::{Command, DATABASES, integer};
 
 const OUT_OF_RANGE: Refusal = Refusal::Plain("ERR DB index is out of range");
@@ -23,7 +23,9 @@ impl<'a> PrefixedArgs<'a> {
         let prefixed = args.iter().enumerate();
         let prefixed =
             prefixed.map(
-                |(index, arg)| if keys.is_key(index) { name_in(database, arg) } else { Cow::Borrowed(*arg) },
+                |(index, arg)| {
+                    if keys.is_key(index) { prefixed_key(database, arg) } else { Cow::Borrowed(*arg) }
+                },
             );
         Self::Prefixed(prefixed.collect())
     }

@@ -124,6 +124,7 @@ impl Client {
 
     /// Records the replica's status, or `None` if it did not respond.
     pub fn set_status(&mut self, status: Option<NodeStatus>) {
+        // `cut_off` means that the replica has no contact with a leader.
         let is_serving = status.as_ref().is_some_and(|status| !status.node.cut_off);
         *self.shared.last_status() = Some((Instant::now(), is_serving));
         self.status = status.map(|status| status.replica);

@@ -84,8 +84,8 @@ pub async fn execute_all(
 }
 
 fn check_limits(attempt: &Attempt, discovery_runs: u32) -> Result<(), Refusal> {
-    let Attempt { needs, conflicts, started: since, .. } = attempt;
-    let runs_max = if since.elapsed() > RETRY_TIME { SLOW_CONFLICTS_MAX } else { DISCOVERY_RUNS_MAX };
+    let Attempt { needs, conflicts, started: started_at, .. } = attempt;
+    let runs_max = if started_at.elapsed() > RETRY_TIME { SLOW_CONFLICTS_MAX } else { DISCOVERY_RUNS_MAX };
     if needs.keys.len() > KEYS_MAX {
         Err(Refusal::limit_exceeded(format_args!("read or delete {KEYS_MAX} keys")))
     } else if needs.listings.len() > LISTINGS_MAX {
@@ -100,7 +100,7 @@ fn check_limits(attempt: &Attempt, discovery_runs: u32) -> Result<(), Refusal> {
             "run {DISCOVERY_RUNS_MAX} times to find keys that are not declared in KEYS"
         )))
     } else if *conflicts == CONFLICTS_MAX
-        || (*conflicts >= SLOW_CONFLICTS_MAX && since.elapsed() > RETRY_TIME)
+        || (*conflicts >= SLOW_CONFLICTS_MAX && started_at.elapsed() > RETRY_TIME)
     {
         Err(Refusal::Plain(
             "TRYAGAIN too many conflicts with concurrent writes to these keys; nothing was applied",

@@ -79,6 +79,7 @@ fn parse_set_options(args: &[&[u8]]) -> Result<SetOptions, Refusal> {
     Ok(SetOptions { condition, expiry, return_old })
 }
 
+/// Parses NX, XX, GT and LT. `EarlierThanSome` is LT combined with XX.
 fn parse_expire_condition(args: &[&[u8]]) -> Result<Option<ExpiryCondition>, Refusal> {
     use ExpiryCondition::{Earlier, EarlierThanSome, Later, None as Absent, Some as Present};
     let mut condition = None;

@@ -8,7 +8,7 @@ use crate::store::{CommandError, Failure, Outcome};
 pub type Args<'a> = &'a [&'a [u8]];
 
 /// The error for a command that the group's protocol version does not allow yet.
-pub const TOO_NEW: &str = "ERR this command requires that every replica runs a release that supports it and has been reachable since \
+pub const UPGRADE_REQUIRED: &str = "ERR this command requires that every replica runs a release that supports it and has been reachable since \
  the leader started";
 
 /// How an outcome is converted into a reply.

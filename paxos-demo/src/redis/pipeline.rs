@@ -9,7 +9,7 @@
 //! Two error codes have their own meaning here: `-TRYAGAIN` guarantees that nothing was applied, and
 //! `-UNKNOWN` means that the request may have been applied.
 
-use super::outcome::{Refusal, Shape, TOO_NEW};
+use super::outcome::{Refusal, Shape, UPGRADE_REQUIRED};
 use super::presence::DisconnectDetector;
 use super::remote::Remote;
 use super::reply::{Protocol, Reply, write_bulk, write_reply};
@@ -184,7 +184,7 @@ impl Pipeline {
     /// not learn that a write was rejected before the request times out.
     pub(super) async fn has_version_3(&mut self) -> Result<bool, Refusal> {
         match self.request_encoded(&ScriptCommand::Source { sha: [0; 40] }.encoded()?).await {
-            Err(refusal) if refusal.starts_with(TOO_NEW) => Ok(false),
+            Err(refusal) if refusal.starts_with(UPGRADE_REQUIRED) => Ok(false),
             result => result.map(|_| true),
         }
     }
@@ -297,6 +297,7 @@ impl Pipeline {
         let kind = match self.kind {
             Kind::Reads => RequestKind::Read,
             Kind::ShortWrites => RequestKind::Write,
+            // `verb` classifies the command as a read or a write.
             Kind::Alone => KvStore::verb(command),
         };
         let result = match self.remote.request_as(kind, command).await {
@@ -353,7 +354,7 @@ fn error_text(error: &RequestError) -> String {
             format!("UNKNOWN {error}")
         }
         RequestError::Full => format!("OOM {}", Failure::OutOfMemory),
-        RequestError::Refused => TOO_NEW.to_owned(),
+        RequestError::Refused => UPGRADE_REQUIRED.to_owned(),
     }
 }
 

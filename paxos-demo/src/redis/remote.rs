@@ -179,6 +179,7 @@ impl Remote {
 
     /// Executes a validated command at most once and returns its result.
     pub async fn request(&mut self, command: &[u8]) -> Result<Vec<u8>, RequestError> {
+        // `verb` classifies the command as a read or a write.
         self.request_as(KvStore::verb(command), command).await
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::outcome::{Refusal, Shape};
 use super::wire::Reply;
-use crate::store::databases::{database_of, name_in};
+use crate::store::databases::{database_of, prefixed_key};
 use crate::store::scripting::cursor_of;
 use crate::store::{Command, DATABASES, Expiry, KvStore, Outcome, Pair, SetOptions};
 
@@ -308,13 +308,13 @@ impl Sandbox {
         if listed.is_none() && self.needs.listings.insert(listing) {
             self.tracked_bytes += pattern.len() as u64 + TRACKING_BYTES;
         }
-        let position = |key: &Vec<u8>| cursor_of(&name_in(database, key));
+        let position = |key: &Vec<u8>| cursor_of(&prefixed_key(database, key));
         let listed =
             listed.map_or(&[][..], |listed| &listed[listed.partition_point(|key| position(key) < from)..]);
         let end = listed.get(count).map(|key| position(key).max(from + 1));
         let is_before_end = |cursor| end.is_none_or(|end| cursor < end);
         let listed = &listed[..listed.partition_point(|key| is_before_end(position(key)))];
-        let others = listed.iter().filter(|key| !self.has_copy(&name_in(database, key)));
+        let others = listed.iter().filter(|key| !self.has_copy(&prefixed_key(database, key)));
         let (mut all, mut cursor) = (others.cloned().map(Reply::Bulk).collect::<Vec<_>>(), from);
         loop {
             let step = self.store.scan(database, cursor, SCAN_COUNT_MIN, pattern, usize::MAX);
@@ -424,7 +424,7 @@ mod tests {
                 }
             }
             shared.effects().unwrap().iter().for_each(|command| group.apply(command, &mut Vec::new()));
-            prop_assert_eq!(group.contents(), serial.store.contents());
+            prop_assert_eq!(group.content_hash(), serial.store.content_hash());
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::lua::{self, Script};
 use super::optimistic::{self, Scheduler, Step};
 use super::options::number;
-use super::outcome::{Args, Refusal, TOO_NEW, printable};
+use super::outcome::{Args, Refusal, UPGRADE_REQUIRED, printable};
 use super::pipeline::Pipeline;
 pub use super::script_cache::Scripts;
 use super::script_cache::{Origin, hash_of};
@@ -60,7 +60,7 @@ pub(super) async fn prepare(
     }))
 }
 
-/// Validates the shebang line, and returns `false` if it has the flag `no-may_write`.
+/// Validates the shebang line, and returns `false` if it has the flag "no-writes".
 fn may_write(source: &[u8]) -> Result<bool, Refusal> {
     let error =
         |message: &str, word: &[u8]| Refusal::formatted(format!("ERR {message}: {}", printable(word)));
@@ -98,7 +98,7 @@ async fn find(
     let Ok(sha) = Sha::try_from(hash.to_ascii_lowercase()) else { return Ok(None) };
     let requested_at = Instant::now();
     let result = match pipeline.request_encoded(&ScriptCommand::Source { sha }.encoded()?).await {
-        Err(refusal) if refusal.starts_with(TOO_NEW) => return Ok(None),
+        Err(refusal) if refusal.starts_with(UPGRADE_REQUIRED) => return Ok(None),
         result => result?,
     };
     pipeline.release_budget();

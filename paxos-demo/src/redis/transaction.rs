@@ -17,7 +17,7 @@ use super::wire::Reply;
 use crate::store::admission::exceeds_scan_limit;
 use crate::store::outcome::SHORT_ENTRY_BYTES;
 use crate::store::{
-    COMMANDS_MAX, Command, KEPT_RESULT_BYTES_MAX, Outcome, SHORT_COMMANDS_MAX, Strings, Watched,
+    COMMANDS_MAX, Command, Outcome, SHORT_COMMANDS_MAX, Strings, WRITE_RESULT_BYTES_MAX, Watched,
 };
 
 /// The most keys that a connection can watch. This is small relative to the size limit of a transaction.
@@ -202,7 +202,7 @@ async fn fits_one_op(pipeline: &mut Pipeline, encoded: &[&[u8]]) -> Result<bool,
         let Outcome::Integer(length) = Outcome::parse(length)? else { return Ok(false) };
         bytes += length as usize;
     }
-    Ok(bytes < KEPT_RESULT_BYTES_MAX)
+    Ok(bytes < WRITE_RESULT_BYTES_MAX)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::seeds::run_seed;
 use crate::exit::{EXIT_DONE, EXIT_FAILED, EXIT_USAGE};
 use electrode_replica::Durability;
-use electrode_replica::core::plant::{Plant, UnknownPlant};
+use electrode_replica::core::plant::{PlantedBug, UnknownPlantedBug};
 use electrode_replica::simulate::panics::panic_message;
 use electrode_replica::simulate::{Coverage, Outcome, PLANT_HINT, Programs, Setting, operator};
 
@@ -60,10 +60,10 @@ pub struct SimulateArgs {
 #[derive(Debug, thiserror::Error)]
 pub enum SimulateError {
     #[error(transparent)]
-    Plant(#[from] UnknownPlant),
+    Plant(#[from] UnknownPlantedBug),
     /// The injected bug exists only in the Rust model of the eBPF programs, not in their bytecode.
     #[error("{0} is planted in the model of the kernel programs, so it cannot run with bytecode")]
-    Modelled(Plant),
+    Modelled(PlantedBug),
     #[error(transparent)]
     Programs(#[from] electrode::Error),
 }
@@ -101,7 +101,7 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
             list_bugs();
             return Ok(EXIT_DONE);
         }
-        Some(name) => match name.parse::<Plant>() {
+        Some(name) => match name.parse::<PlantedBug>() {
             Ok(bug) => setting.plants = bug.into(),
             Err(error) => {
                 eprintln!("error: {error}; {PLANT_HINT}");
@@ -112,7 +112,7 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
     }
     if matches!(args.fast_path, Programs::Bytecode | Programs::Compare) {
         electrode::simulation::kernel_programs()?;
-        if let Some(bug) = Plant::ALL.iter().find(|bug| setting.plants.has(**bug) && bug.is_modelled()) {
+        if let Some(bug) = PlantedBug::ALL.iter().find(|bug| setting.plants.has(**bug) && bug.is_modelled()) {
             return Err(SimulateError::Modelled(*bug));
         }
     }
@@ -161,7 +161,7 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
 }
 
 fn list_bugs() {
-    for bug in Plant::ALL {
+    for bug in PlantedBug::ALL {
         println!("{:<4} {:<4} {}", bug.name(), bug.rule(), bug.describe());
     }
 }

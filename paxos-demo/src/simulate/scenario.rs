@@ -2,7 +2,7 @@
 
 use super::workload::StoreWorkload;
 use crate::store::Command;
-use electrode_replica::core::plant::{Plant, Plants};
+use electrode_replica::core::plant::{PlantedBug, PlantedBugs};
 use electrode_replica::simulate::scenario::{self, Application};
 
 pub use electrode_replica::simulate::scenario::{Failure, ParseError, ScenarioResult};
@@ -23,12 +23,12 @@ impl Scenario {
     }
 
     /// Returns the deliberately injected (planted) bug that this scenario must detect.
-    pub fn plant(&self) -> Plant {
+    pub fn planted_bug(&self) -> PlantedBug {
         self.0.planted_bug()
     }
 
     /// Runs the scenario. The seed decides only how long processes take to wake up.
-    pub fn run(&self, seed: u64, bugs: Plants) -> ScenarioResult {
+    pub fn run(&self, seed: u64, bugs: PlantedBugs) -> ScenarioResult {
         self.0.run(seed, bugs, STORE)
     }
 }

@@ -34,6 +34,7 @@ pub(super) fn run_with_faults(mut faults: FaultProfile, rng: Rng, seed: u64, set
 /// bytecode's outcome, with a violation if the runs differ.
 fn compare(seed: u64, setting: &Setting) -> Outcome {
     let run = |programs, trace| run_schedule(seed, 0, &Setting { programs, trace, ..*setting });
+    // `Whole` runs each modelled program atomically, like the bytecode.
     let (model, mut bytecode) = (run(Programs::Whole, setting.trace), run(Programs::Bytecode, setting.trace));
     if is_same(&model, &bytecode) {
         return bytecode;

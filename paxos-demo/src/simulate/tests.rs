@@ -1,4 +1,4 @@
-//! Tests that the simulation is deterministic, finds no violation, and detects every deliberately planted bug (`Plant`).
+//! Tests that the simulation is deterministic, finds no violation, and detects every deliberately planted bug.
 //!
 //! `by_tier(a, b)` is `a` in the default test tier and `b` in the full one. `paxos-demo simulate --seeds N` runs more seeds.
 
@@ -9,7 +9,7 @@ use super::Setting;
 use super::command::run_seeds;
 use super::seeds::{run_seed, run_with_faults};
 use electrode_replica::Durability;
-use electrode_replica::core::plant::Plant;
+use electrode_replica::core::plant::PlantedBug;
 use electrode_replica::simulate::fault_profile::{FaultProfile, LinkModel, MS};
 use electrode_replica::simulate::operator;
 
@@ -18,20 +18,21 @@ fn clean_seeds() -> u64 {
     by_tier(60, 2000)
 }
 
-/// The number of seeds within which each planted bug must be detected. Most bugs need fewer than ten; bug P2 needs thousands.
+/// The number of seeds within which each planted bug must be detected. Most bugs need fewer than ten, but the
+/// rarest needs thousands.
 const SEEDS_PER_BUG: u64 = 5000;
 /// Schedules that are tried with a recorded seed before the search continues with later seeds.
 const SCHEDULES_PER_BUG: u64 = 300;
 
 /// For each planted bug, a seed and a schedule that expose it. The seed selects the fault profile, and the
-/// schedule varies the later random choices.
+/// schedule varies the later random choices. `paxos-demo simulate --plant list` describes the bugs.
 ///
 /// After a protocol change, the recorded schedule may miss the bug, but the seed's fault profile still makes
 /// it likely. The default test tier therefore tries further schedules with that seed, and prints the one that
 /// exposes the bug. The full tier searches the seeds from 0.
 #[rustfmt::skip]
-const RECORDED_SEEDS: &[(Plant, u64, u64)] = {
-    use Plant::*;
+const RECORDED_SEEDS: &[(PlantedBug, u64, u64)] = {
+    use PlantedBug::*;
     &[
         (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3),
         (A8, 177, 0), (A9, 0, 0), (A11, 0, 5), (A17, 0, 0), (B1, 0, 0), (B2, 3, 2), (B3, 2, 198),
@@ -60,6 +61,7 @@ fn no_rule_is_broken() {
     if let Some(outcome) = summary.violation {
         panic!("seed {}: {}", outcome.seed, outcome.violation.expect("the seed failed"));
     }
+    // `played_back` counts old packets that were replayed.
     let coverage = summary.coverage;
     let enough =
         [coverage.views, coverage.snapshots, coverage.played_back].iter().all(|times| *times > clean_seeds());
@@ -74,7 +76,7 @@ fn member_without_known_peers_asks_for_new_config() {
     for seed in 0..300 {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, Some(4), Some(Durability::Process));
-        // Two learners join through the log. Voters change, members are lost and disks are restored frequently.
+        // Two learners (`observers`) join through the log. Voters change, members are lost and disks are restored frequently.
         (faults.observers, faults.grows, faults.watches) = (2, true, false);
         (faults.vote_every_ns, faults.gone_every_ns, faults.restore_every_ns) = (20 * MS, 300 * MS, 30 * MS);
         // Keep fsync fast, because a membership change needs voters that make progress.
@@ -114,6 +116,7 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
         let mut rng = Rng::with_seed(seed);
         let link = Some(LinkModel { latency_ns: MS, bytes_per_second: 1_000_000, queue_bytes: 1500 });
         let faults = FaultProfile { link, ..FaultProfile::draw(&mut rng, None, None) };
+        // Inject faults for one second.
         let setting = Setting { trace: true, storm_ms: Some(1000), ..Setting::default() };
         let outcome = run_with_faults(faults, rng, seed, &setting);
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
@@ -136,7 +139,7 @@ fn slow_state_machines_violate_no_invariant() {
 
 #[test]
 fn planted_bugs_are_detected() {
-    for bug in Plant::ALL
+    for bug in PlantedBug::ALL
         .iter()
         .filter(|bug| !bug.needs_scenario() && !bug.needs_unit_test() && !bug.needs_operator())
     {
@@ -161,12 +164,13 @@ fn planted_bugs_are_detected() {
 fn operator_loses_no_write_and_repairs_group() {
     let summary = run_seeds(operator::run_seed, 0, by_tier(300, 5000), &Setting::default(), None);
     assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
+    // `elections` counts membership changes.
     assert!(summary.coverage.elections > summary.seeds, "the groups did not grow");
 }
 
 #[test]
 fn operator_exposes_planted_bugs() {
-    for bug in Plant::ALL.iter().filter(|bug| bug.needs_operator()) {
+    for bug in PlantedBug::ALL.iter().filter(|bug| bug.needs_operator()) {
         let setting = Setting { plants: (*bug).into(), ..Setting::default() };
         let first =
             RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == bug).map_or(0, |(_, seed, _)| *seed);

@@ -41,13 +41,14 @@ fn rolled_back_directory_loses_no_writes() {
     let replica_dir = data.join("replica-2");
     cluster.client().unwrap().put(b"before", b"the copy").unwrap();
 
-    cluster.leave(2);
+    // Stop replica 2 gracefully, and copy its directory.
+    cluster.stop_gracefully(2);
     copy(&replica_dir, &backup);
     restart(&mut cluster, 2);
-    cluster.leave(1);
+    cluster.stop_gracefully(1);
     let mut client = cluster.client().unwrap();
     write_keys(&mut client, KEYS);
-    cluster.leave(2);
+    cluster.stop_gracefully(2);
     std::fs::remove_dir_all(&replica_dir).unwrap();
     copy(&backup, &replica_dir);
     cluster.kill(0).unwrap();
@@ -154,7 +155,7 @@ fn lost_directory_is_replaced() {
         let mut client = cluster.client().unwrap();
         let is_durable = durability == Durability::Disk;
         if is_durable {
-            cluster.leave(1);
+            cluster.stop_gracefully(1);
         }
         write_keys(&mut client, KEYS);
         cluster.kill(2).unwrap();
@@ -226,7 +227,9 @@ fn memory_cluster_survives_full_disk() {
     let data = tempfile::tempdir().unwrap();
     std::fs::create_dir(data.path().join("replica-2")).unwrap();
     let mut child = test_binary_with_tmpfs(&data.path().join("replica-2"), "1m");
-    child.args(electrode_testkit::only("accidents::child_fills_one_disk")).env(DATA_DIR_ENV, data.path());
+    child
+        .args(electrode_testkit::single_test_args("accidents::child_fills_one_disk"))
+        .env(DATA_DIR_ENV, data.path());
     assert!(stdout(&succeed(&mut child)).contains("1 passed"));
 }
 

@@ -13,6 +13,7 @@ const BACKENDS: [BackendChoice; 2] = [BackendChoice::Ebpf, BackendChoice::Udp];
 #[test]
 fn groups_on_same_hosts_are_isolated() {
     require_root!();
+    // `Spread` puts the groups' leaders on different hosts, and `Together` on the same host.
     for (backend, leaders) in BACKENDS.into_iter().zip([Leaders::Spread, Leaders::Together]) {
         let spec = Spec {
             backend,

@@ -76,7 +76,7 @@ fn cache_fills_pause_and_resume() {
     assert_eq!(client.get(b"k").unwrap().unwrap(), b"last");
 }
 
-/// A cache entry must expire with its key, even if the leader's lease is still valid and no write advances the cluster time.
+/// A cache entry must expire with its key, even if the leader's lease is still valid and no write advances the replicated clock.
 #[test]
 fn expired_key_is_not_served_from_cache() {
     require_root!();

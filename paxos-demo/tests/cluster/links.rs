@@ -18,7 +18,7 @@ fn bench_replicates_large_values_over_a_slow_link() {
          --rtt-ms 20 --seconds 1 --repeat 1"
     ));
     assert!(json["runs"][0]["latency_us"]["p50"].as_f64().unwrap() >= 20_000.0, "{json}");
-    // At least one of the two followers received each value.
+    // `sent_per_needed` is 1 if each value is sent once to each follower. At least one of the two followers received each value.
     assert!(json["traffic"][0]["sent_per_needed"].as_f64().unwrap() > 0.5, "{json}");
     assert!(text.contains("MB/s") && text.contains("20 ms round trip"), "{text}");
 }

@@ -28,6 +28,7 @@ fn every_write_uses_all_offloads() {
     let counter_increase =
         |id: usize, verdict: &str| count(&after[id], verdict) - count(&before[id], verdict);
     assert!(counter_increase(leader, "clone_sent") >= 4 * WRITES, "{:?}", after[leader].node);
+    // Quorums that the kernel counted, with and without waking the leader's process.
     let quorums = counter_increase(leader, "pass_quorum") + counter_increase(leader, "drop_quorum_quiet");
     assert!(quorums >= WRITES, "{:?}", after[leader].node);
     for follower in (0..5).filter(|id| *id != leader) {

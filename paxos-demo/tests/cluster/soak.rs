@@ -1,7 +1,8 @@
 //! Tests of `paxos-demo soak`, whose packet accounting checks that every packet sent was counted as received or dropped.
 //!
-//! A `Cut` is a snapshot of all counters, and an `Equation` compares sent and received packets between two
-//! snapshots. In the JSON report, "held" lists each replica's resource usage samples.
+//! An `Equation` compares sent and received packets between two snapshots of all counters. A "verdict" is the
+//! counted outcome of one packet. In the JSON report, "held" lists each replica's resource usage samples, and
+//! "memory_judged" is whether the run was long enough to check for memory growth.
 #![cfg(feature = "ebpf")]
 
 use std::process;
@@ -15,7 +16,7 @@ use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::measure::process_cpu;
 use paxos_demo::lab::report::Host;
 use paxos_demo::lab::soak::accounting::{Equation, balance};
-use paxos_demo::lab::soak::cut::Cut;
+use paxos_demo::lab::soak::cut::CounterSnapshot;
 use paxos_demo::lab::soak::leftovers::Resources;
 use paxos_demo::lab::soak::sample::Usage;
 use paxos_demo::soak;
@@ -61,14 +62,14 @@ fn equations_with_lossy_link(backend: BackendChoice, from: usize, to: usize) -> 
     let spec = with_long_timeouts(virtual_hosts(3, backend));
     let mut cluster = soak::start(spec, &stop).unwrap();
     let faults = cluster.fabric().unwrap().faults().unwrap();
-    let before = Cut::take(&cluster, &stop).unwrap();
+    let before = CounterSnapshot::take(&cluster, &stop).unwrap();
     let mut progress = Progress::new(1);
     let others = [MESSAGES, if from == 0 { ACKS } else { PREPARES }];
     for _ in 0..60 {
         faults.set(from, to, &LinkFaults { loss: 0.01, ..LinkFaults::default() }).unwrap();
         soak::load(&mut cluster, 16, Duration::from_secs(1), &stop, &mut progress).unwrap();
         faults.heal().unwrap();
-        let equations = balance(&before, &Cut::take(&cluster, &stop).unwrap());
+        let equations = balance(&before, &CounterSnapshot::take(&cluster, &stop).unwrap());
         // The link also loses packets of other kinds, and those must not count towards the ten. Neither must
         // their drops elsewhere, such as a socket overflow at a stalled replica, because the accounting
         // accepts such drops as an explanation for missing packets of any kind.
@@ -103,7 +104,7 @@ fn uncounted_packet_loss_is_detected() {
 /// A cluster whose soak load has ended.
 struct FinishedSoak {
     cluster: Cluster,
-    before: Cut,
+    before: CounterSnapshot,
     loaded: soak::Loaded,
     environment: (String, Host),
     args: SoakArgs,
@@ -118,7 +119,7 @@ impl FinishedSoak {
         let spec = Spec { program: program(), ..soak::spec(&args).unwrap() };
         let mut cluster = soak::start(spec, &stop).unwrap();
         let environment = soak::backend(&cluster, BackendChoice::Udp).unwrap();
-        let before = Cut::take(&cluster, &stop).unwrap();
+        let before = CounterSnapshot::take(&cluster, &stop).unwrap();
         let (pid, length) = (cluster.pid(2).unwrap(), Duration::from_secs_f64(args.seconds));
         let loaded = std::thread::scope(|scope| {
             scope.spawn(move || meanwhile(pid));

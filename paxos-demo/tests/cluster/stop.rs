@@ -124,7 +124,7 @@ fn hung_replica_is_reported() {
     wait_until("the replica to exit", || cluster.has_ended(0));
 }
 
-/// A pending shutdown must be cancellable, because another replica may stop at the same time.
+/// SIGURG cancels a pending shutdown. This is needed because another replica may stop at the same time.
 #[test]
 fn delayed_shutdown_can_be_cancelled() {
     let mut cluster = start(loopback(3));
@@ -236,7 +236,7 @@ fn unanswered_redis_request_is_not_executed_on_shutdown() {
         let answered = std::thread::scope(|scope| {
             let clients: Vec<_> = keys.iter().map(|key| scope.spawn(|| count(key))).collect();
             keys.iter().for_each(|key| drop(wait_for("a count", || client.get(key.as_bytes()).unwrap())));
-            cluster.leave(id);
+            cluster.stop_gracefully(id);
             clients.into_iter().map(|client| client.join().unwrap()).collect::<Vec<u64>>()
         });
         for (key, answered) in keys.iter().zip(answered) {

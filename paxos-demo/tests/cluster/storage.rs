@@ -46,7 +46,7 @@ fn verify(opened: &Opened) -> u64 {
 /// Spawns a process that runs the ignored test `name` in `dir`.
 fn child(mut command: Command, name: &str, dir: &Path) -> Child {
     command
-        .args(electrode_testkit::only(&format!("storage::{name}")))
+        .args(electrode_testkit::single_test_args(&format!("storage::{name}")))
         .arg("--test-threads=1")
         .env(DATA_DIR_ENV, dir)
         .stdin(Stdio::null())
@@ -87,6 +87,7 @@ fn child_appends_until_it_is_killed() {
                 report(format_args!("VIEW {view}"));
             }
             1 => {
+                // Replace the log after op `keep`, as a view change does, sometimes together with a snapshot.
                 let keep = fastrand::u64(durable.max(20) - 20..=durable);
                 let snapshot = (keep > 0 && fastrand::bool()).then(|| (OpNumber(keep), state_at(keep)));
                 let begin = keep.max(progress.snapshot.0);
@@ -109,7 +110,7 @@ fn durable_ops_survive_kill() {
         let command = Command::new(std::env::current_exe().unwrap());
         let mut child = child(command, "child_appends_until_it_is_killed", dir.path());
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let mut left = fastrand::usize(1..150);
+        let mut lines_until_kill = fastrand::usize(1..150);
         // Keep reading after the kill, because everything that the child reported must be durable.
         for line in lines.map_while(Result::ok) {
             let words: Vec<&str> = line.split(' ').collect();
@@ -121,13 +122,13 @@ fn durable_ops_survive_kill() {
                 ["VIEW", number] => view = number.parse().unwrap(),
                 _ => continue,
             }
-            left = left.saturating_sub(1);
-            if left == 0 {
+            lines_until_kill = lines_until_kill.saturating_sub(1);
+            if lines_until_kill == 0 {
                 child.kill().unwrap();
             }
         }
         assert!(!child.wait().unwrap().success(), "the child was killed");
-        assert_eq!(left, 0, "the child exited early");
+        assert_eq!(lines_until_kill, 0, "the child exited early");
         let opened = open_at(dir.path()).unwrap();
         let end = verify(&opened);
         assert!(end >= durable, "kill {kill}: {durable} was on disk, {end} is found");

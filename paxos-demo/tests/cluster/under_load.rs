@@ -2,7 +2,7 @@
 
 use paxos_demo::lab::bench::BenchError;
 use paxos_demo::lab::bench::progress::Progress;
-use paxos_demo::lab::bench::under_load::{Watch, under_load};
+use paxos_demo::lab::bench::under_load::{LoadMonitor, under_load};
 use paxos_demo::lab::cluster::ClusterError;
 use paxos_demo::lab::workload::Load;
 
@@ -12,7 +12,7 @@ use crate::harness::*;
 fn load_error(
     groups: usize,
     stop: &Stop,
-    watch: impl FnOnce(&mut Watch<'_>) -> Result<(), BenchError>,
+    watch: impl FnOnce(&mut LoadMonitor<'_>) -> Result<(), BenchError>,
 ) -> BenchError {
     let mut clusters: Vec<_> = (0..groups).map(|_| start(loopback(3))).collect();
     let load = Load::closed(2, 8);
@@ -20,7 +20,7 @@ fn load_error(
 }
 
 /// Returns a callback that kills a replica after the warm-up and waits for the resulting error.
-fn kill(group: usize, replica: usize) -> impl FnOnce(&mut Watch<'_>) -> Result<(), BenchError> {
+fn kill(group: usize, replica: usize) -> impl FnOnce(&mut LoadMonitor<'_>) -> Result<(), BenchError> {
     move |watch| {
         watch.warm_up()?;
         watch.begin(TIMEOUT);

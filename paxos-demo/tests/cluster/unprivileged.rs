@@ -61,13 +61,13 @@ fn statuses(cluster: &Cluster, alive: usize) -> Vec<NodeStatus> {
     })
 }
 
-fn verdicts(statuses: &[NodeStatus], name: &str) -> Vec<u64> {
+fn kernel_counters(statuses: &[NodeStatus], name: &str) -> Vec<u64> {
     statuses.iter().map(|status| status.node.verdicts.get(name).copied().unwrap_or(0)).collect()
 }
 
 /// Returns the number of quorums that the kernel counted, with or without waking the leader.
 fn quorums(statuses: &[NodeStatus]) -> u64 {
-    ["pass_quorum", "drop_quorum_quiet"].iter().flat_map(|name| verdicts(statuses, name)).sum()
+    ["pass_quorum", "drop_quorum_quiet"].iter().flat_map(|name| kernel_counters(statuses, name)).sum()
 }
 
 /// Writes until every live follower's kernel has sent an ack and the leader's has counted a quorum.
@@ -82,7 +82,7 @@ fn commit_through_the_kernel(cluster: &Cluster, key: &str, alive: usize) {
         client.put(key.as_bytes(), value.as_bytes()).ok()?;
         assert_eq!(client.get(key.as_bytes()).ok()?.as_deref(), Some(value.as_bytes()));
         let now = statuses(cluster, alive);
-        let acks = verdicts(&now, "tx_ack").into_iter().zip(verdicts(&before, "tx_ack"));
+        let acks = kernel_counters(&now, "tx_ack").into_iter().zip(kernel_counters(&before, "tx_ack"));
         let followers = acks.filter(|(now, before)| now > before).count();
         (followers >= alive - 1 && quorums(&now) > quorums(&before)).then_some(())
     });
@@ -210,12 +210,12 @@ fn ambient_capabilities_are_used_and_dropped() {
     let uid = nobody();
     let uid_text = uid.to_string();
     let as_nobody = ["--reuid", &uid_text, "--regid", &uid_text, "--clear-groups"];
-    let with = |capabilities: &'static str| {
+    let with_capabilities = |capabilities: &'static str| {
         [&as_nobody[..], &["--inh-caps", capabilities, "--ambient-caps", capabilities]].concat()
     };
     for tc in mechanisms().into_iter().map(TcChoice::as_str) {
         let data = testbed.data_dir(tc, uid);
-        let all = with("+bpf,+net_admin,+perfmon");
+        let all = with_capabilities("+bpf,+net_admin,+perfmon");
         let replica = start_replica(testbed.replica(&all, &data, &["--tc", tc]));
         assert_unprivileged(replica.0.id());
         replica.terminate();
@@ -224,7 +224,7 @@ fn ambient_capabilities_are_used_and_dropped() {
 
     // The error names the missing capabilities.
     let data = testbed.data_dir("data", uid);
-    let error = testbed.start_error(&with("+bpf,+net_admin"), &data, &[]);
+    let error = testbed.start_error(&with_capabilities("+bpf,+net_admin"), &data, &[]);
     assert!(error.contains("CAP_PERFMON") && !error.contains("CAP_NET_ADMIN,"), "{error}");
     let error = testbed.start_error(&as_nobody, &data, &[]);
     assert!(error.contains("CAP_BPF, CAP_NET_ADMIN, CAP_PERFMON"), "{error}");

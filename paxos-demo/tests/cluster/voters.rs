@@ -126,7 +126,8 @@ fn replace_voters(initial: usize, backend: BackendChoice) {
             });
         }
         if initial == 1 {
-            // Replica 0 started as the only voter, but must now delay its shutdown while another voter is down.
+            // Replica 0 started as the only voter, but must now delay its shutdown while another voter is
+            // down. SIGURG cancels the shutdown.
             signal(new_members[1].0.id(), libc::SIGSTOP);
             for (signal_number, expected) in
                 [(libc::SIGTERM, "delaying shutdown"), (libc::SIGURG, "not stopping")]

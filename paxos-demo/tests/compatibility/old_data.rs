@@ -288,6 +288,7 @@ fn write_data() {
     let to = PathBuf::from(std::env::var_os("OLD_DATA_TO").expect("set OLD_DATA_TO")).join("disk");
     let members: Vec<SocketAddr> = (1..=4).map(|host| ([127, 83, 19, host], 7411).into()).collect();
     std::fs::create_dir_all(&to).unwrap();
+    // Replica 3 starts as a learner.
     ClusterConfig { durability: Durability::Disk, observers: 1, ..ClusterConfig::new(83, members) }
         .save(&to.join("cluster.toml"))
         .unwrap();

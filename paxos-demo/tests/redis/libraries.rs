@@ -153,6 +153,7 @@ fn transact(redis: &mut Connection) -> (Transaction, Option<Vec<Option<i64>>>) {
             if variant == 3 {
                 let key = fastrand::usize(..KEYS);
                 redis::cmd("WATCH").arg(key).exec(redis).unwrap();
+                // Tell the checker that the transaction commits only if the key still has this value.
                 transaction.relies_on.push((key, redis.get(key).unwrap()));
             }
             transaction.requests[0].1 = Request::IncrBy(-delta);

@@ -11,7 +11,7 @@ use std::thread;
 
 use crate::privileged::privileged;
 use electrode::abi::Verdict;
-use electrode_replica::core::plant::Plant;
+use electrode_replica::core::plant::PlantedBug;
 use electrode_testkit::by_tier;
 use electrode_testkit::isolated;
 use paxos_demo::simulate::{Coverage, Outcome, Programs, Setting, run_seed};
@@ -27,7 +27,8 @@ const FAULTS_MS: u64 = 1000;
 /// The number of seeds within which a user-space bug must be detected.
 const SEEDS_PER_BUG: u64 = 40;
 
-/// The packet outcomes (verdicts) that the seeds must cover. The packet fixture tests cover the verdicts for
+/// The packet outcomes (verdicts) that the seeds must cover. `Vote` is a counted ack, and `QuorumQuiet` one
+/// that completes a quorum without waking the process. The packet fixture tests cover the verdicts for
 /// concurrent programs and for oversized or overlapping batches.
 const REQUIRED_VERDICTS: [Verdict; 19] = [
     Verdict::PassMessage,
@@ -130,9 +131,10 @@ fn planted_bugs_are_detected_with_bytecode() {
     if !isolated() || !privileged("planted bugs over bytecode") {
         return;
     }
-    // Bugs A5 and A6 are in the endpoint, and B1 is in the replica. The default test tier starts at a seed
-    // that is known to expose each bug.
-    for (bug, seed) in [(Plant::A5, 0), (Plant::A6, 6), (Plant::B1, 0)] {
+    // A5 appends in user space without pausing the kernel's fast path, A6 commits without a quorum, and B1
+    // votes with the wrong last normal view. The default test tier starts at a seed that is known to expose
+    // each bug.
+    for (bug, seed) in [(PlantedBug::A5, 0), (PlantedBug::A6, 6), (PlantedBug::B1, 0)] {
         let setting = Setting { plants: bug.into(), programs: Programs::Bytecode, ..Setting::default() };
         let (_, failed) = run(by_tier(seed, 0)..SEEDS_PER_BUG, |_| setting);
         let outcome = failed.unwrap_or_else(|| panic!("{bug} went unnoticed in {SEEDS_PER_BUG} seeds"));

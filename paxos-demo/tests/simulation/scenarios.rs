@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use electrode_replica::core::plant::{Plant, Plants};
+use electrode_replica::core::plant::{PlantedBug, PlantedBugs};
 use electrode_testkit::by_tier;
 use paxos_demo::simulate::scenario::Scenario;
 
@@ -25,12 +25,12 @@ fn scenarios() -> Vec<(String, Scenario)> {
 
 #[test]
 fn every_known_defect_has_scenario() {
-    use Plant::*;
+    use PlantedBug::*;
     // The known defects of the Electrode paper's code (A) and of the Viewstamped Replication implementation
-    // that it builds on (B).
+    // that it builds on (B). `paxos-demo simulate --plant list` describes them.
     let defects = [A1, A2, A3, A4, A5, A6, A7, A8, A9, A11, A17, B1, B2, B3, B4];
-    let covered: Vec<_> = scenarios().iter().map(|(_, scenario)| scenario.plant()).collect();
-    let required = defects.iter().chain(Plant::ALL.iter().filter(|bug| bug.needs_scenario()));
+    let covered: Vec<_> = scenarios().iter().map(|(_, scenario)| scenario.planted_bug()).collect();
+    let required = defects.iter().chain(PlantedBug::ALL.iter().filter(|bug| bug.needs_scenario()));
     let missing: Vec<_> = required.filter(|bug| !covered.contains(bug)).collect();
     assert!(missing.is_empty() || std::env::var_os("SCENARIO").is_some(), "no scenario covers {missing:?}");
 }
@@ -41,7 +41,8 @@ fn run_all(with_bug: bool) {
     for (name, scenario) in scenarios() {
         // Seeds vary only how long processes take to wake up.
         for seed in 0..by_tier(2, 8) {
-            let outcome = scenario.run(seed, if with_bug { scenario.plant().into() } else { Plants::NONE });
+            let outcome =
+                scenario.run(seed, if with_bug { scenario.planted_bug().into() } else { PlantedBugs::NONE });
             // `spoiled` holds the failure, if the scenario failed.
             let result = outcome.spoiled.as_ref().map_or("passes".to_owned(), ToString::to_string);
             println!("{name}, seed {seed}: {result}");
@@ -84,9 +85,10 @@ fn group_serves_if_any_member_reaches_quorum() {
             let others: String = (1..5).map(|member| format!("retry {member} {name}\n")).collect();
             format!("propose 0 {name}\n{others}tick 70\nexpect {name} {expected}\n")
         });
+        // The syntax requires the ID of a planted bug, but this run enables none.
         let text =
             format!("plant: P1\nreplicas 5\npropose 0 a\ntick 20\n{drops}tick 1000\n{}", writes.concat());
-        let outcome = Scenario::parse(&text).unwrap().run(set, Plants::NONE);
+        let outcome = Scenario::parse(&text).unwrap().run(set, PlantedBugs::NONE);
         failures.extend(outcome.spoiled.map(|failure| format!("without {cut:?}: {failure}")));
     }
     assert!(failures.is_empty(), "{} partitions failed:\n{}", failures.len(), failures.join("\n"));

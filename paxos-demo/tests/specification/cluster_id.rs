@@ -18,7 +18,7 @@ const OLD: u8 = 2;
 enum Bug {
     None,
     /// A peer is checked only by its storage ID (P16).
-    P16,
+    StorageIdOnly,
     /// A stale announcement of "no cluster ID" is trusted.
     StaleAnnouncement,
 }
@@ -80,7 +80,7 @@ impl HandshakeModel {
 
     fn check_peer(&self, state: &mut Group, at: usize, peer: usize) {
         let cluster_id = state.members[at].cluster_id;
-        if self.bug == Bug::P16 {
+        if self.bug == Bug::StorageIdOnly {
             state.network.insert(Message::Refused { from: at, to: peer });
         } else if state.members[at].announced[peer].is_none() {
             state.network.insert(Message::Announce { from: at, to: peer, cluster_id, is_response: false });
@@ -187,7 +187,7 @@ fn old_directory_cannot_stop_new_cluster() {
 
 #[test]
 fn planted_bugs_are_detected() {
-    for (bug, steps) in [(Bug::P16, 2), (Bug::StaleAnnouncement, 3)] {
+    for (bug, steps) in [(Bug::StorageIdOnly, 2), (Bug::StaleAnnouncement, 3)] {
         let model = || HandshakeModel { members: 3, new_members: 2, bug };
         let found = |steps| crate::counterexample(model(), NEW_CLUSTER_SURVIVES, Some(steps)).is_some();
         assert!(found(steps) && !found(steps - 1), "{bug:?}");

@@ -35,7 +35,7 @@ pub fn on_prepare(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) 
     let kernel = &mut state.at_mut(at).kernel;
     // F2, F3, F4: the gate must be open, the view must match, and the sender must be that view's leader.
     // Other packets are dropped, or passed to user space, which the model handles in a separate step.
-    let from_leader = prepare.from == leader || bug == Some(Bug::A7);
+    let from_leader = prepare.from == leader || bug == Some(Bug::A7SourceUnchecked);
     if kernel.gate.state != GateState::Follow || prepare.view != kernel.view || !from_leader {
         return;
     }
@@ -43,16 +43,16 @@ pub fn on_prepare(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) 
         // F8: ack a duplicate. In `disk` mode, do so only if the op is durable. The real program reads the
         // gate again before it acks, so the model can treat this as one atomic step.
         let limit = match bounds.durability {
-            Durability::Disk if bug != Some(Bug::P10) => durable,
+            Durability::Disk if bug != Some(Bug::P10AcksUnsynced) => durable,
             _ => kernel.gate.tail,
         };
         if prepare.op <= limit {
-            let op = if bug == Some(Bug::A2) { kernel.scratch } else { prepare.op };
+            let op = if bug == Some(Bug::A2StaleScratch) { kernel.scratch } else { prepare.op };
             acknowledge(state, at, prepare, op);
         }
         return;
     }
-    if matches!(bug, Some(Bug::A2 | Bug::A3)) {
+    if matches!(bug, Some(Bug::A2StaleScratch | Bug::A3SharedScratch)) {
         kernel.scratch = prepare.op;
     }
     // The op must follow the tail (F5), and its slot must be free (F6).
@@ -69,7 +69,7 @@ pub fn on_prepare(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) 
 
 /// Executes all steps of F7 atomically.
 fn run_atomically(bounds: &Bounds, state: &mut State, at: Id, program: Program) {
-    if bounds.bug == Some(Bug::A1) {
+    if bounds.bug == Some(Bug::A1TailBeforeSlot) {
         // The tail advances first, and then writing the slot fails.
         state.at_mut(at).kernel.gate.tail = program.prepare.op;
         return;
@@ -113,7 +113,8 @@ fn step(bounds: &Bounds, state: &mut State, at: Id, program: Program) -> Option<
             if published {
                 kernel.gate.tail = prepare.op;
                 if bounds.durability == Durability::Memory {
-                    let op = if bounds.bug == Some(Bug::A3) { kernel.scratch } else { prepare.op };
+                    let op =
+                        if bounds.bug == Some(Bug::A3SharedScratch) { kernel.scratch } else { prepare.op };
                     acknowledge(state, at, prepare, op);
                 }
             }
@@ -132,7 +133,7 @@ fn acknowledge(state: &mut State, at: Id, prepare: Prepare, op: Op) {
 /// Returns whether the slot for `op` is free. An op that user space has not drained must not be overwritten (F6).
 fn has_room(bounds: &Bounds, kernel: &Kernel, op: Op) -> bool {
     let older = |slot: Slot| slot.epoch != kernel.gate.epoch;
-    bounds.bug == Some(Bug::A11) || kernel.slots[slot_of(bounds, op)].is_none_or(older)
+    bounds.bug == Some(Bug::A11EarlySlotReuse) || kernel.slots[slot_of(bounds, op)].is_none_or(older)
 }
 
 fn slot_of(bounds: &Bounds, op: Op) -> usize {
@@ -149,8 +150,8 @@ pub fn drain(bounds: &Bounds, state: &mut State, at: Id) {
     let replica = state.at_mut(at);
     let Kernel { gate, slots, .. } = &mut replica.kernel;
     let log = &mut replica.process.log;
-    let last = if bounds.bug == Some(Bug::P1) { gate.tail.saturating_sub(1) } else { gate.tail };
-    let first = if bounds.bug == Some(Bug::A5) { 1 } else { log.last_op() + 1 };
+    let last = if bounds.bug == Some(Bug::P1ShortDrain) { gate.tail.saturating_sub(1) } else { gate.tail };
+    let first = if bounds.bug == Some(Bug::A5AppendWithoutFreeze) { 1 } else { log.last_op() + 1 };
     for op in first..=last {
         let slot = &mut slots[slot_of(bounds, op)];
         match *slot {
@@ -158,7 +159,7 @@ pub fn drain(bounds: &Bounds, state: &mut State, at: Id) {
                 log.append(value);
                 *slot = None;
             }
-            _ if bounds.bug == Some(Bug::A5) => {}
+            _ if bounds.bug == Some(Bug::A5AppendWithoutFreeze) => {}
             _ => break,
         }
     }
@@ -167,7 +168,7 @@ pub fn drain(bounds: &Bounds, state: &mut State, at: Id) {
 /// Returns whether the gate may be reopened (U1). `busy` must be clear, or a stalled program could overwrite
 /// a slot of the next epoch.
 pub fn may_open(bounds: &Bounds, kernel: &Kernel) -> bool {
-    !kernel.gate.busy || bounds.bug == Some(Bug::P12)
+    !kernel.gate.busy || bounds.bug == Some(Bug::P12OpensWhileBusy)
 }
 
 /// U6: writes the configuration of the process's view and opens the gate with a new epoch.
@@ -175,7 +176,7 @@ pub fn open(bounds: &Bounds, state: &mut State, at: Id, gate: GateState) {
     let replica = state.at_mut(at);
     let kernel = &mut replica.kernel;
     // Only preempted programs can observe the epoch. Without preemption it stays constant, to keep the state space small.
-    let increment = u8::from(bounds.cpus > 0 && bounds.bug != Some(Bug::P2));
+    let increment = u8::from(bounds.cpus > 0 && bounds.bug != Some(Bug::P2EpochReused));
     kernel.view = replica.process.view;
     kernel.incarnation = replica.process.incarnation;
     // Remaining slots belong to older epochs and are invalid (F6).

@@ -31,7 +31,7 @@ pub enum Action {
     ChangeView { at: Id, to: View },
     /// Process: starts a view with these votes.
     Lead { at: Id, votes: Vec<Vote> },
-    /// Process: installs a log.
+    /// Process: replaces or extends its log with the leader's.
     Install { at: Id, message: LogMessage },
     /// Crashes and restarts.
     Restart { at: Id },

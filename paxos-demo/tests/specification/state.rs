@@ -105,7 +105,7 @@ pub struct Kernel {
     pub slots: [Option<Slot>; LOG_MAX],
     /// The running program of each CPU.
     pub programs: [Option<crate::kernel::Program>; 2],
-    /// A variable that only the planted bugs A2 and A3 use.
+    /// An op number that planted bugs A2 and A3 wrongly share between packets. The correct program does not use it.
     pub scratch: Op,
 }
 

@@ -62,7 +62,7 @@ enum Step {
     LeaveView(usize),
     /// A view starts with the votes of these members.
     StartView(usize, u8),
-    Enter(usize, usize),
+    EnterView(usize, usize),
 }
 
 struct MembershipModel {
@@ -186,7 +186,7 @@ impl MembershipModel {
                 member.view < self.leaders.len()
             }
             Step::StartView(view, votes) => self.start_view(group, view, votes),
-            Step::Enter(at, to) => {
+            Step::EnterView(at, to) => {
                 let (member, view) = (&mut group.members[at], &mut group.views[to]);
                 let enabled = view.started && (member.view < to || member.view == to && !member.is_normal);
                 let log = view.log[..view.inherited.min(view.log.len())].to_vec();
@@ -214,7 +214,8 @@ impl Model for MembershipModel {
         for view in 0..self.leaders.len() {
             steps.push(Step::Propose(view));
             steps.extend((1..=self.entries).map(|upto| Step::Commit(view, upto)));
-            steps.extend((0..self.members).flat_map(|at| [Step::Change(view, at), Step::Enter(at, view)]));
+            steps
+                .extend((0..self.members).flat_map(|at| [Step::Change(view, at), Step::EnterView(at, view)]));
             steps.extend((1..1 << self.members).map(|votes| Step::StartView(view, votes)));
         }
         steps.extend((0..self.members).flat_map(|at| [Step::Append(at), Step::LeaveView(at)]));
@@ -268,9 +269,9 @@ fn planted_bugs_are_detected() {
 /// views, which is too large to search, so this replays the counterexample.
 #[test]
 fn change_before_first_commit_loses_ops() {
-    use Step::{Append, Change, Commit, Enter, LeaveView, Propose, StartView};
+    use Step::{Append, Change, Commit, EnterView, LeaveView, Propose, StartView};
     let mut path = vec![Propose(0), Append(1), Append(2), Commit(0, 1), Change(0, 4), Append(4), Append(4)];
-    path.extend([LeaveView(1), LeaveView(2), LeaveView(3), StartView(1, 0b01110), Enter(2, 1)]);
+    path.extend([LeaveView(1), LeaveView(2), LeaveView(3), StartView(1, 0b01110), EnterView(2, 1)]);
     let too_soon = path.len();
     path.extend([Change(1, 0), Append(2), Commit(1, 2)]);
     path.extend([

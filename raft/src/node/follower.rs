@@ -10,7 +10,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_INDEX, RawNode, StateRole, Storage};
 
 use super::Node;
-use super::planted_bug::{Plant, planted};
+use super::planted_bug::{PlantedBug, planted};
 use crate::{Error, Result, record};
 
 impl<T: Storage> Node<T> {
@@ -43,7 +43,8 @@ impl<T: Storage> Node<T> {
     /// Freezes and drains the kernel log around a call that may vote, campaign or truncate, so that the call
     /// sees every acknowledged entry (X2).
     pub(super) fn with_gate_frozen<R>(&mut self, call: impl FnOnce(&mut RawNode<T>) -> R) -> Result<R> {
-        if !planted(Plant::NoFreeze) {
+        // `planted` is false unless a test has enabled that deliberate bug.
+        if !planted(PlantedBug::NoFreeze) {
             self.transport.freeze()?;
             self.append_records()?;
         }
@@ -55,7 +56,7 @@ impl<T: Storage> Node<T> {
 
     /// X5: a member that may have lost acknowledged entries must not vote.
     pub(super) fn may_vote(&self) -> bool {
-        !self.transport.is_recovering() || planted(Plant::VoteWhileRecovering)
+        !self.transport.is_recovering() || planted(PlantedBug::VoteWhileRecovering)
     }
 
     pub(super) fn step_message(&mut self, message: Message) -> Result<raft::Result<()>> {
@@ -73,7 +74,7 @@ impl<T: Storage> Node<T> {
         }
         if kind == MsgHeartbeat
             && message.commit > self.raw.raft.raft_log.last_index()
-            && !planted(Plant::NoDrain)
+            && !planted(PlantedBug::NoDrain)
         {
             // X3: raft-rs panics on a commit index beyond its log. The missing entries may still be in the
             // kernel log, so drain that first.
@@ -106,14 +107,14 @@ impl<T: Storage> Node<T> {
     fn has_log_for(&self, invitation: &Invitation) -> bool {
         let log = &self.raw.raft.raft_log;
         log.persisted >= invitation.index
-            && (log.match_term(log.persisted, invitation.view.0) || planted(Plant::JoinOverStaleTail))
+            && (log.match_term(log.persisted, invitation.view.0) || planted(PlantedBug::JoinOverStaleTail))
     }
 
     /// Reports the persisted index to the transport (X4). If the whole log is persisted, this reports every
     /// record as persisted, including those whose entries a later leader has truncated.
     pub(super) fn report_persisted(&mut self) -> Result<()> {
         let log = &self.raw.raft.raft_log;
-        if log.persisted == log.last_index() || planted(Plant::AckBeforeSync) {
+        if log.persisted == log.last_index() || planted(PlantedBug::AckBeforeSync) {
             self.transport.set_persisted(View(u64::MAX), u64::MAX)?;
         } else if let Ok(term) = log.term(log.persisted) {
             self.transport.set_persisted(View(term), log.persisted)?;

@@ -9,7 +9,7 @@ use electrode::types::{ReplicaId, View};
 use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_INDEX, ProgressState, Raft, RawNode, StateRole, Storage};
 
-use super::planted_bug::{Plant, planted};
+use super::planted_bug::{PlantedBug, planted};
 use crate::members::Members;
 use crate::{Result, record};
 
@@ -53,7 +53,8 @@ impl Leader {
         for (peer, id) in members.iter().filter(|(peer, _)| *peer != members.me()) {
             self.reconcile_peer(raft, transport, (peer, id), index)?;
         }
-        if planted(Plant::CommitByThreshold)
+        // A deliberate bug for tests: commit on a majority of all members, whether or not they are voters.
+        if planted(PlantedBug::CommitByThreshold)
             && raft.prs().iter().filter(|(_, progress)| progress.matched >= index).count()
                 > raft.prs().iter().len() / 2
         {

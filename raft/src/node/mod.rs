@@ -21,7 +21,7 @@ use slog::Logger;
 
 use self::leader::Leader;
 use self::network::Network;
-use self::planted_bug::{Plant, planted};
+use self::planted_bug::{PlantedBug, planted};
 use crate::members::Members;
 use crate::waker::Doorbell;
 use crate::{Acks, Config, Error, Result};
@@ -81,7 +81,8 @@ impl<T: Storage> Node<T> {
         let (mut settings, log) = (transport::Config::new(endpoint, config.dir), &raw.raft.raft_log);
         settings.durability = match config.acks {
             Acks::AfterSync => Durability::Synced,
-            Acks::Kernel if planted(Plant::LogNotPinned) => Durability::Memory,
+            // A deliberate bug for tests: the kernel log is lost when the process exits.
+            Acks::Kernel if planted(PlantedBug::LogNotPinned) => Durability::Memory,
             Acks::Kernel => Durability::Process,
         };
         settings.pin_dir = config.pin_dir;

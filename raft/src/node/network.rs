@@ -272,6 +272,7 @@ impl<T: Storage> Node<T> {
         };
         *at = Instant::now() + KEY_CHECK_INTERVAL;
         let Ok(stats) = self.transport.endpoint().stats() else { return };
+        // Count the packets with an unknown key or an invalid authentication tag.
         let drops = stats
             .kernel
             .iter()

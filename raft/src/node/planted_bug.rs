@@ -2,7 +2,7 @@
 //! compiled out of non-test builds.
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(super) enum Plant {
+pub(super) enum PlantedBug {
     /// X1: a follower starts to accept broadcasts without checking that its log matches the leader's.
     JoinOverStaleTail,
     /// X2: a follower votes, campaigns or requests a snapshot while the kernel can still acknowledge entries.
@@ -20,15 +20,15 @@ pub(super) enum Plant {
 }
 
 #[cfg(test)]
-thread_local!(pub(super) static PLANT: std::cell::Cell<Option<Plant>> = const { std::cell::Cell::new(None) });
+thread_local!(pub(super) static ENABLED_BUG: std::cell::Cell<Option<PlantedBug>> = const { std::cell::Cell::new(None) });
 
 #[cfg(test)]
-pub(super) fn planted(bug: Plant) -> bool {
-    PLANT.get() == Some(bug)
+pub(super) fn planted(bug: PlantedBug) -> bool {
+    ENABLED_BUG.get() == Some(bug)
 }
 
 #[cfg(not(test))]
 #[inline]
-pub(super) fn planted(_: Plant) -> bool {
+pub(super) fn planted(_: PlantedBug) -> bool {
     false
 }

@@ -56,6 +56,7 @@ impl<T: Storage> Node<T> {
     /// See [`RawNode::tick`].
     pub fn tick(&mut self) -> bool {
         let raft = &self.raw.raft;
+        // A campaign must see every acknowledged entry, so `with_gate_frozen` first stops the kernel's acks.
         let may_campaign = raft.election_elapsed + 1 >= raft.randomized_election_timeout();
         self.may_vote()
             && self.run_unless_stopped(|node| {

@@ -20,7 +20,7 @@ pub(super) fn replay<M: StateMachine>(
 ) -> Result<(Service<M>, OpNumber), BackupError> {
     let (mut service, mut applied) = match snapshot {
         // A snapshot of another state machine could decode as an empty key-value store, so reject it here.
-        // `machine` is the store if its image sets `counted`.
+        // Only the key-value store sets `counted`, the item count of its snapshots.
         Some((_, bytes))
             if Origin::read(&bytes[..]) == Some(Origin::NotStore) && machine.image().counted.is_some() =>
         {

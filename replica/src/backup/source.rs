@@ -223,10 +223,11 @@ impl BackupSource {
         match &self.state {
             State::Remote { socket, group, min_op } => loop {
                 let mut has_started = false;
-                let result = stream_state(socket, group, self.member.into(), *min_op, out, |at| {
+                let result = stream_state(socket, group, self.member.into(), *min_op, out, |copied| {
                     has_started = true;
-                    progress(at.bytes, at.total_bytes)
+                    progress(copied.bytes, copied.total_bytes)
                 });
+                // Try another member if this one cannot encode its state (`NotWritten`) or does not respond (`Silent`).
                 let has_failed = matches!(result, Err(CopyError::NotWritten(_) | CopyError::Silent(_)));
                 let Some(next) = self.fallbacks.pop_if(|_| has_failed) else {
                     return result.map_err(BackupError::Transfer);

@@ -20,7 +20,7 @@ use crate::util::lock;
 
 /// The maximum number of time slices for which a call polls. It yields to its runtime's other tasks before each slice.
 const SLICES: u32 = 4;
-/// The backoff limit: if polling keeps timing out, only about one call in this many polls.
+/// The maximum number of calls that skip polling after a poll has timed out.
 const BACKOFF_CALLS_MAX: u32 = 1024;
 
 #[derive(Debug)]

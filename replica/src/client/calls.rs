@@ -204,6 +204,7 @@ impl Calls {
 
     /// Handles a response. Returns whether it was for one of these sessions.
     pub fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) -> bool {
+        // `Part` is a fragment of a large result, and `Have` acknowledges fragments of a large command.
         let session = match packet {
             Packet::Reply(reply) => reply.client,
             Packet::Have(ack) => ack.client,
@@ -220,6 +221,7 @@ impl Calls {
             match (&call.mode, reply.status) {
                 (Mode::Ordered(sequence, _), ReplyStatus::Ok | ReplyStatus::Large) => {
                     let last_op = &mut lock(sequence).last_op;
+                    // The reply to an ordered write carries the op number in its `view` field.
                     *last_op = reply.view.0.max(*last_op);
                 }
                 // Unlike other rejections, this one also holds for all retransmissions of the write.

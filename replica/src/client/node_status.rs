@@ -82,7 +82,7 @@ pub struct Node {
     pub reloads: Option<Reloads>,
     /// The number of system calls to send, receive, wait and yield.
     pub syscalls: u64,
-    /// The non-zero counts of kernel verdicts, by name. Empty without eBPF.
+    /// How many packets ended in each verdict (outcome) of the eBPF programs. Zero counts are omitted.
     pub verdicts: BTreeMap<String, u64>,
     /// Whether counters were omitted to fit the datagram.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -125,6 +125,7 @@ impl Node {
                 ("program_ns", stats.program_ns),
             ]
             .into_iter()
+            // `heard_*` counts received datagrams, and `*_outside` those exchanged with non-members.
             .chain(traffic(
                 ["sent_prepare", "sent_ack", "sent_commit", "sent_message", "sent_outside"],
                 stats.sent,
@@ -258,6 +259,7 @@ mod tests {
             backend: "ebpf".into(),
             hook: "xdp-generic".into(),
             syscalls: large,
+            // Typical counters of a leader. Only the lengths of their names matter here.
             verdicts: counters(&[
                 "carrier",
                 "clone_sent",

@@ -111,7 +111,8 @@ impl Queue {
     }
 
     /// Applies backpressure: if the queue is full, waits until the earlier requests have started, and returns
-    /// when the wait began. No capacity is reserved, because the caller may never poll the future again.
+    /// the start time of the wait. No capacity is reserved, because the caller may never poll the future
+    /// again.
     pub async fn wait_for_capacity(&self) -> Result<Option<Instant>, WriteError> {
         if Arc::strong_count(&self.counter) <= self.requests_max {
             return Ok(None);

@@ -153,6 +153,7 @@ impl ReadBatcher {
             self.longest[0] = self.longest[0].max(reply.result.len());
         };
         match packet {
+            // The response to a read batch.
             Packet::RowReply(batch) => {
                 let sent = self.sent.get((batch.number % SENT_MAX) as usize);
                 let Some(sent) = sent.filter(|sent| (batch.client, batch.number) == (self.id, sent.number))

@@ -29,6 +29,7 @@ pub(crate) async fn write_raw(
 }
 
 pub(super) fn encode<A: Api>(command: &A::Command) -> Result<Vec<u8>, WriteError> {
+    // `Unwritable` means that serialisation failed.
     catch_serde(|| api::encode_command::<A>(command))
         .map_err(|cause| WriteError::NotApplied(Reason::Unwritable(cause)))
 }

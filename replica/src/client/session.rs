@@ -247,6 +247,7 @@ impl<C> Session<C> {
         self.write_request(group, now);
         self.restart_discovery(group, now);
         if !self.route.is_local() && self.transfer.upload().is_none() {
+            // A probe is an early retransmission to the same member, like TCP's tail loss probe.
             self.timer.schedule_first_probe(group);
         }
     }
@@ -418,7 +419,8 @@ impl<C> Session<C> {
         self.discovery.as_ref()?.query()
     }
 
-    /// Follows a new hint or queries the next member, if that is due. Returns whether there are packets to send.
+    /// Redirects the request to a newly reported leader, or asks the next member who leads, if that is due.
+    /// Returns whether there are packets to send.
     fn discover(&mut self, group: &Group, now: Instant) -> bool {
         if self.discovery.as_ref().is_none_or(|discovery| now < discovery.due()) {
             return false;

@@ -20,8 +20,8 @@ pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
         _ => (Ipv4Addr::UNSPECIFIED, 0).into(),
     };
     // Binding fails while an IPv6 address is tentative.
-    let own = group.from().and_then(|own| UdpSocket::bind((own, 0)).ok());
-    let socket = own.map_or_else(|| UdpSocket::bind(any), Ok)?;
+    let source = group.from().and_then(|source| UdpSocket::bind((source, 0)).ok());
+    let socket = source.map_or_else(|| UdpSocket::bind(any), Ok)?;
     electrode::sys::socket::Buffer::Receive.grow(&socket, RECEIVE_BUFFER_BYTES)?;
     Ok(socket)
 }

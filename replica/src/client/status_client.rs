@@ -72,6 +72,7 @@ impl StatusClient {
         let counters_deadline = send_at + COUNTERS_TIMEOUT;
         loop {
             let now = Instant::now();
+            // `is_short` means that the counters did not fit even in a full-size reply.
             let is_complete = |status: &NodeStatus| {
                 status.node.has_counters() || status.node.is_short || now >= counters_deadline
             };

@@ -87,7 +87,7 @@ pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, Co
         state_bytes_max,
         loss_window: ms.map(Duration::from_millis),
         joins: false,
-        chose_memory: raw.durability == Some(Durability::Memory),
+        is_memory_explicit: raw.durability == Some(Durability::Memory),
         key_paths: Default::default(),
         auto_bootstrap: raw.auto_bootstrap.unwrap_or(true),
     })

@@ -38,7 +38,7 @@ pub struct Group {
     pub(crate) joins: bool,
     pub(crate) listen_addresses: BTreeMap<u8, SocketAddr>,
     /// Whether durability `memory` was set explicitly, rather than by default.
-    pub(super) chose_memory: bool,
+    pub(super) is_memory_explicit: bool,
     pub(super) key_paths: KeyPaths,
 }
 
@@ -113,12 +113,12 @@ impl Group {
 
     /// Chooses the durability. Unlike an assignment to the field, this also confirms `memory`, so that nodes do not warn about it.
     pub fn set_durability(&mut self, durability: Durability) {
-        (self.config.durability, self.chose_memory) = (durability, durability == Durability::Memory);
+        (self.config.durability, self.is_memory_explicit) = (durability, durability == Durability::Memory);
     }
 
     /// Returns a warning if the group has durability `memory` only because none was chosen.
     pub fn durability_warning(&self) -> Option<&'static str> {
-        (self.durability == Durability::Memory && !self.chose_memory).then_some(
+        (self.durability == Durability::Memory && !self.is_memory_explicit).then_some(
 "no durability was chosen, so it is `memory`: the state is lost when a majority stops, even with a data directory. \
              Set `durability` in cluster.toml or with Group::set_durability: `disk` for a new group, or `memory` to confirm it")
     }
@@ -201,7 +201,7 @@ impl From<ClusterConfig> for Group {
             loss_window: None,
             auto_bootstrap: true,
             joins: false,
-            chose_memory: false,
+            is_memory_explicit: false,
             key_paths: KeyPaths::default(),
             listen_addresses: BTreeMap::new(),
         }

@@ -62,8 +62,8 @@ pub(super) fn parse_name(name: &str) -> Option<String> {
     let last = host.rsplit('.').next()?;
     let is_host = host.len() <= 253 && host.split('.').all(is_label);
     // A numeric last label means a mistyped IP address.
-    let is_named = !last.bytes().all(|c| c.is_ascii_digit());
-    (is_host && is_named && port.parse::<u16>().is_ok_and(|port| port != 0)).then_some(name)
+    let has_non_numeric_tld = !last.bytes().all(|c| c.is_ascii_digit());
+    (is_host && has_non_numeric_tld && port.parse::<u16>().is_ok_and(|port| port != 0)).then_some(name)
 }
 
 /// Splits the result of [`parse_name`] into host and port.

@@ -11,7 +11,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use std::net::SocketAddr;
 use thiserror::Error;
 
-/// The role in which the gate is opened.
+/// The role in which the gate is opened. The gate is the switch that lets the fast path log, acknowledge and count ops.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub enum GateRole {
     /// Count acknowledgements.
@@ -36,8 +36,8 @@ pub enum Action {
     },
     /// Update the endpoint with the member addresses in [`Replica::addresses`](super::Replica::addresses), adding new members.
     FollowPlaces,
-    /// Retransmit a Prepare (L6). Only the commit number may differ from the original, so the round tag must
-    /// be a function of the other fields.
+    /// Retransmit a Prepare (L6). Only the commit number may differ from the original, so the tag that acks
+    /// echo must be a function of the other fields.
     Resend {
         /// First op of the batch.
         first: OpNumber,
@@ -304,9 +304,13 @@ impl Warning {
     }
 }
 
-fn format_op_range(agreed: OpNumber, differ: OpNumber) -> String {
-    let first = agreed.next();
-    if first == differ { format!("op {differ}") } else { format!("one of the ops {first} to {differ}") }
+fn format_op_range(last_matching: OpNumber, first_differing: OpNumber) -> String {
+    let first = last_matching.next();
+    if first == first_differing {
+        format!("op {first_differing}")
+    } else {
+        format!("one of the ops {first} to {first_differing}")
+    }
 }
 
 /// Why a replica stops.

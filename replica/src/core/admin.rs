@@ -11,7 +11,7 @@ use electrode::abi::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::membership::{Blocked, Change, Planner};
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::sessions::Caller;
 use super::{ChangeProgress, Replica, ReplicaConfig, Role, ViewChangeReason, WaitReason};
 use crate::machine::StateMachine;
@@ -92,10 +92,10 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn is_request_outdated(
         &mut self,
         nonce: u64,
-        seen: Option<(u32, OpNumber)>,
+        observed: Option<(u32, OpNumber)>,
         step: Step,
     ) -> bool {
-        self.membership.requests.is_outdated(&self.ctx, &self.state, (nonce, step), seen)
+        self.membership.requests.is_outdated(&self.ctx, &self.state, (nonce, step), observed)
     }
 
     /// Takes the next step to promote or demote a member.
@@ -148,7 +148,7 @@ impl<M: StateMachine> Replica<M> {
         if !state.is_leader() {
             return ChangeProgress::NotLeader;
         }
-        let (inherited, is_transferring) =
+        let (inherited_op, is_transferring) =
             (self.leader.view_start(state).length, self.leadership_transfer.is_some());
         match plan(Planner {
             membership,
@@ -156,7 +156,7 @@ impl<M: StateMachine> Replica<M> {
             state,
             peers,
             pipeline,
-            inherited_op: inherited,
+            inherited_op,
             is_transferring,
             dry_run,
         }) {
@@ -211,7 +211,8 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.advance(now);
         if !matches!(self.state.role(), Role::Freezing | Role::ViewChange) {
             let successor = self.successor_view(None);
-            if successor.is_some() && !self.ctx.planted(Plant::V2) {
+            // Planted bug V2: a leadership transfer picks its target by old acknowledgements.
+            if successor.is_some() && !self.ctx.planted(PlantedBug::V2) {
                 // Once the probe commits, only members that acknowledged it qualify as the successor.
                 self.probe_if_idle();
             }

@@ -95,20 +95,20 @@ impl Batcher {
     /// # Panics
     /// If it needs more than 65535 ops.
     pub fn push_request(&mut self, client: u64, request: u64, command: &[u8]) {
-        let parts = self.ops_of(command);
-        if parts == 1 {
+        let fragment_count = self.ops_of(command);
+        if fragment_count == 1 {
             return self.push(BatchEntry::whole(client, request, command));
         }
         // The first fragment fills the open batch, unless that would need an extra op.
         let room = self.payload_bytes_max.saturating_sub(self.open.len() + ENTRY_HEADER_BYTES);
         let fills_open_batch =
-            self.open_ops > 0 && room + (parts - 1) * self.fragment_bytes() >= command.len();
+            self.open_ops > 0 && room + (fragment_count - 1) * self.fragment_bytes() >= command.len();
         let (first, rest) = command.split_at(if fills_open_batch { room } else { self.fragment_bytes() });
-        let parts = u16::try_from(parts).expect("the leader bounds commands");
-        for (part, command) in
-            (0..parts).zip(std::iter::once(first).chain(rest.chunks(self.fragment_bytes())))
+        let fragment_count = u16::try_from(fragment_count).expect("the leader bounds commands");
+        for (fragment_index, command) in
+            (0..fragment_count).zip(std::iter::once(first).chain(rest.chunks(self.fragment_bytes())))
         {
-            self.push(BatchEntry { client, request, command, part, parts });
+            self.push(BatchEntry { client, request, command, part: fragment_index, parts: fragment_count });
         }
     }
 

@@ -1,7 +1,7 @@
 //! The client table: each session's last committed request number and its result (VR Revisited, section 4.1).
 //!
 //! The table is part of the replicated state. It changes only when an op is applied, so all replicas hold the
-//! same table after the same op. It never records an uncommitted request (B4); the leader tracks those in
+//! same table after the same op. It never records an uncommitted request (C9); the leader tracks those in
 //! [`crate::core::in_flight`].
 //!
 //! At `capacity`, the session with the oldest commit is evicted. This depends only on op order, so all
@@ -285,7 +285,7 @@ mod tests {
         assert_eq!(table.lookup(7, 1), Lookup::Cached(&1u64.to_le_bytes()));
         assert!(!commit(&mut table, 7, 1));
         assert_eq!(table.lookup(7, 2), Lookup::New);
-        assert_eq!(table.lookup(7, 2), Lookup::New, "a lookup records nothing (B4)");
+        assert_eq!(table.lookup(7, 2), Lookup::New, "a lookup records nothing");
         assert!(commit(&mut table, 7, 2));
         assert_eq!(table.lookup(7, 1), Lookup::Stale);
         assert!(!commit(&mut table, 7, 1));

@@ -3,7 +3,7 @@
 use crate::config::{Batching, WINDOW_OPS};
 use crate::core::large;
 use crate::core::meta::ReplicaMeta;
-use crate::core::plant::Plants;
+use crate::core::plant::PlantedBugs;
 use crate::wire::message::{COMMAND_OVERHEAD, PEER_MESSAGE_OVERHEAD, part_bytes_max};
 use electrode::abi;
 use electrode::types::{ReplicaId, ReplicaSet};
@@ -105,7 +105,7 @@ pub struct ReplicaConfig {
     /// In `disk` mode, the payload bytes in the stored log that trigger a snapshot.
     pub snapshot_bytes: u64,
     /// Bugs that tests enable on purpose, to check that they are detected. Empty in production.
-    pub plants: Plants,
+    pub plants: PlantedBugs,
     /// How long the first leader, once it has a quorum, waits for the remaining members.
     pub formation_wait_ns: u64,
     /// Whether a new group needs all its voters to start (D6).
@@ -189,7 +189,7 @@ impl ReplicaConfig {
             save_again_ns: 50 * MS,
             durable: false,
             snapshot_bytes: 64 << 20,
-            plants: Plants::NONE,
+            plants: PlantedBugs::NONE,
         }
     }
 

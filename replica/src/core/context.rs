@@ -10,7 +10,7 @@ use super::arena::Arena;
 use super::config::ReplicaConfig;
 use super::events::ReplicaEvent;
 use super::output::Output;
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::reply_counters::ReplyCounters;
 use super::status::Counters;
 use crate::machine::catch_app_panic;
@@ -28,7 +28,7 @@ pub struct Context {
     pub wall_clock_ms: u64,
     /// The permanently removed members, to which nothing is sent (M9).
     pub removed: ReplicaSet,
-    /// See [`Starts::current`](super::identity::Starts::current).
+    /// A random ID of this process start. See [`Starts::current`](super::identity::Starts::current).
     pub start_id: u64,
     /// The peers that have completed the handshake. Messages that carry a view are not sent to other peers,
     /// which might mistake this process for an earlier incarnation.
@@ -83,7 +83,7 @@ impl Context {
     }
 
     /// Returns whether a test has enabled the deliberate bug `bug`.
-    pub fn planted(&self, bug: Plant) -> bool {
+    pub fn planted(&self, bug: PlantedBug) -> bool {
         self.config.plants.has(bug)
     }
 

@@ -1,7 +1,7 @@
 //! The requests that the leader has accepted but not yet committed, by client session.
 //!
 //! They are not in the replicated client table because they may never commit. After a view change, such an
-//! entry would suppress the client's retries for ever (B4). This map is discarded when the leader steps down.
+//! entry would suppress the client's retries for ever (C9). This map is discarded when the leader steps down.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::net::SocketAddr;

@@ -5,7 +5,7 @@ use electrode::types::{ReplicaId, View};
 use super::log::LogEntry;
 use super::membership::Membership;
 use super::peers::{Greeting, Missing};
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::transfer::{Chunk, Donor, Download, Fetch, Restorer};
 use super::{Action, Context, Intent, Replica, Role, ViewChangeReason, hang_timeout_ns};
 use crate::machine::StateMachine;
@@ -72,10 +72,12 @@ impl<M: StateMachine> Replica<M> {
         if compat::starts_legacy_handshake(&message, own_incarnation, state.meta().cluster_id()) {
             peers[from].mark_legacy(incarnation);
         }
-        let is_legacy =
-            ctx.start_id == 0 || peers[from].is_legacy(incarnation) || ctx.planted(Plant::K2) && !is_admitted;
+        // Planted bug K2: a replayed Hello counts as proof that its sender is alive.
+        let is_legacy = ctx.start_id == 0
+            || peers[from].is_legacy(incarnation)
+            || ctx.planted(PlantedBug::K2) && !is_admitted;
         match message {
-            // These were meant for an earlier incarnation of this replica.
+            // These handshake messages were meant for an earlier incarnation of this replica.
             PeerMessage::Welcome { incarnation, .. }
             | PeerMessage::Refused { incarnation, .. }
             | PeerMessage::Met { incarnation, .. }
@@ -94,20 +96,20 @@ impl<M: StateMachine> Replica<M> {
                 peers.send_info(ctx, state, from);
                 self.send_identity(from);
             }
-            PeerMessage::Hello { config_hash, born } if is_legacy => {
-                self.on_greeting(greeting(config_hash, born, false))
+            PeerMessage::Hello { config_hash, born: peer_storage_id } if is_legacy => {
+                self.on_greeting(greeting(config_hash, peer_storage_id, false))
             }
-            PeerMessage::Welcome { config_hash, born, .. } if is_legacy => {
-                self.on_greeting(greeting(config_hash, born, true))
+            PeerMessage::Welcome { config_hash, born: peer_storage_id, .. } if is_legacy => {
+                self.on_greeting(greeting(config_hash, peer_storage_id, true))
             }
             PeerMessage::Refused { reason, .. } => peers.on_refused(ctx, state, from, incarnation, reason),
-            PeerMessage::Met { life: known_incarnation, in_view, held, .. } => {
+            PeerMessage::Met { life: known_incarnation, in_view, held: acked_op, .. } => {
                 // With `Met`, a peer of an older release reports what it remembers of this replica, and
                 // `Remembers` confirms the rollback check. Such a peer does not support timelines, so its
                 // report is valid only in the first one.
                 if state.meta().timeline.is_first() {
                     let start = KnownStart { incarnation: known_incarnation, ..Default::default() };
-                    self.check_rollback(Expectation { storage_id: 0, start, held, view: in_view });
+                    self.check_rollback(Expectation { storage_id: 0, start, held: acked_op, view: in_view });
                 }
                 self.ctx.send(from, PeerMessage::Remembers { life: known_incarnation });
                 self.ctx.send_hello(from);
@@ -115,13 +117,16 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::Remembers { life: known_incarnation } => {
                 peers.on_rollback_checked(ctx, state, from, incarnation, known_incarnation)
             }
-            // The legacy cluster ID exchange: `number` is the ID, `answers` is the incarnation being
-            // responded to, and `asks` requests a response.
-            PeerMessage::Founding { number, answers, asks } => {
-                peers.on_cluster_id(from, incarnation, number, answers == own_incarnation);
+            // The legacy cluster ID exchange.
+            PeerMessage::Founding {
+                number: cluster_id,
+                answers: target_incarnation,
+                asks: wants_response,
+            } => {
+                peers.on_cluster_id(from, incarnation, cluster_id, target_incarnation == own_incarnation);
                 let from_leader = is_admitted && state.follows(from, state.view());
-                handshake.adopt_cluster_id(ctx, state, peers, if from_leader { number } else { 0 });
-                if asks {
+                handshake.adopt_cluster_id(ctx, state, peers, if from_leader { cluster_id } else { 0 });
+                if wants_response {
                     ctx.send(
                         from,
                         PeerMessage::Founding {
@@ -157,7 +162,7 @@ impl<M: StateMachine> Replica<M> {
         if !self.handshake.check(&mut self.ctx, &mut self.state, &mut self.peers, greeting) {
             return;
         }
-        if is_welcome || self.ctx.planted(Plant::K2) {
+        if is_welcome || self.ctx.planted(PlantedBug::K2) {
             if self.peers[from].incarnation() != Some(incarnation) {
                 let (has_restarted, start) =
                     (self.peers[from].is_admitted(), KnownStart { incarnation, ..Default::default() });
@@ -189,7 +194,9 @@ impl<M: StateMachine> Replica<M> {
             self.on_member_left(from, View(u64::MAX));
             self.lose_lease();
         }
-        let resumes = self.ctx.planted(Plant::P11) || self.ctx.planted(Plant::A17);
+        // Planted bug P11: a restarted leader resumes its view.
+        // Planted bug A17: a restarted process starts at op 0, as if it were new.
+        let resumes = self.ctx.planted(PlantedBug::P11) || self.ctx.planted(PlantedBug::A17);
         if has_restarted && !resumes && self.state.follows(from, self.state.view()) {
             // A restarted leader never resumes its view (L11).
             self.change_view_to(self.state.next_view(), ViewChangeReason::Restart);
@@ -212,29 +219,30 @@ impl<M: StateMachine> Replica<M> {
             {
                 ctx.ignore()
             }
-            PeerMessage::NeedPrepares { view, have, upto }
+            PeerMessage::NeedPrepares { view, have: last_op, upto }
                 if !self.peers[from].supports(compat::STREAMS_LOG) =>
             {
-                self.on_missing(from, view, have, Missing::Requested(upto))
+                self.on_missing(from, view, last_op, Missing::Requested(upto))
             }
-            PeerMessage::NeedPrepares { view, have, upto } => {
-                self.on_missing(from, view, have, Missing::UpTo(upto))
+            PeerMessage::NeedPrepares { view, have: last_op, upto } => {
+                self.on_missing(from, view, last_op, Missing::UpTo(upto))
             }
-            PeerMessage::Nack { view, have, after, upto } => {
-                self.on_missing(from, view, have, Missing::Gap { after, upto })
+            PeerMessage::Nack { view, have: last_op, after, upto } => {
+                self.on_missing(from, view, last_op, Missing::Gap { after, upto })
             }
             PeerMessage::Backlog { view, limit, delay_ns } => self.on_backlog(from, view, limit, delay_ns),
             PeerMessage::Stable { op, .. } if from_leader => self.on_stable(op),
             PeerMessage::Fingerprint { op, fingerprint, oldest } if from_leader => {
                 self.on_fingerprint(from, op, fingerprint, oldest)
             }
-            PeerMessage::AskFingerprint { op } => self.on_ask_fingerprint(from, op),
+            PeerMessage::AskFingerprint { op } => self.on_fingerprint_request(from, op),
             PeerMessage::CheckState { op } if from_leader => _ = self.begin_state_check(op),
             PeerMessage::StateReport(report) => self.on_state_report(from, report),
-            PeerMessage::Places { sum } => Membership::on_gossip(ctx, state, from, sum),
+            // Address gossip: a checksum of all member addresses, and one member's address.
+            PeerMessage::Places { sum: checksum } => Membership::on_gossip(ctx, state, from, checksum),
             PeerMessage::Place(address) if state.learn_addresses(ctx, [&address]) => self.drop_removed(),
 
-            PeerMessage::Suspect { view } => self.on_suspect(from, view),
+            PeerMessage::Suspect { view } => self.on_pre_vote(from, view),
             PeerMessage::StartViewChange { view } => self.on_start_view_change(from, view),
             PeerMessage::DoViewChangeAmong { view, vote, who: voters } => {
                 self.on_do_view_change(from, view, (vote, voters))
@@ -265,7 +273,8 @@ impl<M: StateMachine> Replica<M> {
                 self.donor.on_get_snapshot(ctx, state, &self.peers, &mut self.executor, from, (op, offset));
                 self.on_catching_up(from);
             }
-            PeerMessage::NewState { view, last, .. } if from_leader && ctx.planted(Plant::P5) => {
+            // Planted bug P5: an outdated state transfer truncates the log.
+            PeerMessage::NewState { view, last, .. } if from_leader && ctx.planted(PlantedBug::P5) => {
                 let start = ViewStart { origin: view, length: last, last_op: last, commit: state.commit() };
                 self.freeze_for(Intent::EnterView { view, start });
             }

@@ -53,11 +53,13 @@ pub struct ReplicaMeta {
     /// Whether this member started from a backup. The backup then determines the cluster ID (D14).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     restored: bool,
-    /// The timeline that the last `recover` started (D13). Older releases refuse a data directory that has
-    /// this field. It is boxed, like the next two, to keep `Action` small.
+    /// The timeline (branch of the log's history) that the operator's last `recover` started (D13). Older
+    /// releases refuse a data directory that has this field. It is boxed, like the next two, to keep `Action`
+    /// small.
     #[serde(default, skip_serializing_if = "Timeline::is_first")]
     pub(crate) timeline: Box<Timeline>,
-    /// The start IDs. They and `history` are stored in separate files, so that older releases can still parse `past.json`.
+    /// The random ID of each process start. These and `history` are stored in separate files, so that older
+    /// releases can still parse `past.json`.
     #[serde(skip)]
     pub(crate) starts: Box<Starts>,
     /// The commit history as it was stored when the replica started.

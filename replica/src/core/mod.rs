@@ -106,6 +106,7 @@ pub struct Replica<M> {
     time: time::ClusterTime,
     fetch: Option<transfer::Fetch>,
 
+    /// What to do once the fast path is frozen, that is, has stopped logging and acknowledging ops.
     intent: Option<Intent>,
     pre_vote: pre_vote::PreVote,
     election: view_change::Election,
@@ -225,7 +226,8 @@ impl<M: StateMachine> Replica<M> {
     #[cfg(any(test, feature = "simulation"))]
     pub fn check_invariants(&self) {
         let Self { state, peers, .. } = self;
-        if state.role() == Role::Stopped || self.ctx.config.plants != plant::Plants::NONE {
+        // Bugs that a test has planted may violate the invariants.
+        if state.role() == Role::Stopped || self.ctx.config.plants != plant::PlantedBugs::NONE {
             return;
         }
         state.check_invariants();

@@ -73,7 +73,7 @@ impl Output {
         Some(result)
     }
 
-    /// Removes the next append from the queue, unless a log has to be installed before it.
+    /// Removes the next append from the queue, unless a log replacement (`InstallLog`) is queued before it.
     pub fn pop_append(&mut self) -> Option<LogEntry> {
         let writes_log =
             |item: &Item| matches!(item, Item::Action(Action::LogAppend(_) | Action::InstallLog { .. }));

@@ -1,20 +1,23 @@
 //! Planted bugs: deliberate violations of the safety rules, each of which a test must catch.
 //!
 //! The rules are listed in `paper-notes/rules.md`. Bugs in the kernel programs are implemented in
-//! [`electrode::model::Plants`], endpoint bugs by flags of the endpoint, and protocol bugs in
+//! [`electrode::model::PlantedBugs`], endpoint bugs by flags of the endpoint, and protocol bugs in
 //! [`crate::core`]. The simulator implements host bugs, such as programs that outlive their process.
 
 use std::fmt;
 use std::str::FromStr;
+
+#[doc(hidden)]
+pub use crate::compat::core_plant::*;
 
 macro_rules! plants {
     ($($name:ident, $rule:literal, $text:literal;)*) => {
         /// A planted bug.
         #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u8)]
-        pub enum Plant { $(#[doc = $text] $name,)* }
+        pub enum PlantedBug { $(#[doc = $text] $name,)* }
 
-        impl Plant {
+        impl PlantedBug {
             /// All planted bugs.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
@@ -111,7 +114,7 @@ plants! {
     V4, "M10", "unit test only: a membership request counts however old it is";
 }
 
-impl Plant {
+impl PlantedBug {
     /// Returns whether the bug needs a scripted scenario, because random runs do not generate its faults.
     pub fn needs_scenario(self) -> bool {
         matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3)
@@ -143,12 +146,12 @@ impl Plant {
 
     /// Returns whether the bug exists only in the model of the kernel programs and their lifetime, and not in the real bytecode.
     pub fn is_modelled(self) -> bool {
-        use Plant::{A1, A2, A3, A7, A8, A11, A17, P1, P8, P9, P10, P12, P13, P14, P22};
+        use PlantedBug::{A1, A2, A3, A7, A8, A11, A17, P1, P8, P9, P10, P12, P13, P14, P22};
         matches!(self, A1 | A2 | A3 | A7 | A8 | A11 | A17 | P1 | P8 | P9 | P10 | P12 | P13 | P14 | P22)
     }
 }
 
-impl fmt::Display for Plant {
+impl fmt::Display for PlantedBug {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
@@ -157,42 +160,42 @@ impl fmt::Display for Plant {
 /// The error for an unknown bug name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown planted bug `{0}`")]
-pub struct UnknownPlant(pub String);
+pub struct UnknownPlantedBug(pub String);
 
-impl FromStr for Plant {
-    type Err = UnknownPlant;
+impl FromStr for PlantedBug {
+    type Err = UnknownPlantedBug;
 
-    fn from_str(name: &str) -> Result<Self, UnknownPlant> {
+    fn from_str(name: &str) -> Result<Self, UnknownPlantedBug> {
         let found = Self::ALL.iter().find(|bug| bug.name().eq_ignore_ascii_case(name));
-        found.copied().ok_or_else(|| UnknownPlant(name.to_owned()))
+        found.copied().ok_or_else(|| UnknownPlantedBug(name.to_owned()))
     }
 }
 
 /// A set of planted bugs. Empty except in tests and `simulate --plant`.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Plants(u128);
+pub struct PlantedBugs(u128);
 
-const _: () = assert!(Plant::ALL.len() <= 128);
+const _: () = assert!(PlantedBug::ALL.len() <= 128);
 
-impl Plants {
+impl PlantedBugs {
     /// The empty set.
     pub const NONE: Self = Self(0);
 
     /// Returns the set with one bug added.
     #[must_use]
-    pub const fn with(self, bug: Plant) -> Self {
+    pub const fn with(self, bug: PlantedBug) -> Self {
         Self(self.0 | 1 << bug as u8)
     }
 
     /// Whether this bug is planted. Always `false` outside tests, unless feature `simulation` is enabled.
     /// `paxos-demo` enables it, but plants bugs only in its simulator.
-    pub const fn has(self, bug: Plant) -> bool {
+    pub const fn has(self, bug: PlantedBug) -> bool {
         cfg!(any(test, feature = "simulation")) && self.0 >> (bug as u8) & 1 == 1
     }
 }
 
-impl From<Plant> for Plants {
-    fn from(bug: Plant) -> Self {
+impl From<PlantedBug> for PlantedBugs {
+    fn from(bug: PlantedBug) -> Self {
         Self::NONE.with(bug)
     }
 }
@@ -203,12 +206,12 @@ mod tests {
 
     #[test]
     fn names_and_sets_round_trip() {
-        for bug in Plant::ALL {
+        for bug in PlantedBug::ALL {
             assert_eq!(bug.name().to_lowercase().parse(), Ok(*bug));
-            let set = Plants::from(*bug);
-            assert_eq!(Plant::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
+            let set = PlantedBugs::from(*bug);
+            assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(Plant::ALL.len(), 72);
-        assert!("A10".parse::<Plant>().is_err());
+        assert_eq!(PlantedBug::ALL.len(), 72);
+        assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -10,12 +10,12 @@ use crate::wire::peer::PeerMessage;
 #[derive(Debug, Default)]
 pub struct PreVote {
     heard_at: u64,
-    suspect_at: u64,
+    timeout_at: u64,
 }
 
 impl PreVote {
     pub fn restart(&mut self, heard_at: u64, timeout_ns: u64) {
-        *self = Self { heard_at, suspect_at: heard_at + timeout_ns };
+        *self = Self { heard_at, timeout_at: heard_at + timeout_ns };
     }
 
     /// When the leader was last heard, or the replica started to wait for it.
@@ -24,7 +24,7 @@ impl PreVote {
     }
 
     pub fn deadline(&self) -> u64 {
-        self.suspect_at
+        self.timeout_at
     }
 
     pub fn is_leader_silent(&self, ctx: &Context, state: &State) -> bool {
@@ -36,8 +36,8 @@ impl PreVote {
     }
 
     /// Handles the election timeout: restarts the timer and, if `may_start_view` is true, broadcasts a pre-vote (Suspect).
-    pub fn suspect(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, may_start_view: bool) {
-        self.suspect_at = ctx.now + ctx.config.suspect_ns();
+    pub fn on_timeout(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, may_start_view: bool) {
+        self.timeout_at = ctx.now + ctx.config.suspect_ns();
         if may_start_view && state.takes_part_in_elections() {
             peers[ctx.config.me].activity.suspected_at = ctx.now;
             ctx.broadcast(&PeerMessage::Suspect { view: state.view() });

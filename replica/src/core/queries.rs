@@ -66,7 +66,7 @@ impl<M: StateMachine> Replica<M> {
         !self.state.is_normal() || self.pre_vote.is_leader_silent(&self.ctx, &self.state)
     }
 
-    /// Returns the ID of the current timeline, and its commit history.
+    /// Returns the ID of the current timeline, which changes with each `recover` by the operator, and its commit history.
     pub(crate) fn history(&self) -> (u64, &crate::wire::history::History) {
         (self.state.meta().timeline.id, self.state.history())
     }

@@ -13,7 +13,7 @@
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::transfer::Fetch;
 use super::{
     Fatal, LogReport, LogReports, LogState, NEVER, Replica, ReplicaEvent, ReplicaMeta, Role, ViewChangeReason,
@@ -160,7 +160,8 @@ impl<M: StateMachine> Replica<M> {
             && let Some((view, Some(start))) = peers[leader].activity.recovery_response
             && view == highest
         {
-            if state.loses_committed_op(view, start.position()) && !ctx.planted(Plant::O2) {
+            // Planted bug O2: members do not compare their histories.
+            if state.loses_committed_op(view, start.position()) && !ctx.planted(PlantedBug::O2) {
                 return self.stop_on_conflict(leader);
             }
             recovery.target = Some((view, start));
@@ -182,12 +183,13 @@ impl<M: StateMachine> Replica<M> {
         let Some(((view, start), fetched)) = self.recovery.target.zip(Fetch::finish(&mut self.fetch)) else {
             return;
         };
-        if !self.install(fetched, view, start) {
+        if !self.replace_log(fetched, view, start) {
             return self.retry_recovery();
         }
         self.ctx.counters.recoveries += 1;
         self.mark_log_intact();
         self.ctx.report(ReplicaEvent::Recovered { op: self.state.last_op() });
+        // Start normal operation as a follower.
         self.open_gate();
         self.on_commit(view, start.commit);
     }
@@ -260,7 +262,8 @@ impl<M: StateMachine> Replica<M> {
             return None;
         }
         let missing = not_intact.difference(logs.reported());
-        if !missing.is_empty() && !self.ctx.planted(Plant::S5) {
+        // Planted bug S5: a replica with an uncertain log tail votes before all voters have reported.
+        if !missing.is_empty() && !self.ctx.planted(PlantedBug::S5) {
             return Some(ReplicaEvent::AwaitsLogs { members: missing });
         }
         let (next, log) = logs.best(not_intact)?;

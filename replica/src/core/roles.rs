@@ -9,7 +9,7 @@ use electrode::types::{OpNumber, ReplicaSet, View};
 
 use super::normal::{Follower, Leader};
 use super::pipeline::Pipeline;
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::service::Service;
 use super::snapshot::Staging;
 use super::transfer::{Fetched, IncomingSnapshot};
@@ -92,7 +92,8 @@ impl<M: StateMachine> Replica<M> {
     /// Carries out `intent`, after freezing the gate if it is open.
     pub(super) fn freeze_for(&mut self, intent: Intent) {
         match self.state.role() {
-            Role::Leader | Role::Follower if !self.ctx.planted(Plant::A4) => {
+            // Planted bug A4: the kernel keeps acknowledging in the old view after a vote for a new one.
+            Role::Leader | Role::Follower if !self.ctx.planted(PlantedBug::A4) => {
                 self.enter(Role::Freezing);
                 self.intent = Some(intent);
                 self.ctx.push(Action::Freeze);
@@ -102,7 +103,10 @@ impl<M: StateMachine> Replica<M> {
             }
             Role::Freezing => {}
             // A recovering replica takes no part in view changes (U5).
-            Role::Recovering if !matches!(intent, Intent::Recover { .. }) && !self.ctx.planted(Plant::B3) => {
+            // Planted bug B3: a recovering replica takes part in view changes.
+            Role::Recovering
+                if !matches!(intent, Intent::Recover { .. }) && !self.ctx.planted(PlantedBug::B3) =>
+            {
                 self.ctx.ignore()
             }
             Role::Stopped => self.ctx.ignore(),
@@ -185,7 +189,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Replaces a follower's log with a snapshot that covers it. If the snapshot is unusable, the gap triggers another request.
     fn catch_up(&mut self, snapshot: IncomingSnapshot) {
-        let end = if self.ctx.planted(Plant::P5) { self.state.applied() } else { self.state.last_op() };
+        // Planted bug P5: an outdated state transfer truncates the log.
+        let end = if self.ctx.planted(PlantedBug::P5) { self.state.applied() } else { self.state.last_op() };
         if snapshot.op() > end
             && let Some((op, bytes)) = self.restore_fetched(snapshot)
         {
@@ -201,10 +206,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// Replaces the log with that of `view`. The log is persisted before the new last normal view (D3).
     /// Returns false if the replica has stopped or has to fetch again.
-    pub(super) fn install(&mut self, fetched: Fetched, view: View, start: ViewStart) -> bool {
+    pub(super) fn replace_log(&mut self, fetched: Fetched, view: View, start: ViewStart) -> bool {
         // Check again, because the replica may have learnt of further commits during the fetch (D17).
         let is_unsafe = self.state.is_obsolete(view) || self.state.loses_committed_op(view, start.position());
-        if is_unsafe && !self.ctx.planted(Plant::O1) && !self.ctx.planted(Plant::O2) {
+        // Planted bug O1: a view starts from a log that lacks an op which a voter knows to be committed.
+        // Planted bug O2: members do not compare their histories.
+        if is_unsafe && !self.ctx.planted(PlantedBug::O1) && !self.ctx.planted(PlantedBug::O2) {
             return false;
         }
         let Fetched { keep, snapshot, entries } = fetched;
@@ -219,6 +226,7 @@ impl<M: StateMachine> Replica<M> {
                 if let Some(lost) =
                     self.state.log().entries_from(keep.next()).find(|old| new.next() != Some(&old.payload))
                 {
+                    // Report the first op that is truncated.
                     self.ctx.report(ReplicaEvent::GivesUp { first: lost.first });
                 }
                 self.state.truncate(keep)
@@ -237,7 +245,8 @@ impl<M: StateMachine> Replica<M> {
         self.advance_view(view);
         self.state.set_last_normal_view(view);
         self.state.record_start(&self.ctx, start.position());
-        if self.ctx.planted(Plant::P6) {
+        // Planted bug P6: the last normal view is durable before its log.
+        if self.ctx.planted(PlantedBug::P6) {
             self.state.save_views(&mut self.ctx);
         }
         self.ctx.push(Action::InstallLog { view, keep, snapshot, entries });

@@ -26,6 +26,7 @@ pub struct Service<M> {
     clock_ms: u64,
     clients: ClientTable,
     partial: Partial,
+    /// A running hash of all applied ops and their results.
     history: Chain,
     fingerprints: Fingerprints,
     /// The last applied voter change.

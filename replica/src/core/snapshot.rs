@@ -6,7 +6,7 @@
 //! | section | contents |
 //! |---|---|
 //! | header, 72 bytes | magic, format, image version, checksum of the rest, op, clock, history, contents, image length, session count |
-//! | image | the output of [`crate::StateMachine::image`] |
+//! | image | the serialized state machine, from [`crate::StateMachine::image`] |
 //! | sessions, in eviction order | `client u64, request u64, result_bytes u32, result` |
 //! | incomplete command | `client u64, request u64, next u16, parts u16, bytes u32` and its bytes; zeros if there is none |
 //! | voters, with format flag 8 | `since u64, voters u32` |
@@ -62,9 +62,9 @@ const PAUSE: std::time::Duration = std::time::Duration::from_micros(20);
 
 const MAGIC: [u8; 8] = *b"elecsnap";
 /// The format whose header holds the image's length.
-const MEASURED: u32 = 3;
+const FORMAT_WITH_LENGTH: u32 = 3;
 /// The format whose header holds the number of items in the image.
-const COUNTED: u32 = 2;
+const FORMAT_WITH_COUNT: u32 = 2;
 /// Format flags for the optional sections.
 const HAS_VOTERS: u32 = 8;
 const HAS_ADDRESSES: u32 = 16;
@@ -87,8 +87,8 @@ struct Header {
 }
 
 impl Header {
-    fn is_counted(&self) -> bool {
-        self.format.get() & !(HAS_VOTERS | HAS_ADDRESSES) == COUNTED
+    fn has_item_count(&self) -> bool {
+        self.format.get() & !(HAS_VOTERS | HAS_ADDRESSES) == FORMAT_WITH_COUNT
     }
 }
 
@@ -128,7 +128,7 @@ pub enum SnapshotError {
     Magic,
     /// The format is not supported.
     #[error(
-        "unsupported snapshot format {0}; this version reads {COUNTED} and {MEASURED}, optionally with \
+        "unsupported snapshot format {0}; this version reads {FORMAT_WITH_COUNT} and {FORMAT_WITH_LENGTH}, optionally with \
          the flags {HAS_VOTERS} and {HAS_ADDRESSES}"
     )]
     Version(u32),
@@ -269,7 +269,7 @@ impl Snapshot {
     fn header(&self, image_bytes: u64) -> Header {
         Header {
             magic: MAGIC,
-            format: (if self.image.counted.is_some() { COUNTED } else { MEASURED }
+            format: (if self.image.counted.is_some() { FORMAT_WITH_COUNT } else { FORMAT_WITH_LENGTH }
                 + if self.voters.is_some() { HAS_VOTERS } else { 0 }
                 + if self.addresses.is_empty() { 0 } else { HAS_ADDRESSES })
             .into(),
@@ -316,8 +316,8 @@ impl Snapshot {
         let header = PartialHeader {
             client: self.partial.client.into(),
             request: self.partial.request.into(),
-            next: self.partial.next.into(),
-            parts: self.partial.parts.into(),
+            next: self.partial.next_fragment.into(),
+            parts: self.partial.fragment_count.into(),
             command_bytes: length_u32(&self.partial.command),
         };
         out.write_all(header.as_bytes())?;

@@ -10,7 +10,7 @@ use super::log::{LogEntry, NotContiguous};
 use super::normal::{Follower, Leader};
 use super::peers::{Handshake, Peer};
 use super::pipeline::Pipeline;
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::read::LeaseGrant;
 use super::service::Service;
 use super::snapshot::SnapshotError;
@@ -113,14 +113,16 @@ impl<M: StateMachine> Replica<M> {
         loaded: Option<(Service<M>, OpNumber)>,
     ) -> Result<Self, StartError> {
         config.validate()?;
-        let stored = if config.plants.has(Plant::A17) { StoredState::Nothing } else { stored };
+        // Planted bug A17: a restarted process starts at op 0, as if it were new.
+        let stored = if config.plants.has(PlantedBug::A17) { StoredState::Nothing } else { stored };
         let views = match stored {
             StoredState::View { view, last_normal_view }
             | StoredState::Log { view, last_normal_view, .. } => Some((view, last_normal_view)),
             // If the metadata (`past`) requires recovery, this replica replaces a lost data directory, which
             // counts as a restart (D9).
             StoredState::Nothing => {
-                (config.past.needs_recovery() && !config.plants.has(Plant::P17)).then(Default::default)
+                // Planted bug P17: a replacement for a lost directory is treated as a new member.
+                (config.past.needs_recovery() && !config.plants.has(PlantedBug::P17)).then(Default::default)
             }
         };
         let state = State::new(
@@ -168,7 +170,8 @@ impl<M: StateMachine> Replica<M> {
             ctx,
         };
         replica.pre_vote.restart(now, replica.ctx.config.formation_timeout_ns);
-        if !replica.addresses().is_empty() && !replica.ctx.planted(Plant::P24) {
+        // Planted bug P24: a restarted member uses the addresses in its configuration file, not the replicated ones.
+        if !replica.addresses().is_empty() && !replica.ctx.planted(PlantedBug::P24) {
             // Pass the stored member addresses to the endpoint.
             replica.ctx.push(Action::FollowPlaces);
         }
@@ -200,7 +203,8 @@ impl<M: StateMachine> Replica<M> {
                 .try_for_each(|entry| self.state.append(entry))?;
             self.on_log_stored();
         }
-        if self.state.is_own_view() && self.ctx.planted(Plant::P11) {
+        // Planted bug P11: a restarted leader resumes its view.
+        if self.state.is_own_view() && self.ctx.planted(PlantedBug::P11) {
             self.open_gate();
         } else if !is_intact {
             self.ctx.report(ReplicaEvent::Recovers { view: self.state.view() });
@@ -243,7 +247,7 @@ impl<M: StateMachine> Replica<M> {
             }
             self.open_gate();
             if self.state.is_leader() && self.state.last_op() > OpNumber(0) {
-                // As after an election, the acks for a barrier show what each follower holds.
+                // As after an election, the acks for a no-op show what each follower holds.
                 self.pipeline.push_barrier(&mut self.ctx);
             }
         }

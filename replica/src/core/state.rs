@@ -11,7 +11,7 @@ use super::config::ReplicaConfig;
 use super::context::Context;
 use super::log::{Log, LogEntry, NotContiguous};
 use super::meta::ReplicaMeta;
-use super::plant::{Plant, Plants};
+use super::plant::{PlantedBug, PlantedBugs};
 use crate::wire::address::MemberAddress;
 use crate::wire::compat::{self, leader_of};
 use crate::wire::history::{History, Position, StartedView, Timeline};
@@ -20,11 +20,12 @@ use crate::wire::voters::Voters;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Role {
+    /// In the initial handshake of a new group.
     Forming,
     Leader,
     Follower,
-    /// The driver is freezing the gate and draining the kernel log. The replica accepts the drained entries
-    /// but serves no requests.
+    /// The driver is freezing the gate, which stops the kernel programs from acknowledging ops, and is
+    /// draining the kernel log. The replica accepts the drained entries but serves no requests.
     Freezing,
     ViewChange,
     Recovering,
@@ -67,7 +68,7 @@ impl State {
         Self {
             me: config.me,
             initial_voters: config.members,
-            has_planted_bugs: config.plants != Plants::NONE,
+            has_planted_bugs: config.plants != PlantedBugs::NONE,
             role: Role::Forming,
             view,
             leader: leader_of(view, config.members),
@@ -193,7 +194,8 @@ impl State {
         self.history.add(StartedView { view: self.view, origin, id });
     }
 
-    /// Switches to the timeline of an operator's `recover`. This is the only way in which a replica forgets a commit (D13).
+    /// Switches to the timeline (branch of history) that an operator's `recover` started. This is the only
+    /// way in which a replica forgets a commit (D13).
     pub fn enter_timeline(&mut self, ctx: &mut Context, timeline: Timeline) {
         if self.last_op() == OpNumber(0) {
             // A replica with an empty log may have learnt its history and addresses from a member with a conflicting history.
@@ -266,6 +268,7 @@ impl State {
         let has_changed = self.meta.addresses.merge(addresses);
         if has_changed {
             self.update_meta(ctx, |_| ());
+            // Pass the new addresses to the endpoint.
             ctx.push(Action::FollowPlaces);
         }
         has_changed
@@ -353,7 +356,8 @@ impl State {
     /// Returns the commit number that a leader sends. It covers only applied ops, so that no follower exposes
     /// a write that reads at the leader would miss (L18).
     pub fn announced_commit(&self, ctx: &Context) -> OpNumber {
-        if ctx.planted(Plant::J1) { self.commit } else { self.last_applied_batch() }
+        // Planted bug J1: the leader announces commits that it has not applied.
+        if ctx.planted(PlantedBug::J1) { self.commit } else { self.last_applied_batch() }
     }
 
     /// Returns the last op of the last fully applied batch. Logs are truncated and extended only at batch boundaries.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleName {
-    /// In the initial handshake with the other members; the gate is frozen.
+    /// In the initial handshake with the other members.
     Forming,
     /// In a view change (leader election).
     #[serde(rename = "view-change")]

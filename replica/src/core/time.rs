@@ -14,7 +14,7 @@ use electrode::types::ReplicaSet;
 use super::action::Warning;
 use super::context::Context;
 use super::peers::Peers;
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::state::State;
 use crate::wire::info::Version;
 
@@ -30,7 +30,7 @@ const AGREEMENT_MS: u64 = 50;
 /// A Unix time below this means that the clock was never set.
 const MIN_VALID_MS: u64 = 1_000_000_000_000;
 
-/// This replica's estimate of the cluster time. In its methods, `replicated` is the timestamp of the last applied batch.
+/// This replica's estimate of the cluster time. In its methods, `applied_ms` is the timestamp of the last applied batch.
 #[derive(Debug, Default)]
 pub struct ClusterTime {
     /// The latest cluster time seen, and the monotonic time at which it was seen.
@@ -83,7 +83,8 @@ impl ClusterTime {
 
     /// Returns the timestamp for the next batch.
     pub fn now_ms(&mut self, ctx: &Context, state: &State, peers: &mut Peers, applied_ms: u64) -> u64 {
-        if ctx.planted(Plant::P25) {
+        // Planted bug P25: a leader stamps batches with its own clock, not cluster time.
+        if ctx.planted(PlantedBug::P25) {
             return ctx.wall_clock_ms;
         }
         let time_ms =
@@ -116,7 +117,8 @@ impl ClusterTime {
         };
         let time =
             self.leading.get_or_insert(LeaderTime { started_at: now, at: now, ms: 0, is_confirmed: false });
-        time.is_confirmed |= ctx.planted(Plant::T1) && applied_ms >= MIN_VALID_MS;
+        // Planted bug T1: a new leader stamps writes with the time of the last batch, however old.
+        time.is_confirmed |= ctx.planted(PlantedBug::T1) && applied_ms >= MIN_VALID_MS;
         time.ms = time.ms.max(applied_ms);
         // Advance in whole steps of 2 ms and carry over the remainder. Otherwise frequent calls would round
         // all progress down to 0.
@@ -143,7 +145,9 @@ impl ClusterTime {
 
     /// Returns whether the time is confirmed, so that this leader may accept writes. If not, requests the missing clock reports.
     pub fn confirm(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, applied_ms: u64) -> bool {
-        if self.is_confirmed() || ctx.wall_clock_ms.max(applied_ms) < MIN_VALID_MS || ctx.planted(Plant::P25)
+        if self.is_confirmed()
+            || ctx.wall_clock_ms.max(applied_ms) < MIN_VALID_MS
+            || ctx.planted(PlantedBug::P25)
         {
             return true;
         }

@@ -1,5 +1,5 @@
-//! View change (VR section 4.2). Before a replica votes, it freezes the gate, drains the kernel log and
-//! persists the new view (U3).
+//! View change (VR section 4.2). Before a replica votes, it freezes the gate, which stops the kernel programs
+//! from acknowledging ops. It then drains the kernel log and persists the new view (U3).
 //!
 //! ```text
 //!  next leader:  votes of a quorum ──> fetch the best log ──> Leader
@@ -15,7 +15,7 @@ use std::ops::Range;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::executor::BACKLOG_OPS_MAX;
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::transfer::Fetch;
 use super::{Context, Intent, NEVER, Replica, ReplicaEvent, Role, State, ViewChangeReason, Voters};
 use crate::machine::StateMachine;
@@ -83,13 +83,15 @@ impl Election {
     /// Estimates how long the remaining disk syncs will take, from the time elapsed so far. A replica neither
     /// sends nor receives while it syncs (D3).
     fn sync_time(&self, ctx: &Context) -> u64 {
-        let elapsed = if ctx.planted(Plant::S4) { 0 } else { ctx.now.saturating_sub(self.since) };
+        // Planted bug S4: the view-change timer runs while the view is being persisted.
+        let elapsed = if ctx.planted(PlantedBug::S4) { 0 } else { ctx.now.saturating_sub(self.since) };
         (REMAINING_SYNCS * elapsed).min(SYNC_TIMEOUTS_MAX * ctx.config.view_change_timeout_ns)
     }
 }
 
 fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
-    let last_entry = state.log().get(state.last_op()).filter(|_| ctx.planted(Plant::B1));
+    // Planted bug B1: the last normal view is taken from the last log entry.
+    let last_entry = state.log().get(state.last_op()).filter(|_| ctx.planted(PlantedBug::B1));
     let last_normal_view = last_entry.map_or(state.last_normal_view(), |entry| entry.view);
     (
         Vote { last_normal_view, last_op: state.last_op(), commit: state.commit() },
@@ -102,8 +104,13 @@ fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
 /// agree only up to its commit number.
 fn common_prefix(ctx: &Context, state: &State, start: ViewStart) -> OpNumber {
     let limit = match state.last_normal_view() {
-        _ if ctx.planted(Plant::B2) => start.length,
-        view if view == state.view() && (ctx.planted(Plant::P4) || ctx.planted(Plant::P5)) => start.last_op,
+        // Planted bug B2: state transfer keeps an uncommitted tail and acknowledges it in a later view.
+        _ if ctx.planted(PlantedBug::B2) => start.length,
+        // Planted bug P4: a duplicate StartView installs the log again.
+        // Planted bug P5: an outdated state transfer truncates the log.
+        view if view == state.view() && (ctx.planted(PlantedBug::P4) || ctx.planted(PlantedBug::P5)) => {
+            start.last_op
+        }
         // The replica was in this view before a restart, and the leader's message may be old.
         view if view == state.view() => state.last_op(),
         view if view == start.origin => start.length,
@@ -138,12 +145,12 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn pre_vote_tick(&mut self) {
         if self.ctx.now >= self.pre_vote.deadline() {
             let may_start = self.may_start_view();
-            self.pre_vote.suspect(&mut self.ctx, &self.state, &mut self.peers, may_start);
-            if may_start { self.leave_if_suspected() } else { self.report_missing_voters() }
+            self.pre_vote.on_timeout(&mut self.ctx, &self.state, &mut self.peers, may_start);
+            if may_start { self.leave_if_pre_vote_passed() } else { self.report_missing_voters() }
         }
     }
 
-    pub(super) fn on_suspect(&mut self, from: ReplicaId, view: View) {
+    pub(super) fn on_pre_vote(&mut self, from: ReplicaId, view: View) {
         match view.cmp(&self.state.view()) {
             Ordering::Less => self.send_start_view(from),
             // Join the sender's view. Our StartViewChange either gets a StartView from that view's leader, or
@@ -152,12 +159,12 @@ impl<M: StateMachine> Replica<M> {
             Ordering::Equal => {
                 self.peers[from].activity.suspected_at = self.ctx.now;
                 self.leader.heartbeat_now(self.ctx.now);
-                self.leave_if_suspected();
+                self.leave_if_pre_vote_passed();
             }
         }
     }
 
-    fn leave_if_suspected(&mut self) {
+    fn leave_if_pre_vote_passed(&mut self) {
         if self.pre_vote.has_passed(&self.ctx, &self.state, &self.peers) && self.may_start_view() {
             self.change_view_to(self.state.next_view(), ViewChangeReason::Silence);
         }
@@ -169,7 +176,8 @@ impl<M: StateMachine> Replica<M> {
         self.advance_view(view);
         self.ctx.counters.view_changes += 1;
         self.await_view(true);
-        if !self.ctx.planted(Plant::P3) {
+        // Planted bug P3: the view is not persisted before it is voted for.
+        if !self.ctx.planted(PlantedBug::P3) {
             self.state.save_views(&mut self.ctx);
         }
         self.ctx.broadcast(&announcement(&self.state));
@@ -262,7 +270,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Records the end of a disk sync, whose duration does not count towards the view change timeout.
     pub(crate) fn on_saved(&mut self, now: u64) {
-        if !self.ctx.planted(Plant::S4) {
+        if !self.ctx.planted(PlantedBug::S4) {
             self.election.timeout_at += now.saturating_sub(self.ctx.now);
         }
         self.ctx.advance(now);
@@ -295,7 +303,7 @@ impl<M: StateMachine> Replica<M> {
                 // the followers might never reach a pre-vote quorum.
                 self.peers[from].activity.suspected_at = now;
                 self.send_start_view(from);
-                self.leave_if_suspected();
+                self.leave_if_pre_vote_passed();
             }
         }
     }
@@ -322,15 +330,16 @@ impl<M: StateMachine> Replica<M> {
         peers[from].activity.vote = Some(vote);
         let (mut donor, (mut best, mut voters), mut commit) =
             (ctx.config.me, own_vote(ctx, state), state.commit());
-        for (member, (vote, its_voters)) in
+        for (member, (vote, member_voters)) in
             peers.iter().filter_map(|(id, peer)| Some((id, peer.activity.vote?)))
         {
             commit = commit.max(vote.commit);
             if (vote.last_normal_view, vote.last_op) > (best.last_normal_view, best.last_op) {
-                (donor, best, voters) = (member, vote, its_voters);
+                (donor, best, voters) = (member, vote, member_voters);
             }
         }
-        if ctx.planted(Plant::P21) {
+        // Planted bug P21: view-change votes are counted against the initial voters, not those of the best log.
+        if ctx.planted(PlantedBug::P21) {
             voters = Voters::initial(ctx.config.members);
         }
         if self.election.is_decided()
@@ -342,7 +351,10 @@ impl<M: StateMachine> Replica<M> {
         // restored or recovered (D17).
         let (log, committed) =
             (Position { view: best.last_normal_view, op: best.last_op }, state.history().committed);
-        if !(log.covers(committed) && log.op >= commit && state.is_view_unused() || ctx.planted(Plant::O1)) {
+        // Planted bug O1: a view starts from a log that lacks an op which a voter knows to be committed.
+        if !(log.covers(committed) && log.op >= commit && state.is_view_unused()
+            || ctx.planted(PlantedBug::O1))
+        {
             self.election.missing_commit = Some(committed.op.max(commit));
             return;
         }
@@ -402,14 +414,17 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_start_view(&mut self, from: ReplicaId, view: View, start: ViewStart) {
         match view.cmp(&self.state.view()) {
             _ if self.state.leader_of(view) != from || self.state.is_obsolete(view) => self.ctx.ignore(),
-            _ if self.state.loses_committed_op(view, start.position()) && !self.ctx.planted(Plant::O2) => {
+            // Planted bug O2: members do not compare their histories.
+            _ if self.state.loses_committed_op(view, start.position())
+                && !self.ctx.planted(PlantedBug::O2) =>
+            {
                 self.stop_on_conflict(from)
             }
             Ordering::Greater => self.freeze_for(Intent::EnterView { view, start }),
             Ordering::Equal if self.is_changing_view() && !self.election.is_decided() => {
                 self.fetch_log(from, start)
             }
-            Ordering::Equal if self.ctx.planted(Plant::P4) && self.state.is_follower() => {
+            Ordering::Equal if self.ctx.planted(PlantedBug::P4) && self.state.is_follower() => {
                 self.freeze_for(Intent::EnterView { view, start })
             }
             // Ignore a duplicate StartView, because this follower may have logged more ops since the view started (U6).
@@ -419,7 +434,8 @@ impl<M: StateMachine> Replica<M> {
 
     fn fetch_log(&mut self, donor: ReplicaId, start: ViewStart) {
         let keep = common_prefix(&self.ctx, &self.state, start);
-        if self.ctx.planted(Plant::P7) {
+        // Planted bug P7: the log is truncated before its replacement is fetched.
+        if self.ctx.planted(PlantedBug::P7) {
             let _ = self.state.truncate(keep);
         }
         self.election.start = Some(start);
@@ -434,7 +450,7 @@ impl<M: StateMachine> Replica<M> {
         let Some((start, fetched)) = self.election.start.zip(Fetch::finish(&mut self.fetch)) else {
             return self.election.extend_timeout(&self.ctx);
         };
-        if !self.install(fetched, self.state.view(), start) {
+        if !self.replace_log(fetched, self.state.view(), start) {
             self.election.start = None;
             return;
         }
@@ -507,7 +523,8 @@ impl<M: StateMachine> Replica<M> {
             ctx.report(ReplicaEvent::AwaitsCommitted { op });
         }
         // A member that has not announced the view recently may have moved on.
-        let window = if ctx.planted(Plant::S1) { NEVER } else { ctx.config.view_change_timeout_ns };
+        // Planted bug S1: a member that once waited for a view counts as waiting forever.
+        let window = if ctx.planted(PlantedBug::S1) { NEVER } else { ctx.config.view_change_timeout_ns };
         let waiting =
             peers.matching(|peer| ctx.is_within(peer.activity.waiting_at, window)).with(ctx.config.me);
         let may_start =

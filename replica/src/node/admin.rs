@@ -33,7 +33,7 @@ pub struct Admin {
     pub(super) queue: Arc<Queue>,
     pub(super) probes: Probes,
     pub(super) timers: Arc<Timers>,
-    /// The stop announcement in the node's status.
+    /// Whether this node has announced a planned stop. Peers see this in its status replies.
     pub(super) leaving: Arc<Mutex<Leaving>>,
 }
 
@@ -76,9 +76,9 @@ impl Admin {
             let reason = match check.round(&self.probes.client, Some(id)) {
                 Ok((_, None)) if announced == Leaving::Now => return Ok(()),
                 Ok((statuses, reason)) => {
-                    let yields =
+                    let defers_to_lower_id =
                         statuses[..id].iter().flatten().any(|lower| lower.node.leaving == Leaving::Now);
-                    announced = if yields { Leaving::No } else { Leaving::Now };
+                    announced = if defers_to_lower_id { Leaving::No } else { Leaving::Now };
                     reason.unwrap_or(NotSafe::Unconfirmed)
                 }
                 Err(error) => NotSafe::Io(error.kind()),

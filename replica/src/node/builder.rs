@@ -229,7 +229,8 @@ impl<N> Builder<N> {
         self
     }
 
-    /// Sets the directory of the pinned log for durability `process`. It must be on a BPF file system that outlives the process.
+    /// Sets the directory in which durability `process` pins the kernel's log maps. It must be on a BPF file
+    /// system that outlives the process.
     #[must_use]
     pub fn kernel_logs(mut self, dir: impl Into<PathBuf>) -> Self {
         self.open.kernel_logs = dir.into();

@@ -55,7 +55,7 @@ use self::timer::StepTimer;
 use self::work::{Host, run_work, work_and_send};
 use crate::client::calls::Calls;
 use crate::client::node_status::Leaving;
-use crate::core::plant::{Plant, Plants};
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::{EventFields, Fatal, Replica};
 use crate::machine::StateMachine;
 use crate::node::local::LocalTransport;
@@ -92,7 +92,8 @@ fn io_error(what: &'static str) -> impl FnOnce(std::io::Error) -> DriverError {
 pub struct Driver<M> {
     endpoint: Endpoint,
     replica: Replica<M>,
-    bugs: Plants,
+    /// The bugs that the simulator has planted to test its checkers.
+    bugs: PlantedBugs,
     peers: ReplicaSet,
     addresses: Addresses,
     pacer: SnapshotPacer,
@@ -131,7 +132,7 @@ impl<M: StateMachine> Driver<M> {
         replica.set_snapshot_staging(storage.snapshot_staging());
         let mut inbox = Inbox::default();
         inbox.events.replica = replica.config().me.0;
-        inbox.path_mtu.suspect(replica.peers());
+        inbox.path_mtu.schedule_probe(replica.peers());
         Ok(Self {
             addresses: Addresses::new(endpoint.members().to_vec()),
             pacer: SnapshotPacer::default(),
@@ -194,7 +195,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Takes the pending local calls and tasks, so that they can be failed once the cause of the stop is known.
-    pub(super) fn take_callers(&mut self) -> (Option<Local>, Tasks) {
+    pub(super) fn take_pending_calls(&mut self) -> (Option<Local>, Tasks) {
         self.inbox.events.callback = None;
         (self.inbox.local.take(), std::mem::take(&mut self.tasks))
     }
@@ -245,8 +246,8 @@ impl<M: StateMachine> Driver<M> {
         self.poll_local();
         work_and_send(self)?;
         let is_pending = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();
-        let events = if self.has_acted() && is_pending { reply_to_committed(self)? } else { 0 };
-        Ok(self.end_step(events).filter(|_| self.has_acted()))
+        let events = if self.all_actions_executed() && is_pending { reply_to_committed(self)? } else { 0 };
+        Ok(self.end_step(events).filter(|_| self.all_actions_executed()))
     }
 
     /// Replaces the threaded snapshot encoder, so that a simulation stays deterministic.
@@ -270,7 +271,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Returns whether all of the replica's actions were executed. A full disk can block them.
-    pub fn has_acted(&self) -> bool {
+    pub fn all_actions_executed(&self) -> bool {
         self.persistence.pending.is_none()
     }
 
@@ -441,14 +442,14 @@ fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, W
         // Writes the log while the acks are in flight.
         driver.poll_storage(driver.endpoint.now_ns())?;
     }
-    if driver.has_acted() && driver.endpoint.has_quorum() {
+    if driver.all_actions_executed() && driver.endpoint.has_quorum() {
         // Reply before receiving more requests, which would only delay these replies. The clients' next
         // requests can then share a batch.
         events += reply_to_committed(host)?;
     }
     let driver = host.driver();
     // Planted bug: updates the read cache only after the replies were sent.
-    if driver.bugs.has(Plant::P23) {
+    if driver.bugs.has(PlantedBug::P23) {
         driver.read_cache.update(&mut driver.endpoint, &mut driver.replica, driver.timer.start_ns);
     }
     driver.serve_status_requests()?;

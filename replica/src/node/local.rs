@@ -111,7 +111,7 @@ impl LocalTransport {
         self.0.inline_runner.get_or_init(|| InlineRunner(Box::new(inline_runner)));
     }
 
-    /// Returns whether a client has rung the doorbell since the last call.
+    /// Returns whether a client has called [`Self::ring`] to wake the replica since the last call.
     pub(super) fn was_rung(&self) -> bool {
         self.0.was_rung.load(Ordering::Relaxed) && self.0.was_rung.swap(false, Ordering::Relaxed)
     }

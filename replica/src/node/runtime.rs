@@ -101,7 +101,7 @@ fn close<M: StateMachine>(
     let (timeout, is_hung, is_in_job) =
         (hang_timeout(&driver), driver.replica().machine_load().is_hung, driver.replica().is_job_running());
     let probe = control.as_mut().map(|control| std::mem::replace(&mut control.probe, SnapshotProbe::Ended));
-    let (callers, standby) = (driver.take_callers(), std::thread::current().id());
+    let (callers, standby) = (driver.take_pending_calls(), std::thread::current().id());
     let release = move || {
         set_owner_thread(standby);
         driver.release(probe)

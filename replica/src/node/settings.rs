@@ -231,6 +231,7 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         return Err(ReloadError::IncompatibleTimeouts { heartbeat_ms, timeout_ms });
     }
     let needs_restart = [
+        // `observers` is the number of learners.
         ("the replica list by removing an entry", old.observers > new.observers),
         ("this replica's own address", old.replicas.get(me.index()) != new.replicas.get(me.index())),
         ("key_file", old.key_file != new.key_file),

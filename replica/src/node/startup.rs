@@ -1,6 +1,6 @@
 //! [`Startup`], which waits for DNS and, if the data directory is empty, asks the other members whether the group exists.
 
-mod census;
+mod bootstrap_probe;
 mod memory;
 pub(crate) mod open;
 
@@ -12,12 +12,12 @@ use std::time::Instant;
 
 use electrode::types::ReplicaId;
 
-use self::census::CensusDriver;
+use self::bootstrap_probe::BootstrapProbeDriver;
 use self::open::{OpenError, replica_config};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::{ConfigError, Durability, hosts};
-use crate::core::identity::CensusResult;
+use crate::core::identity::BootstrapProbeResult;
 use crate::node::key_source::KeySource;
 use crate::node::names::{HostAddresses, NameCache, RETRY_INTERVAL};
 use crate::storage::{STATE_FILE, StorageError};
@@ -65,7 +65,7 @@ pub struct Startup {
     fallback: HostAddresses,
     /// The ongoing query that asks the other members whether the group exists. It is restarted if the bound
     /// address or the configuration hash stored with it changes.
-    census: Option<((SocketAddr, u64), CensusDriver)>,
+    probe: Option<((SocketAddr, u64), BootstrapProbeDriver)>,
 }
 
 enum Attempt {
@@ -95,7 +95,7 @@ impl Startup {
             durability: None,
             joins: false,
             fallback: Default::default(),
-            census: None,
+            probe: None,
         })
     }
 
@@ -198,10 +198,10 @@ impl Startup {
         if !self.joins || has_state? {
             return Ok(Attempt::Ready(group.into(), StartMode::Restart));
         }
-        self.ask_peers(group, &names)
+        self.probe_peers(group, &names)
     }
 
-    fn ask_peers(&mut self, group: Group, names: &NameCache) -> Result<Attempt, OpenError> {
+    fn probe_peers(&mut self, group: Group, names: &NameCache) -> Result<Attempt, OpenError> {
         let peers = session::Group::new(&group);
         if let Some(file) = group.key_file.clone() {
             KeySource::new(file, Arc::default())
@@ -210,9 +210,10 @@ impl Startup {
         }
         let failed = OpenError::listen(&group, self.id);
         let key @ (address, _) = (group.bind_address(self.id).map_err(failed)?, group.wire_hash());
-        let mut census = match self.census.take().filter(|(valid_for, _)| *valid_for == key) {
-            Some((_, census)) => census,
-            None => match CensusDriver::open(address, &replica_config(&group, ReplicaId(self.id), 0)) {
+        let mut probe = match self.probe.take().filter(|(valid_for, _)| *valid_for == key) {
+            Some((_, probe)) => probe,
+            None => match BootstrapProbeDriver::open(address, &replica_config(&group, ReplicaId(self.id), 0))
+            {
                 // An IPv6 address cannot be bound during duplicate address detection.
                 Err(error) if address.is_ipv6() && error.kind() == ErrorKind::AddrNotAvailable => {
                     return Ok(Attempt::Waiting(failed(error).to_string()));
@@ -221,7 +222,7 @@ impl Startup {
             },
         };
         let deadline = Instant::now() + RETRY_INTERVAL;
-        let finding = census.run(&peers, group.auto_bootstrap, deadline).map_err(failed)?;
+        let result = probe.run(&peers, group.auto_bootstrap, deadline).map_err(failed)?;
         let describe = |member: ReplicaId| match names.conflict(&group, member.index()) {
             Some(other) if group.replicas[member.index()].ip().is_unspecified() => format!(
                 "replica {member} at {} (resolves to the same address and port as replica {other}: check DNS)",
@@ -230,18 +231,18 @@ impl Startup {
             _ => format!("replica {member} at {}", group.display_address(member.index())),
         };
 
-        self.census = Some((key, census));
-        Ok(Attempt::Waiting(match finding {
-            CensusResult::ExistingGroup => return Ok(Attempt::Ready(group.into(), StartMode::Replace)),
-            CensusResult::NewGroup if group.auto_bootstrap => return Ok(Attempt::Ready(group.into(), StartMode::Bootstrap)),
-            CensusResult::NewGroup => "no member has any state, and cluster.toml sets auto_bootstrap = false. Check the volumes, or \
+        self.probe = Some((key, probe));
+        Ok(Attempt::Waiting(match result {
+            BootstrapProbeResult::ExistingGroup => return Ok(Attempt::Ready(group.into(), StartMode::Replace)),
+            BootstrapProbeResult::NewGroup if group.auto_bootstrap => return Ok(Attempt::Ready(group.into(), StartMode::Bootstrap)),
+            BootstrapProbeResult::NewGroup => "no member has any state, and cluster.toml sets auto_bootstrap = false. Check the volumes, or \
                      remove that setting to form a new, empty group"
                 .into(),
-CensusResult::Listening => "no member in cluster.toml has any state. This replica listens for other members before it forms a new group".into(),
-CensusResult::Unlisted(member) => format!(
+BootstrapProbeResult::Listening => "no member in cluster.toml has any state. This replica listens for other members before it forms a new group".into(),
+BootstrapProbeResult::Unlisted(member) => format!(
                 "the data directory is empty, and replica {member} of a running group is contacting this replica, but cluster.toml does \
                  not list it. This replica waits for an up-to-date cluster.toml from another host"),
-CensusResult::Missing(missing) => format!(
+BootstrapProbeResult::Missing(missing) => format!(
                 "the data directory is empty, and the group may have run before. Waiting for {}, with the same \
                  cluster.toml and keys. If they are gone for good, start this replica as a replacement instead",
                 missing.iter().map(describe).collect::<Vec<_>>().join(", ")

@@ -38,6 +38,7 @@ impl World {
                 Err(error) => return self.report(Err(bytecode::to_violation(node, &error))),
             };
             let gate = machine.kernel.control.gate;
+            // `TxAnswer` is a hit in the kernel read cache.
             if outcome.verdict == Verdict::TxAnswer && before.state == GateState::Lead {
                 self.check_cached_read(node);
             }
@@ -53,6 +54,7 @@ impl World {
                 gate,
                 outcome.verdict as u64,
                 action,
+                // Whether the program woke the process.
                 outcome.rang.into(),
             ]);
             self.trace_memory(node);
@@ -94,13 +96,16 @@ fn words(kernel: &Kernel) -> Vec<u64> {
         lease_ns,
         virtual_now_ns,
         own_mac,
+        // The conditions on which the programs wake the process.
         ring_at_op,
         ring_at_commit,
         ring_on_quorum,
         commit,
         last_leader_ns,
+        // The highest op and Commit sequence number received from the leader.
         heard_op,
         heard_count,
+        // The read cache's deadline, and whether it has served a read.
         answer_until_ns,
         answered,
         acked,

@@ -44,7 +44,8 @@ pub(super) fn load(_: u64, _: &EndpointConfig, _: u64) -> Result<(Object, Box<dy
     Err(electrode::simulation::kernel_programs().expect_err("this build has no eBPF support"))
 }
 
-/// Converts a failed test run into a violation. A modified frame violates C7; other errors are failures of the harness.
+/// Converts a failed test run into a violation. Programs must pass frames on unmodified (C7); other errors
+/// are failures of the harness.
 pub(super) fn to_violation(node: usize, error: &TestRunError) -> Violation {
     #[cfg(all(feature = "ebpf", target_os = "linux"))]
     let checker = if matches!(error, TestRunError::Changed) { "C7" } else { "bytecode" };

@@ -29,7 +29,8 @@ impl World {
         self.run_cpu(node, cpu);
     }
 
-    /// Runs the leaked programs of earlier incarnations (planted bugs A17 and P9). Returns whether one consumed the frame.
+    /// Runs the programs that a planted bug (A17, P9) has left attached after their process died. Returns
+    /// whether one consumed the frame.
     fn run_leaked_programs(&mut self, node: usize, frame: &Frame) -> bool {
         for index in 0..self.nodes[node].leaked_programs.len() {
             let kernel = &mut self.nodes[node].leaked_programs[index];
@@ -89,8 +90,8 @@ impl World {
         true
     }
 
-    /// Prolongs the stalls of programs that read the gate before it was frozen, sometimes until it reopens.
-    /// This race would rarely occur by chance.
+    /// Prolongs the stalls of programs that read the gate (their enable word) before user space froze it,
+    /// sometimes until it reopens. This race would rarely occur by chance.
     pub(super) fn prolong_stalls(&mut self, node: usize) {
         let Self { nodes, profile, rng, now, scenario, .. } = self;
         if scenario.is_some() {
@@ -183,6 +184,7 @@ impl World {
     /// Executes a program's verdict on a frame.
     pub(super) fn apply_verdict(&mut self, node: usize, cpu: usize, frame: &Frame, outcome: Outcome) {
         *self.verdicts.entry(outcome.verdict).or_default() += 1;
+        // The program rang the doorbell, which wakes the process.
         if outcome.rang {
             self.ring_doorbell(node);
         }
@@ -195,6 +197,7 @@ impl World {
                 self.send_frame(
                     node,
                     reply.into(),
+                    // With this planted bug, CPUs share a scratch buffer, so the sent ack may differ from the checked one.
                     !was_checked || self.nodes[node].kernel.plants.shared_scratch,
                 );
             }
@@ -227,8 +230,8 @@ impl World {
         if self.profile.bell_lost.hit(&mut self.rng) {
             return;
         }
-        self.nodes[node].rang = true;
-        if self.nodes[node].armed {
+        self.nodes[node].doorbell_rung = true;
+        if self.nodes[node].doorbell_armed {
             let at = self.now + self.rng.u64(2 * US..40 * US);
             self.wake(node, at);
         }
@@ -270,6 +273,7 @@ pub(super) fn describe(bytes: &[u8]) -> String {
         ),
         Some(Kind::PrepareOk) => format!("PrepareOk {} epoch {}", header.last(), header.leader_epoch()),
         Some(Kind::Commit) => format!("Commit {}", header.commit()),
+        // A query for a member's last op, and its response.
         Some(Kind::AskTail) => format!("AskTail #{}", header.round_tag),
         Some(Kind::Tail) => format!("Tail #{}: {}", header.round_tag, header.last()),
         _ => super::network::describe_message(body),

@@ -8,7 +8,7 @@ use electrode::types::{OpNumber, View};
 use fastrand::Rng;
 
 use crate::core::log::LogEntry;
-use crate::core::plant::{Plant, Plants};
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::snapshot::Snapshot;
 use crate::core::{LogState, ReplicaMeta};
 use crate::wire::batch::{self, BatchEntry};
@@ -108,11 +108,13 @@ impl Disk {
         self.pending_snapshot = None;
     }
 
-    /// Corrupts the last batch. It lies below the sync watermark, so storage can distinguish this from a torn write.
-    pub(super) fn damage(&mut self, bugs: Plants) {
+    /// Corrupts the last batch. Storage has recorded it as synced (the sync watermark), so it can distinguish
+    /// this from a torn write.
+    pub(super) fn damage(&mut self, bugs: PlantedBugs) {
         self.log.pop();
         self.durable = self.end();
-        if !bugs.has(Plant::S3) {
+        // Planted bug S3 ignores the damage, so the replica votes with an incomplete log.
+        if !bugs.has(PlantedBug::S3) {
             self.identity.mark_log_incomplete();
         }
     }

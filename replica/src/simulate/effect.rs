@@ -56,7 +56,7 @@ pub(super) fn pass_time(shared: &Shared, node: usize, max_ns: u64) {
 }
 
 impl World {
-    /// Randomly advances stalled programs by a few steps.
+    /// Advances each stalled kernel program by a few steps, with the probability `profile.nudge`.
     fn advance_stalled_programs(&mut self, node: usize) {
         for cpu in 0..self.nodes[node].cpus.len() {
             let Cpu { run, stalled_until, .. } = &self.nodes[node].cpus[cpu];
@@ -71,7 +71,7 @@ impl World {
     }
 
     fn tick_kill_countdown(&mut self, node: usize) -> bool {
-        match &mut self.nodes[node].dies_in {
+        match &mut self.nodes[node].kill_countdown {
             Some(0) => true,
             Some(remaining) => {
                 *remaining -= 1;

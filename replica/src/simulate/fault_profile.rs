@@ -70,6 +70,7 @@ pub struct FaultProfile {
     /// Whether each batch holds a single request.
     pub batch_one: bool,
     pub pipeline_batches: usize,
+    /// The number of missing ops that a follower requests at once.
     pub repair_ops: u64,
     /// The log size at which compaction starts.
     pub log_bytes_max: usize,

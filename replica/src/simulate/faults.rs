@@ -61,6 +61,7 @@ impl World {
         let now = self.now;
         match fault {
             Fault::Partition => self.partition(node),
+            // The link holds back its frames for a while, and then delivers them together.
             Fault::Clog => {
                 let to = self.rng.usize(0..members);
                 self.links[node][to].clogged_until = now + self.rng.u64(MS..40 * MS);
@@ -71,19 +72,19 @@ impl World {
                 self.nodes[node].paused_until = until;
             }
             Fault::Kill | Fault::DiskFull | Fault::Shutdown | Fault::HostLoss if !self.may_crash(node) => {}
-            Fault::Kill => self.nodes[node].dies_in = Some(self.rng.u32(0..60)),
+            Fault::Kill => self.nodes[node].kill_countdown = Some(self.rng.u32(0..60)),
             Fault::PowerLoss
                 if node == 0 && self.profile.durability == Durability::Disk && self.rng.bool() =>
             {
                 for node in 0..members {
-                    self.nodes[node].dies_in = Some(0);
+                    self.nodes[node].kill_countdown = Some(0);
                     self.cut_power(node);
                 }
             }
             Fault::PowerLoss => {
                 let loses_data = self.profile.durability == Durability::Process;
                 if self.may_crash(node) && (!loses_data || self.may_lose_data(node)) {
-                    self.nodes[node].dies_in = Some(0);
+                    self.nodes[node].kill_countdown = Some(0);
                     self.cut_power(node);
                 }
             }
@@ -145,12 +146,12 @@ impl World {
             trace!(self, "r{node} will start from the backup");
             let machine = &mut self.nodes[node];
             machine.backup.iter_mut().for_each(|backup| backup.is_due = true);
-            machine.dies_in = Some(self.rng.u32(0..60));
+            machine.kill_countdown = Some(self.rng.u32(0..60));
         }
     }
 
-    /// Returns whether restoring `backup` would leave a quorum of the voters recorded in it rolled back. That
-    /// quorum could then proceed without any member detecting the rollback (D7).
+    /// Returns whether, after restoring `backup`, a quorum of the voters that it lists would have outdated
+    /// data. That quorum could then proceed without any member detecting the rollback (D7).
     fn revives_old_quorum(&self, node: usize, backup: &Disk) -> bool {
         let old = backup.identity.voters().unwrap_or_else(|| Voters::initial(self.profile.voters()));
         let is_rolled_back = |id: &ReplicaId| {
@@ -210,7 +211,7 @@ impl World {
         };
         trace!(self, "r{node} will be lost: {mode:?}");
         self.nodes[node].restart = mode;
-        self.nodes[node].dies_in = Some(self.rng.u32(0..60));
+        self.nodes[node].kill_countdown = Some(self.rng.u32(0..60));
     }
 
     /// Cuts one link, isolates one host, or splits the group, in one or both directions.
@@ -267,10 +268,10 @@ impl World {
             machine.paused_until = 0;
             machine.full_until = 0;
             machine.shutdown_deadline = None;
-            if machine.dies_in.is_some_and(|remaining| remaining > 0)
+            if machine.kill_countdown.is_some_and(|remaining| remaining > 0)
                 && machine.restart == RestartMode::Normal
             {
-                machine.dies_in = None;
+                machine.kill_countdown = None;
             }
             self.wake(node, now);
         }

@@ -1,5 +1,8 @@
 //! The fast path over the kernel model. It accesses shared memory in the same order as
 //! `electrode/src/backend/ebpf`. In stepped mode, the programs may run between any two accesses ([`effect`]).
+//!
+//! The gate is the shared word that enables or freezes the programs and holds the log's tail. A round is one
+//! broadcast and its acks.
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::BorrowedFd;
@@ -19,9 +22,9 @@ use super::fault_profile::US;
 use super::machine::FailedClones;
 use super::world::{Shared, lock};
 use crate::core::log::LogEntry;
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 
-/// The destination of broadcast templates. No host has this address.
+/// The destination of broadcast templates, which the egress program clones for each peer. No host has this address.
 pub(super) const TEMPLATE_ADDRESS: SocketAddr =
     SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(239, 192, 69, 67), 7000));
 
@@ -67,7 +70,7 @@ impl SimKernel {
         access(&mut lock(&self.shared).nodes[self.node].kernel)
     }
 
-    fn has_bug(&self, bug: Plant) -> bool {
+    fn has_bug(&self, bug: PlantedBug) -> bool {
         lock(&self.shared).bugs.has(bug)
     }
 
@@ -121,7 +124,8 @@ impl FastPath for SimKernel {
 
     fn drain(&mut self, from: OpNumber, sink: &mut dyn FnMut(Logged<'_>)) -> OpNumber {
         let gate = self.step("draining", |kernel| kernel.gate());
-        let incomplete = self.has_bug(Plant::P1);
+        // Planted bug P1 omits the last slot from the drain.
+        let skips_last_slot = self.has_bug(PlantedBug::P1);
         let mut at = from;
         while at < gate.op {
             let slot = self.atomic(|kernel| kernel.slot(at.next()).clone());
@@ -132,7 +136,7 @@ impl FastPath for SimKernel {
                     format!("op {} is below the tail ({gate:?}), its slot holds {first}..={last} of epoch {epoch}", at.0 + 1),
                 );
             }
-            if incomplete && OpNumber(last) >= gate.op {
+            if skips_last_slot && OpNumber(last) >= gate.op {
                 break;
             }
             sink(Logged {
@@ -153,7 +157,8 @@ impl FastPath for SimKernel {
         if frozen.state != GateState::Frozen {
             self.abort("C6", format!("the gate is opened over {frozen:?}"));
         }
-        if !self.has_bug(Plant::P12) {
+        // Planted bug P12 reopens the gate while a program is still appending.
+        if !self.has_bug(PlantedBug::P12) {
             self.wait_for_writers();
         }
         let frozen = self.atomic(|kernel| kernel.gate());
@@ -161,18 +166,20 @@ impl FastPath for SimKernel {
             let mut world = lock(&self.shared);
             trace!(world, "r{} opens over a busy log", self.node);
         }
-        let untagged = self.has_bug(Plant::P13);
+        // Planted bug P13 keeps the match indexes of the previous epoch.
+        let ignores_epoch = self.has_bug(PlantedBug::P13);
         self.step("releasing all", |kernel| {
             kernel.control.released = opening.tail.0;
             kernel.control.commit = 0;
             kernel.control.durable = 0;
+            // The highest op and Commit sequence number received from the leader.
             kernel.control.heard_op = words::tagged(opening.epoch, opening.heard.op);
             kernel.control.heard_count = words::tagged(opening.epoch, OpNumber(opening.heard.count));
         });
         if opening.fresh {
             self.write_config(opening.view, opening.leader);
             self.atomic(|kernel| {
-                if !untagged {
+                if !ignores_epoch {
                     kernel.control.acked.fill(0);
                 }
                 if opening.state == GateState::Lead {
@@ -210,7 +217,7 @@ impl FastPath for SimKernel {
         *lock(&self.shared).nodes[self.node].missed_at(round.op) =
             FailedClones { op: round.op, view: round.view, peers: 0 };
         // Planted bug A8 skips the invalidation, so a reader can see fields of different rounds.
-        if !self.has_bug(Plant::A8) {
+        if !self.has_bug(PlantedBug::A8) {
             self.step("invalidating a round", |kernel| kernel.round_mut(round.op).vote = 0);
         }
         self.step("filling a round", |kernel| {
@@ -227,9 +234,9 @@ impl FastPath for SimKernel {
     }
 
     fn acked(&self, epoch: Epoch, peer: ReplicaId) -> OpNumber {
-        let (word, untagged) =
+        let (word, ignores_epoch) =
             self.atomic(|kernel| (kernel.control.acked[peer.index()], kernel.plants.untagged_maxima));
-        words::op_in_epoch(word, if untagged { Epoch(0) } else { epoch })
+        words::op_in_epoch(word, if ignores_epoch { Epoch(0) } else { epoch })
     }
 
     fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
@@ -314,6 +321,7 @@ impl FastPath for SimKernel {
         self.arm(Wake::default());
     }
 
+    /// Returns the descriptor through which the programs wake the process. The simulator needs none.
     fn bell(&self) -> Option<BorrowedFd<'_>> {
         None
     }
@@ -329,7 +337,7 @@ impl FastPath for SimKernel {
 }
 
 impl CacheTable for SimKernel {
-    /// Returns the number of cache slots.
+    /// Returns the number of cache slots. In the kernel model, `answers` is the read cache.
     fn places(&self) -> u32 {
         self.atomic(|kernel| kernel.params.answers)
     }
@@ -360,6 +368,7 @@ impl CacheTable for SimKernel {
         self.atomic(|kernel| std::mem::take(&mut kernel.control.answered) != 0)
     }
 
+    /// Adds a client to `callers`, the table of clients that the cache may serve.
     fn admit(&mut self, client: ClientHash) {
         self.step("admitting a client", |kernel| {
             kernel.callers[client.index(kernel.params.answers)] = client.word(kernel.control.virtual_now_ns);

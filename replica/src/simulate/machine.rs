@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use electrode::auth;
 use electrode::model::params::{BUSY_TRIES, SWAP_TRIES};
-use electrode::model::{Kernel, Params, Plants as KernelPlants, Run};
+use electrode::model::{Kernel, Params, PlantedBugs as KernelPlants, Run};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::words::mac_word;
 
@@ -15,7 +15,7 @@ use super::fault_profile::FaultProfile;
 use super::frame::Frame;
 use super::frame::MAC;
 use crate::config::{ClusterConfig, Durability};
-use crate::core::plant::{Plant, Plants};
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::machine::StateMachine;
 
 pub(super) type Driver = crate::node::driver::Driver<Box<dyn StateMachine>>;
@@ -105,6 +105,7 @@ pub(super) struct Machine {
     /// Programs of earlier incarnations that a planted bug has left attached.
     pub leaked_programs: Vec<Kernel>,
     pub missed: Vec<FailedClones>,
+    /// The number of broadcast templates (datagrams to be cloned for each peer) that the egress program has seen.
     pub templates: u64,
     /// The socket's receive queue.
     pub inbox: VecDeque<(Vec<u8>, SocketAddr)>,
@@ -127,17 +128,17 @@ pub(super) struct Machine {
     /// The current incarnation, or 0 before the first start.
     pub incarnation: u32,
     /// The number of side effects after which the process is killed.
-    pub dies_in: Option<u32>,
+    pub kill_countdown: Option<u32>,
     /// The deadline of a graceful shutdown, by the host's clock. The process exits earlier once it is not the leader.
     pub shutdown_deadline: Option<u64>,
     /// The process was killed while preempted.
     pub kill_pending: bool,
     /// The process is paused until this time.
     pub paused_until: u64,
-    /// Doorbells are armed.
-    pub armed: bool,
-    /// A doorbell has rung.
-    pub rang: bool,
+    /// The process has asked the programs to wake it.
+    pub doorbell_armed: bool,
+    /// A program has signalled a wake-up.
+    pub doorbell_rung: bool,
     pub wake_generation: u64,
     pub wake_at: u64,
 }
@@ -146,7 +147,7 @@ impl Machine {
     pub(super) fn new(id: usize, config: &ClusterConfig, profile: &FaultProfile) -> Self {
         Self {
             addr: config.replicas[id],
-            kernel: new_kernel(id, config, profile, 0, Plants::NONE),
+            kernel: new_kernel(id, config, profile, 0, PlantedBugs::NONE),
             object: None,
             memory_trace_count: 0,
             cpus: Default::default(),
@@ -167,12 +168,12 @@ impl Machine {
             sync_delay_ns: 0,
             is_saving: false,
             incarnation: 0,
-            dies_in: None,
+            kill_countdown: None,
             shutdown_deadline: None,
             kill_pending: false,
             paused_until: 0,
-            armed: false,
-            rang: false,
+            doorbell_armed: false,
+            doorbell_rung: false,
             wake_generation: 0,
             wake_at: u64::MAX,
         }
@@ -185,7 +186,7 @@ impl Machine {
 
     /// Returns whether the process is dead or about to die.
     pub(super) fn is_down_or_dying(&self) -> bool {
-        let is_dying = self.kill_pending || self.dies_in.is_some() || self.shutdown_deadline.is_some();
+        let is_dying = self.kill_pending || self.kill_countdown.is_some() || self.shutdown_deadline.is_some();
         is_dying || matches!(self.process, Process::Dead)
     }
 
@@ -224,7 +225,7 @@ pub(super) fn new_kernel(
     config: &ClusterConfig,
     profile: &FaultProfile,
     incarnation: u32,
-    bugs: Plants,
+    bugs: PlantedBugs,
 ) -> Kernel {
     let mut kernel = Kernel::new(Params {
         config_hash: auth::config_hash(config.config_hash(), profile.authenticated),
@@ -240,6 +241,7 @@ pub(super) fn new_kernel(
         log_only: profile.durability == Durability::Disk,
         lease_required: false,
         authenticated: profile.authenticated,
+        // The size and hash seed of the kernel read cache.
         answers: READ_CACHE_ENTRIES,
         answer_seed: 0,
         partial_checksums: false,
@@ -248,19 +250,20 @@ pub(super) fn new_kernel(
     });
     kernel.config.members = config.replicas.clone();
     kernel.control.own_mac = mac_word(Some(MAC));
+    // Enable the planted bugs of the kernel model. Each field names the defect that the bug's ID stands for.
     kernel.plants = KernelPlants {
-        tag_unchecked: bugs.has(Plant::K1),
-        publish_before_fill: bugs.has(Plant::A1),
-        stale_scratch: bugs.has(Plant::A2),
-        shared_scratch: bugs.has(Plant::A3),
-        source_unchecked: bugs.has(Plant::A7),
-        vote_by_or: bugs.has(Plant::A8) || bugs.has(Plant::P13),
-        untagged_maxima: bugs.has(Plant::P13),
-        reuse_unreleased: bugs.has(Plant::A11),
-        duplicate_unchecked: bugs.has(Plant::P8),
-        torn_gate: bugs.has(Plant::P8),
-        clock_unchecked: bugs.has(Plant::P22),
-        durable_ignored: bugs.has(Plant::P10),
+        tag_unchecked: bugs.has(PlantedBug::K1),
+        publish_before_fill: bugs.has(PlantedBug::A1),
+        stale_scratch: bugs.has(PlantedBug::A2),
+        shared_scratch: bugs.has(PlantedBug::A3),
+        source_unchecked: bugs.has(PlantedBug::A7),
+        vote_by_or: bugs.has(PlantedBug::A8) || bugs.has(PlantedBug::P13),
+        untagged_maxima: bugs.has(PlantedBug::P13),
+        reuse_unreleased: bugs.has(PlantedBug::A11),
+        duplicate_unchecked: bugs.has(PlantedBug::P8),
+        torn_gate: bugs.has(PlantedBug::P8),
+        clock_unchecked: bugs.has(PlantedBug::P22),
+        durable_ignored: bugs.has(PlantedBug::P10),
     };
     kernel
 }

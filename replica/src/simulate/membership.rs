@@ -66,6 +66,7 @@ impl World {
 
     /// Returns the number of members in the cluster.toml of `node`.
     pub(super) fn configured_members(&self, node: usize) -> usize {
+        // With `grows`, learners are added through the log, so earlier members' files do not list them.
         let is_old = self.profile.grows && self.nodes[node].config_file != ConfigFile::Current;
         if is_old { self.profile.voters().max(node + 1) } else { self.profile.members }
     }

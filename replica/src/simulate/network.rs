@@ -164,8 +164,8 @@ impl World {
                 let mut from = (NON_MEMBER, datagram.from.port()).into();
                 if self.profile.authenticated {
                     // Spoof the address of the header's sender, without having the key.
-                    let named = self.nodes.get(usize::from(header.sender)).map(|machine| machine.addr);
-                    from = named.unwrap_or(datagram.from);
+                    let sender_addr = self.nodes.get(usize::from(header.sender)).map(|machine| machine.addr);
+                    from = sender_addr.unwrap_or(datagram.from);
                     match rng.u8(0..4) {
                         0 => header.auth_tag = rng.u64(..).into(),
                         1 => keys::foreign().seal(header, &[]),

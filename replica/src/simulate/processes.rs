@@ -27,7 +27,7 @@ use super::world::{Shared, SimEvent, World, lock};
 use crate::config::Durability;
 use crate::core::batcher::Batching;
 use crate::core::identity::Entropy;
-use crate::core::plant::{Plant, Plants};
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::{Action, Fatal, GateRole, ReplicaConfig, ReplicaEvent, StoredState, Warning};
 use crate::node::driver::{DriverError, Observer};
 use crate::storage::StorageError;
@@ -58,10 +58,12 @@ impl Observer for CheckerObserver {
         // A leader extrapolates clock reports with its own clock, which may run fast.
         let true_time_ms = Clock::Virtual(world.clock()).unix_ms() + world.profile.gained_ms(world.now);
         let node = self.node;
+        // `OpenGate` enables the kernel programs, which starts normal operation in a view.
         if let Action::OpenGate { role: GateRole::Lead, view, .. } = action {
             let lease_check = check_no_older_lease(&world, node, *view);
             world.report(lease_check);
         }
+        // `Say` reports an event to the operator.
         world.nodes[node].awaits_operator |=
             matches!(action, Action::Say(ReplicaEvent::AwaitsOperator { .. }));
         let World { checker, nodes, .. } = &mut *world;
@@ -108,13 +110,14 @@ fn check_no_older_lease(world: &World, node: usize, view: View) -> Result<(), Vi
     Ok(())
 }
 
-fn endpoint_bugs(bugs: Plants) -> EndpointPlants {
+/// Selects the endpoint's planted bugs. Each field names the defect that the bug's ID stands for.
+fn endpoint_bugs(bugs: PlantedBugs) -> EndpointPlants {
     EndpointPlants {
-        append_beside_kernel: bugs.has(Plant::A5),
-        single_vote_commits: bugs.has(Plant::A6),
-        count_by_bits: bugs.has(Plant::A8) || bugs.has(Plant::P13),
-        no_scan: bugs.has(Plant::A9),
-        same_epoch: bugs.has(Plant::P2),
+        append_beside_kernel: bugs.has(PlantedBug::A5),
+        single_vote_commits: bugs.has(PlantedBug::A6),
+        count_by_bits: bugs.has(PlantedBug::A8) || bugs.has(PlantedBug::P13),
+        no_scan: bugs.has(PlantedBug::A9),
+        same_epoch: bugs.has(PlantedBug::P2),
     }
 }
 
@@ -132,6 +135,7 @@ impl World {
         endpoint.incarnation = incarnation;
         endpoint.peer_incarnation = 0;
         endpoint.offloads = electrode::config::Offloads::ALL;
+        // The size of the kernel read cache.
         endpoint.answers = READ_CACHE_ENTRIES;
         endpoint.log_slots = config.log_slots;
         endpoint.payload_bytes_max = Some(PAYLOAD_BYTES[1]);
@@ -178,6 +182,7 @@ impl World {
         replica.snapshot_bytes = self.profile.log_bytes_max as u64;
         replica.durable = self.profile.durability != Durability::Memory;
         let disk = &self.nodes[node].disk;
+        // `born` is this member's storage ID, `met` those of its peers, and `past` its persisted metadata.
         replica.born = disk.storage_id.unwrap_or(incarnation);
         replica.met = disk.peer_storage_ids.clone();
         replica.past = disk.identity.clone();
@@ -191,7 +196,8 @@ impl World {
     pub(super) fn on_death(&mut self, node: usize) {
         let Self { nodes, rng, bugs, .. } = self;
         nodes[node].disk.crash(rng);
-        if bugs.has(Plant::P9) || bugs.has(Plant::A17) {
+        // Planted bugs P9 and A17 leave the dead process's programs running.
+        if bugs.has(PlantedBug::P9) || bugs.has(PlantedBug::A17) {
             let leaked = nodes[node].kernel.clone();
             nodes[node].leaked_programs.push(leaked);
             nodes[node].attached = false;
@@ -199,9 +205,9 @@ impl World {
         let machine = &mut self.nodes[node];
         machine.process = Process::Dead;
         machine.kill_pending = false;
-        machine.dies_in = None;
+        machine.kill_countdown = None;
         machine.shutdown_deadline = None;
-        machine.armed = false;
+        machine.doorbell_armed = false;
         machine.wake_at = u64::MAX;
         machine.inbox.clear();
         let incarnation = machine.incarnation;
@@ -408,7 +414,7 @@ pub(super) fn step(shared: &Shared, node: usize) {
         let shuts_down = shutdown_deadline
             .is_some_and(|at| driver.transfer_leadership() || driver.endpoint_mut().now_ns() >= at);
         if shuts_down {
-            lock(shared).nodes[node].dies_in = Some(0);
+            lock(shared).nodes[node].kill_countdown = Some(0);
         }
         let file = lock(shared).updated_config(node, driver.replica().config().member_count());
         if let Some(members) = file {
@@ -430,12 +436,12 @@ pub(super) fn step(shared: &Shared, node: usize) {
     let mut world = lock(shared);
     match stepped {
         Ok(Ok(sleep)) => {
-            if driver.has_acted() {
+            if driver.all_actions_executed() {
                 world.after_step(node, driver.replica());
             }
             let machine = &mut world.nodes[node];
             machine.process = Process::Asleep(driver);
-            let awake = machine.rang || !machine.inbox.is_empty();
+            let awake = machine.doorbell_rung || !machine.inbox.is_empty();
             let pause = world.rng.u64(2 * US..20 * US);
             let sleep = (sleep.unwrap_or(0) * 1000).div_ceil(world.profile.clock_rate(node));
             let at = world.now + if awake { pause } else { sleep.max(pause) };
@@ -455,7 +461,7 @@ pub(super) fn step(shared: &Shared, node: usize) {
 }
 
 impl World {
-    /// Draws the number of calls and the duration of a slow state machine's next job. Most jobs are short.
+    /// For a slow state machine, draws how many calls its next run (job) makes and how long it takes. Most jobs are short.
     fn draw_job(&mut self) -> Option<(u32, u64)> {
         let ns = self.profile.job_ns_max? >> self.rng.u32(..12);
         Some((self.rng.u32(1..8), if self.faults_ended || self.rng.bool() { 0 } else { ns }))
@@ -464,7 +470,8 @@ impl World {
     /// Returns the state that a new incarnation loads from disk.
     fn load_state(&self, node: usize) -> StoredState {
         let memory_only = self.memory_only();
-        let ignores_disk = self.bugs.has(Plant::A17);
+        // Planted bug A17 also makes a restarted process start at op 0.
+        let ignores_disk = self.bugs.has(PlantedBug::A17);
         let disk = &self.nodes[node].disk;
         let Some((view, last_normal_view)) = disk.state.filter(|_| !ignores_disk) else {
             return StoredState::Nothing;

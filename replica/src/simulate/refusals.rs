@@ -31,6 +31,7 @@ impl World {
     }
 
     pub(super) fn check_not_applied(&self) -> Checked {
+        // A fragmented command is applied at its last fragment (`part`).
         let mut applied = (1..).zip(self.checker.committed_ops()).filter(|(_, op)| op.part + 1 >= op.parts);
         let found = applied.find(|(_, op)| self.clients.not_applied.contains(&(op.client, op.request)));
         found.map_or(Ok(()), |(number, op): (u64, _)| {

@@ -135,6 +135,7 @@ impl World {
                 self.clients.responses += 1;
                 self.trace.mix(&[index as u64, response.request, response.after as u64]);
                 let (workload, ctx) = self.workload();
+                // The workload checks the response.
                 match workload.answered(ctx, index, response) {
                     Ok(op) => self.clients.observed_op = self.clients.observed_op.max(op),
                     Err(violation) => self.report(Err(violation)),
@@ -182,7 +183,7 @@ impl World {
         }
     }
 
-    /// Returns whether this frame is a clock report that the network drops.
+    /// Returns whether the network drops this frame because it reports a member's wall-clock time.
     pub(super) fn loses_clock_report(&self, frame: &[u8]) -> bool {
         self.clients.workload.loses_clock_reports(self.now)
             && matches!(peer_message(frame), Some(PeerMessage::Host { .. } | PeerMessage::Info(_)))

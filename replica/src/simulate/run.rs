@@ -16,7 +16,7 @@ use super::trace::Trace;
 use super::workload::Workload;
 use super::world::{Shared, SimEvent, World, lock};
 use crate::config::Durability;
-use crate::core::plant::Plants;
+use crate::core::plant::PlantedBugs;
 
 /// The options of a run.
 #[derive(Copy, Clone, Debug, Default)]
@@ -28,7 +28,7 @@ pub struct Setting {
     /// The longest duration of the faults, in virtual milliseconds. The seed may draw a shorter one.
     pub storm_ms: Option<u64>,
     /// The planted bugs.
-    pub plants: Plants,
+    pub plants: PlantedBugs,
     /// How kernel programs run.
     pub programs: Programs,
     /// Keep the trace as text.

@@ -15,7 +15,7 @@ use script::Line;
 
 use super::check::Violation;
 pub use super::scenario_state::Application;
-use crate::core::plant::{Plant, Plants};
+use crate::core::plant::{PlantedBug, PlantedBugs};
 
 #[doc(hidden)]
 pub use crate::compat::simulate_scenario::*;
@@ -23,7 +23,7 @@ pub use crate::compat::simulate_scenario::*;
 /// A parsed scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    planted_bug: Plant,
+    planted_bug: PlantedBug,
     replicas: usize,
     disk: bool,
     /// The group has a key.
@@ -88,13 +88,13 @@ impl Scenario {
     }
 
     /// Returns the planted bug that must make the scenario fail.
-    pub fn planted_bug(&self) -> Plant {
+    pub fn planted_bug(&self) -> PlantedBug {
         self.planted_bug
     }
 
     /// Runs the scenario. The seed only varies the microseconds that a process takes to wake up.
     #[cfg_attr(not(debug_assertions), inline)]
-    pub fn run(&self, seed: u64, bugs: Plants, application: Application) -> ScenarioResult {
+    pub fn run(&self, seed: u64, bugs: PlantedBugs, application: Application) -> ScenarioResult {
         runner::run(self, seed, bugs, application)
     }
 }

@@ -13,7 +13,7 @@ use super::kernel_path::read_pinned_log;
 use super::machine::Process;
 use super::world::{Shared, SimEvent, World, lock};
 use crate::core::identity::Coordinator;
-use crate::core::{LogState, ReplicaMeta, log::LogEntry, plant::Plant, snapshot::Snapshot};
+use crate::core::{LogState, ReplicaMeta, log::LogEntry, plant::PlantedBug, snapshot::Snapshot};
 use crate::storage::{Durability, HistoryRecord, Progress, Storage, StorageError};
 use crate::wire::recovery::{Datagram, RecoveryRequest};
 
@@ -21,7 +21,8 @@ impl World {
     /// Damages the end of the log after a power loss in `disk` mode. Usually this is a torn write. Replica 1
     /// may have a faulty disk, which can also lose a synced batch.
     pub(super) fn damage_tail(&mut self, node: usize) {
-        // Skip this in runs with lost or restored data directories, because the combination would need an operator.
+        // Skip this in runs with lost (`gone_every_ns`) or restored data directories, because the combination
+        // would need an operator.
         let may_damage =
             !self.faults_ended && self.profile.gone_every_ns == 0 && self.profile.restore_every_ns == 0;
         let has_bad_disk = node == 1 && self.has_bad_disk();
@@ -38,6 +39,7 @@ impl World {
         trace!(self, "the log of r{node} is torn after op {end}");
     }
 
+    /// Returns whether replica 1 may lose synced data. That requires a run without membership changes, lost hosts or restores.
     pub(super) fn has_bad_disk(&self) -> bool {
         let profile = &self.profile;
         profile.durability == Durability::Disk
@@ -70,8 +72,8 @@ impl World {
         }
     }
 
-    /// Durability `process`: appends the previous incarnation's pinned log. After a power loss, marks the log
-    /// as incomplete instead.
+    /// Durability `process`: appends the kernel log that has outlived the previous process (the pinned log).
+    /// After a power loss, marks the log as incomplete instead.
     pub(super) fn take_kernel_log(&mut self, node: usize, kernel: &Kernel) {
         let Self { nodes, rng, bugs, .. } = self;
         let machine = &mut nodes[node];
@@ -85,7 +87,8 @@ impl World {
             }
             disk.log.truncate(rng.usize(0..=disk.log.len()));
             None
-        } else if bugs.has(Plant::P14) {
+        } else if bugs.has(PlantedBug::P14) {
+            // Planted bug P14 ignores the pinned log.
             Some(Vec::new())
         } else {
             read_pinned_log(kernel, disk.end(), last_normal_view)
@@ -216,6 +219,7 @@ impl Storage for SimStorage {
         Ok(())
     }
 
+    /// Atomically replaces the log after op `keep`, and the snapshot if one is given.
     fn install(
         &mut self,
         view: View,

@@ -16,8 +16,10 @@ pub(super) struct SimTransport {
 
 impl Transport for SimTransport {
     fn send(&mut self, to: SocketAddr, datagram: &[u8]) {
+        // The process may be preempted or killed here.
         effect(&self.shared, self.node, "a send");
         let mut world = lock(&self.shared);
+        // The egress program clones a datagram to this address for each peer.
         if to == TEMPLATE_ADDRESS {
             return world.broadcast(self.node, datagram);
         }

@@ -116,6 +116,7 @@ impl FastPath for WatchedPath {
         self.inner.heard(epoch)
     }
 
+    /// Resets the Commit sequence number received from the leader.
     fn restart_count(&mut self, epoch: Epoch, count: u64) {
         self.call("restarting the leader's count", |path| path.restart_count(epoch, count));
     }
@@ -140,7 +141,7 @@ impl FastPath for WatchedPath {
         }
     }
 
-    /// Returns the destination address of broadcast templates.
+    /// Returns the destination address of broadcast templates, which the egress program clones for each peer.
     fn carrier(&self) -> Option<SocketAddr> {
         self.inner.carrier()
     }
@@ -159,18 +160,19 @@ impl FastPath for WatchedPath {
         self.call("arming", |path| path.arm(wake));
         let mut world = lock(&self.shared);
         let machine = &mut world.nodes[self.node];
-        machine.armed = wake != Wake::default();
-        machine.rang = false;
+        machine.doorbell_armed = wake != Wake::default();
+        machine.doorbell_rung = false;
     }
 
     fn disarm(&mut self) {
         self.call("disarming", |path| path.disarm());
         let mut world = lock(&self.shared);
         let machine = &mut world.nodes[self.node];
-        machine.armed = false;
-        machine.rang = false;
+        machine.doorbell_armed = false;
+        machine.doorbell_rung = false;
     }
 
+    /// Returns the descriptor through which the programs wake the process.
     fn bell(&self) -> Option<BorrowedFd<'_>> {
         self.inner.bell()
     }

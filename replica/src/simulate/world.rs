@@ -20,7 +20,7 @@ use super::scenario_state::ScenarioState;
 use super::trace::Trace;
 use super::workload::Workload;
 use crate::config::ClusterConfig;
-use crate::core::plant::Plants;
+use crate::core::plant::PlantedBugs;
 
 /// The shared world. The lock is never held while replica code runs.
 pub(super) type Shared = Arc<Mutex<World>>;
@@ -109,7 +109,7 @@ pub(super) struct World {
     clock: Arc<AtomicU64>,
     pub rng: Rng,
     pub profile: FaultProfile,
-    pub bugs: Plants,
+    pub bugs: PlantedBugs,
     pub programs: Programs,
     pub config: ClusterConfig,
     /// Ordered by time, then by sequence number.
@@ -122,7 +122,7 @@ pub(super) struct World {
     pub recent_frames: VecDeque<(usize, Frame)>,
     pub clients: Clients,
     pub checker: Checker,
-    /// The count of each verdict.
+    /// How many packets ended in each verdict (outcome) of the kernel programs.
     pub verdicts: BTreeMap<Verdict, u64>,
     /// `None` in a run with random faults.
     pub scenario: Option<ScenarioState>,
@@ -144,7 +144,7 @@ impl World {
     pub(super) fn new(
         mut rng: Rng,
         profile: FaultProfile,
-        bugs: Plants,
+        bugs: PlantedBugs,
         programs: Programs,
         workload: Box<dyn Workload>,
         trace: Trace,
@@ -233,6 +233,7 @@ impl World {
 fn cluster_config(profile: &FaultProfile) -> ClusterConfig {
     let replicas = (1..=profile.members).map(|host| SocketAddr::from(([10, 0, 0, host as u8], 7000)));
     let mut config = ClusterConfig::new(1, replicas.collect());
+    // The number of learners.
     config.observers = profile.observers;
     config.durability = profile.durability;
     config.log_slots = profile.log_slots;

@@ -72,9 +72,9 @@ fn read(dir: &Path) -> Result<Option<String>, StorageError> {
 /// chance, and one of a later release may not parse.
 fn recognizes(machine: &impl StateMachine, log: &[LogEntry]) -> bool {
     let batches = log.iter().filter_map(|entry| batch::open(&entry.payload).ok());
-    let mut partial = Partial::default();
+    let mut reassembler = Partial::default();
     let scores = batches.flat_map(|(_, entries)| entries.map_while(Result::ok)).filter_map(|entry| {
-        let command = partial.join(&entry).filter(|command| entry.client != 0 && !command.is_empty())?;
+        let command = reassembler.join(&entry).filter(|command| entry.client != 0 && !command.is_empty())?;
         Some(if machine.recognizes_command(command) { 1 } else { -1 })
     });
     scores.take(SAMPLE_COMMANDS).sum::<i32>() >= 0

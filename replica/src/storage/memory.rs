@@ -47,6 +47,7 @@ impl MemoryStorage {
                 (&meta, entropy),
             )
         };
+        // If the disk is full, `ballast::write` frees reserved space and retries.
         let (state, is_first_start) = ballast::write(&*files, start)?;
         let persisted = state.persisted().clone();
         let meta = ballast::write(&*files, || {
@@ -90,6 +91,7 @@ impl Storage for MemoryStorage {
         ballast::write(&**files, || state.save_peer(&**files, peer, storage_id))
     }
 
+    /// Stores the metadata for rollback detection.
     fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         let Some((files, _)) = &self.directory else { return Ok(()) };
         ballast::write(&**files, || meta_file::write(&**files, meta))

@@ -96,7 +96,8 @@ impl KernelLog {
         self.shutdown.write(&*self.files)
     }
 
-    /// Syncs all files and records a clean shutdown. The gate must be frozen and drained, and the storage stopped.
+    /// Syncs all files and records a clean shutdown. The caller must first stop the kernel from logging,
+    /// drain its log and stop the storage.
     pub(crate) fn close(mut self) -> Result<(), StorageError> {
         for name in self.files.list().map_err(StorageError::io("listing", self.dir.clone()))? {
             let path = self.dir.join(name);

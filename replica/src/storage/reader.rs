@@ -39,6 +39,7 @@ pub fn read(
 ) -> Result<Contents, StorageError> {
     let files = RealFiles::open_read_only(dir)?;
     let mut warnings = Vec::new();
+    // `IfEmpty::Wrong` makes a missing state file an error.
     let state =
         warn_if_damaged(StateFile::find(&files, mode, id, config_hash, IfEmpty::Wrong), &mut warnings)?
             .flatten();

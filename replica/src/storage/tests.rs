@@ -117,6 +117,7 @@ fn interrupted_replacement_still_recovers() {
         let dir = tempfile::tempdir().unwrap();
         drop(open(dir.path(), mode, ID, HASH, IfEmpty::Lost).unwrap());
         std::fs::remove_file(dir.path().join(meta_file::FILE)).unwrap();
+        // Restart normally (`Wrong` rejects an empty directory). The stored metadata (`past`) must still require a recovery.
         assert!(open(dir.path(), mode, ID, HASH, IfEmpty::Wrong).unwrap().past.needs_recovery(), "{mode}");
     }
 }

@@ -56,7 +56,8 @@ mod tests {
     use electrode::types::{OpNumber, ReplicaId, View};
     use proptest::prelude::*;
 
-    /// Returns sample messages. In their fields, `born` is a storage ID and `life` an incarnation.
+    /// Returns sample messages. In their fields, `born` is a storage ID, `life` an incarnation, `have` the
+    /// sender's last op, and `who` the set of voters.
     fn messages() -> Vec<PeerMessage> {
         vec![
             PeerMessage::Hello { config_hash: u64::MAX, born: u32::MAX },
@@ -100,6 +101,7 @@ mod tests {
             },
             PeerMessage::Fingerprint { op: OpNumber(300), fingerprint: u64::MAX, oldest: OpNumber(1) },
             PeerMessage::AskFingerprint { op: OpNumber(300) },
+            // `Met` and `Remembers` report what the sender last knew of the receiver, for rollback detection.
             PeerMessage::Met { incarnation: 1, life: u32::MAX, in_view: View(7), held: OpNumber(300) },
             PeerMessage::Remembers { life: u32::MAX },
             PeerMessage::Voters { who: Voters::initial(32), members: 32 },

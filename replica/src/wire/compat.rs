@@ -67,6 +67,8 @@ pub(crate) fn incarnation_by_clock(unix_ms: u64, is_replacement: bool) -> u32 {
 /// Returns whether a message shows that its sender uses the legacy handshake with this incarnation, or would
 /// if it belonged to this cluster.
 pub(crate) fn starts_legacy_handshake(message: &PeerMessage, own: u32, cluster_id: u64) -> bool {
+    // In the legacy handshake, `Met` reports what the sender last knew of the receiver. `Founding` carries
+    // the sender's cluster ID (`number`), and with `asks` requests the receiver's.
     match *message {
         PeerMessage::Welcome { incarnation, .. } | PeerMessage::Met { incarnation, .. } => incarnation == own,
         PeerMessage::Founding { asks: true, number, .. } => {
@@ -93,6 +95,7 @@ pub(crate) fn oldest_version_of_member(is_initial_voter: bool) -> Version {
 /// Returns the messages that carry `info` to a peer that supports at least `version`. Release 0.1.1 uses five
 /// separate messages. Older releases drop those that they do not know.
 pub(crate) fn info_messages(info: PeerInfo, version: Version) -> impl Iterator<Item = PeerMessage> {
+    // `Reach` reports the path MTU, `Trains` support for GSO batches, and `Vow` the duration of a lease grant.
     let older = [
         info.host.map(|(unix_ms, state_bytes)| PeerMessage::Host { unix_ms, state_bytes }),
         info.payload_bytes.map(|payload_bytes| PeerMessage::Reach { payload_bytes }),

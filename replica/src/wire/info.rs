@@ -22,7 +22,7 @@ impl Version {
         self >= Self::RECONFIGURATION
     }
 
-    /// Whether the log may hold version-gated writes (M6).
+    /// Whether the log may hold version-gated writes: commands that older releases cannot apply (M6).
     pub fn has_gated_writes(self) -> bool {
         self >= Self::RECONFIGURATION
     }

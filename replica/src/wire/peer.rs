@@ -166,7 +166,8 @@ pub enum PeerMessage {
         /// The bytes.
         bytes: Bytes,
     },
-    /// The leader's fingerprint after an op. A follower with a different one has [diverged](crate::core::Warning::Diverged).
+    /// The leader's fingerprint (a hash of its history and state) after an op. A follower with a different
+    /// one has [diverged](crate::core::Warning::Diverged).
     Fingerprint {
         /// The op.
         op: OpNumber,

@@ -27,6 +27,7 @@ pub(crate) enum Step {
     Upgrade {
         dry_run: bool,
     },
+    /// Promotes the member if `votes` is set, and otherwise demotes it.
     Vote {
         member: ReplicaId,
         votes: bool,
@@ -103,7 +104,8 @@ impl Datagram for Response {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RecoveryRequest {
     pub nonce: u64,
-    /// A start ID and a timeline. If the receiver has that start ID, it resumes in the timeline before it responds (D13).
+    /// The random ID of a process start, and the timeline (branch of the log) that a recovery begins. If the
+    /// receiver has that start ID, it resumes in the timeline before it responds (D13).
     pub resume: Option<(u64, Timeline)>,
 }
 

@@ -10,7 +10,7 @@ use electrode_replica::{
 };
 
 use super::eventually;
-use super::{Site, Visits, WAIT_LIMIT, wait_until};
+use super::{TestGroup, Visits, WAIT_LIMIT, wait_until};
 
 /// A raw state machine with a configurable machine ID. It appends every command to a buffer, and restores from any snapshot.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl StateMachine for Appender {
     }
 }
 
-impl Site {
+impl TestGroup {
     fn raw(&self, id: u8) -> Builder<RawNode> {
         RawNode::builder(self.group.clone(), id, appender).data_dir(self.path(id)).timeout(WAIT_LIMIT)
     }
@@ -66,8 +66,8 @@ fn wait_for_visits(node: &Node<Visits>, visits: u64) {
 }
 
 /// Takes backups after one and after two visits.
-fn two_backups() -> (Site, [PathBuf; 2]) {
-    let site = Site::new(1, Durability::Memory);
+fn two_backups() -> (TestGroup, [PathBuf; 2]) {
+    let site = TestGroup::new(1, Durability::Memory);
     let (node, files) =
         (site.app(0).bootstrap(true).start().unwrap(), ["one", "two"].map(|name| site.path(name)));
     for file in &files {
@@ -86,19 +86,20 @@ fn refusal<N: From<RawNode> + std::fmt::Debug>(builder: Builder<N>) -> BackupErr
 
 #[test]
 fn restore_keeps_sessions_and_resets_membership() {
-    let old = Site::new(3, Durability::Memory);
+    let old = TestGroup::new(3, Durability::Memory);
     let (nodes, file) =
         ([0, 1, 2].map(|id| old.app(id).bootstrap(true).start().unwrap()), old.path("backup"));
     let ticket = nodes[0].session().wait().unwrap();
     assert_eq!(nodes[0].write_as(ticket, "home".into()).wait(), Ok(1));
     let mut members = Membership::connect(&old.group).unwrap().timeout(WAIT_LIMIT);
     members.upgrade().unwrap();
+    // Remove member 2 permanently.
     eventually(|| members.forget(2));
     let info = eventually(|| nodes[1].admin().backup()).save(&file).unwrap();
     drop(nodes);
 
     for (size, durability) in [(1, Durability::Process), (5, Durability::Disk)] {
-        let new = Site::new(size, durability);
+        let new = TestGroup::new(size, durability);
         for is_first in [true, false] {
             let builder = |id| if is_first { new.app(id).restore(&file) } else { new.app(id) };
             let nodes: Vec<_> = (0..size).map(|id| builder(id).start().unwrap()).collect();
@@ -121,7 +122,8 @@ fn restore_keeps_sessions_and_resets_membership() {
 #[test]
 fn learners_replacements_and_restarted_members_need_no_backup() {
     let (_old, [file, _]) = two_backups();
-    let mut new = Site::new(4, Durability::Memory);
+    let mut new = TestGroup::new(4, Durability::Memory);
+    // The last member is a learner.
     new.group.observers = 1;
     let learner = new.app(3).bootstrap(true).start().unwrap();
     let [first, second, third] = [0, 1, 2].map(|id| new.app(id).restore(&file).start().unwrap());
@@ -143,7 +145,7 @@ fn learners_replacements_and_restarted_members_need_no_backup() {
 fn voter_with_wrong_backup_is_rejected() {
     let (_old, [other, file]) = two_backups();
     for (bad_id, has_backup) in [(0, false), (0, true), (2, false), (2, true)] {
-        let new = Site::new(3, Durability::Disk);
+        let new = TestGroup::new(3, Durability::Disk);
         let good = [1, 2 - bad_id].map(|id| new.app(id).restore(&file).start().unwrap());
         let bad = if has_backup { new.app(bad_id).restore(&other) } else { new.app(bad_id).bootstrap(true) };
         let bad = bad.start().unwrap();
@@ -163,7 +165,7 @@ fn voter_with_wrong_backup_is_rejected() {
 fn restore_is_repeatable_until_member_joins() {
     let (_old, [file, _]) = two_backups();
     for durability in [Durability::Memory, Durability::Process, Durability::Disk] {
-        let new = Site::new(2, durability);
+        let new = TestGroup::new(2, durability);
         drop(new.app(0).restore(&file).start().unwrap());
         assert!(matches!(refusal(new.app(0).bootstrap(true)), BackupError::Unfinished(_)));
         let nodes = [0, 1].map(|id| new.app(id).restore(&file).start().unwrap());
@@ -182,7 +184,7 @@ fn restore_is_repeatable_until_member_joins() {
 #[test]
 fn corrupt_or_foreign_backup_is_rejected() {
     let (_old, [file, bad]) = two_backups();
-    let (new, good) = (Site::new(1, Durability::Disk), fs::read(&file).unwrap());
+    let (new, good) = (TestGroup::new(1, Durability::Disk), fs::read(&file).unwrap());
     for at in 0..good.len() {
         fs::write(&bad, &good[..at]).unwrap();
         assert!(matches!(refusal(new.app(0).restore(&bad)), BackupError::Corrupt(_)), "{at}");
@@ -199,7 +201,7 @@ fn corrupt_or_foreign_backup_is_rejected() {
 
 #[test]
 fn raw_machine_backs_up_online_and_offline() {
-    let old = Site::new(1, Durability::Disk);
+    let old = TestGroup::new(1, Durability::Disk);
     let (node, file) = (old.raw(0).bootstrap(true).start().unwrap(), old.path("backup"));
     let data: Vec<u8> = (0..50_001_u32).flat_map(u32::to_le_bytes).collect();
     node.write(data.clone()).wait().unwrap();
@@ -210,7 +212,7 @@ fn raw_machine_backs_up_online_and_offline() {
     assert!(matches!(backup.load(Appender("other", Vec::new())), Err(BackupError::WrongMachine { .. })));
     assert!(matches!(backup.load(Typed(Visits::default())), Err(BackupError::WrongMachine { .. })));
 
-    let new = Site::new(3, Durability::Disk);
+    let new = TestGroup::new(3, Durability::Disk);
     let nodes = [0, 1].map(|id| new.raw(id).restore(&file).without_missing(true).start().unwrap());
     nodes[1].write(b"end".to_vec()).wait().unwrap();
     let offline = |machine| BackupSource::data_dir(&new.group, 1, new.path(1), None, machine);
@@ -231,7 +233,7 @@ fn raw_machine_backs_up_online_and_offline() {
 #[test]
 fn failed_backup_keeps_previous_file() {
     let (old, [app_backup, _]) = two_backups();
-    let (site, file) = (Site::new(1, Durability::Memory), old.path("tape"));
+    let (site, file) = (TestGroup::new(1, Durability::Memory), old.path("tape"));
     let node = site.raw(0).bootstrap(true).start().unwrap();
     node.write(vec![1]).wait().unwrap();
     let info = site.source().save(&file).unwrap();
@@ -246,7 +248,7 @@ fn failed_backup_keeps_previous_file() {
 #[test]
 fn donor_restart_interrupts_stream_but_not_save() {
     for is_stream in [true, false] {
-        let site = Site::new(1, Durability::Disk);
+        let site = TestGroup::new(1, Durability::Disk);
         let node = site.raw(0).bootstrap(true).start().unwrap();
         node.write(vec![1; 300_000]).wait().unwrap();
         let (mut nodes, mut restart) = (vec![node], Some(site.raw(0)));
@@ -269,7 +271,7 @@ fn donor_restart_interrupts_stream_but_not_save() {
 #[test]
 fn last_survivor_supplies_backup_and_recovers_group() {
     let (_old, [file, _]) = two_backups();
-    let site = Site::new(3, Durability::Disk);
+    let site = TestGroup::new(3, Durability::Disk);
     let [first, second, survivor] = [0, 1, 2].map(|id| site.app(id).restore(&file).start().unwrap());
     let ticket = first.session().wait().unwrap();
     assert_eq!(first.write_as(ticket, "home".into()).wait(), Ok(2));

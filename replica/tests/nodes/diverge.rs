@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use electrode_replica::{App, At, Durability, Node, Notice, Role};
 use serde::{Deserialize, Serialize};
 
-use super::{Site, WAIT_LIMIT, wait_until};
+use super::{TestGroup, WAIT_LIMIT, wait_until};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter(u64);
@@ -39,7 +39,7 @@ impl App for Counter {
     }
 }
 
-fn start(site: &Site, id: u8, bootstrap: bool, warnings: &Sender<(u8, String)>) -> Node<Counter> {
+fn start(site: &TestGroup, id: u8, bootstrap: bool, warnings: &Sender<(u8, String)>) -> Node<Counter> {
     let warnings = warnings.clone();
     site.builder(id)
         .bootstrap(bootstrap)
@@ -83,7 +83,7 @@ fn assert_divergence_is_reported(nodes: &[Node<Counter>], warnings: &Receiver<(u
 #[test]
 fn divergence_is_reported_and_leader_restart_is_not() {
     for durability in [Durability::Memory, Durability::Disk] {
-        let (site, (sender, warnings)) = (Site::new(3, durability), channel());
+        let (site, (sender, warnings)) = (TestGroup::new(3, durability), channel());
         let mut nodes: Vec<_> = (0..3).map(|id| start(&site, id, true, &sender)).collect();
         count(&nodes);
         let leader = nodes[0].status().leader.expect("a leader has just committed a write");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use electrode_replica::client::session::Session;
 use electrode_replica::{Durability, Group, Node, OpenError, RawNode, RequestKind, Role, Stopped, Typed};
 
-use super::{Site, Visits, WAIT_LIMIT, start, wait_until};
+use super::{TestGroup, Visits, WAIT_LIMIT, start, wait_until};
 
 #[test]
 fn application_panic_stops_only_that_member() {
@@ -32,7 +32,7 @@ fn application_panic_stops_only_that_member() {
 #[test]
 fn status_reports_quorum_loss_and_recovery() {
     // In `memory` mode, the group would not survive the restart of two members.
-    let site = Site::new(3, Durability::Disk);
+    let site = TestGroup::new(3, Durability::Disk);
     let member = |id, bootstrap| site.app(id).bootstrap(bootstrap).start().unwrap();
     let first = member(0, true);
     let others = [member(1, true), member(2, true)];
@@ -48,7 +48,7 @@ fn status_reports_quorum_loss_and_recovery() {
 
 #[test]
 fn disk_group_survives_full_restart() {
-    let site = Site::new(3, Durability::Disk);
+    let site = TestGroup::new(3, Durability::Disk);
     for round in 0..3 {
         let nodes = [0, 1, 2].map(|id| site.app(id).bootstrap(round == 0).start().unwrap());
         for n in 1..=20 {
@@ -87,6 +87,7 @@ fn inline_panic_stops_node_but_not_caller() {
         let mut session = Session::<()>::new(0);
         session.begin_as(&group, RequestKind::Write, &command, Instant::now());
         session.packets().for_each(|packet| client.send(packet));
+        // If the node's thread is asleep, this runs its driver on the calling thread.
         transport.ring();
         std::thread::sleep(Duration::from_millis(5));
     }

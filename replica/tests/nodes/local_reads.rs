@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use electrode_replica::{Durability, Group, Node, Reason};
 
-use super::{Site, Visits, WAIT_LIMIT, wait_until};
+use super::{TestGroup, Visits, WAIT_LIMIT, wait_until};
 
 const WRITES: u64 = 50;
 
@@ -26,7 +26,7 @@ fn first_successful_read(node: &Node<Visits>) -> u64 {
 #[test]
 fn restarted_member_serves_reads_only_after_loading() {
     for durability in [Durability::Disk, Durability::Memory] {
-        let site = Site::new(3, durability);
+        let site = TestGroup::new(3, durability);
         let start = |id, bootstrap| site.app(id).bootstrap(bootstrap).start().unwrap();
         let mut nodes = vec![start(0, true)];
         assert_eq!(nodes[0].read_local("home".into()).wait(), Ok(0), "a new group has nothing to load");

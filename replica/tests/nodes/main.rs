@@ -52,6 +52,7 @@ impl App for Visits {
 
     fn apply(&mut self, page: String, _: At) -> u64 {
         let thread = std::thread::current();
+        // Tests make one member panic by visiting a page with the name of its thread.
         assert!(thread.name() != Some(&page), "a visit to {page}");
         let count = self.0.entry(page).or_default();
         *count += 1;
@@ -64,12 +65,12 @@ impl App for Visits {
 }
 
 /// A loopback group and a directory for its files.
-struct Site {
+struct TestGroup {
     group: Group,
     root: tempfile::TempDir,
 }
 
-impl Site {
+impl TestGroup {
     fn new(members: u8, durability: Durability) -> Self {
         let mut group = Group::loopback(members).unwrap();
         group.durability = durability;

@@ -8,13 +8,13 @@ use electrode_replica::{
     OnDisk, OpenError, RawNode,
 };
 
-use super::{Site, WAIT_LIMIT, eventually};
+use super::{TestGroup, WAIT_LIMIT, eventually};
 
 #[path = "../../src/machine/on_disk/file_counter.rs"]
 mod file_counter;
 use file_counter::FileCounter;
 
-impl Site {
+impl TestGroup {
     fn on_disk(&self, id: u8) -> Builder<RawNode> {
         RawNode::on_disk(self.group.clone(), id, FileCounter::open)
             .data_dir(self.path(id))
@@ -70,7 +70,7 @@ fn applied_at(node: &RawNode, count: u64) -> u64 {
 
 #[test]
 fn restart_replays_only_missing_ops_and_answers_retries() {
-    let site = Site::new(1, Durability::Disk);
+    let site = TestGroup::new(1, Durability::Disk);
     let node = site.start_on_disk(true).remove(0);
     site.fill(&node);
     let ticket = node.session(b"add".into()).wait().unwrap();
@@ -100,12 +100,12 @@ fn restart_replays_only_missing_ops_and_answers_retries() {
 #[test]
 fn a_replacement_keeps_one_directory_and_restarts_from_it() {
     // A restored group has no log of its first ops, so a replacement needs a snapshot.
-    let old = Site::new(1, Durability::Memory);
+    let old = TestGroup::new(1, Durability::Memory);
     let node = old.start_on_disk(true).remove(0);
     (1..20).for_each(|_| _ = add(&node));
     eventually(|| node.admin().backup()).save(old.path("backup")).unwrap();
     for durability in [Durability::Disk, Durability::Memory] {
-        let site = Site::new(3, durability);
+        let site = TestGroup::new(3, durability);
         let mut nodes =
             Vec::from([0, 1, 2].map(|id| site.on_disk(id).restore(old.path("backup")).start().unwrap()));
         let count = add(&nodes[0]);
@@ -124,7 +124,7 @@ fn a_replacement_keeps_one_directory_and_restarts_from_it() {
 
 #[test]
 fn backups_of_a_group_and_of_a_directory_restore() {
-    let old = Site::new(1, Durability::Disk);
+    let old = TestGroup::new(1, Durability::Disk);
     let node = old.start_on_disk(true).remove(0);
     old.fill(&node);
     eventually(|| node.admin().backup()).save(old.path("live")).unwrap();
@@ -134,7 +134,7 @@ fn backups_of_a_group_and_of_a_directory_restore() {
     for file in ["live", "stopped"].map(|name| old.path(name)) {
         let loaded = Backup::open(&file).unwrap().load(old.temporary()).unwrap();
         assert_eq!(loaded.get().map(FileCounter::count), Some(20));
-        let new = Site::new(2, Durability::Disk);
+        let new = TestGroup::new(2, Durability::Disk);
         let restore = |id| new.on_disk(id).restore(&file).start().unwrap();
         // An interrupted restore can be repeated.
         drop(restore(0));
@@ -146,7 +146,7 @@ fn backups_of_a_group_and_of_a_directory_restore() {
 
 #[test]
 fn a_failed_commit_stops_the_member_and_loses_nothing() {
-    let site = Site::new(1, Durability::Disk);
+    let site = TestGroup::new(1, Durability::Disk);
     let node = site.start_on_disk(true).remove(0);
     let blocker = site.sole_entry(0, "state-").join("current");
     fs::create_dir(&blocker).unwrap();
@@ -159,7 +159,7 @@ fn a_failed_commit_stops_the_member_and_loses_nothing() {
 
 #[test]
 fn unsupported_settings_are_refused() {
-    let site = Site::new(1, Durability::Process);
+    let site = TestGroup::new(1, Durability::Process);
     for builder in [site.on_disk(0), RawNode::on_disk(Group::loopback(1).unwrap(), 0, FileCounter::open)] {
         assert!(matches!(builder.bootstrap(true).start(), Err(OpenError::OnDiskSettings)));
     }
@@ -169,7 +169,7 @@ fn unsupported_settings_are_refused() {
 #[test]
 fn a_temporary_machine_runs_in_the_simulator() {
     use electrode_replica::testing::{Request, Simulation};
-    let site = Site::new(1, Durability::Memory);
+    let site = TestGroup::new(1, Durability::Memory);
     let generate = |rng: &mut fastrand::Rng| match rng.u8(0..3) {
         0 => Request::Read(b"count".to_vec()),
         1 => Request::Write(b"later".to_vec()),
@@ -182,7 +182,7 @@ fn a_temporary_machine_runs_in_the_simulator() {
 #[test]
 fn the_default_durability_warns_and_keeps_the_files() {
     for is_chosen in [false, true] {
-        let (mut site, notices) = (Site::new(1, Durability::Memory), super::Notices::default());
+        let (mut site, notices) = (TestGroup::new(1, Durability::Memory), super::Notices::default());
         if is_chosen {
             site.group.set_durability(Durability::Memory);
         }

@@ -10,7 +10,7 @@ use electrode_replica::wire::batch::BatchEntry;
 use electrode_replica::{App, At, Builder, Durability, Group, Node, Notice, Typed, testing};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Site, WAIT_LIMIT};
+use super::{TestGroup, WAIT_LIMIT};
 
 /// Serde writes the address in its compact form, but expects the textual form inside a tagged enum.
 #[derive(Clone, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ fn wait_for_warning(warnings: &Receiver<String>, parts: &[&str]) {
 fn log_is_kept(durability: Durability, members: u8) {
     // Enough for a snapshot, which is taken after 64 MiB of log.
     const WRITES: u64 = 68;
-    let mut site = Site::new(members, durability);
+    let mut site = TestGroup::new(members, durability);
     site.group.timeouts.leader_timeout_ms = 10_000;
     let start = |bootstrap| -> Vec<_> {
         (0..members)

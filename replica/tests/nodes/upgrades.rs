@@ -8,7 +8,7 @@ use electrode_replica::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Notices, Site, WAIT_LIMIT, boxed, elect, eventually};
+use super::{Notices, TestGroup, WAIT_LIMIT, boxed, elect, eventually};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Old {
@@ -147,7 +147,7 @@ impl App for Bridge {
 }
 
 struct Cluster {
-    site: Site,
+    site: TestGroup,
     nodes: Vec<RawNode>,
     notices: Notices,
     total: u64,
@@ -155,7 +155,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(durability: Durability) -> Self {
-        let mut site = Site::new(3, durability);
+        let mut site = TestGroup::new(3, durability);
         site.group.set_durability(durability);
         site.group.timeouts.heartbeat_interval_ms = 5;
         site.group.timeouts.request_timeout_ms = WAIT_LIMIT.as_millis() as u64;

@@ -230,10 +230,10 @@ proptest! {
         for (key, (value, at)) in &model.pairs {
             fresh.set(&[*key], value, at.map(|at| at as u64));
         }
-        prop_assert_eq!(store.contents(), fresh.contents());
+        prop_assert_eq!(store.content_hash(), fresh.content_hash());
         prop_assert_eq!(store.pairs(), fresh.pairs());
         fresh.set(b"one more", b"", None);
-        prop_assert_ne!(store.contents(), fresh.contents());
+        prop_assert_ne!(store.content_hash(), fresh.content_hash());
     }
 
     #[test]
@@ -253,11 +253,11 @@ proptest! {
             Command::Get { key: &[*key] }, Command::Ttl { key: &[*key] }, Command::Strlen { key: &[*key] }];
         for read in reads {
             prop_assert!(read.is_read());
-            let (mut by_read, contents) = (Vec::new(), store.contents());
+            let (mut by_read, contents) = (Vec::new(), store.content_hash());
             store.read(&encoded(read), &mut by_read);
-            prop_assert_eq!(store.contents(), contents);
+            prop_assert_eq!(store.content_hash(), contents);
             prop_assert_eq!(by_read, run(&mut store, read));
-            prop_assert_eq!(store.contents(), contents);
+            prop_assert_eq!(store.content_hash(), contents);
         }
         let mut result = Vec::new();
         store.read(&set, &mut result);

@@ -6,13 +6,13 @@ use electrode_replica::{Invalidations, RequestKind, StateMachine};
 use proptest::prelude::*;
 
 use super::*;
-use crate::databases::name_in;
+use crate::databases::prefixed_key;
 use crate::scripting::{Reserve, SOURCE_BYTES_MAX, ScriptCommand, listing_name};
 
 fn apply(store: &mut KvStore, command: &[u8]) -> Vec<u8> {
     let mut result = Vec::new();
     store.apply(command, &mut result);
-    assert!(result.len() <= KEPT_RESULT_BYTES_MAX);
+    assert!(result.len() <= WRITE_RESULT_BYTES_MAX);
     result
 }
 
@@ -75,22 +75,22 @@ fn expired_or_preempted_round_neither_blocks_nor_overwrites() {
 fn pattern_watch_conflicts_on_matching_key_or_eviction() {
     let commits_after = |change: fn(&mut KvStore)| {
         let store = &mut KvStore::default();
-        store.set(&name_in(1, b"a:1"), b"", Some(10));
-        store.set(&name_in(1, b"b:1"), b"", Some(5));
+        store.set(&prefixed_key(1, b"a:1"), b"", Some(10));
+        store.set(&prefixed_key(1, b"b:1"), b"", Some(5));
         let watched = begin(store, 1, Reserve::IfContended, &[&listing_name(1, b"a:*")]).unwrap();
         change(store);
         try_commit(store, 0, &watched)
     };
-    assert!(commits_after(|store| store.set(&name_in(1, b"b:2"), b"", None)));
-    assert!(commits_after(|store| store.set(&name_in(1, b"a:1"), b"new", None)));
+    assert!(commits_after(|store| store.set(&prefixed_key(1, b"b:2"), b"", None)));
+    assert!(commits_after(|store| store.set(&prefixed_key(1, b"a:1"), b"new", None)));
     assert!(commits_after(|store| store.set(b"a:2", b"", None)));
     assert!(commits_after(|store| store.advance(5)));
-    assert!(!commits_after(|store| store.set(&name_in(1, b"a:2"), b"", None)));
-    assert!(!commits_after(|store| assert!(store.remove(&name_in(1, b"a:1")))));
+    assert!(!commits_after(|store| store.set(&prefixed_key(1, b"a:2"), b"", None)));
+    assert!(!commits_after(|store| assert!(store.remove(&prefixed_key(1, b"a:1")))));
     assert!(!commits_after(|store| store.advance(10)));
     assert!(!commits_after(|store| store.flush(Some(1))));
     assert!(!commits_after(|store| {
-        store.set(&name_in(1, b"a:1"), b"", None);
+        store.set(&prefixed_key(1, b"a:1"), b"", None);
         store.advance(60_000);
     }));
     assert!(!commits_after(|store| {

@@ -139,6 +139,7 @@ fn fragmented_command_survives_snapshot() {
     let mut command = Vec::new();
     Command::Set { key: b"k", value: b"a value" }.encode(&mut command).unwrap();
     let (a, b) = command.split_at(9);
+    // Builds fragment number `part` of a command that spans two log entries.
     let part = |part, command| BatchEntry { part, parts: 2, ..BatchEntry::whole(1, 1, command) };
     let mut original = service(&[]);
     assert_eq!(original.apply(OpNumber(1), 5, part(0, a)), None);

@@ -28,9 +28,9 @@ fn changed_key_aborts_transaction() {
     let command = set_if_unchanged(&watched);
     assert!(!Command::parse(&command).unwrap().is_read());
     store.set(b"k", b"", None);
-    let (mut result, before) = (Vec::new(), store.contents());
+    let (mut result, before) = (Vec::new(), store.content_hash());
     store.apply(&command, &mut result);
-    assert_eq!((Outcome::parse(&result), store.contents()), (Ok(Outcome::Absent), before));
+    assert_eq!((Outcome::parse(&result), store.content_hash()), (Ok(Outcome::Absent), before));
 
     let watched = watch(&mut store, &[b"k"]);
     result.clear();
@@ -154,5 +154,5 @@ fn keyspace_watch_detects_added_and_removed_keys() {
     assert!(changes(|store| store.advance(20)));
     assert!(changes(|store| store.flush(None)));
     assert!(!changes(|store| store.set(b"k", b"other", None)));
-    assert!(!changes(|store| store.set(&databases::name_in(1, b"new"), b"", None)));
+    assert!(!changes(|store| store.set(&databases::prefixed_key(1, b"new"), b"", None)));
 }

@@ -213,7 +213,7 @@ fn response_received_with_phase_change_is_measured() {
     run.window_start = Some(Instant::now());
     // The phase changes before the first response arrives.
     control.enter(Phase::Drain);
-    run.work(client).unwrap();
+    run.event_loop(client).unwrap();
     assert_eq!((run.outcome.requests, run.outcome.latency.len()), (1, 1));
     replica.stop();
 }

@@ -173,6 +173,7 @@ impl Run {
             let outcome = &mut *self.outcome.borrow_mut();
             outcome.seconds = now.saturating_duration_since(start).as_secs_f64();
             let sent_at = self.sent_at.borrow();
+            // Include slow outstanding requests, so that a stall at the end of the window shows in the latencies.
             Unanswered::SlowerThanAnswers.record(
                 sent_at.iter().flatten().copied(),
                 now,

@@ -1,4 +1,5 @@
-//! The request-response channel between the guard process and its owner, the process that forked it.
+//! The request-response channel between a process that owns clsact filters and its guard, a forked helper
+//! that removes the filters when the owner exits.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};

@@ -7,7 +7,7 @@
 //! the qdisc if it created it and the qdisc is unused.
 //!
 //! The guard has no other descriptors or shared mappings, so it keeps no program, map or link alive. If it is
-//! killed too, the filters disable themselves when their deadline, the gate lease (F2), expires. `elecctl
+//! killed too, the filters disable themselves at a deadline that only a live owner extends (F2). `elecctl
 //! detach` then removes them.
 
 mod channel;

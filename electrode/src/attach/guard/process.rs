@@ -1,5 +1,5 @@
-//! The code that runs in the guard process. It is forked from a multi-threaded process whose locks may be
-//! held, so it must not allocate, lock, print or panic.
+//! The code of the guard process, which removes clsact filters on behalf of its parent. It is forked from a
+//! multi-threaded process whose locks may be held, so it must not allocate, lock, print or panic.
 
 use std::os::fd::RawFd;
 

@@ -186,11 +186,13 @@ impl FastPath for Ebpf {
         let _ = self.doorbell.consume_raw();
     }
 
+    /// Returns the descriptor that becomes readable when a program wakes user space.
     fn bell(&self) -> Option<BorrowedFd<'_>> {
         // SAFETY: the ring buffer's epoll descriptor lives as long as self.
         Some(unsafe { BorrowedFd::borrow_raw(self.doorbell.epoll_fd()) })
     }
 
+    /// Returns the programs' run count and run time in nanoseconds.
     fn time_of_programs(&self) -> (u64, u64) {
         self.hooks.as_ref().map_or((0, 0), Hooks::run_stats)
     }

@@ -88,6 +88,7 @@ pub(crate) struct Ebpf {
     template_addr: SocketAddr,
     broadcast: bool,
     fast_ack: bool,
+    /// Whether the programs can outlive the process, and so work only while it renews their lease (F2).
     leased: bool,
     opened_ns: u64,
     armed: bool,
@@ -136,6 +137,7 @@ pub(crate) fn params(
         lease_required: leased.into(),
         xdp_generic: (config.hook == Hook::XdpGeneric).into(),
         authenticated: config.keys.is_some().into(),
+        // `answers` is the size of the kernel read cache.
         cache_slots: config.answers,
         addr: address_bytes(&own),
         template_addr: address_bytes(&template_address(own)),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::memory::{LoomMemory, Payload};
 use super::program::{self, Prepare, PrepareOutcome};
-use super::{ExplorationStats, Plant, Results, assert_caught, assert_sound, explore};
+use super::{ExplorationStats, PlantedBug, Results, assert_caught, assert_sound, explore};
 use crate::abi::Verdict;
 use crate::backend::{Wake, shared};
 use crate::types::{Epoch, OpNumber, View};
@@ -118,7 +118,7 @@ impl Follower {
 }
 
 /// Runs one execution, in which each CPU processes its `packets` while user space follows `script`.
-fn run(bug: Plant, slots: usize, packets: [&'static [Prepare]; 2], script: &[Step]) -> Vec<Verdict> {
+fn run(bug: PlantedBug, slots: usize, packets: [&'static [Prepare]; 2], script: &[Step]) -> Vec<Verdict> {
     let gate = GateWord { state: GateState::Follow, busy: false, epoch: FIRST_EPOCH, op: OpNumber(0) };
     let memory = Arc::new(LoomMemory::new(bug, gate, OLD, slots, 0));
     let results = Results::default();
@@ -159,14 +159,14 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn explore(&self, bug: Plant) -> Result<ExplorationStats, String> {
+    fn explore(&self, bug: PlantedBug) -> Result<ExplorationStats, String> {
         let (slots, packets, script) = (self.slots, self.packets, self.script.clone());
         explore(self.preemptions, self.expected, move || run(bug, slots, packets, &script))
     }
 
     #[track_caller]
     fn assert_sound(&self) {
-        assert_sound(self.name, self.explore(Plant::Nothing));
+        assert_sound(self.name, self.explore(PlantedBug::None));
     }
 }
 
@@ -194,7 +194,7 @@ fn reopen() -> Vec<Step> {
 
 use Verdict::{PassBusy, PassFrozen, PassGap, PassLogFull, PassRaced, PassViewNew, TxAck, TxAckRepeated};
 
-fn in_order() -> Scenario {
+fn in_order_prepares() -> Scenario {
     Scenario {
         name: "two in order, one of them twice; the view changes",
         slots: 4,
@@ -205,7 +205,7 @@ fn in_order() -> Scenario {
     }
 }
 
-fn out_of_order() -> Scenario {
+fn reordered_prepares() -> Scenario {
     Scenario {
         name: "two out of order, one of them twice; user space reopens",
         slots: 4,
@@ -228,7 +228,7 @@ fn both_views() -> Scenario {
 }
 
 /// The new view replaces op 1. An ack for one version must not count for the other.
-fn replaced() -> Scenario {
+fn replaced_op() -> Scenario {
     Scenario {
         name: "an op of the old view that the new one replaces",
         slots: 4,
@@ -287,12 +287,12 @@ fn unbounded() -> [Scenario; 2] {
 
 #[test]
 fn every_acked_op_is_drained() {
-    [in_order(), out_of_order()].iter().for_each(Scenario::assert_sound);
+    [in_order_prepares(), reordered_prepares()].iter().for_each(Scenario::assert_sound);
 }
 
 #[test]
 fn ack_never_covers_op_of_another_view() {
-    [both_views(), replaced()].iter().for_each(Scenario::assert_sound);
+    [both_views(), replaced_op()].iter().for_each(Scenario::assert_sound);
 }
 
 #[test]
@@ -315,57 +315,57 @@ const RACE: &str = "Causality violation";
 
 #[test]
 fn f7_relaxed_publish_is_detected() {
-    assert_caught(in_order().explore(Plant::PublishRelaxed), RACE);
+    assert_caught(in_order_prepares().explore(PlantedBug::PublishRelaxed), RACE);
 }
 
 #[test]
 fn a1_publish_before_fill_is_detected() {
-    assert_caught(in_order().explore(Plant::PublishBeforeFill), RACE);
+    assert_caught(in_order_prepares().explore(PlantedBug::PublishBeforeFill), RACE);
 }
 
 #[test]
 fn u2_relaxed_drain_is_detected() {
-    assert_caught(one_slot().explore(Plant::DrainRelaxed), RACE);
+    assert_caught(one_slot().explore(PlantedBug::DrainRelaxed), RACE);
 }
 
 #[test]
 fn p12_reopen_while_busy_is_detected() {
-    assert_caught(replaced().explore(Plant::BusyIgnored), RACE);
+    assert_caught(replaced_op().explore(PlantedBug::BusyIgnored), RACE);
 }
 
 #[test]
 fn f0_relaxed_gate_load_is_detected() {
-    assert_caught(replaced().explore(Plant::GateRelaxed), "F7");
+    assert_caught(replaced_op().explore(PlantedBug::GateRelaxed), "F7");
 }
 
 #[test]
 fn p8_duplicate_without_gate_recheck_is_detected() {
-    assert_caught(both_views().explore(Plant::DuplicateUnchecked), "C2");
+    assert_caught(both_views().explore(PlantedBug::DuplicateUnchecked), "C2");
 }
 
 #[test]
 fn f0_missing_freeze_fence_is_detected() {
-    assert_caught(both_views().explore(Plant::FenceLeftOut), "C2");
+    assert_caught(both_views().explore(PlantedBug::MissingFence), "C2");
 }
 
 #[test]
 fn f6_relaxed_release_is_detected() {
-    assert_caught(one_slot().explore(Plant::ReleaseRelaxed), RACE);
+    assert_caught(one_slot().explore(PlantedBug::ReleaseRelaxed), RACE);
 }
 
 #[test]
 fn a11_unreleased_slot_reuse_is_detected() {
-    assert_caught(one_slot().explore(Plant::ReuseUnreleased), "kernel log broken");
+    assert_caught(one_slot().explore(PlantedBug::ReuseUnreleased), "kernel log broken");
 }
 
 #[test]
 fn p2_epoch_reuse_is_detected() {
-    assert_caught(replaced().explore(Plant::SameEpoch), "C8:");
+    assert_caught(replaced_op().explore(PlantedBug::SameEpoch), "C8:");
 }
 
 #[test]
 fn lost_wake_up_is_detected() {
-    for bug in [Plant::FenceLeftOut, Plant::SwapNoBarrier] {
+    for bug in [PlantedBug::MissingFence, PlantedBug::CasWithoutBarrier] {
         assert_caught(asleep().explore(bug), "a wake-up was lost");
     }
 }

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use loom::cell::UnsafeCell;
 use loom::sync::atomic::{AtomicU64, Ordering, fence};
 
-use super::Plant;
+use super::PlantedBug;
 use crate::abi;
 use crate::backend::shared::{self, Log, Memory, Slot, Word, WordId};
 use crate::backend::{LeaderProgress, Logged, Opening, RoundSlot};
@@ -91,7 +91,7 @@ pub(super) struct LogSlot {
 
 /// One endpoint's memory.
 pub(super) struct LoomMemory {
-    pub bug: Plant,
+    pub bug: PlantedBug,
     pub view: AtomicU64,
     pub gate: SharedWord,
     pub released: SharedWord,
@@ -110,14 +110,14 @@ unsafe impl Sync for LoomMemory {}
 
 impl LoomMemory {
     /// Creates the memory with `slots` log slots and `window` rounds. Both are zero or a power of two.
-    pub fn new(bug: Plant, gate: GateWord, view: View, slots: usize, window: usize) -> Self {
+    pub fn new(bug: PlantedBug, gate: GateWord, view: View, slots: usize, window: usize) -> Self {
         let atomic = |value: u64| AtomicU64::new(value);
         let word =
             |relaxed: bool| SharedWord { cell: atomic(0), relaxed, busy_ignored: false, never_zeroed: false };
         let round = |_| Round {
             vote: SharedWord {
-                never_zeroed: bug == Plant::RoundNotInvalidated,
-                ..word(bug == Plant::RoundRelaxed)
+                never_zeroed: bug == PlantedBug::RoundNotInvalidated,
+                ..word(bug == PlantedBug::RoundRelaxed)
             },
             op: atomic(0),
             view: atomic(0),
@@ -137,11 +137,11 @@ impl LoomMemory {
             view: atomic(view.0),
             gate: SharedWord {
                 cell: atomic(gate.pack()),
-                relaxed: bug == Plant::DrainRelaxed,
-                busy_ignored: bug == Plant::BusyIgnored,
+                relaxed: bug == PlantedBug::DrainRelaxed,
+                busy_ignored: bug == PlantedBug::BusyIgnored,
                 never_zeroed: false,
             },
-            released: word(bug == Plant::ReleaseRelaxed),
+            released: word(bug == PlantedBug::ReleaseRelaxed),
             ring_at_op: word(false),
             ring_on_quorum: word(false),
             acked: [(); MEMBERS].map(|()| word(false)),
@@ -159,7 +159,7 @@ impl LoomMemory {
             true
         };
         let Ok(()) = shared::await_writers(self, wait, || Ok::<_, Infallible>(()));
-        let epoch = if self.bug == Plant::SameEpoch { frozen.epoch } else { frozen.epoch.next() };
+        let epoch = if self.bug == PlantedBug::SameEpoch { frozen.epoch } else { frozen.epoch.next() };
         let (leader, progress) = (ReplicaId(0), LeaderProgress::default());
         shared::open(
             self,
@@ -221,7 +221,7 @@ impl Log for LoomMemory {
     }
 
     fn fence(&self) {
-        if self.bug != Plant::FenceLeftOut {
+        if self.bug != PlantedBug::MissingFence {
             fence(Ordering::SeqCst);
         }
     }
@@ -230,7 +230,7 @@ impl Log for LoomMemory {
 impl Memory for LoomMemory {
     fn write_round(&self, round: &RoundSlot) {
         let slot = self.round(round.op);
-        if self.bug == Plant::RoundPublishedFirst {
+        if self.bug == PlantedBug::RoundPublishedFirst {
             slot.vote.store(crate::words::vote_word(round.epoch, round.op), Ordering::Release);
         }
         let store = |word: &AtomicU64, value: u64| word.store(value, Ordering::Relaxed);

@@ -3,7 +3,7 @@
 //! The production user-space code ([`super::shared`] and the leader's recount) runs on one thread.
 //! Transcriptions of the kernel programs, which use [`crate::rules`], process three packets on two other
 //! threads. Unlike the explorer in `crate::model`, loom does not assume sequential consistency. Every
-//! [`Plant`] must be detected.
+//! [`PlantedBug`] must be detected.
 //!
 //! Not covered: the commit, leader progress, durable and lease words, frame parsing, checksums and grace periods.
 
@@ -21,9 +21,9 @@ use std::sync::{Arc, Mutex};
 
 /// A planted bug, which weakens one access or omits one rule.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-enum Plant {
+enum PlantedBug {
     /// No bug.
-    Nothing,
+    None,
     /// F7: the CAS that publishes a slot lacks release ordering.
     PublishRelaxed,
     /// F7, A1: the tail is raised before the slot is filled.
@@ -41,9 +41,9 @@ enum Plant {
     /// F6, A11: a slot is reused before it is released.
     ReuseUnreleased,
     /// A program's CAS acquires and releases, but is not a full barrier.
-    SwapNoBarrier,
+    CasWithoutBarrier,
     /// User space leaves its fences out.
-    FenceLeftOut,
+    MissingFence,
     /// L1: the vote word (a round's ack bitmap) is published without release ordering.
     RoundRelaxed,
     /// L1: the vote word is published before the round's fields are written.
@@ -51,9 +51,9 @@ enum Plant {
     /// L1: the round's fields are written while the old vote word is valid.
     RoundNotInvalidated,
     /// L2, A8: votes are set by a plain OR.
-    VoteByOr,
+    VoteWithoutCas,
     /// L2: a match index is written by a plain store instead of a CAS.
-    MatchIndexStored,
+    MatchIndexWithoutCas,
     /// L8: the gate reopens with the same epoch.
     SameEpoch,
 }

@@ -10,7 +10,7 @@
 use loom::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
 use loom::sync::atomic::{AtomicU64, fence};
 
-use super::Plant;
+use super::PlantedBug;
 use super::memory::{LoomMemory, Payload};
 use crate::abi::{Header, Kind, Verdict};
 use crate::rules::{self, Append, RoundState, SlotTag, Tally};
@@ -46,7 +46,7 @@ pub(super) struct PrepareOutcome {
 
 /// Mirrors `elec_cas`.
 fn cas(memory: &LoomMemory, word: &AtomicU64, expected: u64, new: u64) -> Result<u64, u64> {
-    let barrier = memory.bug != Plant::SwapNoBarrier;
+    let barrier = memory.bug != PlantedBug::CasWithoutBarrier;
     if barrier {
         fence(SeqCst);
     }
@@ -70,7 +70,7 @@ fn load_for_cas(word: &AtomicU64) -> u64 {
 }
 
 fn load_gate(memory: &LoomMemory) -> GateWord {
-    let relaxed = memory.bug == Plant::GateRelaxed;
+    let relaxed = memory.bug == PlantedBug::GateRelaxed;
     GateWord::unpack(if relaxed {
         memory.gate.cell.fetch_or(0, Relaxed)
     } else {
@@ -119,7 +119,7 @@ fn log_prepare(
     match rules::position(gate.op, op, op) {
         Append::New => {}
         Append::Duplicate => {
-            let open = memory.bug == Plant::DuplicateUnchecked
+            let open = memory.bug == PlantedBug::DuplicateUnchecked
                 || rules::still_open(gate, GateWord::unpack(load(&memory.gate.cell)));
             return if open { Ok(Verdict::TxAckRepeated) } else { Err(Verdict::PassRaced) };
         }
@@ -129,15 +129,15 @@ fn log_prepare(
     let tag =
         SlotTag { epoch: Epoch(slot.epoch.load(Relaxed) as u16), last: OpNumber(slot.last.load(Relaxed)) };
     let released = OpNumber(load(&memory.released.cell));
-    if let Some(full) = rules::room(gate.epoch, tag, released).refusal()
-        && memory.bug != Plant::ReuseUnreleased
+    if let Some(full) = rules::check_slot(gate.epoch, tag, released).refusal()
+        && memory.bug != PlantedBug::ReuseUnreleased
     {
         return Err(full);
     }
     // F7: set the busy bit, fill the slot, then advance the tail and clear the bit.
     let busy = GateWord { busy: true, ..gate };
     let published = GateWord { op, ..gate };
-    let first = if memory.bug == Plant::PublishBeforeFill { published } else { busy };
+    let first = if memory.bug == PlantedBug::PublishBeforeFill { published } else { busy };
     if gate.busy || cas(memory, &memory.gate.cell, gate.pack(), first.pack()).is_err() {
         return Err(Verdict::PassBusy);
     }
@@ -150,8 +150,8 @@ fn log_prepare(
     slot.last.store(op.0, Relaxed);
     slot.epoch.store(gate.epoch.0.into(), Relaxed);
     let done = match memory.bug {
-        Plant::PublishBeforeFill => Ok(0),
-        Plant::PublishRelaxed => {
+        PlantedBug::PublishBeforeFill => Ok(0),
+        PlantedBug::PublishRelaxed => {
             memory.gate.cell.compare_exchange(busy.pack(), published.pack(), Relaxed, Relaxed)
         }
         _ => cas(memory, &memory.gate.cell, busy.pack(), published.pack()),
@@ -196,7 +196,7 @@ fn count_ack(memory: &LoomMemory, ack: &Vote, woke: &mut bool) -> Result<Verdict
     if !rules::was_sent(seen, OpNumber(round.op.load(Relaxed)), gate.epoch, last) {
         return Err(Verdict::DropVoteStale);
     }
-    raise(memory, &memory.acked[ack.sender.index()].cell, gate.epoch, last)?;
+    raise_to_max(memory, &memory.acked[ack.sender.index()].cell, gate.epoch, last)?;
     let fields = RoundState {
         vote: 0,
         op: OpNumber(round.op.load(Relaxed)),
@@ -207,7 +207,7 @@ fn count_ack(memory: &LoomMemory, ack: &Vote, woke: &mut bool) -> Result<Verdict
     };
     for _ in 0..CAS_TRIES {
         let vote = rules::vote_decision(&RoundState { vote: seen, ..fields }, gate.epoch, header)?;
-        let swapped = if memory.bug == Plant::VoteByOr {
+        let swapped = if memory.bug == PlantedBug::VoteWithoutCas {
             Ok(round.vote.cell.fetch_or(vote.word & !seen, AcqRel))
         } else {
             cas(memory, &round.vote.cell, seen, vote.word)
@@ -224,6 +224,7 @@ fn count_ack(memory: &LoomMemory, ack: &Vote, woke: &mut bool) -> Result<Verdict
             Tally::Above => Ok(Verdict::DropVoteRepeated),
             Tally::Completes => {
                 *woke = claim_doorbell(memory, &memory.ring_on_quorum.cell, u64::MAX);
+                // Unless user space has requested a wake-up, the packet is dropped quietly.
                 Ok(if *woke { Verdict::PassQuorum } else { Verdict::DropQuorumQuiet })
             }
         };
@@ -232,11 +233,11 @@ fn count_ack(memory: &LoomMemory, ack: &Vote, woke: &mut bool) -> Result<Verdict
 }
 
 /// Mirrors `elec_raise`: atomically sets `word` to the maximum of its value and `{epoch, op}`.
-fn raise(memory: &LoomMemory, word: &AtomicU64, epoch: Epoch, op: OpNumber) -> Result<(), Verdict> {
+fn raise_to_max(memory: &LoomMemory, word: &AtomicU64, epoch: Epoch, op: OpNumber) -> Result<(), Verdict> {
     let mut seen = load_for_cas(word);
     for _ in 0..CAS_TRIES {
         let Some(merged) = rules::merge_max(seen, epoch, op) else { return Ok(()) };
-        if memory.bug == Plant::MatchIndexStored {
+        if memory.bug == PlantedBug::MatchIndexWithoutCas {
             word.store(merged, Release);
             return Ok(());
         }

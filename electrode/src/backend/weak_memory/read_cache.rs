@@ -2,11 +2,11 @@
 
 use loom::sync::atomic::{AtomicU64, Ordering, fence};
 
-use super::{ExplorationStats, Plant, assert_caught, assert_sound, explore};
+use super::{ExplorationStats, PlantedBug, assert_caught, assert_sound, explore};
 use crate::backend::shared::{self, Word};
 
 /// A seqlock version whose ordering the planted bug can weaken.
-struct Version(AtomicU64, Plant);
+struct Version(AtomicU64, PlantedBug);
 
 impl Word for Version {
     fn load(&self, order: Ordering) -> u64 {
@@ -14,7 +14,7 @@ impl Word for Version {
     }
 
     fn store(&self, value: u64, order: Ordering) {
-        let order = if self.1 == Plant::PublishRelaxed { Ordering::Relaxed } else { order };
+        let order = if self.1 == PlantedBug::PublishRelaxed { Ordering::Relaxed } else { order };
         // After a plain store, loom could let the next read-modify-write see a stale value.
         self.0.swap(value, order);
     }
@@ -62,7 +62,7 @@ impl Entry {
 }
 
 /// Explores one read that races with two writes.
-fn read_during_writes(bug: Plant) -> Result<ExplorationStats, String> {
+fn read_during_writes(bug: PlantedBug) -> Result<ExplorationStats, String> {
     explore(Some(3), &[None, Some([0, 0]), Some([1, 1]), Some([2, 2])], move || {
         let words = [AtomicU64::new(0), AtomicU64::new(0)];
         let entry = loom::sync::Arc::new(Entry { version: Version(AtomicU64::new(0), bug), words });
@@ -80,10 +80,10 @@ fn read_during_writes(bug: Plant) -> Result<ExplorationStats, String> {
 
 #[test]
 fn l14_entry_is_never_torn() {
-    assert_sound("an entry is read while it is written", read_during_writes(Plant::Nothing));
+    assert_sound("an entry is read while it is written", read_during_writes(PlantedBug::None));
 }
 
 #[test]
 fn l14_relaxed_version_store_is_detected() {
-    assert_caught(read_during_writes(Plant::PublishRelaxed), "L14");
+    assert_caught(read_during_writes(PlantedBug::PublishRelaxed), "L14");
 }

@@ -1,4 +1,4 @@
-//! `elecctl status`: lists attached programs and pinned logs.
+//! `elecctl status`: lists attached programs, and the kernel logs that are pinned on a BPF file system.
 #![cfg(ebpf)]
 
 use std::io::Write;
@@ -6,7 +6,7 @@ use std::io::Write;
 use crate::Failure;
 
 pub fn run(out: &mut dyn Write, json: bool) -> Result<(), Failure> {
-    let endpoints = electrode::inspect::installed()?;
+    let endpoints = electrode::inspect::attached_endpoints()?;
     let netns = electrode::inspect::network_namespace()?;
     let logs = electrode::pinned_log::list()?;
     if json {
@@ -38,7 +38,7 @@ pub mod text {
     use std::fmt::Write;
 
     use electrode::abi::Verdict;
-    use electrode::inspect::{Gate, Identity, Installed, Owners};
+    use electrode::inspect::{AttachedEndpoint, Gate, Identity, Owners};
     use electrode::pinned_log::PinnedLog;
 
     pub fn identity(identity: Option<&Identity>) -> String {
@@ -48,6 +48,7 @@ pub mod text {
         }
     }
 
+    /// Formats the state of a gate, the shared word through which user space enables the programs.
     pub fn gate(gate: Option<&Gate>) -> String {
         let Some(gate) = gate else { return "unknown".into() };
         let lease = match gate.lease_ms {
@@ -85,7 +86,7 @@ pub mod text {
         format!("{}: {state}", log.path.display())
     }
 
-    pub fn endpoint(endpoint: &Installed) -> String {
+    pub fn endpoint(endpoint: &AttachedEndpoint) -> String {
         let mut text = identity(endpoint.identity.as_ref());
         text.push('\n');
         if let Some(identity) = &endpoint.identity {
@@ -110,7 +111,7 @@ pub mod text {
 
         #[test]
         fn orphaned_endpoint_suggests_detach() {
-            let endpoint = Installed {
+            let endpoint = AttachedEndpoint {
                 attachments: Vec::new(),
                 owners: Owners::default(),
                 identity: None,

@@ -1,4 +1,4 @@
-//! `elecctl watch`: prints packet rates at an interval.
+//! `elecctl watch`: prints the packet rate of each verdict (outcome in the eBPF programs) at an interval.
 #![cfg(ebpf)]
 
 use std::io::Write;
@@ -9,12 +9,12 @@ use crate::Failure;
 pub fn run(out: &mut dyn Write, json: bool, count: Option<u64>, interval: Duration) -> Result<(), Failure> {
     let stop = signals::StopSignals::block()?;
     let netns = electrode::inspect::network_namespace()?;
-    let mut sampler = rates::Sampler::new(electrode::inspect::installed()?);
+    let mut sampler = rates::Sampler::new(electrode::inspect::attached_endpoints()?);
     for number in 0.. {
         if Some(number) == count || stop.wait_timeout(interval) {
             break;
         }
-        let sample = sampler.next(electrode::inspect::installed()?);
+        let sample = sampler.next(electrode::inspect::attached_endpoints()?);
         if json {
             writeln!(out, "{}", sample.json(netns))?;
         } else {
@@ -31,7 +31,7 @@ mod rates {
     use std::time::{Duration, Instant};
 
     use electrode::abi::Verdict;
-    use electrode::inspect::Installed;
+    use electrode::inspect::AttachedEndpoint;
     use serde_json::{Value, json};
 
     use crate::status::text;
@@ -40,7 +40,7 @@ mod rates {
     pub struct Sampler {
         started: Instant,
         sampled_at: Instant,
-        endpoints: Vec<Installed>,
+        endpoints: Vec<AttachedEndpoint>,
     }
 
     /// A sample, with rates relative to the previous one.
@@ -49,25 +49,25 @@ mod rates {
         pub time: Duration,
         /// Time since the previous sample.
         pub elapsed: Duration,
-        pub endpoints: Vec<(Installed, Vec<(Verdict, f64)>)>,
+        pub endpoints: Vec<(AttachedEndpoint, Vec<(Verdict, f64)>)>,
         /// The endpoints that have disappeared since the previous sample.
-        pub gone: Vec<Installed>,
+        pub gone: Vec<AttachedEndpoint>,
     }
 
     impl Sampler {
-        pub fn new(endpoints: Vec<Installed>) -> Self {
+        pub fn new(endpoints: Vec<AttachedEndpoint>) -> Self {
             let now = Instant::now();
             Self { started: now, sampled_at: now, endpoints }
         }
 
-        pub fn next(&mut self, endpoints: Vec<Installed>) -> Sample {
+        pub fn next(&mut self, endpoints: Vec<AttachedEndpoint>) -> Sample {
             let now = Instant::now();
             let elapsed = now - self.sampled_at;
             let before = std::mem::replace(&mut self.endpoints, endpoints.clone());
             self.sampled_at = now;
             let (remaining, gone): (Vec<_>, Vec<_>) =
                 before.into_iter().partition(|e| endpoints.iter().any(|now| same_endpoint(e, now)));
-            let with_rates = |e: Installed| {
+            let with_rates = |e: AttachedEndpoint| {
                 let rates = rates(&e, remaining.iter().find(|old| same_endpoint(old, &e)), elapsed);
                 (e, rates)
             };
@@ -81,14 +81,18 @@ mod rates {
     }
 
     /// Compares endpoints by their program IDs, which the kernel reuses only after wrapping around.
-    fn same_endpoint(a: &Installed, b: &Installed) -> bool {
+    fn same_endpoint(a: &AttachedEndpoint, b: &AttachedEndpoint) -> bool {
         let has_program =
-            |e: &Installed, id| e.attachments.iter().any(|attachment| attachment.program_id == id);
+            |e: &AttachedEndpoint, id| e.attachments.iter().any(|attachment| attachment.program_id == id);
         a.attachments.iter().any(|attachment| has_program(b, attachment.program_id))
     }
 
     /// Returns each counter's increase per second. A new endpoint's counters start at zero.
-    fn rates(now: &Installed, before: Option<&Installed>, elapsed: Duration) -> Vec<(Verdict, f64)> {
+    fn rates(
+        now: &AttachedEndpoint,
+        before: Option<&AttachedEndpoint>,
+        elapsed: Duration,
+    ) -> Vec<(Verdict, f64)> {
         let previous = |verdict: Verdict| {
             before.and_then(|e| e.counters.iter().find(|(v, _)| *v == verdict)).map_or(0, |(_, count)| *count)
         };
@@ -120,7 +124,7 @@ mod rates {
         }
 
         pub fn json(&self, netns: u64) -> Value {
-            let endpoint = |(endpoint, rates): &(Installed, Vec<(Verdict, f64)>)| {
+            let endpoint = |(endpoint, rates): &(AttachedEndpoint, Vec<(Verdict, f64)>)| {
                 let mut value = serde_json::to_value(endpoint).expect("numbers and strings serialise");
                 let rates = rates.iter().map(|(verdict, rate)| (verdict.name().to_owned(), json!(rate)));
                 value["rates"] = Value::Object(rates.collect());
@@ -137,7 +141,7 @@ mod rates {
         }
     }
 
-    fn describe(endpoint: &Installed) -> String {
+    fn describe(endpoint: &AttachedEndpoint) -> String {
         let owner = match endpoint.owners.processes.as_slice() {
             [] => "no owner".to_owned(),
             [first, ..] => format!("pid {}", first.pid),
@@ -164,8 +168,8 @@ mod rates {
         use super::*;
         use electrode::inspect::Owners;
 
-        fn endpoint_with_acks(count: u64) -> Installed {
-            Installed {
+        fn endpoint_with_acks(count: u64) -> AttachedEndpoint {
+            AttachedEndpoint {
                 attachments: Vec::new(),
                 owners: Owners::default(),
                 identity: None,
@@ -232,14 +236,14 @@ mod signals {
             }
         }
 
-        /// Sleeps for up to `time`, and returns whether a signal arrived.
-        pub fn wait_timeout(&self, time: Duration) -> bool {
-            let time = libc::timespec {
-                tv_sec: time.as_secs() as _,
-                tv_nsec: libc::c_long::from(time.subsec_nanos()),
+        /// Sleeps for up to `timeout`, and returns whether a signal arrived.
+        pub fn wait_timeout(&self, timeout: Duration) -> bool {
+            let timeout = libc::timespec {
+                tv_sec: timeout.as_secs() as _,
+                tv_nsec: libc::c_long::from(timeout.subsec_nanos()),
             };
             // SAFETY: the set and the timeout are initialised, and the `siginfo` pointer may be null.
-            unsafe { libc::sigtimedwait(&raw const self.0, std::ptr::null_mut(), &raw const time) > 0 }
+            unsafe { libc::sigtimedwait(&raw const self.0, std::ptr::null_mut(), &raw const timeout) > 0 }
         }
     }
 }

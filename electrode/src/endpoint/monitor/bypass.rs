@@ -75,12 +75,12 @@ impl Endpoint {
     /// Returns whether frames from other VLANs could be accepted as members' frames. This is the case if XDP
     /// was requested on an interface with VLAN devices, because NICs strip VLAN tags before XDP.
     pub fn accepts_foreign_vlans(&self) -> bool {
-        self.path.mistakes_vlans()
+        self.fast_path.mistakes_vlans()
     }
 
     /// Compares the ingress program's counters, if any, with the datagrams that user space received.
     pub(super) fn check_bypass(&mut self) {
-        let Some(verdicts) = self.path.verdicts().ok().filter(|verdicts| !verdicts.is_empty()) else {
+        let Some(verdicts) = self.fast_path.verdicts().ok().filter(|verdicts| !verdicts.is_empty()) else {
             return;
         };
         let count = |include: &dyn Fn(Verdict) -> bool| -> u64 {
@@ -93,7 +93,8 @@ impl Endpoint {
         let offloadable = received - self.stats.heard.messages;
         let framing = count(&|verdict| verdict == Verdict::PassFraming);
         // `carriers_met` counts broadcast templates, and is `None` without an egress program.
-        let offloads_broadcast = self.gate.state() == GateState::Lead && self.path.carriers_met().is_some();
+        let offloads_broadcast =
+            self.gate.state() == GateState::Lead && self.fast_path.carriers_met().is_some();
         let reaches_no_peer = offloads_broadcast
             && !self.monitor.peers(&self.config).is_empty()
             && self.reached_by_broadcast().is_empty();
@@ -137,7 +138,7 @@ impl Endpoint {
     /// Reattaches the programs if they were detached or the address moved, and returns a report.
     fn reattach(&mut self) -> Option<String> {
         let config = &self.config;
-        let reattached = self.path.attach_again(&|| Interface::for_endpoint(config))?;
+        let reattached = self.fast_path.attach_again(&|| Interface::for_endpoint(config))?;
         Some(self.on_reattached(reattached))
     }
 

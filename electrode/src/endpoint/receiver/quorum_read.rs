@@ -37,12 +37,12 @@ impl Endpoint {
     fn tail(&self) -> OpNumber {
         self.receiver.follower.last_op.max(match self.gate.state() {
             GateState::Lead => self.leader.sent(),
-            _ if self.path.appends() => self.path.tail(),
+            _ if self.fast_path.appends() => self.fast_path.tail(),
             _ => OpNumber(0),
         })
     }
 
-    /// Handles an AskTail or Tail of the current view.
+    /// Handles a request for this member's last op (`AskTail`) or a response to one (`Tail`), in the current view.
     pub(super) fn on_tail(
         &mut self,
         kind: Kind,

@@ -48,8 +48,7 @@ pub(super) struct GsoBatch {
     is_on: bool,
     segments: Vec<Segment>,
     payloads: Vec<u8>,
-    /// One pair for each round in a queued broadcast template: the last op of the GSO batch's first round,
-    /// and the round's own last op.
+    /// The rounds in queued broadcasts, as `(first round of its GSO batch, round)`. A round is identified by its last op.
     in_templates: Vec<(OpNumber, OpNumber)>,
     /// The peers that missed each round, until the caller takes them.
     missed: BTreeMap<OpNumber, ReplicaSet>,
@@ -144,7 +143,7 @@ impl Endpoint {
         let mut peers = ReplicaSet::EMPTY;
         for (first, op) in in_templates.drain(..) {
             if op == first {
-                peers = self.path.take_missed(first);
+                peers = self.fast_path.take_missed(first);
             }
             if !peers.is_empty() {
                 missed.insert(op, peers);
@@ -175,7 +174,7 @@ impl Endpoint {
 
     /// Returns the peers that the broadcast of the round ending at `op` missed (L7). Each is reported once.
     pub fn take_missed(&mut self, op: OpNumber) -> ReplicaSet {
-        self.sender.gso.missed.remove(&op).unwrap_or_else(|| self.path.take_missed(op))
+        self.sender.gso.missed.remove(&op).unwrap_or_else(|| self.fast_path.take_missed(op))
     }
 }
 

@@ -31,7 +31,8 @@ impl Endpoint {
     /// Assigns the queued packets to the two threads. This changes the templates' `targets`, so it must run
     /// before the authentication tags are computed.
     pub(super) fn share_with_tx_thread(&mut self) {
-        let (members, template_addr) = (&self.config.members, self.path.carrier());
+        // A template (`carrier`) is the one datagram of a broadcast, which the egress program copies to each peer.
+        let (members, template_addr) = (&self.config.members, self.fast_path.carrier());
         let has_address =
             |set: ReplicaSet, to| set.iter().any(|member| same_address(members[member.index()], to));
         let peers = self.monitor.peers(&self.config);
@@ -56,7 +57,6 @@ impl Endpoint {
             sends
         });
         self.sender.templates.add_sent(extra_templates);
-        // `carriers` counts broadcast templates.
         self.stats.carriers += extra_templates as u64;
     }
 }

@@ -13,8 +13,8 @@ use crate::backend::ebpf::object::{load_error, quiet_libbpf};
 use crate::error::{Error, Result};
 
 pub(super) struct FaultPrograms {
-    fault: OwnedFd,
-    release: OwnedFd,
+    inject_program: OwnedFd,
+    release_program: OwnedFd,
     links: MapHandle,
     ports: MapHandle,
     hosts: MapHandle,
@@ -22,7 +22,7 @@ pub(super) struct FaultPrograms {
 }
 
 impl FaultPrograms {
-    /// Loads the programs, which redirect delayed frames to the given interface.
+    /// Loads the programs, which redirect delayed frames to the given interface (`fault_hold` in the C source).
     pub fn load(delay_ifindex: u32) -> Result<Self> {
         quiet_libbpf();
         let mut storage = MaybeUninit::uninit();
@@ -40,8 +40,8 @@ impl FaultPrograms {
         };
         let (progs, maps) = (&skel.progs, &skel.maps);
         Ok(Self {
-            fault: dup(progs.elec_fault.as_fd())?,
-            release: dup(progs.elec_fault_release.as_fd())?,
+            inject_program: dup(progs.elec_fault.as_fd())?,
+            release_program: dup(progs.elec_fault_release.as_fd())?,
             links: map(&maps.fault_links)?,
             ports: map(&maps.fault_ports)?,
             hosts: map(&maps.fault_hosts)?,
@@ -50,13 +50,13 @@ impl FaultPrograms {
     }
 
     /// Returns the program that injects faults at each bridge port.
-    pub fn fault(&self) -> BorrowedFd<'_> {
-        self.fault.as_fd()
+    pub fn inject_program(&self) -> BorrowedFd<'_> {
+        self.inject_program.as_fd()
     }
 
     /// Returns the program that forwards frames after their delay.
-    pub fn release(&self) -> BorrowedFd<'_> {
-        self.release.as_fd()
+    pub fn release_program(&self) -> BorrowedFd<'_> {
+        self.release_program.as_fd()
     }
 
     /// Records which bridge port leads to `host`.

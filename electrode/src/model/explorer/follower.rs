@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use super::super::tests;
-use super::super::{Action, Kernel, Outcome, Plants, Run};
+use super::super::{Action, Kernel, Outcome, PlantedBugs, Run};
 use super::{Coverage, UserSpace, World, assert_caught, explore, read_logged};
 use crate::abi::Verdict;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
@@ -36,7 +36,7 @@ enum UserStep {
     SetLeader(u32),
     /// U1: `busy` must be clear before reopening.
     WaitIdle,
-    /// U6: opens with the next epoch, ignoring the busy bit. Without a preceding [`WaitIdle`], this is bug P12.
+    /// U6: opens with the next epoch. Without a preceding [`WaitIdle`], a program may still be appending (planted bug P12).
     Open,
     /// Planted bug P2: reopens with the same epoch.
     OpenSameEpoch,
@@ -53,7 +53,7 @@ fn user_append() -> Vec<UserStep> {
     vec![Freeze, Drain, Append, WaitIdle, Open, Freeze, Drain]
 }
 
-fn steady() -> Vec<UserStep> {
+fn steady_state() -> Vec<UserStep> {
     vec![Poll, Release(2), Poll, Release(3), Freeze, Drain]
 }
 
@@ -200,7 +200,7 @@ fn packet(view: u64, retained_ops: usize, op: u64) -> Vec<u8> {
 
 /// Creates a follower in view 3 whose kernel log holds ops 1 and 2, not yet drained. `queues` lists each
 /// CPU's incoming Prepares as `(view, op)`.
-fn world(script: &[UserStep], queues: &[&[(u64, u64)]], bugs: Plants, slots: u32) -> World<Checker> {
+fn world(script: &[UserStep], queues: &[&[(u64, u64)]], bugs: PlantedBugs, slots: u32) -> World<Checker> {
     let checker = Checker::new(script.to_vec());
     let mut kernel = tests::kernel(1, false);
     kernel.params.slots = slots;
@@ -209,6 +209,7 @@ fn world(script: &[UserStep], queues: &[&[(u64, u64)]], bugs: Plants, slots: u32
     for op in 1..=2 {
         assert_eq!(kernel.process(&packet(3, checker.retained_ops, op)).verdict, Verdict::TxAck);
     }
+    // Enable the planted bugs only after the setup.
     kernel.plants = bugs;
     let frames = |queue: &&[(u64, u64)]| -> Vec<_> {
         queue.iter().map(|(view, op)| packet(*view, checker.retained_ops, *op)).collect()
@@ -221,7 +222,7 @@ fn world(script: &[UserStep], queues: &[&[(u64, u64)]], bugs: Plants, slots: u32
 const PACKETS: [(u64, u64); 5] = [(3, 2), (3, 3), (3, 4), (4, 2), (4, 3)];
 
 /// Explores every pair of [`PACKETS`] against every script.
-fn search(scripts: &[Vec<UserStep>], bugs: Plants, slots: u32) -> Result<Coverage, String> {
+fn search(scripts: &[Vec<UserStep>], bugs: PlantedBugs, slots: u32) -> Result<Coverage, String> {
     let mut coverage = Coverage::default();
     for script in scripts {
         for (i, a) in PACKETS.iter().enumerate() {
@@ -242,7 +243,7 @@ fn search_three(script: &[UserStep], slots: u32) -> Coverage {
     for a in &packets {
         for b in &packets {
             for c in &packets {
-                let world = world(script, &[&[*a, *b], &[*c]], Plants::default(), slots);
+                let world = world(script, &[&[*a, *b], &[*c]], PlantedBugs::default(), slots);
                 explore(world, &mut coverage).unwrap_or_else(|trace| panic!("{a:?} {b:?}, {c:?}\n{trace}"));
             }
         }
@@ -251,12 +252,13 @@ fn search_three(script: &[UserStep], slots: u32) -> Coverage {
 }
 
 fn correct_scripts() -> Vec<Vec<UserStep>> {
-    vec![view_change(1), view_change(2), user_append(), steady()]
+    vec![view_change(1), view_change(2), user_append(), steady_state()]
 }
 
 #[test]
 fn every_acked_op_is_drained() {
-    let coverage = search(&correct_scripts(), Plants::default(), 4).unwrap_or_else(|trace| panic!("{trace}"));
+    let coverage =
+        search(&correct_scripts(), PlantedBugs::default(), 4).unwrap_or_else(|trace| panic!("{trace}"));
     assert!(coverage.states > 10_000, "{}", coverage.states);
     use Verdict::*;
     for verdict in [TxAck, TxAckRepeated, PassRaced, PassFrozen, PassBusy, PassGap, DropViewOld, PassViewNew]
@@ -271,8 +273,8 @@ fn three_packets_on_two_cpus() {
     for (name, script, slots) in [
         ("view change", view_change(1), 4),
         ("user-space append", user_append(), 4),
-        ("release", steady(), 4),
-        ("release, two slots", steady(), 2),
+        ("release", steady_state(), 4),
+        ("release, two slots", steady_state(), 2),
     ] {
         let coverage = search_three(&script, slots);
         println!("three packets, {name}: {} states", coverage.states);
@@ -283,58 +285,65 @@ fn three_packets_on_two_cpus() {
 #[test]
 fn three_packets_on_three_cpus() {
     let mut coverage = Coverage::default();
-    let world = world(&user_append(), &[&[(3, 2)], &[(3, 3)], &[(3, 4)]], Plants::default(), 4);
+    let world = world(&user_append(), &[&[(3, 2)], &[(3, 3)], &[(3, 4)]], PlantedBugs::default(), 4);
     explore(world, &mut coverage).unwrap_or_else(|trace| panic!("{trace}"));
 }
 
 #[test]
 fn slots_are_reused_only_when_released() {
-    let coverage = search(&[steady()], Plants::default(), 2).unwrap_or_else(|trace| panic!("{trace}"));
+    let coverage =
+        search(&[steady_state()], PlantedBugs::default(), 2).unwrap_or_else(|trace| panic!("{trace}"));
     assert!(coverage.verdicts.contains(&Verdict::PassLogFull) && coverage.verdicts.contains(&Verdict::TxAck));
 }
 
 #[test]
 fn a1_publish_before_fill_is_detected() {
     assert_caught(
-        search(&correct_scripts(), Plants { publish_before_fill: true, ..Plants::default() }, 4),
+        search(&correct_scripts(), PlantedBugs { publish_before_fill: true, ..PlantedBugs::default() }, 4),
         "C6",
     );
 }
 
 #[test]
 fn a3_shared_scratch_is_detected() {
-    assert_caught(search(&correct_scripts(), Plants { shared_scratch: true, ..Plants::default() }, 4), "C8");
+    assert_caught(
+        search(&correct_scripts(), PlantedBugs { shared_scratch: true, ..PlantedBugs::default() }, 4),
+        "C8",
+    );
 }
 
 #[test]
 fn p8_duplicate_without_gate_recheck_is_detected() {
     assert_caught(
-        search(&[view_change(1)], Plants { duplicate_unchecked: true, ..Plants::default() }, 4),
+        search(&[view_change(1)], PlantedBugs { duplicate_unchecked: true, ..PlantedBugs::default() }, 4),
         "C2",
     );
 }
 
 #[test]
 fn a11_unreleased_slot_reuse_is_detected() {
-    assert_caught(search(&[steady()], Plants { reuse_unreleased: true, ..Plants::default() }, 2), "C6");
+    assert_caught(
+        search(&[steady_state()], PlantedBugs { reuse_unreleased: true, ..PlantedBugs::default() }, 2),
+        "C6",
+    );
 }
 
 #[test]
 fn p1_incomplete_drain_is_detected() {
     let script = vec![Freeze, DrainShort, WaitIdle, Open, Freeze, Drain];
-    assert_caught(search(&[script], Plants::default(), 4), "C8");
+    assert_caught(search(&[script], PlantedBugs::default(), 4), "C8");
 }
 
 #[test]
 fn p2_epoch_reuse_is_detected() {
     let mut script = view_change(1);
     script[6] = OpenSameEpoch;
-    assert_caught(search(&[script], Plants::default(), 4), "C2");
+    assert_caught(search(&[script], PlantedBugs::default(), 4), "C2");
 }
 
 #[test]
 fn p12_reopen_while_busy_is_detected() {
     let mut script = view_change(2);
     script.retain(|step| !matches!(step, WaitIdle));
-    assert_caught(search(&[script], Plants::default(), 4), "C");
+    assert_caught(search(&[script], PlantedBugs::default(), 4), "C");
 }

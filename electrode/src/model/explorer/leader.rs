@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use super::super::tests::{self, EPOCH};
-use super::super::{Kernel, Outcome, Plants, Round, Run};
+use super::super::{Kernel, Outcome, PlantedBugs, Round, Run};
 use super::{Coverage, UserSpace, World, assert_caught, explore};
 use crate::abi::Verdict;
 use crate::types::{OpNumber, ReplicaSet};
@@ -75,6 +75,7 @@ impl UserSpace for Checker {
     }
 
     fn on_outcome(&mut self, run: &Run, outcome: &Outcome) -> Result<(), String> {
+        // Both verdicts mean that the ack completed a quorum, with or without waking user space.
         if matches!(outcome.verdict, Verdict::PassQuorum | Verdict::DropQuorumQuiet) {
             let (ack, _) = wire::parse(&run.frame()[42..]).map_err(|e| format!("ack: {e}"))?;
             *self.completed.entry(ack.last.get()).or_default() += 1;
@@ -116,8 +117,8 @@ impl UserSpace for Checker {
     }
 }
 
-/// Explores every pair of acks against `script`. All acks belong to `EPOCH` and view 3.
-fn search(script: &[UserStep], thresholds: [u32; 2], bugs: Plants) -> Result<Coverage, String> {
+/// Explores every pair of acks against `script`, with the planted `bugs` enabled. All acks belong to `EPOCH` and view 3.
+fn search(script: &[UserStep], thresholds: [u32; 2], bugs: PlantedBugs) -> Result<Coverage, String> {
     let acks = [(1, OLD), (2, OLD), (1, NEW), (2, NEW)];
     let mut coverage = Coverage::default();
     for (i, a) in acks.iter().enumerate() {
@@ -150,7 +151,7 @@ fn vote_counts_once_and_only_in_its_round() {
     let mut seen = Coverage::default();
     for thresholds in [[1, 1], [1, 2], [2, 1], [2, 2]] {
         let coverage =
-            search(&REUSE, thresholds, Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
+            search(&REUSE, thresholds, PlantedBugs::default()).unwrap_or_else(|trace| panic!("{trace}"));
         seen.states += coverage.states;
         seen.verdicts.extend(coverage.verdicts);
     }
@@ -163,16 +164,17 @@ fn vote_counts_once_and_only_in_its_round() {
 
 #[test]
 fn acks_of_old_epoch_do_not_count() {
-    let coverage = search(&STEP_DOWN, [2, 2], Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
+    let coverage =
+        search(&STEP_DOWN, [2, 2], PlantedBugs::default()).unwrap_or_else(|trace| panic!("{trace}"));
     assert!(coverage.verdicts.contains(&Verdict::PassFrozen));
 }
 
 #[test]
 fn a8_vote_without_cas_is_detected() {
-    assert_caught(search(&REUSE, [2, 2], Plants { vote_by_or: true, ..Plants::default() }), "C4");
+    assert_caught(search(&REUSE, [2, 2], PlantedBugs { vote_by_or: true, ..PlantedBugs::default() }), "C4");
 }
 
 #[test]
 fn l1_missing_invalidation_is_detected() {
-    assert_caught(search(&[WriteVoters, WriteOp, Publish], [2, 1], Plants::default()), "L3");
+    assert_caught(search(&[WriteVoters, WriteOp, Publish], [2, 1], PlantedBugs::default()), "L3");
 }

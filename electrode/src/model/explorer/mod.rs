@@ -96,8 +96,8 @@ impl<U: UserSpace> World<U> {
     /// Hashes the state, except for constants and counters.
     fn digest(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        let Kernel { config, control, rounds, slots, scratch, answers, .. } = &self.kernel;
-        (config.view, config.leader, control, rounds, slots, scratch, answers).hash(&mut hasher);
+        let Kernel { config, control, rounds, slots, scratch, answers: cache_entries, .. } = &self.kernel;
+        (config.view, config.leader, control, rounds, slots, scratch, cache_entries).hash(&mut hasher);
         self.cpus.hash(&mut hasher);
         self.user.hash(&mut hasher);
         hasher.finish()

@@ -1,6 +1,8 @@
 //! Checks that cached responses (L14) and log tails (L16) are never older than what was visible when their request arrived.
 //!
 //! A CPU's second packet arrives when its first one finishes, so the search covers every possible arrival time.
+//! In the model, `answers` is the read cache, `callers` its client allowlist, `TxAnswer` a cache hit, and
+//! `plants` the planted bugs.
 
 use std::fmt::Debug;
 
@@ -149,7 +151,6 @@ fn search(kernel: Kernel, queues: [&[Vec<u8>]; 2], script: &[UserStep]) -> Resul
 /// Explores single queries on one CPU and read batches of two on the other.
 fn search_cache(script: &[UserStep], clock_unchecked: bool) -> Result<Coverage, String> {
     let base = tests::kernel(0, false);
-    // In the model, `answers` is the read cache and `callers` is its client allowlist.
     let mut kernel = Kernel::new(Params { answers: SLOTS, ..base.params });
     (kernel.config, kernel.control) = (base.config, base.control);
     (kernel.control.answer_until_ns, kernel.plants.clock_unchecked) = (LEASE_EXPIRY, clock_unchecked);
@@ -182,7 +183,7 @@ fn p23_reveal_before_invalidation_is_detected() {
     );
 }
 
-/// Explores two Prepares of view 3 on one CPU, and AskTails of `views` on the other.
+/// Explores two Prepares of view 3 on one CPU, and on the other a request for the last op in each of `views`.
 fn search_tails(views: [u64; 2], script: &[UserStep]) -> Result<Coverage, String> {
     let prepares = [1, 2].map(|op| tests::prepare_frame(&tests::prepare(3, op, op), 0, b"op"));
     let requester = Origin { sender: Some(ReplicaId(2)), incarnation: 22, ..LEADER };

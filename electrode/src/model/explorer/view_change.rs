@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use super::super::tests::{self, EPOCH};
-use super::super::{Action, Kernel, Outcome, Plants, Round, Run};
+use super::super::{Action, Kernel, Outcome, PlantedBugs, Round, Run};
 use super::{Coverage, UserSpace, World, assert_caught, explore, read_logged};
 use crate::abi::Verdict;
 use crate::rules;
@@ -180,6 +180,8 @@ impl UserSpace for Checker {
     }
 
     fn on_outcome(&mut self, run: &Run, outcome: &Outcome) -> Result<(), String> {
+        // These are the verdicts of a counted ack. `PassQuorum` and `DropQuorumQuiet` complete the quorum,
+        // with and without a wake-up.
         use Verdict::{DropQuorumQuiet, DropVote, DropVoteRepeated, PassQuorum};
         let header = run.header();
         if let Action::Reply(_) = &outcome.action {
@@ -227,7 +229,7 @@ impl UserSpace for Checker {
 }
 
 /// Explores every triple of packets on two CPUs.
-fn search(script: &[UserStep], bugs: Plants) -> Result<Coverage, String> {
+fn search(script: &[UserStep], bugs: PlantedBugs) -> Result<Coverage, String> {
     let packets = [Prepare(2), Prepare(3), Prepare(4), Ack(0), Ack(2)];
     let mut coverage = Coverage::default();
     for a in packets {
@@ -244,12 +246,13 @@ fn search(script: &[UserStep], bugs: Plants) -> Result<Coverage, String> {
     Ok(coverage)
 }
 
-fn world(script: &[UserStep], queues: [&[Packet]; 2], threshold: u32, bugs: Plants) -> World<Checker> {
+fn world(script: &[UserStep], queues: [&[Packet]; 2], threshold: u32, bugs: PlantedBugs) -> World<Checker> {
     let mut kernel = tests::kernel(ME, false);
     kernel.params.busy_tries = 1;
     for op in 1..=2 {
         assert_eq!(kernel.process(&Prepare(op).frame()).verdict, Verdict::TxAck);
     }
+    // Enable the planted bugs only after the setup.
     kernel.plants = bugs;
     let sent = queues.iter().flat_map(|queue| queue.iter()).fold(0, |sent, packet| match packet {
         Ack(peer) => sent | 1 << peer,
@@ -274,7 +277,7 @@ fn world(script: &[UserStep], queues: [&[Packet]; 2], threshold: u32, bugs: Plan
 
 #[test]
 fn gate_append_publish_drain_and_quorum_on_two_cpus() {
-    let coverage = search(&SCRIPT, Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
+    let coverage = search(&SCRIPT, PlantedBugs::default()).unwrap_or_else(|trace| panic!("{trace}"));
     println!("a follower becomes the leader: {} states", coverage.states);
     use Verdict::*;
     for verdict in [
@@ -295,24 +298,27 @@ fn gate_append_publish_drain_and_quorum_on_two_cpus() {
 
 #[test]
 fn a1_publish_before_fill_is_detected() {
-    assert_caught(search(&SCRIPT, Plants { publish_before_fill: true, ..Plants::default() }), "C6:");
+    assert_caught(
+        search(&SCRIPT, PlantedBugs { publish_before_fill: true, ..PlantedBugs::default() }),
+        "C6:",
+    );
 }
 
 #[test]
 fn a8_vote_without_cas_is_detected() {
-    assert_caught(search(&SCRIPT, Plants { vote_by_or: true, ..Plants::default() }), "L3:");
+    assert_caught(search(&SCRIPT, PlantedBugs { vote_by_or: true, ..PlantedBugs::default() }), "L3:");
 }
 
 #[test]
 fn u2_drain_before_freeze_is_detected() {
     let mut script = SCRIPT.to_vec();
     script.swap(1, 2);
-    assert_caught(search(&script, Plants::default()), "C8:");
+    assert_caught(search(&script, PlantedBugs::default()), "C8:");
 }
 
 #[test]
 fn l1_publish_before_voters_is_detected() {
     let mut script = SCRIPT.to_vec();
     script.swap(10, 11);
-    assert_caught(search(&script, Plants::default()), "L2:");
+    assert_caught(search(&script, PlantedBugs::default()), "L2:");
 }

@@ -35,6 +35,7 @@ struct Queued {
 }
 
 pub(super) struct Outbox {
+    /// The bytes of all staged datagrams, back to back.
     arena: Vec<u8>,
     /// Where each datagram in the arena ends.
     ends: Vec<usize>,

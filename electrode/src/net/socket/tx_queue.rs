@@ -44,6 +44,7 @@ impl TxQueue {
                 }
                 Err(e) if matches!(e.raw_os_error(), Some(libc::EBADF | libc::ENOTSOCK)) => return Err(e),
                 Err(e) if syscall_mode == SyscallMode::Batched && self.outbox.retry_without_gso(at, &e) => {
+                    // `parted` counts GSO batches that fell back to single datagrams.
                     self.stats.parted += 1
                 }
                 // A GSO batch has one destination, so it fails as a whole.
@@ -62,7 +63,7 @@ impl TxQueue {
 
     /// Moves the counters and errors of `other` into this queue.
     pub fn merge_stats_from(&mut self, other: &mut Self) {
-        // `parted` counts GSO fallbacks, and `sent_beside` the datagrams that the TX thread sent.
+        // `sent_beside` counts the datagrams that the TX thread sent.
         let SocketStats { syscalls, sent, send_failed, parted, sent_beside, .. } =
             std::mem::take(&mut other.stats);
         self.stats.syscalls += syscalls;

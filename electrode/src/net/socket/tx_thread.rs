@@ -38,6 +38,7 @@ impl TxThread {
         let [notified, ready, stop] = Default::default();
         let shared = Arc::new(Shared { queue: Mutex::new(TxQueue::new()), notified, ready, stop });
         let thread_shared = Arc::clone(&shared);
+        // The thread's name is visible to operators, so it stays as released.
         let thread = thread::Builder::new()
             .name("courier".into())
             .spawn(move || thread_shared.run(&socket, syscall_mode))?;

@@ -20,7 +20,7 @@ fn every_ack_has_a_tag_for_its_leader() {
     for path in RX_PATHS {
         for acks in [Acks::OnReceipt, Acks::ByCaller] {
             let fabric = fabric(N, Family::V4);
-            let _stubs = path.stubs(&fabric);
+            let _stubs = path.attach_xdp_stubs(&fabric);
             let leader = keyed_peer(&fabric, 0);
             let mut follower = open_follower(&fabric, N, &|c| {
                 path.configure(c, &keys(2));

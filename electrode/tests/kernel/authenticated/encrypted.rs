@@ -37,6 +37,7 @@ fn no_plaintext_on_the_wire() {
         if backend == Backend::Ebpf {
             assert_eq!(endpoints[1].stats().unwrap().logged_by_kernel, 4);
             let leader = endpoints[0].stats().unwrap();
+            // Both verdicts count acks that completed a quorum, with and without waking the leader.
             assert!(leader.kernel(Verdict::PassQuorum) + leader.kernel(Verdict::DropQuorumQuiet) > 0);
         }
         // With the encryption overhead, this payload exceeds the MTU.
@@ -107,6 +108,7 @@ fn undecryptable_op_prevents_voting() {
     let fabric = fabric(2, Family::V4);
     let leader = MockPeer::new(&fabric, 0).with_keys(&Keys::new(key(2)));
     let mut follower = open_follower(&fabric, 2, &configure(Backend::Ebpf, 2));
+    // The top bit of `leader_epoch` marks the payload as encrypted, although it is plaintext.
     leader.prepare(follower.local_addr(), &Prepare { leader_epoch: 0x8001, ..Prepare::op(1) });
     assert_eq!(leader.acks_up_to(1), [1]);
     for _ in 0..2 {

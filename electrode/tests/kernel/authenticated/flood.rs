@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::target::{N, RX_PATHS, forger};
 use crate::common::StopOnDrop;
 use crate::common::attacker::{Attacker, keys};
-use crate::common::group::{Recorder, count, group, poll_all, refused, round};
+use crate::common::group::{Recorder, group, kernel_count, poll_all, round, user_space_count};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::Prepare;
 
@@ -22,7 +22,7 @@ fn commits_continue_during_flood() {
     const FLOOD_RATIO: u64 = 20;
     for path in RX_PATHS {
         let fabric = fabric(N + 1, Family::V4);
-        let _stubs = path.stubs(&fabric);
+        let _stubs = path.attach_xdp_stubs(&fabric);
         let mut endpoints = group(&fabric, N, |c| path.configure(c, &keys(2)));
         let epoch = endpoints[0].gate().epoch();
         let (stop, sent) = (AtomicBool::new(false), AtomicU64::new(0));
@@ -78,7 +78,8 @@ fn commits_continue_during_flood() {
             assert!(seen.commit < ROUNDS, "{path:?}: a forged commit number");
         }
         for endpoint in &endpoints {
-            let refused = count(endpoint, Verdict::DropTag) + refused(endpoint, Verdict::DropTag);
+            let refused =
+                kernel_count(endpoint, Verdict::DropTag) + user_space_count(endpoint, Verdict::DropTag);
             let genuine = 3 * ROUNDS;
             assert!(
                 refused > genuine,

@@ -72,7 +72,7 @@ fn follower_rejects_forgeries_and_replays() {
         leader.socket.send_to(&next_commit, to).unwrap();
         target.poll_until("the genuine packets", |t| (t.seen.log.len(), t.seen.commit) == (4, 3));
 
-        // Replays must not count as heartbeats after the gate is reopened in the same view, either (U9).
+        // Replays must not count as heartbeats after the follower pauses and resumes in the same view, either (U9).
         let tail = target.endpoint.gate().freeze(&mut |_| ()).unwrap();
         target.endpoint.gate().follow(View(0), ReplicaId(0), tail).unwrap();
         let (last_heartbeat, messages) = (target.endpoint.last_leader_ns(), target.seen.messages.len());

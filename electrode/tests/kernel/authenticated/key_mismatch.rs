@@ -14,7 +14,7 @@ fn both_sides_report_missing_key() {
     for id in [2, 3] {
         for (path, keyed) in RX_PATHS.into_iter().flat_map(|path| [(path, 0), (path, 1)]) {
             let fabric = fabric(N, Family::V4);
-            let _stubs = path.stubs(&fabric);
+            let _stubs = path.attach_xdp_stubs(&fabric);
             let mut endpoints: Vec<_> = (0..2)
                 .map(|i| {
                     open(&fabric, N, i, &|c| {

@@ -2,7 +2,7 @@
 
 use super::target::{N, Target, for_each_path, forger, keyed_peer};
 use crate::common::attacker::{Attacker, forgeries, with_other_slot};
-use crate::common::group::{refused, round};
+use crate::common::group::{round, user_space_count};
 use crate::common::mock_peer::Prepare;
 
 use electrode::abi::Verdict;
@@ -36,15 +36,18 @@ fn leader_rejects_forged_and_replayed_acks() {
         // The leader's own Prepare, reflected back to it.
         let reflected = forger(fabric, 0, 2).datagram(&prepare);
         target.assert_no_effect("its own Prepare", |t| {
-            let before = refused(&t.endpoint, Verdict::DropSource);
+            let before = user_space_count(&t.endpoint, Verdict::DropSource);
             attacker.send_as(1, 0, &[reflected]);
-            t.poll_until("the reflected Prepare", |t| refused(&t.endpoint, Verdict::DropSource) > before);
+            t.poll_until("the reflected Prepare", |t| {
+                user_space_count(&t.endpoint, Verdict::DropSource) > before
+            });
         });
 
         peer2.socket.send_to(&second, to).unwrap();
         target.poll_until("the quorum", |t| t.seen.quorums == [1]);
 
-        // Acks do not count in a later epoch (L8) or view.
+        // Acks do not count in a later view, or in a later epoch, which each call of `lead` starts (L8).
+        // `DropVoteStale` counts the acks of earlier epochs.
         target.endpoint.gate().freeze(&mut |_| ()).unwrap();
         target.endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
         target.endpoint.elec_broadcast(&round(N, 1, 0, 1), b"y").unwrap();

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::target::{N, RX_PATHS, RxPath, keyed_peer};
 use crate::common::attacker::{Attacker, forgeries, keys, with_other_slot};
-use crate::common::group::{Recorder, open_follower, refused};
+use crate::common::group::{Recorder, open_follower, user_space_count};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::Prepare;
 
@@ -22,7 +22,7 @@ enum Bypass {
 
 fn check_forgeries_are_rejected(family: Family, path: RxPath, bypass: Bypass) {
     let fabric = fabric(N + 1, family);
-    let _stubs = path.stubs(&fabric);
+    let _stubs = path.attach_xdp_stubs(&fabric);
     let (leader, attacker) = (keyed_peer(&fabric, 0), Attacker::new(&fabric, N));
     let mut follower = open_follower(&fabric, N, &|c| {
         path.configure(c, &keys(2));
@@ -50,7 +50,7 @@ fn check_forgeries_are_rejected(family: Family, path: RxPath, bypass: Bypass) {
         expected = [expected[0] + forged.len() as u64, expected[1] + 1];
         send(&[forged, vec![with_other_slot(genuine)]].concat());
         let started = Instant::now();
-        while [Verdict::DropTag, Verdict::DropKey].map(|v| refused(&follower, v)) != expected {
+        while [Verdict::DropTag, Verdict::DropKey].map(|v| user_space_count(&follower, v)) != expected {
             assert!(started.elapsed() < DEADLINE, "{context}: {:?}", follower.stats());
             seen.poll(&mut follower);
             std::thread::yield_now();

@@ -2,7 +2,7 @@
 
 use super::target::{N, for_each_path, forger};
 use crate::common::attacker::{Attacker, key, keys};
-use crate::common::group::{Recorder, count, group, poll_all_until, refused, round};
+use crate::common::group::{Recorder, group, kernel_count, poll_all_until, round, user_space_count};
 use crate::common::hosts::wait_until;
 use crate::common::mock_peer::Prepare;
 
@@ -46,7 +46,11 @@ fn keys_change_under_traffic() {
         assert_eq!(seen[0].quorums, (1..=ops).collect::<Vec<_>>(), "{path:?}");
         for endpoint in &endpoints {
             for verdict in [Verdict::DropTag, Verdict::DropKey, Verdict::DropTarget, Verdict::DropAckFailed] {
-                assert_eq!(count(endpoint, verdict) + refused(endpoint, verdict), 0, "{path:?}: {verdict:?}");
+                assert_eq!(
+                    kernel_count(endpoint, verdict) + user_space_count(endpoint, verdict),
+                    0,
+                    "{path:?}: {verdict:?}"
+                );
             }
         }
         // The first key is no longer accepted.
@@ -56,7 +60,7 @@ fn keys_change_under_traffic() {
         attacker.send_as(0, 1, &[stale_sender.datagram(&Prepare::op(ops + 1))]);
         wait_until("the rejection", || {
             seen[1].poll(follower);
-            count(follower, Verdict::DropKey) + refused(follower, Verdict::DropKey) > 0
+            kernel_count(follower, Verdict::DropKey) + user_space_count(follower, Verdict::DropKey) > 0
         });
     });
 }

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::common::attacker::{Attacker, keys, mutations};
-use crate::common::group::{PORT, Recorder, count, open, refused};
-use crate::common::hosts::{DEADLINE, fabric, pass_stubs};
+use crate::common::group::{PORT, Recorder, kernel_count, open, user_space_count};
+use crate::common::hosts::{DEADLINE, attach_xdp_stubs, fabric};
 use crate::common::map_snapshot::MapSnapshot;
 use crate::common::mock_peer::MockPeer;
 
@@ -47,9 +47,9 @@ impl RxPath {
         }
     }
 
-    /// Attaches the pass stubs that native XDP needs on veth.
-    pub fn stubs(self, fabric: &Fabric) -> Vec<PassStub> {
-        if self == Self::Kernel(Hook::Xdp) { pass_stubs(fabric) } else { Vec::new() }
+    /// Attaches the pass-through programs that native XDP needs on the other end of a veth pair.
+    pub fn attach_xdp_stubs(self, fabric: &Fabric) -> Vec<PassStub> {
+        if self == Self::Kernel(Hook::Xdp) { attach_xdp_stubs(fabric) } else { Vec::new() }
     }
 
     pub fn snapshot(self, fabric: &Fabric, host: usize) -> Option<MapSnapshot> {
@@ -61,7 +61,7 @@ pub fn for_each_path(test: impl Fn(&Fabric, RxPath)) {
     for family in [Family::V4, Family::V6] {
         for path in RX_PATHS {
             let fabric = fabric(N + 1, family);
-            let _stubs = path.stubs(&fabric);
+            let _stubs = path.attach_xdp_stubs(&fabric);
             test(&fabric, path);
         }
     }
@@ -87,7 +87,7 @@ impl<'f> Target<'f> {
 
     /// Returns a verdict's count, from the program or from user space.
     pub fn count(&self, verdict: Verdict) -> u64 {
-        let counter = if self.path == RxPath::UserSpace { refused } else { count };
+        let counter = if self.path == RxPath::UserSpace { user_space_count } else { kernel_count };
         counter(&self.endpoint, verdict)
     }
 

@@ -26,7 +26,7 @@ const MODIFIED_WORD: usize = (HEADER_BYTES + PAYLOAD_BYTES / 2) / 8;
 
 fn modify_in_flight(family: Family, path: RxPath) {
     let fabric = fabric(N, family);
-    let _stubs = path.stubs(&fabric);
+    let _stubs = path.attach_xdp_stubs(&fabric);
     // Models an attacker that has intercepted the leader's Prepares and sends them from the leader's address.
     let sender = keyed_peer(&fabric, 0);
     zerocopy::enable(&sender.socket);

@@ -1,6 +1,6 @@
 //! Stress test of a follower. Two CPUs send it new ops, duplicates and out-of-order ops with differing
-//! payloads. Meanwhile user space drains the kernel log, appends to it, freezes the gate and moves to the
-//! next view (C6, C8, U1, U2).
+//! payloads. Meanwhile user space drains the kernel log, appends to it, freezes the gate (which stops the
+//! eBPF program from logging) and moves to the next view (C6, C8, U1, U2).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::CPUS;
 use super::counters::Counters;
 use super::sender::{self, Port};
 use crate::common::group::open;
-use crate::common::hosts::{pass_stubs, pin_to_cpu, wait_until};
+use crate::common::hosts::{attach_xdp_stubs, pin_to_cpu, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::stress::{NextPrepare, Progress, grow_receive_buffer, unique_payload};
 
@@ -50,7 +50,7 @@ impl Load<'_> {
 
 pub fn hammer(hook: Hook, time: Duration) {
     let fabric = sender::fabric(2);
-    let _stubs = pass_stubs(&fabric);
+    let _stubs = attach_xdp_stubs(&fabric);
     let leader = MockPeer::new(&fabric, 0);
     // The test compares the last ack before each freeze with the drained log, so the socket must not drop acks.
     grow_receive_buffer(&leader.socket);

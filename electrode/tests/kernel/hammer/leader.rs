@@ -1,6 +1,7 @@
-//! Stress test of a leader. Two CPUs send it the acks of four peers for many rounds, and each ack is sent
-//! exactly once. Meanwhile user space recounts the acks, reuses round slots while their last acks are in
-//! flight, and reopens the gate (L1 to L4, L8).
+//! Stress test of a leader. Two CPUs send it the acks of four peers for many rounds (broadcasts), and each
+//! ack is sent exactly once. Meanwhile user space recounts the acks and reuses round slots while their last
+//! acks are in flight. It also freezes and reopens the gate that enables the eBPF programs, which starts a
+//! new epoch (L1 to L4, L8).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};
@@ -17,7 +18,7 @@ use super::CPUS;
 use super::counters::Counters;
 use super::sender::{self, Port};
 use crate::common::group::{open, round};
-use crate::common::hosts::{DEADLINE, pass_stubs, pin_to_cpu};
+use crate::common::hosts::{DEADLINE, attach_xdp_stubs, pin_to_cpu};
 use crate::common::mock_peer::{MockPeer, Prepare};
 
 /// The number of members, including the leader.
@@ -199,7 +200,9 @@ impl Driver<'_> {
         }
     }
 
-    /// Runs one burst in isolation, and checks the exact verdict counts.
+    /// Runs one burst in isolation, and checks how many acks the program counted before the quorum
+    /// (`DropVote`), at the quorum (`PassQuorum` with a wake-up, `DropQuorumQuiet` without) and after it
+    /// (`DropVoteRepeated`).
     fn isolated_burst(&mut self) {
         use Verdict::{DropQuorumQuiet, DropVote, DropVoteRepeated, PassContended, PassQuorum};
         self.wait_for_all_acks();
@@ -256,7 +259,7 @@ impl Driver<'_> {
 
 pub fn hammer(hook: Hook, time: Duration) {
     let fabric = sender::fabric(MEMBERS);
-    let _stubs = pass_stubs(&fabric);
+    let _stubs = attach_xdp_stubs(&fabric);
     let peers = (1..MEMBERS).map(|i| MockPeer::new(&fabric, i)).collect();
     let leader = open(&fabric, MEMBERS, 0, &|c| {
         (c.backend, c.hook, c.quorum_window) = (Backend::Ebpf, hook, ROUNDS as u32);

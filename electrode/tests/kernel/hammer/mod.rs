@@ -1,5 +1,6 @@
-//! Stress tests with two RX queues on two CPUs, while user space keeps freezing, draining and reopening the
-//! gate. A follower must drain every op that it acknowledged, and a leader must count every ack.
+//! Stress tests with two RX queues on two CPUs, while user space keeps pausing and resuming the eBPF
+//! programs. A follower must read every op that it acknowledged from the kernel log, and a leader must count
+//! every ack.
 //!
 //! The tests run for a total of four seconds, or one minute in the full test tier. `ELECTRODE_HAMMER_SECONDS`
 //! overrides the duration. No assertion depends on timing.

@@ -9,6 +9,7 @@ const SEGMENT_HEADER_BYTES: usize = 48;
 // Record: header, then a body.
 const RECORD_HEADER_BYTES: usize = 52;
 const RECORD_MAGIC: &[u8] = b"ElR1";
+/// A record that replaces a suffix of the log.
 const KIND_INSTALL: u8 = 2;
 const KIND_SNAPSHOT: u8 = 4;
 /// Length of a snapshot reference in a record's body: the snapshot's file number, op, length and checksum.

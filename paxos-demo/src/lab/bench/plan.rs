@@ -35,13 +35,14 @@ pub fn plan(args: &BenchArgs) -> Vec<RunSpec> {
 /// Returns every combination of the options, except those that [`variants`] varies.
 fn settings(args: &BenchArgs) -> Vec<Setting> {
     let generators = Some(args.generators).filter(|count| *count > 1);
+    // `apart` is `--no-gso`: clients send each request in its own packet.
     let base = Setting { apart: args.apart, generators, ..Setting::default() };
     let settings = vary(vec![base], &args.replicas, |s, replicas| s.replicas = replicas);
     let settings = vary(settings, &args.clients, |s, clients| s.clients = clients);
     let settings = vary(settings, &optional(&args.rate), |s, rate| s.rate_rps = rate);
     let settings = vary(settings, &args.batch, |s, batch| s.batch = batch);
     let settings = vary(settings, &args.log_slots, |s, slots| s.log_slots = slots);
-    let settings = vary(settings, &args.mtu, |s, mtu| s.mtu = crate::lab::report::jumbo(mtu));
+    let settings = vary(settings, &args.mtu, |s, mtu| s.mtu = crate::lab::report::non_default_mtu(mtu));
     let settings = vary(settings, &optional(&args.reads), |s, reads| s.reads = reads);
     let keys = args.keys.iter().flat_map(|&count| args.skew.iter().map(move |&skew| Keys { count, skew }));
     let settings = vary(settings, &optional(&keys.collect::<Vec<_>>()), |s, keys| s.keys = keys);

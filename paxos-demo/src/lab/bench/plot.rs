@@ -149,6 +149,7 @@ fn charts(reports: &[Report]) -> Vec<(String, Plot)> {
         }
     }
     found.extend(with_most_bars(reports, offloads_chart).map(|chart| ("offloads".to_owned(), chart)));
+    // promises.svg shows the cost of authentication and durability.
     found.extend(with_most_bars(reports, guarantees::draw).map(|chart| ("promises".to_owned(), chart)));
     found
 }

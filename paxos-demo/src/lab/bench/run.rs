@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::BenchError;
 use super::progress::Progress;
 use super::traffic::{self, Traffic};
-use super::under_load::{Watch, under_loads};
+use super::under_load::{LoadMonitor, under_loads};
 use crate::lab::cluster::{Cluster, ClusterError, Spec};
 use crate::lab::measure::{MachineCpu, ProcessCpu, process_cpu};
 use crate::lab::report::{self, Run, Setting, round};
@@ -92,6 +92,7 @@ pub fn measure_on(
 
     let Setting { clients, keys, generators, .. } = spec.setting;
     let duration = Duration::from_secs_f64(spec.seconds);
+    // Split the load among the generator threads.
     let loads = spec.setting.load().parts(generators.map_or(1, usize::from));
     let ((before, after), outcomes, written) =
         under_loads(std::slice::from_mut(&mut cluster), &loads, stop, progress, |monitor| {
@@ -152,7 +153,7 @@ struct Sample {
 
 impl Sample {
     /// Samples the only group under load.
-    fn take(monitor: &Watch<'_>) -> Result<Self, BenchError> {
+    fn take(monitor: &LoadMonitor<'_>) -> Result<Self, BenchError> {
         let system = BenchError::system;
         let cluster = &monitor.clusters()[0];
         let statuses = statuses(cluster)?;

@@ -7,6 +7,9 @@ use super::plan::distinct;
 use crate::lab::report::{BASELINE, Latency, Report, Run, Series, Setting, Summary, median, series};
 use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
+#[doc(hidden)]
+pub use crate::compat::renamed::bench_table::*;
+
 /// Summarises a run in one line.
 pub fn one_line(run: &Run) -> String {
     let mut line = key_figures(run.throughput_rps, run.latency_us, run.cpu_us_per_request);
@@ -17,8 +20,11 @@ pub fn one_line(run: &Run) -> String {
 }
 
 pub(crate) fn key_figures(throughput_rps: f64, latency_us: Latency, cpu_us: f64) -> String {
-    let [p50, p99, cpu] = [latency_us.p50, latency_us.p99, cpu_us].map(short);
-    format!("{} requests/s, p50 {p50} us, p99 {p99} us, {cpu} us CPU per request", grouped(throughput_rps))
+    let [p50, p99, cpu] = [latency_us.p50, latency_us.p99, cpu_us].map(format_rounded);
+    format!(
+        "{} requests/s, p50 {p50} us, p99 {p99} us, {cpu} us CPU per request",
+        format_thousands(throughput_rps)
+    )
 }
 
 /// Returns a table with one row per setting and backend: medians over the repeats, and ratios of paired runs.
@@ -89,12 +95,12 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
             hide_if_default(|s| !s.two_threads, (1 + u8::from(setting.two_threads)).to_string()),
         ),
         ("backend", series.name()),
-        ("requests/s", median_cell(|r| r.throughput_rps, grouped)),
-        ("p50 us", median_cell(|r| r.latency_us.p50, short)),
-        ("p99 us", median_cell(|r| r.latency_us.p99, short)),
-        ("CPU us/req", median_cell(|r| r.cpu_us_per_request, short)),
-        ("leader us/req", median_cell(|r| r.leader_cpu_us_per_request, short)),
-        ("in user space", median_cell(|r| r.leader_user_us_per_request, short)),
+        ("requests/s", median_cell(|r| r.throughput_rps, format_thousands)),
+        ("p50 us", median_cell(|r| r.latency_us.p50, format_rounded)),
+        ("p99 us", median_cell(|r| r.latency_us.p99, format_rounded)),
+        ("CPU us/req", median_cell(|r| r.cpu_us_per_request, format_rounded)),
+        ("leader us/req", median_cell(|r| r.leader_cpu_us_per_request, format_rounded)),
+        ("in user space", median_cell(|r| r.leader_user_us_per_request, format_rounded)),
         ("leader calls/req", median_cell(|r| r.leader_syscalls_per_request, format_three_decimals)),
         ("follower calls/req", median_cell(|r| r.follower_syscalls_per_request, format_three_decimals)),
         ("vs udp", ratio_text(|s| s.throughput_ratio)),
@@ -130,10 +136,10 @@ pub fn side_by_side(report: &Report) -> Table {
     let mut rows = Vec::new();
     type Line = (&'static str, fn(&Run) -> f64, fn(f64) -> String);
     let lines: [Line; 6] = [
-        ("requests/s", |r| r.throughput_rps, grouped),
-        ("p50 latency, us", |r| r.latency_us.p50, short),
-        ("p99 latency, us", |r| r.latency_us.p99, short),
-        ("CPU per request, us", |r| r.cpu_us_per_request, short),
+        ("requests/s", |r| r.throughput_rps, format_thousands),
+        ("p50 latency, us", |r| r.latency_us.p50, format_rounded),
+        ("p99 latency, us", |r| r.latency_us.p99, format_rounded),
+        ("CPU per request, us", |r| r.cpu_us_per_request, format_rounded),
         ("syscalls per request, leader", |r| r.leader_syscalls_per_request, format_three_decimals),
         ("syscalls per request, follower", |r| r.follower_syscalls_per_request, format_three_decimals),
     ];
@@ -176,7 +182,7 @@ fn select<'r>(runs: &'r [Run], backend: &str, setting: Setting) -> Vec<&'r Run> 
 }
 
 /// Formats a number with thousands separators.
-pub fn grouped(value: f64) -> String {
+pub fn format_thousands(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
     for (i, digit) in digits.chars().enumerate() {
@@ -189,7 +195,7 @@ pub fn grouped(value: f64) -> String {
 }
 
 /// Formats a number with about three significant digits.
-pub fn short(value: f64) -> String {
+pub fn format_rounded(value: f64) -> String {
     if value < 100.0 { format!("{value:.1}") } else { format!("{value:.0}") }
 }
 
@@ -248,9 +254,9 @@ mod tests {
 
     #[test]
     fn numbers_are_readable() {
-        assert_eq!(grouped(1234567.4), "1 234 567");
-        assert_eq!(grouped(999.0), "999");
-        assert_eq!(short(12.34), "12.3");
-        assert_eq!(short(1234.5), "1234");
+        assert_eq!(format_thousands(1234567.4), "1 234 567");
+        assert_eq!(format_thousands(999.0), "999");
+        assert_eq!(format_rounded(12.34), "12.3");
+        assert_eq!(format_rounded(1234.5), "1234");
     }
 }

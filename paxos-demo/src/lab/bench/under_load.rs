@@ -8,6 +8,9 @@ use crate::lab::cluster::{Cluster, ClusterError};
 use crate::lab::stop::Stop;
 use crate::lab::workload::{self, Control, Load, Outcome, Phase};
 
+#[doc(hidden)]
+pub use crate::compat::renamed::bench_under_load::*;
+
 /// Duration of the load before the measurement, in which caches, neighbour entries and the CPU frequency settle.
 pub const WARM_UP: Duration = Duration::from_millis(500);
 /// How often the progress display is updated and the replicas are checked.
@@ -22,7 +25,7 @@ pub fn under_load<T>(
     load: Load,
     stop: &Stop,
     progress: &mut Progress,
-    monitor: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
+    monitor: impl FnOnce(&mut LoadMonitor<'_>) -> Result<T, BenchError>,
 ) -> Result<(T, Vec<Outcome>), BenchError> {
     under_loads(clusters, &[load], stop, progress, monitor).map(|(result, outcomes, _)| (result, outcomes))
 }
@@ -33,7 +36,7 @@ pub(crate) fn under_loads<T>(
     loads: &[Load],
     stop: &Stop,
     progress: &mut Progress,
-    monitor: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
+    monitor: impl FnOnce(&mut LoadMonitor<'_>) -> Result<T, BenchError>,
 ) -> Result<(T, Vec<Outcome>, u64), BenchError> {
     let target = |(cluster, load): (&Cluster, &Load)| Ok((cluster.client_socket()?, cluster.group(), *load));
     let pairs = clusters.iter().flat_map(|cluster| loads.iter().map(move |load| (cluster, load)));
@@ -48,7 +51,7 @@ pub(crate) fn under_loads<T>(
             })
             .collect();
         let window = Window { started: Instant::now(), duration: None, completed: 0 };
-        let mut handle = Watch { clusters, controls: &controls, stop, progress, window };
+        let mut handle = LoadMonitor { clusters, controls: &controls, stop, progress, window };
         let result = monitor(&mut handle);
         handle.enter(if result.is_ok() { Phase::Drain } else { Phase::Abort });
         let outcomes = generators
@@ -61,7 +64,7 @@ pub(crate) fn under_loads<T>(
 
 /// A handle for monitoring and controlling a running load.
 #[derive(Debug)]
-pub struct Watch<'a> {
+pub struct LoadMonitor<'a> {
     clusters: &'a mut [Cluster],
     controls: &'a [Control],
     stop: &'a Stop,
@@ -79,7 +82,7 @@ struct Window {
     completed: u64,
 }
 
-impl Watch<'_> {
+impl LoadMonitor<'_> {
     /// Returns the groups.
     pub fn clusters(&self) -> &[Cluster] {
         self.clusters

@@ -88,7 +88,7 @@ impl ReplicaProcess {
     }
 
     /// Stops the child gracefully, and kills it after `timeout`.
-    pub fn leave(&mut self, timeout: Duration) {
+    pub fn stop_gracefully(&mut self, timeout: Duration) {
         self.request_graceful_stop();
         self.reap(Instant::now() + timeout);
     }

@@ -19,29 +19,29 @@ pub(super) fn load_previous(dir: &Path) -> Result<Option<ClusterConfig>, Cluster
     Ok(if path.exists() { Some(ClusterConfig::load(&path)?) } else { None })
 }
 
-/// The files written for a start. Dropping this before [`Settings::commit`] restores their previous contents.
+/// The files written for a start. Dropping this before [`ConfigFiles::commit`] restores their previous contents.
 #[derive(Debug)]
-pub(super) struct Settings {
+pub(super) struct ConfigFiles {
     previous: Vec<(PathBuf, Option<Vec<u8>>)>,
     /// Whether an existing cluster.toml was replaced.
     pub replaced: bool,
 }
 
-impl Settings {
+impl ConfigFiles {
     /// Writes the files. An equivalent cluster.toml is left untouched.
     pub fn write(dir: &Path, config: &ClusterConfig, fabric: Option<&Fabric>) -> Result<Self, ClusterError> {
         let path = dir.join(CONFIG_FILE);
         let files = [path.clone(), dir.join(network::NAME)];
         let previous = files.map(|path| (path.clone(), fs::read(path).ok())).into();
-        let mut settings = Self { previous, replaced: false };
+        let mut config_files = Self { previous, replaced: false };
         let mut loaded = config.clone();
         loaded.key_file = loaded.key_file.map(|file| dir.join(file));
         if ClusterConfig::load(&path).ok() != Some(loaded) {
             config.save(&path)?;
-            settings.replaced = settings.previous[0].1.is_some();
+            config_files.replaced = config_files.previous[0].1.is_some();
         }
         record_network(dir, config, fabric)?;
-        Ok(settings)
+        Ok(config_files)
     }
 
     pub fn is_committed(&self) -> bool {
@@ -60,7 +60,7 @@ fn has_state(file: &Path) -> bool {
     entries.is_some_and(|entries| entries.flatten().any(|entry| entry.path().join(STATE_FILE).exists()))
 }
 
-impl Drop for Settings {
+impl Drop for ConfigFiles {
     fn drop(&mut self) {
         for (path, previous) in &self.previous {
             let restored = match previous {

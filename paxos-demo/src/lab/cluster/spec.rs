@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use electrode::fabric::Family;
 
-use super::{Site, program};
+use super::{Placement, program};
 use crate::server::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, TcChoice};
 use electrode_replica::node::config::{
     Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice, Timeouts,
@@ -48,7 +48,7 @@ pub struct Spec {
     /// The IP address family.
     pub family: Family,
     /// The placement on shared virtual hosts. By default, the group gets its own hosts.
-    pub site: Option<Site>,
+    pub site: Option<Placement>,
     /// Whether to use loopback even if virtual hosts are available.
     pub loopback: bool,
     /// The program to start as `PROGRAM replica ...`.

@@ -12,7 +12,7 @@ use crate::server::choices::BackendChoice;
 
 /// The placement of a group on virtual hosts that it shares with other groups.
 #[derive(Clone, Debug)]
-pub struct Site {
+pub struct Placement {
     /// One host per replica, and one more for the clients.
     pub fabric: Arc<Fabric>,
     /// The group's index, from 0, which determines its ID and port.

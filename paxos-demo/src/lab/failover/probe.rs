@@ -87,7 +87,7 @@ impl Prober {
     }
 
     /// Returns the longest gap between responses and the highest latency, from `since` until now.
-    pub fn longest_waits(&self, since: Instant) -> (Duration, Duration) {
+    pub fn max_gap_and_latency(&self, since: Instant) -> (Duration, Duration) {
         let (mut last, mut gap, mut latency) = (since, Duration::ZERO, Duration::ZERO);
         for CompletedRequest { sent_at, completed_at } in
             self.served.try_iter().filter(|served| served.completed_at > since)

@@ -4,7 +4,7 @@ use comfy_table::Table;
 use serde::Serialize;
 
 use crate::lab::args::Leaders;
-use crate::lab::bench::table::{grouped, short, table};
+use crate::lab::bench::table::{format_rounded, format_thousands, table};
 use crate::lab::report::{BASELINE, Batch, Host, Latency, Pairs, Repeat, median, round};
 
 const COLUMNS: [&str; 10] = [
@@ -106,11 +106,11 @@ impl GroupsReport {
                 line.groups.to_string(),
                 format!("{:?}", line.leaders).to_lowercase(),
                 line.backend.clone(),
-                grouped(line.throughput_rps),
-                short(line.p50_us),
-                short(line.p99_us),
-                short(line.cpu_us_per_request),
-                short(line.foreign_per_request),
+                format_thousands(line.throughput_rps),
+                format_rounded(line.p50_us),
+                format_rounded(line.p99_us),
+                format_rounded(line.cpu_us_per_request),
+                format_rounded(line.foreign_per_request),
                 line.view_changes.to_string(),
                 ratio
                     .map_or(String::new(), |[low, middle, high]| format!("{middle:.2} ({low:.2}-{high:.2})")),

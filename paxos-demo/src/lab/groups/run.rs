@@ -11,7 +11,7 @@ use crate::lab::bench::BenchError;
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::run::{self, check_backend, check_counters, converge};
 use crate::lab::bench::under_load::under_load;
-use crate::lab::cluster::{self, Cluster, ClusterError, Site};
+use crate::lab::cluster::{self, Cluster, ClusterError, Placement};
 use crate::lab::measure::MachineCpu;
 use crate::lab::report::{Batch, Latency, round};
 use crate::lab::stop::Stop;
@@ -77,7 +77,7 @@ pub fn start(spec: &Spec, template: &cluster::Spec, stop: &Stop) -> Result<Vec<C
         template.batching = spec.batch.0;
         // Replica 0 leads the first view, so rotating the replicas across the hosts spreads the leaders.
         let rotation = if spec.leaders == Leaders::Spread { usize::from(number) } else { 0 };
-        template.site = Some(Site { fabric: Arc::clone(&fabric), number, turn: rotation });
+        template.site = Some(Placement { fabric: Arc::clone(&fabric), number, turn: rotation });
         Ok(Cluster::start(template, stop)?)
     };
     (0..spec.groups).map(group).collect()
@@ -172,6 +172,7 @@ fn view_changes(status: &NodeStatus) -> u64 {
     status.replica.counters.view_changes
 }
 
+/// Counts the packets that a replica's eBPF program passed on because they were addressed to another socket.
 fn foreign_packets(status: &NodeStatus) -> u64 {
     status.node.verdicts.get("pass_foreign").copied().unwrap_or(0)
 }

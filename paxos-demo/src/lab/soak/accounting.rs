@@ -12,10 +12,12 @@
 //! - `heard`: received
 //! - `vote`: an ack
 //! - `outside`: a non-member, such as a client
+//! - `stranger`: a member with an unexpected incarnation
+//! - `quiet`: without waking the process
 
 use serde::Serialize;
 
-use super::cut::{Counts, Cut};
+use super::cut::{CounterSnapshot, Counts};
 
 /// The verdicts for an ack at a leader.
 const ACK_VERDICTS: [&str; 7] = [
@@ -121,8 +123,8 @@ impl std::fmt::Display for Equation {
     }
 }
 
-/// Returns all equations for the period between two cuts.
-pub fn balance(before: &Cut, after: &Cut) -> Vec<Equation> {
+/// Returns all equations for the period between two snapshots.
+pub fn balance(before: &CounterSnapshot, after: &CounterSnapshot) -> Vec<Equation> {
     let members = after.since(before);
     let mut equations: Vec<Equation> = members
         .iter()

@@ -1,5 +1,5 @@
-//! A consistent snapshot (a *cut*) of a group's packet counters. The replicas' counters are read one after
-//! another, so the group must be idle during the read.
+//! A consistent snapshot of a group's packet counters. The replicas' counters are read one after another, so
+//! the group must be idle during the read.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,6 +10,9 @@ use crate::lab::bench::run::{STATUS_TIMEOUT, check_counters};
 use crate::lab::cluster::Cluster;
 use crate::lab::stop::Stop;
 use electrode_replica::client::node_status::NodeStatus;
+
+#[doc(hidden)]
+pub use crate::compat::renamed::soak_cut::*;
 
 /// How long to keep trying to find the group idle. Attempts can fail because even an idle leader sends twenty
 /// heartbeats per second, a poll takes a few milliseconds, and a replica on a busy machine may stall.
@@ -65,13 +68,13 @@ impl Counts {
 
 /// The counters of all members at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cut {
+pub struct CounterSnapshot {
     members: Vec<Counts>,
     /// Packets dropped at the bridge ports to which the members are connected.
     pub switch_drops: u64,
 }
 
-impl Cut {
+impl CounterSnapshot {
     #[cfg(test)]
     pub(super) fn of(members: Vec<Counts>, switch_drops: u64) -> Self {
         Self { members, switch_drops }
@@ -84,7 +87,7 @@ impl Cut {
         let mut last_reason = String::new();
         while start.elapsed() <= IDLE_TIMEOUT {
             match Self::try_take(cluster).map_err(&failed)? {
-                Ok(cut) => return Ok(cut),
+                Ok(snapshot) => return Ok(snapshot),
                 Err(reason) => last_reason = reason,
             }
             stop.pause(Duration::from_millis(7))?;
@@ -98,13 +101,13 @@ impl Cut {
             Ok(statuses) => statuses,
             Err(reason) => return Ok(Err(reason)),
         };
-        let cut = Self::read(cluster, &first)?;
+        let snapshot = Self::read(cluster, &first)?;
         let second = match statuses(cluster)? {
             Ok(statuses) => statuses,
             Err(reason) => return Ok(Err(reason)),
         };
         let quiet = first.iter().zip(&second).all(|(before, after)| saw_only_status_traffic(before, after));
-        Ok(quiet.then_some(cut).ok_or_else(|| "the group does not become idle without load".to_owned()))
+        Ok(quiet.then_some(snapshot).ok_or_else(|| "the group does not become idle without load".to_owned()))
     }
 
     /// Returns each member's counter increases since `before`.

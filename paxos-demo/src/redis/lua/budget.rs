@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::redis::outcome::Refusal;
 
-/// The step limit of a request. A step is one Lua instruction or pattern comparison. A Redis command counts
-/// as many steps, according to its cost.
+/// The step limit of a request. A step is one Lua instruction or pattern comparison. A Redis command costs
+/// multiple steps, depending on the size of its reply.
 const STEPS_MAX: u64 = if cfg!(test) { 2_000_000 } else { 100_000_000 };
 /// A time limit is needed too, because one instruction can copy megabytes.
 const TIME_MAX: Duration = Duration::from_secs(5);

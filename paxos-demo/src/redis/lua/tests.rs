@@ -6,6 +6,7 @@ use super::*;
 use crate::store::KvStore;
 
 /// Runs a script with two declared keys: `n`, which holds 5, and `k`, which is missing.
+/// `seed` stands for the replicated op that precedes a script and provides its time and random seed.
 fn run_script(seed: Option<u64>, source: &str) -> (Result<Reply, Refusal>, Sandbox) {
     let mut store = KvStore::at(1234);
     store.set(b"n", b"5", None);

@@ -58,6 +58,7 @@ pub enum Verdict {
 
 impl Attempt {
     pub fn new(steps: Vec<Step>, watched: Watched, client: DisconnectDetector) -> Self {
+        // With WATCH, a plain read is not enough: the round must begin with a replicated op.
         let mut needs = Needs { requires_op: !watched.is_empty(), ..Needs::default() };
         steps.iter().for_each(|step| step.declare_needs(&mut needs));
         Self {

@@ -1,7 +1,7 @@
 //! Per-key queues that batch a server's optimistically executed requests.
 //!
-//! The first request in a queue *leads* a round: it executes a batch of itself and the compatible waiting
-//! requests, and sends each of them its outcome.
+//! The first request in a queue *leads* a round: it batches the compatible waiting requests with its own,
+//! executes the batch, and sends each request its outcome.
 //!
 //! The queues only reduce conflicts, and correctness does not depend on them. Rounds of different queues can
 //! run concurrently, like those of different replicas.

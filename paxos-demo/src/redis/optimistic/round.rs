@@ -20,7 +20,7 @@ use super::attempt::{Attempt, RoundResult, Verdict, run_all};
 use super::copies;
 use super::queue::{Queues, Ticket, lock};
 use crate::redis::keys;
-use crate::redis::outcome::{Refusal, TOO_NEW};
+use crate::redis::outcome::{Refusal, UPGRADE_REQUIRED};
 use crate::redis::pipeline::Pipeline;
 use crate::redis::sandbox::{Needs, Sandbox};
 use crate::store::databases::keyspace_watch_name;
@@ -35,7 +35,7 @@ const INLINE_STEPS_MAX: usize = 8;
 const WORKER_WAIT: Duration = Duration::from_secs(10);
 /// The base duration of a key reservation. The time for the round's network round trips is added to it.
 const LEASE: Duration = Duration::from_millis(100);
-/// If a request's last round conflicted and took at most this long, its lease grows by twice that round's duration.
+/// The longest failed round that extends the lease of its retry. The extension is twice that round's duration.
 const SLOW_ROUND_MAX: Duration = Duration::from_secs(1);
 /// A waiting round preempts earlier reservations if its queue position has not improved for this long. Lease
 /// expiry alone is not enough, because it uses cluster time, which stands still after the system clock steps
@@ -292,7 +292,7 @@ impl Round<'_> {
         let (Some(Outcome::Integer(watch_seq)), Some(Outcome::Integer(is_reserved))) =
             (results.next(), results.next())
         else {
-            return Err(Refusal::Plain(TOO_NEW));
+            return Err(Refusal::Plain(UPGRADE_REQUIRED));
         };
         self.reservation.take_if(|_| is_reserved == 0);
         self.watched.add(&names, watch_seq as u64);
@@ -395,7 +395,7 @@ impl Round<'_> {
 pub async fn watch(pipeline: &mut Pipeline, keys: &[&[u8]], watched: &mut Watched) -> Result<u64, Refusal> {
     let watch_seq = pipeline.request(&Command::Watch { keys: Strings::new(keys) }).await?;
     let Ok(Outcome::Integer(watch_seq)) = Outcome::parse(&watch_seq) else {
-        return Err(Refusal::Plain(TOO_NEW));
+        return Err(Refusal::Plain(UPGRADE_REQUIRED));
     };
     watched.add(keys, watch_seq as u64);
     Ok(watch_seq as u64)
@@ -416,6 +416,6 @@ fn was_applied(result: &[u8]) -> Result<bool, Refusal> {
         Ok(Outcome::Failure(failure @ Failure::OutOfMemory)) => {
             Err(Refusal::formatted(format!("OOM {failure}")))
         }
-        _ => Err(Refusal::Plain(TOO_NEW)),
+        _ => Err(Refusal::Plain(UPGRADE_REQUIRED)),
     }
 }

@@ -6,7 +6,7 @@ use crate::redis::outcome::{Args, Refusal, Shape};
 use crate::redis::sandbox::{Needs, Sandbox};
 use crate::redis::wire::Reply;
 use crate::store::Command;
-use crate::store::databases::name_in;
+use crate::store::databases::prefixed_key;
 
 /// A part of a request that produces one reply.
 #[derive(Debug)]
@@ -51,7 +51,8 @@ impl Step {
         Ok(result.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, &[]))))
     }
 
-    /// Adds the keys that the step declares to `needs`.
+    /// Adds the step's declared keys to `needs`, the data to fetch before it runs. If the step may write them,
+    /// a replicated op must watch them first.
     pub(super) fn declare_needs(&self, needs: &mut Needs) {
         let (database, keys, writes): (_, Vec<_>, _) = match self {
             Self::Answered(_) | Self::Command { .. } | Self::Compile(_) => return,
@@ -62,6 +63,6 @@ impl Step {
             }
         };
         needs.requires_op |= writes && !keys.is_empty();
-        needs.keys.extend(keys.into_iter().map(|key| name_in(database, key).into_owned()));
+        needs.keys.extend(keys.into_iter().map(|key| prefixed_key(database, key).into_owned()));
     }
 }

@@ -133,15 +133,15 @@ fn oracle(events: &[Event]) -> bool {
 fn agrees_with_stateright_on_small_histories() {
     let mut verdicts = [0u32; 2];
     for seed in 0..6000 {
-        let mut script =
+        let mut generated =
             GeneratedHistory::new(seed, Mix { clients: 3, operations: 8, lost_percent: 20, ..Mix::small() });
         // With few values and some corrupted responses, both verdicts are common.
         if seed % 3 > 0 {
-            script.corrupt();
+            generated.corrupt();
         }
-        let ours = is_linearizable(&script.operations());
-        let theirs = oracle(&script.events());
-        assert_eq!(ours, theirs, "seed {seed}: {:#?}", script.operations());
+        let ours = is_linearizable(&generated.operations());
+        let theirs = oracle(&generated.events());
+        assert_eq!(ours, theirs, "seed {seed}: {:#?}", generated.operations());
         verdicts[usize::from(ours)] += 1;
     }
     assert!(verdicts.iter().all(|n| *n > 1000), "{verdicts:?}");
@@ -165,12 +165,12 @@ fn hints_do_not_change_the_verdict() {
         }
     }
     for seed in 0..2000 {
-        let mut script =
+        let mut generated =
             GeneratedHistory::new(seed, Mix { operations: 12, lost_percent: 10, ..Mix::small() });
         if seed % 2 == 0 {
-            script.corrupt();
+            generated.corrupt();
         }
-        let history = script.operations();
+        let history = generated.operations();
         let unhinted: Vec<Operation<Unhinted>> = history
             .iter()
             .map(|o| Operation { called: o.called, request: o.request, answered: o.answered })

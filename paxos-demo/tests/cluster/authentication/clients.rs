@@ -20,7 +20,7 @@ fn clients_need_a_valid_key() {
     let (members, clients) = (path("members.toml"), path("clients.toml"));
     run_key_command(&["new"], &[&members]);
     run_key_command(&["client"], &[&members, &clients]);
-    // `run_key_command client` overwrites neither the members' key file nor an unrelated file.
+    // `paxos-demo key client` overwrites neither the members' key file nor an unrelated file.
     let notes = path("notes.txt");
     write(&notes, "mine").unwrap();
     std::fs::set_permissions(&notes, PermissionsExt::from_mode(0o600)).unwrap();

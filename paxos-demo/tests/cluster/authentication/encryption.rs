@@ -106,6 +106,7 @@ fn capture_contains_no_plaintext(backend: BackendChoice) {
         assert_eq!(group.has_leaked(), !encrypts, "backup");
 
         group.command("member", &["list"]);
+        // The kernel still sends acks, and rejects no packet for its authentication tag or size.
         assert_eq!(sum_counter(&group.cluster, "tx_ack") > 0, backend == BackendChoice::Ebpf);
         assert_eq!(
             sum_counter(&group.cluster, "drop_tag") + sum_counter(&group.cluster, "pass_too_large"),

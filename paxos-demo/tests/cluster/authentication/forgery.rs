@@ -31,7 +31,7 @@ const RESPONSES: u64 = 3000;
 /// Keys written and read back in the sequential phase.
 const SEQUENTIAL_KEYS: u64 = 300;
 const FORGED_PER_KEY: u64 = 400;
-/// The verdicts of rejected datagrams.
+/// Counters of datagrams dropped for a wrong authentication tag, key ID, recipient or sender.
 const DROP_VERDICTS: [&str; 4] = ["drop_tag", "drop_key", "drop_target", "drop_source"];
 /// Datagrams sent between two yields.
 const BURST: u64 = 64;
@@ -128,7 +128,7 @@ impl Forger {
         let (from, to) = (self.rng.usize(..REPLICAS), self.rng.usize(..REPLICAS));
         let tag = [Tag::None, Tag::Random, Tag::WrongSecret, Tag::UnknownKeyId][self.rng.usize(..4)];
         let target = ReplicaSet::EMPTY.with(ReplicaId(to as u8));
-        let (origin, seen) = self.origin(from);
+        let (origin, sender_header) = self.origin(from);
         let (leader, leader_header) = self.origin(0);
         let (view, last) = (leader_header.view(), leader_header.last());
         let epoch = Epoch(leader_header.leader_epoch.get());
@@ -152,7 +152,7 @@ impl Forger {
                 // Sometimes claim a newer incarnation.
                 let incarnation = origin.incarnation + u32::from(self.rng.u8(..4) == 0);
                 let origin = Origin { incarnation, ..origin };
-                let mut header = origin.message(seen.view(), target, payload.len() as u16);
+                let mut header = origin.message(sender_header.view(), target, payload.len() as u16);
                 header.round_tag = u64::MAX.into();
                 [header.as_bytes(), &payload].concat()
             }
@@ -188,7 +188,8 @@ impl Forger {
 /// Builds a message of the given kind, with values that would be harmful if it were accepted.
 ///
 /// `victim` is the receiver's incarnation. In the messages, `born` is a storage ID, `life` is an incarnation,
-/// and `Met` and `Remembers` belong to the handshake.
+/// and `have` and `held` are last op numbers. `Met` and `Remembers` belong to the handshake, and `Suspect` is
+/// a pre-vote.
 fn forged_message(kind: usize, view: View, op: OpNumber, victim: u32, config_hash: u64) -> PeerMessage {
     let later = View(view.0 + 7);
     let start = ViewStart { origin: later, length: OpNumber(0), last_op: OpNumber(0), commit: OpNumber(0) };
@@ -235,9 +236,9 @@ impl StallDetector {
         Self { seen, at: Instant::now() }
     }
 
-    fn is_advancing(&mut self, now: u64) -> bool {
-        if now > self.seen {
-            *self = Self::new(now);
+    fn is_advancing(&mut self, count: u64) -> bool {
+        if count > self.seen {
+            *self = Self::new(count);
         }
         self.at.elapsed() < TIMEOUT
     }

@@ -28,6 +28,7 @@ fn rotation_is_seamless(backend: BackendChoice) {
     await_agreement(&mut cluster);
     for status in statuses(&cluster) {
         let counts = counts(&status);
+        // Counters of datagrams dropped for a wrong authentication tag, key ID or recipient.
         for name in ["drop_tag", "drop_key", "drop_target"] {
             assert_eq!(counts.get(name), None, "{name} at replica {}: {counts:?}", status.replica.id);
         }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use electrode_replica::{Group, Membership, RawNode};
-use paxos_demo::store::databases::name_in;
+use paxos_demo::store::databases::prefixed_key;
 use paxos_demo::store::{self, KvStore};
 
 use crate::harness::*;
@@ -33,7 +33,7 @@ fn new_cluster_uses_latest_voters() {
     for member in initial_voters..nodes.len() {
         wait_for("the replacement", || membership.replace(member - initial_voters, member).ok());
     }
-    let keys = [0, 1].map(|database| name_in(database, b"key"));
+    let keys = [0, 1].map(|database| prefixed_key(database, b"key"));
     let get = |key: &[u8]| store::Command::Get { key }.encoded().unwrap();
     let survivor = members - 1;
     for key in &keys {

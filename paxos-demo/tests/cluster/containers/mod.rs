@@ -14,6 +14,7 @@ const REPLACEMENT_LOG_LINE: &str = "the group has run: recovering";
 /// Writes until the kernels of these pods have logged some more Prepares.
 fn assert_fast_path(pods: &[Pod<'_>]) {
     if cfg!(feature = "ebpf") {
+        // `tx_ack` counts Prepares that the kernel logged and acknowledged, and `drop_logged` those that it only logged.
         let logged =
             || pods.iter().map(|pod| pod.sum_metrics("drop_logged") + pod.sum_metrics("tx_ack")).sum::<u64>();
         let (before, mut redis) = (logged(), pods[0].redis());

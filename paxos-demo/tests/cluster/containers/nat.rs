@@ -47,6 +47,7 @@ fn behind_nat(backend: BackendChoice) {
     pods.iter().for_each(|pod| pod.assert_serves());
     if has_capabilities {
         let mut redis = pods[2].redis();
+        // The counters of the three offloads: broadcast copies, acks, and completed quorums (with and without a wake-up).
         for verdicts in [&["clone_sent"][..], &["tx_ack"], &["pass_quorum", "drop_quorum_quiet"]] {
             wait_until(verdicts[0], || {
                 assert!(redis.call(&["INCR", "count"]).starts_with(':'));

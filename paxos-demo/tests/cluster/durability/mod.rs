@@ -27,20 +27,20 @@ fn minority_survives_kill_power_loss_and_disk_loss() {
         testbed.kill(&[0]);
         testbed.write(5);
         testbed.start(&[0], &[]);
-        testbed.check();
+        testbed.assert_no_data_loss();
         testbed.write(5);
         testbed.power_cycle(&[1]);
         testbed.start(&[1], &[]);
-        testbed.check();
-        testbed.replace(&[2]);
-        testbed.check();
+        testbed.assert_no_data_loss();
+        testbed.wipe_and_replace(&[2]);
+        testbed.assert_no_data_loss();
     }
 }
 
 #[test]
 fn memory_mode_stops_after_losing_majority() {
     for (fault, mut testbed) in testbeds(&[Memory; 3]).enumerate() {
-        [Testbed::kill, Testbed::power_cycle, Testbed::replace][fault](&mut testbed, &[0, 1]);
+        [Testbed::kill, Testbed::power_cycle, Testbed::wipe_and_replace][fault](&mut testbed, &[0, 1]);
         if fault < 2 {
             testbed.start(&[0, 1], &[]);
         }
@@ -55,7 +55,7 @@ fn writes_survive_killing_all_processes() {
         testbed.write(20);
         testbed.kill(ALL);
         testbed.start(&[1, 2], &[]);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
@@ -68,7 +68,7 @@ fn disk_mode_recovers_from_torn_logs() {
             fs::write(&path, [fs::read(&path).unwrap(), vec![0; 512]].concat()).unwrap();
         }
         testbed.start(ALL, &[]);
-        testbed.check();
+        testbed.assert_no_data_loss();
         assert!(testbed.succeed(0, &["recover"]).contains("needs no recovery"));
     }
 }
@@ -85,7 +85,7 @@ fn process_mode_keeps_writes_older_than_loss_window() {
             "{output}"
         );
         testbed.write(5);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
@@ -141,10 +141,11 @@ fn truncated_replica_waits_for_intact_log() {
     for mut testbed in testbeds(&[Process, Disk]) {
         truncate_one_of_two_copies(&mut testbed);
         testbed.start(&[0], &[]);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
+/// A member that misses a manual recovery is fenced: the cluster rejects its data directory from then on.
 #[test]
 fn recover_fences_missing_member() {
     for mut testbed in testbeds(&[Disk]) {
@@ -164,8 +165,8 @@ fn recover_fences_missing_member() {
         testbed.start(ALL, &[]);
         testbed.await_log(0, "the group was recovered without this replica");
         assert_eq!(unpadded(&fs::read(testbed.data(0).join(SEGMENT)).unwrap()), unpadded(&log));
-        testbed.replace(&[0]);
-        testbed.check();
+        testbed.wipe_and_replace(&[0]);
+        testbed.assert_no_data_loss();
     }
 }
 
@@ -175,12 +176,12 @@ fn cluster_recovers_from_last_disk() {
         if changed_voters {
             testbed.succeed(0, &["member", "remove", "2"]);
             testbed.succeed(0, &["member", "add", "2"]);
-            testbed.check();
+            testbed.assert_no_data_loss();
         }
-        testbed.replace(&[0, 1]);
+        testbed.wipe_and_replace(&[0, 1]);
         assert!(testbed.recover().contains("from the log of replica 2"));
         testbed.write(5);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
@@ -218,7 +219,7 @@ fn random_power_cuts_keep_durable_writes() {
             let mut client = testbed.client(TIMEOUT);
             let lost = durable_keys.iter().find(|key| client.get(key.as_bytes()).unwrap().is_none());
             assert_eq!(lost, None, "{mode}, round {round}, cut after {delay:?}");
-            testbed.check();
+            testbed.assert_no_data_loss();
         }
         println!("{mode}: {} promised writes survived", durable_keys.len());
     }

@@ -20,7 +20,7 @@ fn start_grown_cluster(initial_voters: usize, voters: usize) -> Option<Testbed> 
     fs::copy(testbed.dir.path().join("cluster.toml"), testbed.dir.path().join("first.toml")).unwrap();
     (initial_voters..voters).for_each(|_| testbed.add_voter());
     testbed.write(20);
-    testbed.check();
+    testbed.assert_no_data_loss();
     Some(testbed)
 }
 
@@ -53,10 +53,10 @@ fn grown_cluster_recovers_without_initial_voter() {
         stderr(&testbed.run(0, &["recover", "--config", "first.toml"]))
             .contains("members that it does not list")
     );
-    testbed.replace(&[0]);
+    testbed.wipe_and_replace(&[0]);
     testbed.await_log(0, "paxos-demo recover");
     assert!(testbed.succeed(0, &["recover", "--timeout-s", "60"]).contains("from the log of replica 1"));
-    testbed.check();
+    testbed.assert_no_data_loss();
 }
 
 #[test]
@@ -65,9 +65,9 @@ fn empty_voters_wait_for_paused_survivor() {
     let Some(mut testbed) = start_grown_cluster(3, 5) else { return };
     let mut client = testbed.client(TIMEOUT);
     (0..electrode_testkit::by_tier(8, 30_u8)).for_each(|key| client.put(&[key], &vec![7; 1 << 20]).unwrap());
-    testbed.check();
+    testbed.assert_no_data_loss();
     testbed.kill(&[4]);
-    testbed.replace(ALL);
+    testbed.wipe_and_replace(ALL);
     ALL.iter().for_each(|id| testbed.await_log(*id, "paxos-demo recover"));
     // Partition the survivor, so that the state transfer cannot finish before it is paused.
     testbed.set_partitions(&[(3, 0), (3, 1), (3, 2)]);
@@ -81,21 +81,21 @@ fn empty_voters_wait_for_paused_survivor() {
         });
         signal(testbed.pid(3), libc::SIGCONT);
     });
-    testbed.check();
+    testbed.assert_no_data_loss();
 }
 
 /// Writes keys that only the leader and one follower hold, then restores an earlier copy of that follower's directory.
 fn roll_back_a_follower(prepare: impl Fn(&mut Testbed, usize), stops_for_copy: bool) {
     for mut testbed in testbeds(&[Disk]) {
         prepare(&mut testbed, 2);
-        testbed.check();
+        testbed.assert_no_data_loss();
         if stops_for_copy {
             testbed.kill(&[2]);
         }
         testbed.copy_data_dir(2);
         if stops_for_copy {
             testbed.start(&[2], &[]);
-            testbed.check();
+            testbed.assert_no_data_loss();
         }
         testbed.set_partitions(&[(0, 1)]);
         testbed.write(100);
@@ -111,14 +111,14 @@ fn roll_back_a_follower(prepare: impl Fn(&mut Testbed, usize), stops_for_copy: b
             testbed.await_log(2, "rollback detected");
         }
         testbed.set_partitions(&[]);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
 #[test]
 #[ignore = "full tier"]
 fn rollback_of_replacement_is_detected() {
-    roll_back_a_follower(|testbed, id| testbed.replace(&[id]), true);
+    roll_back_a_follower(|testbed, id| testbed.wipe_and_replace(&[id]), true);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn restore_staggered_copies(testbed: &mut Testbed) {
                 .for_each(|_| client.put(&[0; 4], &vec![7; 1 << 20]).unwrap());
         }
         testbed.write(20);
-        testbed.check();
+        testbed.assert_no_data_loss();
         testbed.await_stored_commit(id);
         testbed.copy_data_dir(id);
     }
@@ -174,9 +174,9 @@ fn restored_hosts_start_from_best_log() {
         testbed.start(&[2, 1], &[]);
         testbed.write(5);
         testbed.start(&[0], &[]);
-        testbed.check();
+        testbed.assert_no_data_loss();
         testbed.kill(&[testbed.leader()]);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
@@ -196,12 +196,12 @@ fn late_newer_copy_stops_with_log_unchanged() {
         testbed.write(100);
         testbed.kill(&[0, 1]);
         testbed.start(&[0, 1], &[]);
-        testbed.check();
+        testbed.assert_no_data_loss();
         testbed.start(&[2], &[]);
         testbed.await_log(2, "has left its log unchanged");
         assert!(logs(&testbed) == before);
         assert_backup_has(&mut testbed, 2, 80);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
@@ -218,27 +218,28 @@ fn documented_restore_of_all_hosts_works() {
         assert!(testbed.recover().contains("from the log of replica 2"));
         testbed.write(5);
         testbed.kill(&[testbed.leader()]);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
+/// A member that misses a manual recovery is fenced: the cluster rejects its data directory from then on.
 #[test]
 #[ignore = "full tier"]
 fn fence_survives_replacements() {
     for mut testbed in testbeds(&[Disk]) {
-        testbed.replace(&[2]);
-        testbed.check();
+        testbed.wipe_and_replace(&[2]);
+        testbed.assert_no_data_loss();
         testbed.kill(&[1]);
         testbed.write(7);
         testbed.kill(&[2]);
         let before = log_bytes(&testbed, 2);
-        testbed.replace(&[0]);
+        testbed.wipe_and_replace(&[0]);
         testbed.start(&[1], &[]);
         testbed.await_log(0, "the group waits for replicas {2}");
         testbed.succeed(0, &["recover", "--without-missing", "--timeout-s", "60"]);
         testbed.expect_only(20);
         testbed.write(19);
-        testbed.replace(&[0]);
+        testbed.wipe_and_replace(&[0]);
         testbed.await_log(0, "the group waits for replicas {2}");
         testbed.kill(&[1]);
         testbed.start(&[2], &[]);
@@ -248,7 +249,7 @@ fn fence_survives_replacements() {
         testbed.start(&[1], &[]);
         testbed.await_log(1, "replica 2 does not respond");
         testbed.succeed(0, &["recover", "--without-missing", "--timeout-s", "60"]);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
@@ -278,7 +279,7 @@ fn stale_config_bootstraps_no_second_cluster() {
     assert!(!testbed.data(0).join("replica.json").exists());
     fs::copy(testbed.dir.path().join("cluster.toml"), testbed.dir.path().join("new.toml")).unwrap();
     fs::rename(testbed.dir.path().join("new.toml"), testbed.dir.path().join("first.toml")).unwrap();
-    testbed.check();
+    testbed.assert_no_data_loss();
 }
 
 #[test]
@@ -297,9 +298,9 @@ fn late_volumes_are_accepted() {
         testbed.kill(ALL);
         testbed.restore_data_dirs(&[0, 1]);
         testbed.start(&[0, 1], &["--join"]);
-        testbed.check();
+        testbed.assert_no_data_loss();
         testbed.start(&[2], &["--join"]);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
@@ -315,7 +316,7 @@ fn remounted_volume_has_incomplete_log() {
         testbed.await_log(1, "the volume was mounted again");
         testbed.await_log(1, "the group waits for replicas {0}");
         testbed.start(&[0], &[]);
-        testbed.check();
+        testbed.assert_no_data_loss();
     }
 }
 
@@ -328,10 +329,12 @@ fn replayed_membership_request_is_ignored() {
     testbed.succeed(0, &["member", "remove", "2"]);
     let (mut requests, mut packet) = (Vec::new(), [0; 2048]);
     while let Ok(length) = tap.read(&mut packet) {
-        let member = |at: usize| {
-            testbed.addresses().iter().find(|member| member.port().to_be_bytes() == packet[at..at + 2])
+        let member_with_port_at = |offset: usize| {
+            testbed.addresses().iter().find(|member_with_port_at| {
+                member_with_port_at.port().to_be_bytes() == packet[offset..offset + 2]
+            })
         };
-        if let (None, Some(to)) = (member(20), member(22)) {
+        if let (None, Some(to)) = (member_with_port_at(20), member_with_port_at(22)) {
             requests.push((*to, packet[28..length].to_vec()));
         }
     }
@@ -343,7 +346,7 @@ fn replayed_membership_request_is_ignored() {
             testbed.kill(ALL);
             testbed.start(ALL, &[]);
         }
-        testbed.check();
+        testbed.assert_no_data_loss();
         for (to, request) in requests.iter().chain(&requests) {
             socket.send_to(request, to).unwrap();
             testbed.write(1);
@@ -355,6 +358,7 @@ fn replayed_membership_request_is_ignored() {
                 .unwrap()
                 .iter()
                 .flatten()
+                // No member has become a learner.
                 .all(|status| !status.replica.observes)
         );
     }

@@ -15,7 +15,7 @@ use super::host::{Host, enter_namespaces};
 use crate::harness::*;
 
 pub const ALL: &[usize] = &[0, 1, 2];
-/// The default of `loss_window_ms`.
+/// The default of `loss_window_ms`: how long an acknowledged write may stay unsynced in `process` mode.
 pub const LOSS_WINDOW: Duration = Duration::from_secs(1);
 
 /// A cluster whose replicas each have an ext4 image.
@@ -55,7 +55,7 @@ impl Testbed {
         let mut testbed = Self { replicas: BTreeMap::new(), hosts, dir, config, keys: 0 };
         testbed.start(&Vec::from_iter(0..voters), &["--bootstrap"]);
         testbed.write(20);
-        testbed.check();
+        testbed.assert_no_data_loss();
         testbed
     }
 
@@ -160,7 +160,7 @@ impl Testbed {
         ids.iter().for_each(|id| self.hosts[*id].reboot());
     }
 
-    pub fn replace(&mut self, ids: &[usize]) {
+    pub fn wipe_and_replace(&mut self, ids: &[usize]) {
         self.kill(ids);
         ids.iter().for_each(|id| fs::remove_dir_all(self.data(*id)).unwrap());
         self.start(ids, &["--replace"]);
@@ -214,7 +214,7 @@ impl Testbed {
     }
 
     /// Checks that every key is there, and that the running replicas reach the same state.
-    pub fn check(&self) {
+    pub fn assert_no_data_loss(&self) {
         let mut client = self.client(TIMEOUT);
         let missing = (0..self.keys).filter(|key| client.get(&key.to_le_bytes()).unwrap().is_none()).count();
         assert_eq!(missing, 0, "missing keys of {}", self.keys);

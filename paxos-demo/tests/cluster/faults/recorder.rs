@@ -59,6 +59,7 @@ struct Client {
     session: Session,
     task: Option<Task>,
     invoked_at: u64,
+    /// Index into `Run::groups`: 0 for the default request timeout, 1 for the short one.
     group: usize,
     /// The member to which this client first sends its reads. `None` means the leader.
     read_target: Option<usize>,

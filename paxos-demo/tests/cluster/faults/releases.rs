@@ -56,7 +56,7 @@ fn client(testbed: &Testbed, program: &Path, request: &[&str]) -> String {
 }
 
 /// Restarts a replica with another binary as an operator would, and waits until the next one is safe to stop.
-fn replace(testbed: &mut Testbed, id: usize, program: &Path) {
+fn restart_with_binary(testbed: &mut Testbed, id: usize, program: &Path) {
     println!("replica {id} restarts as {}", program.display());
     signal(testbed.cluster.pid(id).unwrap(), libc::SIGTERM);
     wait_until("the replica to exit", || testbed.cluster.has_ended(id));
@@ -68,10 +68,10 @@ fn replace(testbed: &mut Testbed, id: usize, program: &Path) {
 }
 
 /// Replaces all members, the leader last.
-fn replace_all(testbed: &mut Testbed, program: &Path, recorder: &Recorder) {
+fn rolling_restart(testbed: &mut Testbed, program: &Path, recorder: &Recorder) {
     let leader = poll_leader(&testbed.cluster).expect("all are in normal operation");
     for round in 1..=testbed.replicas() {
-        replace(testbed, (leader + round) % testbed.replicas(), program);
+        restart_with_binary(testbed, (leader + round) % testbed.replicas(), program);
         exercise_clients(testbed, round);
         let target = recorder.answered() + RESPONSES_MIN;
         wait_until("responses", || recorder.answered() >= target);
@@ -123,7 +123,7 @@ fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
         if durability == Durability::Disk {
             write_until_snapshots(&testbed);
         }
-        replace_all(&mut testbed, program, &recorder);
+        rolling_restart(&mut testbed, program, &recorder);
     }
     assert_few_warnings(&testbed);
     upgrade_protocol(&mut testbed);
@@ -156,7 +156,7 @@ fn mixed_faults_half_upgraded(durability: Durability, backend: BackendChoice) {
     spec.program = old_program();
     run(spec, ALL_FAULTS, |testbed| {
         for id in [0, 3] {
-            replace(testbed, id, &program());
+            restart_with_binary(testbed, id, &program());
         }
     });
 }
@@ -172,7 +172,7 @@ fn watch_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
         (reply, client)
     };
     for id in [2, 0, 1] {
-        replace(&mut testbed, id, &new);
+        restart_with_binary(&mut testbed, id, &new);
         if id != 1 {
             let (reply, _) = watch(&testbed, id);
             assert!(reply.starts_with("-ERR this command requires that every replica"), "{reply}");

@@ -52,7 +52,7 @@ pub fn covers_most_writes(count: u64) -> bool {
     count > u64::from(VERIFIED_KEYS) * 3 / 2
 }
 
-/// Writes and reads back values that fill a datagram. Returns the number of kernel acks during that time.
+/// Writes and reads back values that fill a datagram. Returns the number of kernel acks (`tx_ack`) during that time.
 pub fn write_and_verify(cluster: &Cluster, client: &mut Client, round: u8) -> u64 {
     let before = statuses(cluster);
     for key in 0..VERIFIED_KEYS {

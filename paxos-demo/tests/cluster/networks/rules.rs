@@ -1,4 +1,6 @@
-//! The broadcast program must not bypass IPsec policies or output firewall rules.
+//! Tests that the broadcast program bypasses neither IPsec policies nor output firewall rules.
+//!
+//! The counter `tx_ack` counts the Prepares that a member's kernel received and acknowledged.
 
 use super::*;
 

@@ -42,7 +42,7 @@ pub fn slow_append(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare)
     if !follows(state, at) || !from_leader || !kernel::may_open(bounds, &state.at(at).kernel) {
         return false;
     }
-    if bounds.bug != Some(Bug::A5) {
+    if bounds.bug != Some(Bug::A5AppendWithoutFreeze) {
         kernel::freeze(&mut state.at_mut(at).kernel);
         kernel::drain(bounds, state, at);
     }
@@ -51,7 +51,7 @@ pub fn slow_append(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare)
         return false;
     }
     log.append(prepare.value);
-    if bounds.bug != Some(Bug::A5) {
+    if bounds.bug != Some(Bug::A5AppendWithoutFreeze) {
         kernel::open(bounds, state, at, GateState::Follow);
     }
     if bounds.durability == Durability::Memory {
@@ -85,7 +85,7 @@ pub fn commit(bounds: &Bounds, state: &mut State) {
         for (op, value) in (1..).zip(log.iter()) {
             let counts_itself = bounds.durability == Durability::Memory || replica.disk.log.last_op() >= op;
             let acks = usize::from(counts_itself) + count_acks(bounds, state, leader, op);
-            let threshold = if bounds.bug == Some(Bug::A6) { 2 } else { state.quorum() };
+            let threshold = if bounds.bug == Some(Bug::A6OneAckCommits) { 2 } else { state.quorum() };
             let commit = Commit { op, value, view, leader_epoch };
             if acks >= threshold
                 && let Err(index) = state.committed.binary_search(&commit)
@@ -105,7 +105,7 @@ fn count_acks(bounds: &Bounds, state: &State, leader: Id, op: Op) -> usize {
         .iter()
         .filter(|ack| (ack.view, ack.leader_epoch) == (process.view, process.leader_epoch) && ack.op >= op)
         .filter(|ack| ack.from != leader && ack.incarnation >= state.fence(leader, ack.from))
-        .filter(|ack| bounds.bug == Some(Bug::A7) || (ack.genuine && ack.from < state.size()))
+        .filter(|ack| bounds.bug == Some(Bug::A7SourceUnchecked) || (ack.genuine && ack.from < state.size()))
         .map(|ack| ack.from)
         .collect();
     voters.dedup();

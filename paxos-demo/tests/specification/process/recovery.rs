@@ -20,14 +20,14 @@ pub fn restart(bounds: &Bounds, state: &mut State, at: Id) {
     let leader = state.leader(state.at(at).disk.view) == at;
     let replica = state.at_mut(at);
     replica.disk.incarnation += 1;
-    if bounds.bug != Some(Bug::P9) {
+    if bounds.bug != Some(Bug::P9OldProgramsRun) {
         replica.kernel = Kernel::default();
     }
     let disk = replica.disk;
     let view_had_started = disk.view == disk.last_normal_view;
     let resumes = match bounds.bug {
-        Some(Bug::A17) => true,
-        Some(Bug::P11) => leader,
+        Some(Bug::A17SkipsRecovery) => true,
+        Some(Bug::P11LeaderResumes) => leader,
         // `disk` mode loses nothing that was acked, so a follower resumes. A leader does not (L11).
         _ => bounds.durability == Durability::Disk && view_had_started && !leader,
     };
@@ -67,7 +67,7 @@ pub fn restore(bounds: &Bounds, state: &mut State, at: Id) {
     state.at_mut(at).disk =
         Disk { view: 0, last_normal_view: 0, incarnation: disk.incarnation, log: Log::default() };
     restart(bounds, state, at);
-    if bounds.bug != Some(Bug::P15) {
+    if bounds.bug != Some(Bug::P15MissesRollback) {
         let replica = state.at_mut(at);
         kernel::freeze(&mut replica.kernel);
         replica.disk.view = last_view;

@@ -1,5 +1,5 @@
 //! View change. Each replica freezes its kernel fast path, drains the kernel log and votes. The new leader
-//! counts the votes, and all replicas install its log.
+//! counts the votes, and all replicas *install* its log: they replace their own with it.
 
 use super::{acknowledge_log, persist};
 use crate::bounds::Bounds;
@@ -17,16 +17,16 @@ pub fn change_view(bounds: &Bounds, state: &mut State, at: Id, to: View) {
     let process = &state.at(at).process;
     let has_vote = state.network.votes().iter().any(|vote| vote.view == to);
     // U5: no vote while recovering.
-    let may_vote = process.status != Status::Recovering || bounds.bug == Some(Bug::B3);
+    let may_vote = process.status != Status::Recovering || bounds.bug == Some(Bug::B3VotesInRecovery);
     if to <= process.view || !(has_vote || to == process.view + 1) || !may_vote {
         return;
     }
-    if bounds.bug != Some(Bug::A4) {
+    if bounds.bug != Some(Bug::A4VoteWithoutFreeze) {
         kernel::freeze(&mut state.at_mut(at).kernel);
     }
     kernel::drain(bounds, state, at);
     let replica = state.at_mut(at);
-    if bounds.bug != Some(Bug::P3) {
+    if bounds.bug != Some(Bug::P3ViewNotPersisted) {
         replica.disk.view = to;
     }
     replica.process.view = to;
@@ -39,7 +39,8 @@ pub fn change_view(bounds: &Bounds, state: &mut State, at: Id, to: View) {
 fn own_vote(bounds: &Bounds, state: &State, at: Id) -> Vote {
     let process = &state.at(at).process;
     let of_last_entry = process.log.last().map_or(0, |value| value.view);
-    let last_normal_view = if bounds.bug == Some(Bug::B1) { of_last_entry } else { process.last_normal_view };
+    let last_normal_view =
+        if bounds.bug == Some(Bug::B1ViewFromLog) { of_last_entry } else { process.last_normal_view };
     Vote {
         from: at,
         incarnation: process.incarnation,
@@ -117,8 +118,8 @@ pub fn install(bounds: &Bounds, state: &mut State, at: Id, message: LogMessage) 
         message.view > process.view || (message.view == process.view && process.status != Status::Normal);
     let same = message.view == process.view && process.status == Status::Normal;
     let reinstalls = match message.kind {
-        LogMessageKind::StartView => bounds.bug == Some(Bug::P4),
-        LogMessageKind::NewState => bounds.bug == Some(Bug::P5),
+        LogMessageKind::StartView => bounds.bug == Some(Bug::P4RepeatsStartView),
+        LogMessageKind::NewState => bounds.bug == Some(Bug::P5NewStateTruncates),
     };
     let append = same && message.kind == LogMessageKind::NewState;
     if !(new || append || (same && reinstalls)) {
@@ -128,7 +129,7 @@ pub fn install(bounds: &Bounds, state: &mut State, at: Id, message: LogMessage) 
     kernel::drain(bounds, state, at);
     let own = state.at(at).process.log;
     let mut log = message.log;
-    if new && bounds.bug == Some(Bug::P7) && own.last_op() > 0 {
+    if new && bounds.bug == Some(Bug::P7TruncatesEarly) && own.last_op() > 0 {
         let process = &mut state.at_mut(at).process;
         (process.log, process.view, process.status) = (Log::default(), message.view, Status::ViewChange);
         return true;
@@ -137,7 +138,7 @@ pub fn install(bounds: &Bounds, state: &mut State, at: Id, message: LogMessage) 
         // A NewState of the same view only appends.
         return false;
     }
-    if new && bounds.bug == Some(Bug::B2) && message.kind == LogMessageKind::NewState {
+    if new && bounds.bug == Some(Bug::B2KeepsStaleTail) && message.kind == LogMessageKind::NewState {
         log = own;
         message.log.iter().skip(own.last_op().into()).for_each(|value| log.append(value));
     }
@@ -148,7 +149,7 @@ pub fn install(bounds: &Bounds, state: &mut State, at: Id, message: LogMessage) 
     process.last_normal_view = message.view;
     process.leader_epoch = message.leader_epoch;
     process.status = Status::Normal;
-    if bounds.bug == Some(Bug::P6) {
+    if bounds.bug == Some(Bug::P6ViewSyncedFirst) {
         // The bug persists the view now, but the log only at the next sync.
         let disk = &mut state.at_mut(at).disk;
         (disk.view, disk.last_normal_view) = (message.view, message.view);

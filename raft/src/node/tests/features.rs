@@ -5,35 +5,39 @@ use super::*;
 #[test]
 fn entries_of_any_size_travel_by_broadcast_and_leadership_can_be_transferred() {
     for mut group in Group::variants() {
-        let unicast = group.at(1).node.stats().entries_unicast;
+        let unicast = group.member(1).node.stats().entries_unicast;
         let values = [1, 1374, 1375, 70_000, 3_000_000, 2].map(|size: usize| vec![size as u8; size]);
         for value in &values {
-            group.at(1).node.propose(b"context".into(), value.clone()).unwrap();
-            group.at(1).step();
+            group.member(1).node.propose(b"context".into(), value.clone()).unwrap();
+            group.member(1).step();
         }
         group.converge(1, ALL);
         assert!(
-            group.at(2).applied == values
-                && group.at(3).log().all_entries() == group.at(1).log().all_entries()
+            group.member(2).applied == values
+                && group.member(3).log().all_entries() == group.member(1).log().all_entries()
         );
         assert_eq!(
-            (group.at(1).node.stats().entries_unicast, group.at(3).node.stats().entries_received),
+            (group.member(1).node.stats().entries_unicast, group.member(3).node.stats().entries_received),
             (unicast, 6)
         );
-        let (leader, follower) =
-            (group.at(1).node.endpoint().stats().unwrap(), group.at(2).node.endpoint().stats().unwrap());
+        let (leader, follower) = (
+            group.member(1).node.endpoint().stats().unwrap(),
+            group.member(2).node.endpoint().stats().unwrap(),
+        );
         // `carriers` counts the datagrams that the leader handed to the kernel for broadcasting.
         assert_eq!(leader.carriers > 0 && follower.logged_by_kernel > 0, group.kernel.is_some());
 
         for (old, new) in [(1, 3), (3, 1)] {
-            group.at(old).propose("in flight");
-            group.at(old).node.transfer_leader(new);
+            group.member(old).propose("in flight");
+            group.member(old).node.transfer_leader(new);
             group.converge(new, ALL);
-            group.at(2).propose("forwarded");
-            group.run(ALL, |group| group.at(2).applied.ends_with(&["in flight".into(), "forwarded".into()]));
-            group.at(2).node.read_index(b"read".into());
-            group.run(ALL, |group| !group.at(2).reads.is_empty());
-            assert_eq!(group.at(2).reads.remove(0).index, group.at(new).log().last_index());
+            group.member(2).propose("forwarded");
+            group.run(ALL, |group| {
+                group.member(2).applied.ends_with(&["in flight".into(), "forwarded".into()])
+            });
+            group.member(2).node.read_index(b"read".into());
+            group.run(ALL, |group| !group.member(2).reads.is_empty());
+            assert_eq!(group.member(2).reads.remove(0).index, group.member(new).log().last_index());
         }
     }
 }
@@ -41,7 +45,7 @@ fn entries_of_any_size_travel_by_broadcast_and_leadership_can_be_transferred() {
 #[test]
 fn learner_starts_from_large_snapshot_and_can_be_replaced() {
     for mut group in Group::variants() {
-        group.at(1).filter = |message| {
+        group.member(1).filter = |message| {
             message
                 .snapshot
                 .as_mut()
@@ -52,20 +56,20 @@ fn learner_starts_from_large_snapshot_and_can_be_replaced() {
         for id in [4, 99] {
             group.propose_change(&[(ConfChangeType::AddLearnerNode, id)]);
             group.converge(1, ALL);
-            let index = group.at(1).propose("compacted");
+            let index = group.member(1).propose("compacted");
             group.converge(1, ALL);
-            group.at(1).node.store().wl().compact(index).unwrap();
-            assert!(group.at(1).node.stats().messages_dropped > 0, "the learner has no address yet");
+            group.member(1).node.store().wl().compact(index).unwrap();
+            assert!(group.member(1).node.stats().messages_dropped > 0, "the learner has no address yet");
             group.addresses[3].0 = id;
             group.add_addresses();
             group.start(id, MemStorage::new());
             group.converge(1, &[1, 2, 3, id]);
-            assert!(group.at(id).snapshots == [vec![7; 2_000_000]]);
+            assert!(group.member(id).snapshots == [vec![7; 2_000_000]]);
 
-            [2, 3].iter().for_each(|voter| group.at(*voter).node.transport.leave().unwrap());
-            group.at(1).propose("needs a voter");
-            group.run(&[1, id], |group| group.at(1).node.raft.prs().get(id).unwrap().matched > index);
-            assert_eq!(group.at(1).log().committed, index);
+            [2, 3].iter().for_each(|voter| group.member(*voter).node.transport.leave().unwrap());
+            group.member(1).propose("needs a voter");
+            group.run(&[1, id], |group| group.member(1).node.raft.prs().get(id).unwrap().matched > index);
+            assert_eq!(group.member(1).log().committed, index);
             group.propose_change(&[(ConfChangeType::RemoveNode, id)]);
             group.converge(1, ALL);
             group.stop(id);
@@ -77,21 +81,21 @@ fn learner_starts_from_large_snapshot_and_can_be_replaced() {
 fn follower_beyond_backlog_limit_catches_up_by_unicast() {
     let mut group = Group::over_udp(Acks::AfterSync);
     for _ in 0..(electrode::transport::BACKLOG_BYTES_MAX >> 22) + 3 {
-        group.at(1).propose(vec![0; 4 << 20]);
+        group.member(1).propose(vec![0; 4 << 20]);
         group.converge(1, &[1, 2]);
     }
-    assert_eq!(group.at(1).node.raft.prs().get(3).unwrap().state, raft::ProgressState::Probe);
+    assert_eq!(group.member(1).node.raft.prs().get(3).unwrap().state, raft::ProgressState::Probe);
     group.converge(1, ALL);
-    let stats = group.at(1).node.stats();
+    let stats = group.member(1).node.stats();
     assert!(stats.messages_dropped == 0 && stats.entries_unicast >= 19, "{stats:?}");
 }
 
 #[test]
 fn a_large_probe_is_sent_once_despite_heartbeats() {
     let mut group = Group::over_udp(Acks::AfterSync);
-    group.at(1).node.report_unreachable(3);
-    group.at(1).propose(vec![0; 4 << 20]);
-    let before = group.at(1).node.stats().entries_unicast;
+    group.member(1).node.report_unreachable(3);
+    group.member(1).propose(vec![0; 4 << 20]);
+    let before = group.member(1).node.stats().entries_unicast;
     for _ in 0..10 {
         let response = Message {
             msg_type: MessageType::MsgHeartbeatResponse,
@@ -100,10 +104,10 @@ fn a_large_probe_is_sent_once_despite_heartbeats() {
             term: 1,
             ..Message::default()
         };
-        group.at(1).node.step(response).unwrap();
-        group.at(1).step();
+        group.member(1).node.step(response).unwrap();
+        group.member(1).step();
     }
-    assert_eq!(group.at(1).node.stats().entries_unicast - before, 1);
+    assert_eq!(group.member(1).node.stats().entries_unicast - before, 1);
     group.converge(1, ALL);
 }
 
@@ -117,8 +121,8 @@ fn members_with_equal_keys_replicate_and_a_wrong_key_is_counted() {
             group.start_with(id, storage, config);
         }
         group.elect(1, &[1, 2]);
-        group.run(ALL, |group| group.at(3).node.stats().messages_rejected > 0);
-        assert_eq!(group.at(3).node.raft.term, 1);
+        group.run(ALL, |group| group.member(3).node.stats().messages_rejected > 0);
+        assert_eq!(group.member(3).node.raft.term, 1);
     }
 }
 
@@ -136,21 +140,23 @@ fn encryption_is_enabled_while_large_entries_are_in_flight() {
         group.elect(1, ALL);
         for keys in [both(&old, &new), both(&new, &old), Keys::new(new.clone())] {
             for id in [1, 2, 3] {
-                group.at(1).propose(vec![7; 100_000]);
-                group.at(1).step();
-                group.at(id).node.set_keys(&keys).unwrap();
+                group.member(1).propose(vec![7; 100_000]);
+                group.member(1).step();
+                group.member(id).node.set_keys(&keys).unwrap();
             }
             group.converge(1, ALL);
         }
-        assert_eq!(group.at(3).applied.iter().filter(|data| data[..] == [7; 100_000]).count(), 9);
+        assert_eq!(group.member(3).applied.iter().filter(|data| data[..] == [7; 100_000]).count(), 9);
     }
 }
 
 #[test]
 fn unresponsive_follower_falls_back_to_unicast() {
     let mut group = Group::over_udp(Acks::AfterSync);
-    group.at(1).propose("entry");
-    group.run(&[1], |group| group.at(1).node.raft.prs().get(3).unwrap().state == raft::ProgressState::Probe);
+    group.member(1).propose("entry");
+    group.run(&[1], |group| {
+        group.member(1).node.raft.prs().get(3).unwrap().state == raft::ProgressState::Probe
+    });
     group.converge(1, ALL);
 }
 
@@ -158,13 +164,13 @@ fn unresponsive_follower_falls_back_to_unicast() {
 fn a_follower_with_a_slow_disk_stops_acknowledging() {
     let mut group = Group::over_udp(Acks::Kernel);
     for _ in 0..electrode::transport::BACKLOG_BYTES_MAX >> 22 {
-        let index = group.at(1).propose(vec![0; 4 << 20]);
+        let index = group.member(1).propose(vec![0; 4 << 20]);
         group.run(&[1], |group| {
-            group.at(2).poll();
-            group.at(2).log().last_index() == index
+            group.member(2).poll();
+            group.member(2).log().last_index() == index
         });
     }
-    assert!(group.at(2).node.transport.following().is_none());
+    assert!(group.member(2).node.transport.following().is_none());
     group.converge(1, &[1, 2]);
 }
 
@@ -175,30 +181,31 @@ fn replacing_a_live_member_and_restoring_it_resets_both_ends() {
     for (id, position) in [(1, 1), (3, 0)] {
         let mut earlier = group.addresses.clone();
         earlier[position].0 = 99;
-        group.at(id).node.set_members(earlier).unwrap();
+        group.member(id).node.set_members(earlier).unwrap();
         group.add_addresses();
-        group.at(1).propose("entry");
+        group.member(1).propose("entry");
         group.converge(1, ALL);
     }
 }
 
+/// The transport's journal holds acknowledged entries until raft-rs has stored them.
 #[test]
 fn journal_does_not_overwrite_stored_entries_of_later_term() {
     let mut group = group_with_journal();
     let storage = group.crash(2);
     storage.wl().append(&[Entry { index: 2, term: 2, ..Entry::default() }]).unwrap();
     group.start(2, storage);
-    assert_eq!(group.at(2).log().last_term(), 2);
+    assert_eq!(group.member(2).log().last_term(), 2);
 }
 
 /// Returns a group in which member 2 has acknowledged an entry that is in the transport's journal, but not
 /// yet in raft-rs's storage.
 fn group_with_journal() -> Group {
     let mut group = Group::over_udp(Acks::Kernel);
-    group.at(1).propose("entry");
+    group.member(1).propose("entry");
     group.run(&[1], |group| {
-        group.at(2).poll();
-        !group.at(1).applied.is_empty()
+        group.member(2).poll();
+        !group.member(1).applied.is_empty()
     });
     group
 }
@@ -209,7 +216,7 @@ fn leader_and_cleanly_stopped_follower_need_no_recovery_after_reboot() {
     for (id, storage) in [(1, group.crash(1)), (2, group.stop(2))] {
         group.reboot(id);
         group.start(id, storage);
-        assert_eq!((group.at(id).node.is_recovering(), group.at(id).log().last_index()), (false, 2));
+        assert_eq!((group.member(id).node.is_recovering(), group.member(id).log().last_index()), (false, 2));
     }
 }
 
@@ -227,7 +234,7 @@ fn a_member_whose_files_are_lost_or_damaged_recovers() {
         let storage = group.crash(2);
         damage(group.config(2).dir).unwrap();
         group.start(2, storage);
-        assert!(group.at(2).node.is_recovering());
+        assert!(group.member(2).node.is_recovering());
     }
     let Some(mut group) = Group::over_ebpf(Acks::Kernel) else { return };
     let storage = group.crash(2);
@@ -235,7 +242,7 @@ fn a_member_whose_files_are_lost_or_damaged_recovers() {
         .unwrap()
         .for_each(|log| _ = std::fs::remove_dir_all(log.unwrap().path()));
     group.start(2, storage);
-    assert!(group.at(2).node.is_recovering());
+    assert!(group.member(2).node.is_recovering());
 }
 
 #[test]
@@ -245,12 +252,12 @@ fn after_a_power_cut_the_operator_can_accept_the_loss() {
         group.reboot(id);
         group.start(id, storage);
     }
-    group.at(1).node.campaign().unwrap();
+    group.member(1).node.campaign().unwrap();
     group.run_briefly(ALL);
-    assert_eq!(group.at(1).node.raft.state, StateRole::Candidate);
-    group.at(2).node.accept_data_loss().unwrap();
+    assert_eq!(group.member(1).node.raft.state, StateRole::Candidate);
+    group.member(2).node.accept_data_loss().unwrap();
     group.elect(1, ALL);
-    assert_eq!(group.at(3).applied, ["entry"]);
+    assert_eq!(group.member(3).applied, ["entry"]);
 }
 
 #[test]
@@ -273,12 +280,12 @@ fn configuration_errors_name_their_cause() {
     for (members, cause) in
         [(vec![one, two], "cannot shrink"), (vec![one, three, two], "changed its position")]
     {
-        assert!(group.at(1).node.set_members(members).unwrap_err().to_string().contains(cause));
+        assert!(group.member(1).node.set_members(members).unwrap_err().to_string().contains(cause));
     }
     let mut reordered =
         group.open(2, new_storage(), Config { members: vec![one, three, two], ..group.config(4) }).unwrap();
     reordered.wait(Duration::ZERO).unwrap();
-    group.run(&[1], |group| group.at(1).node.stats().messages_rejected > 0);
+    group.run(&[1], |group| group.member(1).node.stats().messages_rejected > 0);
 }
 
 #[test]
@@ -296,9 +303,9 @@ fn error_names_unusable_pin_dir() {
 fn a_node_whose_directory_fails_stops() {
     let mut group = Group::over_udp(Acks::Kernel);
     std::fs::remove_dir_all(group.config(2).dir).unwrap();
-    assert!(group.at(2).node.campaign().is_err());
-    assert!(group.at(2).node.wait(Duration::ZERO).unwrap_err().to_string().starts_with("directory /"));
-    assert!(matches!(group.at(2).node.wait(Duration::ZERO), Err(crate::Error::Stopped)));
+    assert!(group.member(2).node.campaign().is_err());
+    assert!(group.member(2).node.wait(Duration::ZERO).unwrap_err().to_string().starts_with("directory /"));
+    assert!(matches!(group.member(2).node.wait(Duration::ZERO), Err(crate::Error::Stopped)));
 }
 
 #[test]
@@ -306,10 +313,10 @@ fn a_waker_ends_each_wait() {
     let mut group = Group::over_udp(Acks::AfterSync);
     group.run_briefly(&[2]);
     for _ in 0..3 {
-        let waker = group.at(2).node.waker();
+        let waker = group.member(2).node.waker();
         std::thread::scope(|scope| {
             scope.spawn(|| waker.wake());
-            group.at(2).node.wait(Duration::MAX).unwrap();
+            group.member(2).node.wait(Duration::MAX).unwrap();
         });
     }
 }

@@ -92,6 +92,7 @@ struct Group {
     addresses: Vec<(u64, SocketAddr)>,
     acks: Acks,
     dir: tempfile::TempDir,
+    /// With eBPF: the hosts' network namespaces, and the file system for their pinned logs.
     kernel: Option<(Fabric, BpfFs)>,
 }
 
@@ -145,9 +146,9 @@ impl Group {
     }
 
     fn open(&self, id: u64, storage: MemStorage, config: Config) -> crate::Result<Node<MemStorage>> {
-        let bug = super::planted_bug::PLANT.get();
+        let bug = super::planted_bug::ENABLED_BUG.get();
         let open = || {
-            super::planted_bug::PLANT.set(bug);
+            super::planted_bug::ENABLED_BUG.set(bug);
             Node::new(&raft::Config::new(id), storage, &slog::Logger::root(slog::Discard, slog::o!()), config)
         };
         match self.kernel.as_ref().zip(self.addresses.iter().position(|(other, _)| *other == id)) {
@@ -166,7 +167,7 @@ impl Group {
         self.members.insert(id, Member { node, applied, snapshots, reads, filter: |_| true });
     }
 
-    fn at(&mut self, id: u64) -> &mut Member {
+    fn member(&mut self, id: u64) -> &mut Member {
         self.members.get_mut(&id).unwrap()
     }
 
@@ -176,7 +177,7 @@ impl Group {
 
     /// Simulates a process crash by dropping the node during a panic, which skips its clean shutdown. Returns its storage.
     fn crash(&mut self, id: u64) -> MemStorage {
-        let (storage, member) = (self.at(id).node.store().clone(), self.members.remove(&id));
+        let (storage, member) = (self.member(id).node.store().clone(), self.members.remove(&id));
         let _ = catch_unwind(AssertUnwindSafe(move || {
             let _member = member;
             resume_unwind(Box::new(()))
@@ -203,9 +204,9 @@ impl Group {
                 break;
             }
             assert!(since.elapsed().as_secs() < 60, "no progress with {:?}", self.acks);
-            ids.iter().for_each(|id| self.at(*id).step());
+            ids.iter().for_each(|id| self.member(*id).step());
             if round % 20 == 0 {
-                ids.iter().for_each(|id| self.at(*id).node.ping());
+                ids.iter().for_each(|id| self.member(*id).node.ping());
                 std::thread::sleep(Duration::from_millis(1));
             }
         }
@@ -214,7 +215,7 @@ impl Group {
     /// Runs a fixed number of steps, enough to complete anything that needs no retransmission. With a planted
     /// bug, runs long enough for retransmissions too.
     fn run_briefly(&mut self, ids: &[u64]) {
-        let mut rounds = 0..if super::planted_bug::PLANT.get().is_some() { 2000 } else { 100 };
+        let mut rounds = 0..if super::planted_bug::ENABLED_BUG.get().is_some() { 2000 } else { 100 };
         self.run(ids, |_| rounds.next().is_none());
     }
 
@@ -235,17 +236,17 @@ impl Group {
 
     #[track_caller]
     fn elect(&mut self, id: u64, ids: &[u64]) {
-        self.at(id).node.campaign().unwrap();
+        self.member(id).node.campaign().unwrap();
         self.converge(id, ids);
     }
 
     /// Commits an entry while stepping only member 1, so that the followers' kernels acknowledge it without
     /// raft-rs seeing it. Returns its index.
     fn commit_with_kernel_acks(&mut self, data: impl Into<Vec<u8>>) -> u64 {
-        let index = self.at(1).propose(data);
+        let index = self.member(1).propose(data);
         self.run(&[1], |group| {
             let running: Vec<u64> = group.members.keys().copied().collect();
-            running.iter().all(|id| group.at(1).node.raft.prs().get(*id).unwrap().matched == index)
+            running.iter().all(|id| group.member(1).node.raft.prs().get(*id).unwrap().matched == index)
         });
         index
     }
@@ -260,7 +261,7 @@ impl Group {
         let transition =
             if steps.len() > 1 { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
         let change = ConfChangeV2 { changes, transition, ..ConfChangeV2::default() };
-        self.at(1).node.propose_conf_change(Vec::new(), change).unwrap();
+        self.member(1).node.propose_conf_change(Vec::new(), change).unwrap();
     }
 }
 

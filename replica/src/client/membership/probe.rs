@@ -37,6 +37,7 @@ impl MemberProbe {
 
     pub fn list_request(&self) -> Vec<u8> {
         let mut payload = Vec::new();
+        // A dry run (`only_tries`) without an address requests the member list.
         ChangeAddress { nonce: self.nonce, member: ReplicaId(0), to: None, only_tries: true }
             .encode(&mut payload);
         payload
@@ -61,19 +62,16 @@ impl MemberProbe {
             }
             _ => {}
         }
-        let current = self
-            .member_states
-            .get(&to)
-            .map(|member_states| Request { nonce, seen: *member_states, step }.encode());
+        // `seen` echoes the member's incarnation and commit number, so that the request cannot be replayed later.
+        let current = self.member_states.get(&to).map(|state| Request { nonce, seen: *state, step }.encode());
         current.into_iter().chain((!legacy.is_empty()).then_some(legacy)).collect()
     }
 
     pub fn on_packet(&mut self, packet: &Packet<'_>, from: SocketAddr) {
         // `VoteAnswer` is the reply to any membership change.
         if matches!(packet, Packet::VoteAnswer(response) if response.nonce == self.nonce) {
-            self.ignored_requests.retain(|member, ignored_requests| {
-                self.responders[member] != from || *ignored_requests >= QUERIES_MAX
-            });
+            self.ignored_requests
+                .retain(|member, count| self.responders[member] != from || *count >= QUERIES_MAX);
         }
     }
 
@@ -90,8 +88,8 @@ impl MemberProbe {
             return;
         }
         self.responders.insert(list.from, from);
-        let ignored_requests = self.ignored_requests.entry(list.from).or_default();
-        *ignored_requests = ignored_requests.saturating_add(1);
+        let count = self.ignored_requests.entry(list.from).or_default();
+        *count = count.saturating_add(1);
         if list.applied < self.applied {
             return;
         }
@@ -115,6 +113,7 @@ impl MemberProbe {
             Member {
                 address: *from.unwrap_or(reported),
                 votes: self.voters.contains(id),
+                // Whether the member responded.
                 answers: from.is_some(),
                 removed: self.removed.contains(id),
                 protocol_version: self.versions.get(&id).copied(),

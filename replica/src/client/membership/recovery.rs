@@ -29,6 +29,7 @@ impl Membership {
         {
             self.exchange(&mut coordinator)?;
         }
+        // `answers` is set if the member responded to the listing.
         let running = self
             .group
             .active()

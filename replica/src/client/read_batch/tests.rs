@@ -36,6 +36,7 @@ impl Fixture {
         self.group.encode(&mut datagram, body);
         let (header, _) = Header::mut_from_prefix(&mut datagram).unwrap();
         (header.sender, header.round_tag) = (LEADER as u8, 1.into());
+        // In a reply, this field is 1 if the kernel read cache served it.
         header.leader_epoch = u16::from(by_kernel).into();
         self.batcher.receive(&self.group, &datagram, self.now, |packet| match packet {
             Packet::Reply(reply) => replies.push((reply.client, reply.result.to_vec())),
@@ -65,6 +66,7 @@ impl Fixture {
         )));
         self.batcher.send(&self.group, self.now, |member, datagram| {
             let reads = match self.group.parse(datagram) {
+                // `Row` is a read batch.
                 Some(Packet::Row(batch)) if member == LEADER => batch.requests().collect(),
                 Some(Packet::Request(read)) if member == LEADER => vec![read],
                 other => panic!("{other:?}"),

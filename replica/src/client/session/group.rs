@@ -41,7 +41,9 @@ pub struct Group {
     reads_at: Option<usize>,
     /// The client key, shared by all clones.
     key: Credential,
+    /// The shared state of leader discovery. A sweep asks each member once who leads.
     sweeps: Arc<Mutex<Sweeps>>,
+    /// The congestion state for each member and direction.
     paths: Arc<Mutex<Paths>>,
     /// The mask of the members that are known to be removed for good.
     removed: Arc<AtomicU32>,

@@ -71,7 +71,8 @@ fn busy_local_leader_does_not_cause_network_upload() {
         assert_eq!(session.on_time(&group, session.resend_at()), Step::Send);
         assert!(session.target() == target && session.bytes() < 200);
     }
-    // Member 2 has become the leader, and acknowledges the probe.
+    // Member 2 has become the leader, and acknowledges the upload's one-byte probe. `Have` is a fragment ack,
+    // and `have` the number of bytes received.
     let ack = Packet::Have(FragmentAck { client: session.id(), request: 1, have: 0 });
     assert_eq!(session.on_packet(&group, &ack, session.started()), Step::Send);
     assert!(session.packets().count() > 1 && session.packets().all(|packet| packet.len() < 1500));
@@ -284,6 +285,7 @@ fn evicted_session_resends_under_new_id() {
     let old = session.id();
     let unknown = reply_to(&session, 2, ReplyStatus::SessionUnknown, 0);
     assert_eq!(session.on_reply(&group, &unknown, now), Step::Send);
+    // The session first cancels the write. A cancellation is encoded as a fragment (`Part`).
     assert_eq!(group.parse(packet(&session)), Some(Packet::Part(Cancellation::request(old, 2))));
     let confirmed = |reply| ClientReply { result: Cancellation::CONFIRMED, ..reply };
     assert_eq!(

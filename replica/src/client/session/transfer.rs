@@ -120,12 +120,12 @@ impl Transfer {
     }
 
     /// Prepares to send the request again. It may have been encoded for the local member, in longer packets.
-    pub fn prepare_retry(&mut self, group: &Group, route: &Route, in_doubt: bool, now: Instant) {
+    pub fn prepare_retry(&mut self, group: &Group, route: &Route, may_be_applied: bool, now: Instant) {
         if !route.is_local() {
             self.limit_payload(route, self.payload_bytes(group));
         }
         if let Some(upload) = self.upload.as_mut().filter(|_| self.cancelling.is_none()) {
-            upload.retry(group, route.target(), in_doubt, now);
+            upload.retry(group, route.target(), may_be_applied, now);
         }
     }
 

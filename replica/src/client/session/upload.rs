@@ -74,13 +74,13 @@ impl Upload {
         self.is_paused = true;
     }
 
-    /// Retries the upload at `target`. `in_doubt` is true if an earlier attempt may have been applied. Only
-    /// then does the probe carry the last byte, because that byte can complete the command.
-    pub fn retry(&mut self, group: &Group, target: usize, in_doubt: bool, now: Instant) {
+    /// Retries the upload at `target`. The last byte can complete the command, so the probe carries it only
+    /// if an earlier attempt may already have been applied.
+    pub fn retry(&mut self, group: &Group, target: usize, may_be_applied: bool, now: Instant) {
         let total = self.command.len();
         self.pause();
         self.flow.iter_mut().for_each(|flow| flow.on_ack_elicited(now));
-        if in_doubt {
+        if may_be_applied {
             self.blocks.push(total - 1..total);
         } else if window_end(total, 0, self.payload_bytes) == total {
             (self.member, self.acked) = (target, 0);

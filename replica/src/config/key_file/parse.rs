@@ -93,10 +93,10 @@ fn parse_secret(text: &str) -> Result<Secret, &'static str> {
 fn redact_values(message: &str) -> String {
     let known = ["send", "keys", "id", "secret", "encrypt"];
     let line = message.replace('\n', "; ");
-    let mut quoted = false;
+    let mut is_outside_quotes = false;
     let redacted = line.split(['`', '"']).map(|part| {
-        quoted = !quoted;
-        if quoted || known.contains(&part) { part } else { "..." }
+        is_outside_quotes = !is_outside_quotes;
+        if is_outside_quotes || known.contains(&part) { part } else { "..." }
     });
     redacted.collect::<Vec<_>>().join("`")
 }

@@ -56,6 +56,7 @@ pub struct SnapshotRequest {
 #[derive(Debug)]
 pub struct PinnedState {
     pub op: OpNumber,
+    /// A running hash of the ops applied so far.
     pub history: u64,
     pub digest: StateDigest,
     /// How long capturing the state blocked the execution of commands.
@@ -153,11 +154,11 @@ impl<M: StateMachine> Job<M> {
             self.pin_state();
         }
         self.reads_first ^= true;
-        for reads in [self.reads_first, !self.reads_first] {
+        for is_read_phase in [self.reads_first, !self.reads_first] {
             if self.results.failure.is_some() {
                 return;
             }
-            if reads { self.read(may_continue) } else { self.apply(may_continue) }
+            if is_read_phase { self.read(may_continue) } else { self.apply(may_continue) }
         }
     }
 

@@ -14,7 +14,7 @@ use electrode::types::OpNumber;
 use super::action::Action;
 use super::context::Context;
 use super::events::MachineCall;
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::service::Service;
 use super::sessions::Caller;
 use super::snapshot::Snapshot;
@@ -71,7 +71,8 @@ impl<M: StateMachine> Executor<M> {
         let is_on_disk = service.durable_machine().is_some();
         // An on-disk state machine needs checkpoints, which only driver-run jobs can take.
         ctx.external_jobs |= is_on_disk;
-        let waits_for_storage = is_on_disk && !ctx.planted(Plant::J3);
+        // Planted bug J3: a state machine on disk applies ops that its member has not stored.
+        let waits_for_storage = is_on_disk && !ctx.planted(PlantedBug::J3);
         let job = Box::new(Job::new(service));
         let (summary, snapshots, replacement) = Default::default();
         Self {

@@ -1,5 +1,6 @@
 //! The coordinator of the operator's `recover` command, which resumes a group that lacks a quorum of intact
-//! logs (D13). It performs no I/O.
+//! logs (D13). Each recovery starts a new timeline, which is a branch of the log's history. The coordinator
+//! performs no I/O.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
-use super::FORGOTTEN_VIEWS;
+use super::VIEW_JUMP_AFTER_LOSS;
 use crate::core::{LogReport, LogState};
 use crate::wire::compat::RECONFIGURABLE;
 use crate::wire::history::Timeline;
@@ -93,7 +94,7 @@ pub struct Coordinator {
     members: usize,
     latest: BTreeMap<ReplicaId, RecoveryStatus>,
     timeline: Timeline,
-    /// The start IDs of the processes that the plan depends on.
+    /// The processes that the plan depends on, each identified by the random ID that it chose at startup.
     participants: BTreeMap<ReplicaId, u64>,
 }
 
@@ -184,7 +185,7 @@ impl Coordinator {
             number: 1 + statuses().map(|status| status.identity.timeline.number).fold(0, u32::max),
             parent,
             // The view is at least `RECONFIGURABLE`, because only in such views does a learner's log count in an election (M4).
-            view: View(view.0 + FORGOTTEN_VIEWS),
+            view: View(view.0 + VIEW_JUMP_AFTER_LOSS),
             start: source.identity.log.position(),
             fenced: fenced.mask(),
             cluster_id: candidates

@@ -18,7 +18,7 @@ use electrode::abi::MEMBERS_MAX;
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::verdict::{self, Verdict};
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::{
     Context, Fatal, Intent, LogState, NEVER, Replica, ReplicaEvent, Role, ViewChangeReason, Warning,
     is_replacement,
@@ -38,7 +38,8 @@ const BEST_LOG_WAIT: u64 = 6;
 pub struct Exchange {
     /// Whether the log was known to be incomplete at any time during this incarnation.
     was_incomplete: bool,
-    /// The ID of the last timeline in which the operator's `recover` allowed this incarnation to vote.
+    /// The ID of the last timeline in which the operator's `recover` allowed this incarnation to vote. Each
+    /// `recover` starts a new timeline, which is a branch of the log's history.
     pub(super) resumed_timeline: u64,
     /// For each peer, the time since which it has been serving clients with a conflicting history while this
     /// member has not been serving.
@@ -55,10 +56,12 @@ pub struct Exchange {
 
 impl Exchange {
     pub fn new(ctx: &mut Context, is_restart: bool) -> Self {
-        if is_restart && ctx.config.durable && ctx.start_id != 0 && !ctx.planted(Plant::O4) {
+        // Planted bug O4: a restarted member votes before its handshakes have completed.
+        if is_restart && ctx.config.durable && ctx.start_id != 0 && !ctx.planted(PlantedBug::O4) {
             ctx.awaits_peers_until = Some(ctx.now + STARTUP_WAIT * ctx.config.leader_timeout_ns);
         }
         Self {
+            // `past` is the replica's stored metadata.
             was_incomplete: ctx.config.past.needs_recovery(),
             resumed_timeline: 0,
             best_log_seen: Default::default(),
@@ -125,7 +128,7 @@ impl<M: StateMachine> Replica<M> {
                 storage_id: peers[peer].storage_id(),
                 start: state.meta().starts.of_peer(peer, state.meta().peer_incarnation(peer)),
                 held: peers.known_acked(peer),
-                // While this replica recovers, its view may have jumped by `FORGOTTEN_VIEWS`, so report its last normal view instead.
+                // While this replica recovers, its view may have jumped by `VIEW_JUMP_AFTER_LOSS`, so report its last normal view instead.
                 view: if state.meta().needs_recovery() { state.last_normal_view() } else { state.view() },
             }
         })
@@ -203,7 +206,8 @@ impl<M: StateMachine> Replica<M> {
     fn admit(&mut self, from: ReplicaId, incarnation: u32, theirs: &Identity) {
         let previous_incarnation = self.peers[from].incarnation();
         let start = KnownStart { incarnation, id: theirs.start_id, view: theirs.view };
-        let is_provisional = theirs.log.state == LogState::Incomplete && !self.ctx.planted(Plant::R3);
+        // Planted bug R3: a replacement supersedes the old directory before it has recovered.
+        let is_provisional = theirs.log.state == LogState::Incomplete && !self.ctx.planted(PlantedBug::R3);
         if previous_incarnation != Some(incarnation) {
             self.peers.admit(
                 &mut self.ctx,
@@ -227,7 +231,7 @@ impl<M: StateMachine> Replica<M> {
     ) -> bool {
         let (from, own, own_expectation) =
             (theirs.member, self.identity(), self.expectation(theirs.member, incarnation));
-        let known = |peer_expectation: Option<Expectation>| {
+        let known_incarnation = |peer_expectation: Option<Expectation>| {
             peer_expectation.map_or(0, |peer_expectation| peer_expectation.start.incarnation.max(1))
         };
         let is_voter = self.state.may_be_voter(from) || theirs.log.voters.has(from);
@@ -258,7 +262,7 @@ impl<M: StateMachine> Replica<M> {
                     ctx,
                     Fatal::TurnedAway {
                         by: from,
-                        reason: Refusal::Restarted { known: known(peer_expectation) },
+                        reason: Refusal::Restarted { known: known_incarnation(peer_expectation) },
                     },
                 );
             }
@@ -266,7 +270,11 @@ impl<M: StateMachine> Replica<M> {
                 peers.warn_once(
                     ctx,
                     from,
-                    Warning::PeerRestarted { peer: from, known: known(own_expectation), now: incarnation },
+                    Warning::PeerRestarted {
+                        peer: from,
+                        known: known_incarnation(own_expectation),
+                        now: incarnation,
+                    },
                 );
                 self.on_conflict(&own, theirs);
             }
@@ -285,12 +293,14 @@ impl<M: StateMachine> Replica<M> {
         false
     }
 
-    fn learn_from(&mut self, theirs: &Identity, expects: Option<Expectation>) {
+    fn learn_from(&mut self, theirs: &Identity, expectation: Option<Expectation>) {
         self.exchange.conflict_since[theirs.member.index()] = None;
         self.exchange.reported_conflicts = self.exchange.reported_conflicts.without(theirs.member);
-        let bug = if is_replacement(self.ctx.config.born) { Plant::P17 } else { Plant::P15 };
-        if let Some(expects) = expects.filter(|_| !self.ctx.planted(bug)) {
-            self.check_rollback(expects);
+        // Planted bug P17: a replacement for a lost directory is treated as a new member.
+        // Planted bug P15: a rolled-back data directory is accepted as current.
+        let bug = if is_replacement(self.ctx.config.born) { PlantedBug::P17 } else { PlantedBug::P15 };
+        if let Some(expectation) = expectation.filter(|_| !self.ctx.planted(bug)) {
+            self.check_rollback(expectation);
         }
         self.state.history_mut().merge(&theirs.history);
         let will_vote = theirs.log.state == LogState::Intact
@@ -308,14 +318,17 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Starts recovery if this replica's data directory is older than a peer remembers it (D7).
-    pub(in crate::core) fn check_rollback(&mut self, expects: Expectation) {
+    pub(in crate::core) fn check_rollback(&mut self, expectation: Expectation) {
         let Self { ctx, state, exchange, .. } = self;
-        let Some(view) = verdict::rollback_view(ctx, state, expects, exchange.was_incomplete) else { return };
-        let last = ctx.config.incarnation.max(expects.start.incarnation);
+        let Some(view) = verdict::rollback_view(ctx, state, expectation, exchange.was_incomplete) else {
+            return;
+        };
+        let last = ctx.config.incarnation.max(expectation.start.incarnation);
         // The rollback is persisted before any peer admits this replica.
         state.update_meta(ctx, |meta| meta.mark_rolled_back(last, view));
         if !std::mem::replace(&mut exchange.was_incomplete, true) {
-            ctx.warn(Warning::Forgot { life: expects.start.incarnation });
+            // Warn of the rollback. `life` is the incarnation that the peer remembers.
+            ctx.warn(Warning::Forgot { life: expectation.start.incarnation });
             if state.is_normal() {
                 ctx.warn(Warning::ServedFromCopy);
             }

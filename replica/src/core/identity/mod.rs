@@ -2,24 +2,24 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `census` | decides whether an empty data directory means a new group or lost data |
+//! | `bootstrap_probe` | decides whether an empty data directory means a new group or lost data |
 //! | `starts` | assigns and records the incarnation and start ID of each process |
 //! | `verdict` | decides whether two data directories are compatible, as pure functions |
 //! | `exchange` | runs the handshake between two members, and acts on its verdicts |
 //! | `coordinator`, `timeline` | the operator's and the member's side of `recover` |
 
-mod census;
+mod bootstrap_probe;
 mod coordinator;
 mod exchange;
 mod starts;
 mod timeline;
 mod verdict;
 
-pub use census::{Census, CensusResult};
+pub use bootstrap_probe::{BootstrapProbe, BootstrapProbeResult};
 pub use coordinator::{Coordinator, Recovery, RecoveryError};
 pub(super) use exchange::Exchange;
 pub use starts::{Entropy, Starts};
 
 /// How far the view number jumps after data loss, in order to skip any view in which the lost data directory
 /// may have voted. It is more views than a group can start in days of failed elections.
-const FORGOTTEN_VIEWS: u64 = 1 << 20;
+const VIEW_JUMP_AFTER_LOSS: u64 = 1 << 20;

@@ -3,8 +3,8 @@
 
 use electrode::types::View;
 
-use super::FORGOTTEN_VIEWS;
-use crate::core::plant::Plant;
+use super::VIEW_JUMP_AFTER_LOSS;
+use crate::core::plant::PlantedBug;
 use crate::core::{Context, State};
 use crate::wire::identity::{Expectation, Identity};
 
@@ -41,26 +41,37 @@ pub fn check_compatibility(
             && fencer.timeline.fences(other.member)
             && fencer.timeline.number > other.timeline.number
     };
-    let checks_cluster = !(fences(member, peer) || fences(peer, member) || ctx.planted(Plant::P16));
+    // Planted bug P16: a data directory with a different cluster ID is accepted.
+    let checks_cluster = !(fences(member, peer) || fences(peer, member) || ctx.planted(PlantedBug::P16));
     let is_same_cluster = member.cluster_id == peer.cluster_id || peer.is_replacement && peer.is_blank();
     let has_run = member.is_replacement || checks_cluster && member.cluster_id != 0 && is_same_cluster;
     let has_other_storage =
         expectation.is_some_and(|expectation| ![0, member.storage_id].contains(&expectation.storage_id));
+    // Planted bug R1: a restored member admits an initial voter that lacks the backup.
+    // Planted bug A17: a restarted process starts at op 0, as if it were new.
+    // Planted bug O3: members of different timelines work together.
+    // Planted bug O2: members do not compare their histories.
     if checks_cluster && member.is_foreign_to(peer.cluster_id) {
         Verdict::OtherCluster
-    } else if !has_run && peer.is_from_backup && ctx.config.votes(member.member) && !ctx.planted(Plant::R1) {
+    } else if !has_run
+        && peer.is_from_backup
+        && ctx.config.votes(member.member)
+        && !ctx.planted(PlantedBug::R1)
+    {
         Verdict::LacksBackup
-    } else if !has_run && has_other_storage && !ctx.planted(Plant::A17) {
+    } else if !has_run && has_other_storage && !ctx.planted(PlantedBug::A17) {
         Verdict::BootstrappedAgain
-    } else if member.timeline.id != peer.timeline.id && !ctx.planted(Plant::O3) {
+    } else if member.timeline.id != peer.timeline.id && !ctx.planted(PlantedBug::O3) {
         check_timeline(member, peer)
-    } else if member.history.conflicts_with(&peer.history) && !ctx.planted(Plant::O2) {
+    } else if member.history.conflicts_with(&peer.history) && !ctx.planted(PlantedBug::O2) {
         Verdict::Conflict
     } else {
         Verdict::Compatible
     }
 }
 
+/// Compares members on different timelines. Each `recover` by the operator starts a new timeline, which is a
+/// branch of the log's history.
 fn check_timeline(member: &Identity, peer: &Identity) -> Verdict {
     let (timeline, mut history) = (peer.timeline, member.history.clone());
     history.rewind(timeline.start);
@@ -110,8 +121,8 @@ pub fn rollback_view(
         _ if start.id != 0 && start.view < meta.starts.recovered_view.max(meta.timeline.view) => true,
         Some(true) if start.id == meta.starts.current() => return None,
         Some(is_known) => is_known && start.view <= state.view(),
-        // A peer that never met this replica has no evidence of a rollback. A recovering replacement still
-        // needs that peer's view.
+        // A peer that never met this replica has no evidence of a rollback. A recovering replacement, which
+        // is recognised by its storage ID (`born`), still needs that peer's view.
         None if start.incarnation == 0
             && !(meta.needs_recovery() && crate::core::is_replacement(ctx.config.born)) =>
         {
@@ -126,5 +137,5 @@ pub fn rollback_view(
     let recovery_view = meta.recovery_view(View(0));
     let is_outdated = recovery_view > View(0) && expectation.view > recovery_view;
     (!knows_start || must_hold_acked_ops && state.last_op() < expectation.held || is_outdated)
-        .then(|| View(state.view().max(expectation.view).max(start.view).0 + FORGOTTEN_VIEWS))
+        .then(|| View(state.view().max(expectation.view).max(start.view).0 + VIEW_JUMP_AFTER_LOSS))
 }

@@ -16,8 +16,8 @@ pub struct Partial {
     pub(crate) client: u64,
     pub(crate) request: u64,
     /// Index of the next expected fragment; 0 if there is no command.
-    pub(crate) next: u16,
-    pub(crate) parts: u16,
+    pub(crate) next_fragment: u16,
+    pub(crate) fragment_count: u16,
     pub(crate) command: Vec<u8>,
 }
 
@@ -30,33 +30,33 @@ impl Partial {
         }
         if entry.part == 0 {
             self.drop_command();
-            (self.client, self.request, self.parts) = (entry.client, entry.request, entry.parts);
+            (self.client, self.request, self.fragment_count) = (entry.client, entry.request, entry.parts);
             self.command.reserve(RETAINED_CAPACITY);
         }
         let continues = (entry.client, entry.request, entry.part, entry.parts)
-            == (self.client, self.request, self.next, self.parts);
+            == (self.client, self.request, self.next_fragment, self.fragment_count);
         // A correct leader never exceeds the limit, but memory must be bounded regardless.
         if !continues || self.command.len() + entry.command.len() > COMMAND_BYTES_MAX {
             self.drop_command();
             return None;
         }
         self.command.extend_from_slice(entry.command);
-        self.next += 1;
-        if self.next < self.parts {
+        self.next_fragment += 1;
+        if self.next_fragment < self.fragment_count {
             return None;
         }
         // The caller executes the command, and the next op clears the buffer.
-        (self.client, self.request, self.next, self.parts) = (0, 0, 0, 0);
+        (self.client, self.request, self.next_fragment, self.fragment_count) = (0, 0, 0, 0);
         Some(&self.command)
     }
 
     /// Returns whether a command is incomplete.
     pub fn is_waiting(&self) -> bool {
-        self.next > 0
+        self.next_fragment > 0
     }
 
     fn drop_command(&mut self) {
-        (self.client, self.request, self.next, self.parts) = (0, 0, 0, 0);
+        (self.client, self.request, self.next_fragment, self.fragment_count) = (0, 0, 0, 0);
         self.command.clear();
         if self.command.capacity() > RETAINED_CAPACITY {
             self.command = Vec::new();

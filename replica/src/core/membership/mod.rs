@@ -19,7 +19,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use super::context::{Context, NEVER};
 use super::peers::Peers;
 use super::pipeline::Pipeline;
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::state::State;
 use crate::wire::address::MemberAddress;
 use crate::wire::info::Version;
@@ -65,12 +65,12 @@ impl Membership {
     }
 
     /// Handles a peer's address checksum. If it differs from ours, sends the peer each known address (`Place`).
-    pub fn on_gossip(ctx: &mut Context, state: &State, from: ReplicaId, their_sum: u64) {
+    pub fn on_gossip(ctx: &mut Context, state: &State, from: ReplicaId, their_checksum: u64) {
         let addresses = &state.meta().addresses;
-        if their_sum != addresses.sum() {
+        if their_checksum != addresses.sum() {
             addresses.iter().for_each(|entry| ctx.send(from, PeerMessage::Place(*entry)));
         }
-        if their_sum > addresses.sum() {
+        if their_checksum > addresses.sum() {
             ctx.send(from, PeerMessage::Places { sum: addresses.sum() });
         }
     }
@@ -131,6 +131,7 @@ impl Planner<'_> {
         }
         if is_voter && !self.responsive().contains(member) {
             self.ctx.send_hello(member);
+            // Wait for the member to respond.
             return report(ChangeProgress::UnderWay(WaitReason::Answer(member)));
         }
         let voters = if is_voter { current.voters().with(member) } else { current.voters().without(member) };
@@ -199,7 +200,8 @@ impl Planner<'_> {
             ChangeRejection::OldVersion(self.state.version().0),
         )?;
         let voters = self.state.voters();
-        if (voters.has(member) || voters.since > self.state.applied()) && !self.ctx.planted(Plant::V3) {
+        // Planted bug V3: a voter is removed for good without being demoted first.
+        if (voters.has(member) || voters.since > self.state.applied()) && !self.ctx.planted(PlantedBug::V3) {
             return self.set_vote(member, false);
         }
         if self.ctx.removed.contains(member) {
@@ -261,6 +263,7 @@ impl Planner<'_> {
         let Some(old) = others.find(|other| !self.peers[*other].supports(version)) else { return Ok(()) };
         self.ctx.send_hello(old);
         report(ChangeProgress::UnderWay(if self.peers[old].is_admitted() {
+            // The member has not reported that its release supports `version`.
             WaitReason::Release(old)
         } else {
             WaitReason::Answer(old)
@@ -276,6 +279,7 @@ impl Planner<'_> {
             self.ctx.send_hello(to);
             wait_if(self.state.meta().addresses.get(member).is_some(), WaitReason::Commit)?;
             wait_if(is_new && self.state.view_version().has_dynamic_voters(), WaitReason::Others)?;
+            // Replica `to` does not have `member` in its configuration.
             return report(ChangeProgress::Refused(ChangeRejection::Stranger { member, to }));
         }
         let healthy = self.responsive().iter().filter(|other| *other == member || self.lag(*other) == 0);
@@ -340,7 +344,8 @@ impl Planner<'_> {
             probes.remove(&purpose);
         }
         let has_acked = |member: &ReplicaId| {
-            self.peers.confirmed(self.state, *member) >= op || self.ctx.planted(Plant::V1)
+            // Planted bug V1: a membership change counts voters that respond but acknowledge nothing.
+            self.peers.confirmed(self.state, *member) >= op || self.ctx.planted(PlantedBug::V1)
         };
         (self.responsive().iter().filter(has_acked).collect(), now >= deadline)
     }

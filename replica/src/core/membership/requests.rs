@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use electrode::types::OpNumber;
 
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::{Context, State};
 use crate::wire::recovery::Step;
 
@@ -29,7 +29,8 @@ impl Requests {
     ) -> bool {
         let voters = state.voters();
         let changed_at = match request.1 {
-            _ if ctx.planted(Plant::V4) => return false,
+            // Planted bug V4: a membership request counts however old it is.
+            _ if ctx.planted(PlantedBug::V4) => return false,
             Step::Vote { member, votes, .. } => (voters.has(member) != votes).then_some(voters.since),
             Step::Remove { member, .. } => voters.has(member).then_some(voters.since),
             Step::Move { member, .. } => state.meta().addresses.get(member).map(|address| address.since),

@@ -2,7 +2,7 @@
 //! state size limit. These checks read the state, so they run only while no state machine job is running.
 
 use crate::core::peers::UNBOUNDED;
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::sessions::{Caller, Dedup, EarlyWrite};
 use crate::core::{Replica, Warning};
 use crate::machine::StateMachine;
@@ -85,10 +85,15 @@ impl<M: StateMachine> Replica<M> {
         conditions: Conditions,
     ) -> Option<Admission> {
         let Self { ctx, state, sessions, .. } = self;
-        if let Some(view) = conditions.view.filter(|view| *view != state.view() && !ctx.planted(Plant::W2)) {
+        // Planted bug W2: a write that is bound to one view is admitted in any view.
+        if let Some(view) =
+            conditions.view.filter(|view| *view != state.view() && !ctx.planted(PlantedBug::W2))
+        {
             // Until an op of this view is applied, an earlier transmission of the write that the old leader
             // accepted can still take effect.
-            let is_final = state.applied() > self.leader.view_start(state).length || ctx.planted(Plant::W3);
+            // Planted bug W3: a write is reported as fenced before the new view has applied an op.
+            let is_final =
+                state.applied() > self.leader.view_start(state).length || ctx.planted(PlantedBug::W3);
             if view < state.view() && is_final {
                 caller.reply(ctx, state, ReplyStatus::BadRequest, ClientReply::FENCED);
                 return Some(Admission::Dropped);
@@ -97,7 +102,8 @@ impl<M: StateMachine> Replica<M> {
             return Some(Admission::Postponed);
         }
         let missing = conditions.after.filter(|after| {
-            !sessions.is_ordered(self.executor.idle_service(), *after) && !ctx.planted(Plant::W1)
+            // Planted bug W1: an ordered write is admitted before its predecessor.
+            !sessions.is_ordered(self.executor.idle_service(), *after) && !ctx.planted(PlantedBug::W1)
         })?;
         let write = EarlyWrite { caller, command: command.to_vec(), conditions };
         if let Some(older_copy) = sessions.reorder_buffer.insert(ctx.now, missing, write) {

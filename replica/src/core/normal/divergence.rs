@@ -37,11 +37,18 @@ impl Divergence {
         &mut self,
         ctx: &mut Context,
         leader: ReplicaId,
-        agreed: OpNumber,
-        differ: OpNumber,
+        last_matching: OpNumber,
+        first_differing: OpNumber,
     ) {
-        (self.responses_differ_at, self.pending_warning) =
-            (Some(differ), Some(Warning::Diverged { me: ctx.config.me, leader, agreed, differ }));
+        (self.responses_differ_at, self.pending_warning) = (
+            Some(first_differing),
+            Some(Warning::Diverged {
+                me: ctx.config.me,
+                leader,
+                agreed: last_matching,
+                differ: first_differing,
+            }),
+        );
         self.poll_responses(ctx);
     }
 
@@ -118,42 +125,46 @@ impl FingerprintBroadcaster {
 
 #[derive(Debug, Default)]
 pub struct Bisection {
-    agreed: OpNumber,
-    differ: Option<OpNumber>,
+    last_matching: OpNumber,
+    first_differing: Option<OpNumber>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     Nothing,
     Query(OpNumber),
-    Found { agreed: OpNumber, differ: OpNumber },
+    Found { last_matching: OpNumber, first_differing: OpNumber },
 }
 
 impl Bisection {
-    /// Starts a bisection that ignores the ops up to `agreed`.
-    pub fn after(agreed: OpNumber) -> Self {
-        Self { agreed, differ: None }
+    /// Starts a bisection that ignores the ops up to `last_matching`.
+    pub fn after(last_matching: OpNumber) -> Self {
+        Self { last_matching, first_differing: None }
     }
 
     /// Records the comparison of the fingerprints after `op`, and returns the next step. `equal` is `None` if
     /// this replica has no fingerprint for `op`. `oldest` is the first op for which both replicas retain one.
     pub fn record(&mut self, op: OpNumber, equal: Option<bool>, oldest: OpNumber) -> Step {
-        let is_in_range = op > self.agreed && self.differ.is_none_or(|differ| op < differ);
+        let is_in_range = op > self.last_matching
+            && self.first_differing.is_none_or(|first_differing| op < first_differing);
         match equal {
-            Some(true) if is_in_range => self.agreed = op,
-            Some(false) if is_in_range => self.differ = Some(op),
+            Some(true) if is_in_range => self.last_matching = op,
+            Some(false) if is_in_range => self.first_differing = Some(op),
             _ => {}
         }
         // A fingerprint beyond the search range is the leader's next broadcast. Repeat the query then, in
         // case its response was lost.
-        let Some(differ) = self.differ.filter(|differ| is_in_range && equal.is_some() || op > *differ) else {
+        let Some(first_differing) = self
+            .first_differing
+            .filter(|first_differing| is_in_range && equal.is_some() || op > *first_differing)
+        else {
             return Step::Nothing;
         };
-        let first = self.agreed.next().max(oldest);
-        if first < differ {
-            Step::Query(OpNumber(first.0.midpoint(differ.0)))
+        let first = self.last_matching.next().max(oldest);
+        if first < first_differing {
+            Step::Query(OpNumber(first.0.midpoint(first_differing.0)))
         } else {
-            Step::Found { agreed: self.agreed, differ }
+            Step::Found { last_matching: self.last_matching, first_differing }
         }
     }
 }
@@ -176,7 +187,9 @@ mod tests {
                     assert!(next >= op(oldest) && next < op(last));
                     (probe, queries) = (next.0, queries + 1);
                 }
-                Step::Found { agreed, differ } => return (agreed.0, differ.0, queries),
+                Step::Found { last_matching, first_differing } => {
+                    return (last_matching.0, first_differing.0, queries);
+                }
                 Step::Nothing => panic!("{bisection:?} makes no progress"),
             }
         }
@@ -187,11 +200,15 @@ mod tests {
         for last in 1..40 {
             for divergent in 1..=last {
                 for oldest in 0..=last {
-                    let (agreed, differ, queries) =
+                    let (last_matching, first_differing, queries) =
                         bisect(&mut Bisection::default(), last, divergent, oldest);
                     let expected =
                         if divergent > oldest { (divergent - 1, divergent) } else { (0, oldest.max(1)) };
-                    assert_eq!((agreed, differ), expected, "{divergent} of {oldest}..={last}");
+                    assert_eq!(
+                        (last_matching, first_differing),
+                        expected,
+                        "{divergent} of {oldest}..={last}"
+                    );
                     assert!(queries <= 6);
                 }
             }
@@ -202,8 +219,8 @@ mod tests {
     fn search_starts_at_last_agreement() {
         let mut bisection = Bisection::default();
         assert_eq!(bisection.record(op(1000), Some(true), op(0)), Step::Nothing);
-        let (agreed, differ, queries) = bisect(&mut bisection, 1008, 1003, 0);
-        assert_eq!((agreed, differ), (1002, 1003));
+        let (last_matching, first_differing, queries) = bisect(&mut bisection, 1008, 1003, 0);
+        assert_eq!((last_matching, first_differing), (1002, 1003));
         assert!(queries <= 3);
     }
 

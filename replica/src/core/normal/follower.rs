@@ -11,7 +11,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::divergence::{Bisection, Step};
 use crate::core::log::LogEntry;
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::transfer::{Chunk, ChunkResult, Download};
 use crate::core::{Context, Intent, NEVER, Replica, ReplicaEvent, Role, State};
 use crate::machine::StateMachine;
@@ -63,21 +63,21 @@ impl Follower {
 
     /// Requests the first range of missing ops, if any.
     fn request_missing(&mut self, ctx: &mut Context, state: &State) {
-        let have = state.last_op();
+        let last_op = state.last_op();
         self.retry_at = ctx.now + self.retry_ns;
-        if self.highest_known <= have {
+        if self.highest_known <= last_op {
             (self.retry_at, self.retry_ns, self.requested) = (NEVER, ctx.config.repair_retry_ns, OpNumber(0));
             self.download = None;
         } else if let Some(download) = &mut self.download {
             download.request(ctx, state.leader());
         } else {
             // Do not request the batches after the gap, which have already arrived and are buffered.
-            let end = if self.gap_end > have { self.gap_end } else { self.highest_known };
-            self.requested = end.min(OpNumber(have.0 + ctx.config.repair_ops));
+            let end = if self.gap_end > last_op { self.gap_end } else { self.highest_known };
+            self.requested = end.min(OpNumber(last_op.0 + ctx.config.repair_ops));
             ctx.counters.repairs_asked += 1;
             ctx.send(
                 state.leader(),
-                PeerMessage::NeedPrepares { view: state.view(), have, upto: self.requested },
+                PeerMessage::NeedPrepares { view: state.view(), have: last_op, upto: self.requested },
             );
         }
     }
@@ -109,7 +109,8 @@ impl<M: StateMachine> Replica<M> {
         payload: &[u8],
     ) {
         self.ctx.advance(now);
-        // Batches that the kernel acknowledged before a freeze must still be appended while freezing (U2).
+        // While the fast path is being stopped (`Freezing`), batches that it has already acknowledged must
+        // still be appended (U2).
         if view != self.state.view() || !matches!(self.state.role(), Role::Follower | Role::Freezing) {
             return self.ctx.ignore();
         }
@@ -159,18 +160,18 @@ impl<M: StateMachine> Replica<M> {
         self.compact_log(self.follower.stable);
     }
 
-    /// Handles a gap: the ops `have + 1 ..= seen` are missing, although a later op has arrived.
-    pub fn on_gap(&mut self, now: u64, have: OpNumber, seen: OpNumber) {
+    /// Handles a gap: the ops after `last_op`, up to and including `gap_end`, are missing, although a later op has arrived.
+    pub fn on_gap(&mut self, now: u64, last_op: OpNumber, gap_end: OpNumber) {
         self.ctx.advance(now);
         if !self.state.is_follower() {
             return self.ctx.ignore();
         }
-        self.follower.highest_known = self.follower.highest_known.max(seen);
+        self.follower.highest_known = self.follower.highest_known.max(gap_end);
         if self.peers[self.state.leader()].supports(STREAMS_LOG) {
-            (self.follower.gap_end, self.follower.requested) = (seen, seen);
+            (self.follower.gap_end, self.follower.requested) = (gap_end, gap_end);
             self.follower.reset_backoff(&self.ctx);
-            self.report_gap(have.next()..=seen);
-        } else if self.follower.requested <= have.max(self.state.last_op()) {
+            self.report_gap(last_op.next()..=gap_end);
+        } else if self.follower.requested <= last_op.max(self.state.last_op()) {
             // No outstanding request covers the start of the gap. If one did, its response would trigger the next request.
             self.follower.request_missing(&mut self.ctx, &self.state);
         }
@@ -183,9 +184,9 @@ impl<M: StateMachine> Replica<M> {
             && follower.download.is_none()
             && self.peers[state.leader()].supports(STREAMS_LOG)
         {
-            let (have, after, upto) = (state.last_op(), OpNumber(gap.start().0 - 1), *gap.end());
+            let (last_op, after, upto) = (state.last_op(), OpNumber(gap.start().0 - 1), *gap.end());
             ctx.counters.repairs_asked += 1;
-            ctx.send(state.leader(), PeerMessage::Nack { view: state.view(), have, after, upto });
+            ctx.send(state.leader(), PeerMessage::Nack { view: state.view(), have: last_op, after, upto });
         }
     }
 
@@ -208,8 +209,9 @@ impl<M: StateMachine> Replica<M> {
                 follower.reset_backoff(ctx);
                 follower.request_missing(ctx, state);
             }
+            // Planted bug P5: an outdated state transfer truncates the log.
             Some(ChunkResult::Complete(snapshot))
-                if snapshot.op() > state.last_op() || ctx.planted(Plant::P5) =>
+                if snapshot.op() > state.last_op() || ctx.planted(PlantedBug::P5) =>
             {
                 follower.download = None;
                 self.freeze_for(Intent::CatchUp { snapshot });
@@ -245,15 +247,15 @@ impl<M: StateMachine> Replica<M> {
         match self.follower.bisection.record(op, equal, oldest.max(service.oldest_fingerprint())) {
             Step::Nothing => {}
             Step::Query(op) => self.ctx.send(leader, PeerMessage::AskFingerprint { op }),
-            Step::Found { agreed, differ } => {
-                self.follower.bisection = Bisection::after(op.max(differ));
-                self.divergence.on_responses_differ(&mut self.ctx, leader, agreed, differ);
+            Step::Found { last_matching, first_differing } => {
+                self.follower.bisection = Bisection::after(op.max(first_differing));
+                self.divergence.on_responses_differ(&mut self.ctx, leader, last_matching, first_differing);
             }
         }
     }
 
-    /// Requests the cluster ID from the leader, in a `Founding` message, if it is unknown. The ID derives
-    /// from op 1, which a follower that started from a snapshot never applies.
+    /// Requests the cluster ID from the leader if it is unknown, in a `Founding` message with `asks` set. The
+    /// ID derives from op 1, which a follower that started from a snapshot never applies.
     pub(in crate::core) fn request_cluster_id(&mut self) {
         if self.state.meta().cluster_id() == 0 {
             self.ctx.send(self.state.leader(), PeerMessage::Founding { number: 0, answers: 0, asks: true });

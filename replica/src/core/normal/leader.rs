@@ -7,7 +7,7 @@ use super::check_quorum::CheckQuorum;
 use super::divergence::{FingerprintBroadcaster, fingerprint};
 use crate::core::log::LogEntry;
 use crate::core::peers::{Missing, resend};
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::{Action, Context, NEVER, Replica, State, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, ViewStart};
@@ -177,7 +177,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn reclaim_ops(&self, time_ms: u64) -> u64 {
-        let service = self.executor.service().filter(|_| !self.ctx.planted(Plant::T2));
+        // Planted bug T2: only client traffic reclaims expired keys.
+        let service = self.executor.service().filter(|_| !self.ctx.planted(PlantedBug::T2));
         service.map_or(0, |service| service.machine().reclaim_ops(time_ms))
     }
 
@@ -265,15 +266,15 @@ impl<M: StateMachine> Replica<M> {
         &mut self,
         from: ReplicaId,
         view: View,
-        have: OpNumber,
+        last_op: OpNumber,
         missing: Missing,
     ) {
         if !self.state.is_leader() || view != self.state.view() {
             return self.ctx.ignore();
         }
         self.on_catching_up(from);
-        if self.donor.has_log_after(&mut self.ctx, &self.state, &self.peers, from, have) {
-            self.peers[from].activity.progress.on_report(&mut self.ctx, &self.state, from, have, missing);
+        if self.donor.has_log_after(&mut self.ctx, &self.state, &self.peers, from, last_op) {
+            self.peers[from].activity.progress.on_report(&mut self.ctx, &self.state, from, last_op, missing);
         }
     }
 
@@ -305,7 +306,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(in crate::core) fn on_ask_fingerprint(&mut self, from: ReplicaId, op: OpNumber) {
+    pub(in crate::core) fn on_fingerprint_request(&mut self, from: ReplicaId, op: OpNumber) {
         match self.executor.service().and_then(|service| fingerprint(service, op)) {
             Some(message) if self.state.is_leader() => self.ctx.send(from, message),
             _ => self.ctx.ignore(),
@@ -358,8 +359,9 @@ impl<M: StateMachine> Replica<M> {
             return has_waited(self.pipeline.stalled_since(), 1);
         }
         // If no follower suspects this leader, the delay may come from slow disks. A new leader would not help, so wait longer.
+        // Planted bug S2: a leader times out slow disks as quickly as unreachable members.
         let may_be_syncing =
-            ctx.config.durable && !ctx.planted(Plant::S2) && self.peers.suspecting(ctx).is_empty();
+            ctx.config.durable && !ctx.planted(PlantedBug::S2) && self.peers.suspecting(ctx).is_empty();
         has_waited(
             self.pipeline.stalled_since().max(leader.catching_up_at),
             if may_be_syncing { SYNC_TIMEOUT_FACTOR } else { 1 },

@@ -127,17 +127,18 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Handles a fragment ack, with which a client requests more of a large result or asks which member leads.
-    pub fn on_fragment_ack(&mut self, now: u64, from: SocketAddr, have: FragmentAck) {
+    pub fn on_fragment_ack(&mut self, now: u64, from: SocketAddr, ack: FragmentAck) {
         self.ctx.advance(now);
-        let (caller, have) = (
-            Caller { address: from, client: have.client, request: have.request, attempt: 0 },
-            have.have as usize,
+        // The ack's value is the number of bytes received or, in a leader query, the number of members that the client knows.
+        let (caller, ack) = (
+            Caller { address: from, client: ack.client, request: ack.request, attempt: 0 },
+            ack.have as usize,
         );
         if caller.request == FragmentAck::LEADER_QUERY {
-            self.on_leader_query(caller, have);
+            self.on_leader_query(caller, ack);
         } else if !self.state.is_leader() {
             self.reject_as_non_leader(caller);
-        } else if !self.sessions.send_result(&mut self.ctx, caller, have, self.peers.client_payload_bytes()) {
+        } else if !self.sessions.send_result(&mut self.ctx, caller, ack, self.peers.client_payload_bytes()) {
             self.reply_try_again(caller);
         }
     }
@@ -322,6 +323,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether the lease is in use and needs [`Self::on_acked`] for its renewal.
     pub fn awaits_acks(&self) -> bool {
+        // The kernel read cache (`kernel_answers`) also relies on the lease.
         (self.has_reads() || self.ctx.config.kernel_answers)
             && self.reads.lease.applied_renewal(&self.ctx, &self.state).is_some()
     }

@@ -37,7 +37,8 @@ pub struct StateCheck {
     /// When the last round began or ended. The next round may start `pause_ns` later.
     last_at: u64,
     pause_ns: u64,
-    /// The sum of the followers' start IDs in the last round. It changes when a follower restarts.
+    /// The sum of the followers' start IDs in the last round. Each process picks a random start ID, so the
+    /// sum changes when a follower restarts. Older releases have none (0), and take no part.
     start_id_sum: u64,
 }
 

@@ -31,7 +31,7 @@ pub(super) struct Admission {
     is_pending: bool,
     /// The earliest time for the next challenge to an unknown incarnation, for rate limiting.
     challenge_at: u64,
-    /// The start ID of the previously admitted process.
+    /// The start ID of the previously admitted process. A start ID is a random number that identifies one run of a process.
     superseded_start_id: u64,
     /// The highest committed op that the member is known to have acknowledged. Unlike its replication
     /// progress, this survives view changes.
@@ -134,9 +134,9 @@ impl Handshake {
     ) -> bool {
         let [by_voter, to_voter] = message.requires_voter();
         let version = compat::version_of(message.view().unwrap_or_default().max(state.view()));
-        let all_take_part = self.observed_version.max(version).has_dynamic_voters();
+        let learners_take_part = self.observed_version.max(version).has_dynamic_voters();
         (by_voter && !state.may_be_voter(from) || to_voter && !state.may_be_voter(ctx.config.me))
-            && (!all_take_part || matches!(message, PeerMessage::Refused { .. }))
+            && (!learners_take_part || matches!(message, PeerMessage::Refused { .. }))
     }
 
     /// Returns whether a quorum may start a view.
@@ -196,8 +196,8 @@ impl Handshake {
         }
     }
 
-    /// Stores `id` as the cluster ID and announces it in a `Founding` message, unless `id` is 0 or an ID is
-    /// already stored. Then disconnects the members of other clusters.
+    /// Stores `id` as the cluster ID and announces it in a `Founding` message, which needs no response. Skips
+    /// that if `id` is 0 or an ID is already stored. Then disconnects the members of other clusters.
     pub fn adopt_cluster_id(&mut self, ctx: &mut Context, state: &mut State, peers: &mut Peers, id: u64) {
         if id != 0 && state.meta().cluster_id() == 0 {
             state.update_meta(ctx, |meta| meta.set_cluster_id(id));
@@ -354,23 +354,24 @@ impl Peers {
         {
             return ctx.ignore();
         }
-        let mine = ctx.config.incarnation;
-        if let Refusal::Restarted { known } = reason {
+        let own_incarnation = ctx.config.incarnation;
+        if let Refusal::Restarted { known: known_incarnation } = reason {
             // This kind of rejection is fatal, from any voter and at any time (D6, L11).
-            let is_incarnation = known <= compat::INCARNATION_MAX;
-            let is_duplicate =
-                is_incarnation && (known > mine || self[by].start_id() != 0) && self[by].is_admitted();
+            let is_incarnation = known_incarnation <= compat::INCARNATION_MAX;
+            let is_duplicate = is_incarnation
+                && (known_incarnation > own_incarnation || self[by].start_id() != 0)
+                && self[by].is_admitted();
             if is_incarnation
                 && !is_duplicate
-                && known >= mine
+                && known_incarnation >= own_incarnation
                 && ctx.start_id != 0
                 && state.role() != Role::Forming
             {
-                // A peer of an older release admits only an incarnation above `known`, so make the next start use one.
-                state.update_meta(ctx, |meta| meta.skip_incarnations(known));
+                // A peer of an older release admits only an incarnation above `known_incarnation`, so make the next start use one.
+                state.update_meta(ctx, |meta| meta.skip_incarnations(known_incarnation));
             }
             let fatal = if is_duplicate {
-                Fatal::Replaced { by, life: known, mine }
+                Fatal::Replaced { by, life: known_incarnation, mine: own_incarnation }
             } else {
                 Fatal::TurnedAway { by, reason }
             };
@@ -401,6 +402,7 @@ impl Peers {
         };
         // Keep running with an in-memory log, which may be the last copy of its cluster's state.
         if is_outvoted && (ctx.config.durable || !state.has_log()) {
+            // `OtherFounding` reports a cluster ID mismatch.
             state.stop(ctx, Fatal::OtherFounding { members });
         } else {
             ctx.warn(Warning::OtherFounding { member });

@@ -1,4 +1,4 @@
-//! The legacy handshake, for peers of older releases that have no start IDs.
+//! The legacy handshake, for peers of older releases, which do not identify each process by a random start ID.
 //!
 //! 1. This replica sends a Hello. The peer responds with its info, and a Welcome that echoes this replica's incarnation.
 //! 2. If the peer's storage ID is new, this replica queries its cluster ID with a `Founding` message (D8).
@@ -20,7 +20,7 @@ use crate::core::action::Warning;
 use crate::core::context::Context;
 use crate::core::events::ReplicaEvent;
 use crate::core::meta::is_replacement;
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::state::State;
 use crate::wire::compat::{self, QUERIES_MAX};
 use crate::wire::info::Version;
@@ -55,10 +55,10 @@ struct Query<T> {
 impl<T> Query<T> {
     /// Whether the query has to be sent again to a peer that supports at least `version`.
     fn should_resend(&mut self, greeting: Greeting, version: Version) -> bool {
-        let is_open = self.response.is_none() && !compat::waives_query(version, self.unanswered_welcomes);
+        let is_pending = self.response.is_none() && !compat::waives_query(version, self.unanswered_welcomes);
         self.unanswered_welcomes =
-            self.unanswered_welcomes.saturating_add((is_open && greeting.is_welcome).into());
-        is_open
+            self.unanswered_welcomes.saturating_add((is_pending && greeting.is_welcome).into());
+        is_pending
     }
 }
 
@@ -106,8 +106,9 @@ impl Handshake {
         {
             return false;
         } else {
+            // Planted bug A17: a restarted process starts at op 0, as if it were new.
             let has_other_storage =
-                stored != 0 && storage_id != stored && !is_new_replacement && !ctx.planted(Plant::A17);
+                stored != 0 && storage_id != stored && !is_new_replacement && !ctx.planted(PlantedBug::A17);
             let is_unverified =
                 (stored == 0 || has_other_storage || is_new_replacement) && Some(incarnation) >= admitted;
             if is_unverified && !self.check_cluster_id(ctx, state, peers, greeting) {
@@ -151,11 +152,13 @@ impl Handshake {
         greeting: Greeting,
     ) -> bool {
         let Greeting { from, incarnation, .. } = greeting;
-        if state.meta().cluster_id() == 0 || ctx.planted(Plant::P16) {
+        // Planted bug P16: a data directory with a different cluster ID is accepted.
+        if state.meta().cluster_id() == 0 || ctx.planted(PlantedBug::P16) {
             return true;
         }
         let version = self.sender_version(ctx, state, peers, greeting);
         if peers[from].reports(incarnation).queries.cluster.should_resend(greeting, version) {
+            // `asks` requests a response, and `answers` is 0 because this message is not a response.
             ctx.send(
                 from,
                 PeerMessage::Founding { number: state.meta().cluster_id(), answers: 0, asks: true },
@@ -168,11 +171,12 @@ impl Handshake {
             return false;
         }
         // An initial voter that did not start from the backup would reuse the backup's op numbers for different ops (D14).
+        // Planted bug R1: a restored member admits an initial voter that lacks the backup.
         if state.meta().is_restored()
             && ctx.config.votes(from)
             && !is_replacement(greeting.storage_id)
             && peers[from].reports(incarnation).queries.cluster.response == Some(0)
-            && !ctx.planted(Plant::R1)
+            && !ctx.planted(PlantedBug::R1)
         {
             ctx.send(from, PeerMessage::Refused { incarnation, reason: Refusal::NOT_RESTORED });
             return false;
@@ -193,10 +197,12 @@ impl Handshake {
         is_new_replacement: bool,
     ) -> bool {
         let Greeting { from, incarnation, .. } = greeting;
-        let last = state.meta().peer_incarnation(from);
-        if (last == 0 && !is_new_replacement)
-            || last == incarnation
-            || ctx.planted(if is_new_replacement { Plant::P17 } else { Plant::P15 })
+        let last_incarnation = state.meta().peer_incarnation(from);
+        // Planted bug P17: a replacement for a lost directory is treated as a new member.
+        // Planted bug P15: a rolled-back data directory is accepted as current.
+        if (last_incarnation == 0 && !is_new_replacement)
+            || last_incarnation == incarnation
+            || ctx.planted(if is_new_replacement { PlantedBug::P17 } else { PlantedBug::P15 })
         {
             return true;
         }
@@ -205,13 +211,21 @@ impl Handshake {
         } else {
             self.sender_version(ctx, state, peers, greeting)
         };
-        let is_open = peers[from].reports(incarnation).queries.rollback.should_resend(greeting, version);
-        if is_open {
-            let held = peers.known_acked(from);
-            ctx.send(from, PeerMessage::Met { incarnation, life: last, in_view: state.view(), held });
+        let is_pending = peers[from].reports(incarnation).queries.rollback.should_resend(greeting, version);
+        if is_pending {
+            let acked_op = peers.known_acked(from);
+            ctx.send(
+                from,
+                PeerMessage::Met {
+                    incarnation,
+                    life: last_incarnation,
+                    in_view: state.view(),
+                    held: acked_op,
+                },
+            );
             ctx.send_hello(from);
         }
-        !is_open
+        !is_pending
     }
 
     /// Responds to an acceptable Hello. Returns whether it is the first Hello from the sender's incarnation.
@@ -226,6 +240,7 @@ impl Handshake {
         // Send the info first, because a new leader may start its view as soon as the Welcome arrives.
         let version = peers[from].recent_reports(incarnation).map(|reports| reports.capabilities.supported);
         peers.send_info_as(ctx, state, from, version.unwrap_or_default());
+        // `born` is this replica's storage ID.
         ctx.send(from, PeerMessage::Welcome { config_hash, incarnation, born: ctx.config.born });
         // A Hello can be replayed, so send a Hello in return only once per incarnation. The Hello timer handles retries.
         if incarnation <= peers[from].admission.announced_incarnation {
@@ -273,10 +288,10 @@ impl Peers {
         state: &State,
         from: ReplicaId,
         incarnation: u32,
-        last: u32,
+        last_incarnation: u32,
     ) {
         let candidate = &mut self[from].candidate;
-        if candidate.number == incarnation && last == state.meta().peer_incarnation(from) {
+        if candidate.number == incarnation && last_incarnation == state.meta().peer_incarnation(from) {
             candidate.queries.rollback.response = Some(());
         } else {
             ctx.ignore();

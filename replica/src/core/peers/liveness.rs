@@ -80,6 +80,7 @@ impl Peers {
             let peer = &mut self[member].liveness;
             if !is_monitored {
                 if state.is_follower() && std::mem::take(&mut peer.is_unreachable) {
+                    // From now on, the leader monitors this member.
                     ctx.report(ReplicaEvent::LeftToLeader { member, leader: state.leader() });
                 }
                 if !peer.is_unreachable {

@@ -42,6 +42,7 @@ pub struct Peer {
 #[derive(Clone, Debug, Default)]
 struct Incarnation {
     number: u32,
+    /// The random ID of the process, or 0 for an older release.
     start_id: u64,
     /// The storage ID and start record of a provisionally admitted incarnation, which are not persisted yet.
     provisional: Option<(u32, KnownStart)>,

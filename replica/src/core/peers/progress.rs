@@ -147,20 +147,20 @@ impl Progress {
         self.sent = entry.last;
     }
 
-    /// Handles the follower's report that it holds the log up to `have` and lacks `missing`.
+    /// Handles the follower's report that it holds the log up to `follower_last_op` and lacks `missing`.
     pub fn on_report(
         &mut self,
         ctx: &mut Context,
         state: &State,
         to: ReplicaId,
-        have: OpNumber,
+        follower_last_op: OpNumber,
         missing: Missing,
     ) {
-        let have = have.max(self.confirmed()).min(state.last_op());
-        let is_stream_intact = (self.base..=self.sent).contains(&have);
-        let batches_upto = |op| have.0 + 1..=state.log().get(op).map_or(op, |entry| entry.last).0;
+        let follower_last_op = follower_last_op.max(self.confirmed()).min(state.last_op());
+        let is_stream_intact = (self.base..=self.sent).contains(&follower_last_op);
+        let batches_upto = |op| follower_last_op.0 + 1..=state.log().get(op).map_or(op, |entry| entry.last).0;
         match missing {
-            _ if !is_stream_intact => self.restart_after(have),
+            _ if !is_stream_intact => self.restart_after(follower_last_op),
             // Only a gap within the sent ops proves a loss. A gap that reaches further was caused by a probe.
             Missing::Gap { after, upto } if upto < self.sent => {
                 self.flow.on_gap(ctx.now, after.0 + 1..=upto.0)
@@ -169,9 +169,9 @@ impl Progress {
             Missing::UpTo(upto) => self.flow.on_missing(ctx.now, batches_upto(upto)),
             Missing::Requested(upto) => self.flow.on_gap(ctx.now, batches_upto(upto)),
         }
-        if self.base < have && have <= self.stale_upto.min(self.acked) {
+        if self.base < follower_last_op && follower_last_op <= self.stale_upto.min(self.acked) {
             // The endpoint reports no ack below the previous incarnation's highest, so treat this report as an ack.
-            self.flow.on_ack(ctx.now, have.0);
+            self.flow.on_ack(ctx.now, follower_last_op.0);
         }
         if !is_stream_intact || self.flow.has_lost() {
             self.restart_timer(ctx.now, state.last_op());

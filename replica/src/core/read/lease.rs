@@ -13,7 +13,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 use crate::core::context::Context;
 use crate::core::peers::{Peer, Peers};
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::state::{Role, State};
 
 /// The margin for clock drift: a lease is shorter than its grants by the grant's duration divided by this.
@@ -35,7 +35,7 @@ pub struct LeaseGrant {
 
 impl LeaseGrant {
     /// Returns the grant to assume at startup. The previous incarnation's kernel programs may have renewed a
-    /// grant for as long as they ran, and a grant lasts at most `vow_ns_max`.
+    /// grant for as long as they ran. A grant's duration is `vow_ns`, and at most `vow_ns_max` on any member.
     pub fn inherited(ctx: &Context, state: &State) -> Self {
         let view = (!state.meta().needs_recovery()).then_some(state.last_normal_view());
         if view.is_some_and(|view| state.leader_of(view) == ctx.config.me) {
@@ -55,7 +55,8 @@ impl LeaseGrant {
     }
 
     pub fn has_expired(&self, ctx: &Context) -> bool {
-        ctx.now >= self.until || ctx.planted(Plant::P19)
+        // Planted bug P19: a member votes before its lease grant has expired.
+        ctx.now >= self.until || ctx.planted(PlantedBug::P19)
     }
 
     /// Records that `member` has left all views before `view`. Returns whether this ends the grant early,
@@ -115,8 +116,10 @@ impl Lease {
     /// Returns the renewal op and its send time once that op is applied. Only then does the state include
     /// everything that earlier leaders committed (L18).
     pub fn applied_renewal(&self, ctx: &Context, state: &State) -> Option<(OpNumber, u64)> {
-        self.renewal
-            .filter(|(op, _)| *op <= if ctx.planted(Plant::J2) { state.commit() } else { state.applied() })
+        // Planted bug J2: a lease starts before the inherited ops are applied.
+        self.renewal.filter(|(op, _)| {
+            *op <= if ctx.planted(PlantedBug::J2) { state.commit() } else { state.applied() }
+        })
     }
 
     /// Extends the lease if a quorum of granting voters has acknowledged the renewal.
@@ -128,8 +131,11 @@ impl Lease {
         };
         let grant = peers.quorum_value(state.voters(), grant).unwrap_or(longest);
         if grant > 0 {
-            let start = if ctx.planted(Plant::P18) { ctx.now } else { sent_at };
-            let length = if ctx.planted(Plant::P26) { grant } else { grant - grant / DRIFT_MARGIN_DIVISOR };
+            // Planted bug P18: a lease starts when its acks are seen, not when the op was sent.
+            let start = if ctx.planted(PlantedBug::P18) { ctx.now } else { sent_at };
+            // Planted bug P26: a lease lasts as long as its grants, with no margin for clock drift.
+            let length =
+                if ctx.planted(PlantedBug::P26) { grant } else { grant - grant / DRIFT_MARGIN_DIVISOR };
             *self = Self {
                 until: self.until.max(start + length),
                 renew_at: sent_at + length / 2,

@@ -14,7 +14,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use crate::core::action::Action;
 use crate::core::context::{Context, NEVER};
 use crate::core::executor::{Read, ReadKind};
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::sessions::Caller;
 use crate::core::state::State;
 use crate::machine::StateMachine;
@@ -99,7 +99,8 @@ impl QuorumReads {
                 super::is_query(machine, state, query) && machine.expires_at_ms(query).is_none()
             }) == Some(true);
         if accepts {
-            let sent = self.in_flight.as_mut().filter(|_| ctx.planted(Plant::P28));
+            // Planted bug P28: a read reuses a quorum read that started before it arrived.
+            let sent = self.in_flight.as_mut().filter(|_| ctx.planted(PlantedBug::P28));
             sent.map_or(&mut self.queued, |in_flight| &mut in_flight.reads)
                 .push((caller, ctx.payloads.copy(query)));
             self.count += 1;
@@ -116,7 +117,9 @@ impl QuorumReads {
         };
         (in_flight.responded, in_flight.highest_op) =
             (in_flight.responded.with(from), in_flight.highest_op.max(last));
-        if in_flight.responded.len() + usize::from(ctx.planted(Plant::P27)) >= in_flight.voters.quorum() {
+        // Planted bug P27: a quorum read asks one member too few.
+        if in_flight.responded.len() + usize::from(ctx.planted(PlantedBug::P27)) >= in_flight.voters.quorum()
+        {
             let queried_at = in_flight
                 .widened_at
                 .filter(|_| !in_flight.targets.contains(from))
@@ -152,7 +155,8 @@ impl QuorumReads {
         }
     }
 
-    /// Sends a query for the new reads.
+    /// Sends a query for the last ops (`AskTails`) on behalf of the new reads. The count of queries sent
+    /// (`tail_questions`) serves as its sequence number.
     pub fn send_query(&mut self, ctx: &mut Context, state: &State) {
         let voters = state.voters();
         if self.in_flight.is_none() && !self.queued.is_empty() {

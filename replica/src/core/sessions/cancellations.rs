@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Caller;
 use crate::core::context::Context;
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::state::State;
 use crate::wire::batch;
 use crate::wire::cancellation::Cancellation;
@@ -18,7 +18,8 @@ impl Cancellations {
     /// Collects the unapplied cancellations in a new leader's log. The leader needs them because it admits
     /// writes before it has applied that log.
     pub fn inherited(ctx: &Context, state: &State) -> Self {
-        if !state.is_leader() || ctx.planted(Plant::W5) {
+        // Planted bug W5: a new leader overlooks the cancellations that it has not applied.
+        if !state.is_leader() || ctx.planted(PlantedBug::W5) {
             return Self::default();
         }
         let batches = state.log().entries_from(state.applied().next());

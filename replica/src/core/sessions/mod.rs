@@ -18,7 +18,7 @@ use super::context::Context;
 use super::in_flight::{InFlight, InFlightLookup};
 use super::large::{Added, Allowance, RESULT_BYTES_MAX, ReassemblyBuffers, Results, Validator};
 use super::peers::Peers;
-use super::plant::Plant;
+use super::plant::PlantedBug;
 use super::service::Service;
 use super::state::State;
 use crate::machine::{RESPONSE_BYTES_MAX, StateMachine};
@@ -48,7 +48,8 @@ pub struct Sessions {
     reassembly: ReassemblyBuffers,
     results: Results,
     validator: Validator,
-    /// For [`Plant::B4`]: the last accepted request of each session.
+    /// The last accepted request of each session. Only for [`PlantedBug::B4`], which treats retries of uncommitted
+    /// requests as duplicates.
     accepted: BTreeMap<u64, u64>,
 }
 
@@ -82,7 +83,7 @@ impl Sessions {
         is_conditional: bool,
     ) -> Dedup {
         let Caller { address, client, request, .. } = caller;
-        if ctx.planted(Plant::B4) && self.accepted.get(&client) >= Some(&request) {
+        if ctx.planted(PlantedBug::B4) && self.accepted.get(&client) >= Some(&request) {
             return Dedup::Duplicate;
         }
         // Writes in flight are newer than the client table.
@@ -96,18 +97,20 @@ impl Sessions {
             }
         };
         let is_unapplied = matches!(lookup, Lookup::New | Lookup::Unknown);
-        let lookup = match service.cancellation(client).filter(|_| is_unapplied && !ctx.planted(Plant::W4)) {
-            Some(last) if request == last.request => {
-                cancellations::confirm(ctx, state, caller, last);
-                return Dedup::Duplicate;
-            }
-            Some(last) if request < last.request => Lookup::Stale,
-            _ if is_unapplied && self.cancellations.register_waiter(caller) => return Dedup::Duplicate,
-            // The cancellation is still in the table, so any later write of the session would be too, as
-            // eviction is oldest first. The write is therefore new.
-            Some(last) if !last.is_evicted => Lookup::New,
-            _ => lookup,
-        };
+        // Planted bug W4: a leader admits a duplicate of a cancelled write.
+        let lookup =
+            match service.cancellation(client).filter(|_| is_unapplied && !ctx.planted(PlantedBug::W4)) {
+                Some(last) if request == last.request => {
+                    cancellations::confirm(ctx, state, caller, last);
+                    return Dedup::Duplicate;
+                }
+                Some(last) if request < last.request => Lookup::Stale,
+                _ if is_unapplied && self.cancellations.register_waiter(caller) => return Dedup::Duplicate,
+                // The cancellation is still in the table, so any later write of the session would be too, as
+                // eviction is oldest first. The write is therefore new.
+                Some(last) if !last.is_evicted => Lookup::New,
+                _ => lookup,
+            };
         match lookup {
             Lookup::Unknown if request != 1 || service.was_evicted(client) => return Dedup::UnknownSession,
             Lookup::New | Lookup::Unknown => return Dedup::New,
@@ -135,7 +138,7 @@ impl Sessions {
         }
         ctx.counters.requests_accepted += 1;
         self.in_flight.insert(caller.client, caller.request, caller.address);
-        if ctx.planted(Plant::B4) {
+        if ctx.planted(PlantedBug::B4) {
             self.accepted.insert(caller.client, caller.request);
         }
     }
@@ -172,6 +175,7 @@ impl Sessions {
             description = self.buffer_result(ctx.now, caller, result);
             caller.response(state, ReplyStatus::Large, &description)
         };
+        // The reply to a conditional write carries the applied op number in its view field.
         if is_conditional {
             reply.view = View(state.applied().0);
         }

@@ -7,8 +7,8 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::restore::restore_machine;
 use super::{
-    CHECKSUM_START, COUNTED, Checksum, HAS_ADDRESSES, HAS_VOTERS, Header, MAGIC, MEASURED, PartialHeader,
-    Restored, SessionHeader, SnapshotError, VotersRecord,
+    CHECKSUM_START, Checksum, FORMAT_WITH_COUNT, FORMAT_WITH_LENGTH, HAS_ADDRESSES, HAS_VOTERS, Header,
+    MAGIC, PartialHeader, Restored, SessionHeader, SnapshotError, VotersRecord,
 };
 use crate::core::client_table::ClientTable;
 use crate::core::large::{COMMAND_BYTES_MAX, Partial};
@@ -30,7 +30,7 @@ pub(crate) fn decode<M: StateMachine>(
     let header: Header = read_struct("header", &mut chunk.as_ref().take(total_bytes))?;
     let format = header.format.get();
     let layout = format & !(HAS_VOTERS | HAS_ADDRESSES);
-    if !(layout == MEASURED || layout == COUNTED && header.image_version.get() == 0) {
+    if !(layout == FORMAT_WITH_LENGTH || layout == FORMAT_WITH_COUNT && header.image_version.get() == 0) {
         return Err(SnapshotError::Version(format));
     }
     let mut checksum = Checksum::of_length(total_bytes - CHECKSUM_START as u64);
@@ -110,11 +110,11 @@ fn decode_body<M: StateMachine>(
     let partial = Partial {
         client: record.client.get(),
         request: record.request.get(),
-        next: record.next.get(),
-        parts: record.parts.get(),
+        next_fragment: record.next.get(),
+        fragment_count: record.parts.get(),
         command: read_bytes("fragmented command", record.command_bytes.get().into(), rest)?,
     };
-    let is_incomplete = partial.next > 0 && partial.next < partial.parts;
+    let is_incomplete = partial.next_fragment > 0 && partial.next_fragment < partial.fragment_count;
     if !is_incomplete && partial != Partial::default() {
         return Err(SnapshotError::Inconsistent("invalid fragmented command"));
     }

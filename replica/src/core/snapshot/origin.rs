@@ -32,7 +32,7 @@ impl Origin {
 
 impl Header {
     pub(super) fn origin(&self) -> Origin {
-        if self.is_counted() {
+        if self.has_item_count() {
             Origin::Store
         } else if machine_id::is_app_tag(self.contents.get()) {
             Origin::App

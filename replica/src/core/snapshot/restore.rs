@@ -1,4 +1,4 @@
-//! Loads a snapshot's image into a state machine, and checks that the same kind of state machine wrote it.
+//! Loads a snapshot's image (the serialized state) into a state machine, and checks that the same kind of state machine wrote it.
 
 use std::io::{Read, Take};
 
@@ -36,7 +36,7 @@ pub(super) fn restore_machine(
     restored?;
     // A mismatch is an error only if both digests exist: the state machine may have gained or lost digest
     // support since it wrote the image.
-    if header.is_counted() || (!machine_id::is_tag(stored) && stored != 0 && digest != 0) {
+    if header.has_item_count() || (!machine_id::is_tag(stored) && stored != 0 && digest != 0) {
         return Err(SnapshotError::Inconsistent("the restored state has the wrong digest"));
     }
     Ok(())
@@ -49,7 +49,7 @@ fn read_image(
 ) -> Result<(), SnapshotError> {
     let version = header.image_version.get();
     machine.advance(At::new(header.op.get(), header.clock_ms.get()));
-    if header.is_counted() {
+    if header.has_item_count() {
         return Ok(
             machine.restore(version, &mut CpuYield::default().read(header.image.as_bytes().chain(rest)))?
         );

@@ -12,7 +12,7 @@ use super::{Header, MAGIC, Snapshot, SnapshotError};
 use crate::machine::{Image, RestoreError, VerifyImage};
 use crate::util::CHUNK_BYTES;
 
-/// Checks that the image in a snapshot can be decoded. It does not hold the state.
+/// Checks that the image (the serialized state) in a snapshot can be decoded. It does not hold the state.
 #[non_exhaustive]
 pub struct Verifier(Arc<VerifyImage>);
 
@@ -41,7 +41,7 @@ impl Verifier {
             return Err(SnapshotError::Magic);
         }
         let version = header.image_version.get();
-        if header.is_counted() {
+        if header.has_item_count() {
             return Ok((self.0)(version, &mut header.image.as_bytes().chain(snapshot))?);
         }
         let mut image = snapshot.take(header.image.get());

@@ -85,9 +85,10 @@ fn unconfirmed_cancellation_has_unknown_outcome() {
 
 #[test]
 fn new_leader_respects_unapplied_cancellations() {
-    for (plants, accepted) in [(Plants::NONE, 0), (Plant::W5.into(), 1)] {
+    // Planted bug W5: a new leader overlooks the cancellations that it has not applied.
+    for (planted_bugs, accepted) in [(PlantedBugs::NONE, 0), (PlantedBug::W5.into(), 1)] {
         let (mut replica, mut bytes) = (follower(1, 3), payload(&[]).to_vec());
-        replica.ctx.config.plants = plants;
+        replica.ctx.config.plants = planted_bugs;
         Cancellation::entry(&Cancellation { client: 7, request: 1, is_evicted: false }.encode())
             .encode(&mut bytes);
         replica.on_logged(0, View(0), op(1), op(1), op(0), &bytes);

@@ -77,7 +77,7 @@ fn writes_in_flight_count_towards_limit() {
 fn large_write_is_refused_before_logging() {
     let mut replica = leader_with_limit(3, MAX);
     let long = set_key(1, 9_000);
-    // Another client's incomplete upload counts towards the limit.
+    // Another client's incomplete upload counts towards the limit. Its fragments request no ack (`asks`).
     let fragment = Fragment {
         client: 9,
         request: 1,

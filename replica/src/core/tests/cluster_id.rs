@@ -10,8 +10,9 @@ fn old_incarnation(member: u8) -> u32 {
     incarnation_of(member) - 50
 }
 
-fn cluster_id_message(number: u64) -> PeerMessage {
-    PeerMessage::Founding { number, answers: 0, asks: false }
+/// Returns a cluster ID announcement, which is neither a response (`answers`) nor a request (`asks`).
+fn cluster_id_message(cluster_id: u64) -> PeerMessage {
+    PeerMessage::Founding { number: cluster_id, answers: 0, asks: false }
 }
 
 fn cluster_id(replica: &mut Replica) -> u64 {
@@ -140,9 +141,9 @@ fn member_with_state_rejects_new_bootstrap() {
 #[test]
 fn foreign_peer_is_dropped_once_cluster_id_is_known() {
     let mut new = Replica::new(0, config(1, 5)).unwrap();
-    introduce(&mut new, 0, 4);
+    complete_handshake(&mut new, 0, 4);
     receive(&mut new, 0, 4, cluster_id_message(77));
-    introduce(&mut new, 0, 0);
+    complete_handshake(&mut new, 0, 0);
     drain(&mut new);
     receive(&mut new, 0, 0, cluster_id_message(78));
     assert_eq!(cluster_id(&mut new), 78);
@@ -158,8 +159,8 @@ fn foreign_peer_is_dropped_once_cluster_id_is_known() {
 #[test]
 fn unanswered_cluster_id_query_is_waived() {
     let mut leader = Replica::new(0, config(0, 5)).unwrap();
-    introduce(&mut leader, 0, 1);
-    introduce(&mut leader, 0, 2);
+    complete_handshake(&mut leader, 0, 1);
+    complete_handshake(&mut leader, 0, 2);
     leader.on_tick(1000 * MS);
     commit(std::slice::from_mut(&mut leader));
     let welcome = welcome_message(incarnation_of(0), 3);
@@ -205,9 +206,10 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
 /// Without this check (D14), members restored with ops 1 to 9 would follow an empty leader that reuses op number 1.
 #[test]
 fn restored_member_rejects_leader_without_backup() {
-    for (plants, follows) in [(Plants::NONE, false), (Plant::R1.into(), true)] {
+    // Planted bug R1: a restored member admits an initial voter that lacks the backup.
+    for (planted_bugs, follows) in [(PlantedBugs::NONE, false), (PlantedBug::R1.into(), true)] {
         let restored = |me| {
-            let mut config = ReplicaConfig { plants, ..config(me, 3) };
+            let mut config = ReplicaConfig { plants: planted_bugs, ..config(me, 3) };
             config.past.mark_restored();
             config.past.set_cluster_id(77);
             let loaded = Some((service::Service::new(8), op(9)));

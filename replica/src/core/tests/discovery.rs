@@ -23,10 +23,12 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> SearchStats {
     for member in 3..MEMBERS_MAX as u8 {
         let entry =
             follower.addresses().next(id(member), op(member.into()), None, address(u16::from(member) + 1));
+        // `Place` announces a member's address.
         deliver(&mut follower, 0, 0, PeerMessage::Place(entry));
     }
     follower.state.unchecked().set_view(View(RECONFIGURABLE.0 + LEADER as u64));
     let mut config = crate::config::ClusterConfig::new(1, (1..=listed as u16).map(address).collect());
+    // All but three members are learners.
     config.observers = listed - 3;
     let (group, start, mut search) = (Group::new(&config), Instant::now(), SearchStats::default());
     let mut waiting: Vec<Session> =
@@ -43,6 +45,7 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> SearchStats {
             while step == Step::Send {
                 let datagram = session.packets().next().unwrap().to_vec();
                 let packet = group.parse(&datagram).unwrap();
+                // A leader query is encoded as a fragment ack (`Have`).
                 let is_query = matches!(packet, Packet::Have(_));
                 search.queries += usize::from(is_query);
                 match (packet, session.target()) {

@@ -88,7 +88,7 @@ fn divergence_before_snapshot_is_reported_as_range() {
         log: Vec::new(),
     };
     let mut follower = Replica::start(0, ReplicaConfig { durable: true, ..config(1, 3) }, stored).unwrap();
-    introduce(&mut follower, 0, 0);
+    complete_handshake(&mut follower, 0, 0);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(100), commit: op(100) };
     deliver(&mut follower, 0, 0, PeerMessage::StartView { view: View(0), start });
     follower.on_frozen(0, 0);
@@ -106,7 +106,7 @@ fn divergence_before_snapshot_is_reported_as_range() {
 #[test]
 fn followers_do_not_compare_with_each_other() {
     let (_, mut replica) = pair(3, 0);
-    introduce(&mut replica, 0, 2);
+    complete_handshake(&mut replica, 0, 2);
     drain(&mut replica);
     let fingerprint = PeerMessage::Fingerprint { op: op(3), fingerprint: 1, oldest: op(0) };
     assert_eq!(deliver(&mut replica, 0, 2, fingerprint.clone()), []);

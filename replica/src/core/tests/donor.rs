@@ -226,6 +226,7 @@ fn backup_chunk(replica: &mut Replica, request: SnapshotRequest) -> (u64, u64, V
     let chunks = drain(replica).into_iter().filter_map(|action| match action {
         Action::Reply { to, bytes } if to == address(9) => {
             assert!(bytes.len() <= request.bytes, "the response is no larger than the request");
+            // `Copy` is a chunk of a backup.
             let Ok(Packet::Copy(chunk)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
             assert_eq!((chunk.nonce, chunk.offset), (7, request.offset.min(chunk.total_bytes)));
             Some((chunk.op.0, chunk.total_bytes, chunk.bytes.to_vec()))

@@ -9,12 +9,12 @@ fn log(replica: &mut Replica, now: u64, at: u64, commit: u64) {
     replica.on_logged(now, View(0), op(at), op(at), op(commit), &payload);
 }
 
-/// Returns `(have, upto)` of each NeedPrepares.
+/// Returns the follower's last op and the last requested op of each NeedPrepares.
 fn repair_requests(actions: &[Action]) -> Vec<(u64, u64)> {
     let request = |action: &Action| match action {
-        Action::Send { to, message: PeerMessage::NeedPrepares { view: View(0), have, upto } } => {
+        Action::Send { to, message: PeerMessage::NeedPrepares { view: View(0), have: last_op, upto } } => {
             assert_eq!(*to, id(0), "only the leader is asked");
-            Some((have.0, upto.0))
+            Some((last_op.0, upto.0))
         }
         _ => None,
     };
@@ -147,7 +147,7 @@ fn compacts_stable_ops_once_applied() {
     assert_eq!(replica.status().log_first_op, op(2));
     replica.on_commit(View(0), op(3));
     assert_eq!(replica.status().log_first_op, op(3));
-    introduce(&mut replica, 0, 2);
+    complete_handshake(&mut replica, 0, 2);
     receive(&mut replica, 0, 2, stable(3));
     assert_eq!(replica.status().log_first_op, op(3), "the message is accepted only from the leader");
 }
@@ -222,10 +222,10 @@ fn download_reports_progress() {
     let mut replica = following(3);
     replica.on_gap(0, op(0), op(5));
     receive(&mut replica, 0, 0, PeerMessage::StateGone { view: View(0), oldest: op(3) });
-    let (mut reported, of_bytes) = (Vec::new(), bytes.len() as u64);
+    let (mut reported, total_bytes) = (Vec::new(), bytes.len() as u64);
     for (second, at) in (0..10).enumerate() {
         receive(&mut replica, second as u64 * S, 0, chunk(&bytes, at, at + 1));
-        assert_eq!(replica.status().transfer, Some(Transfer { bytes: at as u64 + 1, of_bytes }));
+        assert_eq!(replica.status().transfer, Some(Transfer { bytes: at as u64 + 1, of_bytes: total_bytes }));
         let actions = drain_all(&mut replica);
         reported.extend(select!(actions, Action::Say(ReplicaEvent::Fetches { bytes, .. }) => bytes));
     }

@@ -21,6 +21,7 @@ fn expect_incarnation(peer: u8) -> Action {
     Action::ExpectIncarnation { peer: id(peer), incarnation: incarnation_of(peer) }
 }
 
+/// Returns the action that starts normal operation by enabling the fast path in `role`.
 fn open_gate(role: GateRole) -> Action {
     Action::OpenGate { role, view: View(0), leader: id(0), last_op: op(0), commit: op(0) }
 }

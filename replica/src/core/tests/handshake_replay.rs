@@ -63,7 +63,7 @@ fn replay_does_not_revive_dead_leader() {
         assert_eq!(replica.role(), RoleName::ViewChange);
     }
     // Once replica 0 returns, the two move to the next view.
-    introduce(&mut replica, 2000 * MS, 0);
+    complete_handshake(&mut replica, 2000 * MS, 0);
     receive(&mut replica, 2000 * MS, 0, start_view_change(1));
     (2000..3000).step_by(10).for_each(|now| replica.on_tick(now * MS));
     assert!(replica.view() > View(1));

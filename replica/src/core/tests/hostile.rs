@@ -18,8 +18,10 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
     let command = if rng.u8(..8) == 0 { (0, 0, &mask[..]) } else { (9, 1, &write[..]) };
     let bytes = service::Service::<Store>::new(8).snapshot(a).encode();
     match rng.u8(..24) {
+        // `have` is the sender's last op.
         0 => PeerMessage::NeedPrepares { view, have: a, upto: b },
         1 => PeerMessage::Stable { view, op: a },
+        // A pre-vote.
         2 => PeerMessage::Suspect { view },
         3 => PeerMessage::StartViewChange { view },
         4 | 5 => PeerMessage::DoViewChangeAmong {
@@ -40,8 +42,11 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
         17 => PeerMessage::SnapshotChunk { view, op: a, total_bytes: bytes.len() as u64, offset: 0, bytes },
         18 => PeerMessage::Fingerprint { op: a, fingerprint: 1, oldest: b },
         19 => PeerMessage::Voters { who: voters, members: rng.u8(..) },
+        // A path MTU report.
         20 => PeerMessage::Reach { payload_bytes: rng.u32(..) >> rng.u8(..32) },
+        // A rollback query, with the incarnation (`life`) and acknowledged op (`held`) that the sender remembers.
         21 if rng.u8(..4) == 0 => PeerMessage::Met { incarnation, life: 1, in_view: view, held: a },
+        // A member's address record, which here removes the member.
         22 if rng.u8(..8) == 0 => PeerMessage::Place(
             replica.addresses().next(id(rng.u8(..6)), a, None, address(1)).into_tombstone(),
         ),

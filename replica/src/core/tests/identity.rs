@@ -1,4 +1,5 @@
-//! Tests of the handshake with start IDs (D18), the protection of committed ops (D17), and outdated membership requests (M10).
+//! Tests of the handshake, in which a random start ID identifies each process (D18), the protection of
+//! committed ops (D17), and outdated membership requests (M10).
 
 use super::*;
 use crate::core::identity::Entropy;
@@ -112,7 +113,8 @@ fn longest_history_fits_recovery_status() {
 
 #[test]
 fn membership_request_is_outdated_once_undone() {
-    for plants in [Plants::NONE, Plant::V4.into()] {
+    // Planted bug V4: a membership request counts however old it is.
+    for planted_bugs in [PlantedBugs::NONE, PlantedBug::V4.into()] {
         let mut group = network::Network::new(3, 0);
         group.run(500);
         let step = Step::Vote { member: id(2), votes: false, dry_run: false };
@@ -125,10 +127,10 @@ fn membership_request_is_outdated_once_undone() {
             }));
         }
         let leader = group.leader();
-        leader.ctx.config.plants = plants;
+        leader.ctx.config.plants = planted_bugs;
         assert_eq!(
             requests.map(|seen| leader.is_request_outdated(7, seen, step)),
-            [plants == Plants::NONE; 2]
+            [planted_bugs == PlantedBugs::NONE; 2]
         );
         assert!(!leader.is_request_outdated(7, Some((incarnation_of(0), leader.commit())), step));
         assert!(!leader.is_request_outdated(8, None, step));
@@ -137,10 +139,13 @@ fn membership_request_is_outdated_once_undone() {
 
 #[test]
 fn unrecovered_replacement_leaves_old_directory_valid() {
-    for (plants, role) in [(Plants::NONE, RoleName::ViewChange), (Plant::R3.into(), RoleName::Recovering)] {
+    // Planted bug R3: a replacement supersedes the old directory before it has recovered.
+    for (planted_bugs, role) in
+        [(PlantedBugs::NONE, RoleName::ViewChange), (PlantedBug::R3.into(), RoleName::Recovering)]
+    {
         let (mut peer, mut old) =
             (start(1, ReplicaMeta::default(), 7, 1), start(2, ReplicaMeta::default(), 500, 2));
-        peer.ctx.config.plants = plants;
+        peer.ctx.config.plants = planted_bugs;
         handshake(&mut peer, &mut old);
         let mut lost = ReplicaMeta::default();
         lost.mark_log_incomplete();

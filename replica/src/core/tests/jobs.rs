@@ -186,17 +186,19 @@ fn commits_and_snapshots_end_at_batch_boundaries() {
     assert!(snapshots > 10);
 }
 
-/// Tests rule D15. With the planted bug J3, a crash would leave op 1 in the state machine's files but not in the log.
+/// Planted bug J3 applies ops before they are stored (D15). A crash would then leave op 1 in the state
+/// machine's files but not in the log.
 #[test]
 fn on_disk_machine_applies_only_stored_ops() {
     use crate::machine::on_disk::{OnDisk, file_counter::FileCounter};
 
-    for plants in [Plants::NONE, Plant::J3.into()] {
-        let config = ReplicaConfig { durable: true, plants, ..config(1, 3) };
+    for planted_bugs in [PlantedBugs::NONE, PlantedBug::J3.into()] {
+        let config = ReplicaConfig { durable: true, plants: planted_bugs, ..config(1, 3) };
         let machines =
             OnDisk::factory("unopened".into(), crate::machine::on_disk::Lifetime::Durable, FileCounter::open);
         let mut replica =
             crate::core::Replica::start_with(0, config, StoredState::Nothing, machines).unwrap();
+        // The handshake. In `Founding`, the leader responds that it has no cluster ID yet.
         for message in [
             PeerMessage::Founding { number: 0, answers: incarnation_of(1), asks: false },
             hello_message(incarnation_of(0)),
@@ -205,7 +207,7 @@ fn on_disk_machine_applies_only_stored_ops() {
             replica.on_peer_message(0, id(0), incarnation_of(0), message);
         }
         replica.on_logged(0, View(0), op(1), op(1), op(1), &payload(&[(1, 1, b"add")]));
-        assert_eq!(replica.has_job(), plants != Plants::NONE);
+        assert_eq!(replica.has_job(), planted_bugs != PlantedBugs::NONE);
         replica.on_durable(0, op(1));
         assert!(replica.has_job());
     }

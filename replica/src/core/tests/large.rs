@@ -24,8 +24,8 @@ fn send(replica: &mut Replica, client: u64, request: u64, command: &[u8], from: 
 /// Returns the offset in the leader's only reply, which must be a fragment ack.
 fn acked_bytes(actions: &[Action]) -> usize {
     let [Action::Reply { bytes, .. }] = actions else { panic!("{actions:?}") };
-    let Ok(Packet::Have(have)) = Packet::parse(bytes) else { panic!("{bytes:?}") };
-    have.have as usize
+    let Ok(Packet::Have(ack)) = Packet::parse(bytes) else { panic!("{bytes:?}") };
+    ack.have as usize
 }
 
 /// Sends a whole command, and returns the actions that the last window causes.
@@ -116,13 +116,13 @@ fn postponed_command_is_retried_without_full_upload() {
 #[test]
 fn invalid_fragments_are_rejected() {
     let mut replica = leading(3);
-    let fragment = |total_bytes, offset, bytes: &'static [u8], asks| Fragment {
+    let fragment = |total_bytes, offset, bytes: &'static [u8], wants_ack| Fragment {
         client: 1,
         request: 1,
         attempt: 1,
         total_bytes,
         offset,
-        asks,
+        asks: wants_ack,
         bytes,
     };
     let mut send_fragment = |fragment| {
@@ -147,8 +147,8 @@ fn invalid_fragments_are_rejected() {
         [(1, ReplyStatus::SessionUnknown, vec![])]
     );
     let mut follower = following(3);
-    for (asks, expected) in [(false, 0), (true, 1)] {
-        follower.on_fragment(0, address(1), fragment(10, 0, b"x", asks));
+    for (wants_ack, expected) in [(false, 0), (true, 1)] {
+        follower.on_fragment(0, address(1), fragment(10, 0, b"x", wants_ack));
         let responses = replies(&drain(&mut follower));
         assert_eq!(responses, vec![(1, ReplyStatus::NotLeader, vec![]); expected]);
     }
@@ -165,7 +165,7 @@ fn late_fragment_does_not_disturb_next_command() {
         replica.on_quorum(0, last);
         drain(&mut replica);
     }
-    let known = acked_bytes(&send(&mut replica, 7, 2, &command, 0));
+    let acked = acked_bytes(&send(&mut replica, 7, 2, &command, 0));
     for from in [0, 5000] {
         // The duplicate gets the cached reply and has no other effect.
         send(&mut replica, 7, 1, &command, from);
@@ -174,7 +174,7 @@ fn late_fragment_does_not_disturb_next_command() {
         fragments.into_iter().for_each(|fragment| replica.on_fragment(0, address(7), fragment));
         drain(&mut replica);
     }
-    assert!(acked_bytes(&send(&mut replica, 7, 2, &command, known)) > known);
+    assert!(acked_bytes(&send(&mut replica, 7, 2, &command, acked)) > acked);
 }
 
 /// A Swap is either applied and returns the whole old value, or not applied at all.

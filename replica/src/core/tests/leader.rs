@@ -133,6 +133,7 @@ fn unbatched_requests_pipeline_up_to_window() {
     assert_eq!(prepares(&actions), [(1, 1), (2, 2), (3, 3)]);
     let refused = |client, reason: &[u8]| (client, ReplyStatus::TryAgain, reason.to_vec());
     assert_eq!(replies(&actions), [], "two wait in the backlog");
+    // The reason "alone" means that the leader has no quorum.
     let late = hang_timeout_ns(replica.config());
     submit(&mut replica, late, 6, 1, &set("v"));
     assert_eq!(

@@ -14,11 +14,11 @@ fn following_learner() -> Replica {
 #[test]
 fn learner_counts_for_neither_bootstrap_nor_check_quorum() {
     let mut leader = Replica::new(0, with_learner(0)).unwrap();
-    introduce(&mut leader, 0, LEARNER);
+    complete_handshake(&mut leader, 0, LEARNER);
     leader.on_tick(1000 * MS);
     assert!(!leader.is_leading(), "one of three voters");
-    introduce(&mut leader, 1000 * MS, 1);
-    introduce(&mut leader, 1000 * MS, 2);
+    complete_handshake(&mut leader, 1000 * MS, 1);
+    complete_handshake(&mut leader, 1000 * MS, 2);
     assert!(leader.is_leading(), "all voters are admitted");
     drain(&mut leader);
     // Only the learner responds from now on.
@@ -45,6 +45,7 @@ fn learner_follows_without_joining_elections() {
     }
     let view = View(1);
     deliver(&mut learner, 10_000 * MS, 2, PeerMessage::StartViewChange { view });
+    // `Suspect` is a pre-vote.
     deliver(&mut learner, 10_000 * MS, 2, PeerMessage::Suspect { view: View(0) });
     assert_eq!((learner.view(), learner.role()), (View(0), RoleName::Follower));
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(0), commit: op(0) };
@@ -95,18 +96,20 @@ fn added_learner_is_admitted_in_every_role() {
     {
         let role = replica.role();
         replica.add_member(0);
-        introduce(&mut replica, 0, LEARNER);
+        complete_handshake(&mut replica, 0, LEARNER);
         let admitted = Action::ExpectIncarnation { peer: id(LEARNER), incarnation: incarnation_of(LEARNER) };
         assert!(drain(&mut replica).contains(&admitted), "{role:?}");
         let (view, nonce) = (replica.view(), u64::from(incarnation_of(2)) << 32 | 1);
         let vote = vote(0, 0, 0);
         for message in [
             PeerMessage::Host { unix_ms: 1, state_bytes: 1 },
+            // A lease grant.
             PeerMessage::Vow { ns: 1 },
             PeerMessage::Suspect { view },
             PeerMessage::StartViewChange { view },
             PeerMessage::DoViewChange { view, vote },
             PeerMessage::RecoveryResponse { nonce, view, start: None },
+            // `have` is the sender's last op.
             PeerMessage::NeedPrepares { view, have: op(0), upto: op(1) },
         ] {
             replica.on_member_heard(0, id(LEARNER), incarnation_of(LEARNER));

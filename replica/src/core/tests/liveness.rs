@@ -54,7 +54,7 @@ fn follower_leaves_monitoring_to_leader() {
     let mut late_joiner = Replica::new(0, config(1, 3)).unwrap();
     events_until(&mut late_joiner, 0, 60_000, &[]);
     assert!(late_joiner.is_unreachable(id(0)) && late_joiner.is_unreachable(id(2)));
-    introduce(&mut late_joiner, 60_000 * MS, 0);
+    complete_handshake(&mut late_joiner, 60_000 * MS, 0);
     let events = events_until(&mut late_joiner, 60_000, 70_000, &[0]);
     let about_2: Vec<_> = events.iter().filter(|events| events.contains("replica 2")).collect();
     assert!(about_2.len() == 1 && about_2[0].contains("the leader, replica 0, now reports"), "{events:?}");
@@ -64,6 +64,7 @@ fn follower_leaves_monitoring_to_leader() {
 /// Only a leader monitors learners. It must remember an unreachable learner during a view change, because it may lead again.
 #[test]
 fn unreachable_state_survives_view_change() {
+    // Replica 3 is a learner.
     let mut leader = leading_with(ReplicaConfig { observers: 1, ..config(0, 3) });
     let events = events_until(&mut leader, 0, 20_000, &[1, 2]);
     assert!(events.len() == 1 && events[0].contains("replica 3 does not respond"), "{events:?}");
@@ -80,6 +81,7 @@ fn view_change_reports_reason() {
     let events = events_until(&mut isolated, 0, 2000, &[]);
     assert_eq!(events[0], "leaves view 0: this leader cannot reach a quorum");
     let mut follower = follower(1, 3);
+    // Replica 2's pre-vote completes a quorum.
     deliver(&mut follower, 400 * MS, 2, PeerMessage::Suspect { view: View(0) });
     assert_eq!(events_until(&mut follower, 400, 420, &[])[0], "leaves view 0: the leader is unreachable");
 }

@@ -19,7 +19,7 @@ fn report_support(replica: &mut Replica, peer: u8) {
 fn leader() -> Replica {
     let mut replica = Replica::new(0, with_learner(0)).unwrap();
     for peer in 1..=LEARNER {
-        introduce(&mut replica, 0, peer);
+        complete_handshake(&mut replica, 0, peer);
         report_support(&mut replica, peer);
     }
     drain(&mut replica);
@@ -47,7 +47,7 @@ fn reconfigurable_leader() -> Replica {
         replica.change_vote(0, id(LEARNER), true, false),
         ChangeProgress::UnderWay(WaitReason::Answer(id(LEARNER)))
     );
-    introduce(&mut replica, 0, LEARNER);
+    complete_handshake(&mut replica, 0, LEARNER);
     replica.on_quorum(0, op(1));
     (1..=LEARNER).for_each(|peer| replica.on_acked(id(peer), op(1)));
     drain(&mut replica);
@@ -64,14 +64,14 @@ fn acknowledge(replica: &mut Replica, peers: &[u8]) {
 }
 
 /// Requests a change, lets all members acknowledge the probe, and returns the next status.
-fn change_with_acks(replica: &mut Replica, member: u8, votes: bool, dry_run: bool) -> ChangeProgress {
+fn change_with_acks(replica: &mut Replica, member: u8, is_voter: bool, dry_run: bool) -> ChangeProgress {
     let now = replica.ctx.now;
     assert_eq!(
-        replica.change_vote(now, id(member), votes, dry_run),
+        replica.change_vote(now, id(member), is_voter, dry_run),
         ChangeProgress::UnderWay(WaitReason::RollCall)
     );
     acknowledge(replica, &[1, 2, LEARNER]);
-    replica.change_vote(now + 1, id(member), votes, dry_run)
+    replica.change_vote(now + 1, id(member), is_voter, dry_run)
 }
 
 /// Returns the voters that a Prepare among `actions` sets.
@@ -130,10 +130,10 @@ fn promotion_waits_for_catch_up() {
 #[test]
 fn change_that_breaks_quorum_is_refused() {
     let mut replica = reconfigurable_leader();
-    let refused = |replica: &mut Replica, now, member, votes| match replica.change_vote(
+    let refused = |replica: &mut Replica, now, member, is_voter| match replica.change_vote(
         now,
         id(member),
-        votes,
+        is_voter,
         false,
     ) {
         ChangeProgress::Refused(rejection) => rejection,
@@ -177,7 +177,7 @@ fn recent_heartbeat_does_not_replace_probe() {
 #[test]
 fn change_waits_for_support_of_responsive_members() {
     let mut replica = Replica::new(0, with_learner(0)).unwrap();
-    (1..=LEARNER).for_each(|peer| introduce(&mut replica, 0, peer));
+    (1..=LEARNER).for_each(|peer| complete_handshake(&mut replica, 0, peer));
     for old in [1, 2, LEARNER] {
         let waiting = ChangeProgress::UnderWay(WaitReason::Release(id(old)));
         assert_eq!(replica.change_vote(0, id(LEARNER), true, false), waiting);
@@ -209,11 +209,12 @@ fn dead_member_need_not_know_new_voter() {
 fn promotion_needs_all_members_to_know_learner() {
     let mut replica = leader();
     deliver(&mut replica, 0, 2, PeerMessage::Voters { who: initial_voters(), members: 3 });
+    // Replica 2 knows of only three members, so the learner is unknown to it.
     let rejection = ChangeRejection::Stranger { member: id(LEARNER), to: id(2) };
     assert_eq!(replica.change_vote(0, id(LEARNER), true, false), ChangeProgress::Refused(rejection));
     // A member that was down learns of the voter from the log, and continues.
     let mut returning = Replica::new(0, config(1, 3)).unwrap();
-    introduce(&mut returning, 0, 0);
+    complete_handshake(&mut returning, 0, 0);
     let mut payload = bytes::BytesMut::new();
     batch::encode_header(0, &mut payload);
     BatchEntry::whole(0, 0, &15_u32.to_le_bytes()).encode(&mut payload);
@@ -261,11 +262,11 @@ fn demoted_leader_transfers_leadership_first() {
 #[test]
 fn election_uses_voters_of_best_log() {
     let mut replica = Replica::new(0, with_learner(1)).unwrap();
-    [0, 2, LEARNER].into_iter().for_each(|peer| introduce(&mut replica, 0, peer));
+    [0, 2, LEARNER].into_iter().for_each(|peer| complete_handshake(&mut replica, 0, peer));
     let view = View(RECONFIGURABLE.0 + 1);
     deliver(&mut replica, 0, 0, PeerMessage::StartViewChange { view });
     replica.on_frozen(0, 0);
-    introduce(&mut replica, 0, LEARNER);
+    complete_handshake(&mut replica, 0, LEARNER);
     drain(&mut replica);
     let vote_with = |last: u64, since: u64, members: &[u8]| {
         let vote = vote(0, last, 0);
@@ -329,6 +330,7 @@ fn new_address_takes_effect_on_commit() {
     assert_eq!(prepares(&drain(&mut replica)), [(2, 2)], "one op, however often it is asked for");
     assert!(replica.addresses().is_empty());
     replica.on_quorum(0, op(2));
+    // The metadata is persisted before the endpoint gets the new address.
     assert!(matches!(
         [replica.next_action(), replica.next_action()],
         [Some(Action::SavePast(_)), Some(Action::FollowPlaces)]

@@ -50,7 +50,7 @@ mod writers;
 
 use super::*;
 use crate::core::log::LogEntry;
-use crate::core::plant::{Plant, Plants};
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::status::{RoleName, Status};
 use crate::test_store::{Command, EXPIRING_KEY, Store};
 use crate::wire::batch::{self, BatchEntry};
@@ -194,13 +194,13 @@ fn rejoin(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
 }
 
 /// Completes the handshake with a peer.
-fn introduce(replica: &mut Replica, now: u64, peer: u8) {
+fn complete_handshake(replica: &mut Replica, now: u64, peer: u8) {
     hello(replica, now, peer);
     receive_welcome(replica, now, peer, incarnation_of(peer));
 }
 
-fn introduce_all(replica: &mut Replica) {
-    replica.config().others().iter().for_each(|peer| introduce(replica, 0, peer.0));
+fn complete_handshakes(replica: &mut Replica) {
+    replica.config().others().iter().for_each(|peer| complete_handshake(replica, 0, peer.0));
 }
 
 /// Returns a leader that has admitted all voters.
@@ -208,7 +208,7 @@ fn leading_with(config: ReplicaConfig) -> Replica {
     let members = config.members as u8;
     let mut replica = Replica::new(0, config).unwrap();
     for peer in 1..members {
-        introduce(&mut replica, 0, peer);
+        complete_handshake(&mut replica, 0, peer);
     }
     assert!(replica.is_leading());
     drain(&mut replica);
@@ -222,7 +222,7 @@ fn leading(members: usize) -> Replica {
 /// Returns a follower of replica 0.
 fn following_with(config: ReplicaConfig) -> Replica {
     let mut replica = Replica::new(0, config).unwrap();
-    introduce(&mut replica, 0, 0);
+    complete_handshake(&mut replica, 0, 0);
     assert_eq!(replica.role(), RoleName::Follower);
     drain(&mut replica);
     replica
@@ -240,7 +240,7 @@ fn follower(me: u8, members: usize) -> Replica {
 /// Starts a replica and completes its handshakes with all members.
 fn connected(config: ReplicaConfig) -> Replica {
     let mut replica = Replica::new(0, config).unwrap();
-    introduce_all(&mut replica);
+    complete_handshakes(&mut replica);
     drain(&mut replica);
     replica
 }
@@ -369,8 +369,8 @@ fn keepalive(at: u64) -> PeerMessage {
     PeerMessage::SnapshotChunk { view: View(0), op: op(at), total_bytes: 0, offset: 0, bytes: Bytes::new() }
 }
 
-fn need_prepares(have: u64, upto: u64) -> PeerMessage {
-    PeerMessage::NeedPrepares { view: View(0), have: op(have), upto: op(upto) }
+fn need_prepares(last_op: u64, upto: u64) -> PeerMessage {
+    PeerMessage::NeedPrepares { view: View(0), have: op(last_op), upto: op(upto) }
 }
 
 fn get_snapshot(at: u64, offset: u64) -> PeerMessage {

@@ -21,7 +21,8 @@ fn pre_vote_needs_quorum() {
     }
 }
 
-/// U9: a heartbeat that the kernel received during the freeze counts.
+/// A heartbeat counts even if the kernel receives it while the replica is freezing (stopping) its fast path
+/// for a view change (U9).
 #[test]
 fn heartbeat_during_freeze_cancels_view_change() {
     let mut replica = follower(1, 3);

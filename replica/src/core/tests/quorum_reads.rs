@@ -11,7 +11,7 @@ fn reader(me: u8, voters: usize) -> Replica {
     connected(config)
 }
 
-/// Returns the sequence number and targets of each query for log tails (`AskTails`).
+/// Returns the sequence number and targets of each query for the members' last ops (`AskTails`).
 fn queries(actions: &[Action]) -> Vec<(u64, u32)> {
     select!(actions, Action::AskTails { number, targets } => (*number, targets.mask())).collect()
 }
@@ -22,8 +22,8 @@ fn read(replica: &mut Replica, now: u64, client: u64) -> Vec<Action> {
 }
 
 /// Delivers `(member, last op)` responses to query `number`.
-fn respond(replica: &mut Replica, number: u64, tails: &[(u8, u64)]) -> Vec<Action> {
-    tails.iter().for_each(|(member, last)| replica.on_tail(id(*member), View(0), number, op(*last)));
+fn respond(replica: &mut Replica, number: u64, last_ops: &[(u8, u64)]) -> Vec<Action> {
+    last_ops.iter().for_each(|(member, last)| replica.on_tail(id(*member), View(0), number, op(*last)));
     drain(replica)
 }
 

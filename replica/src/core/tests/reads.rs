@@ -239,7 +239,7 @@ fn lease_is_renewed_before_expiry() {
 /// Returns replica 1 of three, which heard its leader at 500 ms and got a StartViewChange from `sender` at 600 ms.
 fn follower_with_grant(sender: u8) -> (Replica, Vec<Action>) {
     let mut replica = following_with(lease_config(1, 3));
-    introduce(&mut replica, 0, 2);
+    complete_handshake(&mut replica, 0, 2);
     replica.on_leader_heard(500 * MS);
     drain(&mut replica);
     receive(&mut replica, 600 * MS, sender, start_view_change(2));
@@ -279,7 +279,7 @@ fn leader_leaving_releases_grant() {
 fn restarted_member_waits_before_voting() {
     let stored = stored_log(0, Vec::new());
     let mut replica = Replica::start(1000 * MS, lease_config(1, 3), stored).unwrap();
-    introduce(&mut replica, 1000 * MS, 2);
+    complete_handshake(&mut replica, 1000 * MS, 2);
     drain(&mut replica);
     receive(&mut replica, 1001 * MS, 2, start_view_change(2));
     assert_eq!(votes(&drain(&mut replica)), 0);
@@ -289,6 +289,7 @@ fn restarted_member_waits_before_voting() {
 
 #[test]
 fn oversized_response_is_not_cached() {
+    // `kernel_answers` enables the kernel read cache.
     let mut replica = leading_with(ReplicaConfig { kernel_answers: true, ..config(0, 3) });
     let mut query = Vec::new();
     let (client, request) = (8, READ | 1);
@@ -344,18 +345,27 @@ fn invalidations_without_hits_pause_cache_fills() {
     }
 }
 
-/// Op 1 is committed but not applied, because its job has not run (L18).
+/// Op 1 is committed but not applied, because the state machine has not run yet (L18).
 #[test]
 fn lease_and_announced_commit_wait_for_apply() {
-    let cases = [(Plants::NONE, (0, false)), (Plant::J1.into(), (1, false)), (Plant::J2.into(), (0, true))];
-    for (plants, (announced, has_lease)) in cases {
+    // Planted bug J1: the leader announces commits that it has not applied.
+    // Planted bug J2: a lease starts before the inherited ops are applied.
+    let cases = [
+        (PlantedBugs::NONE, (0, false)),
+        (PlantedBug::J1.into(), (1, false)),
+        (PlantedBug::J2.into(), (0, true)),
+    ];
+    for (planted_bugs, (announced, has_lease)) in cases {
         let mut leader = leader_with_grants([300; 4]);
-        leader.update_config(|config| config.plants = plants);
+        leader.update_config(|config| config.plants = planted_bugs);
         leader.enable_external_jobs(false);
         acknowledge(&mut leader, &[1, 3]);
         leader.read_by_lease(1100 * MS);
-        assert_eq!(leader.lease_until() > 0, has_lease, "{plants:?}");
+        assert_eq!(leader.lease_until() > 0, has_lease, "{planted_bugs:?}");
         leader.on_tick(1110 * MS);
-        assert!(drain(&mut leader).contains(&Action::CommitNotice { commit: op(announced) }), "{plants:?}");
+        assert!(
+            drain(&mut leader).contains(&Action::CommitNotice { commit: op(announced) }),
+            "{planted_bugs:?}"
+        );
     }
 }

@@ -6,7 +6,7 @@ use super::*;
 fn recovering(members: usize, view: u64) -> Replica {
     let config = ReplicaConfig { incarnation: INCARNATION, ..config(2, members) };
     let mut replica = Replica::start(0, config, stored_view(view)).unwrap();
-    introduce_all(&mut replica);
+    complete_handshakes(&mut replica);
     replica.on_tick(0);
     drain(&mut replica);
     replica
@@ -31,12 +31,13 @@ fn fetches(actions: &[Action]) -> bool {
     actions.iter().any(|a| matches!(a, Action::Send { message: PeerMessage::GetState { .. }, .. }))
 }
 
-/// A replica without a log must not vote, serve or acknowledge (U5, planted bug B3).
+/// A replica without a log must not vote, serve or acknowledge (U5).
 #[test]
 fn recovering_replica_does_not_participate() {
     let mut replica = recovering(3, 4);
     for message in [
         start_view_change(9),
+        // A pre-vote.
         PeerMessage::Suspect { view: View(4) },
         PeerMessage::GetState { view: View(4), after: op(0), upto: op(9) },
         get_snapshot(0, 0),
@@ -195,7 +196,7 @@ fn stored_log_needs_no_recovery() {
         let (view, last_normal_view) = (View(view), View(last_normal_view));
         let stored = StoredState::Log { view, last_normal_view, snapshot: None, log };
         let mut replica = Replica::start(0, config, stored).unwrap();
-        introduce_all(&mut replica);
+        complete_handshakes(&mut replica);
         let at_start = drain(&mut replica);
         (replica, at_start)
     };
@@ -233,7 +234,7 @@ fn stored_log_triggers_one_snapshot_at_a_time() {
     let (view, log) = (View(1), vec![entry(1), entry(2)]);
     let stored = StoredState::Log { view, last_normal_view: view, snapshot: None, log };
     let mut replica = Replica::start(0, config, stored).unwrap();
-    introduce(&mut replica, 0, 1);
+    complete_handshake(&mut replica, 0, 1);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(2), commit: op(2) };
     receive(&mut replica, 0, 1, PeerMessage::StartView { view, start });
     drain(&mut replica);

@@ -82,7 +82,7 @@ fn replayed_batch_does_not_extend_recovery() {
     let stored = stored_view(0);
     let mut replica =
         Replica::start(0, ReplicaConfig { incarnation: INCARNATION, ..config(2, 3) }, stored).unwrap();
-    introduce_all(&mut replica);
+    complete_handshakes(&mut replica);
     replica.on_tick(0);
     let nonce = u64::from(INCARNATION) << 32 | 1;
     for (from, start) in [(0, Some(start(9))), (1, None)] {
@@ -104,7 +104,7 @@ fn replayed_batch_does_not_extend_recovery() {
 #[test]
 fn replay_does_not_declare_state_lost() {
     let mut replica = Replica::start(0, config(2, 3), stored_view(0)).unwrap();
-    introduce_all(&mut replica);
+    complete_handshakes(&mut replica);
     let not_normal =
         PeerMessage::NotNormal { nonce: u64::from(incarnation_of(2)) << 32 | 1, recovering: true };
     deliver(&mut replica, 0, 1, not_normal.clone());

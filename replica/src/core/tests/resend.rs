@@ -64,7 +64,7 @@ fn probes_back_off() {
     let mut at = 20 * MS;
     for wait in [40, 80, 160, 320, 640, 1000, 1000] {
         // Replica 1 keeps responding, or the leader would step down.
-        introduce(&mut replica, at + (wait - 1) * MS, 1);
+        complete_handshake(&mut replica, at + (wait - 1) * MS, 1);
         assert_eq!(tick(&mut replica, at + (wait - 1) * MS), []);
         at += wait * MS;
         assert_eq!(
@@ -73,7 +73,7 @@ fn probes_back_off() {
             "then a probe, after {wait} ms"
         );
     }
-    // Replica 2 responds, and gets the rest as soon as it reports the gap.
+    // Replica 2 responds, and gets the rest as soon as it reports the gap after its last op (`have`).
     replica.on_acked(id(2), op(2));
     let gap = PeerMessage::Nack { view: View(0), have: op(2), after: op(2), upto: op(9) };
     assert_eq!(resends(&deliver(&mut replica, at, 2, gap)).len(), 7);
@@ -95,8 +95,8 @@ fn progress_suppresses_resends() {
 #[test]
 fn repair_is_immediate_and_deduplicated() {
     let mut replica = with_prepared(3, 10, |_| ());
-    let mut request_repair = |now: u64, have: u64, upto: u64, view: u64| {
-        let request = PeerMessage::NeedPrepares { view: View(view), have: op(have), upto: op(upto) };
+    let mut request_repair = |now: u64, last_op: u64, upto: u64, view: u64| {
+        let request = PeerMessage::NeedPrepares { view: View(view), have: op(last_op), upto: op(upto) };
         receive(&mut replica, now, 2, request);
         let sent = resends(&drain(&mut replica));
         sent.iter().map(|resend| resend.0).collect::<Vec<u64>>()
@@ -119,7 +119,7 @@ fn late_member_gets_whole_log() {
     drain(&mut replica);
     replica.on_acked(id(1), op(1));
     assert_eq!(tick(&mut replica, 300 * MS), [], "no resends before the handshake");
-    introduce(&mut replica, 300 * MS, 2);
+    complete_handshake(&mut replica, 300 * MS, 2);
     assert_eq!(tick(&mut replica, 320 * MS), [(1, 0b100)]);
 }
 

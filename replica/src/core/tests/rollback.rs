@@ -125,7 +125,7 @@ fn saved_meta_in(actions: &[Action]) -> ReplicaMeta {
 #[test]
 fn rolled_back_replica_fetches_from_commit() {
     let mut replica = restarted(&[100, 200, INCARNATION]);
-    introduce_all(&mut replica);
+    complete_handshakes(&mut replica);
     deliver(&mut replica, 0, 0, rollback_query(300, 3));
     replica.on_tick(0);
     drain(&mut replica);
@@ -244,10 +244,11 @@ fn replacement_with_reused_incarnation_is_rejected() {
 #[test]
 fn reports_truncation_and_late_rollback_detection() {
     let mut replica = restarted(&[100, 200, INCARNATION]);
-    introduce(&mut replica, 0, 0);
+    complete_handshake(&mut replica, 0, 0);
     receive(&mut replica, 0, 0, start_view(6, 5, 0, 0));
     receive(&mut replica, 0, 1, rollback_query(300, 3));
     let actions = drain_all(&mut replica);
+    // `GivesUp` reports the truncation, and `ServedFromCopy` the late detection.
     assert!(actions.contains(&Action::Say(ReplicaEvent::GivesUp { first: op(1) })), "{actions:?}");
     assert!(actions.contains(&Action::Warn(Warning::ServedFromCopy)), "{actions:?}");
 }
@@ -267,7 +268,7 @@ fn queries_are_not_waived_for_newer_releases() {
         version_signals.into_iter().flat_map(|signal_version| [(signal_version, 2), (signal_version, 3)])
     {
         let mut replica = Replica::new(0, config(0, 5)).unwrap();
-        introduce(&mut replica, 0, 2);
+        complete_handshake(&mut replica, 0, 2);
         replica.state.update_meta(&mut replica.ctx, |meta| meta.set_cluster_id(77));
         signal_version(&mut replica, peer);
         for _ in 0..300 {

@@ -11,7 +11,8 @@ fn log_op(replica: &mut Replica, view: u64, at: u64, value: &str) {
     replica.on_logged(0, View(view), op(at), op(at), op(0), &bytes);
 }
 
-/// U1 to U3: the replica freezes, drains and persists before it votes, and the vote includes the drained ops.
+/// Before it votes, the replica stops (freezes) its fast path, drains the ops that the kernel has logged, and
+/// persists the view. The vote includes the drained ops (U1 to U3).
 #[test]
 fn vote_follows_drain_and_persist() {
     let mut replica = follower(2, 3);
@@ -90,7 +91,7 @@ fn stalled_fetch_restarts_vote_count() {
     assert_eq!(sent(&actions, 3), [&request]);
 }
 
-/// B2: the logs of different views are only known to agree on committed ops.
+/// The logs of different views are only known to agree on committed ops (U6).
 #[test]
 fn uncommitted_tail_of_other_view_is_replaced() {
     let mut replica = follower(1, 5);
@@ -133,11 +134,7 @@ fn follower_installs_start_view_once() {
     assert!(!actions[..opens].iter().any(is_save));
     assert_eq!(replica.status().applied, op(2));
     log_op(&mut replica, 1, 3, "c");
-    assert_eq!(
-        deliver(&mut replica, 0, 1, start_view(1, 0, 2, 2)),
-        [],
-        "P4: a duplicate StartView is ignored"
-    );
+    assert_eq!(deliver(&mut replica, 0, 1, start_view(1, 0, 2, 2)), [], "a duplicate StartView is ignored");
     assert_eq!(replica.status().last_op, op(3));
 }
 
@@ -224,7 +221,7 @@ fn view_advances_only_with_quorum() {
     assert_eq!(isolated.view(), View(2));
 }
 
-/// B4: the client table records committed requests, not accepted ones.
+/// The client table records committed requests, not accepted ones (C9).
 #[test]
 fn request_lost_in_view_change_is_accepted_again() {
     let mut replica = leading(3);
@@ -288,6 +285,7 @@ fn host_limits_expire_with_view() {
     let mut replica = leading(3);
     let full_size = replica.batch_bytes_max();
     deliver(&mut replica, 0, 2, PeerMessage::Host { unix_ms: 0, state_bytes: 5 });
+    // A path MTU report.
     deliver(&mut replica, 0, 2, PeerMessage::Reach { payload_bytes: 300 });
     assert!(replica.state_bytes_max() == Some(5) && replica.batch_bytes_max() < full_size);
     leave_view(&mut replica, 1, 3);
@@ -302,7 +300,7 @@ const SECOND: u64 = 1000 * MS;
 /// Returns a replica in mode `disk`, in the view change to view 1.
 fn in_view_change(me: u8, members: u8) -> Replica {
     let mut replica = Replica::new(0, ReplicaConfig { durable: true, ..config(me, members.into()) }).unwrap();
-    (0..members).filter(|peer| *peer != me).for_each(|peer| introduce(&mut replica, 0, peer));
+    (0..members).filter(|peer| *peer != me).for_each(|peer| complete_handshake(&mut replica, 0, peer));
     leave_view(&mut replica, 0, 1);
     drain(&mut replica);
     replica

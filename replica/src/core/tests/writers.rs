@@ -32,7 +32,7 @@ struct Scenario {
     malformed: Option<u8>,
     /// The client is cut off for longer than its timeout.
     has_outage: bool,
-    plants: Plants,
+    planted_bugs: PlantedBugs,
 }
 
 /// Pipelines writes over a link that loses, duplicates and reorders packets, while the leader restarts twice.
@@ -41,7 +41,7 @@ struct Scenario {
 fn run(seed: u64, scenario: Scenario) -> (Vec<Result<Vec<u8>, WriteError>>, Option<usize>) {
     let (mut network, mut random, start) =
         (Network::new(3, 0), fastrand::Rng::with_seed(seed), Instant::now());
-    network.replicas.iter_mut().for_each(|replica| replica.ctx.config.plants = scenario.plants);
+    network.replicas.iter_mut().for_each(|replica| replica.ctx.config.plants = scenario.planted_bugs);
     network.run(1000);
     let mut cluster = ClusterConfig::new(1, (1..=3).map(address).collect());
     cluster.payload_bytes_max = 400;
@@ -128,7 +128,8 @@ fn writes_are_applied_in_order_and_once() {
     for seed in seeds() {
         assert_eq!(check(seed, Scenario::default()), (WRITES.into(), vec![]), "seed {seed}");
     }
-    assert_eq!(run(0, Scenario { plants: Plant::W1.into(), ..Scenario::default() }).1, None);
+    // Planted bug W1: an ordered write is admitted before its predecessor.
+    assert_eq!(run(0, Scenario { planted_bugs: PlantedBug::W1.into(), ..Scenario::default() }).1, None);
 }
 
 #[test]
@@ -148,7 +149,8 @@ fn fenced_writes_fail_definitively_after_view_change() {
         assert_eq!(errors[0], WriteError::NotApplied(Reason::Fenced));
         assert!(errors.iter().all(|error| matches!(error, WriteError::NotApplied(_))));
     }
-    assert_eq!(run(0, Scenario { plants: Plant::W2.into(), ..fenced }).1, Some(WRITES.into()));
+    // Planted bug W2: a write that is bound to one view is admitted in any view.
+    assert_eq!(run(0, Scenario { planted_bugs: PlantedBug::W2.into(), ..fenced }).1, Some(WRITES.into()));
 }
 
 /// Delivers one attempt of a session's first write, and returns the resulting actions.
@@ -165,12 +167,13 @@ fn fenced_is_reported_only_after_barrier() {
     let status = |replica: &mut Replica, client, view| {
         replies(&send(replica, client, 1, Conditions { view: Some(View(view)), after: None }))[0].1
     };
-    for (plants, status_before_barrier) in
-        [(Plants::NONE, ReplyStatus::TryAgain), (Plant::W3.into(), ReplyStatus::BadRequest)]
+    // Planted bug W3: a write is reported as fenced before the new view has applied an op.
+    for (planted_bugs, status_before_barrier) in
+        [(PlantedBugs::NONE, ReplyStatus::TryAgain), (PlantedBug::W3.into(), ReplyStatus::BadRequest)]
     {
         // The new leader has client 2's uncommitted write in its log.
         let mut replica = candidate();
-        replica.ctx.config.plants = plants;
+        replica.ctx.config.plants = planted_bugs;
         deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 1, 1)));
         assert_eq!(status(&mut replica, 2, 0), status_before_barrier);
         replica.on_quorum(0, op(3));

@@ -190,27 +190,28 @@ impl Donor {
         state.compact(state.applied(), limit.max(size(state_bytes_max)));
     }
 
-    /// Records that a member has caught up to `have`. If it fetched a snapshot, the log after that op stays reserved for it.
-    pub fn on_progress(&mut self, now: u64, member: ReplicaId, have: OpNumber) {
+    /// Records that a member has caught up to `last_op`. If it fetched a snapshot, the log after that op stays reserved for it.
+    pub fn on_progress(&mut self, now: u64, member: ReplicaId, last_op: OpNumber) {
         if let Some(out) =
             self.snapshots.iter_mut().find(|out| out.reader == Reader::Member(member) && out.is_encoded())
         {
-            (out.reserved_after, out.requested_at) = (out.reserved_after.max(have), now);
+            (out.reserved_after, out.requested_at) = (out.reserved_after.max(last_op), now);
         }
     }
 
-    /// Whether the log can give a member the ops after `have`. If not, the member is told to fetch a snapshot.
+    /// Whether the log can give a member the ops after `last_op`. If not, the member is told to fetch a snapshot.
     pub fn has_log_after(
         &mut self,
         ctx: &mut Context,
         state: &State,
         peers: &Peers,
         to: ReplicaId,
-        have: OpNumber,
+        last_op: OpNumber,
     ) -> bool {
-        self.on_progress(ctx.now, to, have);
-        let compacted = Some(state.log().first_op()).filter(|first| have.next() < *first);
-        let Some(oldest) = compacted.or_else(|| peers.last_oversized(state, to, have, 1).map(OpNumber::next))
+        self.on_progress(ctx.now, to, last_op);
+        let compacted = Some(state.log().first_op()).filter(|first| last_op.next() < *first);
+        let Some(oldest) =
+            compacted.or_else(|| peers.last_oversized(state, to, last_op, 1).map(OpNumber::next))
         else {
             return true;
         };

@@ -1,8 +1,8 @@
 //! The receiving side of state transfer.
 //!
-//! Fetched data is staged and installed only when complete (U6), so the replica votes with its old log until
-//! then. If the donor has compacted the missing ops, the receiver fetches a snapshot and then the batches
-//! after it. It requests both in blocks, as many at a time as its congestion window allows.
+//! Fetched data replaces the local log only when it is complete (U6), so the replica votes with its old log
+//! until then. If the donor has compacted the missing ops, the receiver fetches a snapshot and then the
+//! batches after it. It requests both in blocks, as many at a time as its congestion window allows.
 
 use std::collections::BTreeMap;
 
@@ -153,10 +153,10 @@ impl Fetch {
         while let Some(entry) = self.out_of_order.remove(&self.last_op().next()) {
             self.fetched.entries.push(entry);
         }
-        let have = self.last_op();
-        let is_new = self.requester.on_received(ctx.now, if have > before { 0..have.0 } else { ops });
+        let last_op = self.last_op();
+        let is_new = self.requester.on_received(ctx.now, if last_op > before { 0..last_op.0 } else { ops });
         self.request(ctx);
-        is_new || have > before
+        is_new || last_op > before
     }
 
     /// Switches to a snapshot download if the donor's log, which starts at `oldest`, no longer holds the missing ops.
@@ -330,11 +330,11 @@ impl Download {
         }
         if ctx.now >= self.report_at {
             self.report_at = ctx.now + REPORT_NS;
-            let of_bytes = self.total_bytes;
+            let total_bytes = self.total_bytes;
             ctx.report(if keeps_up {
-                ReplicaEvent::Fetches { bytes, of_bytes }
+                ReplicaEvent::Fetches { bytes, of_bytes: total_bytes }
             } else {
-                ReplicaEvent::Restoring { bytes, of_bytes }
+                ReplicaEvent::Restoring { bytes, of_bytes: total_bytes }
             });
         }
         Some(ChunkResult::Partial)

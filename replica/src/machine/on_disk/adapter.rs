@@ -46,11 +46,11 @@ pub struct OnDisk {
     /// The replica's current op. It is below `committed` during replay.
     op: u64,
     committed: u64,
-    oldest_needed: u64,
+    oldest_needed_op: u64,
     replay: Replay,
     /// The entries of the current batch, if one has begun.
     batch: Option<Vec<u8>>,
-    /// Whether each op is its own batch, because only a node calls `end_batch`.
+    /// Whether to commit after every op. Set when running outside a `Node`, where no driver calls `end_batch`.
     commits_each_op: bool,
     timer_failure: Option<String>,
 }
@@ -94,7 +94,7 @@ impl OnDisk {
             checkpoint_id: INITIAL_ID,
             op: 0,
             committed: 0,
-            oldest_needed: 0,
+            oldest_needed_op: 0,
             replay: Replay::default(),
             batch: None,
             commits_each_op: false,
@@ -154,7 +154,7 @@ impl OnDisk {
     fn resume(&mut self, directory: Arc<Directory>) -> Result<(), MachineError> {
         self.open_directory(directory)?;
         (self.replay, self.committed) = Replay::load(self.machine_mut()?.records()?, self.op)?;
-        self.oldest_needed = self.op;
+        self.oldest_needed_op = self.op;
         Ok(())
     }
 
@@ -178,16 +178,17 @@ impl OnDisk {
         self.replay.check_replayed_upto(self.op)?;
         let Some(entries) = self.batch.take() else { return Ok(0) };
         let limit = self
-            .oldest_needed
+            .oldest_needed_op
             .saturating_add(DELETED_PER_OP.saturating_mul(self.op.saturating_sub(self.committed)));
-        self.oldest_needed = self.directories().unneeded_upto().min(limit).min(self.op);
+        self.oldest_needed_op = self.directories().unneeded_upto().min(limit).min(self.op);
         self.commit(self.op, &entries)?;
         Ok(entries.len() as u64)
     }
 
     fn commit(&mut self, op: u64, entries: &[u8]) -> Result<(), MachineError> {
-        let (record, oldest_needed) = (&record::encode(self.committed, op, entries), self.oldest_needed);
-        self.machine_mut()?.commit(Batch { op, record, oldest_needed })?;
+        let (record, oldest_needed_op) =
+            (&record::encode(self.committed, op, entries), self.oldest_needed_op);
+        self.machine_mut()?.commit(Batch { op, record, oldest_needed: oldest_needed_op })?;
         self.committed = op;
         Ok(())
     }
@@ -216,9 +217,9 @@ impl OnDisk {
 
     fn try_apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), MachineError> {
         self.op = at.op();
-        // If the machine has already applied this op, return the recorded response. With `commits_each_op`,
-        // the op number does not show that, because this op's timer may have been committed before its
-        // command.
+        // If the machine has already applied this op, return the recorded response. With `commits_each_op`, a
+        // timer can commit this op before its command runs, so `op <= committed` does not imply that the
+        // command was applied.
         if !self.replay.0.is_empty() || (self.op <= self.committed && !self.commits_each_op) {
             response.extend_from_slice(&self.replay.response(command, at)?);
             return Ok(());
@@ -262,7 +263,7 @@ impl OnDisk {
                     self.directories().create(|dir| (self.shared.restore)(dir, version, image))?,
                 )?;
                 // Commit a new record, which supersedes any records that came with the snapshot.
-                self.oldest_needed = committed;
+                self.oldest_needed_op = committed;
                 self.commit(committed, &entries)?;
                 self.replay = Replay(entries.into());
             }

@@ -1,7 +1,9 @@
 //! Manages the directories in which an on-disk state machine keeps its files.
 //!
-//! Each snapshot is restored into a new directory, which takes effect with the log record that installs its checkpoint. A directory is
-//! deleted once no machine, image or checkpoint refers to it.
+//! A checkpoint is the small snapshot that the replica stores for such a machine. It names a directory
+//! instead of containing the state. Each received snapshot is restored into a new directory, which takes
+//! effect once the log records its checkpoint. A directory is deleted when no machine, snapshot or checkpoint
+//! refers to it.
 
 use std::fs::{self, File};
 use std::io;

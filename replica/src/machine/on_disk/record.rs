@@ -59,17 +59,17 @@ impl Replay {
             )
             .into());
         }
-        let (mut entries, mut reached) = (Vec::new(), checkpoint);
+        let (mut entries, mut loaded_upto) = (Vec::new(), checkpoint);
         for (op, record) in records.into_iter().filter(|(op, _)| *op > checkpoint) {
             let mut rest = &record[..];
             if rest.try_get_u32_le().ok() != Some(crc(op, rest)) {
                 return Err(format!("its record of op {op} is damaged").into());
             }
-            if rest.try_get_u64_le()? > reached {
-                return Err(format!("its records between ops {reached} and {op} are missing").into());
+            if rest.try_get_u64_le()? > loaded_upto {
+                return Err(format!("its records between ops {loaded_upto} and {op} are missing").into());
             }
             entries.extend_from_slice(rest);
-            reached = op;
+            loaded_upto = op;
         }
         let mut replay = Self(entries.into());
         while replay.check_replayed_upto(checkpoint).is_err() {

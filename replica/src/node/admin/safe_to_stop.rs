@@ -61,7 +61,7 @@ pub struct StopCheck {
     /// commit number, because replicas respond at different times.
     committed: Option<OpNumber>,
     progress: ProgressCheck,
-    /// Voters that had not acknowledged the probe in the last round.
+    /// Voters that, as of the last round, had not acknowledged the probe op with which the leader tests replication.
     stalled: Vec<usize>,
 }
 
@@ -132,6 +132,7 @@ impl StopCheck {
 }
 
 fn is_serving(status: &NodeStatus) -> bool {
+    // `cut_off` means that the replica has lost contact with the leader.
     matches!(status.replica.role, RoleName::Leader | RoleName::Follower) && !status.node.cut_off
 }
 

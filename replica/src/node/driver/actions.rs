@@ -10,13 +10,13 @@ use super::inbox::Inbox;
 use super::local::Local;
 use super::persistence::EventSink;
 use super::{Driver, DriverError, send_to};
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::core::{Action, GateRole};
 use crate::machine::StateMachine;
 use crate::wire::codec;
 
 impl<M: StateMachine> Driver<M> {
-    /// Builds the round for a batch. All rounds share one tag, because acks are cumulative (F9).
+    /// Builds the broadcast round for a batch. The tag that acks echo is always 0, because acks are cumulative (F9).
     fn round(&self, first: OpNumber, last: OpNumber, commit: OpNumber) -> Round {
         // The quorum consists of the voters as of this op (M1).
         let all_voters = self.replica.voters_at(last);
@@ -27,9 +27,10 @@ impl<M: StateMachine> Driver<M> {
             commit,
             tag: 0,
             targets: self.peers,
-            voters: if self.bugs.has(Plant::P20) { self.peers } else { voters },
-            // The threshold excludes the leader (L4).
-            threshold: if self.bugs.has(Plant::A6) { 1 } else { all_voters.quorum() as u32 - 1 },
+            // Planted bug P20 counts the acks of learners too.
+            voters: if self.bugs.has(PlantedBug::P20) { self.peers } else { voters },
+            // The threshold excludes the leader (L4). Planted bug A6 commits after a single ack.
+            threshold: if self.bugs.has(PlantedBug::A6) { 1 } else { all_voters.quorum() as u32 - 1 },
             independent: false,
         }
     }
@@ -48,7 +49,8 @@ impl<M: StateMachine> Driver<M> {
                 return Ok(());
             }
             self.send_calls()?;
-            if !self.bugs.has(Plant::P23) {
+            // Planted bug P23 delays this update until the replies have been sent.
+            if !self.bugs.has(PlantedBug::P23) {
                 self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
             }
             let Self { replica, endpoint, inbox: Inbox { observer, local, .. }, .. } = self;
@@ -75,7 +77,7 @@ impl<M: StateMachine> Driver<M> {
                     self.unflushed_broadcasts.push(last);
                 }
                 Action::Resend { first, last, commit, payload, targets } => {
-                    self.inbox.path_mtu.suspect(targets);
+                    self.inbox.path_mtu.schedule_probe(targets);
                     let round = self.round(first, last, commit);
                     self.endpoint.resend(&round, targets, &payload)?;
                 }
@@ -91,12 +93,14 @@ impl<M: StateMachine> Driver<M> {
                 Action::Reply { to, bytes } => {
                     send_replies(&mut self.endpoint, &mut self.inbox.local, to, [&*bytes])?
                 }
+                // Opening the gate enables the kernel fast path for this view, and freezing it disables the fast path.
                 Action::OpenGate { role, view, leader, last_op, .. } => {
                     if self.endpoint.is_log_pinned() {
                         // Once the gate is open, the kernel's acks cover the whole log, so it must be written first.
                         self.persistence.storage.poll()?;
                     }
-                    if self.bugs.has(Plant::A4) {
+                    // Planted bug A4 skipped the freeze before the view change, so the gate may still be open.
+                    if self.bugs.has(PlantedBug::A4) {
                         self.endpoint.gate().freeze(&mut |_| {})?;
                     }
                     match role {
@@ -106,9 +110,10 @@ impl<M: StateMachine> Driver<M> {
                     // L12: every ack from now on implies a lease grant.
                     self.replica.on_leader_heard(self.endpoint.now_ns());
                 }
+                // The member addresses in the log have changed.
                 Action::FollowPlaces => self.apply_logged_addresses(),
                 Action::Freeze => {
-                    self.inbox.path_mtu.suspect(self.peers);
+                    self.inbox.path_mtu.schedule_probe(self.peers);
                     self.freeze()?;
                 }
                 // `SavePast` stores the metadata for rollback detection.
@@ -122,7 +127,7 @@ impl<M: StateMachine> Driver<M> {
                     self.persistence.storage.install(view, keep, snapshot, &entries)?;
                 }
                 Action::StoreSnapshot { op, bytes } => self.persistence.storage.snapshot(op, bytes)?,
-                // With a pinned log, the endpoint has already acknowledged the op when it logged it.
+                // A pinned kernel log survives a process crash, so the endpoint acknowledged the op as soon as it was logged.
                 Action::Acknowledge { op } if !self.endpoint.is_log_pinned() => {
                     self.endpoint.acknowledge(op)?
                 }
@@ -140,6 +145,7 @@ impl<M: StateMachine> Driver<M> {
                     self.endpoint.expect_incarnation(peer, incarnation);
                 }
                 Action::Warn(warning) => report(warning, &self.endpoint, &mut self.inbox.events),
+                // Log an event for the operator.
                 Action::Say(event) => self.inbox.events.core_event(event),
                 Action::Fatal(fatal) => {
                     // Flush first, because the queued messages tell the peers why this replica stops.

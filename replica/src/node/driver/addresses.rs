@@ -145,7 +145,7 @@ impl<M: StateMachine> Driver<M> {
 
     fn update_peers(&mut self) {
         let before = std::mem::replace(&mut self.peers, self.replica.peers());
-        self.inbox.path_mtu.suspect(self.peers.difference(before));
+        self.inbox.path_mtu.schedule_probe(self.peers.difference(before));
         self.inbox.path_mtu.retain(self.peers);
         self.endpoint.set_removed(self.replica.config().others().difference(self.peers));
     }

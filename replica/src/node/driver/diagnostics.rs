@@ -15,7 +15,7 @@ pub(super) struct Diagnostics {
     /// Whether frames from other VLANs may be accepted.
     ignores_vlan_tags: bool,
     /// The members to which sends fail.
-    refused: ReplicaSet,
+    send_failures: ReplicaSet,
     /// Whether this leader sends jumbo frames.
     is_jumbo: bool,
     disk: Disk,
@@ -29,7 +29,7 @@ const SLOW_NS: u64 = 1_000_000_000;
 struct Disk {
     durable: OpNumber,
     /// The last time that the disk made progress or was idle.
-    since: u64,
+    last_progress_ns: u64,
     is_slow: bool,
 }
 
@@ -42,13 +42,13 @@ enum DiskEvent {
 impl Disk {
     fn poll(&mut self, now: u64, durable: OpNumber, is_storing: bool) -> Option<DiskEvent> {
         if durable != self.durable || !is_storing {
-            let after_ns = now - self.since;
-            (self.durable, self.since) = (durable, now);
+            let after_ns = now - self.last_progress_ns;
+            (self.durable, self.last_progress_ns) = (durable, now);
             return std::mem::take(&mut self.is_slow).then_some(DiskEvent::Resumed { after_ns });
         }
-        let hangs = now >= self.since + SLOW_NS && !self.is_slow;
-        self.is_slow |= hangs;
-        hangs.then_some(DiskEvent::Stalled)
+        let is_newly_stalled = now >= self.last_progress_ns + SLOW_NS && !self.is_slow;
+        self.is_slow |= is_newly_stalled;
+        is_newly_stalled.then_some(DiskEvent::Stalled)
     }
 }
 
@@ -123,10 +123,10 @@ impl Diagnostics {
     }
 
     fn check_send_errors(&mut self, endpoint: &Endpoint, events: &mut Events) {
-        let mut refused = ReplicaSet::EMPTY;
+        let mut send_failures = ReplicaSet::EMPTY;
         for (member, error) in endpoint.refused() {
-            refused = refused.with(member);
-            if !self.refused.contains(member) {
+            send_failures = send_failures.with(member);
+            if !self.send_failures.contains(member) {
                 let address = endpoint.members()[member.index()];
                 let warning = format!(
                     "this host cannot send to replica {member} at {address}: {error}. Check the \
@@ -136,13 +136,13 @@ impl Diagnostics {
                 events.warn_always(EventFields::member(member).at(address), &warning);
             }
         }
-        for member in self.refused.difference(refused).iter() {
+        for member in self.send_failures.difference(send_failures).iter() {
             events.info_about(
                 EventFields::member(member),
                 &format!("this host can send to replica {member} again"),
             );
         }
-        self.refused = refused;
+        self.send_failures = send_failures;
     }
 }
 

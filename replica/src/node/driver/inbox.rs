@@ -74,16 +74,20 @@ impl Inbox {
             Event::Commit { view, commit } => replica.on_commit(view, commit),
             Event::Quorum { last, .. } => replica.on_quorum(now, last),
             Event::Gap { have: received, missing } => replica.on_gap(now, received, missing),
+            // A member reports its last op, for a quorum read.
             Event::Tail { view, sender, number, last } => replica.on_tail_at(now, sender, view, number, last),
             Event::NewerView { view, .. } => replica.on_newer_view(now, view),
             // Port 0 is reserved for local clients, and cannot receive a reply.
             Event::Message { from, .. } if from.port() == 0 => {}
+            // `fresh` is false if the message may be a replay.
             Event::Message { from, sender, incarnation, fresh, payload } => match Packet::parse(payload) {
                 Ok(packet) if self.local.as_mut().is_some_and(|local| local.on_packet(&packet)) => {}
                 Ok(Packet::Request(request)) => replica.on_request(now, from, request),
+                // Several reads in one datagram.
                 Ok(Packet::Row(batch)) => {
                     batch.requests().for_each(|request| replica.on_request(now, from, request))
                 }
+                // A fragment of a large command, or an ack for fragments of a large response.
                 Ok(Packet::Part(fragment)) => replica.on_fragment(now, from, fragment),
                 Ok(Packet::Have(ack)) => replica.on_fragment_ack(now, from, ack),
                 Ok(Packet::GetCopy(request)) => replica.on_backup_request(now, from, request),
@@ -173,11 +177,13 @@ mod tests {
         let event = Event::Message { from, sender, incarnation: 7, fresh, payload: &payload };
         Inbox::default().dispatch(replica, 0, &event);
         std::iter::from_fn(|| replica.next_action())
+            // Ignore log messages.
             .filter(|action| !matches!(action, Action::Say(_)))
             .collect()
     }
 
     fn replica() -> Replica {
+        // Bootstrap without waiting for all members.
         let config = ReplicaConfig { begins_with_all: false, ..ReplicaConfig::new(ReplicaId(0), 3, 1, HASH) };
         let mut replica = Replica::new(0, config).unwrap();
         while replica.next_action().is_some() {}

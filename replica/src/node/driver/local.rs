@@ -34,6 +34,7 @@ pub(crate) fn address_of(slot: usize) -> SocketAddr {
 pub(super) fn deliver<M: StateMachine>(replica: &mut Replica<M>, now: u64, from: SocketAddr, payload: &[u8]) {
     match Packet::parse(payload) {
         Ok(Packet::Request(request)) => replica.on_request(now, from, request),
+        // A fragment of a large command, or an ack for fragments of a large response.
         Ok(Packet::Part(fragment)) => replica.on_fragment(now, from, fragment),
         Ok(Packet::Have(ack)) => replica.on_fragment_ack(now, from, ack),
         Err(_) if replica.on_conditional(now, from, payload) => {}

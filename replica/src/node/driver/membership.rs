@@ -61,6 +61,8 @@ impl<M: StateMachine> Driver<M> {
                     self.on_inspection(from, request, is_authorized)?;
                     continue;
                 }
+                // `last_seen` is this replica's incarnation and commit number as the operator saw them, which
+                // reveals stale requests (M10).
                 AdminRequest::Step(Request { nonce, seen: last_seen, step }) => {
                     (nonce, Some(last_seen).filter(|last_seen| last_seen.0 != 0), step)
                 }
@@ -101,7 +103,7 @@ impl<M: StateMachine> Driver<M> {
         Ok(())
     }
 
-    /// See [`Replica::change_vote`](crate::core::Replica::change_vote).
+    /// Takes the next step to promote a member to voter, or to demote it if `votes` is false.
     pub fn change_vote(&mut self, member: ReplicaId, votes: bool, dry_run: bool) -> ChangeProgress {
         self.count_acks();
         self.replica.change_vote(self.endpoint.now_ns(), member, votes, dry_run)

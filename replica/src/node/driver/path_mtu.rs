@@ -1,5 +1,5 @@
 //! Detects path MTU black holes: paths that drop large packets without an ICMP error, as misconfigured tunnels do.
-//! A member sends a large and a small probe to each peer whose path is suspect.
+//! A member sends a large and a small probe to each peer whose path may be affected.
 
 use electrode::Endpoint;
 use electrode::abi::{HEADER_BYTES, MEMBERS_MAX};
@@ -26,10 +26,10 @@ const LARGE: u64 = 1;
 /// The state of the paths to the peers.
 #[derive(Debug, Default)]
 pub(super) struct PathMtu {
-    /// Peers that have not responded to a large probe since they became suspect.
-    suspects: ReplicaSet,
-    /// Whether a peer became suspect since the last round.
-    has_new_suspect: bool,
+    /// Peers that are probed until they respond to a large probe.
+    to_probe: ReplicaSet,
+    /// Whether a peer was added to `to_probe` since the last round.
+    has_new_target: bool,
     black_holes: ReplicaSet,
     probe_at: u64,
     /// Peers that responded in this round, by nonce.
@@ -39,15 +39,15 @@ pub(super) struct PathMtu {
 
 impl PathMtu {
     /// Marks the paths to `members` for probing. The driver calls this at startup, when a view ends, and after a retransmission.
-    pub fn suspect(&mut self, members: ReplicaSet) {
-        self.has_new_suspect |= !members.difference(self.suspects).is_empty();
-        self.suspects = ReplicaSet::from_mask(self.suspects.mask() | members.mask());
+    pub fn schedule_probe(&mut self, members: ReplicaSet) {
+        self.has_new_target |= !members.difference(self.to_probe).is_empty();
+        self.to_probe = ReplicaSet::from_mask(self.to_probe.mask() | members.mask());
     }
 
     /// Forgets the members that are no longer among `peers`.
     pub fn retain(&mut self, peers: ReplicaSet) {
-        (self.suspects, self.black_holes) =
-            (self.suspects.intersection(peers), self.black_holes.intersection(peers));
+        (self.to_probe, self.black_holes) =
+            (self.to_probe.intersection(peers), self.black_holes.intersection(peers));
     }
 
     /// Records the response to a probe.
@@ -64,14 +64,14 @@ impl PathMtu {
     }
 
     fn is_due(&self, now: u64) -> bool {
-        now >= self.probe_at && !self.suspects.is_empty()
+        now >= self.probe_at && !self.to_probe.is_empty()
     }
 
     /// Evaluates a round and starts the next. Returns the peers whose state has changed.
     fn next_round(&mut self, now: u64) -> ReplicaSet {
         let before = self.black_holes;
         let [small, large] = std::mem::take(&mut self.responded);
-        self.suspects = self.suspects.difference(large);
+        self.to_probe = self.to_probe.difference(large);
         self.black_holes = self.black_holes.difference(large);
         large.iter().for_each(|member| self.losses[member.index()] = 0);
         for member in small.difference(large).iter() {
@@ -81,8 +81,8 @@ impl PathMtu {
                 self.black_holes = self.black_holes.with(member);
             }
         }
-        let has_new_suspect = std::mem::take(&mut self.has_new_suspect);
-        let is_urgent = has_new_suspect || !small.difference(large).difference(before).is_empty();
+        let has_new_target = std::mem::take(&mut self.has_new_target);
+        let is_urgent = has_new_target || !small.difference(large).difference(before).is_empty();
         self.probe_at = now + if is_urgent { FAST_INTERVAL_NS } else { SLOW_INTERVAL_NS };
         ReplicaSet::from_mask(before.mask() ^ self.black_holes.mask())
     }
@@ -137,7 +137,7 @@ impl PathMtu {
         for (nonce, bytes) in [(LARGE, replica.datagram_bytes_max()), (SMALL, MIN_MTU_PAYLOAD_BYTES)] {
             let mut probe = Vec::new();
             encode_status_request(nonce, bytes, &mut probe);
-            for member in self.suspects.iter() {
+            for member in self.to_probe.iter() {
                 send_to(endpoint, events, member, &probe)?;
             }
             // Flush each probe separately. Otherwise GSO would combine the two, and both would be lost.
@@ -156,8 +156,8 @@ mod tests {
     fn black_hole_is_detected_when_only_small_probes_return() {
         let [peer1, peer2] = [1, 2].map(ReplicaId);
         let mut path_mtu = PathMtu::default();
-        assert!(!path_mtu.is_due(u64::MAX), "no path is suspect");
-        path_mtu.suspect(ReplicaSet::EMPTY.with(peer1).with(peer2));
+        assert!(!path_mtu.is_due(u64::MAX), "no probe is scheduled");
+        path_mtu.schedule_probe(ReplicaSet::EMPTY.with(peer1).with(peer2));
         // Member 2 is unreachable.
         let next_round = |path_mtu: &mut PathMtu, responses: &[u64]| {
             responses.iter().for_each(|nonce| path_mtu.on_response(peer1, *nonce));
@@ -181,6 +181,6 @@ mod tests {
             (peer1, ReplicaSet::EMPTY),
             "the path recovered"
         );
-        assert_eq!(path_mtu.suspects, ReplicaSet::EMPTY.with(peer2));
+        assert_eq!(path_mtu.to_probe, ReplicaSet::EMPTY.with(peer2));
     }
 }

@@ -30,6 +30,7 @@ impl ReadCache {
             && let Some(mut cache) = endpoint.read_cache()
         {
             cache.admit(client);
+            // A redirect depends on no cache key (`on`) and has no expiry in cluster time (`until`).
             cache.insert(&message, &response, Validity { on: 0, until: None });
             cache.allow_until(now + REDIRECT_TTL_NS, self.suspended.ns);
         }

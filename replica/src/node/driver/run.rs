@@ -38,7 +38,8 @@ pub(super) type Outcome = std::thread::Result<Result<(), DriverError>>;
 /// [standby](super::standby) thread.
 pub(super) struct Shared<D> {
     pub slot: Mutex<Slot<D>>,
-    /// The sequence number of the job that the driver's thread is running with `slot` unlocked, or 0 if there is none.
+    /// The sequence number of the job (a run of state machine calls) that the driver's thread is executing
+    /// with `slot` unlocked, or 0 if there is none.
     pub running_job: AtomicU64,
     /// The sequence number of a job that has run too long. That job must end after its current state machine call.
     pub overdue_job: AtomicU64,
@@ -196,7 +197,7 @@ impl<M: StateMachine> Driver<M> {
 
     fn inline_steps(&mut self, parked_until: Instant) -> Result<bool, DriverError> {
         for step in 0..INLINE_STEPS_MAX {
-            if !self.has_acted() || !self.replica.is_leading() {
+            if !self.all_actions_executed() || !self.replica.is_leading() {
                 break;
             }
             self.endpoint.disarm();

@@ -8,7 +8,7 @@ use super::work::{Host, Work};
 use super::{Driver, DriverError, step};
 use crate::machine::StateMachine;
 
-/// The running job, and when it ends.
+/// The running job (a run of state machine calls), and the virtual time at which it ends.
 pub(super) type RunningJob<M> = Option<(Work<M>, u64)>;
 
 struct SlowHost<'a, M> {

@@ -2,7 +2,7 @@
 //!
 //! A hand-off to an apply thread would cost more than a round over the fast path. So the driver's thread runs
 //! application code itself, but unlocks the driver for that time. The standby thread checks periodically, and
-//! takes over the event loop if two consecutive checks find the same job running.
+//! takes over the event loop if two consecutive checks find the same job (a run of state machine calls) in progress.
 
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};

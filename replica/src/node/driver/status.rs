@@ -47,7 +47,9 @@ impl<M: StateMachine> Driver<M> {
             incarnation: self.replica.config().incarnation,
             keys: self.reloader.key_ids(),
             leaving: *lock(&self.leaving),
+            // Whether this replica has lost contact with the leader.
             cut_off: self.replica.is_cut_off(),
+            // The peers behind a path MTU black hole.
             narrow: self.inbox.path_mtu.black_holes().iter().collect(),
             reloads: self.reloader.status(self.endpoint.now_ns()),
             syscalls: counters.syscalls + self.cpu_yields,
@@ -75,6 +77,7 @@ impl<M: StateMachine> Driver<M> {
                 lag_ops: members()
                     .map(|member| self.replica.lag_ops(member).filter(|_| is_reported(member)))
                     .collect(),
+                // Whether each member is unreachable.
                 silent: members()
                     .map(|member| self.replica.is_unreachable(member) && is_reported(member))
                     .collect(),

@@ -1,4 +1,4 @@
-//! Closures that read the local state on the applying thread, between the replica's jobs.
+//! Closures that read the local state on the applying thread, between the replica's jobs (runs of state machine calls).
 
 use std::any::Any;
 use std::task::Poll;

@@ -11,7 +11,7 @@ use super::{Driver, DriverError};
 use crate::core::{Job, MachineCall};
 use crate::machine::StateMachine;
 
-/// The time slice of a job. No further call of the application starts after it.
+/// The time slice of a job, which is a run of state machine calls. No further call starts once the slice has expired.
 const SLICE: Duration = Duration::from_millis(5);
 /// The time slice during a view change or recovery, which can take many round trips that each wait for a slice.
 const VIEW_CHANGE_SLICE: Duration = Duration::from_micros(100);
@@ -153,7 +153,8 @@ impl<M: StateMachine> Driver<M> {
         self.tasks.requeue(&mut work.tasks);
         self.replica.finish_job(now, work.job);
         work.outcome.unwrap_or_else(|panic| resume_unwind(panic));
-        // Applies the invalidations now, because the next job moves them out of the core along with the state (L14).
+        // Invalidate the read cache now, because the next job takes the state and its pending invalidations
+        // out of the core (L14).
         self.read_cache.update(&mut self.endpoint, &mut self.replica, now);
         self.serve_reads();
         was_slow

@@ -121,6 +121,7 @@ impl Metrics {
             ("request_repeated", replica.counters.requests_in_flight),
             ("answer_repeated", replica.counters.requests_cached),
             ("read_by_lease", replica.counters.reads_by_lease),
+            // Quorum reads, in which a follower asks a majority for their last op.
             ("read_by_tails", replica.counters.reads_by_tails),
         ];
         page.family("counter", "events", "Replica events by type").samples("event", events);
@@ -134,6 +135,7 @@ impl Metrics {
             .samples("member", lag_ops.iter().enumerate().filter_map(|(id, lag)| Some((id, (*lag)?))));
         page.family("gauge", "member_silent", "1 if the member does not respond to this replica")
             .samples("member", unreachable.iter().copied().map(u64::from).enumerate());
+        // `narrow` lists the peers behind a path MTU black hole.
         let black_holes =
             (0..unreachable.len()).map(|id| node.narrow.iter().any(|member| member.index() == id));
         let help = "1 if only large packets to the member are lost (path MTU black hole)";

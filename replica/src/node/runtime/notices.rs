@@ -24,6 +24,7 @@ pub(in crate::node) fn forward_notices(
                     "dropped {dropped} notices, because their callback is too slow"
                 )));
             }
+            // `News` is an informational message.
             call(if is_warning { Notice::Warning(&text) } else { Notice::News(&text) });
         }
     })?;

@@ -1,6 +1,7 @@
 //! Enforces a node's timeouts while its event loop is blocked by application code or by the disk.
 //!
-//! The standby thread runs the watchdog. It times out calls, warns the operator, and lets a stop complete.
+//! The standby thread, which supervises the event loop's thread, runs the watchdog. It times out calls, warns
+//! the operator, and lets a stop complete.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -197,6 +197,7 @@ impl OpenOptions {
             }
         }
         if self.read_cache && self.group.read_leases && self.group.kernel_reads {
+            // `answers` is the capacity of the kernel read cache.
             config.answers = READ_CACHE_ENTRIES;
         }
         if let Some(change) = self.endpoint.take() {
@@ -287,6 +288,7 @@ impl Opened {
         config.begins_with_all = waits_for_all;
         config.payload_bytes_max = group.payload_bytes_max as usize;
         config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
+        // Tell the core whether the endpoint has a kernel read cache and supports GSO.
         config.kernel_answers = endpoint.read_cache().is_some();
         config.takes_trains = endpoint.supports_gso();
         config.follower_reads = group.follower_reads;

@@ -1,4 +1,7 @@
 //! Checks logs, acks and commits (C1 to C8, C11).
+//!
+//! The gate is the shared word through which user space enables (opens) and freezes the kernel programs. Each
+//! opening starts an epoch.
 
 use electrode::model::Kernel;
 use electrode::simulation::Opening;
@@ -161,14 +164,14 @@ impl Checker {
         }
         let from = if replica.verified.0 == view { replica.verified.1.0 } else { 0 };
         for at in (from + 1..=op.0).map(OpNumber) {
-            let ordered = leader_log.values.get(at.0 as usize - 1).copied();
-            let held = replica.value(at, kernel);
-            if ordered.is_none() || held != ordered {
+            let leader_value = leader_log.values.get(at.0 as usize - 1).copied();
+            let own_value = replica.value(at, kernel);
+            if leader_value.is_none() || own_value != leader_value {
                 fail!(
                     "C2",
                     node,
-                    "acknowledges op {op} in view {view}, but for op {at} it holds {held:x?}, and the leader \
-                     ordered {ordered:x?}"
+                    "acknowledges op {op} in view {view}, but for op {at} it holds {own_value:x?}, and the leader \
+                     ordered {leader_value:x?}"
                 );
             }
         }

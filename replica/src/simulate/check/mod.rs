@@ -4,7 +4,7 @@
 //! | rule | invariant | checked at |
 //! |---|---|---|
 //! | C1 | one value per committed op | each new commit number |
-//! | C2 | an ack covers only ops that match the leader's log | F7's CAS, or the sent frame |
+//! | C2 | an ack covers only ops that match the leader's log | kernel appends (F7), sent acks |
 //! | C3 | a vote covers all acks; older views get no more | votes and acks |
 //! | C4 | a commit has acks from a quorum | quorum events |
 //! | C5 | one leader per view | view starts, Prepares |
@@ -116,6 +116,7 @@ pub struct Committed {
     pub request: u64,
     /// The command, or one fragment of it.
     pub command: Vec<u8>,
+    /// The fragment's index, and the number of fragments.
     pub part: u16,
     pub parts: u16,
 }

@@ -16,7 +16,7 @@ pub(super) struct ObservedReplica {
     pub is_rolled_back: bool,
     /// The hash of each op in the user-space log, starting at op 1.
     pub log: Vec<u64>,
-    /// The view in which the gate was last opened.
+    /// The view in which the replica last enabled its kernel programs (opened the gate). Each opening starts an epoch.
     pub view: View,
     pub leads: bool,
     /// Like `view`, but including earlier incarnations (U4).
@@ -46,9 +46,9 @@ impl ObservedReplica {
         let mut at = OpNumber(self.log.len() as u64);
         while at < op && at < gate.op {
             let slot = kernel.slot(at.next());
-            let next =
+            let is_next_slot =
                 slot.epoch == u64::from(gate.epoch.0) && slot.first == at.0 + 1 && slot.last >= slot.first;
-            if !next {
+            if !is_next_slot {
                 return None;
             }
             if OpNumber(slot.last) >= op {

@@ -35,6 +35,7 @@ fn one_op() -> Checker {
     };
     for node in 0..3 {
         checker.on_start(node, 1, &blank, false).expect("the first start");
+        // Opening the gate enables the kernel programs, and marks the start of normal operation in a view.
         checker.on_open_gate(node, node == 0, View(0), OpNumber(0), &disk).expect("the group forms");
     }
     checker.on_prepare(0, OpNumber(1), &payload(1)).expect("the first op");

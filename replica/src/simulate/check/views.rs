@@ -11,8 +11,8 @@ use crate::wire::peer::{PeerMessage, Vote};
 
 impl Checker {
     /// Records the start of an incarnation. A replica that was `restored` from an older copy does not know of
-    /// its rollback yet. Its votes are not checked until it opens its gate, because its peers must ignore
-    /// them.
+    /// its rollback yet. Its peers must ignore its votes, so they are not checked until it resumes normal
+    /// operation.
     pub(in super::super) fn on_start(
         &mut self,
         node: usize,
@@ -57,6 +57,7 @@ impl Checker {
     /// D10: checks a replica that resumes voting without a recovery. Its log must not be known to be
     /// incomplete, and must be a prefix of the leader's log in `view`.
     pub(in super::super) fn on_resume_voting(&mut self, node: usize, view: View, disk: &Disk) -> Checked {
+        // After an operator's `recover`, which starts a new timeline, any log may vote.
         if disk.identity.log_state() != LogState::Uncertain && disk.identity.timeline.is_first() {
             fail!("C3", node, "resumes voting with an incomplete log");
         }
@@ -73,7 +74,10 @@ impl Checker {
     fn check_leader_prefix(&self, node: usize, checker: &'static str, view: View) -> Checked {
         let Some(leader_log) = self.leader_logs.get(&view) else { return Ok(()) };
         let log = &self.replicas[node].log;
-        let differs = log.iter().zip(&leader_log.values).position(|(held, ordered)| held != ordered);
+        let differs = log
+            .iter()
+            .zip(&leader_log.values)
+            .position(|(own_value, leader_value)| own_value != leader_value);
         if differs.is_none() && log.len() <= leader_log.values.len() && log.len() >= leader_log.inherited {
             return Ok(());
         }
@@ -95,6 +99,7 @@ impl Checker {
             // D3: the leader may announce that it leaves its view before persisting the next one.
             PeerMessage::StartViewChange { .. } if self.replicas[node].leads && is_in_its_view => Ok(()),
             PeerMessage::StartViewChange { view } => self.check_view_change(node, *view, disk),
+            // `DoViewChangeAmong` is a vote that also lists the voters.
             PeerMessage::DoViewChange { view, vote } | PeerMessage::DoViewChangeAmong { view, vote, .. } => {
                 self.check_view_change(node, *view, disk)?;
                 self.check_vote(node, *vote)
@@ -146,7 +151,7 @@ impl Checker {
         self.check_leader_prefix(node, "C3", last_normal_view)
     }
 
-    /// Checks a replica that opens its gate.
+    /// Checks a replica that starts normal operation in `view` by enabling its kernel programs (opening the gate).
     pub(in super::super) fn on_open_gate(
         &mut self,
         node: usize,

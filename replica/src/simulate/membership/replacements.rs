@@ -7,7 +7,7 @@ use electrode::types::ReplicaId;
 use electrode_testkit::by_tier;
 use fastrand::Rng;
 
-use crate::core::plant::Plants;
+use crate::core::plant::PlantedBugs;
 use crate::simulate::bytecode::Programs;
 use crate::simulate::event_loop::run_until;
 use crate::simulate::fault_profile::{FaultProfile, MS, US};
@@ -55,7 +55,8 @@ impl Series {
             // Keep snapshots fast. The load never pauses, so a small log would be compacted past a slow
             // snapshot before it is ready.
             encode_ns_max: MS,
-            // The series itself ends the faults, changes the voters and stops members.
+            // The series itself ends the faults (`storm_ns`), changes the voters (`vote_every_ns`, `grows`)
+            // and stops members for good (`gone_every_ns`).
             storm_ns: u64::MAX / 2,
             vote_every_ns: 0,
             gone_every_ns: 0,
@@ -70,7 +71,7 @@ impl Series {
         let mut world = World::new(
             rng,
             faults.clone(),
-            Plants::NONE,
+            PlantedBugs::NONE,
             Programs::Stepped,
             workload,
             Trace::new(false),
@@ -181,7 +182,7 @@ impl Series {
             self.set_voter(new, true)?;
             self.set_voter(old, false)?;
             let mut world = lock(&self.shared);
-            (world.nodes[old].restart, world.nodes[old].dies_in) = (RestartMode::Never, Some(0));
+            (world.nodes[old].restart, world.nodes[old].kill_countdown) = (RestartMode::Never, Some(0));
             drop(world);
             if old % 2 == 0 {
                 self.remove_member(old)?;

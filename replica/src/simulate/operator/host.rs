@@ -11,7 +11,7 @@ use electrode::types::ReplicaId;
 use super::network::Socket;
 use super::oracle::{Write, Writes};
 use crate::config::{ClusterConfig, Durability};
-use crate::core::identity::{Census, Entropy};
+use crate::core::identity::{BootstrapProbe, Entropy};
 use crate::core::{Replica, ReplicaConfig, Voters};
 use crate::node::driver::{Driver, Remedy};
 use crate::node::startup::open::{OpenError, endpoint_config};
@@ -46,7 +46,7 @@ impl Volume {
 pub enum Process {
     #[default]
     Down,
-    Joining(Census),
+    Joining(BootstrapProbe),
     Running(Box<Driver<Writes>>, Stepper),
 }
 

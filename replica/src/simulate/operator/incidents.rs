@@ -18,9 +18,11 @@ enum Action {
     CrashInWrite,
     PowerLoss,
     VolumeFailure,
+    /// The replica starts before its volume is mounted.
     LateVolume,
     Mount,
     Wipe,
+    /// Backs up the volume of a stopped replica.
     CopyStopped,
     CopyRunning,
     Restore,
@@ -31,8 +33,10 @@ enum Action {
     SetDate,
     Recover,
     Add,
+    /// Promotes or demotes a member.
     ChangeVote,
     Move,
+    /// Removes a member permanently.
     Forget,
 }
 
@@ -94,7 +98,7 @@ impl Site {
             }
             self.add_learner()?;
             if self.rng.u8(..5) > 0 {
-                self.set_vote(member, true)?;
+                self.set_voter(member, true)?;
             }
         }
         if self.rng.bool() {
@@ -169,7 +173,7 @@ impl Site {
                 self.recover(first, coin_flip, rounds)?;
             }
             Action::Add if self.hosts.len() < MEMBERS_MAX => self.add_learner()?,
-            Action::Add | Action::ChangeVote => self.set_vote(first, coin_flip)?,
+            Action::Add | Action::ChangeVote => self.set_voter(first, coin_flip)?,
             Action::Move => self.move_member(first)?,
             Action::Forget => self.remove_member(first)?,
             _ => members.iter().for_each(|member| self.act_on_host(action, *member)),

@@ -40,6 +40,7 @@ pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
         ops: site.hosts.iter().filter_map(|host| Some(host.replica()?.commit().0)).max().unwrap_or(0),
         verdicts: Default::default(),
         coverage: site.coverage,
+        // The number of responses that the client received.
         answers: site.oracle.acknowledged,
         virtual_ns: site.now,
         lines: site.trace.take_lines(),

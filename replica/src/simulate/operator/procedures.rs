@@ -37,6 +37,7 @@ impl Site {
             for host in self.hosts.iter_mut().filter(|host| host.paused_until <= self.now) {
                 match host.driver().map(&request) {
                     Some(ChangeProgress::Done) => {
+                        // `elections` counts membership changes.
                         self.coverage.elections += 1;
                         return Ok(true);
                     }
@@ -50,7 +51,7 @@ impl Site {
         Ok(false)
     }
 
-    pub fn set_vote(&mut self, member: usize, votes: bool) -> Checked {
+    pub fn set_voter(&mut self, member: usize, votes: bool) -> Checked {
         let is_done = self.request_change(|driver| driver.change_vote(id(member), votes, false))?;
         trace!(self, "> set the vote of r{member} to {votes}; done: {is_done}");
         Ok(())

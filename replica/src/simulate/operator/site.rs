@@ -13,8 +13,8 @@ use super::oracle::{Oracle, check_retained};
 use crate::client::session::Group;
 use crate::config::{ClusterConfig, Durability};
 use crate::core::ReplicaConfig;
-use crate::core::identity::{Census, CensusResult, Entropy};
-use crate::core::plant::Plants;
+use crate::core::identity::{BootstrapProbe, BootstrapProbeResult, Entropy};
+use crate::core::plant::PlantedBugs;
 use crate::core::status::RoleName;
 use crate::node::startup::open::replica_config;
 use crate::simulate::fault_profile::MS;
@@ -36,7 +36,7 @@ pub struct Site {
     pub rng: Rng,
     pub trace: Trace,
     pub coverage: Coverage,
-    bugs: Plants,
+    bugs: PlantedBugs,
     /// The first cluster.toml.
     pub config: ClusterConfig,
     pub group: Group,
@@ -99,6 +99,7 @@ impl Site {
     /// Returns the production settings, with timers about ten times as fast.
     fn replica_config(&self, member: usize) -> ReplicaConfig {
         ReplicaConfig {
+            // The number of learners.
             observers: self.hosts[member].configured.len() - self.config.voters(),
             // The longest lease grant.
             vow_ns_max: 30 * MS,
@@ -111,6 +112,7 @@ impl Site {
             clock_step_ns: 0,
             log_bytes_max: self.log_bytes_max,
             snapshot_bytes: self.log_bytes_max as u64,
+            // The planted bugs.
             plants: self.bugs,
             ..replica_config(&self.config, id(member), 0)
         }
@@ -127,7 +129,7 @@ impl Site {
             (self.addresses[member], self.now, false);
         if self.uses_join && !host.volume.has_state() {
             trace!(self, "r{member} probes for an existing group");
-            let probe = Census::new(&self.replica_config(member), self.rng.u64(..));
+            let probe = BootstrapProbe::new(&self.replica_config(member), self.rng.u64(..));
             self.hosts[member].process = Process::Joining(probe);
         } else {
             self.launch(member, if_empty);
@@ -239,8 +241,8 @@ impl Site {
             self.network.send(self.now, &mut self.rng, addresses[member], to, bytes);
         }
         match probe.result(self.now - *started_at, addresses.len()) {
-            CensusResult::ExistingGroup => self.launch(member, IfEmpty::Lost),
-            CensusResult::NewGroup => {
+            BootstrapProbeResult::ExistingGroup => self.launch(member, IfEmpty::Lost),
+            BootstrapProbeResult::NewGroup => {
                 // The member cannot detect an existing group that is unable to contact it.
                 let since = self.hosts[member].started_at;
                 let is_contacted = (0..self.hosts.len()).any(|other| {

@@ -171,6 +171,7 @@ impl World {
             request: reply.request,
             command: request.command.clone(),
             result: reply.result.to_vec(),
+            // No lower bound on the op at which the request is linearized.
             after: 0,
         };
         let (workload, ctx) = self.workload();

@@ -7,7 +7,7 @@ use fastrand::Rng;
 use super::script::{Command, Expect, Line};
 use super::{Failure, Scenario, ScenarioResult};
 use crate::config::Durability;
-use crate::core::plant::Plants;
+use crate::core::plant::PlantedBugs;
 use crate::core::status::{RoleName, Status};
 use crate::simulate::bytecode::Programs;
 use crate::simulate::check::Checker;
@@ -41,6 +41,7 @@ fn fault_free_profile(rng: &mut Rng, scenario: &Scenario) -> FaultProfile {
         repair_ops: 16,
         log_bytes_max: 60_000,
         interrupt: Odds::NEVER,
+        // A stalled kernel program never advances by chance.
         nudge: Odds::NEVER,
         fsync_ns_max: 100 * US,
         encode_ns_max: 0,
@@ -59,7 +60,12 @@ const TIMEOUTS: Timeouts = Timeouts {
 };
 
 #[cfg_attr(not(debug_assertions), inline)]
-pub(super) fn run(scenario: &Scenario, seed: u64, bugs: Plants, application: Application) -> ScenarioResult {
+pub(super) fn run(
+    scenario: &Scenario,
+    seed: u64,
+    bugs: PlantedBugs,
+    application: Application,
+) -> ScenarioResult {
     let mut rng = Rng::with_seed(seed);
     let profile = fault_free_profile(&mut rng, scenario);
     let workload = (application.workload)();
@@ -74,6 +80,7 @@ pub(super) fn run(scenario: &Scenario, seed: u64, bugs: Plants, application: App
     let (trace, processes) = (world.trace.take_lines(), world.take_processes());
     drop(world);
     drop(processes);
+    // `spoiled` holds the failure, if any.
     ScenarioResult { spoiled: failure, trace }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{ParseError, Scenario};
 use crate::Role;
-use crate::core::plant::Plant;
+use crate::core::plant::PlantedBug;
 use crate::simulate::PLANT_HINT;
 use crate::simulate::scenario_state::{Link, PacketFilter};
 
@@ -87,14 +87,15 @@ pub(super) enum Expect {
 pub(super) fn parse(text: &str) -> Result<Scenario, ParseError> {
     let mut bug = None;
     let mut scenario = Scenario {
-        planted_bug: Plant::A1,
+        // A placeholder, which the script's mandatory `plant:` line replaces.
+        planted_bug: PlantedBug::A1,
         replicas: 3,
         disk: false,
         keys: false,
         slots: 16,
         lines: Vec::new(),
     };
-    let mut known = Vec::new();
+    let mut proposed = Vec::new();
     for (line, text) in (1..).zip(text.lines()) {
         let text = text.split('#').next().unwrap_or_default().trim();
         let words: Vec<_> = text.split_whitespace().collect();
@@ -115,7 +116,7 @@ pub(super) fn parse(text: &str) -> Result<Scenario, ParseError> {
             ["disk"] => scenario.disk = true,
             ["keys"] => scenario.keys = true,
             _ => {
-                let command = LineParser { replicas: scenario.replicas, known: &mut known }
+                let command = LineParser { replicas: scenario.replicas, proposed: &mut proposed }
                     .command(&words)
                     .map_err(error)?;
                 scenario.lines.push(Line { number: line, text: text.to_owned(), command });
@@ -141,7 +142,7 @@ fn number<T: std::str::FromStr>(word: &str) -> Option<T> {
 /// Parses one line, given the number of replicas and the requests proposed so far.
 struct LineParser<'a> {
     replicas: usize,
-    known: &'a mut Vec<String>,
+    proposed: &'a mut Vec<String>,
 }
 
 impl LineParser<'_> {
@@ -151,7 +152,7 @@ impl LineParser<'_> {
                 if self.request(name).is_ok() {
                     return Err(format!("`{name}` has already been proposed; use `retry` to resend it"));
                 }
-                self.known.push(name.to_owned());
+                self.proposed.push(name.to_owned());
                 Command::Propose { to: self.node(to)?, name: name.to_owned() }
             }
             ["retry", to, name] => Command::Retry { to: self.node(to)?, name: self.request(name)? },
@@ -193,10 +194,12 @@ impl LineParser<'_> {
             ["slow", node, ms] => {
                 Command::Slow { node: self.node(node)?, ms: number(ms).ok_or("`slow` takes milliseconds")? }
             }
+            // "found anew" wipes the replicas and bootstraps a new cluster.
             ["found", "anew"] => Command::BootstrapAgain((0..self.replicas).collect()),
             ["found", "anew", ref nodes @ ..] => {
                 Command::BootstrapAgain(nodes.iter().map(|node| self.node(node)).collect::<Result<_, _>>()?)
             }
+            // "forget" removes a member permanently, whereas "remove" only demotes it.
             ["forget", node] => Command::Forget(self.node(node)?),
             ["remove", node] => Command::Demote(self.node(node)?),
             ["stop", node] => Command::Stop(self.node(node)?),
@@ -243,8 +246,8 @@ impl LineParser<'_> {
     }
 
     fn request(&self, name: &str) -> Result<String, String> {
-        let known = self.known.iter().find(|known| *known == name);
-        known.cloned().ok_or_else(|| format!("`{name}` has not been proposed"))
+        let proposed = self.proposed.iter().find(|proposed| *proposed == name);
+        proposed.cloned().ok_or_else(|| format!("`{name}` has not been proposed"))
     }
 
     fn filter(&self, words: &[&str]) -> Result<PacketFilter, String> {
@@ -276,7 +279,7 @@ mod tests {
             "# words\nplant: B1\nreplicas 5\n\nhold 0 -> * Prepare a # late\npropose 0 a\nexpect a open",
         );
         let scenario = scenario.unwrap();
-        assert_eq!((scenario.planted_bug, scenario.replicas, scenario.lines.len()), (Plant::B1, 5, 3));
+        assert_eq!((scenario.planted_bug, scenario.replicas, scenario.lines.len()), (PlantedBug::B1, 5, 3));
         let filter = PacketFilter { kind: Some("Prepare"), request: Some("a".into()) };
         let link = Link { from: Some(0), to: None };
         assert_eq!(scenario.lines[0].command, Command::Hold { link, filter });

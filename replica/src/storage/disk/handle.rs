@@ -12,7 +12,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::history::{HistoryFile, HistoryRecord};
 use super::journal::Journal;
-use super::queue::{Command, Installation, QUEUED_BYTES_MAX, Queue, Shared};
+use super::queue::{Command, InstallRequest, QUEUED_BYTES_MAX, Queue, Shared};
 use super::snapshot_file::{self, SnapshotRef, Source};
 use super::staging::StagingArea;
 use super::syncer::{SYNCS_PER_WINDOW, Syncer};
@@ -222,6 +222,7 @@ impl Storage for DiskStorage {
         self.state.save_peer(&*self.files, peer, storage_id).inspect_err(|e| self.shared.fail(e.clone()))
     }
 
+    /// Stores the metadata for rollback detection.
     fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         self.wait(|_| true)?;
         let from_log = (meta.cluster_id(), meta.voters());
@@ -273,7 +274,7 @@ impl Storage for DiskStorage {
         let snapshot = snapshot.map(|(op, bytes)| (op, self.staging.take(op, bytes)));
         self.wait(|_| true)?;
         let (done, result) = mpsc::channel();
-        let install = Installation { view, keep, snapshot, entries: entries.to_vec(), done };
+        let install = InstallRequest { view, keep, snapshot, entries: entries.to_vec(), done };
         self.shared.push(&mut self.shared.lock(), Command::Install(install));
         self.flush_to_disk()?;
         let progress = result.recv().expect("the writer replies before it marks a command as done")?;

@@ -1,7 +1,8 @@
 //! The `history` file, which stores the last op known to be committed and how recent views started (D17). It
 //! may lag behind the replica.
 //!
-//! It is one sector, which the writer overwrites: a magic number, the ID of the timeline, the [`History`] and a CRC-32C.
+//! It is one sector, which the writer overwrites: a magic number, the timeline ID, the [`History`] and a
+//! CRC-32C. Each disaster recovery starts a new timeline.
 
 use crate::storage::StorageError;
 use crate::storage::files::{FileWriter, Files, read_if_exists, write_atomic};

@@ -138,7 +138,7 @@ pub(in crate::storage) fn open(
     if mode == Durability::Process {
         syncer::sync_segments(&*files, replayed.segments[0], replayed.end().segment)?;
     }
-    let installed = replayed.installed_view;
+    let installed_view = replayed.installed_view;
     let mut snapshot = match options.streams_snapshot {
         true => replayed.snapshot.map(|(snapshot, _)| (snapshot.op, Bytes::new())),
         false => replayed.read_snapshot(&*files, owner)?,
@@ -156,7 +156,7 @@ pub(in crate::storage) fn open(
     if newer_snapshot.is_some() {
         let first = journal.end().segment;
         journal.install(
-            installed,
+            installed_view,
             OpNumber(0),
             newer_snapshot.clone().map(|(op, bytes)| (op, Incoming::Bytes(bytes))),
             &[],
@@ -177,10 +177,10 @@ pub(in crate::storage) fn open(
         (&meta, options.entropy),
     )?;
     let Persisted { view, last_normal_view, incarnation, .. } = *state.persisted();
-    if last_normal_view < installed {
+    if last_normal_view < installed_view {
         // The replica crashed after installing a view's log but before saving that view in the state file.
         // Save it now, because the WAL record that holds the view may be deleted later.
-        state.save(&*files, view.max(installed), installed)?;
+        state.save(&*files, view.max(installed_view), installed_view)?;
     }
     let persisted = state.persisted().clone();
     let mut meta =

@@ -19,13 +19,13 @@ pub(super) const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// Work for the writer, in order.
 pub(super) enum Command {
     Append(LogEntry),
-    Install(Installation),
+    Install(InstallRequest),
     RecordSnapshot(SnapshotRef),
     History { record: super::HistoryRecord, sync: bool },
 }
 
-/// The arguments of [`crate::storage::Storage::install`], and its reply channel.
-pub(super) struct Installation {
+/// A request to replace the log after op `keep` ([`crate::storage::Storage::install`]), with its reply channel.
+pub(super) struct InstallRequest {
     pub(super) view: View,
     pub(super) keep: OpNumber,
     pub(super) snapshot: Option<(OpNumber, Incoming)>,
@@ -41,6 +41,7 @@ pub(super) struct Queue {
     pub(super) queued: u64,
     pub(super) done: u64,
     pub(super) progress: Progress,
+    /// Whether the log is still smaller than the last snapshot, so that a new snapshot is not worth writing.
     pub(super) is_snapshot_premature: bool,
     pub(super) failed: Option<StorageError>,
     /// The next snapshot to write. A newer one replaces it.

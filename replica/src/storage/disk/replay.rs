@@ -151,6 +151,7 @@ fn replay_until(
 struct State {
     index: WalIndex<(LogEntry, BatchLocation)>,
     snapshot: Option<(SnapshotRef, Position)>,
+    /// The number of `Staged` batches still expected after an `Install` record. Together they replace the log's suffix.
     staged_remaining: u64,
     installed_view: View,
 }

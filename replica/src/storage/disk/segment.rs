@@ -88,10 +88,11 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    /// Ends the segment before the record at `offset`, or before the installation that this record belongs to.
+    /// Ends the segment before the record at `offset`. If that record is part of a log-suffix replacement (an
+    /// `Install` record and its `Staged` batches), the whole replacement is dropped.
     pub(super) fn truncate(&mut self, offset: usize) {
         self.records.retain(|(at, _)| *at < offset);
-        self.valid_bytes = incomplete_installation(&self.records).unwrap_or(offset);
+        self.valid_bytes = incomplete_suffix_replacement(&self.records).unwrap_or(offset);
         self.records.retain(|(at, _)| *at < self.valid_bytes);
         self.torn = Some("invalid record");
     }
@@ -141,8 +142,8 @@ pub(super) fn scan(
             }
         }
     }
-    let broken = at;
-    if let Some(start) = incomplete_installation(&records) {
+    let damage_offset = at;
+    if let Some(start) = incomplete_suffix_replacement(&records) {
         let at_record =
             records.iter().position(|(at, _)| *at == start).expect("the offset belongs to a record");
         records.truncate(at_record);
@@ -151,10 +152,10 @@ pub(super) fn scan(
     }
     if let Some(reason) = torn {
         if tolerance == Tolerance::Strict {
-            return Err(damaged(broken, format!("{reason}, and later segments follow")));
+            return Err(damaged(damage_offset, format!("{reason}, and later segments follow")));
         }
-        if tolerance == Tolerance::TornTail && record::proves_synced_beyond(&bytes, broken, at, salt) {
-            return Err(damaged(broken, format!("{reason}, and newer records follow")));
+        if tolerance == Tolerance::TornTail && record::proves_synced_beyond(&bytes, damage_offset, at, salt) {
+            return Err(damaged(damage_offset, format!("{reason}, and newer records follow")));
         }
     }
     Ok(Scan { salt, end, records, valid_bytes: at, torn, bytes })
@@ -190,8 +191,8 @@ fn check_header(
     Ok((header.salt.get(), OpNumber(header.end.get())))
 }
 
-/// Returns the offset of a final installation that lacks some of its batches.
-fn incomplete_installation(records: &[(usize, Record)]) -> Option<usize> {
+/// Returns the offset of a final `Install` record that lacks some of its batches.
+fn incomplete_suffix_replacement(records: &[(usize, Record)]) -> Option<usize> {
     let staged = records.iter().rev().take_while(|(_, record)| matches!(record, Record::Staged(_))).count();
     match records.get(records.len().checked_sub(staged + 1)?) {
         Some((at, Record::Install(install))) if (staged as u64) < install.entries => Some(*at),

@@ -1,5 +1,5 @@
-//! Background syncs of the files that a commit does not wait for: the history file in both modes, the log in
-//! `process` mode, and the watermark in `disk` mode.
+//! Background syncs of the files that a commit does not wait for: the commit history in both modes, the log
+//! in `process` mode, and the watermark (how much of the log may have been acknowledged) in `disk` mode.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,7 +9,8 @@ use super::{history, segment, watermark};
 use crate::storage::files::Files;
 use crate::storage::{Durability, StorageError};
 
-/// A sync starts this many times per loss window, which leaves the rest of the window for the sync itself.
+/// The number of syncs per loss window, which is the longest time that a write may stay unsynced. Starting
+/// early leaves time for the sync itself.
 pub(super) const SYNCS_PER_WINDOW: u32 = 4;
 
 /// Writes that no sync covers yet.

@@ -1,4 +1,4 @@
-//! Tests of the WAL. Most use [`crate::storage::files::SimFiles`] and a stepper.
+//! Tests of the WAL. Most use [`crate::storage::files::SimFiles`], and a stepper that runs the background work on demand.
 //! `paxos-demo/tests/cluster/storage.rs` tests real kills and full disks.
 
 mod background;

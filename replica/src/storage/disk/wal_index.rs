@@ -1,5 +1,5 @@
 //! The index of the batches in the WAL. The writer uses it to find obsolete segments, and replay to collect
-//! the batches, so both apply appends, installations and snapshots in the same way.
+//! the batches, so both apply appends, log-suffix replacements and snapshots in the same way.
 
 use std::collections::VecDeque;
 
@@ -110,7 +110,7 @@ impl<T: Span> WalIndex<T> {
         change(self)
     }
 
-    /// Appends a batch of an installation. The first may straddle the snapshot's op, because batches keep
+    /// Appends a batch of a new log suffix. The first may straddle the snapshot's op, because batches keep
     /// their boundaries (L6). A batch that the snapshot covers is skipped.
     pub(super) fn stage(&mut self, span: T) -> Result<(), StorageError> {
         let (first, last) = span.ops();

@@ -70,6 +70,7 @@ impl Writer {
                 Command::Append(entry) => self.journal.append(&entry)?,
                 Command::RecordSnapshot(snapshot) => self.journal.record_snapshot(snapshot)?,
                 Command::History { record, sync } => self.history.write(&*self.files, &record, sync)?,
+                // Replace the log's suffix after op `keep`.
                 Command::Install(install) => {
                     match self.journal.install(install.view, install.keep, install.snapshot, &install.entries)
                     {

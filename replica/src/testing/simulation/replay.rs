@@ -59,6 +59,7 @@ pub(super) struct Replay<'a, M> {
     subject: &'a Subject<M>,
     service: Service<M>,
     op: u64,
+    /// Reassembles commands that span several ops.
     partial: Partial,
     /// The calls in order of completion. The next four fields hold indices into this.
     calls: &'a [Call],

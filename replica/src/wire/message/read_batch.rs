@@ -87,6 +87,7 @@ impl<'a> ReadBatch<'a> {
     }
 
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, MessageError> {
+        // Error messages call a read batch a row.
         let what = "row";
         let (header, rest) = split::<RequestHeader>(what, bytes)?;
         let (reads, padding) = split_padded(what, rest, header.command_bytes.get().into())?;

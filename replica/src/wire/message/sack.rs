@@ -39,6 +39,7 @@ impl Sack {
         rest.put_u32_le(self.received);
         self.ranges.iter().flat_map(|range| [range.start, range.end]).for_each(|word| rest.put_u32_le(word));
         let total_bytes = Self::BYTES as u32;
+        // An ack is not itself acknowledged, so `asks` is false.
         Fragment { attempt: Self::FLAG, total_bytes, offset: 0, asks: false, bytes: &bytes, ..*fragment }
             .encode(out);
     }

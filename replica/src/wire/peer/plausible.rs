@@ -10,7 +10,7 @@ use electrode::types::{OpNumber, View};
 
 /// More views than a group will ever go through.
 const VIEWS_AHEAD_MAX: u64 = 1 << 32;
-/// The gate word has 48 bits for an op.
+/// The kernel programs store an op number in 48 bits.
 const OP_MAX: u64 = (1 << 48) - 1;
 
 impl Position {
@@ -76,7 +76,9 @@ impl PeerMessage {
             view_ok(&start.origin) && op_ok(&start.length) && op_ok(&start.last_op) && op_ok(&start.commit)
         };
         match self {
-            // These carry no view or op. See `PeerMessage` for the meaning of each.
+            // These carry no view or op. `Reach` is the path MTU, `Vow` a lease grant, `Trains` GSO support,
+            // `Place(s)` member addresses, and `Founding` the cluster ID. `Met` and `Remembers` detect
+            // rollbacks.
             Self::Hello { .. }
             | Self::Welcome { .. }
             | Self::Refused { .. }

@@ -12,7 +12,7 @@ impl PeerMessage {
     /// Returns whether the message is accepted only if it is the sender's newest.
     pub fn needs_replay_protection(&self) -> bool {
         // In standard terms, `Reach` is the path MTU, `Vow` a lease grant, `Place(s)` member addresses,
-        // `Founding` the cluster ID, and `Trains` GSO support. `Met` and `Remembers` detect rollbacks.
+        // `Founding` the cluster ID (a request if `asks`), and `Trains` GSO support. `Met` and `Remembers` detect rollbacks.
         match self {
             Self::Suspect { .. }
             | Self::StartViewChange { .. }

@@ -8,6 +8,7 @@ impl PeerMessage {
         match self {
             // Accept these from any member, because a removed member may know none of the current voters.
             Self::Refused { reason: Refusal::REMOVED | Refusal::REPEATED, .. } => [false; 2],
+            // Election messages. `Suspect` is a pre-vote, and `DoViewChangeAmong` a vote that also lists the voters.
             Self::Suspect { .. }
             | Self::StartViewChange { .. }
             | Self::DoViewChange { .. }

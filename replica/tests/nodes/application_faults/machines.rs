@@ -168,7 +168,7 @@ impl<const CHECKS: bool> App for Counter<CHECKS> {
     type Query = Message<0>;
     type Answer = Message<1>;
     const CHECKS_STATE: bool = CHECKS;
-    /// With `CHECKS`, this differs from the version 0 that clients send, so `upgrade_command` runs.
+    /// With `CHECKS`, the version is 1. Clients send version 0, so `upgrade_command` runs.
     const VERSION: u32 = CHECKS as u32;
 
     fn upgrade(_: u32, old: &mut dyn Read) -> Result<Self, RestoreError> {

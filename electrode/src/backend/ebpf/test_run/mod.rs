@@ -123,7 +123,7 @@ fn test_run(program: &OwnedFd, frame: &[u8], out: &mut [u8]) -> io::Result<(u32,
     Ok((opts.retval, opts.data_size_out as usize))
 }
 
-/// Derives a run's outcome from the one counter that it incremented, apart from the doorbell's.
+/// Derives a run's outcome from the one counter that it incremented, apart from `Rang`, which counts wake-ups of user space.
 pub fn outcome(
     kernel: &Kernel,
     before: &[u64; Verdict::ALL.len()],

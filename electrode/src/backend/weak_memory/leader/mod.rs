@@ -9,11 +9,11 @@ use loom::sync::atomic::{AtomicU64, Ordering};
 
 use super::memory::{LoomMemory, MEMBERS};
 use super::program::{self, Vote, VoteOutcome};
-use super::{ExplorationStats, Plant, Results, assert_sound, explore};
+use super::{ExplorationStats, PlantedBug, Results, assert_sound, explore};
 use crate::abi::Verdict;
 use crate::backend::{RoundSlot, Wake, shared};
 use crate::endpoint::leader::Leader;
-use crate::endpoint::{Plants, Round};
+use crate::endpoint::{PlantedBugs, Round};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::wire::{self, Batch, Origin};
 use crate::words::{self, GateState, GateWord};
@@ -50,7 +50,7 @@ const fn ack(sender: u8, round: u64) -> Ack {
     Ack { sender, round, early: false }
 }
 
-const fn early(sender: u8, round: u64) -> Ack {
+const fn forged_ack(sender: u8, round: u64) -> Ack {
     Ack { sender, round, early: true }
 }
 
@@ -106,8 +106,9 @@ impl UserSpace {
 
     fn recount(&mut self) {
         let (epoch, completed) = (self.epoch, &mut self.completed);
-        self.leader
-            .recount(&*self.memory, MEMBERS, Plants::default(), |done| completed.push((epoch, done.last)));
+        self.leader.recount(&*self.memory, MEMBERS, PlantedBugs::default(), |done| {
+            completed.push((epoch, done.last))
+        });
     }
 
     fn lead_again(&mut self) {
@@ -137,6 +138,7 @@ impl UserSpace {
                 })
             };
             let ack_senders: ReplicaSet = acks().map(|(ack, _)| ReplicaId(ack.sender)).collect();
+            // The ack that completes a quorum is passed on to wake user space, or dropped quietly if no wake-up was requested.
             let completes = |v: &Verdict| matches!(v, Verdict::PassQuorum | Verdict::DropQuorumQuiet);
             let quorum_reached = acks().filter(|(_, outcome)| completes(&outcome.verdict)).count();
             assert!(
@@ -210,7 +212,7 @@ fn counted(verdict: Verdict) -> bool {
     matches!(verdict, DropVote | DropVoteRepeated | PassQuorum | DropQuorumQuiet)
 }
 
-fn run(bug: Plant, scenario: &Scenario) -> Vec<Verdict> {
+fn run(bug: PlantedBug, scenario: &Scenario) -> Vec<Verdict> {
     let gate = GateWord { state: GateState::Lead, busy: false, epoch: FIRST_EPOCH, op: OpNumber(0) };
     let memory = Arc::new(LoomMemory::new(bug, gate, VIEW, 0, scenario.window));
     let mut user = UserSpace {
@@ -235,7 +237,7 @@ fn run(bug: Plant, scenario: &Scenario) -> Vec<Verdict> {
                     continue;
                 }
                 let (epoch, op) = rounds[ack.round as usize - 1];
-                let epoch = if bug == Plant::SameEpoch { FIRST_EPOCH } else { epoch };
+                let epoch = if bug == PlantedBug::SameEpoch { FIRST_EPOCH } else { epoch };
                 let outcome = program::vote(&memory, &vote(ack.sender, epoch, op));
                 results.lock().unwrap().push((ack, outcome));
             }
@@ -282,13 +284,13 @@ impl Scenario {
         rounds
     }
 
-    fn explore(&self, bug: Plant) -> Result<ExplorationStats, String> {
+    fn explore(&self, bug: PlantedBug) -> Result<ExplorationStats, String> {
         let scenario = self.clone();
         explore(self.preemptions, self.expected, move || run(bug, &scenario))
     }
 
     #[track_caller]
     fn assert_sound(&self) {
-        assert_sound(self.name, self.explore(Plant::Nothing));
+        assert_sound(self.name, self.explore(PlantedBug::None));
     }
 }

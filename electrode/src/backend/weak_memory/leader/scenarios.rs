@@ -1,8 +1,11 @@
-//! Race scenarios for the leader's ack counting, and tests that they detect each deliberately planted bug (`Plant`).
+//! Race scenarios for the leader's ack counting, and tests that they detect each planted bug.
+//!
+//! `DropVote*` are the verdicts for an ack that completes no quorum. An ack that completes one gets
+//! `PassQuorum` if it wakes user space, else `DropQuorumQuiet`.
 
-use super::super::{Plant, assert_caught};
+use super::super::{PlantedBug, assert_caught};
 use super::Step::{Begin, LeadAgain, Recount, Sleep};
-use super::{Scenario, ack, early};
+use super::{Scenario, ack, forged_ack};
 use crate::abi::Verdict::{
     DropQuorumQuiet, DropVote, DropVoteRepeated, DropVoteStale, PassFrozen, PassQuorum,
 };
@@ -58,7 +61,7 @@ fn slot_reuse() -> Scenario {
 fn forged_early_ack() -> Scenario {
     Scenario {
         name: "a forged ack arrives while its round is published",
-        acks: [vec![ack(2, 1), early(1, 2)], vec![ack(1, 1)]],
+        acks: [vec![ack(2, 1), forged_ack(1, 2)], vec![ack(1, 1)]],
         ..slot_reuse()
     }
 }
@@ -97,38 +100,38 @@ fn votes_of_old_epoch_do_not_count() {
 
 #[test]
 fn l1_relaxed_round_publish_is_detected() {
-    assert_caught(forged_early_ack().explore(Plant::RoundRelaxed), "L3");
+    assert_caught(forged_early_ack().explore(PlantedBug::RoundRelaxed), "L3");
 }
 
 #[test]
 fn l1_publish_before_threshold_is_detected() {
-    assert_caught(forged_early_ack().explore(Plant::RoundPublishedFirst), "L3");
+    assert_caught(forged_early_ack().explore(PlantedBug::RoundPublishedFirst), "L3");
 }
 
 #[test]
 fn l1_missing_invalidation_is_detected() {
-    assert_caught(slot_reuse().explore(Plant::RoundNotInvalidated), "L3");
+    assert_caught(slot_reuse().explore(PlantedBug::RoundNotInvalidated), "L3");
 }
 
 #[test]
 fn a8_vote_without_cas_is_detected() {
-    assert_caught(one_round().explore(Plant::VoteByOr), "L3");
-    assert_caught(new_epoch().explore(Plant::VoteByOr), "C4");
+    assert_caught(one_round().explore(PlantedBug::VoteWithoutCas), "L3");
+    assert_caught(new_epoch().explore(PlantedBug::VoteWithoutCas), "C4");
 }
 
 #[test]
 fn l2_match_index_without_cas_is_detected() {
-    assert_caught(out_of_order().explore(Plant::MatchIndexStored), "L2");
+    assert_caught(out_of_order().explore(PlantedBug::MatchIndexWithoutCas), "L2");
 }
 
 #[test]
 fn l8_epoch_reuse_is_detected() {
-    assert_caught(new_epoch().explore(Plant::SameEpoch), "L2");
+    assert_caught(new_epoch().explore(PlantedBug::SameEpoch), "L2");
 }
 
 #[test]
 fn lost_wake_up_is_detected() {
-    for bug in [Plant::FenceLeftOut, Plant::SwapNoBarrier] {
+    for bug in [PlantedBug::MissingFence, PlantedBug::CasWithoutBarrier] {
         assert_caught(one_round().explore(bug), "a wake-up was lost");
     }
 }

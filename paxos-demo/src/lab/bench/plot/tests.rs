@@ -41,6 +41,7 @@ fn only_varied_parameters_are_drawn() {
     );
     assert_eq!(names(sweep_runs(|_, _| {})), [""; 0]);
     let authenticated = sweep_runs(|run, step| run.setting.authentication = step == 1);
+    // promises.svg shows the cost of authentication and durability.
     assert_eq!(names(authenticated), ["promises"]);
     assert_eq!(names(sweep_runs(|run, step| run.setting.log_slots = 1024 << step)), ["throughput-slots"]);
     let offloads = sweep_runs(|run, step| {

@@ -43,6 +43,7 @@ impl Supervisor {
     fn restart_all(&mut self, requester: &mut Requester, stop: &Stop) -> Result<(), ClusterError> {
         let spec = &self.cluster.spec;
         if (spec.replicas, spec.durability) == (1, Durability::Memory) {
+            // `Needed` means that no replica can be stopped safely.
             return Err(ClusterError::Needed(
                 "it is the only replica and holds the data only in memory".into(),
             ));

@@ -2,7 +2,8 @@
 //!
 //! In counter names, `carrier` is a broadcast template (the datagram that the kernel copies to each peer),
 //! and `carried` counts its expected copies. `heard` means received, `vote` is an ack, `outside` is a
-//! non-member, and `rang` counts wake-ups of the process.
+//! non-member, and `rang` counts wake-ups of the process. `drop_quorum_quiet` is an ack that completes a
+//! quorum without a wake-up. A *verdict* is the counted outcome of an eBPF program for one packet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +48,8 @@ fn group(changes: &[(usize, &'static str, u64)]) -> Vec<Counts> {
 }
 
 fn unbalanced(members: Vec<Counts>) -> Vec<String> {
-    let before = Cut::of(vec![counts(&[("rang", 0)], &[]); members.len()], 0);
-    let equations = balance(&before, &Cut::of(members, 0));
+    let before = CounterSnapshot::of(vec![counts(&[("rang", 0)], &[]); members.len()], 0);
+    let equations = balance(&before, &CounterSnapshot::of(members, 0));
     equations.iter().filter(|e| !e.holds).map(|e| e.name.clone()).collect()
 }
 
@@ -124,9 +125,9 @@ const BY_NAME: [&str; 6] =
     ["pass_message", "carrier", "carrier_malformed", "clone_sent", "clone_failed", "clone_unresolved"];
 /// Verdicts that appear in no equation:
 ///
-/// - foreign packets and cached reads, because their senders have no counters;
+/// - foreign packets and cached reads (`*_answer*`), because their senders have no counters;
 /// - wake-ups, because they are counted in addition to a packet's verdict;
-/// - quorum reads, because a soak test does not use them.
+/// - quorum reads (`tx_tail`), because a soak test does not use them.
 const UNACCOUNTED: [&str; 5] = ["pass_foreign", "rang", "tx_answer", "drop_answer_failed", "tx_tail"];
 
 #[test]
@@ -138,8 +139,8 @@ fn every_verdict_is_classified() {
     all.sort_unstable();
     assert_eq!(listed, all, "add the new verdict to one of the lists");
 
-    let cut = Cut::of(group(&[]), 0);
-    let equations = balance(&cut, &cut);
+    let snapshot = CounterSnapshot::of(group(&[]), 0);
+    let equations = balance(&snapshot, &snapshot);
     let terms = equations.iter().flat_map(|equation| [&equation.left, &equation.right, &equation.losses]);
     let accounted: BTreeSet<&str> = terms.flatten().map(|term| term.name.as_str()).collect();
     for name in all {
@@ -162,12 +163,14 @@ fn udp_backend_is_balanced_too() {
 
 #[test]
 fn equation_displays_both_sides() {
-    let text =
-        balance(&Cut::of(vec![counts(&[("rang", 0)], &[])], 0), &Cut::of(vec![group(&[]).remove(0)], 0))
-            .iter()
-            .map(Equation::to_string)
-            .collect::<Vec<_>>()
-            .join("\n");
+    let text = balance(
+        &CounterSnapshot::of(vec![counts(&[("rang", 0)], &[])], 0),
+        &CounterSnapshot::of(vec![group(&[]).remove(0)], 0),
+    )
+    .iter()
+    .map(Equation::to_string)
+    .collect::<Vec<_>>()
+    .join("\n");
     assert!(text.contains(
         "replica 0: every template reached the broadcast program: 10 = 10 [carriers 10 | carrier 10]"
     ));

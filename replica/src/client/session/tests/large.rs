@@ -25,13 +25,14 @@ fn window(group: &Group, session: &Session, command: &[u8]) -> (usize, bool) {
     for (index, fragment) in fragments.iter().enumerate() {
         let offset = fragment.offset as usize;
         assert_eq!(&command[offset..offset + fragment.bytes.len()], fragment.bytes);
-        // Only the last fragment requests an ack.
+        // Only the last fragment requests an ack (`asks`).
         assert_eq!(fragment.asks, index + 1 == fragments.len());
     }
     let last = fragments.last().unwrap();
     (fragments[0].offset as usize, last.offset as usize + last.bytes.len() == command.len())
 }
 
+/// Returns a cumulative ack (`Have`) for the given number of bytes.
 fn ack(session: &Session, ack: usize) -> Packet<'static> {
     Packet::Have(FragmentAck { client: session.id(), request: session.request(), have: ack as u32 })
 }

@@ -11,7 +11,7 @@ use crate::wire::progress::{ProgressQuery, ProgressReport};
 /// The target stays fixed for this long, so that a slow voter can reach it while the log grows.
 const TARGET_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The op that voters must acknowledge: the end of the leader's log after a probe.
+/// The op that voters must acknowledge: the leader's last op after a probe, which makes an idle leader append a no-op.
 #[derive(Copy, Clone, Debug)]
 struct Target {
     view: View,

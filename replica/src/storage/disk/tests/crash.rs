@@ -23,7 +23,7 @@ struct Run {
     local_snapshots: Vec<(OpNumber, bytes::Bytes)>,
     /// The op of the newest snapshot that is known to be on disk.
     snapshot: OpNumber,
-    /// The commit number, below which no installation truncates.
+    /// The commit number. `install`, which replaces the log's suffix, never truncates below it.
     commit: u64,
     views: (u64, u64),
     nonce: u64,
@@ -35,7 +35,7 @@ impl Run {
     }
 
     /// Performs a random operation. Returns false once the storage has failed.
-    fn act(&mut self, rng: &mut Rng) -> bool {
+    fn random_step(&mut self, rng: &mut Rng) -> bool {
         self.nonce += 1;
         let end = self.current().end();
         let storage = &mut self.opened.storage;
@@ -181,7 +181,7 @@ fn check(seed: u64) {
             _ => files.fault_at(files.operations() + rng.u64(..60), Fault::Stops),
         }
         for _ in 0..rng.usize(..80) {
-            if !run.act(&mut rng) {
+            if !run.random_step(&mut rng) {
                 // D5: the failure is permanent.
                 assert!(run.opened.storage.poll().is_err());
                 assert!(run.opened.storage.append(&batch(1, 1, 1)).is_err());

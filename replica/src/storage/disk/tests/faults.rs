@@ -1,4 +1,4 @@
-//! Tests that inject I/O faults into installations, syncs, first starts and snapshots.
+//! Tests that inject I/O faults into log-suffix replacements (`install`), syncs, first starts and snapshots.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -27,15 +27,15 @@ fn example() -> (SimFiles, LogModel) {
     (files, model)
 }
 
-/// Returns `(keep, snapshot op, last op)` for installations with and without a snapshot, and across segments.
-fn installations() -> Vec<(u64, Option<u64>, u64)> {
+/// Returns `(last op to keep, snapshot op, new last op)` for cases with and without a snapshot, and across segments.
+fn install_cases() -> Vec<(u64, Option<u64>, u64)> {
     vec![(4, None, 12), (4, Some(7), 10), (4, None, 4), (6, Some(20), 20), (4, Some(5), 60)]
 }
 
 #[test]
 fn install_is_atomic() {
     let (files, old) = example();
-    for (keep, snapshot, last) in installations() {
+    for (keep, snapshot, last) in install_cases() {
         let snapshot = snapshot.map(|op| state_at(op, 50));
         let first = snapshot.as_ref().map_or(keep, |(op, _)| op.0.max(keep)) + 1;
         let entries: Vec<_> = (first..=last).map(|op| batch(op, op, op + 100)).collect();

@@ -78,6 +78,7 @@ impl LogModel {
         self.batches.push(batch);
     }
 
+    /// Replaces the log after op `keep` with `entries`, and the log up to the snapshot's op with the snapshot.
     pub(super) fn install(&mut self, keep: u64, snapshot: Option<(OpNumber, Bytes)>, entries: &[LogEntry]) {
         self.batches.retain(|batch| batch.last.0 <= keep);
         if let Some((op, bytes)) = snapshot {

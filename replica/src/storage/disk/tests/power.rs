@@ -1,5 +1,5 @@
-//! Tests of the watermark, and of durability `process` under power loss, where renames and unlinks can reach
-//! the disk before file data.
+//! Tests of the watermark, which records how much of the log may have been acknowledged, and of durability
+//! `process` under power loss, where renames and unlinks can reach the disk before file data.
 
 use std::io;
 use std::path::PathBuf;

@@ -73,7 +73,7 @@ fn padding_does_not_hide_lost_records() {
     const RECORD_BYTES: usize = record::HEADER_BYTES + 100;
     let files = SimFiles::new();
     let mut wal = Wal::open(files.clone()).unwrap();
-    let lagging = files.read(watermark::FILE).unwrap();
+    let stale_watermark = files.read(watermark::FILE).unwrap();
     assert!(wal.commit(&[100]) && wal.commit(&[100]));
     wal.stepper.sync_background();
     files.lose_power(&mut Rng::with_seed(0));
@@ -88,7 +88,7 @@ fn padding_does_not_hide_lost_records() {
     };
     assert_eq!(state_with(1, RECORD_BYTES, PADDING).unwrap(), LogState::Incomplete);
 
-    files.put(watermark::FILE, lagging);
+    files.put(watermark::FILE, stale_watermark);
     assert_eq!(state_with(0, 0, 0).unwrap(), LogState::Intact);
     assert!(matches!(state_with(0, RECORD_BYTES, PADDING), Err(StorageError::Damaged { .. })));
     for (length, byte) in [(usize::MAX, 0), (usize::MAX, 0xff), (record::HEADER_BYTES, PADDING)] {

@@ -1,4 +1,4 @@
-//! The network side of a [`Census`], in which a member with an empty directory asks whether its group has ever run (D16).
+//! The network side of a [`BootstrapProbe`], in which a member with an empty directory asks whether its group has ever run (D16).
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -9,24 +9,24 @@ use electrode::types::ReplicaId;
 use crate::client::session::{Group, random_id};
 use crate::client::socket::ignore_transient;
 use crate::core::ReplicaConfig;
-use crate::core::identity::{Census, CensusResult};
+use crate::core::identity::{BootstrapProbe, BootstrapProbeResult};
 
 const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub(super) struct CensusDriver {
+pub(super) struct BootstrapProbeDriver {
     /// The socket that answers other members' queries, bound to this member's own address.
     server: UdpSocket,
     /// The socket that sends queries. It uses another port, because replies to a member's address would be
     /// encrypted with the members' key.
     client: UdpSocket,
     me: ReplicaId,
-    census: Census,
+    probe: BootstrapProbe,
     started_at: Instant,
 }
 
-impl CensusDriver {
+impl BootstrapProbeDriver {
     pub fn open(mut own: SocketAddr, config: &ReplicaConfig) -> io::Result<Self> {
         let server = UdpSocket::bind(own)?;
         server.set_read_timeout(Some(POLL_INTERVAL))?;
@@ -38,17 +38,22 @@ impl CensusDriver {
             client,
             me: config.me,
             started_at: Instant::now(),
-            census: Census::new(config, random_id()),
+            probe: BootstrapProbe::new(config, random_id()),
         })
     }
 
     /// Exchanges requests and responses until the member can start or `deadline` has passed.
-    pub fn run(&mut self, group: &Group, may_bootstrap: bool, deadline: Instant) -> io::Result<CensusResult> {
+    pub fn run(
+        &mut self,
+        group: &Group,
+        may_bootstrap: bool,
+        deadline: Instant,
+    ) -> io::Result<BootstrapProbeResult> {
         let (mut out, mut buffer, mut send_at) = (Vec::new(), [0; 2048], Instant::now());
         let members = group.members().len();
         loop {
             if Instant::now() >= send_at {
-                group.encode_short_status_request(self.census.nonce(), &mut out);
+                group.encode_short_status_request(self.probe.nonce(), &mut out);
                 for (member, address) in group.members().iter().enumerate() {
                     if member != self.me.index() && !address.ip().is_unspecified() {
                         ignore_transient(self.client.send_to(&out, address))?;
@@ -60,20 +65,20 @@ impl CensusDriver {
             let now = self.started_at.elapsed().as_nanos() as u64;
             if let Some((length, from)) = ignore_transient(received)? {
                 if let Some(sender) = group.claimed_sender(&buffer[..length]) {
-                    self.census.on_contact(now, sender, members);
+                    self.probe.on_contact(now, sender, members);
                 }
                 let packet = group.parse(group.decrypt_any(&mut buffer[..length]));
-                if let Some(reply) = packet.and_then(|packet| self.census.on_packet(packet, members)) {
+                if let Some(reply) = packet.and_then(|packet| self.probe.on_packet(packet, members)) {
                     group.encode_payload(&reply, &mut out);
                     ignore_transient(self.server.send_to(&out, from))?;
                 }
             }
-            let finding = self.census.result(now, members);
-            if finding == CensusResult::ExistingGroup
-                || finding == CensusResult::NewGroup && may_bootstrap
+            let result = self.probe.result(now, members);
+            if result == BootstrapProbeResult::ExistingGroup
+                || result == BootstrapProbeResult::NewGroup && may_bootstrap
                 || Instant::now() >= deadline
             {
-                return Ok(finding);
+                return Ok(result);
             }
         }
     }

@@ -1,23 +1,23 @@
-//! The census: a member with an empty data directory asks the other members whether the group has ever run
-//! (D16). The result distinguishes a new group from a member that lost its data.
+//! The bootstrap probe: a member with an empty data directory asks the other members whether the group has
+//! ever run (D16). The result distinguishes a new group from a member that lost its data.
 //!
-//! The query is an ordinary status request. A member that is taking a census itself has no running replica
-//! yet, so this module responds on its behalf.
+//! The query is an ordinary status request. A member that is itself probing has no running replica yet, so
+//! this module responds on its behalf.
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use serde::{Deserialize, Serialize};
 
 use crate::core::ReplicaConfig;
-use crate::core::plant::{Plant, Plants};
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::status::RoleName;
 use crate::wire::message::{Packet, encode_status_reply};
 
-/// The upper bits of the nonce, which mark a status request as a census query. A member without a running
+/// The upper bits of the nonce, which mark a status request as a bootstrap probe. A member without a running
 /// replica responds only to these, because other clients expect a complete status.
 const NONCE_MARK: u64 = 0xce_45_05;
 const RANDOM_BITS: u32 = 40;
 
-/// The fields of a status that a census needs.
+/// The fields of a status that the probe needs.
 #[derive(Serialize, Deserialize)]
 struct Report {
     id: ReplicaId,
@@ -25,21 +25,21 @@ struct Report {
     last_op: OpNumber,
 }
 
-/// The result of the census so far.
+/// The result of the probe so far.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum CensusResult {
+pub enum BootstrapProbeResult {
     NewGroup,
     ExistingGroup,
     /// These members have not reported.
     Missing(ReplicaSet),
-    /// All members in cluster.toml are empty, but the census still waits in case an unlisted member makes contact.
+    /// All members in cluster.toml are empty, but the probe still waits in case an unlisted member makes contact.
     Listening,
     /// A member that cluster.toml does not list has made contact.
     Unlisted(ReplicaId),
 }
 
 #[derive(Debug)]
-pub struct Census {
+pub struct BootstrapProbe {
     me: ReplicaId,
     /// A random value that reports must echo, which proves that they were sent after this process started.
     nonce: u64,
@@ -50,10 +50,10 @@ pub struct Census {
     listen_ns: u64,
     /// The highest ID of an unlisted member that has made contact, and the time of the latest contact from any unlisted member.
     unlisted_contact: Option<(ReplicaId, u64)>,
-    plants: Plants,
+    planted_bugs: PlantedBugs,
 }
 
-impl Census {
+impl BootstrapProbe {
     pub fn new(config: &ReplicaConfig, random: u64) -> Self {
         Self {
             me: config.me,
@@ -62,7 +62,7 @@ impl Census {
             group_has_run: false,
             listen_ns: config.hello_max_ns * 5 / 2,
             unlisted_contact: None,
-            plants: config.plants,
+            planted_bugs: config.plants,
         }
     }
 
@@ -74,29 +74,33 @@ impl Census {
     /// Records that `sender` sent a datagram for this group. The datagram need not be authenticated, because
     /// a forged one can only delay a bootstrap.
     pub fn on_contact(&mut self, now: u64, sender: ReplicaId, members: usize) {
-        if sender.index() >= members && !self.plants.has(Plant::O5) {
+        // Planted bug O5: an empty member bootstraps although a running group contacts it.
+        if sender.index() >= members && !self.planted_bugs.has(PlantedBug::O5) {
             self.unlisted_contact =
                 Some((self.unlisted_contact.map_or(sender, |(earlier, _)| earlier.max(sender)), now));
         }
     }
 
-    /// Returns the result so far. `now` counts nanoseconds from the start of the census, and `members` is the
+    /// Returns the result so far. `now` counts nanoseconds from the start of the probe, and `members` is the
     /// number of members in cluster.toml.
-    pub fn result(&self, now: u64, members: usize) -> CensusResult {
+    pub fn result(&self, now: u64, members: usize) -> BootstrapProbeResult {
         let missing = ReplicaSet::all(members).difference(self.empty);
+        // Planted bug R2: an empty member bootstraps once a majority reports no state.
         if self.group_has_run {
-            CensusResult::ExistingGroup
+            BootstrapProbeResult::ExistingGroup
         } else if let Some((sender, at)) = self.unlisted_contact
             && sender.index() >= members
             && now < at + self.listen_ns
         {
-            CensusResult::Unlisted(sender)
-        } else if !(missing.is_empty() || self.plants.has(Plant::R2) && 2 * self.empty.len() > members) {
-            CensusResult::Missing(missing)
+            BootstrapProbeResult::Unlisted(sender)
+        } else if !(missing.is_empty()
+            || self.planted_bugs.has(PlantedBug::R2) && 2 * self.empty.len() > members)
+        {
+            BootstrapProbeResult::Missing(missing)
         } else if now < self.listen_ns {
-            CensusResult::Listening
+            BootstrapProbeResult::Listening
         } else {
-            CensusResult::NewGroup
+            BootstrapProbeResult::NewGroup
         }
     }
 
@@ -133,35 +137,38 @@ mod tests {
     const MEMBERS: usize = 4;
     const EMPTY: (RoleName, u64) = (RoleName::Forming, 0);
 
-    fn census(plants: Plants) -> Census {
-        Census::new(&ReplicaConfig { plants, ..ReplicaConfig::new(ReplicaId(0), 3, 1, 1) }, 7)
+    fn new_probe(planted_bugs: PlantedBugs) -> BootstrapProbe {
+        BootstrapProbe::new(
+            &ReplicaConfig { plants: planted_bugs, ..ReplicaConfig::new(ReplicaId(0), 3, 1, 1) },
+            7,
+        )
     }
 
-    fn report(census: &mut Census, nonce: u64, id: u8, (role, op): (RoleName, u64)) {
+    fn report(probe: &mut BootstrapProbe, nonce: u64, id: u8, (role, op): (RoleName, u64)) {
         let json = &serde_json::to_vec(&Report { id: ReplicaId(id), role, last_op: OpNumber(op) }).unwrap();
-        census.on_packet(Packet::StatusReply { nonce, json }, MEMBERS);
+        probe.on_packet(Packet::StatusReply { nonce, json }, MEMBERS);
     }
 
-    /// Returns whether the census ever reports a new group although a peer has state. Tries every combination
+    /// Returns whether the probe ever reports a new group although a peer has state. Tries every combination
     /// of surviving and reachable peers.
-    fn bootstraps_despite_a_survivor(plants: Plants) -> bool {
+    fn bootstraps_despite_a_survivor(planted_bugs: PlantedBugs) -> bool {
         use RoleName::*;
         let sets = || (0..8).map(|mask| ReplicaSet::from_mask(mask << 1));
         let mut is_violated = false;
         for state in [(Leader, 0), (Follower, 9), (ViewChange, 9), (Recovering, 0), (Forming, 9)] {
             for (survivors, reachable) in sets().flat_map(|first| sets().map(move |second| (first, second))) {
-                let mut census = census(plants);
-                let nonce = census.nonce;
+                let mut probe = new_probe(planted_bugs);
+                let nonce = probe.nonce;
                 for peer in reachable.iter() {
-                    report(&mut census, nonce, peer.0, if survivors.contains(peer) { state } else { EMPTY });
+                    report(&mut probe, nonce, peer.0, if survivors.contains(peer) { state } else { EMPTY });
                 }
-                let result = census.result(u64::MAX, MEMBERS);
+                let result = probe.result(u64::MAX, MEMBERS);
                 assert_eq!(
-                    result == CensusResult::ExistingGroup,
+                    result == BootstrapProbeResult::ExistingGroup,
                     !survivors.intersection(reachable).is_empty()
                 );
-                assert!(!matches!(result, CensusResult::Missing(_)) || reachable.len() < 3);
-                is_violated |= result == CensusResult::NewGroup && !survivors.is_empty();
+                assert!(!matches!(result, BootstrapProbeResult::Missing(_)) || reachable.len() < 3);
+                is_violated |= result == BootstrapProbeResult::NewGroup && !survivors.is_empty();
             }
         }
         is_violated
@@ -169,19 +176,22 @@ mod tests {
 
     #[test]
     fn no_member_bootstraps_while_another_has_state() {
-        assert!(!bootstraps_despite_a_survivor(Plants::NONE));
-        assert!(bootstraps_despite_a_survivor(Plant::R2.into()));
+        assert!(!bootstraps_despite_a_survivor(PlantedBugs::NONE));
+        assert!(bootstraps_despite_a_survivor(PlantedBug::R2.into()));
     }
 
     #[test]
     fn replayed_repeated_and_invalid_reports_do_not_count() {
-        let mut census = census(Plants::NONE);
-        let nonce = census.nonce;
+        let mut probe = new_probe(PlantedBugs::NONE);
+        let nonce = probe.nonce;
         for (nonce, id) in [(nonce, 1), (nonce, 2), (nonce, 2), (nonce, 200), (!nonce, 3)] {
-            report(&mut census, nonce, id, EMPTY);
+            report(&mut probe, nonce, id, EMPTY);
         }
-        assert_eq!(census.result(u64::MAX, MEMBERS), CensusResult::Missing(ReplicaSet::from_mask(0b1000)));
-        report(&mut census, nonce, 3, EMPTY);
-        assert_eq!(census.result(u64::MAX, MEMBERS), CensusResult::NewGroup);
+        assert_eq!(
+            probe.result(u64::MAX, MEMBERS),
+            BootstrapProbeResult::Missing(ReplicaSet::from_mask(0b1000))
+        );
+        report(&mut probe, nonce, 3, EMPTY);
+        assert_eq!(probe.result(u64::MAX, MEMBERS), BootstrapProbeResult::NewGroup);
     }
 }
