@@ -44,7 +44,7 @@ fn bench_follower(criterion: &mut Criterion, authenticated: bool) {
             });
         }
     }
-    // A benchmark filter may have skipped all the cases above, so log one op here.
+    // The duplicate case needs a logged op. A benchmark filter may have skipped all the cases above, so log one here.
     tail.set(tail.get() + 1);
     let logged = frames::prepare(tail.get(), 64, Checksum::Partial);
     programs.run(Hook::Tc, Some(Verdict::TxAck), 1, |_| logged.clone());
@@ -63,7 +63,7 @@ fn bench_follower(criterion: &mut Criterion, authenticated: bool) {
     });
 }
 
-/// Measures the counting of acks. In verdict and benchmark names, a "vote" is a counted ack.
+/// Measures the leader's ingress program as it counts acks. In verdict and benchmark names, a "vote" is a counted ack.
 fn bench_leader(criterion: &mut Criterion, authenticated: bool) {
     let prefix = if authenticated { "keyed_" } else { "" };
     let programs = match Programs::load(LEADER, authenticated) {

@@ -14,7 +14,7 @@ pub use electrode::model::frame::Checksum;
 pub const LEADER: ReplicaId = ReplicaId(0);
 /// The follower whose programs are measured.
 pub const FOLLOWER: ReplicaId = ReplicaId(1);
-/// The epoch of all members. An epoch starts whenever user space enables the programs through the shared gate word.
+/// The epoch of all members. A new epoch starts each time user space enables the kernel programs.
 pub const EPOCH: Epoch = Epoch(1);
 /// The incarnation of all members.
 pub const INCARNATION: u32 = 1;
@@ -31,6 +31,7 @@ pub fn members() -> [SocketAddr; 3] {
     [1, 2, 3].map(|host| SocketAddr::from(([10, 0, 0, host], 9000)))
 }
 
+/// Returns the header fields that identify the sender and its group.
 fn origin(sender: ReplicaId) -> Origin {
     Origin { group: GROUP, config_hash: 0, sender: Some(sender), incarnation: INCARNATION }
 }

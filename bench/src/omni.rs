@@ -4,8 +4,8 @@
 //! It is tuned for speed, so that the comparison is fair:
 //!
 //! - It uses Electrode's `udp` backend: `sendmmsg`, `recvmmsg`, large buffers, GSO and GRO. No eBPF program is attached.
-//! - The batch size is 1, so no request waits for a timer. OmniPaxos still merges the messages of a round, because it
-//!   receives all pending input before its output is collected.
+//! - The batch size is 1, so no request waits for a timer. OmniPaxos still merges the messages of one loop iteration,
+//!   because the node passes it all pending input before collecting its output.
 //! - Messages for one member share datagrams. A lone `Decide` is delayed by `commit_notice_delay_ms`, as in Electrode.
 //! - A read adds no log entry. It waits for the first entry proposed after it arrived.
 //! - The log is trimmed regularly.

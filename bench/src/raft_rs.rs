@@ -1,4 +1,5 @@
-//! A replica over raft-rs, for `scripts/bench --peers` and the fault tests. One `Ready` loop runs over three networks.
+//! A replica over raft-rs, for `scripts/bench --peers` and the fault tests. The same `Ready` loop runs over
+//! `electrode-raft`, UDP or TCP.
 //!
 //! The UDP and TCP baselines get every optimisation that applies to them: the requests of one poll share a
 //! proposal, the messages of one `Ready` share a system call, and `skip_bcast_commit` is on.

@@ -42,7 +42,7 @@ static __always_inline int elec_duplicate(void *ctx, bool xdp, struct elec_frame
 		__u64 durable = c->durable;
 
 		if (elec_epoch_of(durable) != elec_epoch_of(gate) || f->l4.hdr.last > elec_op_of(durable)) {
-			/* F8: the leader is waiting for user space's ack, so ignore the doorbell's threshold. */
+			/* F8: the leader is waiting for user space's ack, so wake user space early. */
 			if (elec_claim_doorbell(&c->ring_at_op, ~0ull))
 				elec_ring(f->l4.hdr.last);
 			return ELEC_DROP_NOT_DURABLE;

@@ -69,7 +69,7 @@ struct {
 	__uint(value_size, ELEC_SLOT_HDR_BYTES + ELEC_PAYLOAD_BYTES_MAX + 8);
 } elec_slots SEC(".maps");
 
-/* The leader's rounds; the window is set at load. Never per-CPU: acks arrive on any core. */
+/* The ack state of each broadcast (round); its size is set at load. Never per-CPU: acks arrive on any core. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);

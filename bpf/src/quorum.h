@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Leader: counts an ack as a vote (rules L1 to L3). The caller has checked the view and source. `gate` is the shared
- * {state, epoch} word as loaded before those checks (F0), in state Lead.
+ * Leader: counts an ack, here called a vote, for its round, which is one broadcast (rules L1 to L3). The caller has
+ * checked the view and source. `gate` is the shared {state, epoch} word, loaded before those checks (F0).
  */
 #ifndef ELEC_QUORUM_H
 #define ELEC_QUORUM_H
@@ -50,7 +50,7 @@ static __always_inline int elec_vote(struct elec_frame *f, struct elec_control *
 	if (!(voters & bit))
 		return ELEC_DROP_VOTE_REPEATED;
 
-	/* L2: the word includes the epoch and op, so the CAS fails if another round has reused the slot (A8). */
+	/* L2: `vote` includes the epoch and op, so the CAS fails if another round has reused the slot (A8). */
 	for (int i = 0; i < ELEC_SWAP_TRIES; i++) {
 		__u64 old;
 		__u32 votes;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Atomic access to the shared words. abi/limits.h defines their layouts. */
+/* Atomic access to the 64-bit words that are shared with user space. abi/limits.h defines their layouts. */
 #ifndef ELEC_WORDS_H
 #define ELEC_WORDS_H
 
@@ -80,7 +80,7 @@ static __always_inline int elec_raise(__u64 *word, __u64 epoch, __u64 op)
 	return -1;
 }
 
-/* Claims an armed doorbell. Returns true for exactly one caller once `value` has reached its threshold. */
+/* Claims a wake-up request (doorbell). Returns true for exactly one caller once `value` reaches its threshold. */
 static __always_inline bool elec_claim_doorbell(__u64 *armed, __u64 value)
 {
 	__u64 at = *(volatile __u64 *)armed;

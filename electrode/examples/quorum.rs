@@ -4,9 +4,10 @@
 //! cargo run -p electrode --features fabric --example quorum
 //! ```
 //!
-//! As root, the four members run on virtual hosts (temporary network namespaces on a bridge), and the kernel
-//! does the work. Without privileges they share the loopback interface, where `auto` chooses sockets because
-//! local packets bypass the hooks. The program prints which backend it used.
+//! As root, the four members run on virtual hosts (temporary network namespaces on a bridge), and eBPF
+//! programs send the copies and count the acks. Without privileges they share the loopback interface. The
+//! default backend, `auto`, then uses plain sockets, because local packets bypass the eBPF hooks. The program
+//! prints which backend it used.
 
 use std::error::Error;
 use std::io::{self, Write};

@@ -13,7 +13,7 @@ pub use crate::compat::abi::*;
 pub const MEMBERS_MAX: usize = 32;
 /// Width of the op number in a packed `{epoch, op}` word.
 pub const OP_BITS: u32 = 48;
-/// Width of a gate epoch, in bits.
+/// Width of a gate epoch, in bits. The gate is the shared word that enables the kernel programs.
 pub const EPOCH_BITS: u32 = 13;
 /// Position of the gate word's busy bit.
 pub const BUSY_SHIFT: u32 = 61;

@@ -21,7 +21,7 @@ pub use crate::compat::cpu_yield::*;
 
 /// The duration of work between two yields.
 const SLICE: Duration = Duration::from_micros(15);
-/// How far the time yielded may exceed the time worked. The limit keeps a CPU-bound neighbour from starving this thread.
+/// How far the time yielded may exceed the time worked. The limit keeps another CPU-bound thread from starving this one.
 const YIELD_CREDIT: Duration = Duration::from_millis(2);
 /// The number of bytes read between two checks of the clock.
 const STEP_BYTES: usize = 4096;

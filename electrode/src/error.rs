@@ -57,7 +57,7 @@ pub enum Error {
         /// The largest allowed size.
         max: usize,
     },
-    /// The operation is not allowed in the gate's current state.
+    /// The operation is not allowed in the endpoint's current state: leading, following or frozen.
     #[error("{what} needs the endpoint to {needs}; it is {is}")]
     Role {
         /// The operation.
@@ -67,7 +67,7 @@ pub enum Error {
         /// The current state.
         is: &'static str,
     },
-    /// The round is invalid, or cannot start yet.
+    /// The broadcast ([`Round`](crate::Round)) is invalid, or cannot start yet.
     #[error("round {first}..={last}: {reason}")]
     Round {
         /// First op.

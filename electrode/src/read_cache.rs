@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 #[doc(hidden)]
 pub use crate::compat::read_cache::*;
 
-/// Length of a query's header: the descriptor, client ID and request number.
+/// Length of a query's header: a descriptor (message kind, length and attempt number), the client ID and the request number.
 pub const QUERY_HEADER_BYTES: usize = 24;
 /// Length of a response's header: the descriptor, view, client ID and request number.
 pub const RESPONSE_HEADER_BYTES: usize = 32;

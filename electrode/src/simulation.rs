@@ -1,4 +1,5 @@
-//! Hooks for simulating the network, kernel programs and clock. This interface is unstable, and meant for the project's tests.
+//! Hooks for simulating the network, kernel programs and clock, and for planting bugs (`EndpointPlants`).
+//! This interface is unstable, and meant for the project's tests.
 
 #[cfg(ebpf)]
 pub use crate::backend::ebpf::test_run::{Bytecode, TestHook, TestRunError, outcome};

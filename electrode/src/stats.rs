@@ -12,7 +12,7 @@ pub struct Traffic {
     pub acks: u64,
     /// Commits.
     pub commits: u64,
-    /// Application messages between members, and log tail requests and responses.
+    /// Application messages between members, and the requests and responses of quorum reads.
     pub messages: u64,
     /// Application messages to or from non-members.
     pub outside: u64,
@@ -58,8 +58,8 @@ pub struct Stats {
     pub malformed: u64,
     /// Out-of-order batches dropped because the buffer was full or they partly overlapped the log.
     pub dropped_early: u64,
-    /// Broadcast templates that a filter or another program intercepted before the broadcast program ran.
-    /// While this persists, broadcasts fall back to unicast.
+    /// Broadcast templates (datagrams that the kernel copies to each peer) that a filter or another program
+    /// intercepted before they were copied. While this persists, broadcasts fall back to unicast.
     pub carriers_lost: u64,
     /// Broadcast templates queued, each for several peers.
     pub carriers: u64,

@@ -30,7 +30,7 @@ impl OpNumber {
     }
 }
 
-/// Identifies the period from opening the gate to freezing it. The range is 1..=8191 (D1).
+/// Identifies one period in which the [gate](crate::endpoint::Gate) enables the fast path. The range is 1..=8191 (D1).
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u16);
 

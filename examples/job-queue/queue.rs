@@ -1,4 +1,4 @@
-//! The replicated state: jobs that wait, and leases that expire in cluster time.
+//! The replicated state: queued jobs, and leases that expire by the leader's timestamps in the log.
 
 use electrode_replica::{App, At};
 use imbl::{OrdMap, OrdSet};

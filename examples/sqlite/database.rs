@@ -144,7 +144,7 @@ impl Api for Database {
     type Response = Response;
     const ENCODING: Encoding = Encoding::Json;
 
-    /// Converts a malformed request from an older log into an empty statement, which fails.
+    /// Converts a command that an older version logged and this one cannot decode into an empty statement, which fails.
     fn convert_command(_: u32, _: &[u8]) -> Result<Statements, RestoreError> {
         Ok(vec![Vec::new()])
     }

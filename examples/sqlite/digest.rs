@@ -1,4 +1,5 @@
-//! Hashes the schema and the rows, because the files of equal databases differ.
+//! The digest by which members compare their databases. It hashes the schema and rows, because equal
+//! databases can differ on disk.
 
 use electrode_replica::{MachineError, StateHasher};
 use rusqlite::Connection;

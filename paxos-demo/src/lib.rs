@@ -8,8 +8,8 @@
 //!
 //! To replicate your own state machine, depend on [`electrode_replica`] directly.
 //!
-//! The command line, the lab and the simulator are internals of the program and are not documented here. Programs that
-//! use them, or other paths of earlier releases, still compile.
+//! The command line, the benchmark tools and the simulator are internal and are not documented here. Code
+//! that uses them, or other module paths of earlier releases, still compiles.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};

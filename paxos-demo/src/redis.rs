@@ -93,8 +93,8 @@ const REJECTING_MAX: usize = 64;
 /// no limit, the clients and this thread would take turns to wait for each other instead of working in
 /// parallel.
 const EVENTS_PER_TICK: usize = 16;
-/// The number of task polls after which the runtime checks for I/O even if tasks are still ready. It is more
-/// than handling `EVENTS_PER_TICK` events takes.
+/// The number of task polls after which the runtime checks for I/O even if tasks are still ready. It exceeds
+/// the number of polls needed to handle `EVENTS_PER_TICK` events.
 const POLLS_MAX: u32 = 256;
 /// Pause after a failed accept, which would fail again at once if descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -26,7 +26,7 @@ pub enum Acks {
 pub struct Config {
     /// The Raft ID and UDP address of each voter and learner, including this one. At most 32, **in the same order on every member**.
     pub members: Vec<(u64, SocketAddr)>,
-    /// A directory for this member alone. Keep it with your storage, and delete the two together.
+    /// This member's own state directory. Keep it with your Raft storage, and delete the two together.
     pub dir: PathBuf,
     /// When this member acknowledges entries.
     pub acks: Acks,

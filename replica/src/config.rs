@@ -39,7 +39,7 @@ pub const PAYLOAD_BYTES_MAX_DEFAULT: u32 = abi::PAYLOAD_BYTES_MAX as u32;
 pub const MTU_DEFAULT: u32 = 1500;
 /// Maximum MTU, that of jumbo frames.
 pub const MTU_MAX: u32 = abi::JUMBO_MTU as u32;
-/// Minimum payload capacity, with which a write's result fits in one reply.
+/// Minimum payload capacity. It lets a write's response of the default maximum size fit in one datagram.
 pub const PAYLOAD_BYTES_MIN: u32 = (COMMAND_OVERHEAD + RESPONSE_BYTES_MAX) as u32;
 /// Default number of quorum rounds in flight.
 pub const QUORUM_WINDOW_DEFAULT: u32 = 4096;
@@ -330,7 +330,8 @@ impl ClusterConfig {
         file::write(&group)
     }
 
-    /// Writes the file. [`Group::save`](crate::Group::save) also keeps the settings that only a group has.
+    /// Writes the file. [`Group::save`](crate::Group::save) also writes the settings that this type lacks,
+    /// such as `state_bytes_max`.
     pub fn save(&self, path: &Path) -> Result<(), ConfigError> {
         let (mut config, dir) = (self.clone(), path.parent().unwrap_or(path));
         for file in [&mut config.key_file, &mut config.client_key_file].into_iter().flatten() {

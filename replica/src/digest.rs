@@ -1,8 +1,9 @@
 //! The running digest that replicas compare to detect divergence.
 //!
 //! A digest has two halves. `history` is a hash chain over the applied ops and their results, so a difference
-//! persists until the log resets the chain. `contents` is a sum over the stored items, which differs if the
-//! same ops led to different states. Every op updates both, so reading a digest takes constant time.
+//! persists until a log entry resets the chain. `contents` is the sum of the stored items' hashes, which
+//! differs if the same ops led to different states. Every op updates both, so reading a digest takes constant
+//! time.
 //!
 //! The hash is fast and not cryptographic. It must never change, because all replicas must agree.
 

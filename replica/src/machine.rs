@@ -88,9 +88,9 @@ pub trait StateMachine: Send + 'static {
     /// Runs a read-only query and appends its response to `response`.
     fn read(&self, query: &[u8], response: &mut Vec<u8>);
 
-    /// Like [`Self::read`], for responses that depend on the current time, such as a remaining TTL. `time_ms` is this
-    /// replica's estimate of the cluster time, and never earlier than the last op. The leader supplies a current one only
-    /// for queries that have an [`Self::expires_at_ms`].
+    /// Like [`Self::read`], for responses that depend on the current time, such as a remaining TTL. `time_ms`
+    /// is this replica's estimate of the cluster time, and never earlier than the last op. On the leader, it
+    /// is up to date only for queries that have an [`Self::expires_at_ms`].
     fn read_at_time(&self, query: &[u8], _time_ms: u64, response: &mut Vec<u8>) {
         self.read(query, response);
     }
@@ -520,7 +520,7 @@ impl fmt::Debug for Image {
     }
 }
 
-/// Implements a `&self` method by calling the boxed machine's method after `=`, or else the one with the same name.
+/// Forwards a `&self` method to the boxed machine. With `= target`, it calls `target` instead of the method of the same name.
 macro_rules! forward {
     (fn $name:ident(&self $(, $arg:ident: $type:ty)*) $(-> $result:ty)? = $target:ident) => {
         fn $name(&self $(, $arg: $type)*) $(-> $result)? {

@@ -22,8 +22,8 @@ pub(crate) fn is_unnamed_predecessor(recorded: &str, id: &str) -> bool {
     recorded == UNNAMED || recorded == APP && is_app(id)
 }
 
-/// Returns the tag that snapshots store in the digest field if the machine has no digest. Earlier releases
-/// then ignore that field.
+/// Returns the tag that identifies machine `id` in a snapshot. A machine without a digest stores it in the
+/// digest field, which earlier releases ignore for such machines.
 pub(crate) fn snapshot_tag(id: &str) -> Option<u64> {
     let magic = if is_app(id) { APP_MAGIC } else { RAW_MAGIC };
     (id != UNNAMED).then(|| magic << 32 | u64::from(crc32c::crc32c(id.as_bytes())))

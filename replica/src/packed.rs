@@ -70,19 +70,19 @@ pub(crate) fn is_shallow(mut bytes: &[u8]) -> bool {
         return true;
     }
     // The number of remaining values at each level.
-    let mut open: Vec<u64> = Vec::new();
-    while let Some((children, rest)) = token(bytes) {
+    let mut remaining_per_level: Vec<u64> = Vec::new();
+    while let Some((children, rest)) = skip_token(bytes) {
         bytes = rest;
-        if let Some(left) = open.last_mut() {
+        if let Some(left) = remaining_per_level.last_mut() {
             *left -= 1;
         }
         if children > 0 {
-            open.push(children);
+            remaining_per_level.push(children);
         }
-        while open.last() == Some(&0) {
-            open.pop();
+        while remaining_per_level.last() == Some(&0) {
+            remaining_per_level.pop();
         }
-        if open.len() > DEPTH_MAX {
+        if remaining_per_level.len() > DEPTH_MAX {
             return false;
         }
     }
@@ -91,7 +91,7 @@ pub(crate) fn is_shallow(mut bytes: &[u8]) -> bool {
 
 /// Skips a scalar or the header of a container. Returns the number of values inside it, and the remaining bytes.
 #[inline]
-fn token(bytes: &[u8]) -> Option<(u64, &[u8])> {
+fn skip_token(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (&marker, rest) = bytes.split_first()?;
     let (children, skipped) = match Marker::from_u8(marker) {
         Marker::FixArray(length) => (length.into(), 0),
@@ -128,7 +128,7 @@ fn token(bytes: &[u8]) -> Option<(u64, &[u8])> {
 pub(crate) fn skip_value(mut bytes: &[u8]) -> Option<&[u8]> {
     let mut values: u64 = 1;
     while values > 0 {
-        let (children, rest) = token(bytes)?;
+        let (children, rest) = skip_token(bytes)?;
         (values, bytes) = (values - 1 + children, rest);
     }
     Some(bytes)

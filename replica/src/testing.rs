@@ -295,7 +295,7 @@ mod tests {
         let message = panic.downcast_ref::<String>().expect("it names the command");
         assert_eq!(message, "command 3 is not deterministic: it returns 3, but 1 on a copy of the state");
     }
-    /// Counters by name. Commands invalidate their cache key only if the parameter is `true`.
+    /// Counters by name. Commands invalidate their cache key only if `INVALIDATES` is set.
     #[derive(Clone, Default, Serialize, Deserialize)]
     struct Counts<const INVALIDATES: bool>(BTreeMap<String, u64>);
 

@@ -27,9 +27,9 @@ impl KvStore {
     /// Returns `false` if `command` is a transaction that could hit the store's size limit partway through.
     /// `pending_bytes` is the size of the commands that will be applied before it.
     pub(super) fn has_room_for_transaction(&self, command: &[u8], pending_bytes: usize) -> bool {
-        // Use upper bounds: a command stores fewer bytes than its own length, and at most one pair per
-        // `COMMAND_HEADER_BYTES`. Add one value of maximum size, because APPEND's size check counts the whole
-        // resulting value.
+        // Use upper bounds: a command stores fewer bytes than its own length, and at most one key-value pair
+        // per `COMMAND_HEADER_BYTES` of that length. Add one value of maximum size, because APPEND's size
+        // check counts the whole resulting value.
         let bytes = pending_bytes + command.len();
         !matches!(command.first(), Some(&(MANY | IF_UNCHANGED | COMMIT | FINISH)))
             || !self.is_full(bytes + VALUE_BYTES_MAX, bytes / COMMAND_HEADER_BYTES)

@@ -206,7 +206,7 @@ pub enum ExpiryCondition {
 }
 
 impl Command<'_> {
-    /// Whether the command changes nothing, so that no op is needed to execute it.
+    /// Returns whether the command changes nothing, so that it can execute without a log entry.
     pub fn is_read(&self) -> bool {
         match self {
             Self::Get { .. }

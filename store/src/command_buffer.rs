@@ -86,7 +86,7 @@ mod tests {
             buffer.pop(popped.start);
             buffer.push(&command).unwrap()
         });
-        // Split the batch as the pipeline does after an oversized result.
+        // Split the batch as the Redis front end does after an oversized result.
         assert_eq!(buffer.join(ranges[0].start..ranges[4].end, 5), many(0..5));
         assert_eq!(buffer.join(ranges[0].start..ranges[1].end, 2), many(0..2));
         assert_eq!(buffer.join(ranges[2].clone(), 1), encoded[2]);

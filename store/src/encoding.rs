@@ -180,8 +180,9 @@ impl<'a> Command<'a> {
         Ok(Self::Commit { watched, commands })
     }
 
-    /// Returns whether release 0.1.0 would execute the command differently and diverge. That release rejects
-    /// newer operations, even inside a `Many`, and has only database 0.
+    /// Returns whether the command needs all replicas to be newer than release 0.1.0, which would execute it
+    /// differently and diverge. That release rejects newer operations, even inside a `Many`, and has only
+    /// database 0.
     pub fn is_version_gated(command: &[u8]) -> bool {
         match command {
             [WATCH | IF_UNCHANGED | FLUSH | SCAN | COMMIT | CLOCK, ..] => true,

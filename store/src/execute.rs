@@ -8,8 +8,8 @@ use super::{
 
 /// The longest result of a read: two values of maximum length, plus framing.
 pub const READ_RESULT_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + 32 * 1024;
-/// The longest result of a write, which the client table caches and which must fit one datagram. A command
-/// that would return more is not executed.
+/// The longest result of a write. It is cached to answer retries, and must fit one datagram. A command that
+/// would return more is not executed.
 pub const WRITE_RESULT_BYTES_MAX: usize = 1024;
 /// The most commands in a compound write. Their short results are guaranteed to fit [`WRITE_RESULT_BYTES_MAX`].
 pub const SHORT_COMMANDS_MAX: usize = (WRITE_RESULT_BYTES_MAX - 1) / SHORT_ENTRY_BYTES;
@@ -46,11 +46,12 @@ impl KvStore {
         }
     }
 
-    /// Returns whether the commands could exceed the size limit, ignoring what they replace.
+    /// Returns whether the commands could exceed the store's size limit, assuming that overwriting frees no space.
     fn lacks_room(&self, commands: Strings<'_>) -> bool {
         let growing =
             commands.iter().filter(|command| Command::parse(command).is_ok_and(|command| command.grows()));
-        // Use upper bounds: a command stores fewer bytes than its own length, and at most one pair per `COMMAND_HEADER_BYTES`.
+        // Use upper bounds: a command stores fewer bytes than its own length, and at most one key-value pair
+        // per `COMMAND_HEADER_BYTES` of that length.
         let bytes: usize = growing.map(<[u8]>::len).sum();
         bytes > 0 && self.is_full(bytes, bytes / COMMAND_HEADER_BYTES)
     }

@@ -23,7 +23,7 @@ pub(super) struct Keyspace {
     pub deadlines: BTreeSet<(u64, InlineArray)>,
     /// The number of pairs that have expired but have not been freed.
     pub expired: usize,
-    /// The size of all pairs, including their nominal overhead.
+    /// The size of all pairs, including a fixed overhead for each.
     pub bytes: u64,
 }
 

@@ -7,8 +7,8 @@
 use super::key::{Key, KeyRef};
 use super::pairs::Pair;
 
-/// The numbers of pairs at which a map is resharded, into twice that number of shards. Small maps have few
-/// shards, so they stay cheap to create and to clone.
+/// The sizes at which a map is resharded: at `n` pairs, it gets `2 * n` shards. Small maps have few shards,
+/// so they stay cheap to create and to clone.
 const SPLIT_PAIRS: [usize; 3] = [8, 32, 256];
 
 /// One shard's tree. A write checks at each level that no snapshot shares the node. `ArcTK` has no weak

@@ -1,4 +1,4 @@
-//! The keys that each command touches, from which the kernel read cache gets its [cache keys](CacheKey) and invalidations.
+//! Support for the kernel read cache: derives [cache keys](CacheKey) and invalidations from the keys that each command touches.
 
 use electrode_replica::{CacheKey, Invalidations};
 

@@ -30,7 +30,7 @@ impl KvStore {
         pattern: &[u8],
         bytes_max: usize,
     ) -> Result<(u64, Vec<&[u8]>), Failure> {
-        // Reserve space for the tag and the next cursor.
+        // Reserve space for the result's type byte and the length-prefixed next cursor.
         let (mut found, mut available) =
             (Vec::new(), bytes_max.checked_sub(1 + 4 + 8).ok_or(Failure::ResultTooLong)?);
         let (pattern, mut comparisons) = (Pattern::new(pattern), COMPARISONS_MAX);

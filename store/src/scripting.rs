@@ -68,7 +68,7 @@ pub enum ScriptCommand<'a> {
         reserve: Reserve,
         /// How long the reservation lasts from now.
         lease_ms: u16,
-        /// Keys, and the [`listing_name`] of each pattern by which the round lists keys.
+        /// The keys to watch. For each pattern that the round scans for, this includes its pseudo-key ([`listing_name`]).
         names: Strings<'a>,
     },
     /// Executes a commit and releases the round's reservation.
@@ -180,6 +180,7 @@ impl Scripting {
         self.reservations.is_empty() && self.sources.is_empty()
     }
 
+    /// Returns the encoded size in a snapshot.
     pub fn image_bytes(&self) -> usize {
         self.reservations.image_bytes() + self.sources.image_bytes()
     }

@@ -105,22 +105,22 @@ impl Watches {
     pub fn touch_database(&mut self, database: u8, name: Option<&[u8]>) {
         if !self.is_empty() {
             self.touch(hash(&keyspace_watch_name(database)));
-            for listing in self.patterns.matching(database, name.map(|name| database_of(name).1)) {
-                self.touch(listing);
+            for pattern_hash in self.patterns.matching(database, name.map(|name| database_of(name).1)) {
+                self.touch(pattern_hash);
             }
         }
     }
 
-    /// Starts tracking the patterns among `names`. Call this after [`Self::watch`], so that if one of the new
-    /// watch's own patterns is evicted here, that watch sees it as changed.
+    /// Starts tracking the patterns among `names`. Call this after [`Self::watch`]: tracking may evict a
+    /// pattern that was just watched, and the new watch must see that eviction as a change.
     pub fn track_patterns<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, now_ms: u64) {
         let evicted: Vec<u64> = names.filter_map(|name| self.patterns.track(name, now_ms)).collect();
-        evicted.into_iter().for_each(|listing| self.touch(listing));
+        evicted.into_iter().for_each(|pattern_hash| self.touch(pattern_hash));
     }
 
     pub fn expire_patterns(&mut self, now_ms: u64) {
-        while let Some(listing) = self.patterns.evict(now_ms) {
-            self.touch(listing);
+        while let Some(pattern_hash) = self.patterns.evict(now_ms) {
+            self.touch(pattern_hash);
         }
     }
 

@@ -53,7 +53,7 @@ pub struct Load {
     pub payload_bytes: usize,
     /// Requests per second in an open loop, or `None` for a closed loop.
     pub rate: Option<f64>,
-    /// The percentage of reads. With `None`, one request in eight reads, and a few delete.
+    /// The percentage of reads. With `None`, one request in eight is a read, and a few are deletes.
     pub reads: Option<u8>,
     /// Whether to send each request separately, without GSO or read batches.
     pub apart: bool,

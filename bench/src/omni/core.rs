@@ -137,7 +137,8 @@ impl Core {
         Ok(())
     }
 
-    /// Appends the pending proposals. Over sockets, it collects the library's messages before they outgrow a datagram.
+    /// Appends the pending proposals. Without the fast path, it takes the library's outgoing messages
+    /// whenever one more entry would overflow a datagram.
     fn propose(&mut self) {
         if self.proposals.is_empty() && self.frontend.needs_entry(self.paxos.get_accepted_idx() as u64) {
             self.proposals.push(Op::no_op());

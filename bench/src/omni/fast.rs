@@ -3,7 +3,7 @@
 //!
 //! | the library's message | what replaces it |
 //! |---|---|
-//! | `AcceptDecide` to each follower | one record with the new entries |
+//! | `AcceptDecide` to each follower | one broadcast `Record` with the new entries |
 //! | `Accepted` from each | the acks that the kernels send and count |
 //! | `Decide` to each | the commit index of the next broadcast |
 //!

@@ -18,8 +18,8 @@ use super::frames::encode_frame;
 
 const BLOCK_BYTES: usize = 4096;
 const PREALLOCATE_BYTES: usize = 256 << 10;
-/// Maximum size of a group commit that preallocates. With larger ones, most blocks would be written twice:
-/// first as zeros, then as data.
+/// Only a group commit of at most this size preallocates space. If larger ones did, most blocks would be
+/// written twice: first as zeros, then as data.
 const SMALL_GROUP_BYTES: usize = PREALLOCATE_BYTES / 4;
 
 #[derive(Serialize, Deserialize)]

@@ -93,7 +93,7 @@ impl Log {
             self.snapshot = snapshot;
         }
         if let Some(first) = change.entries.first() {
-            self.entries.truncate((first.index - self.base()) as usize);
+            self.entries.truncate((first.index - self.compacted_index()) as usize);
         }
         self.entries.extend(change.entries.into_vec());
     }
@@ -105,16 +105,16 @@ impl Log {
             metadata.set_conf_state(self.state.conf_state.clone());
             self.snapshot.data = encode();
         }
-        self.entries.drain(..applied.saturating_sub(self.base() + SNAPSHOT_ENTRIES) as usize);
+        self.entries.drain(..applied.saturating_sub(self.compacted_index() + SNAPSHOT_ENTRIES) as usize);
         Ok(())
     }
 
-    fn base(&self) -> u64 {
+    fn compacted_index(&self) -> u64 {
         self.entries[0].index
     }
 
     fn position(&self, index: u64) -> raft::Result<usize> {
-        Ok(index.checked_sub(self.base()).ok_or(StorageError::Compacted)? as usize)
+        Ok(index.checked_sub(self.compacted_index()).ok_or(StorageError::Compacted)? as usize)
     }
 }
 
@@ -141,11 +141,11 @@ impl Storage for Log {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.base() + 1)
+        Ok(self.compacted_index() + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.base() + self.entries.len() as u64 - 1)
+        Ok(self.compacted_index() + self.entries.len() as u64 - 1)
     }
 
     fn snapshot(&self, _: u64, _: u64) -> raft::Result<Snapshot> {

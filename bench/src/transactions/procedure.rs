@@ -6,7 +6,7 @@ use electrode_replica::Client;
 
 use super::rows::{Commit, Key, Query, Response, Row, Rows, Versions};
 
-/// The body of a transaction. When it needs a row that has not been read, the client fetches the row and runs it again.
+/// The body of a transaction. When it needs a row that has not been read, the client fetches the row and reruns the procedure.
 pub type Procedure = Box<dyn Fn(&mut Transaction) -> Result<i64, UnreadRow> + Send>;
 
 /// A row that has not been read yet.

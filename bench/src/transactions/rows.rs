@@ -1,7 +1,7 @@
 //! A replicated table with optimistic transactions.
 //!
 //! A read returns a row with its version, and the kernel read cache may serve it. A commit carries the
-//! versions of its read set and takes one round.
+//! versions of its read set and takes one consensus round.
 
 use std::collections::BTreeMap;
 

@@ -28,31 +28,29 @@ fn customer(customers: u64, rng: &mut Rng) -> u64 {
 pub(super) fn random_transaction(customers: u64, rng: &mut Rng) -> Procedure {
     let (owner, payee, amount) = (customer(customers, rng), customer(customers, rng), rng.i64(1..100));
     let balance =
-        move |rows: &Transaction| Ok(rows.get_or_zero(savings(owner))? + rows.get_or_zero(checking(owner))?);
+        move |txn: &Transaction| Ok(txn.get_or_zero(savings(owner))? + txn.get_or_zero(checking(owner))?);
     match rng.u8(0..100) {
         // Balance.
-        0..15 => Box::new(move |rows| balance(rows)),
+        0..15 => Box::new(move |txn| balance(txn)),
         // DepositChecking, TransactSavings.
-        15..30 => Box::new(move |rows| rows.add(checking(owner), amount)),
-        30..45 => Box::new(move |rows| rows.add(savings(owner), amount)),
+        15..30 => Box::new(move |txn| txn.add(checking(owner), amount)),
+        30..45 => Box::new(move |txn| txn.add(savings(owner), amount)),
         // Amalgamate.
-        45..60 => Box::new(move |rows| {
-            let total = balance(rows)?;
-            rows.set(savings(owner), Some(0));
-            rows.set(checking(owner), Some(0));
-            rows.add(checking(payee), total)
+        45..60 => Box::new(move |txn| {
+            let total = balance(txn)?;
+            txn.set(savings(owner), Some(0));
+            txn.set(checking(owner), Some(0));
+            txn.add(checking(payee), total)
         }),
         // WriteCheck, with a penalty of 1 for an overdraft.
-        60..75 => {
-            Box::new(move |rows| rows.add(checking(owner), -amount - i64::from(balance(rows)? < amount)))
-        }
+        60..75 => Box::new(move |txn| txn.add(checking(owner), -amount - i64::from(balance(txn)? < amount))),
         // SendPayment.
-        _ => Box::new(move |rows| {
-            if rows.get_or_zero(checking(owner))? < amount {
+        _ => Box::new(move |txn| {
+            if txn.get_or_zero(checking(owner))? < amount {
                 return Ok(-1);
             }
-            rows.add(checking(owner), -amount)?;
-            rows.add(checking(payee), amount)
+            txn.add(checking(owner), -amount)?;
+            txn.add(checking(payee), amount)
         }),
     }
 }

@@ -52,38 +52,38 @@ pub(super) fn random_transaction(subscribers: u64, rng: &mut Rng) -> Procedure {
     let (subscriber, facility, forwarded) = (subscriber(id), facility(id, kind), forwarding(id, kind, start));
     match rng.u8(0..100) {
         // GetSubscriberData, GetAccessData, GetNewDestination.
-        0..35 => Box::new(move |rows| rows.get_or_zero(subscriber)),
-        35..70 => Box::new(move |rows| Ok(rows.get(access(id, kind))?.unwrap_or(-1))),
-        70..80 => Box::new(move |rows| match rows.get_or_zero(facility)? & 1 {
+        0..35 => Box::new(move |txn| txn.get_or_zero(subscriber)),
+        35..70 => Box::new(move |txn| Ok(txn.get(access(id, kind))?.unwrap_or(-1))),
+        70..80 => Box::new(move |txn| match txn.get_or_zero(facility)? & 1 {
             0 => Ok(-1),
             _ => (0..=start)
-                .try_fold(-1, |found, start| Ok(rows.get(forwarding(id, kind, start))?.unwrap_or(found))),
+                .try_fold(-1, |found, start| Ok(txn.get(forwarding(id, kind, start))?.unwrap_or(found))),
         }),
         // UpdateSubscriberData.
-        80..82 => Box::new(move |rows| {
-            let Some(data) = rows.get(facility)? else { return Ok(-1) };
-            rows.set(facility, Some(number << 1 | data & 1));
-            rows.set(subscriber, Some(rows.get_or_zero(subscriber)? ^ 1));
+        80..82 => Box::new(move |txn| {
+            let Some(data) = txn.get(facility)? else { return Ok(-1) };
+            txn.set(facility, Some(number << 1 | data & 1));
+            txn.set(subscriber, Some(txn.get_or_zero(subscriber)? ^ 1));
             Ok(data)
         }),
         // UpdateLocation.
-        82..96 => Box::new(move |rows| {
-            let before = rows.get_or_zero(subscriber)?;
-            rows.set(subscriber, Some(number << 1 | before & 1));
+        82..96 => Box::new(move |txn| {
+            let before = txn.get_or_zero(subscriber)?;
+            txn.set(subscriber, Some(number << 1 | before & 1));
             Ok(before)
         }),
         // InsertCallForwarding.
-        96..98 => Box::new(move |rows| {
-            if rows.get(facility)?.is_none() || rows.get(forwarded)?.is_some() {
+        96..98 => Box::new(move |txn| {
+            if txn.get(facility)?.is_none() || txn.get(forwarded)?.is_some() {
                 return Ok(-1);
             }
-            rows.set(forwarded, Some(number));
+            txn.set(forwarded, Some(number));
             Ok(number)
         }),
         // DeleteCallForwarding.
-        _ => Box::new(move |rows| {
-            let Some(before) = rows.get(forwarded)? else { return Ok(-1) };
-            rows.set(forwarded, None);
+        _ => Box::new(move |txn| {
+            let Some(before) = txn.get(forwarded)? else { return Ok(-1) };
+            txn.set(forwarded, None);
             Ok(before)
         }),
     }

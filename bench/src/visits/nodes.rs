@@ -1,4 +1,4 @@
-//! The service on Electrode, with all nodes in this process and each on a virtual host.
+//! The visit counter service on Electrode, with all nodes in this process and each on a virtual host.
 
 use electrode::config::{Backend, UdpSend};
 use electrode::fabric::{Fabric, FabricConfig};

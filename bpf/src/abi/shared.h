@@ -88,7 +88,7 @@ struct elec_control {
 	__u64 cache_until_ns; /* CLOCK_BOOTTIME until which the read cache may respond (L14) */
 	__u64 has_ipsec; /* the host has IPsec policies, so responses must go through the stack (L14) */
 	__u64 pace_kib_ns; /* pacing interval per KiB of long messages; zero disables pacing */
-	/* line 2: doorbells. User space arms them, and the program that rings one resets it to zero. */
+	/* line 2: doorbells (wake-up requests). User space arms them; the program that rings one resets it to zero. */
 	__u64 ring_at_op; /* ring when an op >= this is logged */
 	__u64 ring_at_commit; /* ring when a commit >= this is seen */
 	__u64 ring_on_quorum; /* non-zero: pass the packet that completes a quorum */

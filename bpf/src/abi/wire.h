@@ -83,7 +83,7 @@ struct elec_response_hdr {
 #define ELEC_DESC_ATTEMPT(desc) ((desc) >> 32 & 0xffff)
 /* Marks a request as a linearizable read. The value 3 marks a stale read, which is never cached. */
 #define ELEC_READ_MARK 2
-/* Marks a write. A follower looks up all writes of one kind under ELEC_WRITE_DESC, which caches a redirect. */
+/* Marks a write. On a follower, the cache entry with the key ELEC_WRITE_DESC holds a redirect to the leader. */
 #define ELEC_WRITE_MARK 0
 #define ELEC_WRITE_DESC(desc) (((desc) & 0xffff) | 1ull << 63)
 

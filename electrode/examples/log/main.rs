@@ -23,7 +23,7 @@ use self::group::Group;
 pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const MEMBERS: usize = 3;
-/// The number of leaders to kill in turn. Each must recover, because the majority needs it after the next kill.
+/// The number of leaders to kill in turn. Each killed member must recover, or the next kill would leave no majority.
 const KILLS: usize = 6;
 /// Lines written per leader.
 const LINES: usize = 50;

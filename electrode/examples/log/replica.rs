@@ -1,14 +1,14 @@
-//! One member of the group. Electrode broadcasts ops, logs and acknowledges them, and counts the acks. This
-//! module adds elections, catching up and resends.
+//! One member of the group. Electrode broadcasts ops (log entries), logs and acknowledges them, and counts
+//! the acks. This module adds elections, catching up and resends.
 //!
 //! ```text
 //!  Follow ── leader timeout ──> ViewChange ── majority of votes ──> Lead
 //!  Follow <── has the leader's log ── ViewChange <── sees a higher view ── Follow, Lead
 //! ```
 //!
-//! Each view is assigned to one member, which is its only candidate. Members vote only for a log that is at
-//! least as up to date as their own, so the winner has every committed op. Numbers in brackets refer to the
-//! duties in `docs/protocol.md`.
+//! Each view (a term, in Raft) is assigned to one member, which is its only candidate. Members vote only for
+//! a log that is at least as up to date as their own, so the winner has every committed op. Numbers in
+//! brackets refer to the numbered requirements in `docs/protocol.md`.
 
 use std::time::Duration;
 
@@ -34,8 +34,9 @@ enum Role {
         inherited: OpNumber,
     },
     Follow,
-    /// The gate, which switches the eBPF programs on and off, is frozen, so the kernel acknowledges nothing.
-    /// The member keeps its old log until it has fetched all of the new leader's log [12].
+    /// An election or a log fetch is in progress. The eBPF programs are disabled (the endpoint's gate is
+    /// frozen), so the kernel acknowledges nothing. The member keeps its old log until it has fetched all of
+    /// the new leader's log [12].
     ViewChange {
         votes: ReplicaSet,
         /// The leader's lines after this member's commit number.

@@ -83,9 +83,9 @@ impl Filter {
         };
         let (mut tries, mut retained_qdisc) = (1, None);
         let (qdisc, filter_id) = loop {
-            // The mutex keeps this process from removing the qdisc before the filter is attached. `QdiscLock`
-            // keeps the guard processes of killed owners from doing so. Both locks must be released before
-            // `qdisc` can be dropped.
+            // The qdisc must not be removed before the filter is attached. The mutex excludes other threads,
+            // and `QdiscLock` excludes the helper processes that clean up after a crash. Both locks must be
+            // released before `qdisc` can be dropped.
             let mut registry = qdiscs();
             let lock = QdiscLock::acquire(ifindex);
             let qdisc =

@@ -50,9 +50,8 @@ fn create(program: BorrowedFd<'_>, ifindex: u32, kind: u32, flags: u32) -> io::R
 /// Attaches with tcx.
 ///
 /// At egress, our program runs first. Otherwise an earlier program could end the chain, and a broadcast
-/// template (the packet that we clone for each peer) would be sent as it is. Later programs still see every
-/// clone. At ingress, our program runs after the other tcx programs, but before clsact filters and the
-/// firewall.
+/// packet would leave the host without being cloned for each peer. Later programs still see every clone. At
+/// ingress, our program runs after the other tcx programs, but before clsact filters and the firewall.
 pub(super) fn tcx(program: BorrowedFd<'_>, ifindex: u32, direction: Direction) -> io::Result<Link> {
     let (kind, flags) = match direction {
         Direction::Ingress => (libbpf_sys::BPF_TCX_INGRESS, 0),

@@ -1,7 +1,7 @@
 //! Attaches programs to TC and XDP hooks.
 //!
-//! A link (tcx, XDP) belongs to a descriptor, so it ends with its process. A clsact filter outlives its
-//! process, and needs a [`guard`] to remove it.
+//! A BPF link (tcx, XDP) belongs to a descriptor, so it ends with its process. A clsact filter outlives its
+//! process, so a helper process, the [`guard`], removes it.
 
 mod clsact;
 mod guard;

@@ -23,7 +23,7 @@ use crate::read_cache::{CacheEntry, ClientHash};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::GateState;
 
-/// Parameters for opening the gate (U6).
+/// Parameters for opening the gate, the shared word that enables the kernel programs (U6).
 #[derive(Copy, Clone, Debug)]
 #[cfg_attr(
     not(any(ebpf, feature = "simulation", test)),
@@ -233,7 +233,7 @@ pub trait FastPath: Send {
     /// Sets the egress program's pacing interval, in nanoseconds per KiB of long messages.
     fn set_pace(&mut self, _kib_ns: u64) {}
 
-    /// Arms the doorbells. The caller must poll once more before it sleeps.
+    /// Arms the doorbells, so that the programs wake user space. The caller must poll once more before it sleeps.
     fn arm(&mut self, wake: Wake);
 
     /// Disarms the doorbells and discards pending notifications.

@@ -1,4 +1,5 @@
-//! The user-space side of the shared-memory protocols for the gate, log, rounds and doorbells.
+//! The user-space side of the shared memory: the gate that enables the kernel programs, their log, the acks
+//! of each broadcast (round), and wake-up requests (doorbells).
 //!
 //! All code that depends on memory ordering is here. It is generic over [`Memory`], which is implemented by
 //! the BPF maps ([`super::ebpf`]) and by a loom model (`super::weak_memory`). In the programs, loads acquire

@@ -88,8 +88,8 @@ impl AsyncEndpoint {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future, as `select!` and `timeout` do, loses no event and
-    /// disarms the doorbells.
+    /// This method is cancel safe. Dropping the future, as `select!` and `timeout` do, loses no event, and
+    /// cancels the wake-up requests to the kernel programs.
     pub async fn wait(&mut self, policy: WakePolicy) -> Result<()> {
         self.endpoint.flush()?;
         // Under load, events are always pending, which must not starve other tasks.
@@ -128,7 +128,7 @@ impl DerefMut for AsyncEndpoint {
     }
 }
 
-/// Disarms the doorbells on drop.
+/// Cancels the endpoint's wake-up requests on drop.
 struct Armed<'a>(&'a mut Endpoint);
 
 impl Drop for Armed<'_> {

@@ -1,7 +1,8 @@
 //! Reassembly of datagrams that were fragmented for a path MTU black hole ([`super::Endpoint::set_mtu_black_holes`]).
 //!
-//! A fragment is a Message with its offset and the total length. Its payload starts with [`MARKER`]. The reassembled
-//! datagram has its own header and tag, and passes the usual checks.
+//! A fragment is a Message whose header has the offset in `first`, the total length in `last` and a sequence
+//! number in `round_tag`. Its payload starts with [`MARKER`]. The reassembled datagram has its own header and
+//! authentication tag, and passes the usual checks.
 
 use crate::abi::{HEADER_BYTES, Header, JUMBO_BYTES_MAX, MEMBERS_MAX};
 use crate::types::ReplicaId;

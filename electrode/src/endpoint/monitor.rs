@@ -111,7 +111,7 @@ impl Endpoint {
             self.monitor.check_at_ns = now + CHECK_INTERVAL_NS;
             self.monitor.refresh_mtu(&self.config);
             self.check_bypass();
-            // Skip this in a simulation, which has no TC filters that could intercept broadcasts.
+            // Skip this in a simulation, which has no firewall rules.
             if self.poller.is_some() {
                 self.sender.probe_filters();
             }

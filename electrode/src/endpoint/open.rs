@@ -44,7 +44,7 @@ impl fmt::Display for Choice {
 }
 
 impl Endpoint {
-    /// Opens an endpoint with its gate frozen.
+    /// Opens an endpoint. It logs and acknowledges nothing until its [gate](Endpoint::gate) is opened.
     ///
     /// [`Backend::Auto`] uses eBPF if available, and UDP sockets otherwise; see [`Endpoint::choice`]. Only
     /// opening needs capabilities ([`crate::privileges::NEEDED`]), and only for eBPF. The endpoint still
@@ -167,7 +167,7 @@ impl Endpoint {
     }
 
     /// Opens a simulated endpoint with its gate frozen. [`Endpoint::wait`] returns at once, so the simulator
-    /// arms the doorbells, advances the time and disarms them instead.
+    /// instead calls `arm`, advances the time and calls `disarm`.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn open_simulated(

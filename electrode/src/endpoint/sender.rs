@@ -86,7 +86,7 @@ impl Sender {
         self.templates.try_again();
     }
 
-    /// Sends the next broadcast by unicast, to detect changed output filters.
+    /// Sends the next broadcast by unicast, to detect changes in the host's firewall rules.
     pub fn probe_filters(&mut self) {
         self.refusals.schedule_probe();
     }
@@ -351,7 +351,7 @@ impl Endpoint {
         [packet.last, self.queue_unicast(datagrams, targets.difference(reached))]
     }
 
-    /// Returns the template's destination and the targets that it reaches, or `None` to use unicast.
+    /// Returns the broadcast template's destination (`carrier`) and the targets that it reaches, or `None` to use unicast.
     fn template_for(&mut self, targets: ReplicaSet, bytes: usize) -> Option<(SocketAddr, ReplicaSet)> {
         // A template saves nothing for a single target.
         if bytes > self.path_payload_bytes() || targets.len() < 2 || self.sender.refusals.take_probe() {

@@ -64,7 +64,7 @@ pub struct EmulatedLinks {
     relay: Option<RelayThread>,
 }
 
-// Released types that contain `EmulatedLinks` must stay unwind safe. This holds because only `drop` uses the thread handle.
+// For API compatibility, this type must stay unwind safe. That is sound because only `drop` uses the thread handle.
 impl std::panic::UnwindSafe for EmulatedLinks {}
 impl std::panic::RefUnwindSafe for EmulatedLinks {}
 

@@ -79,8 +79,8 @@ impl Netlink {
     }
 
     /// Adds a veth pair in one request, so that each end is created in its final namespace. Only the switch's
-    /// end is set up here, because the kernel creates the host's end first and cannot bring it up without a
-    /// peer.
+    /// end is brought up here, because the kernel creates the host's end first and cannot bring it up without
+    /// a peer.
     pub fn connect_host(&self, pair: &VethPair<'_>) -> Result<(), FabricError> {
         use LinkAttribute::{Address, Controller, Mtu, NetNsFd, NumRxQueues, NumTxQueues};
         let end = |name, mac: Mac, location| {

@@ -181,8 +181,8 @@ impl Requester {
         (self.timer_start, self.timeouts) = (now, 0);
     }
 
-    /// Records that the caller has sent a probe. Its cumulative ack may cover earlier requests whose own acks
-    /// were lost, so the time before the probe does not count towards their RTT samples.
+    /// Records that the caller has sent a probe to elicit a cumulative ack. That ack may cover earlier
+    /// requests whose own acks were lost, so the wait before the probe must not inflate their RTT samples.
     pub fn on_ack_elicited(&mut self, now: u64) {
         self.ack_elicited_at = now;
     }

@@ -1,4 +1,4 @@
-//! Lists the endpoints that are attached in this network namespace, with their identities, gates and counters.
+//! Lists the endpoints that have eBPF programs attached in this network namespace, with their identities, states and counters.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
@@ -57,7 +57,7 @@ pub struct Identity {
 pub struct Gate {
     /// `frozen`, `follow` or `lead`.
     pub state: &'static str,
-    /// The epoch, which changes each time the gate opens.
+    /// The epoch, which changes each time user space enables the programs.
     pub epoch: u16,
     /// The current view, or the last one if the gate is frozen.
     pub view: u64,

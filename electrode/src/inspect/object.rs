@@ -141,7 +141,7 @@ impl Maps {
             .then(|| unsafe { bytes.as_ptr().cast::<elec_config>().read_unaligned() })
     }
 
-    /// Returns the verdict counters, summed over all CPUs.
+    /// Returns the packet count of each verdict (outcome in the programs), summed over all CPUs.
     pub fn counters(&self) -> Option<Vec<(Verdict, u64)>> {
         let counters = self.counters.as_ref()?;
         if counters.value_size() as usize != Verdict::ALL.len() * 8 {

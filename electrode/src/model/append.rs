@@ -1,7 +1,8 @@
 //! The model of a follower's append to the kernel log (F5 to F8).
 //!
-//! For a new batch, the program takes the busy bit, fills the slot, publishes it by CAS and only then
-//! acknowledges (F7). For a duplicate, it rechecks the gate and writes nothing (F8).
+//! For a new batch, the program locks the log with the busy bit, fills the slot, publishes it by CAS and only
+//! then acknowledges (F7). For a duplicate, it only rechecks the gate, the shared word that enables the
+//! program (F8).
 //! `kernel.plants` holds the planted bugs that a test has enabled.
 
 use super::ingress::{self, Next, Run};

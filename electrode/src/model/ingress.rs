@@ -8,7 +8,7 @@
 //! 4. a Message or Tail (quorum read response) goes to user space (`PassMessage`), after step 11 if it is from a member;
 //!    a client's query may hit the read cache instead (`TxAnswer`)
 //! 5. the offload for this kind is enabled (`PassOffloadOff`)
-//! 6. gate word, loaded before any other shared state (F0; `PassFrozen`)
+//! 6. the gate word, which enables the program and is loaded before any other shared state (F0; `PassFrozen`)
 //! 7. gate lease (F2; `PassLease`)
 //! 8. view (F3; `DropViewOld`, `PassViewNew`)
 //! 9. source address and incarnation (F4, L2; `DropSource`, or `DropVoteStranger` for an ack from the wrong incarnation)
@@ -260,8 +260,8 @@ impl Run {
         }
     }
 
-    /// Raises the progress word (U9). Running out of retries is harmless, because each failed CAS means that
-    /// another packet raised the word.
+    /// Raises the highest op or sequence number received from the leader (U9). Running out of retries is
+    /// harmless, because each failed CAS means that another packet raised it.
     fn merge_progress(&self, found: u64, tries: u32) -> Pc {
         match rules::merge_max(found, self.gate.epoch, self.progress()) {
             Some(_) if tries > 0 => Pc::SwapProgress { expected: found, tries: tries - 1 },

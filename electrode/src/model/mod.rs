@@ -50,7 +50,7 @@ pub struct Outcome {
     pub verdict: Verdict,
     /// What the hook does with the frame.
     pub action: Action,
-    /// Whether the run rang a doorbell.
+    /// Whether the run woke user space through the ring buffer.
     pub rang: bool,
 }
 
@@ -92,9 +92,9 @@ pub struct Kernel {
     pub config: Config,
     /// The accepted keys, by slot (`elec_keys`, F4).
     pub keys: [Option<Key>; 2],
-    /// The gate, doorbells and per-peer words.
+    /// The gate that enables the program, wake-up requests and per-peer state.
     pub control: Control,
-    /// Quorum rounds.
+    /// The ack state of each broadcast (round) in flight.
     pub rounds: Vec<Round>,
     /// The log.
     pub slots: Vec<Slot>,

@@ -18,7 +18,7 @@ pub struct Params {
     pub slots: u32,
     /// Payload capacity of one slot.
     pub slot_payload_bytes: u32,
-    /// Quorum slots, a power of two.
+    /// The number of [`Round`] slots, a power of two.
     pub window: u32,
     /// This member's incarnation, written into acks.
     pub incarnation: u32,
@@ -71,10 +71,10 @@ pub struct Config {
     pub members: Vec<SocketAddr>,
 }
 
-/// The gate, doorbells and per-peer words (`struct elec_control`).
+/// The gate, wake-up requests and per-peer state (`struct elec_control`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Control {
-    /// The gate word.
+    /// The word that enables the program: `{state, busy, epoch, log tail}`.
     pub gate: u64,
     /// Slots of ops up to here may be reused (F6).
     pub released: u64,
@@ -86,9 +86,9 @@ pub struct Control {
     pub virtual_now_ns: u64,
     /// The interface's MAC address ([`crate::words::mac_word`]). The model treats it as constant during a run.
     pub own_mac: u64,
-    /// The doorbell rings when an op >= this is logged. Zero disarms it.
+    /// Wakes user space when this op or a later one is logged. Zero requests no wake-up.
     pub ring_at_op: u64,
-    /// The doorbell rings when a commit number >= this is seen. Zero disarms it.
+    /// Wakes user space when the commit number reaches this value. Zero requests no wake-up.
     pub ring_at_commit: u64,
     /// If non-zero, the ack that completes a quorum is passed to user space to wake it.
     pub ring_on_quorum: u64,
@@ -110,7 +110,7 @@ pub struct Control {
     pub incarnation: [u64; abi::MEMBERS_MAX],
 }
 
-/// A quorum round, index `last mod window` (`struct elec_round`).
+/// One broadcast and its acks, at index `last mod window` (`struct elec_round`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Round {
     /// The vote word, `{epoch, op, bitmap of acks}`. Programs change it only by compare-and-swap.

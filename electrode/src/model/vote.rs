@@ -11,8 +11,8 @@ use crate::rules::{self, RoundState, Tally};
 use crate::types::{Epoch, OpNumber, ReplicaSet, View};
 
 /// The program counter for counting one ack, or vote. `tries` is the number of compare-and-swap attempts
-/// left. The doorbell is user space's request for a wake-up. Without it, the ack that completes a quorum is
-/// dropped quietly.
+/// left. The ack that completes a quorum is passed to user space only if user space has requested a wake-up
+/// (armed the doorbell).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Pc {
     LoadVote,
@@ -53,8 +53,7 @@ impl Run {
                 }
             }
             Pc::LoadVote => Pc::ReadRound { vote: self.round(kernel).vote }.next(),
-            // These reads may race with a reuse of the slot. The later CAS succeeds only if they were
-            // consistent with the vote word (L1).
+            // These reads may race with a reuse of the slot. A reuse also changes `vote`, so the later CAS then fails (L1).
             Pc::ReadRound { vote } => {
                 let round = self.round(kernel);
                 let state = RoundState {
@@ -115,7 +114,7 @@ impl Run {
         }
     }
 
-    /// Tries to vote, after checking that the word still belongs to the ack's round (L2).
+    /// Tries to count the ack, after checking that the ack bitmap still belongs to its round (L2).
     fn cast_vote(&self, round: RoundState, tries: u32) -> Next {
         rules::vote_decision(&round, self.gate.epoch, self.header())?;
         if tries == 0 {

@@ -95,7 +95,7 @@ impl Shared {
     }
 }
 
-struct Table {
+struct NextHopTable {
     netlink: Netlink,
     policies: Policies,
     ifindex: u32,
@@ -107,7 +107,7 @@ struct Table {
     watch_vlans: bool,
 }
 
-impl Table {
+impl NextHopTable {
     fn refresh(&mut self) -> io::Result<()> {
         self.sink.set_ipsec_active(self.policies.covers_any());
         // Refresh the next hops even if the interface's own address cannot be read.
@@ -178,7 +178,8 @@ impl Watcher {
         let events = Netlink::subscribe(NETLINK_ROUTE, groups).map_err(Error::io("netlink subscription"))?;
         let netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
         let policies = Policies::open().map_err(Error::io("reading the IPsec policies"))?;
-        let mut table = Table { netlink, policies, ifindex, own, peers, via: Vec::new(), sink, watch_vlans };
+        let mut table =
+            NextHopTable { netlink, policies, ifindex, own, peers, via: Vec::new(), sink, watch_vlans };
         table.refresh().map_err(Error::io("reading the link, route and neighbour tables"))?;
 
         let shared = Arc::new(Shared::new(ifindex)?);
@@ -212,7 +213,7 @@ impl Watcher {
 /// The delay before retrying a failed refresh.
 const RETRY_MS: libc::c_int = 100;
 
-fn run(mut table: Table, mut events: Netlink, shared: &Shared) {
+fn run(mut table: NextHopTable, mut events: Netlink, shared: &Shared) {
     let mut failed = false;
     loop {
         let mut fds = [events.as_raw_fd(), shared.wakeup.as_raw_fd(), table.policies.as_raw_fd()]

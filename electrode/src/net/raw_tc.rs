@@ -69,8 +69,8 @@ const TCA_KIND: u16 = 1;
 const TCA_OPTIONS: u16 = 2;
 const TCA_BPF_NAME: u16 = 7;
 const TCA_BPF_ID: u16 = 11;
-/// The name prefix of Electrode's programs and filters. No other filter is ever removed, and giving a filter
-/// such a name needs CAP_BPF.
+/// The name prefix of Electrode's programs and filters. Only filters with this prefix are ever removed. An
+/// unprivileged process cannot forge it, because creating such a filter needs CAP_BPF.
 const NAME_PREFIX: &[u8] = b"elec_";
 const REQUEST: u16 = libc::NLM_F_REQUEST as u16;
 const ACK: u16 = libc::NLM_F_ACK as u16;

@@ -131,7 +131,7 @@ impl BatchSocket {
         self.tx.stats
     }
 
-    /// Concatenates `parts` into a datagram in the send buffer, for [`BatchSocket::queue`].
+    /// Concatenates `parts` into a datagram in the send buffer. Returns its byte range, to pass to [`BatchSocket::queue`].
     pub fn stage(&mut self, parts: &[&[u8]]) -> Range<usize> {
         self.tx.outbox.stage(parts)
     }

@@ -129,7 +129,7 @@ fn signal_privileged_threads(signal: libc::c_int) -> Result<()> {
 /// Returns this process's live threads, and whether the list is complete.
 ///
 /// The directory listing silently stops at an exiting thread that has released its ID but is still in the
-/// kernel's list. If its vCPU is preempted in that state, it hides all later threads for a while. The list
+/// kernel's list. In a VM, such a thread can be preempted and hide all later threads for a while. The list
 /// therefore counts as complete only if it matches the kernel's thread count and no listed thread has exited.
 fn threads(signal: libc::c_int) -> Result<(Vec<Thread>, bool)> {
     let read = || -> io::Result<(Vec<Thread>, bool)> {

@@ -94,8 +94,12 @@ impl Connection {
         }
     }
 
-    /// Queues a frame without retransmission. Returns `false` if the caller must use the stream instead: the
-    /// frame exceeds a datagram, or the peer's identity is unknown and the stream's queue is still short.
+    /// Queues a frame without retransmission. Returns `false` if the caller must use the reliable stream
+    /// instead, which happens in two cases:
+    ///
+    /// - The frame does not fit in a datagram.
+    /// - The peer's identity is unknown, so the peer would drop the datagram. This applies only while less
+    ///   than a datagram of stream data is queued, so that frames for an unreachable peer do not pile up.
     pub fn send_unreliable(&mut self, kind: u8, body: &[u8]) -> bool {
         let fits_after = |used: usize| used + FRAME_HEADER_BYTES + body.len() <= self.payload_bytes;
         if !fits_after(PREFIX_BYTES) || (self.peer == Identity::default() && fits_after(self.queued_bytes)) {

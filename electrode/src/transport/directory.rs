@@ -172,8 +172,8 @@ impl Directory {
         if self.is_incomplete() { self.store(AckedRecords::Persisted) } else { Ok(()) }
     }
 
-    /// Prepares the journal for broadcasts that follow `op`. Call this before the kernel starts acknowledging
-    /// them. All earlier records must be persisted.
+    /// Prepares the journal to receive a leader's broadcasts after `op`. Call this before the kernel starts
+    /// acknowledging them. All earlier records must be persisted.
     pub fn prepare_join(&mut self, view: View, op: u64, is_pinned: bool) -> Result<()> {
         self.release_all()?;
         if self.state.pinned_log.is_none() {
@@ -183,7 +183,8 @@ impl Directory {
         self.store(AckedRecords::Volatile { boot_id: boot_id()?, is_pinned })
     }
 
-    /// Buffers a Prepare for the journal. If the Prepare completes a record, `index` is that record's index.
+    /// Buffers a Prepare, which carries one fragment of a record, for the journal. If it is the last
+    /// fragment, `index` is the record's log index.
     pub fn append(&mut self, view: View, op: u64, payload: &[u8], index: Option<u64>) -> Result<()> {
         if !self.needs_journal() {
             return Ok(());

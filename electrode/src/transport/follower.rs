@@ -65,8 +65,8 @@ impl Follower {
         self.joined.take()
     }
 
-    /// Resets the ack and gap state when the endpoint stops acknowledging. When it resumes, the endpoint
-    /// forgets which op was acknowledged as durable, and discards the Prepares buffered after a gap.
+    /// Resets the ack and gap state after the endpoint was frozen (stopped acknowledging). The endpoint does
+    /// not keep its last ack or its out-of-order Prepares across a freeze, so this state would be stale.
     pub fn on_frozen(&mut self) {
         (self.acknowledged, self.gap) = (0, None);
     }

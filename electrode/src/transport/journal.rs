@@ -1,5 +1,5 @@
-//! The journal, which holds acknowledged Prepares after they are drained from the kernel's pinned log and
-//! until the caller has persisted them (X4).
+//! The journal, which holds acknowledged Prepares between the kernel's pinned log and the caller's storage
+//! (X4). Each Prepare carries one fragment of a record, which is a batch of log entries.
 //!
 //! The journal is synced only at startup and shutdown. Like the pinned log, it survives a process crash but
 //! not a host crash. Each segment file, `journal-N`, is a series of frames. A frame has the checksum, payload

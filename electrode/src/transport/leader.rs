@@ -17,7 +17,7 @@ const PREPARE_OVERHEAD_BYTES: usize = 64;
 /// One fragment of a record. Each Prepare has its own op number.
 struct Prepare {
     payload: Vec<u8>,
-    /// The index of the last record that ends in this Prepare or before it.
+    /// The log index of the last record that is complete once this Prepare has arrived.
     index: u64,
 }
 
@@ -101,7 +101,8 @@ impl Leader {
         }
     }
 
-    /// Invites a member at the current tail, so that acks from an earlier invitation or incarnation do not count.
+    /// Invites a member to receive all Prepares after the last queued one. Starting there ensures that acks
+    /// from an earlier invitation or incarnation do not count.
     pub fn invite(&mut self, id: ReplicaId, serial: u64) -> Control {
         self.exclude(id);
         let (op, index) = (self.backlog.tail(), self.index);

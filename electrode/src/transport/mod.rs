@@ -1,8 +1,8 @@
 //! Reliable messages and reliable broadcast over an [`Endpoint`], for adapting a consensus library.
 //!
-//! A [`Transport`] handles retransmission, congestion control, fragmentation, incarnations and the pinned
-//! log. The library remains responsible for elections, catch-up and storage, and [sends](Transport::send) its
-//! own messages for them.
+//! A [`Transport`] handles retransmission, congestion control, fragmentation, peer restarts, and the kernel
+//! log that is pinned to survive a process crash. The consensus library remains responsible for elections,
+//! catch-up and storage, and [sends](Transport::send) its own messages for them.
 //!
 //! In the steady state, the leader [broadcasts](Transport::broadcast) *records*. A record holds consecutive log entries in any encoding,
 //! and is identified by the index of the last one. The leader [invites](Transport::invite) each follower at the current index.

@@ -82,7 +82,7 @@ impl Transport {
         }
     }
 
-    /// Invites `peer` at the last index that was broadcast. This replaces an earlier invitation.
+    /// Invites `peer` to receive all records after the last one that was broadcast. This replaces an earlier invitation.
     pub fn invite(&mut self, peer: ReplicaId) {
         if let Some(leader) = self.leader.as_mut().filter(|_| self.peers.get_mut(peer).is_some()) {
             self.invitations_sent += 1;
@@ -260,8 +260,8 @@ impl Transport {
             }
         }
         if self.following().is_some() && self.follower.unpersisted_bytes() > super::BACKLOG_BYTES_MAX {
-            // Leave the broadcasts to bound the backlog. The kernel acknowledges records on arrival, so a
-            // slow disk does not slow the leader down.
+            // Stop receiving broadcasts to bound the backlog. There is no other backpressure: the kernel
+            // acknowledges records on arrival, however slow the disk is.
             self.leave()?;
         }
         if let Some(Invitation { leader, serial, .. }) = self.following() {

@@ -96,7 +96,7 @@ mod kernel {
 
     use super::*;
 
-    /// A Prepare that the kernel logs never reaches the socket, so only the doorbell can wake the task.
+    /// A Prepare that the kernel logs never reaches the socket, so the kernel program must wake the task (ring the doorbell).
     #[test]
     fn doorbell_rings_only_for_waiting_task() {
         if !privileged(&electrode_testkit::test_name()) {

@@ -78,7 +78,7 @@ fn check_not_tentative(table: &str) {
     }
 }
 
-/// Opens a socket that has joined `group`, with the options that broadcast templates use (L7).
+/// Opens a socket that has joined `group`, with the options that the broadcast offload uses (L7).
 fn multicast_socket(fabric: &Fabric, i: usize, group: IpAddr) -> UdpSocket {
     let host = fabric.host(i);
     let open = || -> std::io::Result<UdpSocket> {

@@ -38,7 +38,7 @@ fn loopback_group<const N: usize>(configure: impl Fn(&mut EndpointConfig)) -> [E
     })
 }
 
-/// Returns a round of member 0 in a group of two.
+/// Returns a broadcast of the ops `first..=last` from member 0 in a group of two.
 fn round(first: u64, last: u64) -> Round {
     Round::majority(2, ReplicaId(0), OpNumber(first)..=OpNumber(last), OpNumber(0))
 }

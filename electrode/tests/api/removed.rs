@@ -1,4 +1,4 @@
-//! A removed member receives explicit unicasts only.
+//! Tests that a removed member receives only explicit unicasts.
 
 use std::net::UdpSocket;
 use std::time::Duration;

@@ -61,8 +61,8 @@ impl<'f> Attacker<'f> {
     }
 }
 
-/// Returns forgeries of a datagram: without a tag, with guessed tags, with another key in the same slot, and
-/// with modified fields under the original tag.
+/// Returns forgeries of a datagram: without an authentication tag, with guessed tags, signed with a wrong
+/// key, and with modified fields under the original tag.
 pub fn forgeries(genuine: &[u8]) -> Vec<Vec<u8>> {
     let id = 2 + header(genuine).key_slot() as u32;
     let other = Key::new(id, [0x77; SECRET_BYTES]).unwrap();
@@ -85,7 +85,7 @@ pub fn forgeries(genuine: &[u8]) -> Vec<Vec<u8>> {
     .collect()
 }
 
-/// Flips the flag that selects the key slot.
+/// Flips the header flag that selects which of the receiver's two key slots verifies the datagram.
 pub fn with_other_slot(genuine: &[u8]) -> Vec<u8> {
     let mut datagram = genuine.to_vec();
     Header::mut_from_prefix(&mut datagram).unwrap().0.flags ^= FLAG_KEY_1;

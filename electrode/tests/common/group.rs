@@ -58,7 +58,7 @@ pub fn group(fabric: &Fabric, n: usize, adjust: impl Fn(&mut EndpointConfig)) ->
     endpoints
 }
 
-/// Returns a round of one op for all followers, which completes with `threshold` acks.
+/// Returns the parameters for broadcasting one op to all followers. The round completes after `threshold` acks.
 pub fn round(n: usize, op: u64, commit: u64, threshold: u32) -> Round {
     Round { threshold, ..Round::majority(n, ReplicaId(0), OpNumber(op)..=OpNumber(op), OpNumber(commit)) }
 }
@@ -89,7 +89,7 @@ pub struct Recorder {
     pub gaps: Vec<(u64, u64)>,
     pub messages: Vec<Vec<u8>>,
     pub misconfigured: usize,
-    /// The `misconfigured` events in which only one side has keys.
+    /// The number of `misconfigured` events caused by only one side having keys.
     pub keys_differ: usize,
     pub newer_views: usize,
 }

@@ -48,14 +48,14 @@ pub struct NextPrepare {
 impl Progress {
     const OP_BITS: u32 = 40;
 
-    /// Repeatedly opens and freezes the follower's gate, which switches kernel logging on and off, while
-    /// `proceed(view)` is true. Returns the last logged op at each freeze, by view. Each epoch (one opening
-    /// of the gate) uses a new view, so an ack's view identifies its epoch.
+    /// Repeatedly enables and disables the follower's kernel logging, by opening and freezing its gate, while
+    /// `proceed(view)` is true. Each cycle uses a new view, so an ack's view identifies its cycle. Returns
+    /// the last op that was logged in each view.
     pub fn cycle_gate(&self, follower: &mut Endpoint, proceed: impl Fn(&u64) -> bool) -> BTreeMap<u64, u64> {
         let (mut drained, mut tails) = (LogChecker::default(), BTreeMap::new());
         let mut rng = fastrand::Rng::with_seed(1);
         for view in (0..).take_while(proceed) {
-            // The deadline is per epoch, because the total time depends on the machine.
+            // The deadline is per cycle, because the total time depends on the machine.
             let opened = Instant::now();
             follower.gate().follow(View(view), ReplicaId(0), OpNumber(drained.last)).unwrap();
             self.word.store(view << Self::OP_BITS | drained.last, Ordering::SeqCst);

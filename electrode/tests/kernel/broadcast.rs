@@ -126,7 +126,8 @@ fn copy_dropped_by_foreign_tcx_program_is_reported() {
 #[test]
 fn copy_dropped_by_foreign_clsact_filter_is_reported() {
     require!(root, tcx);
-    // Without tcx, this filter would share a chain with ours, which might accept the copy first.
+    // This needs tcx. Otherwise Electrode's filter would be on the same clsact hook, and might accept the
+    // copy before this filter runs.
     let block = |f: &Fabric, victim| {
         command(f.host(0).netns(), "tc qdisc add dev eth0 clsact");
         clsact_drop(f.host(0).netns(), "egress", victim);

@@ -133,7 +133,7 @@ fn programs_follow_address_to_another_interface() {
     pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
 }
 
-/// Valid packets keep arriving between the corrupt ones, as retransmissions do.
+/// The drops must be reported even though valid packets, such as retransmissions, arrive between the corrupt ones.
 #[test]
 fn steady_checksum_drops_are_reported_until_they_stop() {
     require!(root);

@@ -74,6 +74,7 @@ fn acks_come_from_the_caller_alone() {
         assert_eq!(acks_of(&leader, &mut follower, &mut seen), [4], "{backend:?}");
         if backend == Backend::Ebpf {
             let stats = follower.stats().unwrap();
+            // `DropLogged` counts the Prepares that the program logged without sending an ack.
             assert_eq!(
                 (stats.kernel(Verdict::DropLogged), stats.kernel(Verdict::TxAck)),
                 (5, 0),

@@ -114,6 +114,7 @@ fn two_appenders_never_overlap() {
                     for _ in 0..64 {
                         follower.elec_poll_message(256, &mut |event| drained.record(&event)).unwrap();
                     }
+                    // `taken_over` counts how often user space paused the program to append ops itself.
                     user_appends = follower.stats().unwrap().taken_over;
                 }
             }

@@ -97,8 +97,8 @@ fn gso_batches_have_valid_checksums_with_and_without_tx_offload() {
         for offload in [false, true] {
             fabric.set_tx_checksum_offload(0, offload).unwrap();
             let copies = endpoints[0].stats().unwrap().carried;
-            // Repeat until the egress program has cloned a batch. Some broadcasts are sent by unicast
-            // instead, to detect output filters.
+            // Repeat until the egress program has cloned a batch. The leader occasionally sends a broadcast
+            // by unicast instead, to detect firewall rules that the clones would bypass.
             while endpoints[0].stats().unwrap().carried < copies + 2 * LENGTHS.len() as u64 {
                 commit_in_one_flush(&mut endpoints, &LENGTHS);
                 assert!(endpoints[1].last_op().0 < 200, "the broadcast program is not used");

@@ -1,5 +1,6 @@
 //! Tests that an endpoint leaks no kernel objects after a drop, a failed open or SIGKILL. A clsact filter
-//! that is left behind must disable itself when its deadline, the gate lease, expires (F2).
+//! that is left behind must disable itself when the gate lease expires. That is a deadline which only a live
+//! endpoint renews (F2).
 
 use std::time::{Duration, Instant};
 

@@ -120,7 +120,7 @@ fn sockets_alone() {
 }
 
 /// A follower sends one cumulative ack for all Prepares of a flush. It logs the earlier ones without an ack
-/// (`DropLogged`). Independent rounds, which cumulative acks do not complete, need one ack each.
+/// (`DropLogged`). If the broadcasts are marked `independent`, each needs its own ack.
 #[test]
 fn burst_needs_one_ack() {
     require!(root);

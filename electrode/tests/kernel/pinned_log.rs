@@ -151,7 +151,8 @@ fn pinning_outside_bpffs_fails() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
-/// Another program occupies the XDP hook, so the error would be a different one if the endpoint attached first.
+/// A third-party program occupies the XDP hook. If the endpoint attached first, it would report that conflict
+/// instead of the invalid directory.
 #[test]
 fn log_directory_is_validated_before_attaching() {
     require!(root);

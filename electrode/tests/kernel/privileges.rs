@@ -119,8 +119,8 @@ fn attachments() -> Vec<(&'static str, Hook, TcMechanism)> {
 /// Passes the attachment's name to [`child_that_drops_all`].
 const ATTACHMENT: &str = "ELECTRODE_TEST_ATTACHMENT";
 const NOBODY: u32 = 65534;
-/// The number of times to reopen the gate, which enables the eBPF programs. It is large enough that the
-/// epoch, which counts the openings, wraps around.
+/// How often the test disables and re-enables the eBPF programs. It is large enough that the epoch, which
+/// counts these cycles, wraps around.
 const EPOCHS: u64 = 8200;
 
 /// Switches to the user `nobody`, as a service manager would. Only the calling thread keeps the needed capabilities.

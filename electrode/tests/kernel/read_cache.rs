@@ -18,16 +18,18 @@ use zerocopy::IntoBytes;
 
 const LEASE_NS: u64 = 60_000_000_000;
 const CACHE_KEY: u64 = 7;
-/// An entry is valid until the key that it depends `on` is invalidated, or until time 100.
+/// Makes an entry valid until `CACHE_KEY` is invalidated, or until time 100.
 const VALIDITY: Validity = Validity { on: CACHE_KEY, until: Some(100) };
 /// How long to wait for a cached response. The kernel responds immediately or not at all.
 const TIMEOUT: Duration = Duration::from_millis(150);
 
+/// Encodes a client's query with the given request number.
 fn query_message(request: u64, query: &[u8]) -> Vec<u8> {
     let head = [1, 0, query.len() as u8, (query.len() >> 8) as u8, 1, 0, 0, 0, 9, 9, 9, 9, 0, 0, 0, 0];
     [&head[..], &(1 << 63 | request).to_le_bytes(), query].concat()
 }
 
+/// Encodes the response message for an encoded query.
 fn response_to(query: &[u8], response: &[u8]) -> Vec<u8> {
     [&[2, 0, 0, 0, 1, 2, 0, 0][..], &3u64.to_le_bytes(), &query[8..24], response].concat()
 }

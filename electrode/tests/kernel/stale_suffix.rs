@@ -28,8 +28,8 @@ struct Raft {
 }
 
 impl Raft {
-    /// Returns a group in which the leader has broadcast entries 6 and 7. The follower's gate is still
-    /// frozen, so it acknowledges nothing.
+    /// Returns a group in which the leader has broadcast entries 6 and 7. The follower acknowledges nothing
+    /// until `open_gate` is called.
     fn new(backend: Backend) -> Self {
         let fabric = fabric(3, Family::V4);
         let [mut leader, follower] = [0, 1].map(|id| open(&fabric, 3, id, &|c| c.backend = backend));
@@ -38,6 +38,7 @@ impl Raft {
         Self { leader, follower, follower_log: STALE_LOG.into(), commit: 5, _fabric: fabric }
     }
 
+    /// Lets the follower log and acknowledge the leader's broadcasts, continuing from the end of its current log.
     fn open_gate(&mut self) {
         let last_op = OpNumber(self.follower_log.len() as u64);
         self.follower.gate().follow(View(TERM.into()), LEADER, last_op).unwrap();

@@ -1,4 +1,4 @@
-//! A waiting endpoint is woken by the events that its wake policy selects, and by no others.
+//! Tests that a waiting endpoint is woken by the events that its wake policy selects, and by no others.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,9 @@
 //! Fuzzes [`electrode::model`], the Rust model of the ingress programs, with Ethernet frames.
 //! It checks invariants that hold for any frame. Other tests compare the model with the programs.
 //!
-//! The first byte selects the state: bit 0 leader, bit 1 IPv6, bit 2 frozen, bit 3 log only, bit 4 slots of
-//! 16 bytes. With bit 7, the rest is a UDP payload that is wrapped in a valid frame, so that mutations get
-//! past the address and checksum checks.
+//! The first byte selects the state: bit 0 leader, bit 1 IPv6, bit 2 programs disabled (frozen), bit 3
+//! logging without acks, bit 4 log slots of 16 bytes. With bit 7, the rest is a UDP payload that is wrapped
+//! in a valid frame, so that mutations get past the address and checksum checks.
 
 use std::net::SocketAddr;
 
@@ -214,7 +214,7 @@ fn check_cached_response(before: &Kernel, frame: &[u8], reply: &[u8]) {
     assert_eq!(before.gate().state, GateState::Lead);
 }
 
-/// F9, L16: an ack or tail report covers only logged ops, and echoes the request.
+/// F9, L16: an ack, or a report of the follower's last op, covers only logged ops and echoes the request.
 fn check_reply(before: &Kernel, after: &Kernel, frame: &[u8], reply: &[u8]) {
     let prepare = frame::parse(frame, before.params.own).expect("an answered frame is ours");
     let (header, _) = wire::parse(prepare.payload(frame)).expect("the request is well-formed");

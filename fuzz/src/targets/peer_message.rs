@@ -28,6 +28,7 @@ pub(super) const TARGET: Target = Target {
 
 fn seeds() -> Vec<Vec<u8>> {
     let (view, op, nonce) = (View(7), OpNumber(300), 9);
+    // `origin` is the view whose log the new leader adopted.
     let start = ViewStart { origin: View(5), length: op, last_op: OpNumber(301), commit: OpNumber(299) };
     let (payload, bytes) = (Bytes::from_static(b"batch"), Bytes::from_static(b"bytes"));
     let vote = Vote { last_normal_view: View(6), last_op: op, commit: OpNumber(3) };

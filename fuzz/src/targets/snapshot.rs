@@ -77,7 +77,7 @@ pub(super) fn reseal(flags: u8, bytes: &mut [u8]) {
 fn pairs_digest(bytes: &[u8]) -> u64 {
     let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
     let mut store = KvStore::at(u64_at(CLOCK_AT));
-    // In the length-prefixed format, which is used once keys have been watched, the image starts with the number of pairs.
+    // In the length-prefixed format, which is used once keys have been watched, the number of pairs follows the header.
     let is_length_prefixed = bytes[FORMAT_AT] == LENGTH_PREFIXED && bytes.len() >= HEADER_BYTES + 8;
     let (pairs_at, from) =
         if is_length_prefixed { (HEADER_BYTES, HEADER_BYTES + 8) } else { (PAIRS_AT, HEADER_BYTES) };
@@ -102,7 +102,7 @@ fn run(input: &[u8]) {
     // The allocation limit is large because a key-value pair of a few bytes needs one map node and two nodes in the expiry index.
     let restored = bounded(256 * bytes.len() + 65536, || Service::restore(&bytes, SESSIONS));
     let Ok((mut service, op)) = restored else { return };
-    // The store never writes a version 0 image in the length-prefixed format, so such input does not round-trip.
+    // The store never writes version 0 of its encoding in the length-prefixed format, so such input does not round-trip.
     if bytes[FORMAT_AT] & 7 != LENGTH_PREFIXED || bytes[VERSION_AT] != 0 {
         assert_eq!(service.snapshot(op).encode(), bytes, "the encoding is canonical");
     }

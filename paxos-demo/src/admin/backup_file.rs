@@ -21,6 +21,7 @@ impl Contents {
     /// Classifies a backup. A backup of the store is also verified, without building the store in memory.
     /// Fails if the input is not a snapshot, or is a corrupt snapshot of the store.
     pub fn of(mut backup: impl Read + Seek) -> io::Result<Self> {
+        // `origin` identifies the state machine that wrote the snapshot, as far as the header shows.
         let origin = Origin::read(&mut backup);
         backup.rewind()?;
         let verifier = Verifier::of(&KvStore::default().image()).expect("the store has a verifier");
@@ -76,10 +77,10 @@ mod tests {
     #[test]
     fn untagged_application_backup_is_detected() {
         let header = &backup_after(Command::Del { key: b"k" })[..72];
-        // The first image would decode as an empty store.
+        // The first image, eight zero bytes, would also decode as an empty store.
         for (version, image) in [(0, &[0; 8]), (1, b"\x81\xa5total\x07"), (7, b"\x81\xa5total\x07")] {
             let mut bytes = [header, image].concat();
-            // Format, image version and image length.
+            // Set the header's format version, image version and image length.
             (bytes[8], bytes[12], bytes[56]) = (3, version, 8);
             assert_eq!(Contents::of(io::Cursor::new(bytes)).unwrap(), Contents::Application);
         }

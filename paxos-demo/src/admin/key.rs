@@ -42,7 +42,7 @@ pub enum KeyArgs {
     },
 }
 
-/// Adds further flags. New fields in [`KeyArgs`] would break the public API.
+/// Adds `--encrypt` and `--no-encrypt`. New fields in [`KeyArgs`] would break the public API.
 pub(crate) fn augment(command: clap::Command) -> clap::Command {
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     let encrypt = flag("encrypt")

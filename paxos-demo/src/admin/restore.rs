@@ -24,7 +24,7 @@ const SESSIONS_MAX: usize = 1 << 24;
 const BATCH_BYTES: usize = 32 << 10;
 const IN_FLIGHT_MAX: usize = 16;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// Delay between attempts to write a key outside database 0.
+/// Delay between the attempts of `enable_databases`.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Options of `restore`.

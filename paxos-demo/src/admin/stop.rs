@@ -98,9 +98,9 @@ pub(crate) fn stop(args: &StopArgs) -> Result<(), AdminError> {
 
     let must_be_safe = !args.force && config.durability == Durability::Memory;
     // A quorum that responds may still be stalled. Detecting that takes more than one status poll.
-    let seems_safe = has_quorum_without(&statuses, &voters(&statuses, config.voters()), &[], id);
+    let others_form_quorum = has_quorum_without(&statuses, &voters(&statuses, config.voters()), &[], id);
     let mut blocker = None;
-    if must_be_safe || seems_safe && !args.force {
+    if must_be_safe || others_form_quorum && !args.force {
         (statuses, blocker) =
             check.wait(&client, Some(id), CHECK_TIMEOUT).map_err(system_error("query the status"))?;
     }

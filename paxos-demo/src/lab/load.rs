@@ -133,7 +133,7 @@ fn run_all(args: &LoadArgs, start: Option<Instant>, stop: &Stop) -> Result<LoadR
 
 /// Returns every combination of the options, completed from the group's configuration.
 fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Setting> {
-    let group = Setting {
+    let base = Setting {
         replicas,
         batch: Batch(config.batching),
         durability: config.durability,
@@ -147,7 +147,7 @@ fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Set
         apart: args.apart,
         ..Setting::default()
     };
-    let settings = vary(vec![group], &args.clients, |s, clients| s.clients = clients);
+    let settings = vary(vec![base], &args.clients, |s, clients| s.clients = clients);
     let settings = vary(settings, &optional(&args.rate), |s, rate| s.rate_rps = rate);
     let settings = vary(settings, &optional(&args.reads), |s, reads| s.reads = reads);
     distinct(vary(settings, &args.payload_bytes, |s, bytes| s.payload_bytes = bytes))

@@ -112,7 +112,7 @@ fn measure(
         if options.wipe {
             cluster.wipe(id).map_err(system("delete a follower's data directory"))?;
         }
-        // Keep the follower down for `--downtime` seconds.
+        // `away` is the `--downtime` option: the seconds for which the follower stays down.
         stop.pause(Duration::from_secs(args.away.into()))?;
         let sent_before = bytes_sent(&cluster)?.unwrap_or_default();
         let started = Instant::now();

@@ -108,7 +108,7 @@ fn measure(args: &SoakArgs, stop: &Stop, progress: &mut Progress) -> Result<Resu
 /// Describes a replica's resource usage after the warm-up and at the end.
 fn describe_usage(id: usize, samples: &[Sample]) -> String {
     let end = samples.last().map_or(0.0, |last| last.seconds);
-    let after = samples.iter().find(|sample| sample.seconds > end / 4.0);
+    let after_warm_up = samples.iter().find(|sample| sample.seconds > end / 4.0);
     let describe = |sample: Option<&Sample>| {
         sample.map_or_else(String::new, |Sample { holding: usage, .. }| {
             let (maps, programs, links) = (usage.maps.len(), usage.programs.len(), usage.links.len());
@@ -118,7 +118,11 @@ fn describe_usage(id: usize, samples: &[Sample]) -> String {
             )
         })
     };
-    format!("replica {id}: after the warm-up {}; at the end {}", describe(after), describe(samples.last()))
+    format!(
+        "replica {id}: after the warm-up {}; at the end {}",
+        describe(after_warm_up),
+        describe(samples.last())
+    )
 }
 
 /// Returns the cluster parameters for `args`.

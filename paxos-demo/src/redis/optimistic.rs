@@ -1,8 +1,8 @@
 //! Optimistic execution of requests that do not map to a single store command: scripts, composed commands and large transactions.
 //!
-//! A request watches its keys and runs on local copies of them. The group applies the effects as one op if
-//! none of the keys has changed. Otherwise the request runs again. A script therefore cannot stall a replica
-//! or make it diverge.
+//! A request watches its keys and runs on local copies of them. The replicas apply its writes as one log
+//! entry (op) if none of the keys has changed. Otherwise the request runs again. A script therefore cannot
+//! stall a replica or make it diverge.
 //!
 //! Requests that wait for the same key ([`queue`]) are batched into one [`round`]: they run in order on the
 //! same copies, and commit together.
@@ -29,7 +29,7 @@ const CONFLICTS_MAX: u32 = 100;
 /// The smaller conflict limit for a request that scans all keys, or has been retrying for [`RETRY_TIME`].
 const SLOW_CONFLICTS_MAX: u32 = 10;
 const RETRY_TIME: Duration = Duration::from_secs(10);
-/// How often a request may run to discover keys that it did not declare.
+/// The maximum number of times that a request may run to discover keys that it did not declare.
 const DISCOVERY_RUNS_MAX: u32 = 100;
 /// The maximum number of keys that a request may read, and of distinct patterns that it may scan for.
 const KEYS_MAX: usize = 32_768;

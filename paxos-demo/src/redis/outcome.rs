@@ -78,8 +78,9 @@ impl Refusal {
         ["TRYAGAIN ", "UNKNOWN ", "BUSY "].iter().any(|prefix| self.starts_with(prefix))
     }
 
-    /// Turns an UNKNOWN error into TRYAGAIN. Use this only for the ops that precede an optimistic commit:
-    /// they change no key, so a retry is safe even if they executed.
+    /// Turns an UNKNOWN error (may have been applied) into TRYAGAIN (not applied). Use this only for the
+    /// requests that precede the commit of a script or transaction: they change no key, so a retry is safe
+    /// even if they executed.
     pub(super) fn before_commit(self) -> Self {
         match self.starts_with("UNKNOWN ") {
             true => Self::Plain("TRYAGAIN the group does not respond; nothing was applied"),

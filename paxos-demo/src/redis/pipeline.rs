@@ -1,7 +1,7 @@
 //! Batches a connection's pipelined requests.
 //!
 //! Queued requests go to the group as one compound command, so the network cannot reorder them. A batch holds
-//! either reads, which need no op, or writes with short results. Other commands are sent alone.
+//! either reads, which bypass the log, or writes with short results. Other commands are sent alone.
 //!
 //! If the results of a read batch are too long for one reply, it is retried in halves. If the store is too
 //! full for a write batch, each write is retried alone, so that deletions still succeed.
@@ -180,8 +180,8 @@ impl Pipeline {
         self.remote.request(bytes).await.map_err(|error| Refusal::formatted(error_text(&error)))
     }
 
-    /// Returns whether the group supports [`ScriptCommand`]. The probe is a read, because the client might
-    /// not learn that a write was rejected before the request times out.
+    /// Returns whether the group has protocol version 3, which adds [`ScriptCommand`]. The probe is a read,
+    /// because an unsupported write might time out instead of returning an error.
     pub(super) async fn has_version_3(&mut self) -> Result<bool, Refusal> {
         match self.request_encoded(&ScriptCommand::Source { sha: [0; 40] }.encoded()?).await {
             Err(refusal) if refusal.starts_with(UPGRADE_REQUIRED) => Ok(false),
@@ -193,7 +193,7 @@ impl Pipeline {
         &self.remote.client
     }
 
-    /// Sets the other clients on whose behalf the next requests are sent.
+    /// Sets the other clients on whose behalf the next requests are sent. Retries stop only once all have disconnected.
     pub(super) fn share_with(&mut self, others: Vec<DisconnectDetector>) {
         self.remote.other_clients = others;
     }

@@ -296,7 +296,8 @@ impl Remote {
                 Some(packet) => match session.on_packet(group, &packet, now) {
                     Step::Done => {
                         // Check for a disconnect now, because the pipelined requests behind this one have
-                        // waited just as long. The result is remembered for them.
+                        // waited just as long. The detector caches a disconnect, so those requests are then
+                        // abandoned.
                         client.is_disconnected(now.saturating_duration_since(session.started()));
                         return Ok(session.take_result(&packet));
                     }

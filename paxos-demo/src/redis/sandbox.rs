@@ -161,7 +161,7 @@ impl Sandbox {
             _ => {}
         }
         let keys = command.keys().unwrap_or_default();
-        if !overwrites(&command) {
+        if !is_blind_write(&command) {
             keys.iter().for_each(|key| self.need(key));
         }
         let (bytes, mut result) = (command.encoded()?, Vec::new());
@@ -231,7 +231,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Returns what the last run was missing, if anything.
+    /// Returns the data that the last run needed but that had not been fetched, if any.
     pub fn take_needs(&mut self) -> Option<Needs> {
         Some(std::mem::take(&mut self.needs)).filter(|needs| *needs != Needs::default())
     }
@@ -335,7 +335,7 @@ fn set_command<'a>(key: &'a [u8], value: &'a [u8], deadline_ms: Option<u64>) -> 
 }
 
 /// Returns whether the command is independent of its keys' previous contents.
-fn overwrites(command: &Command<'_>) -> bool {
+fn is_blind_write(command: &Command<'_>) -> bool {
     match command {
         Command::Set { .. } | Command::MSet { .. } => true,
         Command::SetWith { options, .. } => options.condition.is_none() && options.expiry != Expiry::Keep,

@@ -25,7 +25,7 @@ const COPY_AGE_MAX: Duration = Duration::from_secs(1);
 const IGNORED_FLAGS: [&[u8]; 5] =
     [b"", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
 
-/// Turns an EVAL-family request into a step, or executes SCRIPT. The caller has checked the arity.
+/// Turns an EVAL-family request into a [`Step`] for optimistic execution, or executes SCRIPT. The caller has checked the arity.
 pub(super) async fn prepare(
     scheduler: &Scheduler,
     pipeline: &mut Pipeline,

@@ -1,4 +1,4 @@
-//! MULTI and EXEC, which execute the queued commands atomically as one op.
+//! MULTI and EXEC, which execute the queued commands atomically as one op (log entry).
 //!
 //! Nothing is sent to the group before EXEC, so a disconnect, DISCARD or an invalid command has no effect. A
 //! read-only transaction needs no op. The watched keys are sent along, and the store checks them when it
@@ -20,7 +20,7 @@ use crate::store::{
     COMMANDS_MAX, Command, Outcome, SHORT_COMMANDS_MAX, Strings, WRITE_RESULT_BYTES_MAX, Watched,
 };
 
-/// The most keys that a connection can watch. This is small relative to the size limit of a transaction.
+/// The maximum number of keys that a connection can watch. It is low because the keys are sent with the transaction.
 pub const WATCHED_MAX: usize = 4096;
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 

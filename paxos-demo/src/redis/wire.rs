@@ -19,8 +19,8 @@ pub const LINE_BYTES_MAX: usize = 64 * 1024;
 /// could otherwise be three times as large as the request.
 pub const ARGUMENTS_MAX: usize = 65_536;
 
-/// The largest argument and argument count that are skipped instead of treated as a protocol error. They
-/// equal the largest that Redis accepts.
+/// An oversized request is skipped if its argument sizes and count are within these limits, which are those
+/// of Redis. Beyond them, it is a protocol error.
 const SKIPPED_BYTES_MAX: usize = 512 << 20;
 const SKIPPED_ARGUMENTS_MAX: usize = 1 << 20;
 

@@ -10,7 +10,7 @@ use electrode_replica::{Group, OpenError, RawNode, StartMode, Startup, Stopped};
 use socket2::{Domain, Socket, Type};
 use tokio::sync::watch;
 
-use super::sweeper::Sweeper;
+use super::sweeper::MemoryPurger;
 use crate::metrics::{Phase, serve_phases};
 use crate::redis::Server;
 use crate::redis::certificate::{Certificate, CertificateError};
@@ -139,7 +139,7 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     let unix =
         args.resp_unix.as_deref().filter(|path| !needs_data_dir_created(path, args.data_dir.as_deref()));
     let unix = unix.map(listen_unix).transpose()?;
-    let _sweeper = Sweeper::start().map_err(io_error("starting a thread"))?;
+    let _memory_purger = MemoryPurger::start().map_err(io_error("starting a thread"))?;
     let is_volatile = config.durability == Durability::Memory;
     let node = start_node(args, config, mode).map_err(|error| translate(error, args))?;
     phase.send_replace(Phase::Running(node.probes().clone()));
@@ -239,6 +239,7 @@ fn start_node(args: &ReplicaArgs, config: Group, mode: StartMode) -> Result<RawN
         .start_mode(mode)
         .bootstrap(args.bootstrap)
         .replaces_lost(args.replace)
+        // Allows forming a new group while some members are unreachable.
         .without_missing(args.without_missing)
         // With `--netns`, the replica runs on a virtual host, on the same machine as the other replicas.
         .one_machine(args.netns.is_some())

@@ -1,4 +1,4 @@
-//! A background thread that returns freed memory to the system.
+//! A background thread that purges the allocator: it returns freed memory to the operating system.
 //!
 //! By default, mimalloc returns freed memory after one second, on whichever thread calls it next. After a log
 //! or snapshot was freed, that could stall a latency-critical thread for 15 ms.
@@ -19,11 +19,11 @@ unsafe extern "C" {
 }
 
 /// A handle that stops the thread when dropped.
-pub(super) struct Sweeper {
+pub(super) struct MemoryPurger {
     _shutdown: Sender<()>,
 }
 
-impl Sweeper {
+impl MemoryPurger {
     pub(super) fn start() -> io::Result<Self> {
         let (_shutdown, shutdown_rx) = channel();
         std::thread::Builder::new().name("sweeper".into()).spawn(move || {
@@ -64,7 +64,7 @@ mod tests {
             unsafe { libc::mincore(block.cast(), layout.size(), pages.as_mut_ptr()) };
             pages.iter().filter(|page| **page & 1 == 1).count()
         };
-        let (_sweeper, started) = (Sweeper::start().unwrap(), Instant::now());
+        let (_purger, started) = (MemoryPurger::start().unwrap(), Instant::now());
         while resident() > 0 {
             assert!(started.elapsed() < Duration::from_secs(60), "{} pages are still resident", resident());
             std::thread::sleep(INTERVAL / 10);

@@ -93,6 +93,7 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
         replicas: args.replicas.map(usize::from),
         durability: args.durability,
         programs: args.fast_path,
+        // The duration of fault injection.
         storm_ms: args.storm_ms,
         ..Setting::default()
     };

@@ -34,7 +34,7 @@ pub(super) struct ExpiryWorkload {
 }
 
 impl ExpiryWorkload {
-    /// Creates the workload, and disables the faults under which a lock may legitimately expire early (L15).
+    /// Creates the workload, and disables the clock faults under which a lock may legitimately expire early (L15).
     pub(super) fn new(seed: u64, faults: &mut FaultProfile) -> Self {
         faults.fast_clocks = None;
         faults.wrong_clock = faults.wrong_clock.map(|(node, ahead_ms)| (node, ahead_ms.abs()));

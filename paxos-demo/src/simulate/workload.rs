@@ -36,7 +36,7 @@ fn encode_transaction_step(change: &Command<'_>, watch: Option<u64>, out: &mut V
 struct Client {
     /// When the request was first sent.
     sent_at: u64,
-    /// The number of the client's current watch.
+    /// The ID that the client's last `Watch` command returned, until a transaction uses it.
     watch: Option<u64>,
 }
 

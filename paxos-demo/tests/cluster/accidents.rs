@@ -110,7 +110,8 @@ fn wiped_majority_does_not_bootstrap() {
     assert!(!third.has_exited());
 }
 
-/// Two replicas bootstrap a new cluster, and the third returns with its directory from the old one.
+/// Two replicas bootstrap a new cluster without waiting for the third (`--without-missing`), which then
+/// returns with its directory from the old cluster.
 #[test]
 fn directory_of_previous_cluster_is_rejected() {
     let temp = tempfile::tempdir().unwrap();

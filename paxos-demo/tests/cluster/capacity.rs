@@ -38,8 +38,8 @@ fn full_cluster_rejects_growing_writes() {
 
     // One follower gets a lower limit, which it reports to the leader after the next write.
     let path = cluster.config_path();
-    let shared = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(&path, format!("state_bytes_max = {STATE_BYTES_MAX}\n{shared}")).unwrap();
+    let config_text = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, format!("state_bytes_max = {STATE_BYTES_MAX}\n{config_text}")).unwrap();
     restart(&mut cluster, 2);
     let mut redis = connect_redis(&cluster, 1);
     let leader = wait_for("the leader to learn the limit", || {

@@ -44,11 +44,11 @@ fn concurrent_generators_join_reports_and_clean_up() {
         assert!(stdout(&output).contains("3 replicas over udp"), "{}", stdout(&output));
     }
     assert_eq!(client.get(b"greeting").unwrap(), Some(b"hello".to_vec()));
-    // A follower may not have applied the last removal yet.
+    // The generators delete their keys at the end, but a follower may not have applied the last deletion yet.
     wait_until("the keys to be deleted", || statuses(&cluster).iter().all(|status| status.replica.keys == 1));
 
     // No generator may start before `--start-at`. Scheduling delays each by a different amount, so align
-    // their measurement windows before joining the reports.
+    // their measurement windows before `--join` merges the reports.
     for path in ["a.json", "b.json"].map(file) {
         let mut part = read(&path);
         assert!(part.windows[0].began_ms >= start_at * 1000);

@@ -109,10 +109,10 @@ fn voter_with_frozen_disk_does_not_count() {
     let freeze =
         || CleanupGuard::new(&testbed, "mountpoint -q disk-1 && fsfreeze -f disk-1", "fsfreeze -u disk-1");
     let frozen = freeze();
-    for load in ["idle", "after a write"] {
+    for phase in ["idle", "after a write"] {
         wait_until("a response that names replica 1", || {
             let response = testbed.safe_to_stop(2);
-            assert!(response.starts_with("HTTP/1.1 503"), "{load}: {response}");
+            assert!(response.starts_with("HTTP/1.1 503"), "{phase}: {response}");
             response.contains("replica 1")
         });
         testbed.await_success("client put key value");

@@ -30,7 +30,8 @@ fn on_terminal(arguments: &[&str]) -> String {
     String::from_utf8(log[..length].to_vec()).unwrap()
 }
 
-/// Runs `paxos-demo cluster` with three replicas over kernel UDP. Also returns the path of the ready file.
+/// Runs `paxos-demo cluster` with three replicas over kernel UDP. Also returns the path of the ready file,
+/// which lists the replicas once they serve.
 fn supervisor(flags: &[&str], temp: &Path, stdout: impl Into<Stdio>) -> (KillOnDrop, PathBuf) {
     let file = temp.join("ready.json");
     let mut command = cli(&format!("cluster --replicas 3 --backend udp --resp-port {}", free_ports(3)));

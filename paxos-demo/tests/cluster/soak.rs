@@ -70,9 +70,9 @@ fn equations_with_lossy_link(backend: BackendChoice, from: usize, to: usize) -> 
         soak::load(&mut cluster, 16, Duration::from_secs(1), &stop, &mut progress).unwrap();
         faults.heal().unwrap();
         let equations = balance(&before, &CounterSnapshot::take(&cluster, &stop).unwrap());
-        // The link also loses packets of other kinds, and those must not count towards the ten. Neither must
-        // their drops elsewhere, such as a socket overflow at a stalled replica, because the accounting
-        // accepts such drops as an explanation for missing packets of any kind.
+        // Subtract all missing packets of other kinds, even those dropped elsewhere (by a socket overflow,
+        // for example). The accounting accepts such drops as an explanation for missing packets of any kind,
+        // so they could mask the ten losses.
         let other_losses = equations.iter().filter(|equation| others.contains(&equation.name.as_str()));
         let other_losses: i128 = other_losses.map(|equation| equation.difference).sum();
         if i128::from(faults.counts().unwrap().lost) >= 10 + other_losses {

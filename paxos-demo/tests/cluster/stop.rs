@@ -124,7 +124,8 @@ fn hung_replica_is_reported() {
     wait_until("the replica to exit", || cluster.has_ended(0));
 }
 
-/// SIGURG cancels a pending shutdown. This is needed because another replica may stop at the same time.
+/// SIGURG cancels a shutdown that is delayed because another replica is down. This is needed when two
+/// replicas are stopped at the same time.
 #[test]
 fn delayed_shutdown_can_be_cancelled() {
     let mut cluster = start(loopback(3));

@@ -21,11 +21,11 @@ fn load_error(
 
 /// Returns a callback that kills a replica after the warm-up and waits for the resulting error.
 fn kill(group: usize, replica: usize) -> impl FnOnce(&mut LoadMonitor<'_>) -> Result<(), BenchError> {
-    move |watch| {
-        watch.warm_up()?;
-        watch.begin(TIMEOUT);
-        signal(watch.clusters()[group].pid(replica).unwrap(), libc::SIGKILL);
-        watch.until(TIMEOUT)
+    move |monitor| {
+        monitor.warm_up()?;
+        monitor.begin(TIMEOUT);
+        signal(monitor.clusters()[group].pid(replica).unwrap(), libc::SIGKILL);
+        monitor.until(TIMEOUT)
     }
 }
 
@@ -42,9 +42,9 @@ fn replica_exit_aborts_load() {
 #[test]
 fn interruption_takes_precedence_over_replica_exit() {
     let stop = Stop::default();
-    let error = load_error(1, &stop, |watch| {
+    let error = load_error(1, &stop, |monitor| {
         stop.request();
-        kill(0, 2)(watch)
+        kill(0, 2)(monitor)
     });
     assert!(matches!(error, BenchError::Cluster(ClusterError::Interrupted)), "{error}");
 }

@@ -148,7 +148,7 @@ pub fn signal(pid: u32, signal: i32) {
     assert_eq!(unsafe { libc::kill(pid as i32, signal) }, 0);
 }
 
-/// Stops a process that the test started, and waits until it has stopped.
+/// Sends SIGSTOP to a process that the test started, and waits until it has stopped.
 pub fn pause(pid: u32) {
     signal(pid, libc::SIGSTOP);
     let pid = Pid::from_raw(pid as i32).unwrap();
@@ -205,6 +205,7 @@ impl Redis {
     }
 }
 
+/// Encodes a Redis command in RESP.
 pub fn request(arguments: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
     for argument in arguments {

@@ -270,7 +270,7 @@ fn scripts_run_below_protocol_version_3_and_are_replicated_after_the_upgrade() {
     assert_eq!(connect(&cluster, 0).call(&["SET", "k", "v"]), "+OK");
     for id in 0..3 {
         cluster.kill(id).unwrap();
-        // Release 0.1.0 does not have this file, which holds the protocol version.
+        // Simulate a data directory of release 0.1.0 by removing the file that holds the protocol version.
         std::fs::remove_file(config.with_file_name(format!("replica-{id}")).join("past.json")).unwrap();
     }
     (0..3).for_each(|id| cluster.restart(id).unwrap());

@@ -26,7 +26,7 @@ fn oversized_request_does_not_affect_pipeline() {
 fn a_transaction_is_one_op() {
     let cluster = cluster();
     let [mut client, mut other, _] = clients(&cluster);
-    // Count accepted writes, which excludes read barriers.
+    // Count accepted writes instead of log entries, because linearizable reads can add no-op entries.
     let ops =
         || cluster.statuses(common::TIMEOUT).unwrap()[0].as_ref().unwrap().replica.counters.requests_accepted;
     assert_eq!(client.call(&["SET", "a", "1"]), "+OK");

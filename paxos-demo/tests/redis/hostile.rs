@@ -135,7 +135,7 @@ fn unread_replies_use_bounded_memory() {
     assert!(grown < 30_000 + (INPUT_BYTES_MAX >> 10) as u64, "{grown} KiB more");
 }
 
-/// Clients that never read their replies exhaust the reply budget.
+/// Clients that never read their replies exhaust the server's memory budget for replies.
 #[test]
 fn unread_replies_do_not_block_other_clients() {
     let cluster = cluster();

@@ -77,8 +77,8 @@ fn group_serves_if_any_member_reaches_quorum() {
     for set in (0..1_u64 << links.len()).step_by(by_tier(13, 1)) {
         let cut: Vec<_> =
             links.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1).map(|(_, link)| link).collect();
-        let reaches_two = |member| cut.iter().filter(|link| link.contains(&member)).count() <= 2;
-        let expected = if (0..5).any(reaches_two) { "answered" } else { "open" };
+        let reaches_quorum = |member| cut.iter().filter(|link| link.contains(&member)).count() <= 2;
+        let expected = if (0..5).any(reaches_quorum) { "answered" } else { "open" };
         let drops: String = cut.iter().map(|[a, b]| format!("drop {a} -> {b}\ndrop {b} -> {a}\n")).collect();
         // Write twice, because the group must stay available.
         let writes = ["b", "c"].map(|name| {

@@ -13,7 +13,7 @@ use crate::state::{Gate, GateState, Id, Kernel, Op, Slot, State};
 pub struct Program {
     pub prepare: Prepare,
     /// The value of the gate that the program read when it started (F0).
-    pub word: Gate,
+    pub observed_gate: Gate,
     pub phase: Phase,
 }
 
@@ -21,7 +21,7 @@ pub struct Program {
 pub enum Phase {
     /// The program has decided to append.
     Validated,
-    /// The program has set `busy`.
+    /// The program has set the gate's `busy` bit, which keeps other programs from appending.
     Busy,
     /// The program has written the slot.
     Filled,
@@ -59,7 +59,7 @@ pub fn on_prepare(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) 
     if prepare.op != kernel.gate.tail + 1 || !has_room(bounds, kernel, prepare.op) {
         return;
     }
-    let program = Program { prepare, word: kernel.gate, phase: Phase::Validated };
+    let program = Program { prepare, observed_gate: kernel.gate, phase: Phase::Validated };
     if bounds.cpus == 0 {
         run_atomically(bounds, state, at, program);
     } else if let Some(cpu) = kernel.programs[..bounds.cpus].iter_mut().find(|cpu| cpu.is_none()) {
@@ -67,7 +67,7 @@ pub fn on_prepare(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) 
     }
 }
 
-/// Executes all steps of F7 atomically.
+/// Executes all steps of an append (F7) atomically.
 fn run_atomically(bounds: &Bounds, state: &mut State, at: Id, program: Program) {
     if bounds.bug == Some(Bug::A1TailBeforeSlot) {
         // The tail advances first, and then writing the slot fails.
@@ -88,13 +88,13 @@ pub fn run(bounds: &Bounds, state: &mut State, at: Id, cpu: usize) {
     }
 }
 
-/// Executes one step of F7: set `busy`, write the slot, then advance the tail and ack.
+/// Executes one step of an append (F7): set the gate's `busy` lock bit, write the slot, then advance the tail and ack.
 fn step(bounds: &Bounds, state: &mut State, at: Id, program: Program) -> Option<Program> {
-    let Program { prepare, word, phase } = program;
+    let Program { prepare, observed_gate, phase } = program;
     let kernel = &mut state.at_mut(at).kernel;
     match phase {
         Phase::Validated => {
-            if kernel.gate != word || kernel.gate.busy {
+            if kernel.gate != observed_gate || kernel.gate.busy {
                 return None;
             }
             kernel.gate.busy = true;
@@ -102,11 +102,11 @@ fn step(bounds: &Bounds, state: &mut State, at: Id, program: Program) -> Option<
         }
         Phase::Busy => {
             let slot = slot_of(bounds, prepare.op);
-            kernel.slots[slot] = Some(Slot { epoch: word.epoch, value: prepare.value });
+            kernel.slots[slot] = Some(Slot { epoch: observed_gate.epoch, value: prepare.value });
             Some(Program { phase: Phase::Filled, ..program })
         }
         Phase::Filled => {
-            let expected = Gate { busy: true, ..word };
+            let expected = Gate { busy: true, ..observed_gate };
             let published = kernel.gate == expected;
             // If the gate was frozen meanwhile, only `busy` is cleared and the slot is never published.
             kernel.gate.busy = false;

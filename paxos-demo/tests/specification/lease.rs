@@ -263,18 +263,19 @@ impl Model for LeaseModel {
 
 const ONLY_LATEST_LEADER: &str = "only the latest leader holds a lease";
 
-const THREE: LeaseModel = LeaseModel { replicas: 3, views: 2, ops: 1, time: 4, restarts: 1, bug: Bug::None };
+const THREE_REPLICAS: LeaseModel =
+    LeaseModel { replicas: 3, views: 2, ops: 1, time: 4, restarts: 1, bug: Bug::None };
 
 #[test]
 fn only_latest_leader_holds_lease() {
-    crate::search(THREE);
+    crate::search(THREE_REPLICAS);
 }
 
 #[test]
 fn planted_bugs_are_detected() {
     use Bug::{FromAcks, FromResend, IgnoresGrants, NoGrantOnStartView, RestartForgetsGrant};
     for bug in [FromAcks, FromResend, IgnoresGrants, RestartForgetsGrant, NoGrantOnStartView] {
-        let path = crate::counterexample(LeaseModel { bug, ..THREE }, ONLY_LATEST_LEADER, None);
+        let path = crate::counterexample(LeaseModel { bug, ..THREE_REPLICAS }, ONLY_LATEST_LEADER, None);
         println!("{bug:?}: {:?}", path.unwrap_or_else(|| panic!("{bug:?} is not detected")));
     }
 }

@@ -78,8 +78,8 @@ pub struct Network {
 const NON_MEMBER: Id = 9;
 
 impl Network {
-    /// Returns a network with only forged messages (A7): a Prepare from a non-leader, a spoofed ack of a
-    /// member, and an ack of a non-member.
+    /// Returns a network with only forged messages, which expose planted bug A7: a Prepare from a non-leader,
+    /// a spoofed ack of a member, and an ack of a non-member.
     pub fn with_forgeries() -> Self {
         let forged = Value { op: 1, view: 0, incarnation: 0 };
         let ack = |from| Ack { from, incarnation: 1, view: 0, leader_epoch: 1, op: 1, genuine: false };

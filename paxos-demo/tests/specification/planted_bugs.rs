@@ -88,7 +88,7 @@ pub const EXPECTED: &[Expected] = &[
     expect(Bug::P5NewStateTruncates, Bounds::ALL_LOG_PATHS, (C2, 4), Some(7)),
     expect(Bug::P6ViewSyncedFirst, Bounds { views: 3, ..Bounds::DISK }, (C1_KEPT, 10), Some(10)),
     expect(Bug::P7TruncatesEarly, Bounds::ALL_LOG_PATHS, (C3, 7), Some(9)),
-    // This bug alone loses nothing, because the leader also fences the old incarnation.
+    // This bug alone loses no op, because the leader also ignores acks from the old incarnation.
     expect(Bug::P9OldProgramsRun, Bounds::CRASHES, (C3, 7), None),
     expect(Bug::P10AcksUnsynced, Bounds::DISK, (C2, 3), Some(8)),
     expect(Bug::P11LeaderResumes, Bounds::CRASHES, (C2, 5), Some(4)),

@@ -1,4 +1,4 @@
-//! The invariants C1 to C8, and reachability properties that show that the search is not vacuous.
+//! The invariants C1 to C8 of `paper-notes/rules.md`, and reachability properties that show that the search is not vacuous.
 
 use stateright::Property;
 

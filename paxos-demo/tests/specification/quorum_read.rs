@@ -201,11 +201,11 @@ impl Model for ReadModel {
 
 const FRESH: &str = "a read sees every op committed before it arrived";
 
-const THREE: ReadModel = ReadModel { replicas: 3, views: 2, ops: 2, bug: Bug::None };
+const THREE_REPLICAS: ReadModel = ReadModel { replicas: 3, views: 2, ops: 2, bug: Bug::None };
 
 #[test]
 fn follower_read_sees_all_committed_ops() {
-    for model in [THREE, ReadModel { replicas: 4, ops: 1, ..THREE }] {
+    for model in [THREE_REPLICAS, ReadModel { replicas: 4, ops: 1, ..THREE_REPLICAS }] {
         crate::search(model);
     }
 }
@@ -213,7 +213,7 @@ fn follower_read_sees_all_committed_ops() {
 #[test]
 fn planted_bugs_are_detected() {
     for bug in [Bug::TooFew, Bug::EarlyQuery, Bug::OwnTail] {
-        let path = crate::counterexample(ReadModel { bug, ..THREE }, FRESH, None);
+        let path = crate::counterexample(ReadModel { bug, ..THREE_REPLICAS }, FRESH, None);
         println!("{bug:?}: {:?}", path.unwrap_or_else(|| panic!("{bug:?} is not detected")));
     }
 }

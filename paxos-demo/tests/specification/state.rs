@@ -79,6 +79,7 @@ pub enum GateState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Gate {
     pub state: GateState,
+    /// Whether a program is appending to the kernel's log.
     pub busy: bool,
     /// The number of times that the gate was reopened. Only a preempted program can observe it, so the model
     /// keeps it constant without preemption.

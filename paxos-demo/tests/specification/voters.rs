@@ -249,18 +249,18 @@ impl Model for MembershipModel {
 const LEADER_COMPLETENESS: &str = "committed entries are in the log of every later view";
 
 /// Three initial voters and one learner.
-const FOUR: MembershipModel =
+const FOUR_MEMBERS: MembershipModel =
     MembershipModel { members: 4, initial_voters: 0b111, leaders: &[0, 1], entries: 3, bug: Bug::None };
 
 #[test]
 fn membership_changes_preserve_committed_ops() {
-    crate::search(FOUR);
+    crate::search(FOUR_MEMBERS);
 }
 
 #[test]
 fn planted_bugs_are_detected() {
     for bug in [Bug::TwoAtOnce, Bug::ByInitialVoters, Bug::ByOwnLog] {
-        let path = crate::counterexample(MembershipModel { bug, ..FOUR }, LEADER_COMPLETENESS, None);
+        let path = crate::counterexample(MembershipModel { bug, ..FOUR_MEMBERS }, LEADER_COMPLETENESS, None);
         println!("{bug:?}: {:?}", path.unwrap_or_else(|| panic!("{bug:?} is not detected")));
     }
 }

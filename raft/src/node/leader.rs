@@ -44,21 +44,21 @@ impl Leader {
             // Broadcasts start after the last index. raft-rs has already appended an entry of the new term.
             view.map_or(Ok(()), |view| transport.lead(view, raft.raft_log.last_index()))?;
         }
-        let Some((_, index)) = transport.leading() else { return Ok(()) };
+        let Some((_, last_broadcast)) = transport.leading() else { return Ok(()) };
         if !std::mem::replace(&mut self.are_voters_set, true) {
             let voters = raft.prs().conf().to_conf_state().voters;
             transport.set_voters(voters.into_iter().filter_map(|id| members.position(id)).collect());
         }
         transport.count_acks();
         for (peer, id) in members.iter().filter(|(peer, _)| *peer != members.me()) {
-            self.reconcile_peer(raft, transport, (peer, id), index)?;
+            self.reconcile_peer(raft, transport, (peer, id), last_broadcast)?;
         }
         // A deliberate bug for tests: commit on a majority of all members, whether or not they are voters.
         if planted(PlantedBug::CommitByThreshold)
-            && raft.prs().iter().filter(|(_, progress)| progress.matched >= index).count()
+            && raft.prs().iter().filter(|(_, progress)| progress.matched >= last_broadcast).count()
                 > raft.prs().iter().len() / 2
         {
-            raft.raft_log.commit_to(index);
+            raft.raft_log.commit_to(last_broadcast);
         }
         transport.set_commit(raft.raft_log.committed);
         Ok(())
@@ -69,7 +69,7 @@ impl Leader {
         raft: &mut Raft<T>,
         transport: &mut Transport,
         (peer, id): (ReplicaId, u64),
-        index: u64,
+        last_broadcast: u64,
     ) -> Result<()> {
         let (window, had_joined) = (raft.max_inflight, self.joined.contains(&id));
         // raft-rs panics if a leader commits after it has removed itself.
@@ -112,7 +112,9 @@ impl Leader {
                 }
                 raft.send_append(id);
             }
-            PeerState::Excluded if !needs_snapshot && (is_replicating || progress.matched >= index) => {
+            PeerState::Excluded
+                if !needs_snapshot && (is_replicating || progress.matched >= last_broadcast) =>
+            {
                 transport.invite(peer)
             }
             _ => {}

@@ -28,9 +28,9 @@ use crate::{Acks, Config, Error, Result};
 
 /// A raft-rs node with a network. It takes the place of [`RawNode`], and has the same methods.
 ///
-/// Pass the messages of each `Ready` to [`send`](Self::send), and sleep in [`wait`](Self::wait). The node dereferences to its
-/// `RawNode` for reading only, because the kernel must stop acknowledging before some changes.
-/// See the [crate documentation](crate) for an example.
+/// Pass the messages of each `Ready` to [`send`](Self::send), and sleep in [`wait`](Self::wait). The node
+/// dereferences to its `RawNode` for reading only, because the eBPF program must stop acknowledging entries
+/// before calls such as `campaign`. See the [crate documentation](crate) for an example.
 #[non_exhaustive]
 pub struct Node<T: Storage> {
     raw: RawNode<T>,

@@ -35,7 +35,8 @@ pub(super) struct Network {
     forwarded_at: Option<Instant>,
     /// The members to which a snapshot is on its way.
     snapshots: Vec<(ReplicaId, u64)>,
-    /// The `MsgAppend`s that wait for room in the transport. Dropping them would make raft-rs read its whole window again.
+    /// The `MsgAppend`s that wait for room in the transport. Dropping them would make raft-rs reread and
+    /// resend all in-flight entries.
     appends: BTreeMap<ReplicaId, VecDeque<Message>>,
     /// The term and index of the last `MsgAppend` for each member.
     last_appends: BTreeMap<ReplicaId, (u64, u64)>,
@@ -266,11 +267,12 @@ impl<T: Storage> Node<T> {
     }
 
     fn check_keys(&mut self) {
-        let Some((at, known)) = self.network.key_check.as_mut().filter(|(at, _)| *at <= Instant::now())
+        let Some((next_check, previous_total)) =
+            self.network.key_check.as_mut().filter(|(next_check, _)| *next_check <= Instant::now())
         else {
             return;
         };
-        *at = Instant::now() + KEY_CHECK_INTERVAL;
+        *next_check = Instant::now() + KEY_CHECK_INTERVAL;
         let Ok(stats) = self.transport.endpoint().stats() else { return };
         // Count the packets with an unknown key or an invalid authentication tag.
         let drops = stats
@@ -279,7 +281,7 @@ impl<T: Storage> Node<T> {
             .chain(&stats.refused)
             .filter(|(verdict, _)| matches!(verdict, Verdict::DropKey | Verdict::DropTag));
         let total: u64 = drops.map(|(_, count)| count).sum();
-        if let new @ 1.. = total.saturating_sub(std::mem::replace(known, total)) {
+        if let new @ 1.. = total.saturating_sub(std::mem::replace(previous_total, total)) {
             self.stats.messages_rejected += new;
             self.network.warn(format_args!(
                 "{new} packets failed authentication: check that all members have the same keys"

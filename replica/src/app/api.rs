@@ -11,7 +11,7 @@ use crate::machine::{RequestKind, RestoreError, catch_app_panic};
 use crate::packed::{self, ignored_fields, is_shallow, pack_into, skip_value, unpack_slice};
 
 /// The requests and responses of a service, which is all that a [`Client`](crate::Client) needs. Implement it for a
-/// [`DiskApp`](crate::DiskApp). Every [`App`] has it already, and the same rules for upgrades apply.
+/// [`DiskApp`](crate::DiskApp). Every [`App`] implements it already. The upgrade rules of [`App`] apply.
 pub trait Api: 'static {
     /// A request that changes the state.
     type Command: Serialize + DeserializeOwned;

@@ -107,7 +107,8 @@ impl Backup {
     }
 
     fn load_service<M: StateMachine>(&self, machine: M) -> Result<Service<M>, BackupError> {
-        let (expected, Summary { contents, total_bytes, .. }) = (machine.machine_id(), self.summary);
+        let (expected, Summary { digest_or_machine_tag: contents, total_bytes, .. }) =
+            (machine.machine_id(), self.summary);
         if !machine_id::may_load(contents, machine_id::snapshot_tag(&expected).unwrap_or(0)) {
             return Err(BackupError::WrongMachine { expected });
         }

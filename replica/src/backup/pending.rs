@@ -27,9 +27,9 @@ impl<'a> PendingFile<'a> {
         let file =
             File::options().mode(mode).read(true).write(true).create(true).truncate(false).open(&path)?;
         // Other errors mean that the file system has no locks.
-        let is_locked =
+        let is_locked_by_other =
             flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK);
-        if is_locked || !is_at_path(&file, &path) {
+        if is_locked_by_other || !is_at_path(&file, &path) {
             return Err(io::Error::other("another backup is writing this file"));
         }
         file.set_len(0)?;

@@ -19,8 +19,8 @@ pub(super) fn replay<M: StateMachine>(
     (snapshot, log): Salvaged,
 ) -> Result<(Service<M>, OpNumber), BackupError> {
     let (mut service, mut applied) = match snapshot {
-        // A snapshot of another state machine could decode as an empty key-value store, so reject it here.
-        // Only the key-value store sets `counted`, the item count of its snapshots.
+        // A snapshot of another state machine (`NotStore`) could decode as an empty key-value store, so
+        // reject it here. Only the key-value store sets `counted`, the item count of its snapshots.
         Some((_, bytes))
             if Origin::read(&bytes[..]) == Some(Origin::NotStore) && machine.image().counted.is_some() =>
         {

@@ -195,8 +195,9 @@ impl BackupSource {
             file.set_len(0).and_then(|()| file.rewind()).map_err(&cannot_write)?;
         }
         let backup = Backup::open(&pending.path)?;
-        if header_of(path).is_some_and(|old| machine_id::tags_conflict(old.contents, backup.summary.contents))
-        {
+        if header_of(path).is_some_and(|old| {
+            machine_id::tags_conflict(old.digest_or_machine_tag, backup.summary.digest_or_machine_tag)
+        }) {
             let reason = "it holds a backup of a state machine other than this group's: name another file";
             return Err(cannot_write(io::Error::other(reason)));
         }

@@ -271,7 +271,7 @@ impl Calls {
         }
     }
 
-    /// Fails the calls whose time is up, and sends nothing.
+    /// Queues the `new` calls and fails all calls that have timed out, without sending anything.
     pub fn expire(&mut self, new: impl IntoIterator<Item = Request>, now: Instant) {
         new.into_iter().for_each(|call| self.waiting.push(call, now));
         self.start_waiting(now, false);

@@ -133,7 +133,7 @@ struct Transfer<'a> {
     started: Instant,
     requester: Requester,
     packet: Vec<u8>,
-    /// Chunks behind a gap, by offset. The request window bounds them.
+    /// Chunks received after a gap, by offset. The request window bounds them.
     out_of_order: BTreeMap<u64, Vec<u8>>,
     /// Contiguous bytes that do not add up to `CHUNK_BYTES` yet.
     unwritten: Vec<u8>,

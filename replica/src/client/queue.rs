@@ -43,7 +43,7 @@ pub(crate) enum Mode {
     Placeholder,
 }
 
-/// A request for which the consumer runs the session.
+/// A submitted request. The consumer assigns it a session and handles its retries.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub kind: RequestKind,
@@ -66,7 +66,7 @@ impl Request {
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
     requests: VecDeque<Request>,
-    /// Packets of clients that run their own sessions, by slot.
+    /// Packets of in-process clients that manage their own sessions, each tagged with its client's index.
     pub packets: Packets,
     notified: bool,
     /// Why the consumer has stopped.
@@ -235,11 +235,11 @@ impl Drop for Consumer {
 }
 
 thread_local! {
-    /// The thread that waits for this one before it ends.
+    /// On a helper thread, the thread that waits for it to exit.
     static OWNER: std::cell::Cell<Option<ThreadId>> = const { std::cell::Cell::new(None) };
 }
 
-/// Makes [`join`] treat the calling thread as a part of `owner`.
+/// Marks the calling thread as a helper of `owner`, so that [`join`] does not deadlock by waiting for `owner`.
 pub(crate) fn set_owner_thread(owner: ThreadId) {
     OWNER.set(Some(owner));
 }

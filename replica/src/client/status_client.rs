@@ -68,7 +68,8 @@ impl StatusClient {
         let (socket, mut packet, mut buffer) = (lock(&self.socket), Vec::new(), [0; 2048]);
         let deadline = Instant::now() + timeout;
         let (mut send_at, mut attempts) = (Instant::now(), 0);
-        // The reply to a short request omits the counters, but the reply to a long one may still arrive.
+        // Requests alternate between full size and the minimum MTU. A reply is no longer than its request, so
+        // a short one may omit the counters. Wait briefly for a full-size reply.
         let counters_deadline = send_at + COUNTERS_TIMEOUT;
         loop {
             let now = Instant::now();

@@ -75,9 +75,9 @@ pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, Co
     })?;
     let rule = format!("at least {STATE_BYTES_MIN}");
     let state_bytes_max =
-        validate_number(text, "state_bytes_max", &raw.state_bytes_max, &rule, |n| n >= STATE_BYTES_MIN)?;
+        checked_number(text, "state_bytes_max", &raw.state_bytes_max, &rule, |n| n >= STATE_BYTES_MIN)?;
     let rule = format!("{} to {} milliseconds", LOSS_WINDOW_MS.start(), LOSS_WINDOW_MS.end());
-    let ms = validate_number(text, "loss_window_ms", &raw.loss_window_ms, &rule, |ms| {
+    let ms = checked_number(text, "loss_window_ms", &raw.loss_window_ms, &rule, |ms| {
         LOSS_WINDOW_MS.contains(&ms)
     })?;
     let config = validate(text, &raw, resolver)?;
@@ -132,7 +132,7 @@ fn invalid<T, V>(
 }
 
 /// Validates an optional number. `rule` describes the valid values.
-fn validate_number<T: Copy + Display>(
+fn checked_number<T: Copy + Display>(
     text: &str,
     name: &str,
     value: &Option<Spanned<T>>,
@@ -141,7 +141,7 @@ fn validate_number<T: Copy + Display>(
 ) -> Result<Option<T>, ConfigError> {
     match value.as_ref().map(|value| *value.get_ref()) {
         Some(n) if !is_valid(n) => invalid(text, value.as_ref(), format!("{name} = {n}: must be {rule}")),
-        validate_number => Ok(validate_number),
+        checked_number => Ok(checked_number),
     }
 }
 
@@ -164,7 +164,7 @@ fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<
 
     let power_of_two = |name, value, max: u32| {
         let is_valid = |n: u32| n.is_power_of_two() && (16..=max).contains(&n);
-        validate_number(text, name, value, &format!("a power of two, 16 to {max}"), is_valid)
+        checked_number(text, name, value, &format!("a power of two, 16 to {max}"), is_valid)
     };
     let log_slots = power_of_two("log_slots", &raw.log_slots, LOG_SLOTS_MAX)?.unwrap_or(LOG_SLOTS_DEFAULT);
     let quorum_window = power_of_two("quorum_window", &raw.quorum_window, 1 << (abi::VOTE_OP_BITS - 1))?
@@ -183,10 +183,10 @@ fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<
          IPv{ip}. For jumbo frames, set `mtu = 9000`"
     );
     let fits = |bytes| (PAYLOAD_BYTES_MIN..=payload_limit).contains(&bytes);
-    let payload_bytes_max = validate_number(text, "payload_bytes_max", &raw.payload_bytes_max, &rule, fits)?
+    let payload_bytes_max = checked_number(text, "payload_bytes_max", &raw.payload_bytes_max, &rule, fits)?
         .unwrap_or(payload_limit);
     let rule = format!("{MTU_DEFAULT} to {MTU_MAX}. Members detect a smaller path MTU automatically");
-    let mtu = validate_number(text, "mtu", &raw.mtu, &rule, |mtu| (MTU_DEFAULT..=MTU_MAX).contains(&mtu))?
+    let mtu = checked_number(text, "mtu", &raw.mtu, &rule, |mtu| (MTU_DEFAULT..=MTU_MAX).contains(&mtu))?
         .unwrap_or(MTU_DEFAULT);
     let log_bytes = u64::from(log_slots) * slot_bytes(payload_limit + mtu - MTU_DEFAULT);
     if log_bytes > LOG_BYTES_MAX {
@@ -200,7 +200,7 @@ fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<
     let timeouts = raw.timeouts.as_ref().map_or_else(Timeouts::default, |timeouts| *timeouts.get_ref());
     check_timeouts(&timeouts).or_else(|reason| invalid(text, raw.timeouts.as_ref(), reason))?;
     let leader_threads =
-        validate_number(text, "leader_threads", &raw.leader_threads, "1 or 2", |n| n == 1 || n == 2)?;
+        checked_number(text, "leader_threads", &raw.leader_threads, "1 or 2", |n| n == 1 || n == 2)?;
 
     Ok(ClusterConfig {
         group: raw.group,

@@ -56,8 +56,8 @@ pub(super) fn parse_name(name: &str) -> Option<String> {
     let (host, port) = name.rsplit_once(':')?;
     let host = host.strip_suffix('.').unwrap_or(host);
     let is_label = |label: &str| {
-        let chars = label.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'_');
-        chars && (1..=63).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-')
+        let has_valid_chars = label.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'_');
+        has_valid_chars && (1..=63).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-')
     };
     let last = host.rsplit('.').next()?;
     let is_host = host.len() <= 253 && host.split('.').all(is_label);

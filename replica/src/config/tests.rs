@@ -314,7 +314,7 @@ fn hash_excludes_per_member_settings() {
 
 #[test]
 fn hash_is_stable_across_versions() {
-    // A new version of the program must be able to join an old cluster: change this only with VERSION.
+    // A new release must be able to join an old cluster, so this hash may change only with the wire format's version.
     assert_eq!(three_replicas().config_hash(), 586_800_049_028_083_508);
 }
 

@@ -28,7 +28,7 @@ pub(super) fn find_invisible(text: &str) -> Option<LineError> {
         let rest = &text[at..];
         at += match char {
             '#' => rest.find('\n').unwrap_or(rest.len()),
-            '"' | '\'' => string_bytes(rest, char),
+            '"' | '\'' => string_literal_len(rest, char),
             _ if is_invisible(char) => {
                 let name = if char == '\u{a0}' { "a non-breaking space" } else { "an invisible character" };
                 let reason = format!(
@@ -44,7 +44,7 @@ pub(super) fn find_invisible(text: &str) -> Option<LineError> {
 }
 
 /// Returns the length of the string literal at the start of `text`. An unterminated one ends with its line.
-fn string_bytes(text: &str, quote: char) -> usize {
+fn string_literal_len(text: &str, quote: char) -> usize {
     let triple_quote = quote.to_string().repeat(3);
     let is_multiline = text.starts_with(&triple_quote);
     let end = if is_multiline { &triple_quote[..] } else { &triple_quote[..1] };

@@ -36,8 +36,9 @@ pub enum Action {
     },
     /// Update the endpoint with the member addresses in [`Replica::addresses`](super::Replica::addresses), adding new members.
     FollowPlaces,
-    /// Retransmit a Prepare (L6). Only the commit number may differ from the original, so the tag that acks
-    /// echo must be a function of the other fields.
+    /// Retransmit a Prepare (L6). Only the commit number may differ from the original. The driver must
+    /// therefore derive the Prepare's round tag, a number that acks echo, only from fields that stay the
+    /// same.
     Resend {
         /// First op of the batch.
         first: OpNumber,

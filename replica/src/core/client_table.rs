@@ -6,10 +6,11 @@
 //!
 //! At `capacity`, the session with the oldest commit is evicted. This depends only on op order, so all
 //! replicas evict the same session. Later requests of an evicted session are rejected ([`Lookup::Unknown`]),
-//! because they may already have been executed. A retry of request 1 is rejected as long as the leader
-//! remembers the evicted ID: for at least 7 times `capacity` further evictions, unless it has loaded a later
-//! snapshot. Long results have a separate budget. Beyond it, the oldest results are emptied and their
-//! sessions stay.
+//! because they may already have been executed. A retry of request 1 looks like a new session, so it is
+//! rejected only while the leader remembers the evicted ID. That lasts for at least 7 times `capacity`
+//! further evictions, or until the leader loads a later snapshot.
+//!
+//! Long results share a memory budget. When it is exceeded, the oldest long results are discarded, but their sessions remain.
 //!
 //! A session's last cancelled write (W3) is stored as a separate table entry. Its key is the bitwise
 //! complement of the session's ID, and its request number has the [`READ`] bit set. Older releases, which

@@ -98,7 +98,7 @@ pub struct ReplicaConfig {
     pub recover_at_ns: u64,
     /// The state is declared lost once too few members have had a log for this long.
     pub lost_after_ns: u64,
-    /// In `memory` mode, the retry interval for writes that fail on a full disk.
+    /// In `memory` mode, the retry interval for metadata writes that fail on a full disk.
     pub save_again_ns: u64,
     /// Whether ops are acknowledged only after they are synced to disk (`disk` mode).
     pub durable: bool,

@@ -105,8 +105,8 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::Refused { reason, .. } => peers.on_refused(ctx, state, from, incarnation, reason),
             PeerMessage::Met { life: known_incarnation, in_view, held: acked_op, .. } => {
                 // With `Met`, a peer of an older release reports what it remembers of this replica, and
-                // `Remembers` confirms the rollback check. Such a peer does not support timelines, so its
-                // report is valid only in the first one.
+                // `Remembers` confirms the rollback check. Such a peer does not know that the operator's
+                // `recover` starts a new timeline, so its report is valid only until the first `recover`.
                 if state.meta().timeline.is_first() {
                     let start = KnownStart { incarnation: known_incarnation, ..Default::default() };
                     self.check_rollback(Expectation { storage_id: 0, start, held: acked_op, view: in_view });

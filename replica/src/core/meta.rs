@@ -83,7 +83,8 @@ impl ReplicaMeta {
         self.needs_recovery
     }
 
-    /// Records a rollback. One recovery in `view` or later covers the promises of all incarnations up to `incarnation`.
+    /// Records that the data directory was rolled back. The replica must recover in `view` or later, which
+    /// supersedes the votes and acks of all its incarnations up to `incarnation`.
     pub(super) fn mark_rolled_back(&mut self, incarnation: u32, view: View) {
         // A peer that never saw this replica reports incarnation 0.
         self.incarnations = vec![(0, incarnation)];

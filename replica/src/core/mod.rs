@@ -151,7 +151,8 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.output.pop_replies(send)
     }
 
-    /// Takes the next batch to store ahead of the other queued actions, unless one of those affects the log.
+    /// Takes the batch of the next [`Action::LogAppend`] ahead of the other queued actions, unless an earlier
+    /// one affects the log.
     pub fn next_logged(&mut self) -> Option<log::LogEntry> {
         self.ctx.output.pop_append()
     }

@@ -228,8 +228,8 @@ impl<M: StateMachine> Replica<M> {
     fn stop_if_state_is_lost(&mut self, round: &Round) {
         let voters = self.state.voters();
         let (members, lost) = (voters.size(), voters.count(round.recovering.with(self.ctx.config.me).iter()));
-        // A new view needs a quorum of members with state. Exactly half of the voters can serve a recovery
-        // only if they are still in normal operation.
+        // Starting a new view needs a quorum of members with state. If exactly half of the voters have state,
+        // they cannot start one, but they can serve a recovery while their current view lasts.
         let survivors = members - lost;
         let may_be_running =
             survivors >= voters.recovery_quorum() && survivors > voters.count(round.changing_view.iter());

@@ -187,7 +187,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Replaces a follower's log with a snapshot that covers it. If the snapshot is unusable, the gap triggers another request.
+    /// Replaces a follower's log with a newer snapshot. If the snapshot is unusable, the follower still lacks
+    /// ops and requests them again.
     fn catch_up(&mut self, snapshot: IncomingSnapshot) {
         // Planted bug P5: an outdated state transfer truncates the log.
         let end = if self.ctx.planted(PlantedBug::P5) { self.state.applied() } else { self.state.last_op() };
@@ -238,9 +239,9 @@ impl<M: StateMachine> Replica<M> {
             self.state.stop(&mut self.ctx, error.into());
             return false;
         }
-        // The view was already saved before the vote. In `memory` mode the stored last normal view may be
-        // outdated, because the next incarnation recovers before it votes and starts with a new lease grant
-        // (L12).
+        // In `memory` mode, a view change needs no second save: the view was saved before the vote, and an
+        // outdated last normal view on disk is harmless. After a restart, the replica recovers before it
+        // votes, and starts with a new lease grant (L12).
         let is_saved = !self.ctx.config.durable && self.state.role() == Role::ViewChange;
         self.advance_view(view);
         self.state.set_last_normal_view(view);

@@ -202,7 +202,7 @@ impl<M: StateMachine> Service<M> {
             op: applied,
             clock_ms: self.clock_ms,
             history: self.history,
-            contents: self.machine.stats().digest,
+            state_digest: self.machine.stats().digest,
             machine_tag: crate::machine_id::snapshot_tag(&self.machine.machine_id()),
             image,
             sessions: self.clients.snapshot(),

@@ -5,7 +5,7 @@
 //!
 //! | section | contents |
 //! |---|---|
-//! | header, 72 bytes | magic, format, image version, checksum of the rest, op, clock, history, contents, image length, session count |
+//! | header, 72 bytes | magic, format, image version, checksum of the rest, op, clock, history hash, state digest, image length, session count |
 //! | image | the serialized state machine, from [`crate::StateMachine::image`] |
 //! | sessions, in eviction order | `client u64, request u64, result_bytes u32, result` |
 //! | incomplete command | `client u64, request u64, next u16, parts u16, bytes u32` and its bytes; zeros if there is none |
@@ -15,8 +15,8 @@
 //! Format 2 is specific to the key-value store of `paxos-demo`. Its image version is 0, and its header holds
 //! the number of key-value pairs instead of the image length ([`Image::counted`]).
 //!
-//! `contents` is normally the digest of the state. For an [`App`](crate::App), or a named state machine
-//! without a digest, it is a tag that identifies the state machine instead.
+//! For an [`App`](crate::App), or a named state machine without a digest, the header holds a tag that
+//! identifies the state machine in place of the state digest.
 //!
 //! Snapshots come from disks and peers, so decoding rejects anything that [`Snapshot::encode`] would not
 //! write, and allocates only for bytes that are present.
@@ -80,9 +80,9 @@ struct Header {
     op: U64,
     clock_ms: U64,
     history: U64,
-    contents: U64,
+    digest_or_machine_tag: U64,
     /// The image's length or item count, depending on the format.
-    image: U64,
+    image_size: U64,
     sessions: U64,
 }
 
@@ -163,7 +163,7 @@ pub struct Snapshot {
     pub(crate) op: OpNumber,
     pub(crate) clock_ms: u64,
     pub(crate) history: Chain,
-    pub(crate) contents: u64,
+    pub(crate) state_digest: u64,
     pub(crate) machine_tag: Option<u64>,
     pub(crate) image: Image,
     pub(crate) sessions: Sessions,
@@ -213,7 +213,7 @@ impl Snapshot {
 
     /// Returns the digest of the state.
     pub fn digest(&self) -> Digest {
-        Digest { history: self.history.value(), contents: self.contents }
+        Digest { history: self.history.value(), contents: self.state_digest }
     }
 
     /// Encodes the snapshot in memory, which is slow for a large state.
@@ -278,19 +278,19 @@ impl Snapshot {
             op: self.op.0.into(),
             clock_ms: self.clock_ms.into(),
             history: self.history.seed().into(),
-            contents: self.tag().unwrap_or(self.contents).into(),
-            image: self.image.counted.unwrap_or(image_bytes).into(),
+            digest_or_machine_tag: self.tag().unwrap_or(self.state_digest).into(),
+            image_size: self.image.counted.unwrap_or(image_bytes).into(),
             sessions: (self.sessions.len() as u64).into(),
         }
     }
 
-    /// Returns the state machine's tag, if the header should hold it because the digest is 0 (missing). For
-    /// the key-value store, 0 is a valid digest. The store is recognised as the only raw state machine with
-    /// immutable images.
+    /// Returns the state machine's tag if it replaces a missing digest (0) in the header. The key-value store
+    /// never gets a tag, because 0 is a valid digest for it. It is recognised by its immutable images, which
+    /// no other raw state machine has.
     fn tag(&self) -> Option<u64> {
         let is_store = self.image.is_immutable || self.image.counted.is_some();
         self.machine_tag
-            .filter(|tag| self.contents == 0 && (crate::machine_id::is_app_tag(*tag) || !is_store))
+            .filter(|tag| self.state_digest == 0 && (crate::machine_id::is_app_tag(*tag) || !is_store))
     }
 
     fn tail_bytes(&self) -> usize {

@@ -62,7 +62,7 @@ pub struct State {
 
 /// Transitions.
 impl State {
-    /// Creates the state. `views` holds the stored view and last normal view, if any.
+    /// Creates the state from the stored metadata (`config.past`). `views` holds the stored view and last normal view, if any.
     pub fn new(config: &ReplicaConfig, views: Option<(View, View)>) -> Self {
         let (view, last_normal_view) = views.unwrap_or_default();
         Self {
@@ -187,8 +187,9 @@ impl State {
         &mut self.history
     }
 
-    /// Records that the current view starts with the log that ends at `origin`. The view's ID derives from
-    /// its leader's start ID, so other members record 0.
+    /// Records in the commit history that the current view starts with the log that ends at `origin`. The
+    /// leader adds its process's random start ID, which reveals if a view is ever started twice. Other
+    /// members record 0.
     pub fn record_start(&mut self, ctx: &Context, origin: Position) {
         let id = if self.is_own_view() { ctx.start_id as u32 } else { 0 };
         self.history.add(StartedView { view: self.view, origin, id });

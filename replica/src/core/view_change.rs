@@ -50,8 +50,8 @@ pub struct Election {
     attempts: u32,
     /// Whether this replica has declined to lead a view since the last commit, because its state machine was behind.
     has_declined: bool,
-    /// A committed op that is missing from all logs voted in this view. `reported_missing_commit` is the last
-    /// such op that was logged.
+    /// A committed op that is missing from the logs of all members that voted in this view.
+    /// `reported_missing_commit` is the last such op that was reported to the operator.
     missing_commit: Option<OpNumber>,
     reported_missing_commit: Option<OpNumber>,
     /// The earliest time for the next AskStartView. This rate limit applies in every role.
@@ -99,9 +99,9 @@ fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
     )
 }
 
-/// Returns the last local op that is certainly part of the new view's log. Logs from the same view are
-/// prefixes of that view's leader's log, so they agree with each other. A log from any other view is known to
-/// agree only up to its commit number.
+/// Returns the last local op that is certainly part of the new view's log, which comes from view
+/// `start.origin`. Logs from the same view agree with each other, because they are prefixes of one leader's
+/// log. A log from any other view is known to agree only up to its commit number.
 fn common_prefix(ctx: &Context, state: &State, start: ViewStart) -> OpNumber {
     let limit = match state.last_normal_view() {
         // Planted bug B2: state transfer keeps an uncommitted tail and acknowledges it in a later view.

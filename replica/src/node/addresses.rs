@@ -10,7 +10,7 @@ use crate::config::group::Group;
 use crate::wire::address::MemberAddresses;
 
 impl Group {
-    /// Returns the address that `member` binds if it runs on this host. Nothing is sent.
+    /// Returns the address that `member` binds if it runs on this host. This may look up a route, but sends no packet.
     ///
     /// # Errors
     ///
@@ -49,15 +49,16 @@ pub(super) fn for_endpoint(advertised: &[SocketAddr], me: usize, bound: SocketAd
     advertised.iter().enumerate().map(translate).collect()
 }
 
-/// Leaves a member unresolved if only the log has an address for it, and another member now has that address.
-/// Conflicts between explicit addresses remain, so that the endpoint rejects them.
+/// Marks a member as unresolved if its host name does not resolve and its last logged address now belongs to
+/// another member. Conflicts between configured addresses remain, so that the endpoint rejects them.
 pub(super) fn drop_reassigned(
     members: &mut [SocketAddr],
-    listed: &[SocketAddr],
+    configured: &[SocketAddr],
     logged_addresses: &MemberAddresses,
 ) {
     let (resolved, removed) = (members.to_vec(), logged_addresses.removed());
-    for (member, unresolved) in listed.iter().enumerate().filter(|(_, address)| address.ip().is_unspecified())
+    for (member, unresolved) in
+        configured.iter().enumerate().filter(|(_, address)| address.ip().is_unspecified())
     {
         let mut others = (0..resolved.len())
             .filter(|other| *other != member && !removed.contains(ReplicaId(*other as u8)));
@@ -88,9 +89,9 @@ mod tests {
         logged_addresses.merge([&if is_removal { entry.into_tombstone() } else { entry }]);
     }
 
-    fn resolve(logged_addresses: &MemberAddresses, listed: [u8; 3]) -> Vec<SocketAddr> {
-        let mut members = logged_addresses.resolve(&listed.map(addr));
-        drop_reassigned(&mut members, &listed.map(addr), logged_addresses);
+    fn resolve(logged_addresses: &MemberAddresses, configured: [u8; 3]) -> Vec<SocketAddr> {
+        let mut members = logged_addresses.resolve(&configured.map(addr));
+        drop_reassigned(&mut members, &configured.map(addr), logged_addresses);
         members
     }
 
@@ -99,8 +100,8 @@ mod tests {
         let mut logged_addresses = MemberAddresses::default();
         log(&mut logged_addresses, 2, addr(3), false);
         assert_eq!(resolve(&logged_addresses, [1, 2, 0]), [1, 2, 3].map(addr));
-        for listed in [[1, 3, 0], [3, 2, 0], [1, 3, 4], [1, 3, 3]] {
-            assert_eq!(resolve(&logged_addresses, listed), listed.map(addr));
+        for configured in [[1, 3, 0], [3, 2, 0], [1, 3, 4], [1, 3, 3]] {
+            assert_eq!(resolve(&logged_addresses, configured), configured.map(addr));
         }
         log(&mut logged_addresses, 1, addr(3), false);
         assert_eq!(resolve(&logged_addresses, [1, 0, 0]), [1, 0, 0].map(addr));

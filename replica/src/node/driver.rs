@@ -340,7 +340,7 @@ impl<M: StateMachine> Driver<M> {
     /// Updates the status and wakes the local clients that have responses.
     fn publish(&mut self) {
         if let Some(local) = &mut self.inbox.local {
-            // A caller that has its response must not see an older status.
+            // Publish the status first, so that a caller never sees a status that is older than its response.
             local.status.iter_mut().for_each(|status| status.publish(&self.replica));
             local.flush();
         }

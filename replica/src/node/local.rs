@@ -219,7 +219,7 @@ impl LocalClient {
         }
     }
 
-    /// If this is the only active client, rings the doorbell and returns the response if it is ready.
+    /// If this is the only active client, calls [`LocalTransport::ring`] and returns the response if it is ready.
     pub fn try_receive_inline(&mut self) -> Option<Vec<u8>> {
         if self.consecutive < SOLE_CLIENT_THRESHOLD || !self.replies.is_empty() {
             return None;

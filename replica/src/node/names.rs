@@ -142,9 +142,10 @@ impl NameCache {
         names
     }
 
-    /// Like [`Self::look_up`], but omits a peer's addresses that another member also has, unless the peer's
-    /// DNS record is current and that of the other peer is stale. A peer with no address left counts as
-    /// unresolved. Orchestrators reuse addresses, so a stale record can point to another member.
+    /// Like [`Self::look_up`], but resolves conflicts for member `me`. Orchestrators reuse addresses, so two
+    /// names can resolve to the same address and port. Member `me` always keeps its own address. Between two
+    /// peers, a current DNS record wins over a stale one; otherwise neither keeps the address. A peer with no
+    /// address left counts as unresolved.
     pub fn look_up_for(&self, group: &Group, me: usize, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut addresses = self.look_up(host)?;
         let resolutions = lock(&self.shared.resolutions);

@@ -25,7 +25,7 @@ use crate::node::settings::ReloadError;
 use crate::util::lock;
 
 /// The maximum number of commands between two steps.
-const BURST: usize = 64;
+const COMMANDS_PER_STEP_MAX: usize = 64;
 /// How long a stopping node waits for the log callback to process the remaining messages.
 const NOTICES_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a stopping node checks pending calls for timeouts.
@@ -151,7 +151,7 @@ impl Control {
     /// Executes queued commands. Returns the maximum sleep after the next step, or `None` to stop.
     fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<Duration> {
         let mut count = 0;
-        for command in self.commands.try_iter().take(BURST) {
+        for command in self.commands.try_iter().take(COMMANDS_PER_STEP_MAX) {
             count += 1;
             match command {
                 Command::Task(task) => driver.add_task(task, MachineCall::Read),
@@ -181,7 +181,7 @@ impl Control {
             return None;
         }
         Some(match (&self.transfer, &self.shutdown) {
-            _ if count == BURST => Duration::ZERO,
+            _ if count == COMMANDS_PER_STEP_MAX => Duration::ZERO,
             (None, None) => Duration::MAX,
             _ => POLL_INTERVAL,
         })

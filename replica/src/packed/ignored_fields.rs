@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use rmp::Marker;
 use serde::Serialize;
 
-use super::{pack, skip_value, token, unknown_field};
+use super::{pack, skip_token, skip_value, unknown_field};
 use crate::digest::Chain;
 use crate::machine::RestoreError;
 
@@ -35,7 +35,10 @@ pub(crate) fn check<T: Serialize>(
         // Check that the result is unchanged, because an untagged enum may decode as another variant instead
         // of failing. Only lengths are compared, because a `HashMap` has no fixed order.
         let trial = || encode(&decode(&field.duplicated_in(bytes)?).ok()?);
-        catch_unwind(AssertUnwindSafe(trial)).ok().flatten().is_some_and(|again| again.len() == encoded.len())
+        catch_unwind(AssertUnwindSafe(trial))
+            .ok()
+            .flatten()
+            .is_some_and(|reencoded| reencoded.len() == encoded.len())
     };
     match missing_fields(bytes, &encoded).take(TRIALS_MAX).find(is_ignored) {
         Some(field) => Err(unknown_field(field.name)),
@@ -84,7 +87,7 @@ fn missing_fields<'a>(bytes: &'a [u8], encoded: &[u8]) -> impl Iterator<Item = F
 
 /// Every suffix of `bytes` that begins with a map, at any depth.
 fn maps(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::successors(Some(bytes), |rest| Some(token(rest)?.1)).filter(|rest| {
+    std::iter::successors(Some(bytes), |rest| Some(skip_token(rest)?.1)).filter(|rest| {
         matches!(
             rest.first().copied().map(Marker::from_u8),
             Some(Marker::FixMap(_) | Marker::Map16 | Marker::Map32)

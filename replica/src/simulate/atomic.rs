@@ -1,4 +1,4 @@
-//! Runs each kernel program atomically, as the model or as real bytecode.
+//! Runs each eBPF program to completion without preemption, using either its Rust model or the real bytecode.
 //!
 //! Both must behave identically. The trace therefore includes each frame's outcome and all kernel memory.
 

@@ -90,8 +90,8 @@ impl World {
         true
     }
 
-    /// Prolongs the stalls of programs that read the gate (their enable word) before user space froze it,
-    /// sometimes until it reopens. This race would rarely occur by chance.
+    /// Prolongs the stalls of programs that were already running when user space disabled them (froze the
+    /// gate), sometimes until it enables them again. This race would rarely occur by chance.
     pub(super) fn prolong_stalls(&mut self, node: usize) {
         let Self { nodes, profile, rng, now, scenario, .. } = self;
         if scenario.is_some() {

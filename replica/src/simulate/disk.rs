@@ -16,7 +16,7 @@ use crate::wire::batch::{self, BatchEntry};
 /// The contents of one disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    /// The first incarnation that used this disk, if any.
+    /// The disk's identity: normally the first incarnation that used it. `None` for an unused disk.
     pub storage_id: Option<u32>,
     /// The storage ID of each member, or 0 if unknown.
     pub peer_storage_ids: Vec<u32>,

@@ -133,11 +133,11 @@ impl World {
         };
         let others =
             self.nodes.iter().enumerate().filter(|(other, _)| *other != node).map(|(_, machine)| machine);
-        let all_know = others
+        let all_know_incarnation = others
             .filter(|m| m.restart == RestartMode::Normal)
             .all(|m| m.disk.identity.peer_incarnation(id) == latest);
         if backup.disk.incarnation < latest
-            && all_know
+            && all_know_incarnation
             && machine.restart == RestartMode::Normal
             && self.may_lose_data(node)
             && self.may_crash(node)
@@ -189,7 +189,7 @@ impl World {
             .filter(|machine| machine.restart == RestartMode::Normal)
             .collect();
         // A member that never saw the old storage ID cannot distinguish a wipe from a first start (D6).
-        let all_know = remaining
+        let all_know_storage_id = remaining
             .iter()
             .all(|m| m.disk.peer_storage_ids.get(node).is_some_and(|storage_id| *storage_id != 0));
         // A member without a cluster ID could be rejected by the old cluster (D8).
@@ -205,7 +205,7 @@ impl World {
         let is_minority = node >= initial_voters || 2 * (wiped_count + 1) < initial_voters;
         let mode = match self.rng.u8(0..4) {
             _ if !is_minority => RestartMode::Never,
-            0 | 1 if all_know => RestartMode::Wiped { replaced: false },
+            0 | 1 if all_know_storage_id => RestartMode::Wiped { replaced: false },
             2 if all_have_cluster_ids => RestartMode::OldCluster { replaced: false },
             _ => RestartMode::Never,
         };

@@ -51,7 +51,7 @@ pub(super) enum RestartMode {
     Normal,
     /// It stays down. This also models a lost data directory without `--bootstrap` (D6).
     Never,
-    /// With an empty data directory, and `--bootstrap` at every start.
+    /// With an empty data directory, and `--bootstrap` at every start. `replaced` is set once the disk has been swapped.
     Wiped { replaced: bool },
     /// With the data directory of an earlier bootstrap (D8).
     OldCluster { replaced: bool },

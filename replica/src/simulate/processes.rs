@@ -188,6 +188,7 @@ impl World {
         replica.past = disk.identity.clone();
         // Whether a bootstrap waits for all initial voters.
         replica.begins_with_all = !self.nodes.iter().any(|machine| machine.restart.is_old_cluster());
+        // The deliberately planted bugs.
         replica.plants = self.bugs;
         replica
     }

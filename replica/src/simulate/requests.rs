@@ -16,6 +16,7 @@ impl World {
     pub(super) fn workload(&mut self) -> (&mut dyn Workload, Context<'_>) {
         let ctx = Context {
             now: self.now,
+            // `calm` tells the workload that the faults have ended.
             calm: self.faults_ended,
             rng: &mut self.rng,
             log: self.checker.committed_ops(),
@@ -114,6 +115,7 @@ impl World {
                 request,
                 command: command.clone(),
                 result: session.result(packet).to_vec(),
+                // The request must be linearized after this op.
                 after: *after,
             });
             outcome = Some((step, response));

@@ -66,7 +66,7 @@ pub(super) struct NamedRequest {
 pub(super) struct Stall {
     pub filter: PacketFilter,
     pub step: String,
-    pub stopped: bool,
+    pub is_hit: bool,
 }
 
 /// The state of a running scenario.

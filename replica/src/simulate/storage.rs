@@ -72,8 +72,8 @@ impl World {
         }
     }
 
-    /// Durability `process`: appends the kernel log that has outlived the previous process (the pinned log).
-    /// After a power loss, marks the log as incomplete instead.
+    /// In `process` mode, appends the entries of the kernel's log, which is pinned so that it outlives the
+    /// process. After a power loss, marks the log as incomplete instead.
     pub(super) fn take_kernel_log(&mut self, node: usize, kernel: &Kernel) {
         let Self { nodes, rng, bugs, .. } = self;
         let machine = &mut nodes[node];

@@ -19,7 +19,7 @@ impl Transport for SimTransport {
         // The process may be preempted or killed here.
         effect(&self.shared, self.node, "a send");
         let mut world = lock(&self.shared);
-        // The egress program clones a datagram to this address for each peer.
+        // A datagram sent to this address is a broadcast: the egress program clones it for each peer.
         if to == TEMPLATE_ADDRESS {
             return world.broadcast(self.node, datagram);
         }

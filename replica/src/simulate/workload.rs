@@ -54,7 +54,7 @@ pub trait Workload: Send {
     /// Returns a client's next request, of at most [`Context::command_bytes_max`].
     fn next_request(&mut self, ctx: Context<'_>, client: usize) -> Result<(RequestKind, Vec<u8>), Violation>;
 
-    /// Takes a response. Returns an op that later requests must follow ([`Response::after`]), or 0.
+    /// Handles a response. Returns an op after which later requests must be linearized ([`Response::after`]), or 0.
     fn answered(&mut self, ctx: Context<'_>, client: usize, response: Response) -> Result<usize, Violation>;
 
     /// Handles a request that has failed.

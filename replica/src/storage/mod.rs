@@ -317,7 +317,8 @@ pub fn open_stepped(
         .map(|(opened, stepper)| (opened, stepper.expect("the storage is stepped")))
 }
 
-/// Like [`open_stepped`], for either mode with a log, and with a simulated date and random number.
+/// Like [`open_stepped`], but for durability `disk` or `process`. `entropy` supplies a simulated wall-clock
+/// time and random number.
 #[cfg(feature = "simulation")]
 pub(crate) fn open_simulated(
     files: files::SimFiles,

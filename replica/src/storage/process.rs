@@ -1,8 +1,9 @@
 //! Durability `process`: a write is acknowledged once it would survive a process crash, and is synced in the background (D12).
 //!
 //! Entries that a follower's kernel has acknowledged, but its process has not yet written, survive a crash in
-//! the pinned log ([`electrode::pinned_log`]). The next incarnation drains that first (U2). It then holds all
-//! that it acknowledged, and continues as with durability `disk`.
+//! the pinned log ([`electrode::pinned_log`]), which is kept on a BPF file system. After a restart, the
+//! replica first drains the pinned log (U2). It then has every entry that it acknowledged, and continues as
+//! with durability `disk`.
 //!
 //! A power loss destroys the unsynced end of the log. The replica keeps the rest and recovers from the others
 //! (D10). A clean shutdown syncs everything, so a reboot after it loses nothing.

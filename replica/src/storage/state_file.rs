@@ -60,7 +60,8 @@ impl StateFile {
         config_hash: u64,
         if_empty: IfEmpty,
     ) -> Result<Option<Self>, StorageError> {
-        // When starting as a replacement, ignore a state file left by an interrupted first start.
+        // When starting as a replacement (`Lost`), ignore a state file left by an interrupted first start.
+        // With `Wrong`, a missing file is an error.
         let found = Self::read(files)?.filter(|found| found.has_saved_view || if_empty != IfEmpty::Lost);
         match &found {
             Some(state) => state.check(files, durability, id, config_hash)?,

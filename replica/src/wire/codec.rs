@@ -113,6 +113,7 @@ mod tests {
         ]
     }
 
+    /// `origin` is the view whose log the new view started with.
     const START: ViewStart =
         ViewStart { origin: View(5), length: OpNumber(300), last_op: OpNumber(301), commit: OpNumber(299) };
 

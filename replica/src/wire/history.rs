@@ -113,7 +113,7 @@ pub(crate) struct Timeline {
     pub view: View,
     /// The end of the log that the recovery chose. All of that log counts as committed.
     pub start: Position,
-    /// The members whose directories from before the recovery are refused.
+    /// A bitmap of the members that may not rejoin with their data directories from before the recovery.
     pub fenced: u32,
     pub cluster_id: u64,
 }

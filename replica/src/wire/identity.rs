@@ -1,4 +1,4 @@
-//! The messages of the handshake (D18).
+//! The messages of the handshake in which two members verify each other's identity and data after a start (D18).
 
 use electrode::types::{OpNumber, ReplicaId, View};
 use serde::{Deserialize, Serialize};
@@ -89,7 +89,7 @@ pub(crate) struct Expectation {
     pub view: View,
 }
 
-/// One of the three messages that follow a Challenge.
+/// A handshake message. After the initial Challenge, the two members exchange three of these.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Introduction {
     pub(crate) step: Step,

@@ -70,7 +70,8 @@ impl LogReports {
         reports.max_by_key(|(member, log)| (log.view, log.last_op, *member))
     }
 
-    /// Returns the configurations that a view change may use. They differ while only a learner holds the last membership change.
+    /// Returns the voter sets that a view change may use: that of the best log, and that of the best log
+    /// among its voters. They differ while only a learner holds the last membership change.
     fn configurations(&self) -> impl Iterator<Item = Voters> {
         let newest = self.best(self.reported()).map(|(_, log)| log.voters);
         let best_among_voters =

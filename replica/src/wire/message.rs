@@ -20,9 +20,9 @@
 //! | 16, 17, 24, 25 | administrative messages | 1 byte | see `wire::recovery` |
 //! | 18 | conditional write | 32 bytes | client request or fragment |
 //!
-//! Zero padding makes a request as long as its response, so a forged source address amplifies nothing. The
-//! input is untrusted, so parsing is strict: lengths must match and reserved bytes must be zero. Parsing does
-//! not allocate.
+//! Zero padding makes a request as long as its response, which prevents amplification attacks. The input is
+//! untrusted, so parsing is strict: lengths must match and reserved bytes must be zero. Parsing does not
+//! allocate.
 
 use bytes::BufMut;
 use electrode::types::{ReplicaId, View};
@@ -358,7 +358,7 @@ pub enum Packet<'a> {
     Row(ReadBatch<'a>),
     /// The leader's kernel to the client: the reply to a read batch.
     RowReply(ReadBatchReply<'a>),
-    /// Replica to replica; the bytes behind the tag, for [`crate::wire::codec::decode`].
+    /// Replica to replica: the bytes after the tag, for [`crate::wire::codec::decode`].
     Peer(&'a [u8]),
     /// Client to replica: requests its status. The reply is no longer than the request, to prevent amplification.
     StatusRequest {

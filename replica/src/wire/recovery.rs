@@ -1,5 +1,5 @@
 //! Administrative requests since release 0.1.2: a tag, a bincode body and zeros up to a fixed length.
-//! A request is as long as its response, so a forged source address amplifies nothing.
+//! A request is as long as its response, which prevents amplification attacks.
 
 use electrode::types::{OpNumber, ReplicaId};
 use serde::de::DeserializeOwned;

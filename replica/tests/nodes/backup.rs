@@ -213,6 +213,7 @@ fn raw_machine_backs_up_online_and_offline() {
     assert!(matches!(backup.load(Typed(Visits::default())), Err(BackupError::WrongMachine { .. })));
 
     let new = TestGroup::new(3, Durability::Disk);
+    // `without_missing` lets the group start although member 2 is absent.
     let nodes = [0, 1].map(|id| new.raw(id).restore(&file).without_missing(true).start().unwrap());
     nodes[1].write(b"end".to_vec()).wait().unwrap();
     let offline = |machine| BackupSource::data_dir(&new.group, 1, new.path(1), None, machine);

@@ -1,4 +1,4 @@
-//! Calls under backpressure, and futures that nobody polls.
+//! Tests of requests under backpressure, and of futures that are dropped or never polled.
 
 use std::io::Read;
 use std::time::Duration;

@@ -57,7 +57,7 @@ fn add(node: &RawNode) -> u64 {
 }
 
 /// Waits until the counter reaches `count`. Returns how many commands the machine has applied since it was opened.
-fn applied_at(node: &RawNode, count: u64) -> u64 {
+fn wait_for_count(node: &RawNode, count: u64) -> u64 {
     let (found, applied) = node
         .wait_until(move |machine: &FileCounter| {
             (machine.count() >= count).then(|| (machine.count(), machine.applied))
@@ -85,7 +85,7 @@ fn restart_replays_only_missing_ops_and_answers_retries() {
         let missing = 22 - FileCounter::open(&dir).unwrap().count();
         let node = site.start_on_disk(false).remove(0);
         assert_eq!(node.write_as(ticket, b"add".into()).wait(), response);
-        assert_eq!((applied_at(&node, 22), missing > 0), (missing, loses_power));
+        assert_eq!((wait_for_count(&node, 22), missing > 0), (missing, loses_power));
     }
 
     let refusal = || site.on_disk(0).start().unwrap_err().to_string();
@@ -109,14 +109,14 @@ fn a_replacement_keeps_one_directory_and_restarts_from_it() {
         let mut nodes =
             Vec::from([0, 1, 2].map(|id| site.on_disk(id).restore(old.path("backup")).start().unwrap()));
         let count = add(&nodes[0]);
-        nodes.iter().for_each(|node| assert_eq!(applied_at(node, count), 1));
+        nodes.iter().for_each(|node| assert_eq!(wait_for_count(node, count), 1));
         nodes.pop();
         site.wipe(2);
         for count in [21, 22] {
             fs::create_dir_all(site.path("2/state-0000000000000007.new")).unwrap();
             let node = site.on_disk(2).replaces_lost(count == 21).start().unwrap();
             assert_eq!(add(&node), count);
-            assert!(applied_at(&node, count) <= count - 20);
+            assert!(wait_for_count(&node, count) <= count - 20);
             site.sole_entry(2, "state-");
         }
     }

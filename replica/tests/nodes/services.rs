@@ -1,4 +1,4 @@
-//! Writers, timers, long responses, raw tickets and queueing.
+//! Tests of ordered writes, timers, long responses, idempotency tickets and request queueing.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};

@@ -88,7 +88,8 @@ fn a_correct_app_passes() {
         .run(0..by_tier(8, 300));
 }
 
-/// L14. In this seed, a client reads both accounts while the leader refreshes their cache entries.
+/// Tests the kernel read cache (L14). With this seed, a client reads both accounts while the leader refreshes
+/// their cache entries.
 #[test]
 fn a_transfer_changes_both_cached_balances_at_once() {
     bank::<CORRECT>().run(37..38);

@@ -34,7 +34,7 @@ impl Latch {
     }
 }
 
-/// Counts its commands. Its snapshot is larger than the receiver's queue.
+/// Counts its commands. Its snapshot is larger than the receiver's buffer in a state transfer.
 struct Counter(u8, Arc<Latch>);
 
 impl StateMachine for Counter {

@@ -106,8 +106,8 @@ fn determinism_check_decodes_final_state() {
     testing::assert_deterministic::<Undecodable>([String::new()]);
 }
 
-/// A counter that its clones share. The library remembers a faulty type for the whole process, so `TEST`
-/// gives each test its own type.
+/// A counter whose clones wrongly share its value. Once the library detects this, it remembers the type for
+/// the whole process, so `TEST` gives each test a distinct type.
 #[derive(Clone, Default)]
 struct Shared<const TEST: u8>(Arc<RwLock<u64>>);
 

@@ -202,7 +202,7 @@ impl Cluster {
         }
     }
 
-    fn wait_for_alarm(&self, is_raised: bool) {
+    fn wait_for_divergence_alarm(&self, is_raised: bool) {
         let has_alarm =
             |node: &RawNode| node.probes().metrics(WAIT_LIMIT).unwrap().contains("electrode_diverged 1.0");
         eventually(|| (self.nodes.iter().any(has_alarm) == is_raised).then_some(()).ok_or(is_raised));
@@ -220,9 +220,9 @@ fn a_new_response_field_breaks_no_client_and_its_alarm_clears() {
         assert_eq!(cluster.client::<New<false, true>>().read(()).wait().unwrap().double, None);
         cluster.upgrade::<New<false, true>>(&[2, 1, 0]);
         cluster.notices.expect("agrees with its group again");
-        cluster.wait_for_alarm(false);
+        cluster.wait_for_divergence_alarm(false);
         cluster.upgrade::<New<false, true>>(&[2]);
-        cluster.wait_for_alarm(false);
+        cluster.wait_for_divergence_alarm(false);
         assert!(!cluster.notices.contain("states differ"));
     }
 }
@@ -249,9 +249,9 @@ fn ungated_state_field_raises_alarm_until_repaired() {
     let mut cluster = Cluster::new(Durability::Memory);
     cluster.upgrade::<New<true, false>>(&[2, 1, 0]);
     cluster.notices.expect("states differ");
-    cluster.wait_for_alarm(true);
+    cluster.wait_for_divergence_alarm(true);
     cluster.client::<Safe>().write(NewCommand::StartCounting).wait().unwrap();
-    cluster.wait_for_alarm(false);
+    cluster.wait_for_divergence_alarm(false);
 }
 
 #[test]

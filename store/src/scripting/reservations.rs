@@ -83,6 +83,7 @@ impl Reservations {
         self.0.is_empty()
     }
 
+    /// Returns the encoded size in a snapshot.
     pub fn image_bytes(&self) -> usize {
         NUMBER_BYTES * (1 + self.0.iter().map(|reservation| 3 + reservation.keys.len()).sum::<usize>())
     }

@@ -51,6 +51,7 @@ impl Sources {
         self.text_bytes + self.by_sha.len() * OVERHEAD_BYTES
     }
 
+    /// Returns the encoded size in a snapshot.
     pub fn image_bytes(&self) -> usize {
         NUMBER_BYTES + self.text_bytes + self.by_sha.len() * (size_of::<Sha>() + NUMBER_BYTES)
     }

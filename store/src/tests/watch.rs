@@ -40,7 +40,7 @@ fn changed_key_aborts_transaction() {
     assert!(store.get(b"done").is_some());
 }
 
-/// A read needs no op and so does not advance the clock. It must not miss the expiry of a watched key.
+/// A read bypasses the log, so it does not advance the store's clock. It must still detect the expiry of a watched key.
 #[test]
 fn watched_read_is_valid_until_next_expiry() {
     let mut store = KvStore::at(10);

@@ -83,6 +83,7 @@ impl Patterns {
         self.0.is_empty()
     }
 
+    /// Returns the encoded size in a snapshot.
     pub fn image_bytes(&self) -> usize {
         NUMBER_BYTES + self.0.iter().map(|tracked| 2 * NUMBER_BYTES + tracked.name.len()).sum::<usize>()
     }

@@ -38,7 +38,7 @@ impl Control {
         Self { prefix: Some(prefix), ..Self::default() }
     }
 
-    /// Creates the model of session `id`.
+    /// Creates the model that generates the requests of session `id` and checks their responses.
     pub(super) fn model(&self, id: u64, load: &Load) -> Model {
         let model = Model::new(id, load.payload_bytes)
             .with_reads(load.reads)

@@ -119,7 +119,7 @@ impl Run {
             };
             let now = Instant::now();
             self.sent_at.borrow_mut()[number] = None;
-            let verdict = match executed {
+            let check_result = match executed {
                 Ok(()) => {
                     self.control.add_written_bytes(model.written_bytes());
                     model.check(&result)
@@ -127,9 +127,9 @@ impl Run {
                 Err(error) => Err(error.to_string()),
             };
             // Count the response in the phase in which it arrived.
-            self.record(now.saturating_duration_since(started), verdict.as_ref().err());
+            self.record(now.saturating_duration_since(started), check_result.as_ref().err());
             self.update_phase(now);
-            if verdict.is_err() {
+            if check_result.is_err() {
                 if self.phase.get() >= Phase::Drain {
                     return;
                 }

@@ -64,7 +64,7 @@ impl Hooks {
     }
 
     /// Reattaches the programs if they were detached or the address moved to another interface. This works
-    /// only with links, because a clsact filter needs privileges.
+    /// only with BPF links, because adding a clsact filter needs privileges.
     pub(super) fn reattach(&mut self, find_interface: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
         let is_gone = |attached: &Option<Attached>| attached.as_ref().is_none_or(Attached::is_detached);
         let mut detached = [is_gone(&self.ingress), self.tx.is_some() && is_gone(&self.egress)];

@@ -115,7 +115,7 @@ macro_rules! peer_words {
     };
 }
 
-/// `elec_control`: gate, doorbells, per-peer words.
+/// `elec_control`: the gate that enables the programs, wake-up requests (`ring_*`) and per-peer state.
 pub(super) struct Control(Mapping);
 
 // SAFETY: its methods hand out atomics only.
@@ -130,7 +130,7 @@ impl Control {
         self.0.element(0).cast()
     }
 
-    /// Returns any shared word except a vote word, which is in [`Rounds`].
+    /// Returns any shared word except a round's ack bitmap, which is in [`Rounds`].
     pub(super) fn word(&self, id: WordId) -> &AtomicU64 {
         match id {
             WordId::Gate => self.gate(),
@@ -285,7 +285,7 @@ impl KeySlots {
     }
 }
 
-/// `elec_rounds`: the leader's quorum slots.
+/// `elec_rounds`: the ack state of each broadcast (round) in flight.
 pub(super) struct Rounds(Mapping);
 
 impl Rounds {

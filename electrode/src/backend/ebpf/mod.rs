@@ -1,4 +1,4 @@
-//! The eBPF backend: the user-space side of the gate, the kernel log and the rounds.
+//! The eBPF backend: loads the kernel programs, and controls them through shared maps.
 
 mod fast_path;
 mod grace;
@@ -39,7 +39,7 @@ use crate::words::GateWord;
 /// The IPv6 counterpart of [`TEMPLATE_ADDR_V4`].
 const TEMPLATE_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0, 0x454c, 0x4342);
 
-/// How long to wait for the busy bit before falling back to a grace period (U1).
+/// How long to wait for a program to finish appending, before falling back to an RCU grace period (U1).
 const BUSY_TIMEOUT: Duration = Duration::from_millis(1);
 /// Duration of the gate lease, for programs that can outlive the process (F2).
 const LEASE_NS: u64 = 500_000_000;

@@ -6,8 +6,8 @@ use crate::net::{Interface, RawTc};
 
 /// Returns the monotonic time at which orphaned filters stop acknowledging, or 0 if there are none (D4).
 ///
-/// A guard process normally removes the clsact filters when the replica exits. If both are killed, the
-/// filters stay and acknowledge until their gate lease expires. Call this before attaching any filter.
+/// A guard process normally removes the clsact filters when the replica exits. If both processes are killed,
+/// the filters keep acknowledging until their lease expires. Call this before attaching any filter.
 pub(crate) fn orphaned_filters_expiry_ns() -> u64 {
     // If the query fails, assume that there are orphaned filters.
     if has_filters().unwrap_or(true) { crate::clock::monotonic_ns() + LEASE_EXPIRY_NS } else { 0 }

@@ -54,7 +54,7 @@ impl Log for PreviousLog {
 }
 
 impl Ebpf {
-    /// Pins the log in `dir`. The gate must not have been opened yet.
+    /// Pins the log in `dir`. Call this before the programs are first enabled.
     pub(super) fn pin(&mut self, dir: &Path) -> Result<()> {
         remove(dir)?;
         create(dir)?;

@@ -1,4 +1,4 @@
-//! Races three Prepares on two CPUs against freeze, drain, open and release (C2, C6, C8, F7).
+//! Loom tests in which two CPUs process Prepares while user space freezes, drains and reopens the kernel log (C2, C6, C8, F7).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -152,7 +152,7 @@ struct Scenario {
     slots: usize,
     packets: [&'static [Prepare]; 2],
     script: Vec<Step>,
-    /// See [`explore`].
+    /// The maximum number of preemptions per execution; see [`explore`].
     preemptions: Option<usize>,
     /// Verdicts that must occur, to show that the scenario covers them.
     expected: &'static [Verdict],

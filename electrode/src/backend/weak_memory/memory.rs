@@ -1,4 +1,4 @@
-//! The shared memory, built from loom's atomics and cells.
+//! A loom model of the memory that user space shares with the kernel programs.
 
 use std::convert::Infallible;
 

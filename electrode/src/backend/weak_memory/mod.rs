@@ -1,11 +1,13 @@
-//! Model checking of the gate, log and rounds under the C11 memory model, with loom.
+//! Checks the memory that user space shares with the kernel programs under the C11 memory model, with loom.
+//! This covers the gate that enables the programs, their log, and the acks of each broadcast (round).
 //!
 //! The production user-space code ([`super::shared`] and the leader's recount) runs on one thread.
 //! Transcriptions of the kernel programs, which use [`crate::rules`], process three packets on two other
 //! threads. Unlike the explorer in `crate::model`, loom does not assume sequential consistency. Every
 //! [`PlantedBug`] must be detected.
 //!
-//! Not covered: the commit, leader progress, durable and lease words, frame parsing, checksums and grace periods.
+//! Not covered: frame parsing, checksums, grace periods, and the shared atomics for the commit number, leader
+//! liveness, last durable op and lease.
 
 mod follower;
 mod leader;

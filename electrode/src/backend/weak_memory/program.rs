@@ -174,7 +174,7 @@ pub(super) struct Vote {
 
 pub(super) struct VoteOutcome {
     pub verdict: Verdict,
-    /// The program claimed the doorbell, and passes the packet to user space.
+    /// User space had requested a wake-up, so the program passes the packet to it.
     pub woke: bool,
 }
 

@@ -23,7 +23,7 @@ const UNICAST_CHECKS_MIN: u32 = 4;
 pub(super) struct Bypass {
     processed: u64,
     received: u64,
-    /// The part of `received` that is not application messages.
+    /// The datagrams in `received` that are not application messages.
     offloadable: u64,
     /// The count of [`Verdict::PassFraming`] at the last check.
     framing: u64,

@@ -1,11 +1,11 @@
 //! Replay protection: only a packet with new information counts as a heartbeat (U9).
 //!
-//! Packets can be duplicated, delayed or replayed, and their tags never expire. That does not affect
-//! agreement. But replays could make a dead leader appear alive, or make an isolated leader believe that it
-//! has followers.
+//! Packets can be duplicated, delayed or replayed, and their authentication tags never expire. That does not
+//! affect agreement. But replays could make a dead leader appear alive, or make an isolated leader believe
+//! that it has followers.
 //!
 //! Each incarnation of a member numbers its Commits and messages in one sequence. One recent message thus
-//! marks all earlier Commits as old, even for a receiver that has just started or just opened its gate.
+//! marks all earlier Commits as old, even for a receiver that has just started or changed view.
 
 use std::cmp::Ordering;
 
@@ -37,7 +37,7 @@ impl ReplayGuard {
         self.leader
     }
 
-    /// Called when the gate opens. The leader's progress is kept if the view is unchanged.
+    /// Called when the endpoint starts to lead or follow. The leader's progress is kept if the view is unchanged.
     pub fn open(&mut self, same_view: bool, leader: ReplicaId, last_op: OpNumber) {
         if !same_view {
             self.leader = LeaderProgress::default();

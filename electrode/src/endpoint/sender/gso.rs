@@ -42,7 +42,7 @@ struct Segment {
     payload: Range<usize>,
 }
 
-/// The GSO batch being built, and the failed copies of earlier batches.
+/// The GSO batch being built, and the peers to which earlier batches could not be sent.
 #[derive(Debug, Default)]
 pub(super) struct GsoBatch {
     is_on: bool,
@@ -137,7 +137,7 @@ impl Endpoint {
         self.sender.gso = batch;
     }
 
-    /// Collects failed copies after a flush (L7). The program records them only in a batch's first round.
+    /// Collects the peers that the flushed batches missed (L7). The egress program records them only for a batch's first Prepare.
     pub(super) fn collect_missed(&mut self) {
         let GsoBatch { in_templates, missed, .. } = &mut self.sender.gso;
         let mut peers = ReplicaSet::EMPTY;

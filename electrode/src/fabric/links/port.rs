@@ -29,7 +29,8 @@ struct Timestamp {
 }
 
 impl Port {
-    /// Opens the port of `host`. It receives multicasts, and unicasts for the hosts up to `last_host`.
+    /// Opens the bridge port of `host`. The socket captures that host's multicasts, and its unicasts to the
+    /// hosts numbered up to `last_host`.
     pub fn open(ifindex: u32, host: Mac, last_host: Mac) -> io::Result<Self> {
         let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
         let fd = socket.as_raw_fd();

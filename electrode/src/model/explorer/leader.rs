@@ -1,4 +1,5 @@
-//! Explores acks that race with the reuse of a round slot and with stepping down (L1 to L3, L8).
+//! Explores acks that race with a leader that steps down, or reuses the slot in which it counts the acks of a
+//! broadcast (round). Covers rules L1 to L3 and L8.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -19,12 +20,12 @@ const VOTERS: u32 = 0b110;
 /// One access of user space to the shared memory.
 #[derive(Copy, Clone, Debug, Hash)]
 enum UserStep {
-    /// L1: invalidates the vote word.
+    /// L1: invalidates the round's ack bitmap (`vote`).
     Invalidate,
     /// L1: writes the round's fields, in two steps.
     WriteOp,
     WriteVoters,
-    /// L1: publishes the word.
+    /// L1: publishes an empty ack bitmap for the new round.
     Publish,
     /// L8: steps down and leads again, in three steps.
     Freeze,

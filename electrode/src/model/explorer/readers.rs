@@ -1,4 +1,5 @@
-//! Checks that cached responses (L14) and log tails (L16) are never older than what was visible when their request arrived.
+//! Checks that the kernel's cached responses (L14) and its reports of the last logged op (tails, L16) are
+//! never older than what was visible when their request arrived.
 //!
 //! A CPU's second packet arrives when its first one finishes, so the search covers every possible arrival time.
 //! In the model, `answers` is the read cache, `callers` its client allowlist, `TxAnswer` a cache hit, and

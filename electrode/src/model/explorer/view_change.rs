@@ -19,7 +19,7 @@ use crate::words::{self, GateState, GateWord};
 const ME: u8 = 1;
 const OLD_VIEW: u64 = 3;
 const NEW_VIEW: u64 = 4;
-/// The last op of our round.
+/// The last op of our round, the first broadcast in view 4.
 const ROUND_OP: u64 = 5;
 const PEERS: [u8; 2] = [0, 2];
 const VOTERS: u32 = 0b101;
@@ -32,7 +32,7 @@ enum UserStep {
     Drain,
     SetView,
     SetLeader,
-    /// L8: zeroes the match indexes and vote words.
+    /// L8: zeroes the match indexes and ack bitmaps.
     ResetVotes,
     WaitIdle,
     Lead,

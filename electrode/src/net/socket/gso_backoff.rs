@@ -2,7 +2,8 @@
 
 use crate::net::raw_addr::RawAddr;
 
-/// The number of flushes without GSO after the first refusal. The pause doubles with each further refusal.
+/// How long GSO is paused after the first refusal, counted in flushes of the send queue. The pause doubles
+/// with each further refusal.
 const PAUSE_MIN: u64 = 64;
 /// The longest pause, in flushes. It lasts seconds at full load, so the retries on a path without GSO cost almost nothing.
 const PAUSE_MAX: u64 = 1 << 16;
@@ -16,9 +17,9 @@ struct BackoffEntry {
     until: u64,
 }
 
-/// The GSO backoff state of each destination. A path without GSO (a tunnel, or a device without checksum
-/// offload) must not disable GSO for other destinations. Neither must replies to a client with an invalid
-/// source address.
+/// The GSO backoff state of each destination. It is kept per destination so that one bad path does not
+/// disable GSO for all. Examples are a tunnel, a device without checksum offload, and a client with an
+/// invalid address.
 #[derive(Default)]
 pub(super) struct GsoBackoff {
     flushes: u64,

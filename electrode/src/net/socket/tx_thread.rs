@@ -38,7 +38,7 @@ impl TxThread {
         let [notified, ready, stop] = Default::default();
         let shared = Arc::new(Shared { queue: Mutex::new(TxQueue::new()), notified, ready, stop });
         let thread_shared = Arc::clone(&shared);
-        // The thread's name is visible to operators, so it stays as released.
+        // Operators know the TX thread as "courier", so the name is kept for compatibility.
         let thread = thread::Builder::new()
             .name("courier".into())
             .spawn(move || thread_shared.run(&socket, syscall_mode))?;

@@ -46,8 +46,8 @@ fn leader_rejects_forged_and_replayed_acks() {
         peer2.socket.send_to(&second, to).unwrap();
         target.poll_until("the quorum", |t| t.seen.quorums == [1]);
 
-        // Acks do not count in a later view, or in a later epoch, which each call of `lead` starts (L8).
-        // `DropVoteStale` counts the acks of earlier epochs.
+        // Old acks do not count in a later view, or after the member stops and resumes leading in the same
+        // view (L8). The latter are counted as `DropVoteStale`.
         target.endpoint.gate().freeze(&mut |_| ()).unwrap();
         target.endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
         target.endpoint.elec_broadcast(&round(N, 1, 0, 1), b"y").unwrap();

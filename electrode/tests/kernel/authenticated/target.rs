@@ -85,7 +85,7 @@ impl<'f> Target<'f> {
         Self { fabric, path, endpoint, seen: Recorder::default(), host, client }
     }
 
-    /// Returns a verdict's count, from the program or from user space.
+    /// Returns the number of packets with this outcome, as counted by the eBPF program or by user space.
     pub fn count(&self, verdict: Verdict) -> u64 {
         let counter = if self.path == RxPath::UserSpace { user_space_count } else { kernel_count };
         counter(&self.endpoint, verdict)

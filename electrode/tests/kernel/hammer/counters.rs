@@ -1,4 +1,4 @@
-//! Reads an endpoint's verdict counters per CPU.
+//! Reads an endpoint's per-CPU counters of verdicts, the outcomes of packets in the eBPF programs.
 
 use crate::common::hosts::cpus;
 use crate::common::map_snapshot::endpoint_maps;

@@ -1,7 +1,9 @@
-//! Stress test of a leader. Two CPUs send it the acks of four peers for many rounds (broadcasts), and each
-//! ack is sent exactly once. Meanwhile user space recounts the acks and reuses round slots while their last
-//! acks are in flight. It also freezes and reopens the gate that enables the eBPF programs, which starts a
-//! new epoch (L1 to L4, L8).
+//! Stress test of a leader's ack counting (L1 to L4, L8).
+//!
+//! A round is one broadcast, whose acks the eBPF program counts in a slot of shared memory. Two CPUs send the
+//! acks of four peers for many rounds, each ack exactly once. Meanwhile user space recounts the acks, and
+//! reuses slots while their last acks are in flight. It also disables and re-enables the programs, by
+//! freezing and reopening the gate. Each reopening starts a new epoch.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};

@@ -77,7 +77,7 @@ pub fn draw(reports: &[Report], directory: &Path) -> Result<Vec<PathBuf>, BenchE
         .iter()
         .enumerate()
         .flat_map(|(i, later)| reports[..i].iter().map(move |earlier| (earlier, later)));
-    if let Some(reason) = pairs.find_map(|(earlier, later)| difference(earlier, later)) {
+    if let Some(reason) = pairs.find_map(|(earlier, later)| incompatibility(earlier, later)) {
         return Err(BenchError::Apart { reason });
     }
     std::fs::create_dir_all(directory).map_err(failed(directory))?;
@@ -98,7 +98,7 @@ pub fn draw(reports: &[Report], directory: &Path) -> Result<Vec<PathBuf>, BenchE
 }
 
 /// Returns the reason why two reports are not comparable, if any.
-fn difference(first: &Report, second: &Report) -> Option<String> {
+fn incompatibility(first: &Report, second: &Report) -> Option<String> {
     let differ = |what: &str, a: String, b: String| (a != b).then(|| format!("{what} differs ({a}, {b})"));
     let (a, b) = (&first.host, &second.host);
     let hooks = || {

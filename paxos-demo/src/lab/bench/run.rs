@@ -128,8 +128,8 @@ pub fn measure_on(
         follower_syscalls_per_request: round(cost.follower_syscalls, 4),
         ..Run::of(&outcome, &after.statuses[0].node, spec.offloads)
     };
-    // Compare sent with needed bytes over the whole run. Within the measurement window, the writes in flight
-    // at its start and end would skew the ratio.
+    // Compute the network overhead (bytes sent / bytes to replicate) over the whole run. Within the
+    // measurement window, the writes in flight at its start and end would skew the ratio.
     let traffic = Traffic::new(
         outcome.rate() * spec.setting.payload_bytes as f64,
         bytes_sent(&cluster)?,

@@ -19,7 +19,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Loads all `clusters`, each with its own generator, until the callback returns. Returns its result and each
 /// generator's outcome.
 ///
-/// The generators finish by reading every key once more, unless the callback fails or calls [`Watch::abort`].
+/// The generators finish by reading every key once more, unless the callback fails or calls [`LoadMonitor::abort`].
 pub fn under_load<T>(
     clusters: &mut [Cluster],
     load: Load,
@@ -124,12 +124,12 @@ impl LoadMonitor<'_> {
             Window { started: Instant::now(), duration: Some(duration), completed: self.answered() };
     }
 
-    /// Returns the time since [`Watch::begin`] or, before that call, since the load started.
+    /// Returns the time since [`Self::begin`] or, before that call, since the load started.
     pub fn elapsed(&self) -> Duration {
         self.window.started.elapsed()
     }
 
-    /// Waits until [`Watch::elapsed`] reaches `target`. Fails as soon as a replica exits or a stop is requested.
+    /// Waits until [`Self::elapsed`] reaches `target`. Fails as soon as a replica exits or a stop is requested.
     pub fn until(&mut self, target: Duration) -> Result<(), BenchError> {
         loop {
             let now = self.elapsed();

@@ -27,14 +27,14 @@ impl KernelLogs {
     pub(super) fn prepare(spec: &Spec) -> Result<Self, ClusterError> {
         // The host's mount is needed only if the logs must outlive this process, which is when the data
         // directories do. Replicas that run as another user usually cannot write to that mount.
-        let may_share = pinned_log::is_bpffs_mounted() && spec.user.is_none();
-        if spec.durability != Durability::Process || (may_share && spec.data_dir.is_some()) {
+        let host_mount_usable = pinned_log::is_bpffs_mounted() && spec.user.is_none();
+        if spec.durability != Durability::Process || (host_mount_usable && spec.data_dir.is_some()) {
             return Ok(Self::Shared);
         }
         match BpfFs::new() {
             Ok(mount) => Ok(Self::Private(mount)),
             // Without privileges, the replicas use the UDP backend and pin nothing.
-            Err(error) if may_share || error.kind() == std::io::ErrorKind::PermissionDenied => {
+            Err(error) if host_mount_usable || error.kind() == std::io::ErrorKind::PermissionDenied => {
                 Ok(Self::Shared)
             }
             Err(error) => Err(ClusterError::system("mount a BPF file system")(error)),

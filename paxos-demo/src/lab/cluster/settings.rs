@@ -34,9 +34,9 @@ impl ConfigFiles {
         let files = [path.clone(), dir.join(network::NAME)];
         let previous = files.map(|path| (path.clone(), fs::read(path).ok())).into();
         let mut config_files = Self { previous, replaced: false };
-        let mut loaded = config.clone();
-        loaded.key_file = loaded.key_file.map(|file| dir.join(file));
-        if ClusterConfig::load(&path).ok() != Some(loaded) {
+        let mut expected = config.clone();
+        expected.key_file = expected.key_file.map(|file| dir.join(file));
+        if ClusterConfig::load(&path).ok() != Some(expected) {
             config.save(&path)?;
             config_files.replaced = config_files.previous[0].1.is_some();
         }

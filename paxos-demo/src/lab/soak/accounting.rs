@@ -214,7 +214,7 @@ fn group_equations(members: &[Counts], switch_drops: u64) -> Vec<Equation> {
     };
     let (user, kernel) =
         (|names: &[&str]| all(names, Counts::user), |names: &[&str]| all(names, Counts::kernel));
-    let programs = members.iter().any(Counts::has_programs);
+    let has_programs = members.iter().any(Counts::has_programs);
     let dropped = |name: &str, count| Term { name: name.to_owned(), count };
     let interfaces = dropped(
         "dropped by interfaces",
@@ -229,18 +229,18 @@ fn group_equations(members: &[Counts], switch_drops: u64) -> Vec<Equation> {
     lost.extend(kernel(&["carrier_malformed", "clone_failed", "clone_unresolved"]));
     lost.push(interfaces);
     // The programs run before the socket can drop a packet, so socket drops affect only user-space counters.
-    let mut lost_to_user = lost.clone();
-    lost_to_user.push(sockets);
-    let (acks, from_leader, lost) = if programs {
+    let mut lost_before_user_space = lost.clone();
+    lost_before_user_space.push(sockets);
+    let (acks, from_leader, lost) = if has_programs {
         lost.extend(kernel(&ANY_KIND));
         (kernel(&ACK_VERDICTS), kernel(&FROM_LEADER), lost)
     } else {
-        (user(&["heard_ack"]), user(&["heard_prepare", "heard_commit"]), lost_to_user.clone())
+        (user(&["heard_ack"]), user(&["heard_prepare", "heard_commit"]), lost_before_user_space.clone())
     };
     let mut acks_sent = kernel(&["tx_ack", "tx_ack_repeated"]);
     acks_sent.extend(user(&["sent_ack"]));
-    if programs {
-        lost_to_user.extend(kernel(&ANY_KIND));
+    if has_programs {
+        lost_before_user_space.extend(kernel(&ANY_KIND));
     }
     let prepares = Equation::new(
         "every Prepare and Commit got one verdict at a follower",
@@ -253,13 +253,16 @@ fn group_equations(members: &[Counts], switch_drops: u64) -> Vec<Equation> {
         "every message between members was read",
         user(&["sent_message"]),
         user(&["heard_message"]),
-        lost_to_user.clone(),
+        lost_before_user_space.clone(),
     );
     // Also check the sums of the equations, so that one counted loss cannot excuse a missing packet in each of them.
     let prepares_and_acks =
         Equation::combine("losses cover Prepares and acks together", &[&prepares, &acks], lost);
-    let all =
-        Equation::combine("losses cover all packets together", &[&prepares, &acks, &messages], lost_to_user);
+    let all = Equation::combine(
+        "losses cover all packets together",
+        &[&prepares, &acks, &messages],
+        lost_before_user_space,
+    );
     vec![prepares, acks, messages, prepares_and_acks, all]
 }
 

@@ -17,7 +17,8 @@ pub use crate::compat::renamed::soak_cut::*;
 /// How long to keep trying to find the group idle. Attempts can fail because even an idle leader sends twenty
 /// heartbeats per second, a poll takes a few milliseconds, and a replica on a busy machine may stall.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The counters that a status request and its response increment. The last two count packets from and to non-members.
+/// The counters that a status request and its response increment. `heard_outside` counts packets received
+/// from non-members, and `sent_outside` packets sent to them.
 const STATUS_COUNTERS: [&str; 4] = ["received", "sent", "heard_outside", "sent_outside"];
 
 /// One replica's counters.

@@ -47,8 +47,9 @@ pub fn find_leaks(id: usize, series: &Series, end: &Usage) -> Vec<String> {
         }
     }
     if can_check_memory(series) {
-        let rest: Vec<_> = series.iter().filter(|(at, _)| !warm(*at)).collect();
-        let points: Vec<_> = rest.iter().map(|(at, usage)| (*at, usage.resident_kib as f64)).collect();
+        let after_warm_up: Vec<_> = series.iter().filter(|(at, _)| !warm(*at)).collect();
+        let points: Vec<_> =
+            after_warm_up.iter().map(|(at, usage)| (*at, usage.resident_kib as f64)).collect();
         let span = points.last().map_or(0.0, |last| last.0 - points[0].0);
         let growth = slope(&points) * span;
         if growth > MEMORY_GROWTH_MAX_KIB {

@@ -29,10 +29,10 @@ pub fn decode(lua: &Lua, text: &LuaString, depth_max: usize) -> Result<Value, St
         );
     }
     let value = serde_json::from_str(&text).map_err(|error| format!("invalid JSON: {error}"))?;
-    read(lua, &value, depth_max, text.len() > bytes.len()).map_err(|error| error.to_string())
+    to_lua(lua, &value, depth_max, text.len() > bytes.len()).map_err(|error| error.to_string())
 }
 
-fn read(lua: &Lua, value: &Json, depth_max: usize, has_raw_bytes: bool) -> mlua::Result<Value> {
+fn to_lua(lua: &Lua, value: &Json, depth_max: usize, has_raw_bytes: bool) -> mlua::Result<Value> {
     let string = |text: &str| {
         let mut bytes = Vec::with_capacity(text.len());
         for character in text.chars() {
@@ -49,11 +49,13 @@ fn read(lua: &Lua, value: &Json, depth_max: usize, has_raw_bytes: bool) -> mlua:
         Json::Number(number) => Ok(Value::Number(number.as_f64().unwrap_or_default())),
         Json::String(text) => string(text),
         _ if depth_max == 0 => Err(mlua::Error::runtime("Found too many nested data structures")),
-        Json::Array(items) => sequence(lua, items, |lua, item| read(lua, item, depth_max - 1, has_raw_bytes)),
+        Json::Array(items) => {
+            sequence(lua, items, |lua, item| to_lua(lua, item, depth_max - 1, has_raw_bytes))
+        }
         Json::Object(items) => {
             let table = lua.create_table()?;
             for (key, item) in items {
-                table.raw_set(string(key)?, read(lua, item, depth_max - 1, has_raw_bytes)?)?;
+                table.raw_set(string(key)?, to_lua(lua, item, depth_max - 1, has_raw_bytes)?)?;
             }
             Ok(Value::Table(table))
         }

@@ -50,37 +50,37 @@ pub fn decode(lua: &Lua, bytes: &[u8], offset: usize) -> Result<(Value, usize)> 
     Ok((value, bytes.len() - rest.len()))
 }
 
-fn missing<E>(_: E) -> Error {
+fn truncated_error<E>(_: E) -> Error {
     Error::runtime("Missing bytes in input.")
 }
 
 fn read_value(lua: &Lua, rest: &mut &[u8], depth: usize) -> Result<Value> {
     let string = |length: u32, rest: &mut &[u8]| {
-        let text = rest.split_off(..length as usize).ok_or_else(|| missing(()))?;
+        let text = rest.split_off(..length as usize).ok_or_else(|| truncated_error(()))?;
         lua.create_string(text).map(Value::String)
     };
-    Ok(match read::read_marker(&mut &**rest).map_err(missing)? {
+    Ok(match read::read_marker(&mut &**rest).map_err(truncated_error)? {
         _ if depth > DEPTH_MAX => return Err(Error::runtime("MessagePack is nested too deeply")),
-        Marker::Null => read::read_nil(rest).map(|()| Value::Nil).map_err(missing)?,
-        Marker::True | Marker::False => Value::Boolean(read::read_bool(rest).map_err(missing)?),
-        Marker::F32 => Value::Number(read::read_f32(rest).map_err(missing)?.into()),
-        Marker::F64 => Value::Number(read::read_f64(rest).map_err(missing)?),
+        Marker::Null => read::read_nil(rest).map(|()| Value::Nil).map_err(truncated_error)?,
+        Marker::True | Marker::False => Value::Boolean(read::read_bool(rest).map_err(truncated_error)?),
+        Marker::F32 => Value::Number(read::read_f32(rest).map_err(truncated_error)?.into()),
+        Marker::F64 => Value::Number(read::read_f64(rest).map_err(truncated_error)?),
         Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
-            string(read::read_str_len(rest).map_err(missing)?, rest)?
+            string(read::read_str_len(rest).map_err(truncated_error)?, rest)?
         }
         Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => {
-            string(read::read_bin_len(rest).map_err(missing)?, rest)?
+            string(read::read_bin_len(rest).map_err(truncated_error)?, rest)?
         }
         Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
             let table = lua.create_table()?;
-            for at in 1..=read::read_array_len(rest).map_err(missing)? {
+            for at in 1..=read::read_array_len(rest).map_err(truncated_error)? {
                 table.raw_set(at, read_value(lua, rest, depth + 1)?)?;
             }
             Value::Table(table)
         }
         Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => {
             let table = lua.create_table()?;
-            for _ in 0..read::read_map_len(rest).map_err(missing)? {
+            for _ in 0..read::read_map_len(rest).map_err(truncated_error)? {
                 table.raw_set(read_value(lua, rest, depth + 1)?, read_value(lua, rest, depth + 1)?)?;
             }
             Value::Table(table)

@@ -32,6 +32,7 @@ pub struct Attempt {
     pub watched: Watched,
     pub client: DisconnectDetector,
     pub started: Instant,
+    /// The keys and key listings to copy into the sandbox before the request runs.
     pub needs: Needs,
     pub conflicts: u32,
     /// The duration of the last round that ended in a conflict.
@@ -58,7 +59,7 @@ pub enum Verdict {
 
 impl Attempt {
     pub fn new(steps: Vec<Step>, watched: Watched, client: DisconnectDetector) -> Self {
-        // With WATCH, a plain read is not enough: the round must begin with a replicated op.
+        // A request that follows a WATCH cannot be served by a read alone, so its round must begin with a replicated op.
         let mut needs = Needs { requires_op: !watched.is_empty(), ..Needs::default() };
         steps.iter().for_each(|step| step.declare_needs(&mut needs));
         Self {
@@ -133,7 +134,7 @@ pub fn run_all(
         );
         let replies = attempt.run(&mut sandbox, &if is_shared { Budget::short() } else { Budget::default() });
         let verdict = match (sandbox.take_needs(), replies) {
-            // Missing keys take precedence, because they may be why a limit was exceeded.
+            // Fetch missing data first, even after an error, because its absence may be why a limit was exceeded.
             (Some(needs), _) => Verdict::Needs(needs),
             (None, Ok(replies)) => Verdict::Done(replies),
             (None, Err(_)) if is_shared => Verdict::RunAlone,

@@ -51,7 +51,8 @@ impl Queues {
     }
 }
 
-/// Returns the keys that select the attempt's queue. A plain read, which needs no op, has none because it cannot conflict.
+/// Returns the keys that select the attempt's queue. A read that bypasses the log cannot conflict, so no keys
+/// are returned for it.
 fn keys(attempt: &Attempt) -> impl Iterator<Item = &Vec<u8>> {
     attempt.needs.keys.iter().take(if attempt.needs.requires_op { KEYS_MAX } else { 0 })
 }

@@ -35,7 +35,7 @@ const INLINE_STEPS_MAX: usize = 8;
 const WORKER_WAIT: Duration = Duration::from_secs(10);
 /// The base duration of a key reservation. The time for the round's network round trips is added to it.
 const LEASE: Duration = Duration::from_millis(100);
-/// The longest failed round that extends the lease of its retry. The extension is twice that round's duration.
+/// After a conflict, the retry's lease is extended by twice the failed round's duration, unless that round took longer than this.
 const SLOW_ROUND_MAX: Duration = Duration::from_secs(1);
 /// A waiting round preempts earlier reservations if its queue position has not improved for this long. Lease
 /// expiry alone is not enough, because it uses cluster time, which stands still after the system clock steps
@@ -216,8 +216,8 @@ impl Round<'_> {
             if std::mem::replace(&mut position, ahead) > ahead {
                 last_progress = Instant::now();
             }
-            // Each poll costs an op, so pause until the rounds ahead are expected to finish. On average, the
-            // first of them is already half done.
+            // Each poll of the reservation queue adds an op to the log, so pause until the rounds ahead are
+            // expected to finish. On average, the first of them is already half done.
             let expected = lock(&self.scheduler.hold_time).mul_f64((f64::from(ahead) - 0.5).max(0.0));
             let pause = expected.max(started.elapsed() / 8).min(POLL_INTERVAL_MAX).saturating_sub(round_trip);
             if pause >= TIMER_MIN {
@@ -256,7 +256,7 @@ impl Round<'_> {
         });
         let listings: Vec<_> = listings.collect();
         let mut names: Vec<&[u8]> = self.needs.keys.iter().chain(&listings).map(Vec::as_slice).collect();
-        // Every poll is written to the log. To keep polls small, omit the names beyond the reservation limit.
+        // Every poll is written to the log. To keep polls small, send only as many key names as can be reserved.
         let is_partial = is_queued && names.len() > RESERVED_KEYS_MAX;
         if is_partial {
             names.truncate(RESERVED_KEYS_MAX);

@@ -51,8 +51,9 @@ impl Step {
         Ok(result.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, &[]))))
     }
 
-    /// Adds the step's declared keys to `needs`, the data to fetch before it runs. If the step may write them,
-    /// a replicated op must watch them first.
+    /// Adds the step's declared keys to `needs`, the data to fetch before it runs. If the step may write
+    /// them, this also sets `requires_op`, so that the keys are watched for conflicts through the replicated
+    /// log.
     pub(super) fn declare_needs(&self, needs: &mut Needs) {
         let (database, keys, writes): (_, Vec<_>, _) = match self {
             Self::Answered(_) | Self::Command { .. } | Self::Compile(_) => return,

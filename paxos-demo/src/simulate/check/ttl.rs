@@ -35,8 +35,8 @@ pub(in super::super) struct TtlChecker {
 impl TtlChecker {
     /// Notes newly committed ops.
     pub(in super::super) fn observe(&mut self, now: u64, log: &[Committed]) {
-        let fills = |op: &Committed| expiring_key(&op.command).is_some_and(|key| key != LOCK_KEY);
-        if log[self.ops_seen..].iter().any(fills) {
+        let is_filler_write = |op: &Committed| expiring_key(&op.command).is_some_and(|key| key != LOCK_KEY);
+        if log[self.ops_seen..].iter().any(is_filler_write) {
             self.filled_at = now;
         }
         self.ops_seen = log.len();

@@ -81,9 +81,9 @@ impl Model for NumberKey {
 
     /// Returns the values that the key can take at most once.
     fn once(history: &[NumberOperation]) -> HashSet<Option<i64>> {
-        let mut origins: HashMap<i64, u32> = HashMap::new();
+        let mut write_counts: HashMap<i64, u32> = HashMap::new();
         for number in history.iter().filter_map(written) {
-            *origins.entry(number).or_insert(0) += 1;
+            *write_counts.entry(number).or_insert(0) += 1;
         }
         // Any subset of the unanswered increments may have been applied, so compute all their subset sums.
         let mut sums: HashSet<i64> = HashSet::new();
@@ -99,9 +99,9 @@ impl Model for NumberKey {
         }
         let may_be_a_sum = |number: i64| {
             let start = |sum: &i64| number.wrapping_sub(*sum);
-            sums.iter().any(|sum| *sum == 0 || start(sum) == 0 || origins.contains_key(&start(sum)))
+            sums.iter().any(|sum| *sum == 0 || start(sum) == 0 || write_counts.contains_key(&start(sum)))
         };
-        let once = origins.iter().filter(|(number, count)| **count == 1 && !may_be_a_sum(**number));
+        let once = write_counts.iter().filter(|(number, count)| **count == 1 && !may_be_a_sum(**number));
         let mut once: HashSet<_> = once.map(|(number, _)| Some(*number)).collect();
         let removes = |o: &NumberOperation| {
             o.request == Request::Del && !matches!(o.answered, Some((_, Answer::Absent)))
@@ -117,19 +117,19 @@ impl Model for NumberKey {
     /// interval is the best guess for when the write took effect. Values linked by increments share a zone,
     /// because no other write can come between them.
     fn hints(history: &[NumberOperation]) -> Vec<u64> {
-        let origin_of: HashMap<i64, i64> =
+        let predecessor_of: HashMap<i64, i64> =
             history.iter().filter_map(|o| Some((written(o)?, observed(o)?))).collect();
         // Maps each value to the start of its chain of increments.
         let mut roots: HashMap<i64, i64> = HashMap::new();
         let mut root = |number: i64| {
             let (mut at, mut steps) = (number, Vec::new());
             let found = loop {
-                match (roots.get(&at), origin_of.get(&at)) {
+                match (roots.get(&at), predecessor_of.get(&at)) {
                     (Some(known), _) => break *known,
                     // Values that are not unique can form cycles.
-                    (None, Some(origin)) if steps.len() <= history.len() => {
+                    (None, Some(predecessor)) if steps.len() <= history.len() => {
                         steps.push(at);
-                        at = *origin;
+                        at = *predecessor;
                     }
                     _ => break at,
                 }

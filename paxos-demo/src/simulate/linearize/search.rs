@@ -47,8 +47,7 @@ enum Choice {
 struct Frame<M: Model> {
     state: M::State,
     used: UnansweredCounts,
-    /// The length of the order at this point.
-    order: usize,
+    order_len: usize,
     /// The untried choices, best last.
     choices: Vec<Choice>,
 }
@@ -140,7 +139,7 @@ impl<M: Model> Search<M> {
                     self.note_dead_end(&candidates);
                 }
                 let (state, used) = (self.state.clone(), Rc::clone(&self.used));
-                frames.push(Frame { state, used, order: self.order.len(), choices });
+                frames.push(Frame { state, used, order_len: self.order.len(), choices });
             }
             loop {
                 let Some(frame) = frames.last_mut() else {
@@ -149,7 +148,7 @@ impl<M: Model> Search<M> {
                 };
                 self.state = frame.state.clone();
                 self.used = Rc::clone(&frame.used);
-                let (choice, length) = (frame.choices.pop(), frame.order);
+                let (choice, length) = (frame.choices.pop(), frame.order_len);
                 self.backtrack(length);
                 match choice {
                     Some(choice) => {

@@ -96,7 +96,7 @@ impl Forger {
         self.captured.iter().any(|c| (c.from, c.to) == (from, to))
     }
 
-    /// Returns the origin and header of the member's last captured datagram.
+    /// Returns the sender identity (`Origin`) and the header of the member's last captured datagram.
     fn origin(&self, member: usize) -> (Origin, Header) {
         let header =
             self.captured.iter().rfind(|c| c.from == member).expect("every member was captured").header();
@@ -188,8 +188,8 @@ impl Forger {
 /// Builds a message of the given kind, with values that would be harmful if it were accepted.
 ///
 /// `victim` is the receiver's incarnation. In the messages, `born` is a storage ID, `life` is an incarnation,
-/// and `have` and `held` are last op numbers. `Met` and `Remembers` belong to the handshake, and `Suspect` is
-/// a pre-vote.
+/// `origin` is the view that a log comes from, and `have` and `held` are last op numbers. `Met` and
+/// `Remembers` belong to the handshake, and `Suspect` is a pre-vote.
 fn forged_message(kind: usize, view: View, op: OpNumber, victim: u32, config_hash: u64) -> PeerMessage {
     let later = View(view.0 + 7);
     let start = ViewStart { origin: later, length: OpNumber(0), last_op: OpNumber(0), commit: OpNumber(0) };

@@ -29,7 +29,7 @@ pub fn reload_keys(cluster: &Cluster, id: usize, ids: &KeyIds) {
     wait_for("the new keys", || poll_statuses(cluster).remove(id)?.node.keys.filter(|keys| keys == ids));
 }
 
-/// Sums a kernel and user-space counter over all replicas.
+/// Sums the named counter over all replicas, in both the kernel and user space.
 pub fn sum_counter(cluster: &Cluster, name: &str) -> u64 {
     statuses(cluster).iter().filter_map(|status| counts(status).remove(name)).sum()
 }

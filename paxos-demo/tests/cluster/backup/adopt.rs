@@ -9,6 +9,7 @@ use paxos_demo::store::{self, KvStore};
 
 use crate::harness::*;
 
+/// Bootstraps a member. With `without_missing`, it does not wait until all voters have started.
 fn start(group: &Group, id: u8, dir: &Path, without_missing: bool) -> RawNode {
     let builder = RawNode::builder(group.clone(), id, KvStore::default).bootstrap(true).timeout(TIMEOUT);
     let dir = dir.join(format!("{}-{id}", group.group));

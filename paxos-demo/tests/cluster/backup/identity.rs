@@ -1,4 +1,4 @@
-//! Directories and backups of one state machine are rejected by another.
+//! Tests that a state machine rejects the data directories and backups of a different state machine.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -59,8 +59,8 @@ fn store_rejects_application_directory() {
     let temp = tempfile::tempdir().unwrap();
     let (group, data) = (group_in(temp.path()), temp.path().join("data"));
     assert_eq!(start_app(&group, &data).unwrap().write(7).wait(), Ok(7));
-    for is_recorded in [true, false] {
-        if !is_recorded {
+    for has_machine_file in [true, false] {
+        if !has_machine_file {
             std::fs::remove_file(data.join("machine.json")).unwrap();
         }
         for command in ["backup", "adopt --into new.toml"] {
@@ -70,7 +70,7 @@ fn store_rejects_application_directory() {
         }
         let error = start_store(&group, &data).unwrap_err().to_string();
         assert!(error.contains("a state machine other than"), "{error}");
-        assert_eq!(data.join("machine.json").exists(), is_recorded);
+        assert_eq!(data.join("machine.json").exists(), has_machine_file);
     }
     assert_eq!(start_app(&group, &data).unwrap().read(0).wait(), Ok(7));
     assert!(data.join("machine.json").exists());

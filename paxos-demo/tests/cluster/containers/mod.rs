@@ -211,7 +211,7 @@ fn pod_reuses_address_of_unresolvable_member() {
     testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
     let [pod0, _pod1, pod2, pod3] = [0, 1, 2, 3].map(|id| testbed.start(id, id));
     pod3.await_ready();
-    // Removal needs protocol version 3, which the group may lack if it formed before its learner started.
+    // `member forget` needs protocol version 3, which the group may lack if it formed before its learner started.
     pod0.exec("member upgrade");
     pod0.exec(&format!("member add 3 {}:7100", testbed.fabric.host(3).addr()));
     drop((pod2, pod3));

@@ -240,7 +240,7 @@ impl Pod<'_> {
         into_result(output)
     }
 
-    /// Retries the command, because a busy machine can make members miss its deadlines.
+    /// Retries [`Self::try_exec`] until it succeeds, because on a busy machine the command can time out.
     pub fn exec(&self, arguments: &str) -> String {
         wait_for(arguments, || self.try_exec(arguments).inspect_err(|error| eprint!("{error}")).ok())
     }

@@ -89,7 +89,7 @@ fn process_mode_keeps_writes_older_than_loss_window() {
     }
 }
 
-/// Syncs the keys, writes `megabytes` more, cuts the power, and backs one directory up.
+/// Syncs the initial keys to disk, writes `megabytes` of filler, cuts the power, and backs up one data directory.
 fn back_up_after_power_loss(megabytes: usize) {
     for mut testbed in testbeds(&[Process]) {
         rustix::fs::syncfs(fs::File::open(testbed.data(1)).unwrap()).unwrap();
@@ -145,7 +145,8 @@ fn truncated_replica_waits_for_intact_log() {
     }
 }
 
-/// A member that misses a manual recovery is fenced: the cluster rejects its data directory from then on.
+/// `recover --without-missing` proceeds without unreachable members and fences them: the cluster rejects
+/// their data directories from then on.
 #[test]
 fn recover_fences_missing_member() {
     for mut testbed in testbeds(&[Disk]) {

@@ -69,7 +69,8 @@ fn empty_voters_wait_for_paused_survivor() {
     testbed.kill(&[4]);
     testbed.wipe_and_replace(ALL);
     ALL.iter().for_each(|id| testbed.await_log(*id, "paxos-demo recover"));
-    // Partition the survivor, so that the state transfer cannot finish before it is paused.
+    // Partition replica 3, the only running one with data, so that the state transfer cannot finish before
+    // the test pauses it. `--without-missing` lets the recovery proceed without replica 4.
     testbed.set_partitions(&[(3, 0), (3, 1), (3, 2)]);
     std::thread::scope(|scope| {
         scope.spawn(|| testbed.succeed(3, &["recover", "--without-missing", "--timeout-s", "60"]));
@@ -150,7 +151,8 @@ fn rollback_to_live_copy_is_detected_after_step_down() {
     roll_back_a_follower(|_, _| (), false);
 }
 
-/// Restores all directories from copies that hold 40, 60 and 80 keys.
+/// Copies the three data directories at different times, when they hold 40, 60 and 80 keys. Then kills all
+/// replicas and restores the copies.
 fn restore_staggered_copies(testbed: &mut Testbed) {
     for &id in ALL {
         if id == 2 {
@@ -330,9 +332,10 @@ fn replayed_membership_request_is_ignored() {
     let (mut requests, mut packet) = (Vec::new(), [0; 2048]);
     while let Ok(length) = tap.read(&mut packet) {
         let member_with_port_at = |offset: usize| {
-            testbed.addresses().iter().find(|member_with_port_at| {
-                member_with_port_at.port().to_be_bytes() == packet[offset..offset + 2]
-            })
+            testbed
+                .addresses()
+                .iter()
+                .find(|address| address.port().to_be_bytes() == packet[offset..offset + 2])
         };
         if let (None, Some(to)) = (member_with_port_at(20), member_with_port_at(22)) {
             requests.push((*to, packet[28..length].to_vec()));

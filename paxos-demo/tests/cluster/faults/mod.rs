@@ -81,7 +81,7 @@ fn start_recorder(testbed: &Testbed, clients: usize, pause: Duration, seed: u64)
 
 /// Heals all faults, then checks convergence, acknowledged writes and linearizability.
 fn verify(mut testbed: Testbed, recorder: Recorder) {
-    // The minimum is higher for responses, because they include writes of write-once keys, which are not in the checked history.
+    // More responses than operations are required, because the checked history omits writes of write-once keys.
     let (responses_min, operations_min) = by_tier((11_000, 10_000), (110_000, 100_000));
     testbed.faults.heal().unwrap();
     await_serving(&mut testbed.cluster, |_| true);

@@ -110,10 +110,11 @@ struct Run {
     groups: [Group; 2],
     clients: Vec<Client>,
     by_id: HashMap<u64, usize>,
-    /// The pending timers, as (deadline, client index). When an outdated timer fires, it inserts the client's
-    /// current deadline, which the set deduplicates, so timers do not accumulate.
+    /// The pending timers, as (deadline, client index). When an outdated timer fires, the client's current
+    /// deadline is inserted again. The set drops the duplicate, so timers do not accumulate.
     timers: BTreeSet<(Instant, usize)>,
     pause: Duration,
+    /// The shared keys in use, each with its request count.
     keys: [(Key, u32); KEYS],
     next_key: Key,
     sequence: i64,

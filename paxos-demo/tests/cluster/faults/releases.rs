@@ -13,7 +13,7 @@ use super::recorder::Recorder;
 use super::{ALL_FAULTS, exclusive, run, seed, start_recorder, verify};
 use crate::harness::*;
 
-/// Requests that must complete before the next member is replaced.
+/// Number of requests that must complete before the next member is restarted.
 const RESPONSES_MIN: u64 = 3000;
 /// Warnings that a member may log over all its restarts. None are expected.
 const WARNINGS_MAX: usize = 5;
@@ -67,7 +67,7 @@ fn restart_with_binary(testbed: &mut Testbed, id: usize, program: &Path) {
     await_serving(&mut testbed.cluster, |_| true);
 }
 
-/// Replaces all members, the leader last.
+/// Restarts all members with `program`, one at a time and the leader last.
 fn rolling_restart(testbed: &mut Testbed, program: &Path, recorder: &Recorder) {
     let leader = poll_leader(&testbed.cluster).expect("all are in normal operation");
     for round in 1..=testbed.replicas() {

@@ -36,7 +36,8 @@ pub fn set_switch_mtu(cluster: &Cluster, mtu: &str) {
     }
 }
 
-/// Writes a wrapper script that drops the `--interface` option of `Cluster`, so that members detect their interface.
+/// Writes a `paxos-demo` wrapper script that removes the `--interface` option that `Cluster` passes, so that
+/// members detect their interface themselves.
 pub fn interface_detecting_program(directory: &Path) -> PathBuf {
     let path = directory.join("any-interface");
     let script = "#!/bin/sh\nfor word; do shift; [ \"$word\" = --interface ] || [ \"$before\" = --interface ] || set -- \"$@\" \"$word\"; \

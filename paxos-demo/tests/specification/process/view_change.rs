@@ -38,9 +38,9 @@ pub fn change_view(bounds: &Bounds, state: &mut State, at: Id, to: View) {
 /// Returns a replica's current vote. U4: the last normal view is stored, not derived from the log.
 fn own_vote(bounds: &Bounds, state: &State, at: Id) -> Vote {
     let process = &state.at(at).process;
-    let of_last_entry = process.log.last().map_or(0, |value| value.view);
+    let last_entry_view = process.log.last().map_or(0, |value| value.view);
     let last_normal_view =
-        if bounds.bug == Some(Bug::B1ViewFromLog) { of_last_entry } else { process.last_normal_view };
+        if bounds.bug == Some(Bug::B1ViewFromLog) { last_entry_view } else { process.last_normal_view };
     Vote {
         from: at,
         incarnation: process.incarnation,
@@ -114,22 +114,22 @@ pub fn install(bounds: &Bounds, state: &mut State, at: Id, message: LogMessage) 
         return false;
     }
     // U6: install a log only for a higher view, or for the current view if this replica has not started it yet.
-    let new =
+    let starts_view =
         message.view > process.view || (message.view == process.view && process.status != Status::Normal);
-    let same = message.view == process.view && process.status == Status::Normal;
+    let is_current_view = message.view == process.view && process.status == Status::Normal;
     let reinstalls = match message.kind {
         LogMessageKind::StartView => bounds.bug == Some(Bug::P4RepeatsStartView),
         LogMessageKind::NewState => bounds.bug == Some(Bug::P5NewStateTruncates),
     };
-    let append = same && message.kind == LogMessageKind::NewState;
-    if !(new || append || (same && reinstalls)) {
+    let append = is_current_view && message.kind == LogMessageKind::NewState;
+    if !(starts_view || append || (is_current_view && reinstalls)) {
         return false;
     }
     kernel::freeze(&mut state.at_mut(at).kernel);
     kernel::drain(bounds, state, at);
     let own = state.at(at).process.log;
     let mut log = message.log;
-    if new && bounds.bug == Some(Bug::P7TruncatesEarly) && own.last_op() > 0 {
+    if starts_view && bounds.bug == Some(Bug::P7TruncatesEarly) && own.last_op() > 0 {
         let process = &mut state.at_mut(at).process;
         (process.log, process.view, process.status) = (Log::default(), message.view, Status::ViewChange);
         return true;
@@ -138,7 +138,7 @@ pub fn install(bounds: &Bounds, state: &mut State, at: Id, message: LogMessage) 
         // A NewState of the same view only appends.
         return false;
     }
-    if new && bounds.bug == Some(Bug::B2KeepsStaleTail) && message.kind == LogMessageKind::NewState {
+    if starts_view && bounds.bug == Some(Bug::B2KeepsStaleTail) && message.kind == LogMessageKind::NewState {
         log = own;
         message.log.iter().skip(own.last_op().into()).for_each(|value| log.append(value));
     }

@@ -174,7 +174,7 @@ fn a_follower_with_a_slow_disk_stops_acknowledging() {
     group.converge(1, &[1, 2]);
 }
 
-/// A restarted member may replay old membership changes.
+/// This can happen when a restarted member replays old membership changes.
 #[test]
 fn replacing_a_live_member_and_restoring_it_resets_both_ends() {
     let mut group = Group::over_udp(Acks::AfterSync);

@@ -97,7 +97,7 @@ impl MemberProbe {
         for (index, reported) in list.members().into_iter().enumerate() {
             match self.addresses.get_mut(index) {
                 Some(_) if reported.ip().is_unspecified() => {}
-                // Keep the scope ID of a link-local address, which is specific to this host.
+                // Update in place, to keep the scope ID of a link-local address, which is specific to this host.
                 Some(known) => {
                     known.set_ip(reported.ip());
                     known.set_port(reported.port());

@@ -1,4 +1,4 @@
-//! Runs the [`Coordinator`] of a recovery over a socket.
+//! Disaster recovery: exchanges the messages of a [`Coordinator`] with the members.
 
 use std::io;
 use std::time::Instant;
@@ -15,7 +15,8 @@ impl Membership {
     /// **Acknowledged writes that no running member holds are lost.** The members must be running. Returns `None`, and changes nothing,
     /// if a quorum of voters has intact logs with every op that is known to be committed.
     ///
-    /// With `without_missing`, a quorum of voters is enough. Members that do not respond are [fenced](Recovery::fenced).
+    /// If `without_missing` is set, recovery proceeds without the members that do not respond, as long as a
+    /// quorum of voters does. Those members are [fenced](Recovery::fenced).
     ///
     /// # Errors
     /// Nothing has changed, except after [`RecoveryError::TimedOut`] and [`RecoveryError::Io`]. The call can be repeated.

@@ -12,7 +12,7 @@ use electrode::types::{ReplicaId, ReplicaSet, View};
 use super::Group;
 use crate::wire::message::{ClientReply, FragmentAck, ReplyStatus};
 
-/// Up to this size, ordinary retries reach every member soon enough.
+/// In groups up to this size, ordinary retries reach every member soon enough.
 const SMALL_GROUP: usize = 3;
 /// Sweeps per retry interval.
 const SWEEPS_PER_RETRY: u32 = 2;

@@ -39,9 +39,9 @@ pub(super) type Paths = BTreeMap<Path, PathState>;
 pub(super) struct PathState {
     /// Counts the running transfers through its reference count: each holds a clone.
     pub users: Arc<()>,
-    /// The member accepted requests for short blocks when it last sent a result.
+    /// Whether the member accepted requests for fewer than `WINDOW_FRAGMENTS` fragments when it last sent a result.
     pub has_short_blocks: bool,
-    finished: Option<Flow>,
+    last_finished: Option<Flow>,
 }
 
 /// Decides which bytes of one transfer are in flight.
@@ -79,7 +79,7 @@ impl Flow {
         let mut paths = group.paths();
         let state = paths.entry(path).or_default();
         let shared = Some((path, Arc::clone(&state.users)));
-        match state.finished.clone().filter(|last| now < last.active_at + IDLE_MAX) {
+        match state.last_finished.clone().filter(|last| now < last.active_at + IDLE_MAX) {
             Some(last) => Self { base: last.requester.received(), range, shared, active_at: now, ..last },
             None => Self { shared, ..Self::new(group, range, now) },
         }
@@ -87,7 +87,7 @@ impl Flow {
 
     /// Makes the next flow on `path` start with the initial window.
     pub fn reset_path(group: &Group, path: Path) {
-        group.paths().entry(path).or_default().finished = None;
+        group.paths().entry(path).or_default().last_finished = None;
     }
 
     /// Returns whether the peer has responded to this flow or to the one that it continues.
@@ -138,7 +138,7 @@ impl Flow {
             && let Some((path, _)) = self.shared.take()
         {
             let finished = Self { timeout_min: Some(Duration::ZERO), ..self.clone() };
-            group.paths().entry(path).or_default().finished = Some(finished);
+            group.paths().entry(path).or_default().last_finished = Some(finished);
         }
         true
     }

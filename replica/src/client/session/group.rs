@@ -27,6 +27,7 @@ pub(crate) const MIN_MTU_PAYLOAD_BYTES: usize = 1280 - 40 - 8 - HEADER_BYTES;
 /// The addresses, limits and key that a client needs to talk to a group.
 #[derive(Clone, Debug)]
 pub struct Group {
+    /// The header fields that identify this group and the sender.
     origin: Origin,
     members: Addresses,
     /// The configured addresses and the address changes in the log, from which `members` is computed.

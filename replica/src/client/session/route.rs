@@ -10,9 +10,9 @@ pub(super) struct Route {
     /// The presumed leader, saved while a read goes to [another member](Group::reading_at). It becomes the
     /// target again when the read ends, unless the read was redirected.
     saved_target: Option<usize>,
-    /// The member in this process, if the session may send it unencrypted packets longer than a datagram.
+    /// The member in this process, set only if it accepts this session's packets unencrypted and longer than a datagram.
     pub local: Option<usize>,
-    /// The member in this process, if the session must send it ordinary datagrams.
+    /// The member in this process, set instead of `local` if it needs ordinary datagrams.
     pub in_process: Option<usize>,
     first_sent_to: usize,
     last_sent_to: usize,

@@ -375,7 +375,7 @@ fn reads_are_numbered_separately_and_keep_session() {
     assert_eq!(session.request(), 1);
 }
 
-/// The timeout is too short for a second attempt.
+/// A timed-out request moves the session to the next member, even if there was no time for a second attempt.
 #[test]
 fn request_timeout_changes_target() {
     let group = group().with_timeout(RETRY / 2);

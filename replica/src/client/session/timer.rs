@@ -203,8 +203,9 @@ impl RetryTimer {
 
 /// The time to the first response, for either reads or writes.
 ///
-/// A reply does not tell which copy it answers, so the time of a retried request may include a failover. The interval therefore
-/// grows only if several responses in a row were slow, and one fast response restores it.
+/// A reply does not identify the transmission that caused it, so a retried request's response time may
+/// include a failover. The retry interval therefore grows only if several responses in a row were slow, and
+/// one fast response restores it.
 #[derive(Copy, Clone, Debug, Default)]
 struct ResponseTime {
     rtt: Rtt,

@@ -16,7 +16,7 @@ use crate::wire::message::{FRAGMENT_HEADER_BYTES, Fragment, Sack, window_end};
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     None,
-    /// Fragments have arrived behind a gap.
+    /// Fragments have arrived after a gap.
     Selective,
     Cumulative,
 }
@@ -42,7 +42,8 @@ impl Upload {
         Self { command: command.to_vec(), payload_bytes, member, is_paused: true, ..Self::default() }
     }
 
-    /// Sends the unacknowledged bytes in a new flow, which may share the window of its path.
+    /// Sends the unacknowledged bytes in a new flow. If `is_shared`, it shares a congestion window with other
+    /// uploads to this member.
     pub fn start(&mut self, group: &Group, is_shared: bool, now: Instant) {
         let (path, rest) = (Path::To(self.member), self.acked..self.command.len());
         self.flow =
@@ -95,7 +96,8 @@ impl Upload {
         member == target || (self.is_paused && member == self.member)
     }
 
-    /// Handles an ack. A leader without selective acks discards what follows a gap, so it gets one initial window per ack.
+    /// Handles an ack. A leader without selective acks discards the fragments after a gap, so each of its
+    /// acks restarts the upload at the acknowledged offset, with the initial congestion window.
     pub fn on_ack(
         &mut self,
         group: &Group,
@@ -119,7 +121,8 @@ impl Upload {
         if let Some(flow) = self.flow.as_mut().filter(|_| is_selective) {
             let ranges = sack.ranges.iter().map(|range| range.start as usize..range.end as usize);
             for range in std::iter::once(0..received).chain(ranges) {
-                // The leader drops the last byte if it arrives behind a gap, which is no sign of congestion.
+                // The leader deliberately drops the last byte if it arrives after a gap. Count it as
+                // delivered, so that this is not mistaken for congestion.
                 let end = if range.end == total - 1 { total } else { range.end };
                 is_new |= flow.on_delivered(group, range.start..end, now);
             }
@@ -155,13 +158,13 @@ impl Upload {
         self.poll(group, now);
     }
 
-    /// Queues what the window allows.
+    /// Queues as many blocks as the congestion window allows.
     fn poll(&mut self, group: &Group, now: Instant) {
         let Some(flow) = &mut self.flow else { return };
         let fragment_bytes = self.payload_bytes - FRAGMENT_HEADER_BYTES;
         while let Some(block) = flow.next_block(group, BLOCK_FRAGMENTS, fragment_bytes, now) {
             match self.blocks.last_mut() {
-                // The initial window requests only one ack.
+                // Merge the blocks of the initial window, so that they request a single ack.
                 Some(last) if !flow.is_established() && last.end == block.start => last.end = block.end,
                 _ => self.blocks.push(block),
             }

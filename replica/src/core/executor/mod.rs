@@ -57,7 +57,7 @@ pub struct Executor<M> {
     summary: Summary,
     call: CurrentCall,
     snapshots: Vec<SnapshotRequest>,
-    /// The op after which to pin the state for the divergence check.
+    /// The op after which to capture (pin) the state for the divergence check.
     pub pin_at: Option<OpNumber>,
     /// A restored state that waits for the running job to end.
     replacement: Option<Service<M>>,

@@ -43,7 +43,7 @@ pub struct BootstrapProbe {
     me: ReplicaId,
     /// A random value that reports must echo, which proves that they were sent after this process started.
     nonce: u64,
-    /// The members that have never been in a view.
+    /// The members that are known to have no state, because they have never taken part in a view.
     empty: ReplicaSet,
     group_has_run: bool,
     /// How long to wait for unlisted members. A running group contacts an absent member at least twice within this time.

@@ -129,7 +129,8 @@ impl Coordinator {
         participants.all(|identity| identity.timeline == self.timeline && identity.phase == Phase::Serving)
     }
 
-    /// Chooses the log to resume from and the members to fence. Returns `None` if the group needs no recovery.
+    /// Chooses the log to resume from and the members to fence, that is, to exclude. Returns `None` if the
+    /// group needs no recovery.
     pub fn plan(&mut self, allow_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
         let statuses = || self.latest.values();
         if statuses().any(|status| !status.authorized) {

@@ -40,9 +40,9 @@ impl ReassemblyBuffer {
         }
     }
 
-    /// Buffers an out-of-order fragment, except for the command's last byte. A client concludes that its
-    /// write was not applied if every transmission of the last byte was rejected, so only a fragment with
-    /// that byte may complete the command.
+    /// Buffers an out-of-order fragment, but never the command's last byte, so that only the final fragment
+    /// can complete the command. Clients rely on this: if every transmission of the final fragment was
+    /// rejected, they conclude that the write was not applied.
     fn buffer_out_of_order(&mut self, offset: usize, bytes: &[u8]) {
         let limit =
             self.out_of_order.range(offset + 1..).next().map_or(self.total_bytes - 1, |(next, _)| *next);

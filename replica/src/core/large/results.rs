@@ -5,7 +5,8 @@ use super::validation::{Allowance, Challenge, Validator};
 use bytes::Bytes;
 use std::net::SocketAddr;
 
-/// The buffer limits. A connection has one request at a time, so the entry limit is set above a server's number of connections.
+/// The buffer limits. A proxy needs at most one entry per connection, so the entry limit is above its usual
+/// number of connections.
 const LIMITS: Limits = Limits { entries: 1024, bytes: 64 << 20, idle_ns: 5_000_000_000 };
 
 #[derive(Debug)]

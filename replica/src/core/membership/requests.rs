@@ -11,8 +11,8 @@ use crate::wire::recovery::Step;
 
 const REQUESTS_MAX: usize = 256;
 
-/// Recent requests from clients of older releases, each with the log's last op when the request first
-/// arrived. Those clients send no commit number, so that op dates the request instead.
+/// Recent requests from clients of older releases, keyed by nonce and step. Those clients do not send the
+/// commit number that they last saw, so the log's last op at the request's first arrival is used instead.
 /// Clients send each request to all members, so the next leader has these records too.
 #[derive(Debug, Default)]
 pub struct Requests(VecDeque<((u64, Step), OpNumber)>);

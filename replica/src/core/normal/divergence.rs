@@ -12,7 +12,7 @@ use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
 
 /// The interval between fingerprint broadcasts, in heartbeats.
-const HEARTBEATS: u64 = 4;
+const BROADCAST_INTERVAL_HEARTBEATS: u64 = 4;
 
 /// The minimum interval between warnings about differing responses, which can recur often during a rolling upgrade.
 const WARNING_INTERVAL_NS: u64 = 60_000_000_000;
@@ -117,7 +117,7 @@ impl FingerprintBroadcaster {
             *self = Self {
                 sent: self.next,
                 next: applied,
-                due_at: ctx.now + HEARTBEATS * ctx.config.heartbeat_ns,
+                due_at: ctx.now + BROADCAST_INTERVAL_HEARTBEATS * ctx.config.heartbeat_ns,
             };
         }
     }

@@ -71,7 +71,8 @@ impl Leader {
         self.notice_at.min(self.heartbeat_at).min(self.check_quorum.deadline()).min(self.compact_at)
     }
 
-    /// Returns the contents of a StartView: the log with which the view started, and the current last op and commit number.
+    /// Returns the contents of a StartView: the log with which the view started (its last normal view,
+    /// `origin`, and its `length`), and the current last op and commit number.
     pub fn view_start(&self, state: &State) -> ViewStart {
         ViewStart { last_op: state.last_op(), commit: state.last_applied_batch(), ..self.start }
     }

@@ -38,7 +38,8 @@ pub struct StateCheck {
     last_at: u64,
     pause_ns: u64,
     /// The sum of the followers' start IDs in the last round. Each process picks a random start ID, so the
-    /// sum changes when a follower restarts. Older releases have none (0), and take no part.
+    /// sum changes when a follower restarts. Members that run older releases have start ID 0 and are not
+    /// checked.
     start_id_sum: u64,
 }
 

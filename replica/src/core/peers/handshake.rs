@@ -274,8 +274,9 @@ impl Peers {
         start: KnownStart,
     ) {
         if storage_id != 0 && state.meta().fenced().contains(peer) {
-            // Only a replacement gets here. The fence is lifted before the storage ID changes, or a crash
-            // would fence the replacement.
+            // `recover` has fenced (excluded) this member, so only its replacement gets here. Lift the fence
+            // before storing the new storage ID; otherwise a crash in between would leave the replacement
+            // fenced.
             state.update_meta(ctx, |meta| meta.set_fenced(meta.fenced().without(peer)));
         }
         if std::mem::replace(&mut self[peer].admission.storage_id, storage_id) != storage_id {

@@ -227,8 +227,8 @@ impl Peers {
     }
 
     fn payload_bytes(&self, peer: &Peer) -> usize {
-        // Fragments may shrink to half the standard size: the longest command then fills the whole op window
-        // instead of half of it.
+        // A fragment is at least half the standard size. The longest command normally needs half of
+        // `window_ops`, so with smaller fragments it would not fit the window.
         let min = COMMAND_OVERHEAD + (self.standard_payload_bytes - COMMAND_OVERHEAD).div_ceil(2);
         peer.admitted.host.payload_bytes.map_or(self.standard_payload_bytes, |bytes| bytes.max(min))
     }

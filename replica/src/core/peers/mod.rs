@@ -86,7 +86,7 @@ impl Activity {
 impl Peer {
     fn new(ctx: &Context, index: usize) -> Self {
         let mut peer = Self {
-            // `met` holds the stored storage ID of each peer.
+            // `met` holds the persisted storage ID of each peer.
             admission: handshake::Admission::new(ctx.config.met.get(index).copied().unwrap_or(0)),
             liveness: liveness::Liveness::new(ctx.now),
             is_removed: ctx.removed.iter().any(|member| member.index() == index),

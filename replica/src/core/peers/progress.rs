@@ -161,7 +161,8 @@ impl Progress {
         let batches_upto = |op| follower_last_op.0 + 1..=state.log().get(op).map_or(op, |entry| entry.last).0;
         match missing {
             _ if !is_stream_intact => self.restart_after(follower_last_op),
-            // Only a gap within the sent ops proves a loss. A gap that reaches further was caused by a probe.
+            // Only a gap below `sent` proves a loss. A probe can skip ahead of `sent`, so a longer gap may
+            // include ops that were never sent.
             Missing::Gap { after, upto } if upto < self.sent => {
                 self.flow.on_gap(ctx.now, after.0 + 1..=upto.0)
             }

@@ -53,13 +53,13 @@ pub struct QuorumReads {
     paused_until: u64,
     /// The round trip to the voter that completes a quorum.
     rtt: Rtt,
-    /// The query that timed out last. Its responses still measure the round trip.
+    /// The most recent query that timed out. Late responses to it still provide round-trip samples.
     expired: Option<Query>,
 }
 
 impl QuorumReads {
     fn retry_ns(&self, ctx: &Context) -> u64 {
-        // The margin covers jitter after a run of equal samples.
+        // Add at least 25 % for jitter, because the variance estimate drops to zero after many equal samples.
         let measured = self.rtt.timeout_ns().max(self.rtt.smoothed_ns().map(|rtt| rtt + rtt / 4));
         measured.unwrap_or(0).min(ctx.config.leader_timeout_ns).max(ctx.config.repair_retry_ns)
     }
@@ -124,7 +124,7 @@ impl QuorumReads {
                 .widened_at
                 .filter(|_| !in_flight.targets.contains(from))
                 .unwrap_or(in_flight.sent_at);
-            // Discard longer samples, which measure a stall of the voter or of this replica.
+            // Discard samples above the leader timeout, which measure a stall of the voter or of this replica.
             if ctx.now - queried_at <= ctx.config.leader_timeout_ns {
                 self.rtt.record(ctx.now - queried_at);
             }

@@ -236,7 +236,8 @@ impl Sessions {
         ClientReply::describe_large(result)
     }
 
-    /// Sends the requested block of a result. Returns false if the result is gone or belongs to another address.
+    /// Sends the fragments of a result that a client has requested. `block` encodes their offset and count.
+    /// Returns false if the result is gone or belongs to another address.
     pub fn send_result(
         &mut self,
         ctx: &mut Context,

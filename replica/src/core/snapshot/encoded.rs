@@ -57,7 +57,7 @@ pub(crate) struct Summary {
     pub image_version: u32,
     pub checksum: u64,
     /// The state's digest, or a tag that identifies the state machine.
-    pub contents: u64,
+    pub digest_or_machine_tag: u64,
     pub total_bytes: u64,
 }
 
@@ -73,7 +73,7 @@ impl Summary {
             clock_ms: header.clock_ms.get(),
             image_version: header.image_version.get(),
             checksum: header.checksum.get(),
-            contents: header.contents.get(),
+            digest_or_machine_tag: header.digest_or_machine_tag.get(),
             total_bytes,
         })
     }

@@ -34,7 +34,7 @@ impl Header {
     pub(super) fn origin(&self) -> Origin {
         if self.has_item_count() {
             Origin::Store
-        } else if machine_id::is_app_tag(self.contents.get()) {
+        } else if machine_id::is_app_tag(self.digest_or_machine_tag.get()) {
             Origin::App
         } else if self.image_version.get() == 0 {
             Origin::NotStore

@@ -16,7 +16,7 @@ pub(super) fn restore_machine(
     machine: &mut impl StateMachine,
 ) -> Result<(), SnapshotError> {
     let restored = read_image(header, rest, machine);
-    let (stored, digest) = (header.contents.get(), machine.stats().digest);
+    let (stored, digest) = (header.digest_or_machine_tag.get(), machine.stats().digest);
     // The stored value is either a digest or a tag that identifies the state machine. Compare digests first,
     // because a digest can look like a tag by chance.
     if stored == digest {
@@ -50,14 +50,13 @@ fn read_image(
     let version = header.image_version.get();
     machine.advance(At::new(header.op.get(), header.clock_ms.get()));
     if header.has_item_count() {
-        return Ok(
-            machine.restore(version, &mut CpuYield::default().read(header.image.as_bytes().chain(rest)))?
-        );
+        return Ok(machine
+            .restore(version, &mut CpuYield::default().read(header.image_size.as_bytes().chain(rest)))?);
     }
-    if header.image.get() > rest.limit() {
+    if header.image_size.get() > rest.limit() {
         return Err(SnapshotError::Truncated("state"));
     }
-    let mut image = rest.take(header.image.get());
+    let mut image = rest.take(header.image_size.get());
     machine.restore(version, &mut CpuYield::default().read(&mut image))?;
     if image.limit() > 0 {
         return Err(SnapshotError::Inconsistent("the state machine left part of the snapshot unread"));

@@ -42,9 +42,9 @@ impl Verifier {
         }
         let version = header.image_version.get();
         if header.has_item_count() {
-            return Ok((self.0)(version, &mut header.image.as_bytes().chain(snapshot))?);
+            return Ok((self.0)(version, &mut header.image_size.as_bytes().chain(snapshot))?);
         }
-        let mut image = snapshot.take(header.image.get());
+        let mut image = snapshot.take(header.image_size.get());
         (self.0)(version, &mut image)?;
         if image.limit() > 0 {
             return Err(SnapshotError::Inconsistent("the state machine left part of the snapshot unread"));

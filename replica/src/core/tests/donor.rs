@@ -80,7 +80,7 @@ fn snapshot_in_transfer_is_not_replaced() {
     assert_eq!(request_snapshot(&mut replica).map(|(op, _)| op), Some(2));
 }
 
-/// Otherwise the log after the snapshot would be compacted, and the member would fetch snapshots for ever.
+/// Without the reservation, the log after the snapshot would be compacted, and the member would fetch snapshots for ever.
 #[test]
 fn log_is_reserved_while_receiver_restores() {
     let mut replica = leader_with_one_op();
@@ -262,7 +262,8 @@ fn encoding_donor() -> (Replica, std::sync::mpsc::SyncSender<Bytes>) {
     (replica, chunks)
 }
 
-/// Returns the second in which member 2 gets a snapshot, while member 1 sends the result of `first_reader` every second.
+/// Returns after how many seconds member 2 gets a snapshot. Once per second, member 1 sends the message that
+/// `first_reader` returns.
 fn second_reader_served_at(first_reader: impl Fn(u64) -> Option<PeerMessage>) -> Option<u64> {
     let (mut replica, _chunks) = encoding_donor();
     (1..30).find(|second| {

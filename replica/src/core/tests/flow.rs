@@ -119,7 +119,7 @@ fn follower_continues_stalled_fetch() {
     assert_eq!(sent(&actions, 1), [&PeerMessage::GetState { view, after: op(1), upto: op(9) }]);
 }
 
-fn donor_of(ops: u64) -> Replica {
+fn donor_with_ops(ops: u64) -> Replica {
     let mut donor = leading(3);
     (1..=ops).for_each(|client| _ = first_write(&mut donor, client, &set(&"v".repeat(300))));
     donor
@@ -129,12 +129,12 @@ fn donor_of(ops: u64) -> Replica {
 fn snapshot_transfer_is_pipelined_and_survives_loss() {
     let value: Vec<u8> = (0..3u32 << 20).flat_map(u32::to_le_bytes).collect();
     let pair = [&[0][..], &(value.len() as u32).to_le_bytes(), &value].concat();
-    let mut state = donor_of(1).service().snapshot(op(1));
-    (state.image, state.contents) = (Image::new(7, move |out| out.write_all(&pair)), 0);
+    let mut state = donor_with_ops(1).service().snapshot(op(1));
+    (state.image, state.state_digest) = (Image::new(7, move |out| out.write_all(&pair)), 0);
     let (snapshot, restorer) = (state.encode(), Restorer::new(Factory::default(), &Store::default()));
     // Without pipelining, the transfer would take 384 round trips, one per block.
     for (loss_period, round_trips_max) in [(u64::MAX, 12), (13_001, 25), (997, 450)] {
-        let (mut donor, mut ctx) = (donor_of(1), Context::new(0, config(1, 3)));
+        let (mut donor, mut ctx) = (donor_with_ops(1), Context::new(0, config(1, 3)));
         deliver(&mut donor, 0, 1, get_snapshot(0, 0));
         donor.on_snapshot_stream(0, op(1), SnapshotStream::incremental(&snapshot));
         let mut download = Download::new(&ctx);
@@ -158,7 +158,7 @@ fn snapshot_transfer_is_pipelined_and_survives_loss() {
 #[test]
 fn log_transfer_is_pipelined_and_survives_loss() {
     for (loss_period, round_trips_max) in [(u64::MAX, 8), (997, 100)] {
-        let (mut donor, mut ctx) = (donor_of(10_000), Context::new(0, config(1, 3)));
+        let (mut donor, mut ctx) = (donor_with_ops(10_000), Context::new(0, config(1, 3)));
         let (mut fetch, mut fetched) =
             (Some(Fetch::start(&mut ctx, id(0), View(0), op(0), op(10_000), None)), None);
         let (round_trips, batches) = transfer(&mut donor, &mut ctx, loss_period, |ctx, response| {

@@ -4,7 +4,7 @@ use super::*;
 use crate::core::status::Transfer;
 
 /// Delivers op `at` in a batch of its own.
-fn log(replica: &mut Replica, now: u64, at: u64, commit: u64) {
+fn log_op(replica: &mut Replica, now: u64, at: u64, commit: u64) {
     let payload = payload(&[(at, 1, &set(&at.to_string()))]);
     replica.on_logged(now, View(0), op(at), op(at), op(commit), &payload);
 }
@@ -24,14 +24,14 @@ fn repair_requests(actions: &[Action]) -> Vec<(u64, u64)> {
 #[test]
 fn applies_only_committed_and_logged_ops() {
     let mut replica = following(3);
-    log(&mut replica, 0, 1, 0);
-    log(&mut replica, 0, 2, 0);
+    log_op(&mut replica, 0, 1, 0);
+    log_op(&mut replica, 0, 2, 0);
     assert_eq!(replica.status().applied, op(0));
-    log(&mut replica, 0, 3, 1);
+    log_op(&mut replica, 0, 3, 1);
     assert_eq!(replica.status().applied, op(1));
     replica.on_commit(View(0), op(5));
     assert_eq!((replica.status().applied, replica.status().commit), (op(3), op(3)));
-    log(&mut replica, 0, 4, 0);
+    log_op(&mut replica, 0, 4, 0);
     assert_eq!(replica.status().applied, op(4), "the commit number was heard before the op came");
     assert!(replies(&drain(&mut replica)).is_empty(), "followers do not answer clients");
 }
@@ -42,24 +42,24 @@ fn ignores_ops_of_other_view() {
     replica.on_logged(0, View(1), op(1), op(1), op(1), &payload(&[(1, 1, &get())]));
     replica.on_commit(View(1), op(1));
     assert_eq!(replica.status().last_op, op(0));
-    log(&mut replica, 0, 1, 0);
+    log_op(&mut replica, 0, 1, 0);
     assert_eq!(replica.status().applied, op(0));
 }
 
 #[test]
 fn gap_is_requested_immediately_in_ranges() {
     let mut replica = following_with(ReplicaConfig { repair_ops: 2, ..config(1, 3) });
-    log(&mut replica, 0, 1, 0);
+    log_op(&mut replica, 0, 1, 0);
     replica.on_gap(0, op(1), op(6));
     assert_eq!(repair_requests(&drain(&mut replica)), [(1, 3)]);
     replica.on_gap(0, op(1), op(7));
     assert_eq!(repair_requests(&drain(&mut replica)), [], "one request at a time");
-    log(&mut replica, 0, 2, 0);
+    log_op(&mut replica, 0, 2, 0);
     assert_eq!(repair_requests(&drain(&mut replica)), []);
-    log(&mut replica, 0, 3, 0);
+    log_op(&mut replica, 0, 3, 0);
     assert_eq!(repair_requests(&drain(&mut replica)), [(3, 5)], "a response triggers the next request");
     for at in 4..=7 {
-        log(&mut replica, 0, at, 0);
+        log_op(&mut replica, 0, at, 0);
     }
     assert_eq!(repair_requests(&drain(&mut replica)), [(5, 7)]);
     assert!(replica.next_deadline().unwrap() > MS * 5, "the repair timer has stopped");
@@ -90,7 +90,7 @@ fn commit_beyond_log_triggers_repair() {
 
     let mut replica = following(3);
     replica.on_commit(View(0), op(1));
-    log(&mut replica, MS, 1, 0);
+    log_op(&mut replica, MS, 1, 0);
     replica.on_tick(5 * MS);
     assert_eq!(repair_requests(&drain(&mut replica)), []);
 }
@@ -102,14 +102,14 @@ fn no_repair_while_kernel_log_drains() {
     replica.on_commit(View(0), op(10));
     for at in 1..=10 {
         let now = at * 4 * MS;
-        log(&mut replica, now, at, 0);
+        log_op(&mut replica, now, at, 0);
         replica.on_tick(now + 4 * MS - 1);
         assert_eq!(repair_requests(&drain(&mut replica)), []);
     }
     replica.on_tick(49 * MS);
     assert_eq!(repair_requests(&drain(&mut replica)), [], "nothing is missing");
 
-    log(&mut replica, 50 * MS, 11, 12);
+    log_op(&mut replica, 50 * MS, 11, 12);
     replica.on_commit(View(0), op(12));
     replica.on_tick(56 * MS);
     assert_eq!(repair_requests(&drain(&mut replica)), [(11, 12)], "the drain has ended");
@@ -140,7 +140,7 @@ fn compacts_stable_ops_once_applied() {
     let mut replica = following(3);
     let stable = |at| PeerMessage::Stable { view: View(0), op: op(at) };
     for at in 1..=3 {
-        log(&mut replica, 0, at, 0);
+        log_op(&mut replica, 0, at, 0);
     }
     replica.on_commit(View(0), op(1));
     receive(&mut replica, 0, 0, stable(2));

@@ -2,6 +2,7 @@
 
 use super::*;
 
+/// Delivers a peer's report of the voters (`who`), which shows that the peer supports protocol version 2.
 fn report_support(replica: &mut Replica, peer: u8) {
     deliver(replica, 0, peer, PeerMessage::Voters { who: Voters::initial(3), members: 3 });
 }

@@ -9,8 +9,8 @@ fn replay_hello(replica: &mut Replica, now: u64, from: u8, incarnation: u32, sto
 }
 
 /// Counts the sent messages by kind: Hello, Welcome, Refused, others.
-fn kinds(actions: &[Action]) -> [usize; 4] {
-    let mut kinds = [0; 4];
+fn message_counts(actions: &[Action]) -> [usize; 4] {
+    let mut message_counts = [0; 4];
     for action in actions {
         let Action::Send { message, .. } = action else { continue };
         let kind = match message {
@@ -19,9 +19,9 @@ fn kinds(actions: &[Action]) -> [usize; 4] {
             PeerMessage::Refused { .. } => 2,
             _ => 3,
         };
-        kinds[kind] += 1;
+        message_counts[kind] += 1;
     }
-    kinds
+    message_counts
 }
 
 fn admits_peer(actions: &[Action]) -> bool {
@@ -79,7 +79,7 @@ fn hello_from_earlier_cluster_stops_no_member() {
         assert!(!admits_peer(&actions), "{actions:?}");
         assert_eq!(replica.role(), RoleName::Forming, "the old cluster's leader is not followed");
         hello(&mut replica, 0, 0);
-        assert_eq!(kinds(&drain(&mut replica))[1..3], [1, 0], "the current leader gets a Welcome");
+        assert_eq!(message_counts(&drain(&mut replica))[1..3], [1, 0], "the current leader gets a Welcome");
         receive_welcome(&mut replica, 0, 0, incarnation_of(0));
         assert!(admits_peer(&drain(&mut replica)));
         assert_eq!(replica.role(), RoleName::Follower);
@@ -101,18 +101,21 @@ fn hello_from_earlier_cluster_stops_no_member() {
 fn repeated_hello_gets_only_welcome() {
     let mut replica = following(3);
     let new_incarnation = incarnation_of(2) + 1;
-    assert_eq!(kinds(&replay_hello(&mut replica, 0, 2, new_incarnation, incarnation_of(2))), [1, 1, 0, 0]);
+    assert_eq!(
+        message_counts(&replay_hello(&mut replica, 0, 2, new_incarnation, incarnation_of(2))),
+        [1, 1, 0, 0]
+    );
     for now in 0..100 {
         // Alternating with an earlier incarnation triggers no further Hello.
         for incarnation in [new_incarnation - 1, new_incarnation] {
             assert_eq!(
-                kinds(&replay_hello(&mut replica, now, 2, incarnation, incarnation_of(2))),
+                message_counts(&replay_hello(&mut replica, now, 2, incarnation, incarnation_of(2))),
                 [0, 1, 0, 0]
             );
         }
     }
     replica.on_tick(replica.config().hello_ns);
-    assert_eq!(kinds(&drain(&mut replica))[0], 1, "the first Hello may have been lost");
+    assert_eq!(message_counts(&drain(&mut replica))[0], 1, "the first Hello may have been lost");
 }
 
 /// A Hello from the leader's new incarnation may be a replay, so only its Welcome ends the view (L11).
@@ -121,14 +124,14 @@ fn restarted_leader_ends_view_once_admitted() {
     let mut replica = following(3);
     let new_incarnation = incarnation_of(0) + 1;
     let actions = replay_hello(&mut replica, 0, 0, new_incarnation, incarnation_of(0));
-    assert_eq!(kinds(&actions), [1, 0, 0, 1], "a rollback query and a Hello");
+    assert_eq!(message_counts(&actions), [1, 0, 0, 1], "a rollback query and a Hello");
     assert!(!actions.contains(&Action::Freeze));
     // The admitted incarnation counts until the new one responds.
     receive_welcome(&mut replica, 0, 0, incarnation_of(0));
     assert_eq!(drain(&mut replica), []);
     for hello_at in [20, 60, 140] {
         replica.on_tick(hello_at * MS);
-        assert_eq!(kinds(&drain(&mut replica))[0], 1, "replica 2 is asked until it answers");
+        assert_eq!(message_counts(&drain(&mut replica))[0], 1, "replica 2 is asked until it answers");
     }
     rejoin(&mut replica, 0, 0, new_incarnation);
     let actions = drain(&mut replica);
@@ -149,7 +152,7 @@ fn pending_requests_follow_welcome() {
         let index = actions.iter().position(|action| *action == send_to(1, message.clone()));
         assert!(index.is_some_and(|at| at > 0), "{message:?}: {actions:?}");
         hello(replica, 0, 1);
-        assert_eq!(kinds(&drain(replica)), [0, 1, 0, 0], "once");
+        assert_eq!(message_counts(&drain(replica)), [0, 1, 0, 0], "once");
     };
     assert_repeats(&mut voter, start_view_change(1));
     let stored = stored_view(0);
@@ -165,5 +168,5 @@ fn pending_requests_follow_welcome() {
     // still acknowledge ops (D4).
     let mut early = start(MS);
     hello(&mut early, 0, 1);
-    assert_eq!(kinds(&drain(&mut early)), [1, 1, 0, 0]);
+    assert_eq!(message_counts(&drain(&mut early)), [1, 1, 0, 0]);
 }

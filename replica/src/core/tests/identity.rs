@@ -10,7 +10,7 @@ fn log_position(view: u64, last: u64) -> Position {
     Position { view: View(view), op: op(last) }
 }
 
-/// Starts a member of a three-member group with the metadata `meta`, and ops 1 to 3 of view 0 in its log.
+/// Starts a member of a three-member group with `meta` as its stored metadata (`past`), and ops 1 to 3 of view 0 in its log.
 fn start(me: u8, mut meta: ReplicaMeta, incarnation: u32, random: u64) -> Replica {
     meta.record_incarnation(0, incarnation);
     meta.starts.record_start(Entropy { unix_ms: 0, random: random << 32 });

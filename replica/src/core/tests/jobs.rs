@@ -47,7 +47,7 @@ impl Group {
         replica.log().last_op().0 - replica.applied().0
     }
 
-    /// The members that have emitted a matching event, in order.
+    /// Returns the members that have reported a matching event (`Say`), in order.
     fn reporters(&self, matches: impl Fn(&ReplicaEvent) -> bool) -> Vec<u8> {
         let events = self
             .network

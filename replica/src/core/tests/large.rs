@@ -185,11 +185,11 @@ fn applied_write_returns_its_result() {
         let mut replica = leading_with(ReplicaConfig { payload_bytes_max, ..config(0, 3) });
         let value = "v".repeat(length);
         upload(&mut replica, 1, 1, &set(&value));
-        let (mut swap, mut measure) = (Vec::new(), Vec::new());
+        let (mut swap, mut length_query) = (Vec::new(), Vec::new());
         Command::Swap { key: b"k", value: b"new" }.encode(&mut swap).unwrap();
-        Command::Length { key: b"k" }.encode(&mut measure).unwrap();
+        Command::Length { key: b"k" }.encode(&mut length_query).unwrap();
         submit(&mut replica, 0, 2, 1, &swap);
-        submit(&mut replica, 0, 3, READ | 1, &measure);
+        submit(&mut replica, 0, 3, READ | 1, &length_query);
         drain(&mut replica);
         let last = replica.status().last_op;
         replica.on_quorum(0, last);

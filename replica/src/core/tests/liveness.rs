@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Ticks the replica while the `responsive` peers respond, and returns its log messages.
+/// Ticks the replica while the `responsive` peers respond, and returns the text of its warnings and events (`Say`).
 fn events_until(replica: &mut Replica, from_ms: u64, to_ms: u64, responsive: &[u8]) -> Vec<String> {
     let mut events = Vec::new();
     for now in (from_ms..to_ms).step_by(10) {

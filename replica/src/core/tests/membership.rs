@@ -31,7 +31,7 @@ fn empty_vote() -> PeerMessage {
     PeerMessage::DoViewChangeAmong { view: RECONFIGURABLE, vote: vote(0, 0, 0), who: initial_voters() }
 }
 
-/// Returns such a leader in the first view that supports voter changes, with that view's initial no-op committed.
+/// Like [`leader`], but in the first view that supports voter changes, with that view's initial no-op committed.
 fn reconfigurable_leader() -> Replica {
     let mut replica = leader();
     let waiting = replica.change_vote(0, id(LEARNER), true, false);
@@ -420,11 +420,14 @@ fn responsive_member_without_acks_does_not_count() {
         let remove = |replica: &mut Replica, now| replica.change_vote(now, id(1), false, dry_run);
         assert_eq!(change_acked_by(&mut reconfigurable_leader(), &[1], remove), refused);
 
-        let mut first = leader();
-        submit(&mut first, 0, 7, 1, &set("v"));
-        acknowledge(&mut first, &[1, 2]);
-        assert_eq!(change_acked_by(&mut first, &[1], remove), refused);
-        assert!(first.is_leading() && first.view() == View(0), "a downgrade is still possible");
+        let mut unupgraded_leader = leader();
+        submit(&mut unupgraded_leader, 0, 7, 1, &set("v"));
+        acknowledge(&mut unupgraded_leader, &[1, 2]);
+        assert_eq!(change_acked_by(&mut unupgraded_leader, &[1], remove), refused);
+        assert!(
+            unupgraded_leader.is_leading() && unupgraded_leader.view() == View(0),
+            "a downgrade is still possible"
+        );
     }
     let relocate =
         |replica: &mut Replica, now| replica.change_address(now, id(1), Some(address(1)), address(9), false);

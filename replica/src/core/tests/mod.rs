@@ -346,6 +346,7 @@ fn batch_of(view: u64, ordered_in: u64, at: u64, value: &str) -> PeerMessage {
     }
 }
 
+/// Returns a StartView whose log has `length` ops and comes from view `origin`.
 fn start_view(view: u64, origin: u64, length: u64, commit: u64) -> PeerMessage {
     let (last_op, commit) = (op(length), op(commit));
     let start = ViewStart { origin: View(origin), length: op(length), last_op, commit };

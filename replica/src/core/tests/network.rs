@@ -28,7 +28,7 @@ impl Network {
         &mut self.replicas[leader.expect("a leader").index()]
     }
 
-    /// Restarts a member with everything that it has stored.
+    /// Restarts a member with everything that it has stored, including its metadata (`past`) and its peers' storage IDs (`met`).
     pub fn restart(&mut self, member: u8) {
         let old = &self.replicas[usize::from(member)];
         let (mut meta, incarnation) = (old.state.meta().clone(), old.config().incarnation + 100);

@@ -249,7 +249,7 @@ fn follower_with_grant(sender: u8) -> (Replica, Vec<Action>) {
     (replica, actions)
 }
 
-fn votes(actions: &[Action]) -> usize {
+fn vote_count(actions: &[Action]) -> usize {
     sent(actions, 2).iter().filter(|message| matches!(message, PeerMessage::DoViewChange { .. })).count()
 }
 
@@ -257,21 +257,21 @@ fn votes(actions: &[Action]) -> usize {
 fn vote_waits_for_lease_grant() {
     let (mut replica, actions) = follower_with_grant(2);
     assert!(sent(&actions, 2).contains(&&start_view_change(2)));
-    assert_eq!(votes(&actions), 0);
+    assert_eq!(vote_count(&actions), 0);
     replica.on_tick(799 * MS);
-    assert_eq!(votes(&drain(&mut replica)), 0);
+    assert_eq!(vote_count(&drain(&mut replica)), 0);
     assert_eq!(replica.next_deadline(), Some(800 * MS));
     replica.on_tick(800 * MS);
-    assert_eq!(votes(&drain(&mut replica)), 1);
+    assert_eq!(vote_count(&drain(&mut replica)), 1);
 }
 
 #[test]
 fn leader_leaving_releases_grant() {
     let (_, actions) = follower_with_grant(0);
-    assert_eq!(votes(&actions), 1);
+    assert_eq!(vote_count(&actions), 1);
     let (mut replica, _) = follower_with_grant(2);
     receive(&mut replica, 610 * MS, 0, start_view_change(2));
-    assert_eq!(votes(&drain(&mut replica)), 1, "the leader leaves the view after another member");
+    assert_eq!(vote_count(&drain(&mut replica)), 1, "the leader leaves the view after another member");
 }
 
 /// The member's previous incarnation may have granted a lease.
@@ -282,9 +282,9 @@ fn restarted_member_waits_before_voting() {
     complete_handshake(&mut replica, 1000 * MS, 2);
     drain(&mut replica);
     receive(&mut replica, 1001 * MS, 2, start_view_change(2));
-    assert_eq!(votes(&drain(&mut replica)), 0);
+    assert_eq!(vote_count(&drain(&mut replica)), 0);
     replica.on_tick(1300 * MS);
-    assert_ne!(votes(&drain(&mut replica)), 0);
+    assert_ne!(vote_count(&drain(&mut replica)), 0);
 }
 
 #[test]

@@ -16,7 +16,8 @@ fn nonce(attempt: u64) -> u64 {
     u64::from(INCARNATION) << 32 | attempt
 }
 
-fn start(last_op: u64, commit: u64) -> Option<ViewStart> {
+/// Returns the description of a leader's log. Its view started with an empty log from view 0 (`origin`).
+fn view_start(last_op: u64, commit: u64) -> Option<ViewStart> {
     let (last_op, commit) = (op(last_op), op(commit));
     Some(ViewStart { origin: View(0), length: op(0), last_op, commit })
 }
@@ -41,7 +42,7 @@ fn recovering_replica_does_not_participate() {
         PeerMessage::Suspect { view: View(4) },
         PeerMessage::GetState { view: View(4), after: op(0), upto: op(9) },
         get_snapshot(0, 0),
-        PeerMessage::StartView { view: View(7), start: start(3, 3).unwrap() },
+        PeerMessage::StartView { view: View(7), start: view_start(3, 3).unwrap() },
     ] {
         receive(&mut replica, 0, 1, message);
     }
@@ -71,19 +72,19 @@ fn recovery_waits_for_old_programs_to_expire() {
 fn recovery_needs_quorum_including_latest_leader() {
     // Views 0 and 3 are led by replica 0, view 4 by replica 1.
     let mut replica = recovering(3, 3);
-    assert!(!fetches(&respond(&mut replica, 0, nonce(1), 3, start(5, 4))), "one response");
+    assert!(!fetches(&respond(&mut replica, 0, nonce(1), 3, view_start(5, 4))), "one response");
     assert!(
         !fetches(&respond(&mut replica, 1, nonce(1), 4, None)),
         "the leader of view 4 has not offered its log"
     );
-    assert!(fetches(&respond(&mut replica, 1, nonce(1), 4, start(5, 5))));
+    assert!(fetches(&respond(&mut replica, 1, nonce(1), 4, view_start(5, 5))));
 
     let mut replica = recovering(3, 3);
-    respond(&mut replica, 0, nonce(1), 0, start(5, 4));
+    respond(&mut replica, 0, nonce(1), 0, view_start(5, 4));
     assert!(!fetches(&respond(&mut replica, 1, nonce(1), 0, None)), "D4: below the stored view");
 
     let mut replica = recovering(3, 3);
-    respond(&mut replica, 0, nonce(7), 3, start(5, 4));
+    respond(&mut replica, 0, nonce(7), 3, view_start(5, 4));
     assert!(!fetches(&respond(&mut replica, 1, nonce(7), 3, None)), "answers to another attempt");
 }
 
@@ -91,7 +92,7 @@ fn recovery_needs_quorum_including_latest_leader() {
 fn recovery_completes_with_leaders_log() {
     let mut replica = recovering(3, 0);
     respond(&mut replica, 1, nonce(1), 0, None);
-    respond(&mut replica, 0, nonce(1), 0, start(2, 1));
+    respond(&mut replica, 0, nonce(1), 0, view_start(2, 1));
     for at in [2, 1] {
         assert_eq!(replica.role(), RoleName::Recovering);
         receive(&mut replica, 0, 0, batch_of(0, 0, at, "v"));
@@ -108,7 +109,7 @@ fn recovery_completes_with_leaders_log() {
 fn stalled_recovery_retries_with_new_nonce() {
     let mut replica = recovering(3, 0);
     respond(&mut replica, 1, nonce(1), 0, None);
-    respond(&mut replica, 0, nonce(1), 0, start(2, 1));
+    respond(&mut replica, 0, nonce(1), 0, view_start(2, 1));
     let timeout = replica.config().view_change_timeout_ns;
     replica.on_tick(timeout);
     let request = PeerMessage::Recovery { nonce: nonce(2), view: View(0) };
@@ -122,7 +123,7 @@ fn retry_resumes_fetch_within_same_view() {
     for (view, message) in [(0, get_snapshot(5, 4)), (3, from_start)] {
         let mut replica = recovering(3, 0);
         respond(&mut replica, 1, nonce(1), 0, None);
-        respond(&mut replica, 0, nonce(1), 0, start(5, 5));
+        respond(&mut replica, 0, nonce(1), 0, view_start(5, 5));
         receive(&mut replica, 0, 0, PeerMessage::StateGone { view: View(0), oldest: op(6) });
         let chunk = PeerMessage::SnapshotChunk {
             view: View(0),
@@ -134,7 +135,7 @@ fn retry_resumes_fetch_within_same_view() {
         receive(&mut replica, 0, 0, chunk);
         replica.on_tick(replica.config().view_change_timeout_ns);
         respond(&mut replica, 1, nonce(2), view, None);
-        assert_eq!(respond(&mut replica, 0, nonce(2), view, start(9, 9)), [send_to(0, message)]);
+        assert_eq!(respond(&mut replica, 0, nonce(2), view, view_start(9, 9)), [send_to(0, message)]);
     }
 }
 

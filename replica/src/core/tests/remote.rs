@@ -49,7 +49,7 @@ struct Simulation {
     replicas: [Replica; 3],
     group: Group,
     sessions: Vec<Session>,
-    origin: Instant,
+    started_at: Instant,
     now: u64,
     events: BTreeMap<(u64, u64), Event>,
     scheduled: u64,
@@ -73,7 +73,7 @@ impl Simulation {
             replicas: [leader, follower(1, 3), follower(2, 3)],
             group: Group::new(&cluster),
             sessions: (1..=sessions).map(|client| Session::with_id(client, 0)).collect(),
-            origin: Instant::now(),
+            started_at: Instant::now(),
             now: 0,
             events: BTreeMap::new(),
             scheduled: 0,
@@ -84,7 +84,7 @@ impl Simulation {
     }
 
     fn instant(&self) -> Instant {
-        self.origin + Duration::from_nanos(self.now)
+        self.started_at + Duration::from_nanos(self.now)
     }
 
     fn schedule(&mut self, at: u64, event: Event) {
@@ -179,7 +179,7 @@ impl Simulation {
             let Some((due, index)) = busy.map(|(index, session)| (session.resend_at(), index)).min() else {
                 return Cost { ns: self.now - start, ..std::mem::take(&mut self.cost) };
             };
-            let due = self.now.max((due - self.origin).as_nanos() as u64);
+            let due = self.now.max((due - self.started_at).as_nanos() as u64);
             let next = self.events.first_entry().filter(|entry| entry.key().0 <= due);
             let next = next.map(|entry| entry.remove_entry());
             self.now = next.as_ref().map_or(due, |((at, _), _)| *at);

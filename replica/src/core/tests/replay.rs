@@ -7,6 +7,7 @@ fn replay(replica: &mut Replica, now: u64, peer: u8, message: &PeerMessage) -> V
     drain(replica)
 }
 
+/// Returns the start of a view whose log has `last_op` ops and comes from view 0 (`origin`).
 fn start(last_op: u64) -> ViewStart {
     ViewStart { origin: View(0), length: op(last_op), last_op: op(last_op), commit: op(0) }
 }

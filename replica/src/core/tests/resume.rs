@@ -19,6 +19,8 @@ struct Group {
 }
 
 impl Group {
+    /// Starts one replica for each `(log state, op count)`. `past` is its stored metadata, and `met` holds
+    /// its peers' storage IDs.
     fn new(logs: &[(LogState, u64)], seed: u64) -> Self {
         let members = logs.len();
         let start = |(me, &(state, ops)): (u8, &(LogState, u64))| {

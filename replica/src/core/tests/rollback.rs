@@ -1,8 +1,9 @@
 //! Tests of rollback detection and replacement in the legacy handshake (D7, D9).
 //!
 //! `Met` is the rollback query. It carries the last incarnation (`life`) and acknowledged op (`held`) that
-//! the sender remembers. `Remembers` is its response, and `Forgot` the rollback warning. `born` is a storage
-//! ID.
+//! the sender remembers. `Remembers` is its response, and `Forgot` the rollback warning. In the
+//! configuration, `born` is the storage ID, `met` holds the peers' storage IDs, and `past` is the stored
+//! metadata.
 
 use super::*;
 

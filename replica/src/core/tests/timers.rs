@@ -5,7 +5,8 @@ use crate::{App, At, Invalidations, Typed};
 
 const START_MS: u64 = 1_700_000_000_000;
 
-/// An application with one timer, due 123 ms after the start. It records when the timer fires.
+/// An application with one timer, due 123 ms after the start. It records when the timer fires, and then
+/// clears it if `CLEARS` is true.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Alarm<const CLEARS: bool>(Vec<u64>);
 

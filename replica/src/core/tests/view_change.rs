@@ -204,7 +204,7 @@ fn voter_waits_while_leader_fetches() {
     assert_eq!(leader.view(), View(2));
 }
 
-/// Otherwise a partitioned replica would run ahead in views, and disrupt the group when it returns.
+/// If views advanced without a quorum, a partitioned replica would run ahead and disrupt the group when it returns.
 #[test]
 fn view_advances_only_with_quorum() {
     let mut isolated = follower(2, 5);

@@ -165,7 +165,8 @@ impl Donor {
         self.receivers().map(|(_, reserved_after)| reserved_after).min().unwrap_or(OpNumber(u64::MAX))
     }
 
-    /// Keeps the log within `log_bytes_max`, except for what receivers need. Otherwise a large snapshot would always arrive outdated.
+    /// Keeps the log within `log_bytes_max`, except for the ops that snapshot receivers still need. Without
+    /// that exception, a large snapshot would always arrive outdated.
     pub fn limit_log(
         &self,
         ctx: &Context,

@@ -59,7 +59,7 @@ pub struct Fetch {
     download: Option<Download>,
     /// Schedules the requests. It works on ranges, in which op `n` is `n - 1 .. n`.
     requester: Requester,
-    /// The ops that fill a block, estimated from the last batch.
+    /// The number of ops that fill a block, estimated from the last batch.
     block_ops: u64,
 }
 

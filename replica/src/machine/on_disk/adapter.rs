@@ -1,7 +1,9 @@
 //! Runs a [`DiskStateMachine`] as a [`StateMachine`].
 //!
-//! An image starts with two little-endian `u64`: [`CHECKPOINT`] and a directory's ID, or [`SNAPSHOT`] and the machine's last committed op.
-//! A snapshot continues with the length and the bytes of the [entries](super::record) yet to be replayed, and the machine's own image.
+//! An image has one of two forms, each starting with two little-endian `u64`. A checkpoint is [`CHECKPOINT`]
+//! and the ID of the directory that holds the state. A snapshot is [`SNAPSHOT`] and the machine's last
+//! committed op, followed by the length and bytes of the [entries](super::record) yet to be replayed, and by
+//! the machine's own image.
 
 use std::any::Any;
 use std::fmt;
@@ -20,7 +22,7 @@ use crate::machine::{
 
 const CHECKPOINT: u64 = u64::from_le_bytes(*b"eDskChk1");
 const SNAPSHOT: u64 = u64::from_le_bytes(*b"eDskSnp1");
-/// For each op in a batch, its commit deletes the records of at most this many old ops. This bounds the work of one commit.
+/// A batch of n ops deletes the records of at most n times this many old ops, which bounds the work of one commit.
 const DELETED_PER_OP: u64 = 16;
 const NOT_OPEN: &str = "the state machine is not open";
 

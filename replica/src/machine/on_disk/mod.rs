@@ -1,8 +1,9 @@
 //! State machines that keep their state on disk (D15).
 //!
-//! Such a machine is ahead of the stored snapshot when it restarts. It stores the responses of each batch together with the batch's
-//! changes, so the replica can rebuild its client sessions from the log without applying a command twice. The stored snapshot is a
-//! checkpoint: it holds the sessions, and only names the machine's directory.
+//! After a restart, such a machine's files contain ops beyond the replica's stored snapshot. The machine
+//! stores the responses of each batch together with the batch's changes, so the replica can rebuild its
+//! client sessions from the log without applying a command twice. The stored snapshot is a checkpoint: it
+//! holds the sessions and the ID of the machine's directory, but not the state.
 
 mod adapter;
 mod directories;

@@ -14,6 +14,7 @@ const DIVERGED: &str =
 
 struct Entry {
     op: u64,
+    /// A checksum of the command and its cluster time.
     fingerprint: u32,
     response: Bytes,
 }

@@ -22,7 +22,8 @@ pub enum Health {
     Hung,
     /// The node hangs or has stopped.
     Unresponsive,
-    /// A read or an outgoing snapshot failed within the last 10 s, or a restore has stalled. The node leads only if no other can.
+    /// A read or an outgoing snapshot failed within the last 10 s, or a restore has stalled. The node is
+    /// leader only if no healthy voter can take over.
     Failing,
 }
 

@@ -1,6 +1,7 @@
 //! Supervises the application code that other threads run: encoding, verifying, hashing and dropping images of the state.
 //!
-//! Each image is wrapped, so that the driver sees its progress, can cancel it at its next read or write, and knows when it is gone.
+//! Each image (a point-in-time snapshot) is wrapped, so that the driver sees its progress, can cancel it at
+//! its next read or write, and knows when it has been dropped.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -17,8 +18,9 @@ use crate::machine::{Image, StateMachine, catch_app_panic};
 use crate::platform::lower_thread_priority;
 use crate::wire::peer::StateReport;
 
-/// An outgoing snapshot is cancelled after this many hang timeouts without progress. Each cancellation
-/// multiplies the limit by `TIMEOUT_GROWTH`, so a slow snapshot eventually succeeds.
+/// An outgoing snapshot is cancelled after this many hang timeouts (ten leader timeouts each) without
+/// progress. Each cancellation multiplies the limit by `TIMEOUT_GROWTH`, so a slow snapshot eventually
+/// succeeds.
 const SNAPSHOT_STALLS_MAX: u64 = 10;
 const TIMEOUT_GROWTH: u64 = 4;
 
@@ -194,11 +196,12 @@ impl Background {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Drops the driver and then `rest`, and waits until no thread holds an image any more. Fails if the application panics.
-    pub(crate) fn release(mut self, rest: impl Sized) -> Result<(), String> {
+    /// Drops the driver and then `other_resources`, and waits until no thread holds an image any more. Fails
+    /// if the application panics.
+    pub(crate) fn release(mut self, other_resources: impl Sized) -> Result<(), String> {
         let mut images = std::mem::take(&mut self.background.images);
         images.iter().for_each(|entry| entry.progress.is_cancelled.store(true, Relaxed));
-        let dropped = catch_app_panic(|| drop(self)).and(catch_app_panic(|| drop(rest)));
+        let dropped = catch_app_panic(|| drop(self)).and(catch_app_panic(|| drop(other_resources)));
         while images.iter_mut().any(Entry::is_in_use) {
             thread::sleep(Duration::from_millis(1));
         }

@@ -52,7 +52,7 @@ pub(crate) struct Local {
     /// The number of polls so far. While it increases, the watchdog knows that the driver is handling request timeouts.
     pub polls: Arc<AtomicU64>,
     replies: Packets,
-    /// The view whose leader the calls were directed to.
+    /// The view whose leader `calls` currently sends requests to.
     view: Option<View>,
     /// The time of the current step. It is only read, and only updated, while calls are in flight.
     now: Instant,

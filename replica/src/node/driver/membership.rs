@@ -61,8 +61,8 @@ impl<M: StateMachine> Driver<M> {
                     self.on_inspection(from, request, is_authorized)?;
                     continue;
                 }
-                // `last_seen` is this replica's incarnation and commit number as the operator saw them, which
-                // reveals stale requests (M10).
+                // `last_seen` is this replica's incarnation and commit number when the operator's client last
+                // queried it. The replica uses them to detect stale requests (M10).
                 AdminRequest::Step(Request { nonce, seen: last_seen, step }) => {
                     (nonce, Some(last_seen).filter(|last_seen| last_seen.0 != 0), step)
                 }

@@ -9,7 +9,7 @@ use crate::machine::StateMachine;
 #[derive(Default)]
 pub(super) struct SnapshotPacer {
     /// Whether the qdisc paces the current transfer. It is checked once per transfer, and is `None` between transfers.
-    device_paces: Option<bool>,
+    is_paced_by_qdisc: Option<bool>,
 }
 
 impl SnapshotPacer {
@@ -20,17 +20,17 @@ impl SnapshotPacer {
         events: &mut Events,
     ) {
         if replica.snapshot_receivers().next().is_none() {
-            if self.device_paces.take() == Some(true) {
+            if self.is_paced_by_qdisc.take() == Some(true) {
                 endpoint.set_pace(None);
                 replica.set_device_pacing(false);
             }
-        } else if self.device_paces.is_none() {
-            let paces = *self.device_paces.insert(endpoint.can_pace());
-            replica.set_device_pacing(paces);
-            if paces {
+        } else if self.is_paced_by_qdisc.is_none() {
+            let can_pace = *self.is_paced_by_qdisc.insert(endpoint.can_pace());
+            replica.set_device_pacing(can_pace);
+            if can_pace {
                 events.info("outgoing snapshots are paced by the interface's fq qdisc");
             }
-        } else if self.device_paces == Some(true) {
+        } else if self.is_paced_by_qdisc == Some(true) {
             endpoint.set_pace(replica.transfer_bytes_per_s());
         }
     }

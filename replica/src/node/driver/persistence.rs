@@ -171,7 +171,7 @@ impl Persistence {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Takes over the pinned log and the directories of a machine on disk.
+    /// Takes ownership of the pinned kernel log and of an on-disk state machine's directories.
     ///
     /// From now on, a snapshot also waits until the log is as large as the previous snapshot, which bounds
     /// write amplification for any size of state. Without this call, the replica's `snapshot_bytes` is a

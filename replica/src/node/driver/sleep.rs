@@ -73,8 +73,8 @@ impl SleepPlanner {
         let config = replica.config();
         let polls_on_timer =
             self.polls_on_timer(config.durable && !endpoint.is_log_pinned(), replica.is_storing());
-        let follows_log = !replica.is_leading() && endpoint.logs_in_kernel();
-        let (timeout, wake_policy) = if follows_log && polls_on_timer && !replica.awaits_commit() {
+        let uses_kernel_log = !replica.is_leading() && endpoint.logs_in_kernel();
+        let (timeout, wake_policy) = if uses_kernel_log && polls_on_timer && !replica.awaits_commit() {
             let until_poll =
                 until_next_poll(now, config.me.index(), config.member_count(), endpoint.local_addr().port());
             let ops = replica.requested_ops().unwrap_or(u64::MAX).min(self.log_slots / LOG_WAKE_DIVISOR);

@@ -74,7 +74,7 @@ impl Watch {
         Some(Status { applied, ..self.status.borrow_and_update().clone() })
     }
 
-    /// Returns a subscription that has seen the current status.
+    /// Returns a subscription that reports only later changes.
     pub(crate) fn subscribe(&self) -> Self {
         let mut watch = self.clone();
         watch.status.mark_unchanged();

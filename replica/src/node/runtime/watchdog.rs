@@ -23,7 +23,7 @@ use crate::util::lock;
 
 /// The event loop counts as blocked after this long without a poll. Even an idle loop polls twice in this time.
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
-/// Shutdown detaches blocked threads after this many hang timeouts.
+/// Shutdown detaches blocked threads after this many hang timeouts. A hang timeout is ten leader timeouts.
 pub(crate) const STOP_TIMEOUTS: u32 = 10;
 
 /// The state that a node's handles share with its watchdog.
@@ -120,9 +120,9 @@ impl Watchdog {
         };
         let fired: Vec<_> = lock(&self.timers.reads).extract_if(.., is_expired).collect();
         drop(fired);
-        let (earlier_polls, read_at) = std::mem::replace(&mut self.last_check, (polls, now));
+        let (earlier_polls, checked_at) = std::mem::replace(&mut self.last_check, (polls, now));
         // Cap the increment, so that a pause of the whole process is not mistaken for a hung event loop.
-        self.blocked += (now - read_at).min(BLOCKED_AFTER);
+        self.blocked += (now - checked_at).min(BLOCKED_AFTER);
         if polls != earlier_polls {
             (self.blocked, self.has_warned) = (Duration::ZERO, false);
         } else if self.blocked >= BLOCKED_AFTER {

@@ -288,7 +288,7 @@ impl Opened {
         config.begins_with_all = waits_for_all;
         config.payload_bytes_max = group.payload_bytes_max as usize;
         config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
-        // Tell the core whether the endpoint has a kernel read cache and supports GSO.
+        // Tell the core whether the endpoint has a kernel read cache (`kernel_answers`) and supports GSO (`takes_trains`).
         config.kernel_answers = endpoint.read_cache().is_some();
         config.takes_trains = endpoint.supports_gso();
         config.follower_reads = group.follower_reads;

@@ -31,7 +31,7 @@ pub(super) struct ObservedReplica {
     pub verified: (View, OpNumber),
     /// The highest view change that the replica joined, and its last op at that time.
     pub voted: Option<(View, OpNumber)>,
-    /// Logged events up to this op come from the kernel log.
+    /// The ops up to this one were appended by the kernel, not by user space.
     pub from_kernel: OpNumber,
     pub commit: OpNumber,
 }

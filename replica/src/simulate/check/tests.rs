@@ -1,7 +1,7 @@
 //! Tests that the checker accepts valid histories and rejects similar invalid ones.
 //!
-//! Planted bugs trigger most checks (`simulate::tests` in `paxos-demo`). These tests cover the checks that no
-//! planted bug reaches first.
+//! Deliberately planted bugs trigger most checks (`simulate::tests` in `paxos-demo`). These tests cover the
+//! rest, for which an earlier check always catches the bug.
 
 use electrode::types::{OpNumber, View};
 use electrode::words::GateState;

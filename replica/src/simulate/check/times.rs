@@ -1,4 +1,4 @@
-//! C12: cluster time never runs ahead of real time, so nothing expires early.
+//! Checks rule C12: cluster time (the leader's timestamp on each batch) never runs ahead of real time, so nothing expires early.
 
 use crate::wire::batch;
 

@@ -94,10 +94,12 @@ impl Checker {
 
     /// Checks a message to another replica.
     pub(in super::super) fn on_send(&mut self, node: usize, message: &PeerMessage, disk: &Disk) -> Checked {
-        let is_in_its_view = disk.state.is_some_and(|(saved, _)| saved == self.replicas[node].view);
+        let next_view_is_unsaved = disk.state.is_some_and(|(saved, _)| saved == self.replicas[node].view);
         match message {
             // D3: the leader may announce that it leaves its view before persisting the next one.
-            PeerMessage::StartViewChange { .. } if self.replicas[node].leads && is_in_its_view => Ok(()),
+            PeerMessage::StartViewChange { .. } if self.replicas[node].leads && next_view_is_unsaved => {
+                Ok(())
+            }
             PeerMessage::StartViewChange { view } => self.check_view_change(node, *view, disk),
             // `DoViewChangeAmong` is a vote that also lists the voters.
             PeerMessage::DoViewChange { view, vote } | PeerMessage::DoViewChangeAmong { view, vote, .. } => {

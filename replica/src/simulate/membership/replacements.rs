@@ -23,7 +23,7 @@ const VOTERS: usize = 3;
 const FAULTS_NS: u64 = 60 * MS;
 /// Limit for any step of the series.
 const STEP_NS: u64 = 4000 * MS;
-/// Limit for a failover as the client sees it. A client that backs off through removed members needs up to 160 ms for each.
+/// Limit for a failover as the client sees it. A client that retried at removed members would exceed it, at up to 160 ms each.
 const FAILOVER_NS: u64 = 150 * MS;
 
 fn request(rng: &mut Rng) -> Request<Vec<u8>, Vec<u8>> {

@@ -1,4 +1,4 @@
-//! One member's process, volume and cluster.toml.
+//! A host in the simulation of operator procedures: one member's process, volume and cluster.toml.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -63,7 +63,7 @@ pub struct Host {
     pub epoch_ms: u64,
     /// The operator has switched it off for good.
     pub is_retired: bool,
-    /// The voters according to its log, when it last ran with an intact one.
+    /// The voters according to the replica's log, as of its last run with an intact log.
     pub voters: Option<Voters>,
     pub process: Process,
     pub socket: Socket,

@@ -15,7 +15,7 @@ pub const DELAY_MS_MAX: u64 = 8;
 
 type Datagram = (SocketAddr, Vec<u8>);
 
-/// The queues of a socket, shared by its clones.
+/// The incoming and outgoing queues of a socket, shared by its clones.
 #[derive(Clone, Default)]
 pub struct Socket(Arc<Mutex<(VecDeque<Datagram>, Vec<Datagram>)>>);
 

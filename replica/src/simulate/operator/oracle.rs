@@ -1,4 +1,4 @@
-//! The state machine of the operator simulation, and the record of which writes it must hold.
+//! The state machine of the operator simulation, and the test oracle that tracks which writes must survive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -40,7 +40,8 @@ pub struct Oracle {
     /// The writes that must survive, with the time of their acknowledgement and their op.
     required: BTreeMap<Write, (u64, u64)>,
     recovered_at: Option<u64>,
-    /// The operator has done something that the manual lists as undetectable. Until the next repair, there may be two histories.
+    /// The operator has made a mistake that, according to the manual, members cannot detect. Until the next
+    /// repair, their logs may diverge.
     pub may_fork: bool,
     pub acknowledged: u64,
 }
@@ -71,8 +72,8 @@ impl Oracle {
         Err(Violation::new(checker, leader, detail))
     }
 
-    /// Records a recovery. It must keep the writes acknowledged before `complete_until`, and those that
-    /// unfenced members hold (`held`).
+    /// Records a recovery. It must keep the writes acknowledged before `complete_until`, and the writes
+    /// `held` by the members that take part in it.
     pub fn on_recovery(&mut self, now: u64, complete_until: u64, held: &BTreeSet<Write>) {
         self.recovered_at = Some(now);
         self.required.retain(|write, (at, _)| *at < complete_until || held.contains(write));

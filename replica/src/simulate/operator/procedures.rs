@@ -184,7 +184,8 @@ impl Site {
         Ok(())
     }
 
-    /// Runs `recover` on the given host, and interrupts it after `rounds` rounds of requests.
+    /// Runs `recover` on the given host, and interrupts it after `rounds` rounds of requests. With
+    /// `without_missing`, it proceeds without the members that do not respond.
     pub fn recover(
         &mut self,
         admin_host: usize,

@@ -189,7 +189,7 @@ impl World {
         self.scenario().stalls[node].push(Stall {
             filter: filter.clone(),
             step: step.to_owned(),
-            stopped: false,
+            is_hit: false,
         });
     }
 
@@ -197,7 +197,7 @@ impl World {
     pub(in super::super) fn run_to_breakpoint(&mut self, node: usize, cpu: usize) -> bool {
         let Self { scenario: Some(scenario), nodes, .. } = self else { return false };
         let Some(run) = &nodes[node].cpus[cpu].run else { return false };
-        let applies = |stall: &Stall| !stall.stopped && scenario.matches(&stall.filter, run.frame());
+        let applies = |stall: &Stall| !stall.is_hit && scenario.matches(&stall.filter, run.frame());
         let Some(index) = scenario.stalls[node].iter().position(applies) else { return false };
         let step = scenario.stalls[node][index].step.clone();
         let at_breakpoint = |world: &Self| {
@@ -211,7 +211,7 @@ impl World {
         }
         self.nodes[node].cpus[cpu].is_stalled = true;
         trace!(self, "r{node} cpu{cpu} is stopped before {step}");
-        self.scenario().stalls[node][index].stopped = true;
+        self.scenario().stalls[node][index].is_hit = true;
         true
     }
 
@@ -219,7 +219,7 @@ impl World {
     pub(super) fn resume(&mut self, node: usize, filter: &PacketFilter) -> Result<(), String> {
         let Self { scenario: Some(scenario), nodes, .. } = self else { return Ok(()) };
         let before = scenario.stalls[node].len();
-        scenario.stalls[node].retain(|stall| !(stall.stopped && filter.covers(&stall.filter)));
+        scenario.stalls[node].retain(|stall| !(stall.is_hit && filter.covers(&stall.filter)));
         let stopped = before > scenario.stalls[node].len();
         let resumes = |run: Option<&Run>| run.is_none_or(|run| scenario.matches(filter, run.frame()));
         let cpus = &nodes[node].cpus;

@@ -159,7 +159,7 @@ impl Runner {
             Command::Drop { link, filter } => world.scenario().add_rule(*link, filter, false),
             Command::Hold { link, filter } => world.scenario().add_rule(*link, filter, true),
             Command::Release { link } => world.release(*link),
-            Command::Repeat { from, to, filter } => return world.duplicate_packet(*from, *to, filter),
+            Command::Duplicate { from, to, filter } => return world.duplicate_packet(*from, *to, filter),
             Command::Replay { link, filter } => return world.replay(*link, filter),
             Command::Forge { from, to, filter } => return world.scenario_forge(*from, *to, filter),
             Command::Heal { node } => world.heal(*node),
@@ -197,10 +197,10 @@ impl Runner {
                 world.stopped_host(*node)?.disk.damage(bugs);
             }
             Command::TearLastBatch(node) => world.stopped_host(*node)?.disk.tear(),
-            Command::Slow { node, ms } => world.nodes[*node].sync_delay_ns = ms * MS,
+            Command::SlowDisk { node, ms } => world.nodes[*node].sync_delay_ns = ms * MS,
             Command::BootstrapAgain(nodes) => return world.bootstrap_again(nodes),
             Command::Demote(node) => world.request_removal(*node, false),
-            Command::Forget(node) => {
+            Command::Remove(node) => {
                 world.nodes[*node].restart = RestartMode::Never;
                 world.request_removal(*node, true);
             }

@@ -40,7 +40,7 @@ pub(super) struct Line {
     pub command: Command,
 }
 
-/// One step of a scenario. Numbers without a name are replica indexes.
+/// One step of a scenario. Each `usize` is a replica index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Propose { to: usize, name: String },
@@ -48,7 +48,7 @@ pub(super) enum Command {
     Drop { link: Link, filter: PacketFilter },
     Hold { link: Link, filter: PacketFilter },
     Release { link: Link },
-    Repeat { from: usize, to: usize, filter: PacketFilter },
+    Duplicate { from: usize, to: usize, filter: PacketFilter },
     Replay { link: Link, filter: PacketFilter },
     Forge { from: usize, to: usize, filter: PacketFilter },
     Heal { node: Option<usize> },
@@ -65,10 +65,10 @@ pub(super) enum Command {
     Replace(usize),
     CorruptSynced(usize),
     TearLastBatch(usize),
-    Slow { node: usize, ms: u64 },
+    SlowDisk { node: usize, ms: u64 },
     BootstrapAgain(Vec<usize>),
     Demote(usize),
-    Forget(usize),
+    Remove(usize),
     Stop(usize),
     Tick(u64),
     Expect(Expect),
@@ -163,9 +163,11 @@ impl LineParser<'_> {
                 Command::Hold { link: self.link(from, to)?, filter: self.filter(filter)? }
             }
             ["release", from, "->", to] => Command::Release { link: self.link(from, to)? },
-            ["repeat", from, "->", to, ref filter @ ..] => {
-                Command::Repeat { from: self.node(from)?, to: self.node(to)?, filter: self.filter(filter)? }
-            }
+            ["repeat", from, "->", to, ref filter @ ..] => Command::Duplicate {
+                from: self.node(from)?,
+                to: self.node(to)?,
+                filter: self.filter(filter)?,
+            },
             ["replay", from, "->", to, ref filter @ ..] => {
                 Command::Replay { link: self.link(from, to)?, filter: self.filter(filter)? }
             }
@@ -191,16 +193,17 @@ impl LineParser<'_> {
             ["replace", node] => Command::Replace(self.node(node)?),
             ["damage", node] => Command::CorruptSynced(self.node(node)?),
             ["tear", node] => Command::TearLastBatch(self.node(node)?),
-            ["slow", node, ms] => {
-                Command::Slow { node: self.node(node)?, ms: number(ms).ok_or("`slow` takes milliseconds")? }
-            }
+            ["slow", node, ms] => Command::SlowDisk {
+                node: self.node(node)?,
+                ms: number(ms).ok_or("`slow` takes milliseconds")?,
+            },
             // "found anew" wipes the replicas and bootstraps a new cluster.
             ["found", "anew"] => Command::BootstrapAgain((0..self.replicas).collect()),
             ["found", "anew", ref nodes @ ..] => {
                 Command::BootstrapAgain(nodes.iter().map(|node| self.node(node)).collect::<Result<_, _>>()?)
             }
             // "forget" removes a member permanently, whereas "remove" only demotes it.
-            ["forget", node] => Command::Forget(self.node(node)?),
+            ["forget", node] => Command::Remove(self.node(node)?),
             ["remove", node] => Command::Demote(self.node(node)?),
             ["stop", node] => Command::Stop(self.node(node)?),
             ["tick", ms] => Command::Tick(number(ms).ok_or("`tick` takes milliseconds")?),

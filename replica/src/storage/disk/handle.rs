@@ -161,7 +161,7 @@ impl DiskStorage {
         ))
     }
 
-    /// Like [`Self::flush`], and syncs the log with durability `process` too.
+    /// Like [`Self::flush`], but also syncs the log in `process` mode.
     fn flush_to_disk(&self) -> Result<(), StorageError> {
         self.flush()?;
         if self.workers.writes_on_poll {

@@ -1,5 +1,5 @@
-//! The `history` file, which stores the last op known to be committed and how recent views started (D17). It
-//! may lag behind the replica.
+//! The `history` file, which stores the last op known to be committed and the log position at which each
+//! recent view started (D17). It may lag behind the replica's in-memory copy.
 //!
 //! It is one sector, which the writer overwrites: a magic number, the timeline ID, the [`History`] and a
 //! CRC-32C. Each disaster recovery starts a new timeline.

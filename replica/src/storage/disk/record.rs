@@ -64,6 +64,7 @@ struct SnapshotBody {
 pub(super) struct Install {
     /// The view that the new log belongs to.
     pub(super) view: View,
+    /// The last op of the old log to keep.
     pub(super) keep: OpNumber,
     pub(super) snapshot: Option<SnapshotRef>,
     /// The number of batch records that follow. The installation takes effect only with all of them.

@@ -16,8 +16,8 @@ use super::segment;
 use crate::core::log::LogEntry;
 use crate::storage::files::{Files, SimFiles};
 
-/// U6: the view of an installed log must survive a restart even without a later `save_state`, and even after
-/// its WAL record is deleted.
+/// U6: `install` replaces the log's suffix for a new view. That view must survive a restart even without a
+/// later `save_state`, and even after its WAL record is deleted.
 #[test]
 fn install_persists_its_view() {
     let files = SimFiles::new();

@@ -78,7 +78,8 @@ pub trait FileWriter: Send {
     fn supports_write_at(&self) -> bool {
         false
     }
-    /// Writes all of `bytes` at `offset`, which is at most the file's length. Only syncs and further calls of this method may follow.
+    /// Writes all of `bytes` at `offset`, which is at most the file's length. Afterwards, the caller may use
+    /// only this method and [`Self::sync`].
     fn write_at(&mut self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -230,7 +230,7 @@ enum Outcome {
 
 impl Disk {
     /// Counts an operation, and applies any fault.
-    fn operation(&mut self, writes: bool) -> Outcome {
+    fn operation(&mut self, needs_space: bool) -> Outcome {
         if self.stopped {
             return Outcome::Fails(io::Error::other("the machine has stopped"));
         }
@@ -247,14 +247,14 @@ impl Disk {
             }
             _ => {}
         }
-        if self.full && writes {
+        if self.full && needs_space {
             return Outcome::Fails(io::ErrorKind::StorageFull.into());
         }
         Outcome::Succeeds
     }
 
-    fn change(&mut self, writes: bool, change: Change) -> io::Result<()> {
-        match self.operation(writes) {
+    fn change(&mut self, needs_space: bool, change: Change) -> io::Result<()> {
+        match self.operation(needs_space) {
             Outcome::Succeeds => {
                 change.clone().apply(&mut self.names);
                 self.changes.push(change);

@@ -17,7 +17,7 @@ type Generator = Box<dyn FnMut(&mut Rng) -> (RequestKind, Vec<u8>) + Send>;
 struct InFlight {
     kind: RequestKind,
     bytes: Vec<u8>,
-    /// See [`Call::predecessors`].
+    /// How many requests had completed when this one began.
     predecessors: usize,
 }
 

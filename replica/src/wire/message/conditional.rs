@@ -1,4 +1,4 @@
-//! A write with conditions for its admission to the log (W1, W2).
+//! Conditional writes, which the leader appends to the log only in a given view or after a given earlier write (W1, W2).
 //!
 //! The conditions precede an ordinary request or fragment, and are not logged. Releases before 0.1.2 drop the whole datagram, so they
 //! never admit such a write unchecked.

@@ -132,7 +132,7 @@ pub struct FragmentAck {
 }
 
 impl FragmentAck {
-    /// The request number of a leader query. No request has it.
+    /// The reserved request number that marks a query for the current leader.
     pub(crate) const LEADER_QUERY: u64 = 0;
 
     /// In [`Fragment::attempt`] of a result: the leader accepts requests for fewer than [`WINDOW_FRAGMENTS`] fragments.

@@ -72,6 +72,7 @@ impl PeerMessage {
     pub fn is_plausible(&self, own: View) -> bool {
         let view_ok = |view: &View| compat::is_reachable(*view, own, VIEWS_AHEAD_MAX);
         let op_ok = |op: &OpNumber| op.0 <= OP_MAX;
+        // `origin` is the view whose log the new view started with.
         let start_ok = |start: &ViewStart| {
             view_ok(&start.origin) && op_ok(&start.length) && op_ok(&start.last_op) && op_ok(&start.commit)
         };

@@ -1,4 +1,4 @@
-//! A counter as an `App`, a raw machine and a `DiskApp`. Each of its calls has a failpoint.
+//! A counter, implemented as an `App`, a raw `StateMachine` and a `DiskApp`. Each of its methods has a failpoint.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -168,7 +168,7 @@ impl<const CHECKS: bool> App for Counter<CHECKS> {
     type Query = Message<0>;
     type Answer = Message<1>;
     const CHECKS_STATE: bool = CHECKS;
-    /// With `CHECKS`, the version is 1. Clients send version 0, so `upgrade_command` runs.
+    /// If `CHECKS` (divergence checks) is set, the version is 1. Clients send version 0, so `upgrade_command` runs.
     const VERSION: u32 = CHECKS as u32;
 
     fn upgrade(_: u32, old: &mut dyn Read) -> Result<Self, RestoreError> {

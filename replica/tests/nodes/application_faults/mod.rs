@@ -181,7 +181,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns a typed handle. `Disk` fits any node, because all the test machines share their request and response types.
+    /// Returns a typed handle. `Node<Disk>` works for any node, because all the test machines share their
+    /// request and response types.
     fn node(&self, id: u8) -> Node<Disk> {
         self.nodes[usize::from(id)].clone().into()
     }

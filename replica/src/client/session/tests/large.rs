@@ -13,7 +13,7 @@ fn start_upload(group: &Group, windows: usize) -> (Session, Vec<u8>, Instant) {
     (session, command, now)
 }
 
-/// Returns the offset of the first queued fragment, and whether the last one ends the command.
+/// Returns the offset of the first queued fragment (`Packet::Part`), and whether the last one ends the command.
 fn window(group: &Group, session: &Session, command: &[u8]) -> (usize, bool) {
     let fragments: Vec<Fragment<'_>> = session
         .packets()
@@ -157,6 +157,7 @@ fn download_resumes_and_never_mixes_results() {
     let request = packet(&session).to_vec();
     let result: Vec<u8> = (0..5000).map(|i| i as u8).collect();
     let announce = |session: &mut Session, bytes: &[u8]| announce(&group, session, bytes, now);
+    // Returns the offset from which the session requests the result.
     let asks = |session: &Session| match group.parse(packet(session)) {
         Some(Packet::Have(fragment_ack)) => fragment_ack.have as usize,
         other => panic!("{other:?}"),
@@ -317,7 +318,7 @@ fn reneged_fragments_are_resent() {
     };
     let block = 4 * first(&session).end;
     session.on_ack(&group, Some(0), &Sack { received: 0, ranges: [block..2 * block, 0..0, 0..0, 0..0] }, now);
-    // The first block has arrived, but the second is gone.
+    // The leader now has the first block, but has discarded the second, which it had selectively acknowledged.
     let sack = Sack { received: block, ..Sack::default() };
     session.on_ack(&group, Some(0), &sack, now);
     now += RETRY * 3;

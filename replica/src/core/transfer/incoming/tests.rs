@@ -10,7 +10,8 @@ use crate::machine::{At, Halt, Image, RestoreError};
 const OP: OpNumber = OpNumber(3);
 const POISON: u8 = 0xff;
 
-/// Counts the bytes that it restores, and panics at a read that starts with [`POISON`].
+/// A state machine that counts the bytes it restores, and panics at a read that starts with [`POISON`]. The
+/// second field enables concurrent restores.
 #[derive(Debug, Default)]
 struct Counter(Arc<AtomicUsize>, bool);
 

@@ -121,7 +121,7 @@ impl Run {
     fn poll(&mut self) -> bool {
         let Ok(progress) = self.opened.storage.poll() else { return false };
         self.snapshot = progress.snapshot;
-        // Several states can end at this op, so this assumes the earliest.
+        // Several states can end at the durable op. Only the earliest of them is certain to be durable.
         let mut possible = self.states[self.durable..].iter();
         self.durable += possible
             .position(|model| model.end() == progress.durable.0)

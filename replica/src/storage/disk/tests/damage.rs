@@ -118,17 +118,17 @@ fn torn_tail_is_truncated_at_any_offset() {
         cut.get_mut(&last).unwrap().truncate(end);
         let files = directory(&cut);
         let (mut opened, stepper) = open(&files).unwrap();
-        let whole = opened.log.len();
-        assert_eq!(opened.log, log[..whole]);
-        assert!(whole == log.len() - 2 || whole == log.len() - 1);
+        let recovered_batches = opened.log.len();
+        assert_eq!(opened.log, log[..recovered_batches]);
+        assert!(recovered_batches == log.len() - 2 || recovered_batches == log.len() - 1);
         // The log continues at the truncation point, and the torn bytes do not reappear.
         let next = OpNumber(opened.log.last().unwrap().last.0 + 1);
         opened.storage.append(&batch(next.0, next.0, 99)).unwrap();
         stepper.write();
         drop(opened);
-        let (again, _) = open(&files).unwrap();
-        assert_eq!(again.log.len(), whole + 1);
-        assert!(again.warnings.is_empty(), "{:?}", again.warnings);
+        let (reopened, _) = open(&files).unwrap();
+        assert_eq!(reopened.log.len(), recovered_batches + 1);
+        assert!(reopened.warnings.is_empty(), "{:?}", reopened.warnings);
     }
 }
 
@@ -143,8 +143,8 @@ fn damage_below_watermark_marks_log_incomplete() {
     let good = contents(&files);
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
     let length = good[&last].len();
-    let whole = directory(&good);
-    assert!(!open(&whole).unwrap().0.past.needs_recovery());
+    let intact = directory(&good);
+    assert!(!open(&intact).unwrap().0.past.needs_recovery());
     for at in last_group..length {
         let (mut damaged, mut shorter) = (good.clone(), good.clone());
         damaged.get_mut(&last).unwrap()[at] ^= 1;
@@ -174,9 +174,9 @@ fn missing_file_is_detected() {
             _ => assert!(matches!(error, StorageError::Damaged { .. }), "{name}: {error}"),
         }
     }
-    let mut none = good.clone();
-    none.retain(|name, _| name == "replica.json");
-    assert!(matches!(open_error(&none), StorageError::NoLog { .. }));
+    let mut without_log = good.clone();
+    without_log.retain(|name, _| name == "replica.json");
+    assert!(matches!(open_error(&without_log), StorageError::NoLog { .. }));
 }
 
 #[test]
