@@ -86,7 +86,9 @@ fn lagging_follower_catches_up_without_resync() {
     let testbed = Testbed::new(MEMBERS);
     let Some(mut members) = group(&testbed) else { return };
     members[2].core.transport.freeze().unwrap();
-    for _ in 0..9000 {
+    // The leader excludes a follower that acknowledges nothing for 2.6 s, so a slow machine must stop earlier.
+    let start = Instant::now();
+    for _ in (0..9000).take_while(|_| start.elapsed().as_millis() < 1500) {
         members[0].propose();
         members[..2].iter_mut().for_each(|member| member.step(None));
         members[2].core.poll().unwrap();
