@@ -10,6 +10,7 @@
 //! | [`ClusterConfig`], [`Durability`], [`Timeouts`] | the settings of a group, as in cluster.toml |
 //! | [`Admin`], [`Probes`] | reload, leadership transfer, planned stop, health and metrics |
 //! | [`Client`] | send requests from outside the group |
+//! | [`CacheKey`], [`Invalidations`] | let the kernel serve repeated queries |
 //! | [`Writer`] | ordered, pipelined and fenced writes |
 //! | [`WriteError`], [`Reason`] | the outcome and cause of a failed request |
 //! | [`Membership`] | membership changes and disaster recovery |

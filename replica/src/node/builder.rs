@@ -157,8 +157,8 @@ impl<N> Builder<N> {
         self
     }
 
-    /// Enables the kernel read cache, from which the leader serves repeated queries of clients in other
-    /// processes. The application must supply cache keys ([`App::cache_key`](crate::App::cache_key)). The cache
+    /// Enables the kernel read cache, from which the leader serves repeated queries of clients on other
+    /// hosts. The application must supply cache keys ([`App::cache_key`](crate::App::cache_key)). The cache
     /// takes 6 MiB of locked memory.
     #[doc(alias = "kernel_reads")]
     #[must_use]
