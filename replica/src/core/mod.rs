@@ -88,6 +88,7 @@ pub struct Replica<M> {
     state: State,
     peers: Peers,
     handshake: peers::Handshake,
+    /// Compares cluster IDs and commit histories with each peer.
     exchange: identity::Exchange,
     executor: executor::Executor<M>,
     backlog: executor::Backlog,

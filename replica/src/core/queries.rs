@@ -46,6 +46,7 @@ impl<M: StateMachine> Replica<M> {
     /// The replica's role.
     pub fn role(&self) -> RoleName {
         match self.state.role() {
+            // The group is bootstrapping.
             Role::Forming => RoleName::Forming,
             Role::Leader => RoleName::Leader,
             Role::Follower => RoleName::Follower,
@@ -99,7 +100,7 @@ impl<M: StateMachine> Replica<M> {
         self.executor.idle_service()
     }
 
-    /// Whether a driver runs a job of the state machine.
+    /// Whether a state machine job is in progress.
     pub fn is_job_running(&self) -> bool {
         self.executor.is_running()
     }
@@ -157,6 +158,7 @@ impl<M: StateMachine> Replica<M> {
         (self.state.is_leader() && self.peers().contains(member)).then_some(lag)
     }
 
+    /// Returns the last op that the member's current incarnation is known to have stored.
     pub(crate) fn confirmed_op(&self, member: ReplicaId) -> OpNumber {
         self.peers.confirmed(&self.state, member)
     }

@@ -158,7 +158,8 @@ impl MemberAddresses {
             .collect()
     }
 
-    /// Undoes the removals after `op`, which a recovery has discarded. Their addresses stay until a later op changes them.
+    /// Reinstates the members that were removed after `op`, because a recovery has discarded those ops.
+    /// Address changes are not undone.
     pub(crate) fn rewind(&mut self, op: OpNumber) {
         for entry in self.0.iter_mut().filter(|entry| entry.since > op) {
             entry.since = op.next();
@@ -168,7 +169,7 @@ impl MemberAddresses {
         }
     }
 
-    /// Returns a digest that grows with every update.
+    /// Returns a version number for the addresses, which grows with every update.
     pub fn sum(&self) -> u64 {
         self.iter().fold(0, |sum, entry| sum.saturating_add(entry.since.0))
     }

@@ -67,14 +67,14 @@ fn wait_for_visits(node: &Node<Visits>, visits: u64) {
 
 /// Takes backups after one and after two visits.
 fn two_backups() -> (TestGroup, [PathBuf; 2]) {
-    let site = TestGroup::new(1, Durability::Memory);
+    let testbed = TestGroup::new(1, Durability::Memory);
     let (node, files) =
-        (site.app(0).bootstrap(true).start().unwrap(), ["one", "two"].map(|name| site.path(name)));
+        (testbed.app(0).bootstrap(true).start().unwrap(), ["one", "two"].map(|name| testbed.path(name)));
     for file in &files {
         visit(&node);
-        site.source().save(file).unwrap();
+        testbed.source().save(file).unwrap();
     }
-    (site, files)
+    (testbed, files)
 }
 
 fn refusal<N: From<RawNode> + std::fmt::Debug>(builder: Builder<N>) -> BackupError {
@@ -234,26 +234,28 @@ fn raw_machine_backs_up_online_and_offline() {
 #[test]
 fn failed_backup_keeps_previous_file() {
     let (old, [app_backup, _]) = two_backups();
-    let (site, file) = (TestGroup::new(1, Durability::Memory), old.path("tape"));
-    let node = site.raw(0).bootstrap(true).start().unwrap();
+    let (testbed, file) = (TestGroup::new(1, Durability::Memory), old.path("tape"));
+    let node = testbed.raw(0).bootstrap(true).start().unwrap();
     node.write(vec![1]).wait().unwrap();
-    let info = site.source().save(&file).unwrap();
+    let info = testbed.source().save(&file).unwrap();
     node.write(vec![2]).wait().unwrap();
-    assert!(site.source().save_checked(&file, |backup| backup.load(Typed(Visits::default()))).is_err());
+    assert!(testbed.source().save_checked(&file, |backup| backup.load(Typed(Visits::default()))).is_err());
     assert_eq!(Backup::open(&file).unwrap().info(), info);
     assert!(!old.path("tape.part").exists());
-    assert!(site.source().save(&app_backup).unwrap_err().to_string().contains("a state machine other than"));
-    assert!(matches!(site.source().write_to(&mut [0; 10][..]), Err(BackupError::Transfer(_))));
+    assert!(
+        testbed.source().save(&app_backup).unwrap_err().to_string().contains("a state machine other than")
+    );
+    assert!(matches!(testbed.source().write_to(&mut [0; 10][..]), Err(BackupError::Transfer(_))));
 }
 
 #[test]
 fn donor_restart_interrupts_stream_but_not_save() {
     for is_stream in [true, false] {
-        let site = TestGroup::new(1, Durability::Disk);
-        let node = site.raw(0).bootstrap(true).start().unwrap();
+        let testbed = TestGroup::new(1, Durability::Disk);
+        let node = testbed.raw(0).bootstrap(true).start().unwrap();
         node.write(vec![1; 300_000]).wait().unwrap();
-        let (mut nodes, mut restart) = (vec![node], Some(site.raw(0)));
-        let source = site.source().progress(move |bytes, _| {
+        let (mut nodes, mut restart) = (vec![node], Some(testbed.raw(0)));
+        let source = testbed.source().progress(move |bytes, _| {
             if let Some(builder) = restart.take_if(|_| bytes > 70_000) {
                 nodes.clear();
                 nodes.push(builder.start().unwrap());
@@ -263,8 +265,11 @@ fn donor_restart_interrupts_stream_but_not_save() {
         if is_stream {
             assert!(matches!(source.write_to(io::sink()), Err(BackupError::Interrupted)));
         } else {
-            source.save(site.path("backup")).unwrap();
-            assert_eq!(Backup::open(site.path("backup")).unwrap().load(appender()).unwrap().1.len(), 300_001);
+            source.save(testbed.path("backup")).unwrap();
+            assert_eq!(
+                Backup::open(testbed.path("backup")).unwrap().load(appender()).unwrap().1.len(),
+                300_001
+            );
         }
     }
 }
@@ -272,21 +277,21 @@ fn donor_restart_interrupts_stream_but_not_save() {
 #[test]
 fn last_survivor_supplies_backup_and_recovers_group() {
     let (_old, [file, _]) = two_backups();
-    let site = TestGroup::new(3, Durability::Disk);
-    let [first, second, survivor] = [0, 1, 2].map(|id| site.app(id).restore(&file).start().unwrap());
+    let testbed = TestGroup::new(3, Durability::Disk);
+    let [first, second, survivor] = [0, 1, 2].map(|id| testbed.app(id).restore(&file).start().unwrap());
     let ticket = first.session().wait().unwrap();
     assert_eq!(first.write_as(ticket, "home".into()).wait(), Ok(2));
     wait_for_visits(&survivor, 2);
     drop((first, second));
-    (0..2).for_each(|id| site.wipe(id));
+    (0..2).for_each(|id| testbed.wipe(id));
 
-    assert!(matches!(BackupSource::group(&site.group), Err(BackupError::NoLeader)));
-    eventually(|| BackupSource::member(&site.group, 2)).save(&file).unwrap();
+    assert!(matches!(BackupSource::group(&testbed.group), Err(BackupError::NoLeader)));
+    eventually(|| BackupSource::member(&testbed.group, 2)).save(&file).unwrap();
     assert_eq!(Backup::open(&file).unwrap().load(Typed(Visits::default())).unwrap().0.0["home"], 2);
 
     drop(survivor);
-    let nodes = [0, 1, 2].map(|id| site.app(id).replaces_lost(id < 2).start().unwrap());
-    let mut members = Membership::connect(&site.group).unwrap().timeout(WAIT_LIMIT);
+    let nodes = [0, 1, 2].map(|id| testbed.app(id).replaces_lost(id < 2).start().unwrap());
+    let mut members = Membership::connect(&testbed.group).unwrap().timeout(WAIT_LIMIT);
     let recovery = eventually::<_, RecoveryError>(|| members.recover(false)).unwrap();
     assert_eq!((recovery.source.0, recovery.logs[0].unwrap().state), (2, LogState::Incomplete));
     assert_eq!(nodes[0].write_as(ticket, "home".into()).wait(), Ok(2));

@@ -39,9 +39,10 @@ impl App for Counter {
     }
 }
 
-fn start(site: &TestGroup, id: u8, bootstrap: bool, warnings: &Sender<(u8, String)>) -> Node<Counter> {
+fn start(testbed: &TestGroup, id: u8, bootstrap: bool, warnings: &Sender<(u8, String)>) -> Node<Counter> {
     let warnings = warnings.clone();
-    site.builder(id)
+    testbed
+        .builder(id)
         .bootstrap(bootstrap)
         .notices(move |notice| {
             if let Notice::Warning(warning) = notice
@@ -83,13 +84,13 @@ fn assert_divergence_is_reported(nodes: &[Node<Counter>], warnings: &Receiver<(u
 #[test]
 fn divergence_is_reported_and_leader_restart_is_not() {
     for durability in [Durability::Memory, Durability::Disk] {
-        let (site, (sender, warnings)) = (TestGroup::new(3, durability), channel());
-        let mut nodes: Vec<_> = (0..3).map(|id| start(&site, id, true, &sender)).collect();
+        let (testbed, (sender, warnings)) = (TestGroup::new(3, durability), channel());
+        let mut nodes: Vec<_> = (0..3).map(|id| start(&testbed, id, true, &sender)).collect();
         count(&nodes);
         let leader = nodes[0].status().leader.expect("a leader has just committed a write");
         nodes.remove(leader.into());
         count(&nodes);
-        let restarted = start(&site, leader, false, &sender);
+        let restarted = start(&testbed, leader, false, &sender);
         wait_until(&restarted, "it has rejoined", |status| status.role == Role::Follower);
         nodes.push(restarted);
         count(&nodes);

@@ -32,8 +32,8 @@ fn application_panic_stops_only_that_member() {
 #[test]
 fn status_reports_quorum_loss_and_recovery() {
     // In `memory` mode, the group would not survive the restart of two members.
-    let site = TestGroup::new(3, Durability::Disk);
-    let member = |id, bootstrap| site.app(id).bootstrap(bootstrap).start().unwrap();
+    let testbed = TestGroup::new(3, Durability::Disk);
+    let member = |id, bootstrap| testbed.app(id).bootstrap(bootstrap).start().unwrap();
     let first = member(0, true);
     let others = [member(1, true), member(2, true)];
     assert_eq!(first.write("home".into()).wait(), Ok(1));
@@ -48,9 +48,9 @@ fn status_reports_quorum_loss_and_recovery() {
 
 #[test]
 fn disk_group_survives_full_restart() {
-    let site = TestGroup::new(3, Durability::Disk);
+    let testbed = TestGroup::new(3, Durability::Disk);
     for round in 0..3 {
-        let nodes = [0, 1, 2].map(|id| site.app(id).bootstrap(round == 0).start().unwrap());
+        let nodes = [0, 1, 2].map(|id| testbed.app(id).bootstrap(round == 0).start().unwrap());
         for n in 1..=20 {
             assert_eq!(nodes[n % 3].write("home".into()).wait(), Ok((20 * round + n) as u64));
         }

@@ -26,8 +26,8 @@ fn first_successful_read(node: &Node<Visits>) -> u64 {
 #[test]
 fn restarted_member_serves_reads_only_after_loading() {
     for durability in [Durability::Disk, Durability::Memory] {
-        let site = TestGroup::new(3, durability);
-        let start = |id, bootstrap| site.app(id).bootstrap(bootstrap).start().unwrap();
+        let testbed = TestGroup::new(3, durability);
+        let start = |id, bootstrap| testbed.app(id).bootstrap(bootstrap).start().unwrap();
         let mut nodes = vec![start(0, true)];
         assert_eq!(nodes[0].read_local("home".into()).wait(), Ok(0), "a new group has nothing to load");
         nodes.extend([start(1, true), start(2, true)]);

@@ -70,25 +70,25 @@ fn wait_for_count(node: &RawNode, count: u64) -> u64 {
 
 #[test]
 fn restart_replays_only_missing_ops_and_answers_retries() {
-    let site = TestGroup::new(1, Durability::Disk);
-    let node = site.start_on_disk(true).remove(0);
-    site.fill(&node);
+    let testbed = TestGroup::new(1, Durability::Disk);
+    let node = testbed.start_on_disk(true).remove(0);
+    testbed.fill(&node);
     let ticket = node.session(b"add".into()).wait().unwrap();
     let response = node.write_as(ticket, b"add".into()).wait();
     assert_eq!(node.inspect(|machine: &FileCounter| machine.snapshots.get()).wait(), Ok(0));
     drop(node);
-    let dir = site.sole_entry(0, "state-");
+    let dir = testbed.sole_entry(0, "state-");
     for loses_power in [false, true] {
         if loses_power {
             fs::copy(dir.join("synced"), dir.join("current")).unwrap();
         }
         let missing = 22 - FileCounter::open(&dir).unwrap().count();
-        let node = site.start_on_disk(false).remove(0);
+        let node = testbed.start_on_disk(false).remove(0);
         assert_eq!(node.write_as(ticket, b"add".into()).wait(), response);
         assert_eq!((wait_for_count(&node, 22), missing > 0), (missing, loses_power));
     }
 
-    let refusal = || site.on_disk(0).start().unwrap_err().to_string();
+    let refusal = || testbed.on_disk(0).start().unwrap_err().to_string();
     fs::write(dir.join("current"), "?").unwrap();
     assert!(refusal().contains("cannot open the state machine"), "{}", refusal());
     fs::remove_file(dir.join("current")).unwrap();
@@ -105,19 +105,19 @@ fn a_replacement_keeps_one_directory_and_restarts_from_it() {
     (1..20).for_each(|_| _ = add(&node));
     eventually(|| node.admin().backup()).save(old.path("backup")).unwrap();
     for durability in [Durability::Disk, Durability::Memory] {
-        let site = TestGroup::new(3, durability);
+        let testbed = TestGroup::new(3, durability);
         let mut nodes =
-            Vec::from([0, 1, 2].map(|id| site.on_disk(id).restore(old.path("backup")).start().unwrap()));
+            Vec::from([0, 1, 2].map(|id| testbed.on_disk(id).restore(old.path("backup")).start().unwrap()));
         let count = add(&nodes[0]);
         nodes.iter().for_each(|node| assert_eq!(wait_for_count(node, count), 1));
         nodes.pop();
-        site.wipe(2);
+        testbed.wipe(2);
         for count in [21, 22] {
-            fs::create_dir_all(site.path("2/state-0000000000000007.new")).unwrap();
-            let node = site.on_disk(2).replaces_lost(count == 21).start().unwrap();
+            fs::create_dir_all(testbed.path("2/state-0000000000000007.new")).unwrap();
+            let node = testbed.on_disk(2).replaces_lost(count == 21).start().unwrap();
             assert_eq!(add(&node), count);
             assert!(wait_for_count(&node, count) <= count - 20);
-            site.sole_entry(2, "state-");
+            testbed.sole_entry(2, "state-");
         }
     }
 }
@@ -146,21 +146,21 @@ fn backups_of_a_group_and_of_a_directory_restore() {
 
 #[test]
 fn a_failed_commit_stops_the_member_and_loses_nothing() {
-    let site = TestGroup::new(1, Durability::Disk);
-    let node = site.start_on_disk(true).remove(0);
-    let blocker = site.sole_entry(0, "state-").join("current");
+    let testbed = TestGroup::new(1, Durability::Disk);
+    let node = testbed.start_on_disk(true).remove(0);
+    let blocker = testbed.sole_entry(0, "state-").join("current");
     fs::create_dir(&blocker).unwrap();
     let _outcome = node.write(b"add".into()).wait();
     let cause = node.join().wait().unwrap_err().to_string();
     assert!(cause.contains("Is a directory"), "{cause}");
     fs::remove_dir(blocker).unwrap();
-    assert_eq!(add(&site.start_on_disk(false)[0]), 2);
+    assert_eq!(add(&testbed.start_on_disk(false)[0]), 2);
 }
 
 #[test]
 fn unsupported_settings_are_refused() {
-    let site = TestGroup::new(1, Durability::Process);
-    for builder in [site.on_disk(0), RawNode::on_disk(Group::loopback(1).unwrap(), 0, FileCounter::open)] {
+    let testbed = TestGroup::new(1, Durability::Process);
+    for builder in [testbed.on_disk(0), RawNode::on_disk(Group::loopback(1).unwrap(), 0, FileCounter::open)] {
         assert!(matches!(builder.bootstrap(true).start(), Err(OpenError::OnDiskSettings)));
     }
 }
@@ -169,29 +169,29 @@ fn unsupported_settings_are_refused() {
 #[test]
 fn a_temporary_machine_runs_in_the_simulator() {
     use electrode_replica::testing::{Request, Simulation};
-    let site = TestGroup::new(1, Durability::Memory);
+    let testbed = TestGroup::new(1, Durability::Memory);
     let generate = |rng: &mut fastrand::Rng| match rng.u8(0..3) {
         0 => Request::Read(b"count".to_vec()),
         1 => Request::Write(b"later".to_vec()),
         _ => Request::Write(b"add".to_vec()),
     };
-    let simulation = Simulation::raw(move || site.temporary(), generate);
+    let simulation = Simulation::raw(move || testbed.temporary(), generate);
     simulation.duration(std::time::Duration::from_millis(400)).run(0..electrode_testkit::by_tier(2, 10));
 }
 
 #[test]
 fn the_default_durability_warns_and_keeps_the_files() {
     for is_chosen in [false, true] {
-        let (mut site, notices) = (TestGroup::new(1, Durability::Memory), super::Notices::default());
+        let (mut testbed, notices) = (TestGroup::new(1, Durability::Memory), super::Notices::default());
         if is_chosen {
-            site.group.set_durability(Durability::Memory);
+            testbed.group.set_durability(Durability::Memory);
         }
-        let node = site.on_disk(0).bootstrap(true).notices(notices.callback()).start().unwrap();
+        let node = testbed.on_disk(0).bootstrap(true).notices(notices.callback()).start().unwrap();
         assert_eq!((add(&node), notices.contain("no durability was chosen")), (1, !is_chosen));
         node.stop().wait().unwrap();
-        let dir = site.sole_entry(0, "state-");
+        let dir = testbed.sole_entry(0, "state-");
         // A single member has no peer to fetch its state from, so an attempted restart must not delete the files.
-        drop(site.on_disk(0).start());
+        drop(testbed.on_disk(0).start());
         assert_eq!(FileCounter::open(&dir).unwrap().count(), 1);
     }
 }

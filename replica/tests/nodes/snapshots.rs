@@ -59,11 +59,11 @@ fn wait_for_warning(warnings: &Receiver<String>, parts: &[&str]) {
 fn log_is_kept(durability: Durability, members: u8) {
     // Enough for a snapshot, which is taken after 64 MiB of log.
     const WRITES: u64 = 68;
-    let mut site = TestGroup::new(members, durability);
-    site.group.timeouts.leader_timeout_ms = 10_000;
+    let mut testbed = TestGroup::new(members, durability);
+    testbed.group.timeouts.leader_timeout_ms = 10_000;
     let start = |bootstrap| -> Vec<_> {
         (0..members)
-            .map(|id| start_with_warnings(site.builder::<Undecodable>(id).bootstrap(bootstrap)))
+            .map(|id| start_with_warnings(testbed.builder::<Undecodable>(id).bootstrap(bootstrap)))
             .collect()
     };
     let nodes = start(true);

@@ -147,7 +147,7 @@ impl App for Bridge {
 }
 
 struct Cluster {
-    site: TestGroup,
+    testbed: TestGroup,
     nodes: Vec<RawNode>,
     notices: Notices,
     total: u64,
@@ -155,11 +155,11 @@ struct Cluster {
 
 impl Cluster {
     fn new(durability: Durability) -> Self {
-        let mut site = TestGroup::new(3, durability);
-        site.group.set_durability(durability);
-        site.group.timeouts.heartbeat_interval_ms = 5;
-        site.group.timeouts.request_timeout_ms = WAIT_LIMIT.as_millis() as u64;
-        let mut cluster = Self { site, nodes: Vec::new(), notices: Notices::default(), total: 0 };
+        let mut testbed = TestGroup::new(3, durability);
+        testbed.group.set_durability(durability);
+        testbed.group.timeouts.heartbeat_interval_ms = 5;
+        testbed.group.timeouts.request_timeout_ms = WAIT_LIMIT.as_millis() as u64;
+        let mut cluster = Self { testbed, nodes: Vec::new(), notices: Notices::default(), total: 0 };
         (0..3).for_each(|id| cluster.start::<Old>(id, true));
         cluster.add();
         cluster
@@ -169,13 +169,13 @@ impl Cluster {
         if !is_first {
             let _ = self.nodes.remove(id.into()).stop().wait();
         }
-        let builder = boxed(&self.site.group, id, Typed::<A>::default).data_dir(self.site.path(id));
+        let builder = boxed(&self.testbed.group, id, Typed::<A>::default).data_dir(self.testbed.path(id));
         self.nodes
             .insert(id.into(), builder.bootstrap(is_first).notices(self.notices.callback()).start().unwrap());
     }
 
     fn client<A: App>(&self) -> Client<A> {
-        Client::connect(&self.site.group).unwrap()
+        Client::connect(&self.testbed.group).unwrap()
     }
 
     /// Writes through an old client, and gives the members time to check for divergence and to compact their logs.

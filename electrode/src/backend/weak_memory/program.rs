@@ -167,25 +167,25 @@ fn log_prepare(
 
 /// An ack that arrives at the leader.
 #[derive(Clone)]
-pub(super) struct Vote {
+pub(super) struct AckPacket {
     pub sender: ReplicaId,
     pub header: Header,
 }
 
-pub(super) struct VoteOutcome {
+pub(super) struct AckOutcome {
     pub verdict: Verdict,
     /// User space had requested a wake-up, so the program passes the packet to it.
     pub woke: bool,
 }
 
 /// Processes a member's ack.
-pub(super) fn vote(memory: &LoomMemory, ack: &Vote) -> VoteOutcome {
+pub(super) fn vote(memory: &LoomMemory, ack: &AckPacket) -> AckOutcome {
     let mut woke = false;
     let verdict = count_ack(memory, ack, &mut woke).unwrap_or_else(|verdict| verdict);
-    VoteOutcome { verdict, woke }
+    AckOutcome { verdict, woke }
 }
 
-fn count_ack(memory: &LoomMemory, ack: &Vote, woke: &mut bool) -> Result<Verdict, Verdict> {
+fn count_ack(memory: &LoomMemory, ack: &AckPacket, woke: &mut bool) -> Result<Verdict, Verdict> {
     let header = &ack.header;
     let (gate, last) = (load_gate(memory), header.last());
     rules::admit_gate(Kind::PrepareOk, gate.state)?;

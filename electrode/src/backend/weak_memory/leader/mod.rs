@@ -8,7 +8,7 @@ use std::sync::Arc;
 use loom::sync::atomic::{AtomicU64, Ordering};
 
 use super::memory::{LoomMemory, MEMBERS};
-use super::program::{self, Vote, VoteOutcome};
+use super::program::{self, AckOutcome, AckPacket};
 use super::{ExplorationStats, PlantedBug, Results, assert_sound, explore};
 use crate::abi::Verdict;
 use crate::backend::{RoundSlot, Wake, shared};
@@ -27,7 +27,7 @@ const FIRST_EPOCH: Epoch = Epoch(1);
 enum Step {
     /// Publishes a round (L1) and sends its Prepare, unless the window is full.
     Begin { op: u64, threshold: u32 },
-    /// Recounts once (L4).
+    /// Checks the match indexes once for rounds that have reached a quorum (L4).
     Recount,
     /// Arms the doorbell and polls once more.
     Sleep,
@@ -118,11 +118,11 @@ impl UserSpace {
     }
 
     /// Checks the invariants at the end of an execution, given every ack and its outcome.
-    fn check(&mut self, results: &[(Ack, VoteOutcome)]) {
+    fn check(&mut self, results: &[(Ack, AckOutcome)]) {
         self.recount();
         let round_of = |ack: &Ack| self.started.get(ack.round as usize - 1).copied();
         let refused =
-            |outcome: &VoteOutcome| matches!(outcome.verdict, Verdict::DropVoteStale | Verdict::PassFrozen);
+            |outcome: &AckOutcome| matches!(outcome.verdict, Verdict::DropVoteStale | Verdict::PassFrozen);
         let spurious = results.iter().find(|(ack, outcome)| round_of(ack).is_none() && !refused(outcome));
         assert!(
             spurious.is_none(),
@@ -177,7 +177,7 @@ impl UserSpace {
     }
 
     /// Checks that the match indexes reflect this epoch's counted acks (L2), and that they determine which rounds complete (L4).
-    fn check_match_indexes(&self, results: &[(Ack, VoteOutcome)]) {
+    fn check_match_indexes(&self, results: &[(Ack, AckOutcome)]) {
         let mut acked = BTreeMap::new();
         for peer in voters().iter() {
             let ops = |only_counted: bool| {
@@ -244,17 +244,17 @@ fn run(bug: PlantedBug, scenario: &Scenario) -> Vec<Verdict> {
         })
     });
     scenario.script.iter().for_each(|step| user.step(*step));
-    cpus.into_iter().for_each(|cpu| cpu.join().expect("loom ends the execution first"));
+    cpus.into_iter().for_each(|cpu| cpu.join().expect("loom aborts if a thread panics"));
     let results = results.lock().unwrap();
     user.check(&results);
     results.iter().map(|(_, outcome)| outcome.verdict).collect()
 }
 
-fn vote(sender: u8, leader_epoch: Epoch, op: OpNumber) -> Vote {
+fn vote(sender: u8, leader_epoch: Epoch, op: OpNumber) -> AckPacket {
     let batch = Batch { view: VIEW, first: op, last: op, round_tag: 0, leader_epoch };
     let prepare = ORIGIN.prepare(&batch, OpNumber(0), voters(), 0);
     let sender = ReplicaId(sender);
-    Vote { sender, header: wire::prepare_ok(&prepare, sender, 20 + u32::from(sender.0), op) }
+    AckPacket { sender, header: wire::prepare_ok(&prepare, sender, 20 + u32::from(sender.0), op) }
 }
 
 #[derive(Clone)]
