@@ -238,8 +238,8 @@ impl Cluster {
                 .map(drop)
                 .map_err(text),
             Compact => {
-                // Version 0, the command, and padding that fills the log.
-                let mut command = vec![0];
+                // Padding fills the log. The version differs, so `upgrade_command` decodes the command and ignores the padding.
+                let mut command = vec![1];
                 electrode_replica::pack(&request, &mut command).unwrap();
                 electrode_replica::pack(&" ".repeat(1 << 19), &mut command).unwrap();
                 (0..16).try_for_each(|_| self.nodes[1].write(command.clone()).wait().map(drop).map_err(text))
