@@ -68,7 +68,7 @@ pub(crate) mod simulation {
     pub use crate::simulation::{CacheTable as Answering, LeaderProgress as Heard};
 }
 
-#[cfg(target_os = "linux")]
+#[cfg(ebpf)]
 pub(crate) mod inspect {
     pub use crate::inspect::{AttachedEndpoint as Installed, attached_endpoints as installed};
 }
