@@ -123,9 +123,9 @@ mod tests {
         kernel.control.gate = GateWord { state, busy: false, epoch: EPOCH, op: OpNumber(6) }.pack();
         kernel.control.own_mac = words::mac_word(Some(MACS[1]));
         kernel.control.incarnation = [INCARNATION.into(); 32];
-        // Op 7 awaits two acks. The `vote` word records which peers have acknowledged it.
+        // Op 7 awaits two acks. The ack word records which peers have acknowledged it.
         *kernel.round_mut(OpNumber(7)) = Round {
-            vote: words::vote_word(EPOCH, OpNumber(7)),
+            vote: words::ack_word(EPOCH, OpNumber(7)),
             op: 7,
             view: 0,
             round_tag: 0,

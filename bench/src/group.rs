@@ -204,7 +204,7 @@ impl Group {
             // The verdicts of acks that the kernel counted. The last two complete a quorum, without and with a wake-up.
             let ack_verdicts = [Verdict::DropVote, Verdict::DropQuorumQuiet, Verdict::PassQuorum];
             let counted: u64 = ack_verdicts.iter().map(|verdict| leader.kernel(*verdict)).sum();
-            assert_mostly("votes in the kernel", counted, self.op * (self.config.members as u64 / 2));
+            assert_mostly("acks in the kernel", counted, self.op * (self.config.members as u64 / 2));
         }
         for follower in 1..self.config.members {
             let stats = stats(follower);

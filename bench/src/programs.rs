@@ -104,7 +104,7 @@ impl Programs {
     pub fn begin_round(&self, op: u64) {
         let round = elec_round {
             // Records which peers have acknowledged the op.
-            vote: words::vote_word(EPOCH, OpNumber(op)),
+            vote: words::ack_word(EPOCH, OpNumber(op)),
             op,
             voters: 0b110,
             threshold: 2,

@@ -19,12 +19,12 @@ pub const EPOCH_BITS: u32 = 13;
 pub const BUSY_SHIFT: u32 = 61;
 /// Position of the gate word's state.
 pub const STATE_SHIFT: u32 = 62;
-/// The number of low op bits in a vote word, which records a round's acks as `{epoch, op, ack bitmap}`.
-pub const VOTE_OP_BITS: u32 = 19;
-/// Position of the op in a vote word.
-pub const VOTE_OP_SHIFT: u32 = 32;
-/// Position of the epoch in a vote word.
-pub const VOTE_EPOCH_SHIFT: u32 = 51;
+/// The number of low op bits in an ack word, which records a round's acks as `{epoch, op, ack bitmap}`.
+pub const ACK_OP_BITS: u32 = 19;
+/// Position of the op in an ack word.
+pub const ACK_OP_SHIFT: u32 = 32;
+/// Position of the epoch in an ack word.
+pub const ACK_EPOCH_SHIFT: u32 = 51;
 /// The valid bit of a MAC address word: `{valid:16, mac:48}`.
 pub const MAC_VALID: u64 = 1 << 48;
 /// Length of the fixed header that precedes every payload.

@@ -19,6 +19,9 @@ pub(crate) mod root {
 }
 
 pub(crate) mod abi {
+    pub use crate::abi::{
+        ACK_EPOCH_SHIFT as VOTE_EPOCH_SHIFT, ACK_OP_BITS as VOTE_OP_BITS, ACK_OP_SHIFT as VOTE_OP_SHIFT,
+    };
     pub use crate::abi::{FLAG_PADDED as FLAG_FILLED, GSO_SEGMENTS_MAX as TRAIN_MAX};
 }
 
@@ -52,6 +55,9 @@ pub(crate) mod read_cache {
 }
 
 pub(crate) mod rules {
+    pub use crate::rules::{
+        AckDecision as Vote, QuorumStatus as Tally, ack_decision as vote_decision, admit_ack as admit_voter,
+    };
     pub use crate::rules::{Progress as News, progress as news};
     pub use crate::rules::{check_slot as room, is_expected_incarnation as incarnation_counts};
 }
@@ -61,6 +67,10 @@ pub(crate) mod udp_offload {
         attach_buffer as make_room, segment_size as segment_of, set_gro as take_joined,
         set_segment_size as cut_into,
     };
+}
+
+pub(crate) mod words {
+    pub use crate::words::{ack_senders as voters_of, ack_word as vote_word, ack_word_is_for as vote_is_for};
 }
 
 #[cfg(feature = "simulation")]

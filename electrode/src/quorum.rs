@@ -36,7 +36,7 @@ pub fn quorum_point(acked: &[OpNumber], voters: ReplicaSet, threshold: usize) ->
 
 /// Returns the highest op that a leader whose log ends at `own` may commit. The result never exceeds `own`.
 ///
-/// `threshold` includes the leader's vote.
+/// `threshold` includes the leader's own ack.
 pub fn commit_point(
     acked: &[OpNumber],
     me: ReplicaId,
@@ -52,9 +52,9 @@ pub fn commit_point(
     quorum_point(&all, voters.with(me), threshold).min(own)
 }
 
-/// Returns whether `votes` includes at least `threshold` of `voters`.
-pub fn is_quorum(votes: ReplicaSet, voters: ReplicaSet, threshold: usize) -> bool {
-    threshold != 0 && votes.intersection(voters).len() >= threshold
+/// Returns whether `acks` includes at least `threshold` of `voters`.
+pub fn is_quorum(acks: ReplicaSet, voters: ReplicaSet, threshold: usize) -> bool {
+    threshold != 0 && acks.intersection(voters).len() >= threshold
 }
 
 #[cfg(test)]

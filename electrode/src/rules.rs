@@ -5,8 +5,8 @@
 //! 1. [`admit_config`] (F1), after [`crate::wire::parse`]
 //! 2. [`admit_gate`] (F2, L2)
 //! 3. [`admit_view`] (F3)
-//! 4. [`admit_leader`] (F4) for Prepare and Commit, [`admit_voter`] (L2) for PrepareOk
-//! 5. [`position`], [`check_slot`] and [`duplicate`] (F5, F6, F8), or [`merge_max`] and [`vote_decision`] (L2, L3)
+//! 4. [`admit_leader`] (F4) for Prepare and Commit, [`admit_ack`] (L2) for PrepareOk
+//! 5. [`position`], [`check_slot`] and [`duplicate`] (F5, F6, F8), or [`merge_max`] and [`ack_decision`] (L2, L3)
 //!
 //! `Err` holds the verdict of a rejected packet.
 
@@ -65,7 +65,7 @@ pub fn admit_leader(
 
 /// Checks that an ack has another member's ID, address and expected incarnation (L2), and returns that
 /// member. `DropVoteStranger` means that the ack is from an unexpected incarnation or from this member.
-pub fn admit_voter(
+pub fn admit_ack(
     me: ReplicaId,
     members: &[SocketAddr],
     expected: impl FnOnce(ReplicaId) -> u32,
@@ -82,7 +82,7 @@ pub fn admit_voter(
     Ok(sender)
 }
 
-/// Like [`admit_voter`], for a quorum read's request or response (L16).
+/// Like [`admit_ack`], for a quorum read's request or response (L16).
 pub fn admit_peer(
     me: ReplicaId,
     members: &[SocketAddr],
@@ -90,7 +90,7 @@ pub fn admit_peer(
     header: &Header,
     from: SocketAddr,
 ) -> Result<ReplicaId, Verdict> {
-    admit_voter(me, members, expected, header, from).map_err(|_| Verdict::DropSource)
+    admit_ack(me, members, expected, header, from).map_err(|_| Verdict::DropSource)
 }
 
 /// Returns whether a packet's incarnation is the expected one. Zero matches none (D1).
@@ -252,16 +252,16 @@ pub fn admit_leader_epoch(gate: Epoch, echoed: Epoch) -> Result<(), Verdict> {
 
 /// Returns whether op `last` can have been sent in this epoch: its round slot holds it or a later op (L2).
 /// Without this check, one forged ack could cover all future ops.
-pub fn was_sent(vote: u64, round_op: OpNumber, epoch: Epoch, last: OpNumber) -> bool {
-    vote >> crate::abi::VOTE_EPOCH_SHIFT == u64::from(epoch.0) && last <= round_op
+pub fn was_sent(ack_word: u64, round_op: OpNumber, epoch: Epoch, last: OpNumber) -> bool {
+    ack_word >> crate::abi::ACK_EPOCH_SHIFT == u64::from(epoch.0) && last <= round_op
 }
 
 /// A copy of the round in slot `last mod window`.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RoundState {
-    /// The vote word: `{epoch, op, bitmap of the peers that have acknowledged}`.
+    /// The ack word: `{epoch, op, bitmap of the peers that have acknowledged}`.
     pub vote: u64,
-    /// The full op number. The vote word holds only its low 19 bits.
+    /// The full op number. The ack word holds only its low 19 bits.
     pub op: OpNumber,
     /// View of the round.
     pub view: View,
@@ -275,19 +275,19 @@ pub struct RoundState {
 
 /// A valid ack. It counts once the compare-and-swap from [`RoundState::vote`] to `word` succeeds.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub struct Vote {
-    /// The vote word with the sender's bit set.
+pub struct AckDecision {
+    /// The ack word with the sender's bit set.
     pub word: u64,
-    /// The vote's effect on the round (L3).
-    pub tally: Tally,
+    /// The ack's effect on the round (L3).
+    pub tally: QuorumStatus,
 }
 
-/// The number of votes in a round, relative to its threshold (L3).
+/// The number of acks in a round, relative to its threshold (L3).
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Tally {
-    /// The round needs more votes.
+pub enum QuorumStatus {
+    /// The round needs more acks.
     Below,
-    /// This vote completes the round, and may wake user space.
+    /// This ack completes the round, and may wake user space.
     Completes,
     /// The round was already complete.
     Above,
@@ -295,11 +295,11 @@ pub enum Tally {
 
 /// Decides whether the ack in `header` counts in `round` (L2, L3).
 ///
-/// Read the vote word before the other fields, and CAS against that value. A successful CAS proves that the
+/// Read the ack word before the other fields, and CAS against that value. A successful CAS proves that the
 /// fields were consistent, because user space invalidates the word before it changes them (L1).
-pub fn vote_decision(round: &RoundState, epoch: Epoch, header: &Header) -> Result<Vote, Verdict> {
+pub fn ack_decision(round: &RoundState, epoch: Epoch, header: &Header) -> Result<AckDecision, Verdict> {
     let last = header.last();
-    let same_round = words::vote_is_for(round.vote, epoch, last)
+    let same_round = words::ack_word_is_for(round.vote, epoch, last)
         && round.op == last
         && round.view == header.view()
         && round.round_tag == header.round_tag.get();
@@ -307,17 +307,17 @@ pub fn vote_decision(round: &RoundState, epoch: Epoch, header: &Header) -> Resul
         return Err(Verdict::DropVoteStale);
     }
     let sender = ReplicaId(header.sender);
-    let before = words::voters_of(round.vote);
+    let before = words::ack_senders(round.vote);
     if !round.voters.contains(sender) || before.contains(sender) {
         return Err(Verdict::DropVoteRepeated);
     }
-    let votes = before.with(sender).intersection(round.voters).len() as u64;
-    let tally = match votes.cmp(&u64::from(round.threshold)) {
-        std::cmp::Ordering::Less => Tally::Below,
-        std::cmp::Ordering::Equal => Tally::Completes,
-        std::cmp::Ordering::Greater => Tally::Above,
+    let acks = before.with(sender).intersection(round.voters).len() as u64;
+    let status = match acks.cmp(&u64::from(round.threshold)) {
+        std::cmp::Ordering::Less => QuorumStatus::Below,
+        std::cmp::Ordering::Equal => QuorumStatus::Completes,
+        std::cmp::Ordering::Greater => QuorumStatus::Above,
     };
-    Ok(Vote { word: round.vote | 1 << sender.0, tally })
+    Ok(AckDecision { word: round.vote | 1 << sender.0, tally: status })
 }
 
 #[cfg(test)]

@@ -4,15 +4,18 @@
 //! |---|---|
 //! | gate | `state:2, busy:1, epoch:13, op:48` |
 //! | tagged op | `0:3, epoch:13, op:48` |
-//! | vote | `epoch:13, op:19, voters:32` |
+//! | ack | `epoch:13, op:19, acks:32` |
 //! | MAC address | `0:15, valid:1, mac:48` |
 
 use crate::abi;
 use crate::types::{Epoch, OpNumber, ReplicaSet};
 
+#[doc(hidden)]
+pub use crate::compat::words::*;
+
 const OP_MASK: u64 = (1 << abi::OP_BITS) - 1;
 const EPOCH_MASK: u64 = (1 << abi::EPOCH_BITS) - 1;
-const VOTE_OP_MASK: u64 = (1 << abi::VOTE_OP_BITS) - 1;
+const ACK_OP_MASK: u64 = (1 << abi::ACK_OP_BITS) - 1;
 
 /// Encodes a MAC address with its first byte lowest, or `None` as zero.
 pub fn mac_word(mac: Option<[u8; 6]>) -> u64 {
@@ -80,20 +83,20 @@ pub fn op_in_epoch(word: u64, epoch: Epoch) -> OpNumber {
     if word >> abi::OP_BITS == u64::from(epoch.0) { OpNumber(word & OP_MASK) } else { OpNumber(0) }
 }
 
-/// Returns the initial vote word of a round: its epoch and op, with an empty bitmap of acks.
-pub fn vote_word(epoch: Epoch, op: OpNumber) -> u64 {
-    (u64::from(epoch.0) & EPOCH_MASK) << abi::VOTE_EPOCH_SHIFT | (op.0 & VOTE_OP_MASK) << abi::VOTE_OP_SHIFT
+/// Returns the initial ack word of a round: its epoch and op, with an empty bitmap of acks.
+pub fn ack_word(epoch: Epoch, op: OpNumber) -> u64 {
+    (u64::from(epoch.0) & EPOCH_MASK) << abi::ACK_EPOCH_SHIFT | (op.0 & ACK_OP_MASK) << abi::ACK_OP_SHIFT
 }
 
-/// Returns the members whose acks are recorded in a vote word.
-pub fn voters_of(vote: u64) -> ReplicaSet {
-    ReplicaSet::from_mask(vote as u32)
+/// Returns the members whose acks are recorded in an ack word.
+pub fn ack_senders(word: u64) -> ReplicaSet {
+    ReplicaSet::from_mask(word as u32)
 }
 
-/// Returns whether a vote word is for this epoch and op (L2). Comparing 19 bits of the op suffices, because
+/// Returns whether an ack word is for this epoch and op (L2). Comparing 19 bits of the op suffices, because
 /// fewer than 2^19 ops can be in flight.
-pub fn vote_is_for(vote: u64, epoch: Epoch, op: OpNumber) -> bool {
-    vote & !0xffff_ffff == vote_word(epoch, op)
+pub fn ack_word_is_for(word: u64, epoch: Epoch, op: OpNumber) -> bool {
+    word & !0xffff_ffff == ack_word(epoch, op)
 }
 
 #[cfg(test)]
@@ -110,12 +113,12 @@ mod tests {
         }
 
         #[test]
-        fn vote_word_identifies_its_round(e in 1u16..=Epoch::MAX, op in 1u64..1 << 40, bits: u32) {
-            let vote = vote_word(Epoch(e), OpNumber(op)) | u64::from(bits);
-            prop_assert!(vote_is_for(vote, Epoch(e), OpNumber(op)));
-            prop_assert!(!vote_is_for(vote, Epoch(e).next(), OpNumber(op)));
-            prop_assert!(!vote_is_for(vote, Epoch(e), OpNumber(op + 1)));
-            prop_assert_eq!(voters_of(vote).mask(), bits);
+        fn ack_word_identifies_its_round(e in 1u16..=Epoch::MAX, op in 1u64..1 << 40, bits: u32) {
+            let word = ack_word(Epoch(e), OpNumber(op)) | u64::from(bits);
+            prop_assert!(ack_word_is_for(word, Epoch(e), OpNumber(op)));
+            prop_assert!(!ack_word_is_for(word, Epoch(e).next(), OpNumber(op)));
+            prop_assert!(!ack_word_is_for(word, Epoch(e), OpNumber(op + 1)));
+            prop_assert_eq!(ack_senders(word).mask(), bits);
         }
     }
 

@@ -59,8 +59,8 @@ pub(crate) enum WordId {
     RingOnQuorum,
     /// A peer's match index (L2).
     Acked(ReplicaId),
-    /// The vote word (ack bitmap) of the round that ends with this op.
-    Vote(OpNumber),
+    /// The ack word of the round that ends with this op.
+    Acks(OpNumber),
 }
 
 /// The contents of a published log slot.
@@ -85,7 +85,7 @@ pub(crate) trait Log {
 
 /// All memory that an endpoint shares with its programs.
 pub(crate) trait Memory: Log {
-    /// Writes all fields of a round except its vote word, which the caller must have invalidated.
+    /// Writes all fields of a round except its ack word, which the caller must have invalidated.
     fn write_round(&self, round: &RoundSlot);
 
     /// Returns the number of round slots.
@@ -184,9 +184,9 @@ pub(crate) fn open(memory: &impl Memory, frozen: GateWord, opening: &Opening) {
             memory.word(WordId::Acked(ReplicaId(peer as u8))).store(0, Relaxed);
         }
         if opening.state == GateState::Lead {
-            // L8: votes of earlier epochs must not count.
+            // L8: acks of earlier epochs must not count.
             for slot in 0..memory.window() {
-                memory.word(WordId::Vote(OpNumber(slot.into()))).store(0, Relaxed);
+                memory.word(WordId::Acks(OpNumber(slot.into()))).store(0, Relaxed);
             }
         }
     }
@@ -206,12 +206,12 @@ pub(crate) fn release(memory: &impl Memory, op: OpNumber) {
 /// Invalidates, writes and publishes a round (L1). A program that is still counting an ack for the slot's
 /// previous round fails its CAS.
 pub(crate) fn begin_round(memory: &impl Memory, round: &RoundSlot) {
-    let vote = memory.word(WordId::Vote(round.op));
-    vote.store(0, Relaxed);
+    let ack_word = memory.word(WordId::Acks(round.op));
+    ack_word.store(0, Relaxed);
     // The invalidation must be visible before the fields change.
     memory.fence();
     memory.write_round(round);
-    vote.store(words::vote_word(round.epoch, round.op), Release);
+    ack_word.store(words::ack_word(round.epoch, round.op), Release);
 }
 
 /// Returns a peer's match index in `epoch` (L2).
@@ -219,10 +219,10 @@ pub(crate) fn acked(memory: &impl Memory, epoch: Epoch, peer: ReplicaId) -> OpNu
     words::op_in_epoch(memory.word(WordId::Acked(peer)).load(Acquire), epoch)
 }
 
-/// Returns the votes counted in a round (L4).
-pub(crate) fn votes(memory: &impl Memory, epoch: Epoch, op: OpNumber) -> ReplicaSet {
-    let vote = memory.word(WordId::Vote(op)).load(Acquire);
-    if words::vote_is_for(vote, epoch, op) { words::voters_of(vote) } else { ReplicaSet::EMPTY }
+/// Returns the acks counted in a round (L4).
+pub(crate) fn round_acks(memory: &impl Memory, epoch: Epoch, op: OpNumber) -> ReplicaSet {
+    let ack_word = memory.word(WordId::Acks(op)).load(Acquire);
+    if words::ack_word_is_for(ack_word, epoch, op) { words::ack_senders(ack_word) } else { ReplicaSet::EMPTY }
 }
 
 /// Arms the doorbells. A later change rings them, and the caller finds an earlier one by polling once more.

@@ -72,7 +72,7 @@ impl Round {
 /// The part of a [`FastPath`] that a recount reads.
 pub(crate) trait KernelAcks {
     fn acked(&self, epoch: Epoch, peer: ReplicaId) -> OpNumber;
-    fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet;
+    fn round_acks(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet;
 }
 
 impl<P: FastPath + ?Sized> KernelAcks for P {
@@ -80,7 +80,7 @@ impl<P: FastPath + ?Sized> KernelAcks for P {
         FastPath::acked(self, epoch, peer)
     }
 
-    fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
+    fn round_acks(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
         FastPath::votes(self, epoch, op)
     }
 }
@@ -88,7 +88,7 @@ impl<P: FastPath + ?Sized> KernelAcks for P {
 struct InFlight {
     round: Round,
     /// The peers whose acks were received in user space rather than counted by the kernel.
-    votes: ReplicaSet,
+    acks: ReplicaSet,
 }
 
 /// A round that has its quorum.
@@ -144,7 +144,7 @@ impl Leader {
         );
         self.independent += usize::from(round.independent);
         self.sent = self.sent.max(round.last);
-        self.rounds.push_back(InFlight { round, votes: ReplicaSet::EMPTY });
+        self.rounds.push_back(InFlight { round, acks: ReplicaSet::EMPTY });
     }
 
     pub fn abandon(&mut self, op: OpNumber) {
@@ -170,7 +170,7 @@ impl Leader {
             let same =
                 |r: &&mut InFlight| r.round.last == header.last() && r.round.tag == header.round_tag.get();
             if let Some(in_flight) = self.rounds.iter_mut().find(same) {
-                in_flight.votes = in_flight.votes.with(peer);
+                in_flight.acks = in_flight.acks.with(peer);
             }
         }
     }
@@ -204,7 +204,7 @@ impl Leader {
             let threshold = if bugs.single_vote_commits { 1 } else { round.threshold as usize };
             // This planted bug trusts the kernel's ack bitmap as well as the match indexes.
             let holders = match bugs.count_by_bits {
-                true => holders.max(fast_path.votes(self.epoch, round.last).len()),
+                true => holders.max(fast_path.round_acks(self.epoch, round.last).len()),
                 false => holders,
             };
             if round.independent || holders < threshold {
@@ -218,10 +218,10 @@ impl Leader {
             let before = self.rounds.len();
             self.rounds.retain(|in_flight| {
                 let round = &in_flight.round;
-                let kernel = fast_path.votes(epoch, round.last);
-                let votes = ReplicaSet::from_mask(kernel.mask() | in_flight.votes.mask());
+                let kernel = fast_path.round_acks(epoch, round.last);
+                let acks = ReplicaSet::from_mask(kernel.mask() | in_flight.acks.mask());
                 let complete =
-                    round.independent && votes.intersection(round.voters).len() >= round.threshold as usize;
+                    round.independent && acks.intersection(round.voters).len() >= round.threshold as usize;
                 if complete {
                     done(Completed { first: round.first, last: round.last, tag: round.tag });
                 }
@@ -235,13 +235,13 @@ impl Leader {
     pub fn would_complete(&self, fast_path: &(impl KernelAcks + ?Sized)) -> bool {
         let complete = |in_flight: &InFlight| {
             let round = &in_flight.round;
-            let votes = if round.independent {
-                let kernel = fast_path.votes(self.epoch, round.last).mask();
-                ReplicaSet::from_mask(kernel | in_flight.votes.mask()).intersection(round.voters).len()
+            let acks = if round.independent {
+                let kernel = fast_path.round_acks(self.epoch, round.last).mask();
+                ReplicaSet::from_mask(kernel | in_flight.acks.mask()).intersection(round.voters).len()
             } else {
                 round.voters.iter().filter(|p| self.acked(fast_path, *p) >= round.last).count()
             };
-            votes >= round.threshold as usize
+            acks >= round.threshold as usize
         };
         let candidates = if self.independent > 0 { self.rounds.len() } else { 1 };
         self.rounds.iter().take(candidates).any(complete)

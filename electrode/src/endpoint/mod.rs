@@ -169,9 +169,9 @@ impl<'a> From<Logged<'a>> for Event<'a> {
 pub struct PlantedBugs {
     /// A5, U8: user space appends without freezing the gate.
     pub append_beside_kernel: bool,
-    /// A6, L4: one vote completes a round.
+    /// A6, L4: one ack completes a round.
     pub single_vote_commits: bool,
-    /// A8, L4: rounds are counted by their vote bits instead of the match indexes.
+    /// A8, L4: rounds are counted by their ack bits instead of the match indexes.
     pub count_by_bits: bool,
     /// A9, L5: rounds are recounted only when an ack got through to user space.
     pub no_scan: bool,

@@ -383,7 +383,7 @@ impl Endpoint {
         let members = &self.config.members;
         let expected = |peer: ReplicaId| self.receiver.incarnations[peer.index()];
         if kind == Kind::PrepareOk {
-            rules::admit_voter(self.config.me, members, expected, header, from)?;
+            rules::admit_ack(self.config.me, members, expected, header, from)?;
             if !self.leader.is_current(self.gate.view(), header) {
                 return Err(Verdict::DropVoteStale);
             }

@@ -5,7 +5,7 @@
 
 use super::frame::{self, Datagram};
 use super::ingress::{Next, Pc, Run};
-use super::{Kernel, vote};
+use super::{Kernel, ack};
 use crate::abi::{HEADER_BYTES, Kind, Verdict};
 use crate::auth::tag;
 use crate::rules;
@@ -71,7 +71,7 @@ impl Run {
             Kind::AskTail => Ok(Pc::LoadTail),
             Kind::PrepareOk => {
                 rules::admit_leader_epoch(self.gate.epoch, self.header().leader_epoch())?;
-                Ok(Pc::Vote(vote::Pc::LoadVote))
+                Ok(Pc::Vote(ack::Pc::LoadVote))
             }
             Kind::Prepare | Kind::Commit => Ok(Pc::LoadProgress),
         }
@@ -93,12 +93,12 @@ impl Run {
         self.verify(kernel)
     }
 
-    pub(super) fn admit_voter(&mut self, kernel: &Kernel) -> Next {
+    pub(super) fn admit_ack(&mut self, kernel: &Kernel) -> Next {
         let expected = |id| kernel.incarnation(id);
         if !kernel.plants.source_unchecked {
             let members = &kernel.config.members;
             let from = self.datagram().from;
-            rules::admit_voter(kernel.params.me, members, expected, self.header(), from)?;
+            rules::admit_ack(kernel.params.me, members, expected, self.header(), from)?;
         } else if self.header().sender().is_none() {
             return Err(Verdict::DropSource);
         }

@@ -16,13 +16,13 @@
 //! 11. with keys: target, key and tag (F4; `DropTarget`, `DropKey`, `DropTag`)
 //! 12. record the leader's heartbeat (U9) and commit number (F10); a Commit ends here (`DropCommit`)
 //!
-//! Steps 1 to 5 and 9 to 11 are in [`super::admission`]. [`super::append`] or [`super::vote`] follows. A
+//! Steps 1 to 5 and 9 to 11 are in [`super::admission`]. [`super::append`] or [`super::ack`] follows. A
 //! request for the last op (`AskTail`) skips step 12, reloads the gate and gets a reply (L16; `TxTail`).
 
 use std::sync::Arc;
 
 use super::frame::{Checksum, Datagram};
-use super::{Action, Kernel, Outcome, append, cas, read_cache, vote};
+use super::{Action, Kernel, Outcome, ack, append, cas, read_cache};
 use crate::abi::{Header, Kind, Verdict};
 use crate::auth::Key;
 use crate::rules::{self, Progress};
@@ -73,7 +73,7 @@ pub(super) enum Pc {
         threshold: u64,
     },
     Append(append::Pc),
-    Vote(vote::Pc),
+    Vote(ack::Pc),
     Lookup(read_cache::Pc),
     Finished,
 }
@@ -182,7 +182,7 @@ impl Run {
                 })
             }
             Pc::AdmitLeader => self.admit_leader(kernel),
-            Pc::AdmitVoter => self.admit_voter(kernel),
+            Pc::AdmitVoter => self.admit_ack(kernel),
             Pc::AdmitPeer => self.admit_peer(kernel),
             Pc::LoadTail => {
                 let first = std::mem::replace(&mut self.gate, kernel.gate());
@@ -237,7 +237,7 @@ impl Run {
                 self.after_commit(kernel)
             }
             Pc::Append(pc) => self.append(pc, kernel),
-            Pc::Vote(pc) => self.vote(pc, kernel),
+            Pc::Vote(pc) => self.count_ack(pc, kernel),
             Pc::Lookup(pc) => self.step_lookup(pc, kernel),
             Pc::Finished => panic!("this run is over"),
         }

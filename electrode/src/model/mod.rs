@@ -4,10 +4,11 @@
 //! frame. A run is a step machine: [`Run::step`] makes at most one access to the shared memory, so a test
 //! can put another run, or user space, between any two of them. [`Kernel::process`] runs to the end.
 //!
-//! `ingress` drives a run, and `admission` validates the packet. `append` then handles a Prepare, and `vote`
+//! `ingress` drives a run, and `admission` validates the packet. `append` then handles a Prepare, and `ack`
 //! a PrepareOk. The model defines only the order of the memory accesses; the decisions are in
 //! [`crate::rules`]. [`frame`] parses and builds Ethernet frames, and [`params`] defines the shared memory.
 
+mod ack;
 mod admission;
 mod append;
 #[cfg(test)]
@@ -18,7 +19,6 @@ pub mod params;
 mod read_cache;
 #[cfg(test)]
 mod tests;
-mod vote;
 
 pub use ingress::{Run, Step};
 pub use params::{Config, Control, Params, Round, Slot};
@@ -63,11 +63,11 @@ pub struct PlantedBugs {
     pub stale_scratch: bool,
     /// A2, A3: every ack takes its op from a variable that all CPUs share.
     pub shared_scratch: bool,
-    /// A7: neither leader nor voter is checked against its address.
+    /// A7: neither the leader nor an ack's sender is checked against its address.
     pub source_unchecked: bool,
     /// F4: a wrong tag is accepted.
     pub tag_unchecked: bool,
-    /// A8, P13: votes are set by a plain OR.
+    /// A8, P13: ack bits are set by a plain OR.
     pub vote_by_or: bool,
     /// A11: a slot is reused before it is released.
     pub reuse_unreleased: bool,

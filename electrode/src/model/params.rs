@@ -113,7 +113,7 @@ pub struct Control {
 /// One broadcast and its acks, at index `last mod window` (`struct elec_round`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Round {
-    /// The vote word, `{epoch, op, bitmap of acks}`. Programs change it only by compare-and-swap.
+    /// The ack word, `{epoch, op, bitmap of acks}`. Programs change it only by compare-and-swap.
     pub vote: u64,
     /// Last op of the round.
     pub op: u64,

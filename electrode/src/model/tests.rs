@@ -89,7 +89,7 @@ pub(super) fn ack_frame(sender: u8, batch: &Batch) -> Vec<u8> {
 /// Publishes a round, as user space does before it sends the Prepare (L1).
 pub(super) fn open_round(kernel: &mut Kernel, batch: &Batch, voters: u32, threshold: u32) {
     *kernel.round_mut(batch.last) = Round {
-        vote: words::vote_word(EPOCH, batch.last),
+        vote: words::ack_word(EPOCH, batch.last),
         op: batch.last.0,
         view: batch.view.0,
         round_tag: batch.round_tag,

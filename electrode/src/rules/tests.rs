@@ -18,7 +18,7 @@ fn ack(sender: u8, last: u64, round_tag: u64) -> Header {
 
 fn round(last: u64, bits: u32, voters: u32, threshold: u32) -> RoundState {
     RoundState {
-        vote: words::vote_word(Epoch(5), OpNumber(last)) | u64::from(bits),
+        vote: words::ack_word(Epoch(5), OpNumber(last)) | u64::from(bits),
         op: OpNumber(last),
         view: View(3),
         round_tag: 99,
@@ -90,20 +90,20 @@ fn f10_applied_commit_is_bounded_by_log() {
 }
 
 #[test]
-fn l3_exactly_one_vote_completes() {
-    let decide = |bits, sender| vote_decision(&round(7, bits, 0b111110, 2), Epoch(5), &ack(sender, 7, 99));
-    assert_eq!(decide(0, 1).unwrap().tally, Tally::Below);
-    assert_eq!(decide(0b10, 2).unwrap().tally, Tally::Completes);
-    assert_eq!(decide(0b110, 3).unwrap().tally, Tally::Above);
+fn l3_exactly_one_ack_completes() {
+    let decide = |bits, sender| ack_decision(&round(7, bits, 0b111110, 2), Epoch(5), &ack(sender, 7, 99));
+    assert_eq!(decide(0, 1).unwrap().tally, QuorumStatus::Below);
+    assert_eq!(decide(0b10, 2).unwrap().tally, QuorumStatus::Completes);
+    assert_eq!(decide(0b110, 3).unwrap().tally, QuorumStatus::Above);
     assert_eq!(decide(0b10, 1), Err(Verdict::DropVoteRepeated));
     assert_eq!(decide(0, 0), Err(Verdict::DropVoteRepeated), "not a voter of this round");
-    assert_eq!(voters_after(decide(0b10, 2)), 0b110);
-    let never = vote_decision(&round(7, 0, 0b110, 0), Epoch(5), &ack(1, 7, 99)).unwrap();
-    assert_eq!(never.tally, Tally::Above, "threshold zero is never reached");
+    assert_eq!(senders_after(decide(0b10, 2)), 0b110);
+    let never = ack_decision(&round(7, 0, 0b110, 0), Epoch(5), &ack(1, 7, 99)).unwrap();
+    assert_eq!(never.tally, QuorumStatus::Above, "threshold zero is never reached");
 }
 
-fn voters_after(vote: Result<Vote, Verdict>) -> u32 {
-    words::voters_of(vote.unwrap().word).mask()
+fn senders_after(decision: Result<AckDecision, Verdict>) -> u32 {
+    words::ack_senders(decision.unwrap().word).mask()
 }
 
 proptest! {
@@ -142,16 +142,16 @@ proptest! {
     #[test]
     fn a_round_completes_once(senders in proptest::collection::vec(0u8..6, 0..20), threshold in 1u32..5) {
         let mut state = round(7, 0, 0b111110, threshold);
-        let (mut completed, mut voted) = (0, ReplicaSet::EMPTY);
+        let (mut completed, mut counted) = (0, ReplicaSet::EMPTY);
         for sender in senders {
-            if let Ok(vote) = vote_decision(&state, Epoch(5), &ack(sender, 7, 99)) {
-                prop_assert!(!voted.contains(ReplicaId(sender)), "counted twice");
-                voted = voted.with(ReplicaId(sender));
-                state.vote = vote.word;
-                completed += u32::from(vote.tally == Tally::Completes);
+            if let Ok(decision) = ack_decision(&state, Epoch(5), &ack(sender, 7, 99)) {
+                prop_assert!(!counted.contains(ReplicaId(sender)), "counted twice");
+                counted = counted.with(ReplicaId(sender));
+                state.vote = decision.word;
+                completed += u32::from(decision.tally == QuorumStatus::Completes);
             }
         }
-        prop_assert_eq!(completed, u32::from(voted.len() as u32 >= threshold));
-        prop_assert_eq!(words::voters_of(state.vote), voted);
+        prop_assert_eq!(completed, u32::from(counted.len() as u32 >= threshold));
+        prop_assert_eq!(words::ack_senders(state.vote), counted);
     }
 }

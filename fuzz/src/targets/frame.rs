@@ -93,10 +93,10 @@ fn kernel(flags: u8) -> Kernel {
         kernel.control.answer_until_ns = 1;
     }
     (0..3).for_each(|member| kernel.control.incarnation[member] = 20 + member as u64);
-    // Open a round, which counts the acks ("votes") for op 12.
-    let vote = words::vote_word(EPOCH, OpNumber(12));
+    // Open a round, which counts the acks for op 12.
+    let ack_word = words::ack_word(EPOCH, OpNumber(12));
     *kernel.round_mut(OpNumber(12)) =
-        Round { vote, op: 12, view: 3, round_tag: 77, voters: 0b110, threshold: 2 };
+        Round { vote: ack_word, op: 12, view: 3, round_tag: 77, voters: 0b110, threshold: 2 };
     kernel
 }
 

@@ -167,7 +167,7 @@ fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<
         checked_number(text, name, value, &format!("a power of two, 16 to {max}"), is_valid)
     };
     let log_slots = power_of_two("log_slots", &raw.log_slots, LOG_SLOTS_MAX)?.unwrap_or(LOG_SLOTS_DEFAULT);
-    let quorum_window = power_of_two("quorum_window", &raw.quorum_window, 1 << (abi::VOTE_OP_BITS - 1))?
+    let quorum_window = power_of_two("quorum_window", &raw.quorum_window, 1 << (abi::ACK_OP_BITS - 1))?
         .unwrap_or(QUORUM_WINDOW_DEFAULT.min(log_slots));
     if quorum_window > log_slots {
         let reason = format!(

@@ -229,7 +229,7 @@ impl FastPath for SimKernel {
             slot.threshold = round.threshold;
         });
         self.step("publishing a round", |kernel| {
-            kernel.round_mut(round.op).vote = words::vote_word(round.epoch, round.op);
+            kernel.round_mut(round.op).vote = words::ack_word(round.epoch, round.op);
         });
     }
 
@@ -240,8 +240,12 @@ impl FastPath for SimKernel {
     }
 
     fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
-        let vote = self.atomic(|kernel| kernel.round_mut(op).vote);
-        if words::vote_is_for(vote, epoch, op) { words::voters_of(vote) } else { ReplicaSet::EMPTY }
+        let ack_word = self.atomic(|kernel| kernel.round_mut(op).vote);
+        if words::ack_word_is_for(ack_word, epoch, op) {
+            words::ack_senders(ack_word)
+        } else {
+            ReplicaSet::EMPTY
+        }
     }
 
     fn take_missed(&mut self, op: OpNumber) -> ReplicaSet {

@@ -77,7 +77,7 @@ impl FastPath for Ebpf {
     }
 
     fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
-        shared::votes(self, epoch, op)
+        shared::round_acks(self, epoch, op)
     }
 
     fn take_missed(&mut self, op: OpNumber) -> ReplicaSet {

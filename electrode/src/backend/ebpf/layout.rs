@@ -49,7 +49,7 @@ macro_rules! same_verdicts {
         const _: () = assert!([$(Verdict::$rust),*].len() == Verdict::ALL.len());
     };
 }
-// `Verdict` documents each variant. A vote is an ack, a carrier is a broadcast template, and an answer is a read cache response.
+// `Verdict` documents each variant. In these released names, a vote is an ack, a carrier is a broadcast template, and an answer is a read cache response.
 same_verdicts! {
     PassForeign = ELEC_PASS_FOREIGN,
     PassFraming = ELEC_PASS_FRAMING,

@@ -143,7 +143,7 @@ impl Control {
             WordId::RingAtCommit => self.ring_at_commit(),
             WordId::RingOnQuorum => self.ring_on_quorum(),
             WordId::Acked(peer) => self.acked(peer.index()),
-            WordId::Vote(op) => unreachable!("the vote word of op {op} is in its round"),
+            WordId::Acks(op) => unreachable!("the ack word of op {op} is in its round"),
         }
     }
 
@@ -297,7 +297,7 @@ impl Rounds {
         self.0.element((op & u64::from(self.0.len - 1)) as u32).cast()
     }
 
-    pub(super) fn vote(&self, op: u64) -> &AtomicU64 {
+    pub(super) fn ack_word(&self, op: u64) -> &AtomicU64 {
         // SAFETY: aligned, inside the mapping, accessed as an atomic only.
         unsafe { AtomicU64::from_ptr(&raw mut (*self.slot(op)).vote) }
     }
@@ -308,10 +308,10 @@ impl Rounds {
         unsafe { AtomicU32::from_ptr(&raw mut (*self.slot(op)).missed) }
     }
 
-    /// Writes all fields of a round except its vote word (the ack bitmap), which the caller must have invalidated (L1).
+    /// Writes all fields of a round except its ack word, which the caller must have invalidated (L1).
     pub(super) fn write_fields(&self, round: &RoundSlot) {
         let slot = self.slot(round.op.0);
-        // SAFETY: the vote word is invalid, so a program that reads these fields now fails its CAS and
+        // SAFETY: the ack word is invalid, so a program that reads these fields now fails its CAS and
         // discards them. Each field is written as one aligned word.
         unsafe {
             (&raw mut (*slot).op).write_volatile(round.op.0);

@@ -276,7 +276,7 @@ impl Log for Ebpf {
 
     fn word(&self, id: WordId) -> &AtomicU64 {
         match id {
-            WordId::Vote(op) => self.rounds.vote(op.0),
+            WordId::Acks(op) => self.rounds.ack_word(op.0),
             id => self.control.word(id),
         }
     }

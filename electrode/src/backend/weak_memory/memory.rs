@@ -72,7 +72,7 @@ impl Word for SharedWord {
 
 /// `struct elec_round`.
 pub(super) struct Round {
-    pub vote: SharedWord,
+    pub ack_word: SharedWord,
     pub op: AtomicU64,
     pub view: AtomicU64,
     pub round_tag: AtomicU64,
@@ -115,7 +115,7 @@ impl LoomMemory {
         let word =
             |relaxed: bool| SharedWord { cell: atomic(0), relaxed, busy_ignored: false, never_zeroed: false };
         let round = |_| Round {
-            vote: SharedWord {
+            ack_word: SharedWord {
                 never_zeroed: bug == PlantedBug::RoundNotInvalidated,
                 ..word(bug == PlantedBug::RoundRelaxed)
             },
@@ -183,8 +183,8 @@ impl KernelAcks for LoomMemory {
         shared::acked(self, epoch, peer)
     }
 
-    fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
-        shared::votes(self, epoch, op)
+    fn round_acks(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
+        shared::round_acks(self, epoch, op)
     }
 }
 
@@ -198,7 +198,7 @@ impl Log for LoomMemory {
             WordId::RingAtOp => &self.ring_at_op,
             WordId::RingOnQuorum => &self.ring_on_quorum,
             WordId::Acked(peer) => &self.acked[peer.index()],
-            WordId::Vote(op) => &self.round(op).vote,
+            WordId::Acks(op) => &self.round(op).ack_word,
             WordId::Durable
             | WordId::Commit
             | WordId::LeaderOp
@@ -231,7 +231,7 @@ impl Memory for LoomMemory {
     fn write_round(&self, round: &RoundSlot) {
         let slot = self.round(round.op);
         if self.bug == PlantedBug::RoundPublishedFirst {
-            slot.vote.store(crate::words::vote_word(round.epoch, round.op), Ordering::Release);
+            slot.ack_word.store(crate::words::ack_word(round.epoch, round.op), Ordering::Release);
         }
         let store = |word: &AtomicU64, value: u64| word.store(value, Ordering::Relaxed);
         store(&slot.op, round.op.0);

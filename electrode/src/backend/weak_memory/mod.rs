@@ -46,14 +46,14 @@ enum PlantedBug {
     CasWithoutBarrier,
     /// User space leaves its fences out.
     MissingFence,
-    /// L1: the vote word (a round's ack bitmap) is published without release ordering.
+    /// L1: the ack word (a round's ack bitmap) is published without release ordering.
     RoundRelaxed,
-    /// L1: the vote word is published before the round's fields are written.
+    /// L1: the ack word is published before the round's fields are written.
     RoundPublishedFirst,
-    /// L1: the round's fields are written while the old vote word is valid.
+    /// L1: the round's fields are written while the old ack word is valid.
     RoundNotInvalidated,
-    /// L2, A8: votes are set by a plain OR.
-    VoteWithoutCas,
+    /// L2, A8: ack bits are set by a plain OR.
+    AckWithoutCas,
     /// L2: a match index is written by a plain store instead of a CAS.
     MatchIndexWithoutCas,
     /// L8: the gate reopens with the same epoch.

@@ -13,7 +13,7 @@ use loom::sync::atomic::{AtomicU64, fence};
 use super::PlantedBug;
 use super::memory::{LoomMemory, Payload};
 use crate::abi::{Header, Kind, Verdict};
-use crate::rules::{self, Append, RoundState, SlotTag, Tally};
+use crate::rules::{self, Append, QuorumStatus, RoundState, SlotTag};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::{self, GateWord};
 
@@ -179,7 +179,7 @@ pub(super) struct AckOutcome {
 }
 
 /// Processes a member's ack.
-pub(super) fn vote(memory: &LoomMemory, ack: &AckPacket) -> AckOutcome {
+pub(super) fn process_ack(memory: &LoomMemory, ack: &AckPacket) -> AckOutcome {
     let mut woke = false;
     let verdict = count_ack(memory, ack, &mut woke).unwrap_or_else(|verdict| verdict);
     AckOutcome { verdict, woke }
@@ -192,7 +192,7 @@ fn count_ack(memory: &LoomMemory, ack: &AckPacket, woke: &mut bool) -> Result<Ve
     rules::admit_view(View(memory.view.load(Relaxed)), header.view())?;
     rules::admit_leader_epoch(gate.epoch, header.leader_epoch())?;
     let round = memory.round(last);
-    let mut seen = load_for_cas(&round.vote.cell);
+    let mut seen = load_for_cas(&round.ack_word.cell);
     if !rules::was_sent(seen, OpNumber(round.op.load(Relaxed)), gate.epoch, last) {
         return Err(Verdict::DropVoteStale);
     }
@@ -206,23 +206,23 @@ fn count_ack(memory: &LoomMemory, ack: &AckPacket, woke: &mut bool) -> Result<Ve
         threshold: round.threshold.load(Relaxed) as u32,
     };
     for _ in 0..CAS_TRIES {
-        let vote = rules::vote_decision(&RoundState { vote: seen, ..fields }, gate.epoch, header)?;
-        let swapped = if memory.bug == PlantedBug::VoteWithoutCas {
-            Ok(round.vote.cell.fetch_or(vote.word & !seen, AcqRel))
+        let decision = rules::ack_decision(&RoundState { vote: seen, ..fields }, gate.epoch, header)?;
+        let swapped = if memory.bug == PlantedBug::AckWithoutCas {
+            Ok(round.ack_word.cell.fetch_or(decision.word & !seen, AcqRel))
         } else {
-            cas(memory, &round.vote.cell, seen, vote.word)
+            cas(memory, &round.ack_word.cell, seen, decision.word)
         };
         if let Err(found) = swapped {
-            if !words::vote_is_for(found, gate.epoch, last) {
+            if !words::ack_word_is_for(found, gate.epoch, last) {
                 return Err(Verdict::DropVoteStale);
             }
             seen = found;
             continue;
         }
-        return match vote.tally {
-            Tally::Below => Ok(Verdict::DropVote),
-            Tally::Above => Ok(Verdict::DropVoteRepeated),
-            Tally::Completes => {
+        return match decision.tally {
+            QuorumStatus::Below => Ok(Verdict::DropVote),
+            QuorumStatus::Above => Ok(Verdict::DropVoteRepeated),
+            QuorumStatus::Completes => {
                 *woke = claim_doorbell(memory, &memory.ring_on_quorum.cell, u64::MAX);
                 // Unless user space has requested a wake-up, the packet is dropped quietly.
                 Ok(if *woke { Verdict::PassQuorum } else { Verdict::DropQuorumQuiet })

@@ -20,7 +20,7 @@ const VOTERS: u32 = 0b110;
 /// One access of user space to the shared memory.
 #[derive(Copy, Clone, Debug, Hash)]
 enum UserStep {
-    /// L1: invalidates the round's ack bitmap (`vote`).
+    /// L1: invalidates the round's ack word.
     Invalidate,
     /// L1: writes the round's fields, in two steps.
     WriteOp,
@@ -64,7 +64,7 @@ impl UserSpace for Checker {
             Invalidate => round.vote = 0,
             WriteOp => *round = Round { op: NEW, round_tag: fresh.round_tag, ..round.clone() },
             WriteVoters => *round = Round { voters: VOTERS, threshold, ..round.clone() },
-            Publish => round.vote = words::vote_word(EPOCH, OpNumber(NEW)),
+            Publish => round.vote = words::ack_word(EPOCH, OpNumber(NEW)),
             Freeze => assert!(kernel.swap_gate(gate, GateWord { state: GateState::Frozen, ..gate })),
             ResetMatchIndex(peer) => kernel.control.acked[peer] = 0,
             OpenNext => {
@@ -84,29 +84,29 @@ impl UserSpace for Checker {
         Ok(())
     }
 
-    /// Checks C4: every vote bit has a matching ack, and a round completes once, at its threshold.
+    /// Checks C4: every ack bit has a matching ack, and a round completes once, at its threshold.
     fn finish(&self, kernel: &Kernel) -> Result<(), String> {
-        let vote = kernel.rounds[(NEW & 3) as usize].vote;
+        let ack_word = kernel.rounds[(NEW & 3) as usize].vote;
         for (op, threshold) in [OLD, NEW].into_iter().zip(self.thresholds) {
             let sent = ReplicaSet::from_mask(self.sent.get(&op).copied().unwrap_or_default());
             let completed = self.completed.get(&op).copied().unwrap_or_default();
             if completed > u32::from(sent.len() as u32 >= threshold) {
                 return Err(format!("L3: op {op} with acks of {sent:?} was completed {completed} times"));
             }
-            if !words::vote_is_for(vote, EPOCH, OpNumber(op)) {
+            if !words::ack_word_is_for(ack_word, EPOCH, OpNumber(op)) {
                 continue;
             }
-            let bits = words::voters_of(vote);
+            let bits = words::ack_senders(ack_word);
             if !bits.difference(sent).is_empty() {
-                return Err(format!("C4: op {op} has votes of {bits:?}, only {sent:?} acknowledged it"));
+                return Err(format!("C4: op {op} has ack bits of {bits:?}, only {sent:?} acknowledged it"));
             }
             if completed != u32::from(bits.len() as u32 >= threshold) {
-                return Err(format!("L3: op {op} with votes of {bits:?} was completed {completed} times"));
+                return Err(format!("L3: op {op} with ack bits of {bits:?} was completed {completed} times"));
             }
         }
         for peer in 1..=2 {
             let acked = words::op_in_epoch(kernel.control.acked[peer], kernel.gate().epoch);
-            let sent = self.sent.iter().filter(|(_, voters)| *voters >> peer & 1 == 1);
+            let sent = self.sent.iter().filter(|(_, senders)| *senders >> peer & 1 == 1);
             let best = sent.map(|(op, _)| *op).max().unwrap_or_default();
             let expected = if kernel.gate().epoch == EPOCH { best } else { 0 };
             // The match index may be lower if the ack arrived before its round was published. A later ack corrects that.
@@ -148,7 +148,7 @@ const REUSE: [UserStep; 4] = [Invalidate, WriteOp, WriteVoters, Publish];
 const STEP_DOWN: [UserStep; 4] = [Freeze, ResetMatchIndex(1), ResetMatchIndex(2), OpenNext];
 
 #[test]
-fn vote_counts_once_and_only_in_its_round() {
+fn ack_counts_once_and_only_in_its_round() {
     let mut seen = Coverage::default();
     for thresholds in [[1, 1], [1, 2], [2, 1], [2, 2]] {
         let coverage =
@@ -171,7 +171,7 @@ fn acks_of_old_epoch_do_not_count() {
 }
 
 #[test]
-fn a8_vote_without_cas_is_detected() {
+fn a8_ack_without_cas_is_detected() {
     assert_caught(search(&REUSE, [2, 2], PlantedBugs { vote_by_or: true, ..PlantedBugs::default() }), "C4");
 }
 

@@ -1,6 +1,6 @@
 //! Explores a follower that becomes leader, while two CPUs process Prepares of the old view and acks of the new one.
 //!
-//! This combines append, freeze, drain, open and vote counting. It includes forged acks that arrive before
+//! This combines append, freeze, drain, open and ack counting. It includes forged acks that arrive before
 //! their round has started.
 
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ enum UserStep {
     SetView,
     SetLeader,
     /// L8: zeroes the match indexes and ack bitmaps.
-    ResetVotes,
+    ResetAcks,
     WaitIdle,
     Lead,
     /// The first of four steps that publish a round (L1).
@@ -53,7 +53,7 @@ const SCRIPT: [UserStep; 13] = [
     Drain,
     SetView,
     SetLeader,
-    ResetVotes,
+    ResetAcks,
     WaitIdle,
     Lead,
     Invalidate,
@@ -157,7 +157,7 @@ impl UserSpace for Checker {
             }
             SetView => kernel.config.view = NEW_VIEW,
             SetLeader => kernel.config.leader = ME.into(),
-            ResetVotes => {
+            ResetAcks => {
                 PEERS.iter().for_each(|peer| kernel.control.acked[usize::from(*peer)] = 0);
                 kernel.rounds.iter_mut().for_each(|round| round.vote = 0);
             }
@@ -173,7 +173,7 @@ impl UserSpace for Checker {
                 *round = Round { op: ROUND_OP, view, round_tag, ..round.clone() };
             }
             WriteVoters => *round = Round { voters: VOTERS, threshold, ..round.clone() },
-            Publish => round.vote = words::vote_word(gate.epoch, OpNumber(ROUND_OP)),
+            Publish => round.vote = words::ack_word(gate.epoch, OpNumber(ROUND_OP)),
             Recount => self.committed = Self::holders(kernel).count_ones() >= self.threshold,
         }
         Ok(())
@@ -199,23 +199,27 @@ impl UserSpace for Checker {
         if let Some(op) = self.acked.iter().find(|op| **op > drained) {
             return Err(format!("C8: op {op} was acked, the drain ends at {drained}"));
         }
-        let vote = kernel.rounds[ROUND_OP as usize & 3].vote;
-        let bits = if words::vote_is_for(vote, EPOCH.next(), OpNumber(ROUND_OP)) { vote as u32 } else { 0 };
+        let ack_word = kernel.rounds[ROUND_OP as usize & 3].vote;
+        let bits = if words::ack_word_is_for(ack_word, EPOCH.next(), OpNumber(ROUND_OP)) {
+            ack_word as u32
+        } else {
+            0
+        };
         let holders = Self::holders(kernel);
         if bits & !self.sent != 0 || holders & !self.sent != 0 {
             return Err(format!(
-                "C4: votes of {bits:#b}, match indexes of {holders:#b}, acks of {:#b}",
+                "C4: ack bits of {bits:#b}, match indexes of {holders:#b}, acks of {:#b}",
                 self.sent
             ));
         }
         if bits != self.counted || self.counted & !holders != 0 {
             return Err(format!(
-                "L2: votes of {bits:#b}, match indexes of {holders:#b}, counted {:#b}",
+                "L2: ack bits of {bits:#b}, match indexes of {holders:#b}, counted {:#b}",
                 self.counted
             ));
         }
         if self.completed != u32::from(bits.count_ones() >= self.threshold) {
-            return Err(format!("L3: votes of {bits:#b} completed the round {} times", self.completed));
+            return Err(format!("L3: ack bits of {bits:#b} completed the round {} times", self.completed));
         }
         if self.committed && holders.count_ones() < self.threshold {
             return Err(format!("L4: a recount found a quorum, but the op is held by {holders:#b}"));
@@ -305,7 +309,7 @@ fn a1_publish_before_fill_is_detected() {
 }
 
 #[test]
-fn a8_vote_without_cas_is_detected() {
+fn a8_ack_without_cas_is_detected() {
     assert_caught(search(&SCRIPT, PlantedBugs { vote_by_or: true, ..PlantedBugs::default() }), "L3:");
 }
 

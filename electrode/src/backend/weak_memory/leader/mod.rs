@@ -145,26 +145,26 @@ impl UserSpace {
                 quorum_reached <= usize::from(ack_senders.len() >= round.threshold as usize),
                 "L3: {round:?} with acks of {ack_senders:?} was completed {quorum_reached} times"
             );
-            let vote = self.memory.round(round.op).vote.cell.load(Ordering::Acquire);
-            if !words::vote_is_for(vote, round.epoch, round.op) {
+            let ack_word = self.memory.round(round.op).ack_word.cell.load(Ordering::Acquire);
+            if !words::ack_word_is_for(ack_word, round.epoch, round.op) {
                 continue;
             }
-            let bits = words::voters_of(vote);
+            let bits = words::ack_senders(ack_word);
             assert!(
                 bits.difference(ack_senders).is_empty(),
-                "C4: {round:?} has votes of {bits:?}, sent were {ack_senders:?}"
+                "C4: {round:?} has ack bits of {bits:?}, sent were {ack_senders:?}"
             );
             for (ack, outcome) in acks() {
                 assert!(
                     bits.contains(ReplicaId(ack.sender)) || !counted(outcome.verdict),
-                    "L2: the vote of {ack:?} ({:?}) is lost: {bits:?}",
+                    "L2: the ack bit of {ack:?} ({:?}) is lost: {bits:?}",
                     outcome.verdict
                 );
             }
             assert_eq!(
                 quorum_reached,
                 usize::from(bits.len() >= round.threshold as usize),
-                "L3: {round:?} has votes of {bits:?}"
+                "L3: {round:?} has ack bits of {bits:?}"
             );
         }
         self.check_match_indexes(results);
@@ -238,7 +238,7 @@ fn run(bug: PlantedBug, scenario: &Scenario) -> Vec<Verdict> {
                 }
                 let (epoch, op) = rounds[ack.round as usize - 1];
                 let epoch = if bug == PlantedBug::SameEpoch { FIRST_EPOCH } else { epoch };
-                let outcome = program::vote(&memory, &vote(ack.sender, epoch, op));
+                let outcome = program::process_ack(&memory, &ack_packet(ack.sender, epoch, op));
                 results.lock().unwrap().push((ack, outcome));
             }
         })
@@ -250,7 +250,7 @@ fn run(bug: PlantedBug, scenario: &Scenario) -> Vec<Verdict> {
     results.iter().map(|(_, outcome)| outcome.verdict).collect()
 }
 
-fn vote(sender: u8, leader_epoch: Epoch, op: OpNumber) -> AckPacket {
+fn ack_packet(sender: u8, leader_epoch: Epoch, op: OpNumber) -> AckPacket {
     let batch = Batch { view: VIEW, first: op, last: op, round_tag: 0, leader_epoch };
     let prepare = ORIGIN.prepare(&batch, OpNumber(0), voters(), 0);
     let sender = ReplicaId(sender);

@@ -89,12 +89,12 @@ fn match_index_survives_reordering() {
 }
 
 #[test]
-fn vote_counts_only_in_its_round() {
+fn ack_counts_only_in_its_round() {
     [slot_reuse(), forged_early_ack()].iter().for_each(Scenario::assert_sound);
 }
 
 #[test]
-fn votes_of_old_epoch_do_not_count() {
+fn acks_of_old_epoch_do_not_count() {
     new_epoch().assert_sound();
 }
 
@@ -114,9 +114,9 @@ fn l1_missing_invalidation_is_detected() {
 }
 
 #[test]
-fn a8_vote_without_cas_is_detected() {
-    assert_caught(one_round().explore(PlantedBug::VoteWithoutCas), "L3");
-    assert_caught(new_epoch().explore(PlantedBug::VoteWithoutCas), "C4");
+fn a8_ack_without_cas_is_detected() {
+    assert_caught(one_round().explore(PlantedBug::AckWithoutCas), "L3");
+    assert_caught(new_epoch().explore(PlantedBug::AckWithoutCas), "C4");
 }
 
 #[test]

@@ -7,10 +7,10 @@
 use super::ingress::{self, Next, Run};
 use super::{Kernel, Round, cas};
 use crate::abi::Verdict;
-use crate::rules::{self, RoundState, Tally};
+use crate::rules::{self, QuorumStatus, RoundState};
 use crate::types::{Epoch, OpNumber, ReplicaSet, View};
 
-/// The program counter for counting one ack, or vote. `tries` is the number of compare-and-swap attempts
+/// The program counter for counting one ack. `tries` is the number of compare-and-swap attempts
 /// left. The ack that completes a quorum is passed to user space only if user space has requested a wake-up
 /// (armed the doorbell).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -37,7 +37,7 @@ impl Pc {
 }
 
 impl Run {
-    pub(super) fn vote(&mut self, pc: Pc, kernel: &mut Kernel) -> Next {
+    pub(super) fn count_ack(&mut self, pc: Pc, kernel: &mut Kernel) -> Next {
         match pc {
             Pc::LoadAcked { round } => {
                 let sender = usize::from(self.header().sender);
@@ -53,18 +53,18 @@ impl Run {
                 }
             }
             Pc::LoadVote => Pc::ReadRound { vote: self.round(kernel).vote }.next(),
-            // These reads may race with a reuse of the slot. A reuse also changes `vote`, so the later CAS then fails (L1).
-            Pc::ReadRound { vote } => {
+            // These reads may race with a reuse of the slot. A reuse also changes the ack word, so the later CAS then fails (L1).
+            Pc::ReadRound { vote: ack_word } => {
                 let round = self.round(kernel);
                 let state = RoundState {
-                    vote,
+                    vote: ack_word,
                     op: OpNumber(round.op),
                     view: View(round.view),
                     round_tag: round.round_tag,
                     voters: ReplicaSet::EMPTY,
                     threshold: 0,
                 };
-                if !rules::was_sent(vote, state.op, self.gate.epoch, self.header().last()) {
+                if !rules::was_sent(ack_word, state.op, self.gate.epoch, self.header().last()) {
                     return Err(Verdict::DropVoteStale);
                 }
                 Pc::LoadAcked { round: state }.next()
@@ -73,21 +73,21 @@ impl Run {
                 let round = self.round(kernel);
                 let voters = ReplicaSet::from_mask(round.voters);
                 let state = RoundState { voters, threshold: round.threshold, ..state };
-                self.cast_vote(state, kernel.params.swap_tries)
+                self.try_record_ack(state, kernel.params.swap_tries)
             }
             Pc::SwapVote { round, tries } => {
-                let vote = rules::vote_decision(&round, self.gate.epoch, self.header())?;
+                let decision = rules::ack_decision(&round, self.gate.epoch, self.header())?;
                 let skips_cas = kernel.plants.vote_by_or;
                 let word = &mut self.round(kernel).vote;
                 if skips_cas {
-                    *word |= vote.word & !round.vote;
-                } else if let Err(found) = cas(word, round.vote, vote.word) {
-                    return self.cast_vote(RoundState { vote: found, ..round }, tries);
+                    *word |= decision.word & !round.vote;
+                } else if let Err(found) = cas(word, round.vote, decision.word) {
+                    return self.try_record_ack(RoundState { vote: found, ..round }, tries);
                 }
-                match vote.tally {
-                    Tally::Below => Err(Verdict::DropVote),
-                    Tally::Above => Err(Verdict::DropVoteRepeated),
-                    Tally::Completes => Pc::LoadDoorbell.next(),
+                match decision.tally {
+                    QuorumStatus::Below => Err(Verdict::DropVote),
+                    QuorumStatus::Above => Err(Verdict::DropVoteRepeated),
+                    QuorumStatus::Completes => Pc::LoadDoorbell.next(),
                 }
             }
             Pc::LoadDoorbell => match kernel.control.ring_on_quorum {
@@ -115,8 +115,8 @@ impl Run {
     }
 
     /// Tries to count the ack, after checking that the ack bitmap still belongs to its round (L2).
-    fn cast_vote(&self, round: RoundState, tries: u32) -> Next {
-        rules::vote_decision(&round, self.gate.epoch, self.header())?;
+    fn try_record_ack(&self, round: RoundState, tries: u32) -> Next {
+        rules::ack_decision(&round, self.gate.epoch, self.header())?;
         if tries == 0 {
             return Err(Verdict::PassContended);
         }
