@@ -26,7 +26,7 @@ use crate::core::{
     CacheFill, ChangeProgress, EventFields, Replica, ReplicaConfig, ReplicaEvent, ReplicaMeta, Voters,
     Warning,
 };
-use crate::digest::Chain;
+use crate::digest::HashChain;
 use crate::node::driver::Driver;
 use crate::node::local::{LocalClient, LocalTransport};
 use crate::node::metrics::{Metrics, Monitor};
@@ -79,6 +79,10 @@ pub(crate) mod core_reply_counters {
 
 pub(crate) mod core_stages {
     pub use crate::core::stages::Histogram as Times;
+}
+
+pub(crate) mod digest {
+    pub use crate::digest::HashChain as Chain;
 }
 
 pub(crate) mod node {
@@ -149,6 +153,7 @@ pub(crate) mod wire_message {
         TAG_FRAGMENT as TAG_PART, TAG_FRAGMENT_ACK as TAG_HAVE, TAG_MEMBER_LIST as TAG_ROSTER,
         TAG_READ_BATCH as TAG_ROW, TAG_READ_BATCH_REPLY as TAG_ROW_REPLY, TAG_SNAPSHOT_CHUNK as TAG_COPY,
         TAG_SNAPSHOT_REQUEST as TAG_GET_COPY, WINDOW_FRAGMENTS as WINDOW_PARTS,
+        fragment_bytes_max as part_bytes_max,
     };
 }
 
@@ -239,6 +244,7 @@ impl ReadBatcher {
 #[rustfmt::skip]
 impl crate::client::session::Group {
     pub fn beside(self, member: usize) -> Self { self.with_local_member(member) }
+    pub fn part_bytes_max(&self) -> usize { self.fragment_bytes_max() }
 }
 
 #[doc(hidden)]
@@ -282,6 +288,7 @@ impl<M: StateMachine> Replica<M> {
 #[rustfmt::skip]
 impl ReplicaConfig {
     pub fn everybody(&self) -> usize { self.member_count() }
+    pub fn part_bytes_max(&self) -> usize { self.fragment_bytes_max() }
 }
 
 #[doc(hidden)]
@@ -354,7 +361,7 @@ impl Histogram {
 
 #[doc(hidden)]
 #[rustfmt::skip]
-impl Chain {
+impl HashChain {
     pub fn piece(self, bytes: &[u8]) -> Self { self.chunk(bytes) }
 }
 

@@ -11,6 +11,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
 
+#[doc(hidden)]
+pub use crate::compat::digest::*;
+
 /// Fingerprint of a replica's applied ops and of its state; 32 hex digits.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Digest {
@@ -60,9 +63,9 @@ impl<'de> Deserialize<'de> for Digest {
 /// of the input for a given old state. Two chains that differ therefore still differ after the same input is
 /// appended to both.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Chain(u64);
+pub struct HashChain(u64);
 
-impl Chain {
+impl HashChain {
     /// Creates a chain with a seed. Sums over chains with different seeds are independent.
     pub const fn seeded(seed: u64) -> Self {
         Self(seed)
@@ -135,7 +138,7 @@ mod tests {
 
     #[test]
     fn string_boundaries_affect_hash() {
-        let hash = |a: &[u8], b: &[u8]| Chain::default().bytes(a).bytes(b).value();
+        let hash = |a: &[u8], b: &[u8]| HashChain::default().bytes(a).bytes(b).value();
         assert_ne!(hash(b"ab", b"c"), hash(b"a", b"bc"));
         assert_ne!(hash(b"", b"a"), hash(b"a", b""));
         assert_ne!(hash(b"a", b""), hash(b"a\0", b""));
@@ -146,7 +149,7 @@ mod tests {
         let mut seen = HashSet::new();
         for a in 0..=255u8 {
             for b in 0..=255u8 {
-                assert!(seen.insert(Chain::default().bytes(&[a, b]).value()));
+                assert!(seen.insert(HashChain::default().bytes(&[a, b]).value()));
             }
         }
     }
@@ -156,14 +159,14 @@ mod tests {
         #[test]
         fn the_last_word_of_a_string_is_filled_with_zeros(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             let words = bytes.chunks(8).map(|word| std::array::from_fn(|at| word.get(at).copied().unwrap_or(0)));
-            let by_words = words.map(u64::from_le_bytes).fold(Chain::default(), Chain::word);
-            prop_assert_eq!(Chain::default().chunk(&bytes), by_words);
+            let by_words = words.map(u64::from_le_bytes).fold(HashChain::default(), HashChain::word);
+            prop_assert_eq!(HashChain::default().chunk(&bytes), by_words);
         }
 
         #[test]
         fn different_chains_stay_different(a: u64, b: u64, tail in proptest::collection::vec(any::<u64>(), 0..20)) {
             prop_assume!(a != b);
-            let end = |start: u64| tail.iter().fold(Chain::default().word(start), |c, w| c.word(*w));
+            let end = |start: u64| tail.iter().fold(HashChain::default().word(start), |c, w| c.word(*w));
             prop_assert_ne!(end(a).value(), end(b).value());
         }
     }

@@ -5,7 +5,7 @@ pub(crate) mod state_digest;
 
 use self::on_disk::{MachineError, OnDisk};
 use self::state_digest::StateDigest;
-use crate::digest::Chain;
+use crate::digest::HashChain;
 use electrode::endpoint::Validity;
 use std::any::Any;
 use std::fmt;
@@ -379,7 +379,7 @@ impl Invalidations {
 
 /// Hashes the name of a cache key. A collision only causes an unnecessary invalidation.
 fn hash(name: &[u8]) -> u64 {
-    Chain::seeded(0x6772_6f75_6e64).bytes(name).value()
+    HashChain::seeded(0x6772_6f75_6e64).bytes(name).value()
 }
 
 /// The kind of a request.

@@ -14,7 +14,7 @@ pub use {
 use std::time::Duration;
 
 use crate::app::{App, Typed, pack, unpack};
-use crate::digest::Chain;
+use crate::digest::HashChain;
 use crate::machine::{At, CacheKey, Invalidations, StateMachine};
 use electrode::endpoint::Validity;
 
@@ -187,7 +187,7 @@ fn apply<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome
     if let Err(halt) = state.apply(command, at, &mut response) {
         panic!("command {number} cannot be decoded after encoding: {halt}");
     }
-    Outcome { response, state: Chain::default().bytes(&encode_state(state, number)).value() }
+    Outcome { response, state: HashChain::default().bytes(&encode_state(state, number)).value() }
 }
 
 #[track_caller]

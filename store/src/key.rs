@@ -4,12 +4,12 @@
 
 use std::cmp::Ordering;
 
-use electrode_replica::digest::Chain;
+use electrode_replica::digest::HashChain;
 use equivalent::{Comparable, Equivalent};
 use inline_array::InlineArray;
 
 pub(super) fn hash(key: &[u8]) -> u64 {
-    Chain::seeded(0x7761_7463_6865_6421).bytes(key).value()
+    HashChain::seeded(0x7761_7463_6865_6421).bytes(key).value()
 }
 
 /// An owned key with its hash.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use electrode_replica::digest::Chain;
+use electrode_replica::digest::HashChain;
 use inline_array::InlineArray;
 
 use super::key::KeyRef;
@@ -53,7 +53,7 @@ impl Keyspace {
     }
 
     pub fn set(&mut self, name: KeyRef<'_>, value: &[u8], deadline_ms: Option<u64>, clock_ms: u64) {
-        let key_value_hash = Chain::seeded(0x6b65_7920_7661_6c75).bytes(name.bytes).bytes(value);
+        let key_value_hash = HashChain::seeded(0x6b65_7920_7661_6c75).bytes(name.bytes).bytes(value);
         self.bytes += value.len() as u64;
         let Some(pair) = self.pairs.get_mut(name) else {
             let key = name.to_key();

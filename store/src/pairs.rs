@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use electrode_replica::digest::Chain;
+use electrode_replica::digest::HashChain;
 
 use super::databases::{DATABASES, database_of};
 use super::key::{self, KeyRef};
@@ -34,7 +34,7 @@ pub struct Pair {
     /// When it expires, in unix milliseconds.
     pub deadline_ms: Option<u64>,
     /// The hash of key and value, cached so that changing the deadline does not rehash the value.
-    pub(super) key_value_hash: Chain,
+    pub(super) key_value_hash: HashChain,
 }
 
 impl Pair {

@@ -164,7 +164,7 @@ pub fn latencies(counts: &[(u64, u64)]) -> Histogram<u64> {
 
 /// Largest value that fits one datagram of this group.
 pub fn payload_bytes_max(group: &Group) -> usize {
-    group.part_bytes_max().saturating_sub(model::COMMAND_OVERHEAD_BYTES)
+    group.fragment_bytes_max().saturating_sub(model::COMMAND_OVERHEAD_BYTES)
 }
 
 /// Runs `load` until `control` ends it. Nothing else may use `socket`.

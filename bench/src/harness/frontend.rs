@@ -12,7 +12,7 @@ use electrode_replica::core::client_table::Lookup;
 use electrode_replica::core::in_flight::{InFlight, InFlightLookup};
 use electrode_replica::core::status::{Counters, RoleName, Status};
 use electrode_replica::wire::batch::BatchEntry;
-use electrode_replica::wire::message::{ClientReply, ClientRequest, Packet, ReplyStatus, part_bytes_max};
+use electrode_replica::wire::message::{ClientReply, ClientRequest, Packet, ReplyStatus, fragment_bytes_max};
 use paxos_demo::replica::CLIENT_SESSIONS_MAX;
 use paxos_demo::service::Service;
 use paxos_demo::store::session::READ;
@@ -177,7 +177,7 @@ impl Frontend {
         for read in self.reads.drain(..due) {
             let mut result = Vec::new();
             self.service.read(&read.command, &mut result);
-            let result = enforce_size_limit(&result, part_bytes_max(self.datagram_bytes_max));
+            let result = enforce_size_limit(&result, fragment_bytes_max(self.datagram_bytes_max));
             self.replies.push(read.to, |out| ok_reply(self.me, read.id, result).encode(out));
         }
     }

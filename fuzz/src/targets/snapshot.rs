@@ -4,7 +4,7 @@
 //! digest of the key-value pairs.
 
 use electrode::types::OpNumber;
-use electrode_replica::digest::Chain;
+use electrode_replica::digest::HashChain;
 use electrode_replica::wire::batch::BatchEntry;
 use paxos_demo::service::Service;
 use paxos_demo::store::KvStore;
@@ -68,7 +68,7 @@ pub(super) fn reseal(flags: u8, bytes: &mut [u8]) {
     }
     if flags & CHECKSUM != 0 {
         let sum =
-            Chain::seeded(0x736e_6170_7368_6f74).bytes(&bytes[CHECKSUMMED_FROM..]).value().to_le_bytes();
+            HashChain::seeded(0x736e_6170_7368_6f74).bytes(&bytes[CHECKSUMMED_FROM..]).value().to_le_bytes();
         bytes[CHECKSUM_AT..CHECKSUMMED_FROM].copy_from_slice(&sum);
     }
 }

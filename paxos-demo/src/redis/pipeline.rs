@@ -130,8 +130,8 @@ impl Pipeline {
             _ => Kind::Alone,
         };
         let max = match kind {
-            Kind::ShortWrites => group.command_bytes_max().min(WRITE_DATAGRAMS * group.part_bytes_max()),
-            _ => group.part_bytes_max(),
+            Kind::ShortWrites => group.command_bytes_max().min(WRITE_DATAGRAMS * group.fragment_bytes_max()),
+            _ => group.fragment_bytes_max(),
         };
         let fits = at.end <= max
             && match kind {

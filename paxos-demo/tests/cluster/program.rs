@@ -277,7 +277,7 @@ fn cluster_serves_over_ipv6() {
         let cluster = start(Spec { family: electrode::fabric::Family::V6, ..virtual_hosts(3, backend) });
         assert!(cluster.config().is_ipv6());
         let mut client = cluster.client().unwrap();
-        let capacity = message::part_bytes_max(cluster.config().payload_bytes_max as usize);
+        let capacity = message::fragment_bytes_max(cluster.config().payload_bytes_max as usize);
         let value = vec![7; capacity - COMMAND_HEADER_BYTES - b"k".len()];
         for _ in 0..20 {
             client.put(b"k", &value).unwrap();

@@ -128,7 +128,7 @@ fn command_errors_keep_connection_open() {
     assert_eq!(client.call(&["SET", "k", "v", "EX"]), "-ERR syntax error");
     assert_eq!(client.call(&["HELLO", "4"]), "-NOPROTO unsupported protocol version");
     // Test the lengths around which a command needs fragmentation.
-    let fragment_bytes = message::part_bytes_max(cluster.config().payload_bytes_max as usize);
+    let fragment_bytes = message::fragment_bytes_max(cluster.config().payload_bytes_max as usize);
     let fits = fragment_bytes - COMMAND_HEADER_BYTES - "k".len();
     for length in fits - 1..=fits + 1 {
         let value = "y".repeat(length);

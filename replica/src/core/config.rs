@@ -4,7 +4,7 @@ use crate::config::{Batching, WINDOW_OPS};
 use crate::core::large;
 use crate::core::meta::ReplicaMeta;
 use crate::core::plant::PlantedBugs;
-use crate::wire::message::{COMMAND_OVERHEAD, PEER_MESSAGE_OVERHEAD, part_bytes_max};
+use crate::wire::message::{COMMAND_OVERHEAD, PEER_MESSAGE_OVERHEAD, fragment_bytes_max};
 use electrode::abi;
 use electrode::types::{ReplicaId, ReplicaSet};
 use thiserror::Error;
@@ -240,13 +240,13 @@ impl ReplicaConfig {
     }
 
     /// Returns the longest command or fragment in one op, which is also the longest result in one datagram.
-    pub fn part_bytes_max(&self) -> usize {
-        part_bytes_max(self.payload_bytes_max)
+    pub fn fragment_bytes_max(&self) -> usize {
+        fragment_bytes_max(self.payload_bytes_max)
     }
 
     /// Returns the length of the longest command that is accepted.
     pub fn command_bytes_max(&self) -> usize {
-        large::command_bytes_max(self.part_bytes_max(), self.window_ops)
+        large::command_bytes_max(self.fragment_bytes_max(), self.window_ops)
     }
 
     /// Checks that all values are in range.

@@ -6,7 +6,7 @@ use crate::core::client_table::{ClientTable, Lookup};
 use crate::core::fingerprints::Fingerprints;
 use crate::core::large::Partial;
 use crate::core::snapshot::{self, Restored, Snapshot, SnapshotError};
-use crate::digest::{Chain, Digest};
+use crate::digest::{Digest, HashChain};
 use crate::machine::on_disk::{MachineError, OnDisk};
 use crate::machine::{
     At, CacheKey, Halt, Image, Invalidations, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX, StateMachine,
@@ -27,7 +27,7 @@ pub struct Service<M> {
     clients: ClientTable,
     partial: Partial,
     /// A running hash of all applied ops and their results.
-    history: Chain,
+    history: HashChain,
     fingerprints: Fingerprints,
     /// The last applied voter change.
     voters: Option<Voters>,
@@ -51,7 +51,7 @@ impl<M: StateMachine + Default> Service<M> {
 impl<M: StateMachine> Service<M> {
     /// Creates the initial state from `machine`.
     pub fn of(machine: M, client_sessions_max: usize) -> Self {
-        let history = Chain::default();
+        let history = HashChain::default();
         Self {
             fingerprints: Fingerprints::new(OpNumber(0), fingerprint(history, &machine)),
             machine,
@@ -120,7 +120,7 @@ impl<M: StateMachine> Service<M> {
         }
         self.addresses.merge(&address);
         if entry == BatchEntry::RESTART_HISTORY {
-            self.history = Chain::default();
+            self.history = HashChain::default();
         }
         self.history = self
             .history
@@ -349,7 +349,7 @@ impl<M: StateMachine> Service<M> {
 }
 
 /// Combines the history hash and the state digest. They are independent, so a difference in either shows in their XOR.
-fn fingerprint(history: Chain, machine: &impl StateMachine) -> u64 {
+fn fingerprint(history: HashChain, machine: &impl StateMachine) -> u64 {
     history.seed() ^ machine.stats().digest
 }
 

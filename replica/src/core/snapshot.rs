@@ -40,7 +40,7 @@ pub use self::stream::SnapshotStream;
 pub use self::verifier::Verifier;
 use crate::core::client_table::{ClientTable, Sessions};
 use crate::core::large::Partial;
-use crate::digest::{Chain, Digest};
+use crate::digest::{Digest, HashChain};
 use crate::machine::{Image, RestoreError};
 pub(crate) use crate::util::CHUNK_BYTES;
 use crate::util::ChunkWriter;
@@ -162,7 +162,7 @@ pub enum SnapshotError {
 pub struct Snapshot {
     pub(crate) op: OpNumber,
     pub(crate) clock_ms: u64,
-    pub(crate) history: Chain,
+    pub(crate) history: HashChain,
     pub(crate) state_digest: u64,
     pub(crate) machine_tag: Option<u64>,
     pub(crate) image: Image,
@@ -186,7 +186,7 @@ impl PartialEq for Snapshot {
 pub(crate) struct Restored<M> {
     pub(crate) op: OpNumber,
     pub(crate) clock_ms: u64,
-    pub(crate) history: Chain,
+    pub(crate) history: HashChain,
     pub(crate) machine: M,
     pub(crate) clients: ClientTable,
     pub(crate) partial: Partial,
@@ -334,13 +334,13 @@ const CHECKSUM_SEED: u64 = 0x736e_6170_7368_6f74;
 
 /// An incremental checksum.
 struct Checksum {
-    chain: Chain,
+    chain: HashChain,
     missing_bytes: u64,
 }
 
 impl Checksum {
     fn of_length(bytes: u64) -> Self {
-        Self { chain: Chain::seeded(CHECKSUM_SEED).word(bytes), missing_bytes: bytes }
+        Self { chain: HashChain::seeded(CHECKSUM_SEED).word(bytes), missing_bytes: bytes }
     }
 
     fn add(&mut self, chunk: &[u8]) {

@@ -6,7 +6,7 @@ use std::io;
 
 pub use hasher::StateHasher;
 
-use crate::digest::Chain;
+use crate::digest::HashChain;
 use crate::machine::Image;
 use crate::machine::on_disk::MachineError;
 use crate::util::{ChunkWriter, lock};
@@ -48,7 +48,7 @@ impl StateDigest {
     }
 
     pub(crate) fn compute(self) -> io::Result<u64> {
-        let mut chain = Chain::default();
+        let mut chain = HashChain::default();
         let mut out = ChunkWriter::new(|chunk| {
             chain = chain.bytes(chunk);
             Ok(())

@@ -12,7 +12,7 @@ use rmp::Marker;
 use serde::Serialize;
 
 use super::{pack, skip_token, skip_value, unknown_field};
-use crate::digest::Chain;
+use crate::digest::HashChain;
 use crate::machine::RestoreError;
 
 /// The maximum number of fields tested per command. Each test decodes the whole command.
@@ -75,7 +75,7 @@ fn missing_fields<'a>(bytes: &'a [u8], encoded: &[u8]) -> impl Iterator<Item = F
     surplus.retain(|_, count| *count > 0);
     let (mut fields, mut occurrences) = (Vec::new(), HashMap::<u64, usize>::new());
     for map in maps(bytes).take_while(|_| !surplus.is_empty()) {
-        let shape = keys(map).fold(Chain::default(), |chain, name| chain.bytes(name.as_bytes()));
+        let shape = keys(map).fold(HashChain::default(), |chain, name| chain.bytes(name.as_bytes()));
         let occurrence = occurrences.entry(shape.value()).or_default();
         *occurrence += 1;
         let names = keys(map).filter(|name| surplus.contains_key(name));

@@ -103,7 +103,7 @@ pub const COMMAND_OVERHEAD: usize =
     PEER_MESSAGE_OVERHEAD + crate::wire::batch::ENTRY_HEADER_BYTES + crate::wire::batch::BATCH_HEADER_BYTES;
 
 /// Returns the longest command, or fragment of one, that fits an op with the given payload limit.
-pub const fn part_bytes_max(payload_bytes_max: usize) -> usize {
+pub const fn fragment_bytes_max(payload_bytes_max: usize) -> usize {
     payload_bytes_max.saturating_sub(COMMAND_OVERHEAD)
 }
 

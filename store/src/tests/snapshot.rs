@@ -6,7 +6,7 @@ use bytes::Bytes;
 use electrode::types::OpNumber;
 use electrode_replica::core::client_table::Lookup;
 use electrode_replica::core::snapshot::{Snapshot, SnapshotError};
-use electrode_replica::digest::Chain;
+use electrode_replica::digest::HashChain;
 use electrode_replica::wire::batch::BatchEntry;
 use proptest::prelude::*;
 
@@ -69,7 +69,7 @@ fn example() -> (Snapshot, Bytes) {
 
 /// Recomputes the checksum of a modified snapshot.
 fn seal(bytes: &mut [u8]) {
-    let sum = Chain::seeded(0x736e_6170_7368_6f74).bytes(&bytes[CHECKED_FROM..]).value();
+    let sum = HashChain::seeded(0x736e_6170_7368_6f74).bytes(&bytes[CHECKED_FROM..]).value();
     bytes[CHECKED_FROM - 8..CHECKED_FROM].copy_from_slice(&sum.to_le_bytes());
 }
 

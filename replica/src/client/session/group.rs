@@ -74,7 +74,7 @@ impl Group {
             sources: Arc::new(Mutex::new((config.replicas.clone(), MemberAddresses::default()))),
             payload_bytes_max: config.payload_bytes_max as usize,
             command_bytes_max: large::command_bytes_max(
-                message::part_bytes_max(config.payload_bytes_max as usize),
+                message::fragment_bytes_max(config.payload_bytes_max as usize),
                 config.window_ops(),
             ),
             retry: config.timeouts.client_retry(),
@@ -212,8 +212,8 @@ impl Group {
     }
 
     /// Returns the maximum length of a command that fits one datagram and one op.
-    pub fn part_bytes_max(&self) -> usize {
-        message::part_bytes_max(self.payload_bytes_max)
+    pub fn fragment_bytes_max(&self) -> usize {
+        message::fragment_bytes_max(self.payload_bytes_max)
     }
 
     /// Refuses a command that is too long before anything is sent.

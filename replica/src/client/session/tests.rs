@@ -427,7 +427,7 @@ fn timeouts_fall_back_to_minimum_mtu_temporarily() {
     let group = group();
     let mut session = Session::<()>::new(0);
     let mut now = Instant::now();
-    let command = vec![7; group.part_bytes_max()];
+    let command = vec![7; group.fragment_bytes_max()];
     let longest = |session: &Session| session.packets().map(<[u8]>::len).max().unwrap();
     let short = HEADER_BYTES + group.payload_bytes(true);
     session.begin_as(&group, RequestKind::Write, &command, now);

@@ -14,7 +14,7 @@ use super::upload::Upload;
 use super::{Group, MIN_MTU_PAYLOAD_BYTES, RequestError};
 use crate::client::packets::Packets;
 use crate::wire::cancellation::Cancellation;
-use crate::wire::message::{ClientRequest, Fragment, Packet, WINDOW_FRAGMENTS, part_bytes_max};
+use crate::wire::message::{ClientRequest, Fragment, Packet, WINDOW_FRAGMENTS, fragment_bytes_max};
 
 /// The longest command or fragment in one packet to the member in this process.
 const LOCAL_PACKET_BYTES_MAX: usize = 16 * 1024;
@@ -63,7 +63,7 @@ impl Transfer {
         self.min_mtu_requests = self.min_mtu_requests.saturating_sub(1);
         let is_local = route.is_local();
         let payload_bytes = if is_local { LOCAL_PACKET_BYTES_MAX } else { self.payload_bytes(group) };
-        if command.len() <= if is_local { payload_bytes } else { part_bytes_max(payload_bytes) } {
+        if command.len() <= if is_local { payload_bytes } else { fragment_bytes_max(payload_bytes) } {
             group.prepare_request(&ClientRequest { client, request, attempt: 0, command }, &mut self.packet);
         } else {
             let upload = Upload::new(command, payload_bytes, route.target());

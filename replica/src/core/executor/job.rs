@@ -16,7 +16,7 @@ use crate::core::log::LogEntry;
 use crate::core::service::Service;
 use crate::core::sessions::Caller;
 use crate::core::snapshot::Snapshot;
-use crate::digest::Chain;
+use crate::digest::HashChain;
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{StateMachine, catch_app_panic, expiry_ms};
 use crate::wire::batch;
@@ -238,7 +238,7 @@ impl<M: StateMachine> Job<M> {
             } else if op > self.commit || self.results.bytes.len() >= RESULT_BYTES_MAX || !may_continue() {
                 return Ok(());
             } else if op == OpNumber(1) {
-                let id = Chain::default()
+                let id = HashChain::default()
                     .word(time_ms)
                     .word(entry.client)
                     .word(entry.request)

@@ -257,7 +257,7 @@ impl Peers {
 
     /// The longest result that reaches a client without fragments.
     pub fn client_result_bytes(&self) -> usize {
-        crate::wire::message::part_bytes_max(self.client_payload_bytes())
+        crate::wire::message::fragment_bytes_max(self.client_payload_bytes())
     }
 
     /// Scans up to `batches` applied batches after the op `after`, and returns the last op of the last batch

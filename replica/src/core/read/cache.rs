@@ -107,7 +107,7 @@ impl CacheFills {
             .response(
                 state,
                 ReplyStatus::NotLeader,
-                empty_if_oversized(&addresses, ctx.config.part_bytes_max()),
+                empty_if_oversized(&addresses, ctx.config.fragment_bytes_max()),
             )
             .encode(&mut response);
         Some((write, response))

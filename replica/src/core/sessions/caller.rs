@@ -32,7 +32,7 @@ impl Caller {
 
     /// Sends a reply. A result that does not fit one datagram is replaced with an empty one.
     pub fn reply(self, ctx: &mut Context, state: &State, status: ReplyStatus, result: &[u8]) {
-        let reply = self.response(state, status, empty_if_oversized(result, ctx.config.part_bytes_max()));
+        let reply = self.response(state, status, empty_if_oversized(result, ctx.config.fragment_bytes_max()));
         self.send(ctx, &reply);
     }
 

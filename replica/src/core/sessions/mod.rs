@@ -170,7 +170,11 @@ impl Sessions {
     ) {
         let description;
         let mut reply = if result.len() <= RESPONSE_BYTES_MAX || result.len() <= peers.client_result_bytes() {
-            caller.response(state, ReplyStatus::Ok, empty_if_oversized(result, ctx.config.part_bytes_max()))
+            caller.response(
+                state,
+                ReplyStatus::Ok,
+                empty_if_oversized(result, ctx.config.fragment_bytes_max()),
+            )
         } else {
             description = self.buffer_result(ctx.now, caller, result);
             caller.response(state, ReplyStatus::Large, &description)

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::core::client_table::ClientTable;
 use crate::core::large::{COMMAND_BYTES_MAX, Partial};
-use crate::digest::Chain;
+use crate::digest::HashChain;
 use crate::machine::StateMachine;
 use crate::wire::address::MemberAddresses;
 use crate::wire::voters::Voters;
@@ -139,7 +139,7 @@ fn decode_body<M: StateMachine>(
     Ok(Restored {
         op: OpNumber(header.op.get()),
         clock_ms,
-        history: Chain::seeded(header.history.get()),
+        history: HashChain::seeded(header.history.get()),
         machine,
         clients,
         partial,

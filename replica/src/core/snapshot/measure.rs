@@ -9,7 +9,7 @@ use std::io;
 use zerocopy::IntoBytes;
 
 use super::{CHECKSUM_SEED, CHECKSUM_START, ChunkWriter, Header, Snapshot};
-use crate::digest::Chain;
+use crate::digest::HashChain;
 
 /// The result of one encoding pass.
 pub(crate) struct Measurement {
@@ -54,7 +54,7 @@ impl Snapshot {
         let assumed_bytes =
             earlier.map_or(framing_bytes + self.image.bytes_hint as u64, |earlier| earlier.total_bytes);
         let mut header = self.header(assumed_bytes - framing_bytes);
-        let mut chain = Chain::seeded(CHECKSUM_SEED)
+        let mut chain = HashChain::seeded(CHECKSUM_SEED)
             .word(assumed_bytes - CHECKSUM_START as u64)
             .chunk(&header.as_bytes()[CHECKSUM_START..]);
         let (mut total_bytes, mut body_crc) = (Measurement::HEADER_BYTES as u64, 0);

@@ -43,7 +43,7 @@ pub(super) fn upload(replica: &mut Replica, client: u64, request: u64, command: 
 }
 
 fn ops(command: &[u8]) -> u64 {
-    command.len().div_ceil(config(0, 3).part_bytes_max()) as u64
+    command.len().div_ceil(config(0, 3).fragment_bytes_max()) as u64
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn invalid_request_gets_no_op() {
         assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::BadRequest, vec![])]);
     }
     // The longest value that fits one op can be read back in one datagram.
-    let room = config(0, 3).part_bytes_max() - COMMAND_HEADER_BYTES - "k".len();
+    let room = config(0, 3).fragment_bytes_max() - COMMAND_HEADER_BYTES - "k".len();
     let longest = "x".repeat(room);
     submit(&mut replica, 0, 1, 1, &set(&longest));
     replica.next_action();

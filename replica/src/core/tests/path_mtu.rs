@@ -16,7 +16,7 @@ fn longest_prepare(actions: &[Action]) -> usize {
 
 fn write(replica: &mut Replica, client: u64) -> Vec<Action> {
     // The longest command that takes one op at the default MTU.
-    let value = "v".repeat(replica.config().part_bytes_max() - set("").len());
+    let value = "v".repeat(replica.config().fragment_bytes_max() - set("").len());
     submit(replica, 0, client, 1, &set(&value));
     drain(replica)
 }

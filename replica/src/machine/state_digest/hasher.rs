@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use serde::de::value::Error;
 use serde::ser::{self, Error as _, Serialize};
 
-use crate::digest::Chain;
+use crate::digest::HashChain;
 use crate::machine::on_disk::MachineError;
 
 /// The hasher makes a zero-length write to its output after this many values. That reports progress and lets
@@ -68,11 +68,11 @@ impl fmt::Debug for StateHasher<'_> {
 }
 
 fn hash_pair(key: u64, value: u64) -> u64 {
-    Chain::default().word(key).word(value).value()
+    HashChain::default().word(key).word(value).value()
 }
 
 fn bytes(bytes: impl AsRef<[u8]>) -> u64 {
-    if bytes.as_ref().is_empty() { 0 } else { Chain::default().bytes(bytes.as_ref()).value() }
+    if bytes.as_ref().is_empty() { 0 } else { HashChain::default().bytes(bytes.as_ref()).value() }
 }
 
 /// Returns the name of a type without its path, its generic parameters and any enclosing references or smart pointers.

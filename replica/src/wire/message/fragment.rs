@@ -1,6 +1,6 @@
 //! Fragments of commands and results that do not fit a datagram, and their acks.
 
-use crate::digest::Chain;
+use crate::digest::HashChain;
 
 use super::{TAG_FRAGMENT, TAG_FRAGMENT_ACK};
 use crate::wire::fields::{MessageError, check_length, check_reserved, encode_length, split};
@@ -181,7 +181,7 @@ impl FragmentAck {
 /// Returns the checksum by which a client verifies a reassembled result. A read may be executed twice, with
 /// different results of the same length.
 pub fn checksum(result: &[u8]) -> u64 {
-    Chain::seeded(0x7265_7375_6c74).bytes(result).value()
+    HashChain::seeded(0x7265_7375_6c74).bytes(result).value()
 }
 
 #[cfg(test)]
