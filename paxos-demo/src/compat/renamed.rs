@@ -25,7 +25,9 @@ pub(crate) mod groups_run {
 
 #[cfg(not(electrode_server))]
 pub(crate) mod lab_soak {
-    pub use crate::lab::soak::{Sample as Held, accounting as ledger, leaks as judge};
+    pub use crate::lab::soak::{
+        Sample as Held, accounting as ledger, counter_snapshot as cut, leaks as judge,
+    };
 }
 
 #[cfg(not(electrode_server))]
@@ -94,8 +96,8 @@ pub(crate) mod lab_report {
 }
 
 #[cfg(not(electrode_server))]
-pub(crate) mod soak_cut {
-    pub use crate::lab::soak::cut::CounterSnapshot as Cut;
+pub(crate) mod soak_counter_snapshot {
+    pub use crate::lab::soak::counter_snapshot::CounterSnapshot as Cut;
 }
 
 #[cfg(not(electrode_server))]

@@ -1,12 +1,12 @@
 //! The `soak` command: a long load test that checks for resource growth, uncounted packets and incomplete cleanup.
 //!
 //! - [`sample`] reads each process's resource usage once per second, and [`leaks`] checks it for growth.
-//! - [`cut`] takes a consistent snapshot of all counters before and after the load, and [`accounting`] checks
+//! - [`counter_snapshot`] takes a consistent snapshot of all counters before and after the load, and [`accounting`] checks
 //!   that they account for every packet sent.
 //! - [`leftovers`] checks the machine after the cluster has stopped.
 
 pub mod accounting;
-pub mod cut;
+pub mod counter_snapshot;
 pub mod leaks;
 pub mod leftovers;
 pub mod sample;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use self::accounting::{Equation, balance};
-use self::cut::CounterSnapshot;
+use self::counter_snapshot::CounterSnapshot;
 use self::leaks::{MEMORY_SECONDS_MIN, Series, can_check_memory, find_leaks};
 use self::leftovers::Resources;
 use self::sample::Usage;

@@ -17,7 +17,7 @@
 
 use serde::Serialize;
 
-use super::cut::{CounterSnapshot, Counts};
+use super::counter_snapshot::{CounterSnapshot, Counts};
 
 /// The verdicts for an ack at a leader.
 const ACK_VERDICTS: [&str; 7] = [

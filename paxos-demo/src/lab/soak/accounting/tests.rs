@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use electrode::abi::Verdict;
 
 use super::*;
-use crate::lab::soak::cut::tests::counts;
+use crate::lab::soak::counter_snapshot::tests::counts;
 
 /// Returns the counters of three members after 10 broadcasts and a status request.
 /// Each of the `changes` sets one counter of one member.

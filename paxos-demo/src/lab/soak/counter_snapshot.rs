@@ -12,7 +12,7 @@ use crate::lab::stop::Stop;
 use electrode_replica::client::node_status::NodeStatus;
 
 #[doc(hidden)]
-pub use crate::compat::renamed::soak_cut::*;
+pub use crate::compat::renamed::soak_counter_snapshot::*;
 
 /// How long to keep trying to find the group idle. Attempts can fail because even an idle leader sends twenty
 /// heartbeats per second, a poll takes a few milliseconds, and a replica on a busy machine may stall.
