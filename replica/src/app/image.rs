@@ -7,12 +7,12 @@
 use std::any::TypeId;
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use super::{App, pack, unpack};
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{Image, panic_message};
-use crate::util::ChunkWriter;
+use crate::util::{ChunkWriter, lock};
 
 /// Length of the prefix that the applying thread encodes and checksums, which takes about a millisecond.
 const PREFIX_BYTES: usize = 128 << 10;
@@ -97,8 +97,4 @@ impl<A: App> CheckedClone<A> {
         }
         checksums[index] == checksum
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use super::super::tests;
 use super::super::{Action, Kernel, Outcome, PlantedBugs, Run};
-use super::{Coverage, UserSpace, World, assert_caught, explore, read_logged};
+use super::{Coverage, UserSpace, World, assert_caught, explore, read_logged, set_up_follower};
 use crate::abi::Verdict;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
 use crate::wire::{self, Origin};
@@ -127,8 +127,8 @@ impl UserSpace for Checker {
         self.script.last()
     }
 
-    fn ready(&self, kernel: &Kernel) -> bool {
-        !matches!(self.script.last(), Some(WaitIdle)) || !kernel.gate().busy
+    fn needs_idle_gate(&self) -> bool {
+        matches!(self.script.last(), Some(WaitIdle))
     }
 
     fn step(&mut self, kernel: &mut Kernel) -> Result<(), String> {
@@ -206,11 +206,7 @@ fn world(script: &[UserStep], queues: &[&[(u64, u64)]], bugs: PlantedBugs, slots
     kernel.params.slots = slots;
     kernel.params.busy_tries = 1;
     let mut kernel = Kernel { config: kernel.config, control: kernel.control, ..Kernel::new(kernel.params) };
-    for op in 1..=2 {
-        assert_eq!(kernel.process(&packet(3, checker.retained_ops, op)).verdict, Verdict::TxAck);
-    }
-    // Enable the planted bugs only after the setup.
-    kernel.plants = bugs;
+    set_up_follower(&mut kernel, bugs, |op| packet(3, checker.retained_ops, op));
     let frames = |queue: &&[(u64, u64)]| -> Vec<_> {
         queue.iter().map(|(view, op)| packet(*view, checker.retained_ops, *op)).collect()
     };
@@ -261,10 +257,16 @@ fn every_acked_op_is_drained() {
         search(&correct_scripts(), PlantedBugs::default(), 4).unwrap_or_else(|trace| panic!("{trace}"));
     assert!(coverage.states > 10_000, "{}", coverage.states);
     use Verdict::*;
-    for verdict in [TxAck, TxAckRepeated, PassRaced, PassFrozen, PassBusy, PassGap, DropViewOld, PassViewNew]
-    {
-        assert!(coverage.verdicts.contains(&verdict), "{verdict:?} never happened");
-    }
+    coverage.assert_reached(&[
+        TxAck,
+        TxAckRepeated,
+        PassRaced,
+        PassFrozen,
+        PassBusy,
+        PassGap,
+        DropViewOld,
+        PassViewNew,
+    ]);
 }
 
 #[test]

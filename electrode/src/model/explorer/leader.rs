@@ -51,10 +51,6 @@ impl UserSpace for Checker {
         self.script.last()
     }
 
-    fn ready(&self, _kernel: &Kernel) -> bool {
-        true
-    }
-
     fn step(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let threshold = self.thresholds[1];
         let gate = kernel.gate();
@@ -157,9 +153,7 @@ fn ack_counts_once_and_only_in_its_round() {
         seen.verdicts.extend(coverage.verdicts);
     }
     use Verdict::*;
-    for verdict in [DropVote, DropVoteRepeated, DropVoteStale, PassQuorum] {
-        assert!(seen.verdicts.contains(&verdict), "{verdict:?} never happened");
-    }
+    seen.assert_reached(&[DropVote, DropVoteRepeated, DropVoteStale, PassQuorum]);
     assert!(seen.states > 1_000, "{}", seen.states);
 }
 

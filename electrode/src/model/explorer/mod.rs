@@ -15,7 +15,7 @@ use std::fmt::Debug;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use super::{Kernel, Outcome, Run, Step};
+use super::{Kernel, Outcome, PlantedBugs, Run, Step};
 use crate::abi::Verdict;
 use crate::types::OpNumber;
 
@@ -23,8 +23,10 @@ use crate::types::OpNumber;
 pub(super) trait UserSpace: Clone + Hash {
     /// Returns the next step, or `None` at the end of the script.
     fn next(&self) -> Option<&(impl Debug + ?Sized)>;
-    /// Returns whether the next step is enabled.
-    fn ready(&self, kernel: &Kernel) -> bool;
+    /// Returns whether the next step must wait until no program is appending (U1).
+    fn needs_idle_gate(&self) -> bool {
+        false
+    }
     /// Executes the next step.
     fn step(&mut self, kernel: &mut Kernel) -> Result<(), String>;
     /// Called when a program finishes.
@@ -52,6 +54,16 @@ pub(super) struct World<U> {
 pub(super) struct Coverage {
     pub(super) states: usize,
     pub(super) verdicts: HashSet<Verdict>,
+}
+
+impl Coverage {
+    /// Fails unless the search reached each of these verdicts.
+    #[track_caller]
+    fn assert_reached(&self, verdicts: &[Verdict]) {
+        for verdict in verdicts {
+            assert!(self.verdicts.contains(verdict), "{verdict:?} never happened");
+        }
+    }
 }
 
 impl<U: UserSpace> World<U> {
@@ -104,6 +116,14 @@ impl<U: UserSpace> World<U> {
     }
 }
 
+/// Logs ops 1 and 2, and then enables the planted bugs, so that they cannot affect the setup.
+fn set_up_follower(kernel: &mut Kernel, bugs: PlantedBugs, prepare_frame: impl Fn(u64) -> Vec<u8>) {
+    for op in 1..=2 {
+        assert_eq!(kernel.process(&prepare_frame(op)).verdict, Verdict::TxAck);
+    }
+    kernel.plants = bugs;
+}
+
 /// Reads the payload at `first`, which must start a complete batch of this epoch (C6).
 fn read_logged(kernel: &Kernel, view: u64, first: OpNumber) -> Result<&[u8], String> {
     let (gate, slot) = (kernel.gate(), kernel.slot(first));
@@ -141,7 +161,7 @@ fn walk<U: UserSpace>(
         done.and_then(|()| walk(next, visited, coverage)).map_err(|trace| with_step(trace, name()))?;
     }
     if let Some(action) = world.user.next()
-        && world.user.ready(&world.kernel)
+        && !(world.user.needs_idle_gate() && world.kernel.gate().busy)
     {
         stuck = false;
         let name = || format!("user: {action:?}");

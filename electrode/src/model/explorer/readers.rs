@@ -78,8 +78,8 @@ impl UserSpace for Checker {
         self.script.last()
     }
 
-    fn ready(&self, kernel: &Kernel) -> bool {
-        !matches!(self.script.last(), Some(Open(_))) || !kernel.gate().busy
+    fn needs_idle_gate(&self) -> bool {
+        matches!(self.script.last(), Some(Open(_)))
     }
 
     fn step(&mut self, kernel: &mut Kernel) -> Result<(), String> {

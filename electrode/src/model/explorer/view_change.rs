@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use super::super::tests::{self, EPOCH};
 use super::super::{Action, Kernel, Outcome, PlantedBugs, Round, Run};
-use super::{Coverage, UserSpace, World, assert_caught, explore, read_logged};
+use super::{Coverage, UserSpace, World, assert_caught, explore, read_logged, set_up_follower};
 use crate::abi::Verdict;
 use crate::rules;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet};
@@ -140,8 +140,8 @@ impl UserSpace for Checker {
         self.script.last()
     }
 
-    fn ready(&self, kernel: &Kernel) -> bool {
-        !matches!(self.script.last(), Some(WaitIdle)) || !kernel.gate().busy
+    fn needs_idle_gate(&self) -> bool {
+        matches!(self.script.last(), Some(WaitIdle))
     }
 
     fn step(&mut self, kernel: &mut Kernel) -> Result<(), String> {
@@ -253,11 +253,7 @@ fn search(script: &[UserStep], bugs: PlantedBugs) -> Result<Coverage, String> {
 fn world(script: &[UserStep], queues: [&[Packet]; 2], threshold: u32, bugs: PlantedBugs) -> World<Checker> {
     let mut kernel = tests::kernel(ME, false);
     kernel.params.busy_tries = 1;
-    for op in 1..=2 {
-        assert_eq!(kernel.process(&Prepare(op).frame()).verdict, Verdict::TxAck);
-    }
-    // Enable the planted bugs only after the setup.
-    kernel.plants = bugs;
+    set_up_follower(&mut kernel, bugs, |op| Prepare(op).frame());
     let sent = queues.iter().flat_map(|queue| queue.iter()).fold(0, |sent, packet| match packet {
         Ack(peer) => sent | 1 << peer,
         Prepare(_) => sent,
@@ -284,7 +280,7 @@ fn gate_append_publish_drain_and_quorum_on_two_cpus() {
     let coverage = search(&SCRIPT, PlantedBugs::default()).unwrap_or_else(|trace| panic!("{trace}"));
     println!("a follower becomes the leader: {} states", coverage.states);
     use Verdict::*;
-    for verdict in [
+    coverage.assert_reached(&[
         TxAck,
         TxAckRepeated,
         PassRaced,
@@ -295,9 +291,7 @@ fn gate_append_publish_drain_and_quorum_on_two_cpus() {
         DropVote,
         DropVoteStale,
         DropQuorumQuiet,
-    ] {
-        assert!(coverage.verdicts.contains(&verdict), "{verdict:?} never happened");
-    }
+    ]);
 }
 
 #[test]
