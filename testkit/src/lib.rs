@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 /// Set to 1 by `scripts/test --full`.
 const FULL: &str = "ELECTRODE_TEST_FULL";
@@ -54,10 +55,44 @@ pub fn skip(test: &str, reason: impl Display) {
 #[macro_export]
 macro_rules! require_root {
     () => {
-        if let Err(reason) = ::electrode::fabric::available() {
-            return $crate::skip(&$crate::test_name(), reason);
+        if !$crate::has_root!() {
+            return;
         }
     };
+}
+
+/// Like [`require_root!`], but evaluates to whether the test can run instead of returning from it.
+#[macro_export]
+macro_rules! has_root {
+    () => {
+        $crate::check_root(::electrode::fabric::available)
+    };
+}
+
+/// Returns whether this process has the capabilities for privileged tests and `probe` succeeds. Otherwise it
+/// reports the calling test as skipped. The first call decides for the whole process.
+pub fn check_root<E: Display>(probe: impl FnOnce() -> Result<(), E>) -> bool {
+    static SKIP_REASON: OnceLock<Option<String>> = OnceLock::new();
+    let reason = SKIP_REASON.get_or_init(|| match missing_capability() {
+        Some(name) => Some(format!("no {name}: run as root")),
+        None => probe().err().map(|error| error.to_string()),
+    });
+    if let Some(reason) = reason {
+        skip(&test_name(), reason);
+    }
+    reason.is_none()
+}
+
+fn missing_capability() -> Option<&'static str> {
+    let effective = effective_capabilities();
+    let required = [("CAP_NET_ADMIN", 12), ("CAP_SYS_ADMIN", 21)];
+    required.into_iter().find(|(_, bit)| effective & (1 << bit) == 0).map(|(name, _)| name)
+}
+
+fn effective_capabilities() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").expect("/proc is mounted");
+    let line = status.lines().find_map(|line| line.strip_prefix("CapEff:")).expect("CapEff in status");
+    u64::from_str_radix(line.trim(), 16).expect("CapEff is hexadecimal")
 }
 
 /// Returns the full name of the calling test. This relies on the test harness naming each thread after its test.

@@ -89,7 +89,7 @@ mod kernel {
     use std::sync::Arc;
 
     use crate::common::mock_peer::MockPeer;
-    use crate::common::{group, hosts, privileged};
+    use crate::common::{group, hosts};
     use electrode::abi::Verdict;
     use electrode::config::Backend;
     use electrode::fabric::Family;
@@ -99,9 +99,7 @@ mod kernel {
     /// A Prepare that the kernel logs never reaches the socket, so the kernel program must wake the task (ring the doorbell).
     #[test]
     fn doorbell_rings_only_for_waiting_task() {
-        if !privileged(&electrode_testkit::test_name()) {
-            return;
-        }
+        electrode_testkit::require_root!();
         run(async {
             let fabric = hosts::fabric(2, Family::V4);
             let leader = Arc::new(MockPeer::new(&fabric, 0));

@@ -48,12 +48,10 @@ fn udp_backend_sleeps_when_loaded_or_idle() {
 #[test]
 #[cfg(all(feature = "fabric", feature = "ebpf"))]
 fn ebpf_backend_busy_polls_under_load() {
-    use crate::common::{group::open, hosts::fabric, privileged};
+    use crate::common::{group::open, hosts::fabric};
     use electrode::fabric::Family;
 
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = fabric(2, Family::V4);
     let pair =
         || [0, 1].map(|me| open(&fabric, 2, me, &|c| (c.backend, c.busy_poll) = (Backend::Ebpf, SHORT)));

@@ -4,7 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
 use crate::common::hosts::{DEADLINE, fabric, interfaces, wait_until};
-use crate::common::privileged;
 use crate::common::raw::set_option;
 use electrode::fabric::{Fabric, FabricConfig, FabricError, Family};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -41,7 +40,7 @@ fn check_full_mesh(family: Family) {
 
 #[test]
 fn hosts_reach_each_other() {
-    if privileged(&electrode_testkit::test_name()) {
+    if electrode_testkit::has_root!() {
         check_full_mesh(Family::V4);
         check_full_mesh(Family::V6);
     }
@@ -49,9 +48,7 @@ fn hosts_reach_each_other() {
 
 #[test]
 fn ipv6_addresses_can_be_used_at_once() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = fabric(2, Family::V6);
     let table = || {
         let read = || std::fs::read_to_string("/proc/thread-self/net/if_inet6");
@@ -129,7 +126,7 @@ fn check_multicast(family: Family, group: IpAddr) {
 
 #[test]
 fn multicast_needs_no_peer() {
-    if privileged(&electrode_testkit::test_name()) {
+    if electrode_testkit::has_root!() {
         check_multicast(Family::V4, Ipv4Addr::new(239, 76, 0, 1).into());
         // Organization-local and link-local scope.
         for scope in [0xff18, 0xff12] {
@@ -141,9 +138,7 @@ fn multicast_needs_no_peer() {
 
 #[test]
 fn powered_off_host_receives_nothing() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = fabric(3, Family::V4);
     let [a, b, c] = [0, 1, 2].map(|i| socket(&fabric, i));
     let send = |text: &str| {
@@ -170,9 +165,7 @@ fn powered_off_host_receives_nothing() {
 
 #[test]
 fn neighbours_can_be_pinned_and_flushed() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = fabric(3, Family::V4);
     let [a, b] = [0, 1].map(|i| socket(&fabric, i));
     // Returns each neighbour's address and flags (0 unresolved, 2 resolved, 6 permanent).
@@ -202,9 +195,7 @@ fn neighbours_can_be_pinned_and_flushed() {
 
 #[test]
 fn the_mtu_holds_on_every_link() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let config = FabricConfig { hosts: 2, mtu: Some(9000), ..FabricConfig::default() };
     let fabric = Fabric::new(config).unwrap();
     let [a, b] = [0, 1].map(|i| socket(&fabric, i));
@@ -257,9 +248,7 @@ fn checksum_is_filled_in(fabric: &Fabric, sender: &UdpSocket) -> bool {
 
 #[test]
 fn checksum_offload_can_be_switched() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = fabric(2, Family::V4);
     let sender = socket(&fabric, 0);
     for on in [true, false, true] {
@@ -270,9 +259,7 @@ fn checksum_offload_can_be_switched() {
 
 #[test]
 fn interfaces_have_configured_queues() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = Fabric::new(FabricConfig { hosts: 1, queues: Some(3), ..FabricConfig::default() }).unwrap();
     for (namespace, name) in [(fabric.host(0).netns(), "eth0"), (fabric.switch(), "port0")] {
         // A fresh sysfs shows the namespace in which it is mounted.

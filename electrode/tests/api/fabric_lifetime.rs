@@ -6,15 +6,12 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
 
 use crate::common::hosts::{fabric, has_interface, interfaces, wait_until};
-use crate::common::privileged;
 use electrode::fabric::{Fabric, Family, NetNs, netns};
 use netlink_sys::protocols::NETLINK_ROUTE;
 
 #[test]
 fn threads_and_commands_run_inside() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let outside = NetNs::current().unwrap().inode().unwrap();
     let namespace = NetNs::new().unwrap();
     let inside = namespace.inode().unwrap();
@@ -37,9 +34,7 @@ fn threads_and_commands_run_inside() {
 
 #[test]
 fn panic_propagates_to_caller() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let namespace = NetNs::new().unwrap();
     let caught = std::panic::catch_unwind(|| namespace.run(|| panic!("inside")));
     assert_eq!(*caught.unwrap_err().downcast::<&str>().unwrap(), "inside");
@@ -52,9 +47,7 @@ fn sleep(namespace: &NetNs) -> Child {
 
 #[test]
 fn a_command_dies_with_the_thread_that_started_it() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let namespace = NetNs::new().unwrap();
     let start = || sleep(&namespace);
     let mut child = KillOnDrop(std::thread::scope(|scope| scope.spawn(start).join().unwrap()));
@@ -88,9 +81,7 @@ impl LinkWatch {
 
 #[test]
 fn callers_namespace_is_untouched() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let own = NetNs::new().unwrap();
     let watch = LinkWatch::new(&own);
     own.run(|| {
@@ -131,9 +122,7 @@ fn connect_observer(fabric: &Fabric, observer: &NetNs) {
 
 #[test]
 fn drop_removes_the_switch() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let observer = NetNs::new().unwrap();
     let fabric = fabric(3, Family::V4);
     connect_observer(&fabric, &observer);
@@ -143,9 +132,7 @@ fn drop_removes_the_switch() {
 
 #[test]
 fn leaked_namespace_loses_its_link() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = fabric(2, Family::V4);
     // This descriptor keeps the namespace alive, as a leftover process would.
     let leaked = NetNs::open(&fabric.host(0).netns().path()).unwrap();
@@ -192,9 +179,7 @@ fn is_running(pid: u32) -> bool {
 
 #[test]
 fn sigkill_leaves_nothing() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let observer = NetNs::new().unwrap();
     let child = Command::new(std::env::current_exe().unwrap())
         .args(electrode_testkit::single_test_args("fabric_lifetime::child_with_a_fabric"))

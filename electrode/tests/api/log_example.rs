@@ -3,7 +3,6 @@
 #[path = "../../examples/log/main.rs"]
 mod log;
 
-use crate::common::privileged;
 use electrode::fabric::{Fabric, FabricConfig, FabricError};
 use electrode_testkit::by_tier;
 
@@ -33,9 +32,7 @@ fn nothing_acknowledged_is_lost_on_loopback() {
 
 #[test]
 fn nothing_acknowledged_is_lost_on_virtual_hosts() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();
     // The example drops only its own packets. Link faults also affect the endpoints' acks.
     #[cfg(feature = "ebpf")]

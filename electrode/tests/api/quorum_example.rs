@@ -3,7 +3,6 @@
 #[path = "../../examples/quorum.rs"]
 mod quorum;
 
-use crate::common::privileged;
 use electrode::fabric::{Fabric, FabricConfig, FabricError};
 
 fn output(fabric: Result<Fabric, FabricError>) -> String {
@@ -16,9 +15,7 @@ fn output(fabric: Result<Fabric, FabricError>) -> String {
 
 #[test]
 fn reaches_quorum_on_virtual_hosts() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let text = output(Fabric::new(FabricConfig { hosts: 4, ..FabricConfig::default() }));
     assert_eq!(text.matches("event:").count(), 1, "{text}");
     assert_eq!(text.matches("holds op 1").count(), 3, "{text}");

@@ -5,7 +5,7 @@ pub use electrode_testkit::isolated;
 use crate::common;
 
 pub fn root() -> bool {
-    common::privileged(&test_name())
+    electrode_testkit::has_root!()
 }
 
 pub fn tcx() -> bool {
@@ -18,12 +18,7 @@ pub fn two_cpus() -> bool {
 
 fn skip_unless(condition: bool, reason: &str) -> bool {
     if !condition {
-        common::skip(&test_name(), reason);
+        electrode_testkit::skip(&electrode_testkit::test_name(), reason);
     }
     condition
-}
-
-/// Returns the current test's name, which the harness uses as the thread name.
-fn test_name() -> String {
-    std::thread::current().name().unwrap_or_default().to_owned()
 }

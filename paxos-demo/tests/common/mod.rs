@@ -1,8 +1,6 @@
 //! Helpers for tests that run clusters of `paxos-demo` processes.
 #![allow(dead_code, unused_imports)]
 
-mod privileged;
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::linux::net::SocketAddrExt;
@@ -17,8 +15,6 @@ use paxos_demo::cli::BackendChoice;
 use paxos_demo::lab::cluster::{Cluster, Spec};
 use paxos_demo::lab::stop::Stop;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
-
-pub use self::privileged::privileged;
 
 /// The timeout of every wait. It is long enough for a machine that is busy with other tests.
 pub const TIMEOUT: Duration = Duration::from_secs(60);

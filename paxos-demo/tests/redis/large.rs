@@ -1,7 +1,7 @@
 //! Values of up to 1 MiB, on both backends, while the leader dies.
 
 use super::{Redis, common, connect};
-use common::{free_ports, loopback, privileged, start, wait_for};
+use common::{free_ports, loopback, start, wait_for};
 use paxos_demo::lab::cluster::{Cluster, Spec};
 use std::net::TcpStream;
 
@@ -65,9 +65,7 @@ fn large_values_survive_failover_over_udp() {
 
 #[test]
 fn large_values_survive_failover_over_ebpf() {
-    if !privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let mut spec = loopback(3);
     spec.loopback = false;
     spec.backend = clap::ValueEnum::from_str("auto", false).unwrap();

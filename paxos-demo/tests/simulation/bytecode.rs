@@ -9,7 +9,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use crate::privileged::privileged;
 use electrode::abi::Verdict;
 use electrode_replica::core::plant::PlantedBug;
 use electrode_testkit::by_tier;
@@ -92,7 +91,7 @@ fn bpf_objects() -> usize {
 
 #[test]
 fn model_and_bytecode_agree() {
-    if !isolated() || !privileged("bytecode in the simulation") {
+    if !isolated() || !electrode_testkit::has_root!() {
         return;
     }
     assert_eq!(bpf_objects(), 0, "nothing is loaded yet");
@@ -128,7 +127,7 @@ fn model_and_bytecode_agree() {
 
 #[test]
 fn planted_bugs_are_detected_with_bytecode() {
-    if !isolated() || !privileged("planted bugs over bytecode") {
+    if !isolated() || !electrode_testkit::has_root!() {
         return;
     }
     // A5 appends in user space without pausing the kernel's fast path, A6 commits without a quorum, and B1

@@ -10,9 +10,7 @@ use super::Visits;
 /// Writes through every member, with authentication, 5 % packet loss and a leader failure.
 #[test]
 fn every_write_is_applied_once_whatever_the_network_does() {
-    if !crate::privileged::privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let keys = directory.path().join("keys.toml");
@@ -61,9 +59,7 @@ fn every_write_is_applied_once_whatever_the_network_does() {
 /// This also tests enabling the fast path in view 0 with a log that does not start at op 1, as a restored group does.
 #[test]
 fn a_backup_is_taken_and_restored_over_a_lossy_network() {
-    if !crate::privileged::privileged(&electrode_testkit::test_name()) {
-        return;
-    }
+    electrode_testkit::require_root!();
     let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();
     let faults = fabric.faults().unwrap();
     faults.set_all(&LinkFaults { loss: 0.05, ..LinkFaults::default() }).unwrap();

@@ -14,9 +14,6 @@ mod leaks;
 mod lifecycle;
 mod local_reads;
 mod on_disk;
-#[cfg(feature = "ebpf")]
-#[path = "../../../paxos-demo/tests/common/privileged.rs"]
-mod privileged;
 mod readme;
 mod releases;
 mod requests;

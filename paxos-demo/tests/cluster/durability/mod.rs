@@ -18,7 +18,7 @@ const SEGMENT: &str = "wal-000000000001";
 
 /// Starts one cluster per durability mode. Without root, the iterator is empty, which skips the test.
 fn testbeds(modes: &[Durability]) -> impl Iterator<Item = Testbed> {
-    modes.iter().filter(|_| privileged("durability")).map(|mode| Testbed::new(*mode))
+    modes.iter().filter(|_| electrode_testkit::has_root!()).map(|mode| Testbed::new(*mode))
 }
 
 #[test]

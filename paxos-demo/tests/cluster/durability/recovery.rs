@@ -16,7 +16,8 @@ use crate::harness::*;
 /// Starts an encrypted group and grows it to `voters`, or returns `None` without root. The initial
 /// cluster.toml remains as `first.toml`.
 fn start_grown_cluster(initial_voters: usize, voters: usize) -> Option<Testbed> {
-    let mut testbed = privileged("durability").then(|| Testbed::with_voters(Disk, initial_voters, true))?;
+    let mut testbed =
+        electrode_testkit::has_root!().then(|| Testbed::with_voters(Disk, initial_voters, true))?;
     fs::copy(testbed.dir.path().join("cluster.toml"), testbed.dir.path().join("first.toml")).unwrap();
     (initial_voters..voters).for_each(|_| testbed.add_voter());
     testbed.write(20);

@@ -205,7 +205,7 @@ macro_rules! with_another_release {
         #[test]
         #[ignore = "needs the program of another release: scripts/releases runs it"]
         fn $name() {
-            assert!(privileged(stringify!($name)), "run it as root");
+            assert!(electrode_testkit::has_root!(), "run it as root");
             $run(Durability::$durability, BackendChoice::$backend);
         }
     )* };
