@@ -63,13 +63,13 @@ fn earlier_program_ends_tc_chain() {
     Pair::new(&fabric).assert_reported("an earlier program ends the TC chain", || drop(earlier));
 }
 
-/// Moves host 1's address to a macvlan on `eth0`. Returns false if the kernel lacks macvlan.
+/// Moves host 1's address to a macvlan on `eth0`. Reports a skip and returns false if the kernel lacks macvlan.
 fn move_address_to_macvlan(fabric: &Fabric) -> bool {
     let (netns, addr) = (fabric.host(1).netns(), fabric.host(1).addr());
     let output =
         netns.command("ip").args("link add upper link eth0 type macvlan mode bridge".split(' ')).output();
     if !output.unwrap().status.success() {
-        println!("this kernel has no macvlan");
+        electrode_testkit::skip(&electrode_testkit::test_name(), "this kernel has no macvlan");
         return false;
     }
     command(netns, &format!("ip addr add {addr}/24 dev upper"));
