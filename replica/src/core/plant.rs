@@ -47,7 +47,7 @@ plants! {
     A5, "U8", "user space appends while the gate is open";
     A6, "L4", "a single ack that reaches user space commits the op";
     A7, "F4", "the source addresses of leaders and voters are not checked";
-    A8, "L2", "vote bits are set by a plain OR, regardless of the slot's round";
+    A8, "L2", "ack bits are set by a plain OR, regardless of the slot's round";
     A9, "L5", "only the packet that completes a quorum reports it";
     A11, "F6", "a log slot is reused before it is released";
     A17, "D4", "programs outlive their process, and a restarted process starts at op 0";
@@ -67,7 +67,7 @@ plants! {
     P10, "F8", "with durability disk, duplicates are acknowledged before they are durable";
     P11, "L11", "a restarted leader resumes its view";
     P12, "U1", "the gate is opened while a stale writer is busy";
-    P13, "L2", "vote bits are set by a plain OR and maxima are untagged";
+    P13, "L2", "ack bits are set by a plain OR and maxima are untagged";
     P14, "U2", "with durability process, a new incarnation ignores the pinned log";
     P15, "D7", "a rolled-back data directory is accepted as current";
     P16, "D8", "a data directory with a different cluster ID is accepted";
