@@ -38,7 +38,7 @@ static __always_inline int elec_ack(void *ctx, bool xdp, struct elec_frame *f, i
 static __always_inline int elec_duplicate(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
 				       __u64 gate)
 {
-	if (elec_params.log_only) {
+	if (c->log_only) {
 		__u64 durable = c->durable;
 
 		if (elec_epoch_of(durable) != elec_epoch_of(gate) || f->l4.hdr.last > elec_op_of(durable)) {
@@ -132,7 +132,8 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 	}
 	if (elec_claim_doorbell(&c->ring_at_op, h->last))
 		elec_ring(h->last);
-	if (elec_params.log_only || h->flags & ELEC_FLAG_ACK_LATER)
+	/* One branch for both conditions saves the verifier a path. */
+	if (c->log_only | (h->flags & ELEC_FLAG_ACK_LATER))
 		return ELEC_DROP_LOGGED;
 	return elec_ack(ctx, xdp, f, ELEC_TX_ACK);
 }

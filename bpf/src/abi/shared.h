@@ -31,7 +31,7 @@ struct elec_params {
 	__u8 offload_broadcast;
 	__u8 offload_fast_ack;
 	__u8 offload_quorum;
-	__u8 log_only; /* `disk`: log in the kernel, ack from user space after fsync */
+	__u8 pad0;
 	__u8 lease_required;
 	__u8 virtual_clock; /* tests: time comes from control.virtual_now_ns */
 	__u8 xdp_generic; /* XDP runs in generic mode */
@@ -78,7 +78,8 @@ struct elec_keys {
 struct elec_control {
 	/* line 0: the gate, through which user space enables and freezes the programs */
 	__u64 gate;
-	__u64 pad0[7];
+	__u64 log_only; /* log in the kernel, ack from user space after fsync; changed only while frozen (D19) */
+	__u64 pad0[6];
 	/* line 1: stored by user space while the gate may be open */
 	__u64 released; /* slots of ops up to here may be reused (F6) */
 	__u64 durable; /* tagged {epoch, op}: acked by user space after fsync (F8) */

@@ -174,6 +174,9 @@ pub trait FastPath: Send {
     /// Marks the ops up to `op` as durable (F8).
     fn durable(&mut self, epoch: Epoch, op: OpNumber);
 
+    /// Sets whether new ops are logged without an ack. The gate must not be open to follow (D19).
+    fn set_log_only(&mut self, _log_only: bool) {}
+
     /// Renews the gate lease, if there is one (F2).
     fn renew_lease(&mut self);
 

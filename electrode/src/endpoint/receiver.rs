@@ -16,7 +16,7 @@ use super::{Endpoint, Event, PersistRequest};
 use crate::abi::{Header, Kind, MEMBERS_MAX, OP_BITS, Verdict};
 use crate::auth;
 use crate::backend::{LeaderProgress, Logged};
-use crate::config::EndpointConfig;
+use crate::config::{Acks, EndpointConfig};
 use crate::error::{Error, Result};
 use crate::net::socket::{Received, Ring};
 use crate::rules;
@@ -510,7 +510,7 @@ impl Endpoint {
         self.receiver.last_leader_ns.max(self.fast_path.last_leader_ns())
     }
 
-    /// Acknowledges ops up to `op` to the leader, with [`Acks::ByCaller`](crate::config::Acks::ByCaller).
+    /// Acknowledges ops up to `op` to the leader, with [`Acks::ByCaller`].
     /// Opening the gate resets the durable op, so call this again afterwards.
     ///
     /// # Errors
@@ -532,6 +532,33 @@ impl Endpoint {
         let ack =
             self.sender.origin().prepare_ok(&self.receiver.last_batch.batch(op), Some(self.gate.leader()));
         queue_ack(&mut self.socket, &mut self.stats, &ack, self.config.members[self.gate.leader().index()]);
+        Ok(())
+    }
+
+    /// Changes when this endpoint acknowledges, in any state of the gate. It first delivers the kernel log to `f`.
+    ///
+    /// After a change to [`Acks::ByCaller`], every op that was acknowledged on receipt has been delivered. A
+    /// change to [`Acks::OnReceipt`] acknowledges all delivered ops.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Gate::freeze`](super::Gate::freeze).
+    pub fn set_acks(&mut self, acks: Acks, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+        let is_following = self.gate.state() == GateState::Follow;
+        self.receiver.owns_log = false;
+        if is_following {
+            self.acquire_log(f)?;
+            self.persist(f)?;
+        }
+        self.config.acks = acks;
+        self.receiver.follower.set_acks(acks);
+        self.fast_path.set_log_only(acks == Acks::ByCaller);
+        if self.receiver.owns_log {
+            self.reopen(false)?;
+        }
+        if is_following && acks == Acks::OnReceipt {
+            self.acknowledge(self.last_op())?;
+        }
         Ok(())
     }
 

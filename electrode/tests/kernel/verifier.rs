@@ -73,7 +73,7 @@ fn variants() -> Vec<elec_params> {
         ..Default::default()
     };
     let mut all = Vec::new();
-    for bits in 0u8..64 {
+    for bits in 0u8..32 {
         let flag = |bit: u8| bits >> bit & 1;
         // The usual payload limits of IPv4 and IPv6, and an odd size.
         for (members, slot_payload_bytes) in
@@ -83,11 +83,10 @@ fn variants() -> Vec<elec_params> {
                 members,
                 slot_payload_bytes,
                 ipv6: flag(0),
-                log_only: flag(1),
                 lease_required: flag(2),
                 xdp_generic: flag(3),
                 authenticated: flag(4),
-                cache_slots: 64 * u32::from(flag(5)),
+                cache_slots: 64 * u32::from(flag(1)),
                 ..base
             });
         }
@@ -134,8 +133,7 @@ fn verification_cost_is_within_baseline() {
 fn jumbo_frame_variants_stay_below_kernel_limit() {
     require!(root);
     let mut worst = BTreeMap::new();
-    let is_expensive =
-        |params: &elec_params| params.members == 2 && params.cache_slots > 0 && params.log_only == 0;
+    let is_expensive = |params: &elec_params| params.members == 2 && params.cache_slots > 0;
     for params in variants()
         .into_iter()
         .filter(is_expensive)

@@ -3,7 +3,9 @@
 //! A session has one request in flight, so each call occupies one session, which is reused afterwards. An
 //! ordered write carries the session ID and request number of the previous write, if that write is still in flight (W1).
 
-use std::collections::HashMap;
+mod sync;
+
+use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
@@ -12,11 +14,13 @@ use super::completions::{Outcome, complete_all};
 use super::packets::Packets;
 use super::queue::{Mode, Request, not_started};
 use super::session::{CommandTooLong, Group, RequestError, Session, Step};
+use super::sync::UnsyncedWrites;
 use super::waiting::WaitQueue;
 use super::{Reason, WriteError};
 use crate::machine::RequestKind;
 use crate::util::lock;
 use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_FRAGMENT_ACK};
+use crate::wire::sync::SyncRequest;
 
 const QUEUED_TOO_LONG: &str = "it was queued behind other requests and never sent";
 
@@ -27,8 +31,10 @@ struct Slot {
     /// The key in `by_session`. It can be outdated, because a session changes its ID when a request fails.
     id: u64,
     call: Option<Request>,
-    /// The call is a write that was applied, and its response is being fetched.
-    is_applied: bool,
+    /// The writer's sync requests, which start when this write has completed.
+    syncs: Vec<Request>,
+    /// For a sync request, the number of writes that it covers.
+    writes: u64,
     /// The slots of the same writer's previous and next write, while those are in flight.
     predecessor: Option<usize>,
     successor: Option<usize>,
@@ -53,6 +59,9 @@ pub(crate) struct Calls {
     outgoing: Packets,
     /// Completed calls whose callers have not been woken yet.
     completed: Vec<(Request, Outcome)>,
+    unsynced: UnsyncedWrites,
+    /// Sync requests whose earlier writes have just completed.
+    ready_syncs: VecDeque<Request>,
 }
 
 impl Calls {
@@ -69,11 +78,16 @@ impl Calls {
             next_timer: None,
             outgoing: Packets::default(),
             completed: Vec::new(),
+            unsynced: UnsyncedWrites::default(),
+            ready_syncs: VecDeque::new(),
         }
     }
 
     /// Returns when to call [`Self::on_time`].
     pub fn deadline(&self) -> Option<Instant> {
+        if let Some(sync) = self.ready_syncs.front() {
+            return sync.queued_at;
+        }
         let Some(since) = self.waiting.oldest_queued_at() else { return self.next_timer };
         let at = if self.has_room() { since } else { since + self.queue_timeout() };
         Some(self.next_timer.map_or(at, |next_timer| next_timer.min(at)))
@@ -108,9 +122,17 @@ impl Calls {
     }
 
     fn start(&mut self, call: Request, now: Instant) {
-        if call.is_abandoned() || matches!(call.mode, Mode::Placeholder) {
-            return self.completed.push((call, Ok(Vec::new())));
+        match call.mode {
+            _ if call.is_abandoned() => {}
+            Mode::Placeholder => {}
+            Mode::ResetSync => self.unsynced.reset(),
+            Mode::Sync(_) => return self.submit_sync(call, now),
+            _ => return self.start_session(call, now),
         }
+        self.completed.push((call, Ok(Vec::new())));
+    }
+
+    fn start_session(&mut self, call: Request, now: Instant) {
         let is_ordered = matches!(call.mode, Mode::Ordered(..));
         let queued = call.queued_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
         if let Some(reason) = self.refusal(&call, queued) {
@@ -128,7 +150,8 @@ impl Calls {
                 session,
                 id: 0,
                 call: None,
-                is_applied: false,
+                syncs: Vec::new(),
+                writes: 0,
                 predecessor: None,
                 successor: None,
             });
@@ -146,7 +169,13 @@ impl Calls {
         let headroom = if is_ordered { Conditions::BYTES } else { 0 };
         slot.session.configure(queued, headroom, self.in_process);
         slot.session.set_target(self.target);
-        slot.session.begin_as(&self.group, call.kind, &call.bytes, now);
+        if let Mode::Sync(sequence) = &call.mode {
+            slot.writes =
+                sequence.as_ref().map_or(self.unsynced.count(), |sequence| lock(sequence).unsynced.count());
+            slot.session.begin_sync(&self.group, SyncRequest::SYNCED, now);
+        } else {
+            slot.session.begin_as(&self.group, call.kind, &call.bytes, now);
+        }
         slot.call = Some(call);
         self.send(index);
     }
@@ -212,12 +241,11 @@ impl Calls {
             _ => return false,
         };
         let Some(&index) = self.by_session.get(&session) else { return false };
-        let Slot { session, call, is_applied, .. } = &mut self.slots[index];
+        let Slot { session, call, .. } = &mut self.slots[index];
         let mut read_failure = None;
         if let (Packet::Reply(reply), Some(call)) = (packet, call)
             && reply.request == session.request()
         {
-            *is_applied |= reply.status == ReplyStatus::Large && call.kind == RequestKind::Write;
             match (&call.mode, reply.status) {
                 (Mode::Ordered(sequence, _), ReplyStatus::Ok | ReplyStatus::Large) => {
                     let last_op = &mut lock(sequence).last_op;
@@ -249,11 +277,13 @@ impl Calls {
                 self.finish(index, Err(reason.map_or(error.into(), WriteError::NotApplied)))
             }
         }
+        self.start_ready_syncs(now);
         true
     }
 
     /// Starts queued calls and fires the timers that are due.
     pub fn on_time(&mut self, now: Instant) {
+        self.start_ready_syncs(now);
         self.start_waiting(now, true);
         if self.next_timer.is_none_or(|at| now < at) {
             return;
@@ -319,20 +349,37 @@ impl Calls {
     fn release(&mut self, index: usize, mut result: Outcome) -> Option<usize> {
         let slot = &mut self.slots[index];
         let call = slot.call.take()?;
-        let is_applied = std::mem::take(&mut slot.is_applied);
-        if is_applied {
+        let applied_in = slot.session.applied_in();
+        if let Some(timeline) = applied_in {
+            self.unsynced.on_write(timeline);
             result = result.map_err(|error| WriteError::Applied(error.into_reason()));
         }
-        let has_failed = result.is_err() && !is_applied;
+        let has_failed = result.is_err() && applied_in.is_none();
         let (predecessor, successor) = (slot.predecessor.take(), slot.successor.take());
         let ends_session = match &call.mode {
-            Mode::Independent | Mode::Placeholder => false,
+            Mode::Independent | Mode::Placeholder | Mode::ResetSync => false,
+            Mode::Sync(sequence) => {
+                let mut sequence = sequence.as_deref().map(lock);
+                let unsynced =
+                    sequence.as_mut().map_or(&mut self.unsynced, |sequence| &mut sequence.unsynced);
+                result = sync::outcome(result, unsynced, slot.writes);
+                false
+            }
             // The session belongs to the ticket's holder.
             Mode::Ticket(_) => true,
             Mode::Ordered(sequence, _) => {
                 let mut sequence = lock(sequence);
                 sequence.tail.take_if(|tail| *tail == index);
                 sequence.has_failed |= has_failed;
+                applied_in.into_iter().for_each(|timeline| sequence.unsynced.on_write(timeline));
+                for sync in slot.syncs.drain(..) {
+                    match has_failed {
+                        true => {
+                            self.completed.push((sync, Err(WriteError::Unknown(Reason::EarlierWriteFailed))))
+                        }
+                        false => self.ready_syncs.push_back(sync),
+                    }
+                }
                 // If the session were reused, the leader would take its next write as proof that this write
                 // succeeded, and would admit the successor.
                 result.is_err()
@@ -387,6 +434,7 @@ impl Calls {
                 self.finish(index, Err(error(stopped)));
             }
         }
+        self.completed.extend(self.ready_syncs.drain(..).map(|call| (call, Err(not_started(reason)))));
         self.wake_callers();
     }
 }

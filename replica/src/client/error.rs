@@ -108,6 +108,14 @@ pub enum Reason {
     /// A state machine on disk returned an error for the query, and no other member could take over.
     #[error("the read failed: {0}")]
     ReadFailed(String),
+    /// The group cannot [sync](crate::Client::sync) its writes.
+    #[error("cannot wait for a sync: {0}")]
+    SyncUnavailable(&'static str),
+    /// The group was recovered after earlier writes were acknowledged, and before a [sync](crate::Client::sync) covered them.
+    #[error(
+        "earlier writes may be lost, because the group was recovered before they were known to be synced: check or repeat them"
+    )]
+    WritesLost,
 }
 
 impl From<RequestError> for WriteError {

@@ -17,6 +17,7 @@ pub(crate) mod requests;
 pub mod session;
 pub mod socket;
 pub mod status_client;
+pub mod sync;
 mod ticket;
 mod waiting;
 mod writer;

@@ -13,7 +13,8 @@ use super::busy_poll::BusyPoll;
 use super::completions::Completion;
 use super::doorbell::{Doorbell, Listener};
 use super::packets::Packets;
-use super::{Reason, Ticket, WriteError};
+use super::sync::UnsyncedWrites;
+use super::{Call, Reason, Ticket, WriteError};
 use crate::machine::RequestKind;
 use crate::util::lock;
 
@@ -28,6 +29,7 @@ pub(crate) struct Sequence {
     pub tail: Option<usize>,
     pub has_failed: bool,
     pub last_op: u64,
+    pub unsynced: UnsyncedWrites,
 }
 
 pub(crate) type SharedSequence = Arc<Mutex<Sequence>>;
@@ -41,6 +43,10 @@ pub(crate) enum Mode {
     Ordered(SharedSequence, Option<View>),
     /// Sends nothing, and completes when it reaches the front of the queue. Writers use it for backpressure.
     Placeholder,
+    /// Waits until the writes of a sequence, or else all completed writes, are synced.
+    Sync(Option<SharedSequence>),
+    /// Sends nothing, and forgets the writes that a recovery may have given up.
+    ResetSync,
 }
 
 /// A submitted request. The consumer assigns it a session and handles its retries.
@@ -172,6 +178,16 @@ impl Queue {
         for request in self.steal() {
             let _ = request.responder.send((Err(not_started(reason)), None));
         }
+    }
+
+    /// Submits a request that has neither a command nor a result.
+    pub fn call(self: &Arc<Self>, mode: Mode) -> Call<(), Reason> {
+        let queue = Arc::clone(self);
+        Call::new(async move {
+            let completion =
+                queue.enqueue(RequestKind::Read, Vec::new(), mode, None).map_err(WriteError::into_reason)?;
+            queue.response(completion).await.map(drop).map_err(WriteError::into_reason)
+        })
     }
 
     /// Submits a linearizable read.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::calls::Calls;
-use super::queue::{Consumer, Queue, join};
+use super::queue::{Consumer, Mode, Queue, join};
 use super::read_batch::ReadBatcher;
 use super::session::Group as Members;
 use super::socket::{is_transient, open_socket};
@@ -113,6 +113,30 @@ impl<A: Api> Client<A> {
     /// As for [`Self::write`]. It is always safe to retry.
     pub fn session(&self) -> Call<Ticket, WriteError> {
         self.raw.session(Vec::new())
+    }
+
+    /// Waits until the writes that have completed through this client are synced on a majority of the voters, so
+    /// that they survive a power cut of all hosts. That includes the writes of its clones and writers, and the
+    /// responses to retried tickets. With durability `disk`, it returns at once.
+    ///
+    /// # Errors
+    ///
+    /// - [`Reason::WritesLost`] if the group was recovered after a write that no sync had covered. Every later
+    ///   call fails too, until [`Self::reset_sync`], so that each task that shares this client learns of it.
+    /// - [`Reason::SyncUnavailable`] with durability `memory`, or while a voter runs an older release.
+    /// - Otherwise as for a read. It is always safe to retry or cancel the call.
+    #[doc(alias = "fsync", alias = "flush", alias = "durable")]
+    pub fn sync(&self) -> Call<(), Reason> {
+        self.raw.sync()
+    }
+
+    /// Makes [`Self::sync`] disregard all earlier writes. Call this once you have dealt with [`Reason::WritesLost`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the client has stopped.
+    pub fn reset_sync(&self) -> Call<(), Reason> {
+        self.raw.reset_sync()
     }
 
     /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
@@ -220,6 +244,25 @@ impl RawClient {
     /// ```
     pub fn session(&self, no_op: Vec<u8>) -> Call<Ticket, WriteError> {
         requests::session(&self.0.queue, no_op)
+    }
+
+    /// Waits until the completed writes are synced on a majority of the voters. See [`Client::sync`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::sync`].
+    #[doc(alias = "fsync", alias = "flush", alias = "durable")]
+    pub fn sync(&self) -> Call<(), Reason> {
+        self.0.queue.call(Mode::Sync(None))
+    }
+
+    /// Makes [`Self::sync`] disregard all earlier writes. Call this once you have dealt with [`Reason::WritesLost`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the client has stopped.
+    pub fn reset_sync(&self) -> Call<(), Reason> {
+        self.0.queue.call(Mode::ResetSync)
     }
 
     /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.

@@ -37,6 +37,7 @@ use self::upload::Upload;
 use super::Ticket;
 use crate::machine::RequestKind;
 use crate::wire::message::Packet;
+use crate::wire::sync::{SyncRequest, TimelineTag};
 
 pub use crate::util::random_id;
 pub use error::RequestError;
@@ -73,6 +74,7 @@ pub struct Session<C = ()> {
     timer: RetryTimer,
     attempts: Attempts,
     transfer: Transfer,
+    applied_in: Option<TimelineTag>,
     /// Leader discovery is enabled.
     discovery_enabled: bool,
     discovery: Option<Discovery>,
@@ -104,6 +106,7 @@ impl<C> Session<C> {
             timer: RetryTimer::new(Instant::now()),
             attempts: Attempts::default(),
             transfer: Transfer::default(),
+            applied_in: None,
             discovery_enabled: false,
             discovery: None,
         }
@@ -236,11 +239,30 @@ impl<C> Session<C> {
     /// # Panics
     /// Panics if a request is in flight, or if the command fails [`Group::check`].
     pub fn begin_as(&mut self, group: &Group, kind: RequestKind, command: &[u8], now: Instant) {
+        self.numbering.advance(kind);
+        self.start(group, command, now);
+    }
+
+    /// Starts a sync request, like [`Self::begin_as`]. Its result is a [`SyncResponse`](crate::wire::sync::SyncResponse).
+    /// A group that cannot sync [refuses](RequestError::Refused) it.
+    ///
+    /// # Panics
+    /// Panics if a request is in flight.
+    pub fn begin_sync(&mut self, group: &Group, request: SyncRequest, now: Instant) {
+        self.numbering.advance_to_sync();
+        self.start(group, &request.encode(), now);
+    }
+
+    /// Returns the timeline in which the current write was applied, once a reply has said so.
+    pub fn applied_in(&self) -> Option<TimelineTag> {
+        self.applied_in
+    }
+
+    fn start(&mut self, group: &Group, command: &[u8], now: Instant) {
         assert!(!self.is_busy, "one request at a time");
         assert!(group.check(command).is_ok(), "the command was checked");
-        let is_read = kind == RequestKind::Read;
-        (self.is_busy, self.attempts) = (true, Attempts::default());
-        self.numbering.advance(kind);
+        let is_read = self.numbering.is_read();
+        (self.is_busy, self.attempts, self.applied_in) = (true, Attempts::default(), None);
         self.route.start(group, is_read);
         self.transfer.start(group, &self.route, self.numbering.current(), command, now);
         self.timer.start(group, &self.route, is_read, self.transfer.retransmit_at(), now);

@@ -127,6 +127,17 @@ impl<C, R: 'static> Writer<C, R> {
         Call::new(async move { sent.await?.await })
     }
 
+    /// Waits until the writes that this writer has [sent](Self::send) are applied, and synced on a majority of the voters.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::EarlierWriteFailed`] if one of them failed, and otherwise as for [`Client::sync`](crate::Client::sync).
+    /// After [`Reason::WritesLost`], create a new writer.
+    #[doc(alias = "fsync", alias = "flush", alias = "durable")]
+    pub fn sync(&self) -> Call<(), Reason> {
+        self.queue.call(Mode::Sync(Some(Arc::clone(&self.sequence))))
+    }
+
     /// Returns a committed op at or after every write of this writer that has returned `Ok` or [`WriteError::Applied`], or 0 before the
     /// first. A member that has applied this op reflects those writes in its local reads.
     #[doc(alias = "read-your-writes")]

@@ -42,6 +42,8 @@ struct RawConfig {
     log_level: LogLevel,
     state_bytes_max: Option<Spanned<u64>>,
     loss_window_ms: Option<Spanned<u64>>,
+    adaptive_sync: Option<bool>,
+    auto_recover: Option<Spanned<bool>>,
     auto_bootstrap: Option<bool>,
     #[serde(default)]
     offloads: OffloadChoice,
@@ -80,12 +82,23 @@ pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, Co
     let ms = checked_number(text, "loss_window_ms", &raw.loss_window_ms, &rule, |ms| {
         LOSS_WINDOW_MS.contains(&ms)
     })?;
+    let adaptive_sync = raw.adaptive_sync.unwrap_or(true);
+    let auto_recover = raw.auto_recover.as_ref().filter(|enabled| *enabled.get_ref());
+    if auto_recover.is_some() && !adaptive_sync {
+        return invalid(
+            text,
+            auto_recover,
+            "auto_recover needs adaptive_sync: remove one of the two settings",
+        );
+    }
     let config = validate(text, &raw, resolver)?;
     Ok(Group {
         listen_addresses: listen_addresses(text, raw.replicas.get_ref(), &config.replicas)?,
         config,
         state_bytes_max,
         loss_window: ms.map(Duration::from_millis),
+        adaptive_sync,
+        auto_recover: auto_recover.is_some(),
         joins: false,
         is_memory_explicit: raw.durability == Some(Durability::Memory),
         key_paths: Default::default(),
@@ -454,6 +467,8 @@ pub(super) fn write(config: &Group) -> String {
     let limits = [
         config.state_bytes_max.map(|bytes| format!("state_bytes_max = {bytes}\n")),
         config.loss_window.map(|window| format!("loss_window_ms = {}\n", window.as_millis())),
+        (!config.adaptive_sync).then(|| "adaptive_sync = false\n".into()),
+        config.auto_recover.then(|| "auto_recover = true\n".into()),
     ];
     let limits: String = limits.into_iter().flatten().collect();
     let bootstrap = if config.auto_bootstrap { "" } else { "auto_bootstrap = false\n" };

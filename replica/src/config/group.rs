@@ -33,6 +33,8 @@ pub struct Group {
     /// The limit on the state's size. It applies only to the member that is started with this configuration.
     pub(crate) state_bytes_max: Option<u64>,
     pub(crate) loss_window: Option<Duration>,
+    pub(crate) adaptive_sync: bool,
+    pub(crate) auto_recover: bool,
     pub(crate) auto_bootstrap: bool,
     /// Whether a member with an empty directory asks its peers if the group has run before (D16).
     pub(crate) joins: bool,
@@ -114,6 +116,21 @@ impl Group {
     /// Chooses the durability. Unlike an assignment to the field, this also confirms `memory`, so that nodes do not warn about it.
     pub fn set_durability(&mut self, durability: Durability) {
         (self.config.durability, self.is_memory_explicit) = (durability, durability == Durability::Memory);
+    }
+
+    /// Sets `adaptive_sync`, which is on by default: with durability `process`, members acknowledge after their sync while
+    /// the group is idle or has no spare voter. Turning it off also turns off [automatic recovery](Self::set_auto_recover).
+    pub fn set_adaptive_sync(&mut self, enabled: bool) {
+        self.adaptive_sync = enabled;
+        self.auto_recover &= enabled;
+    }
+
+    /// Sets `auto_recover`, which is off by default: after a power cut under load, a `process` group
+    /// [recovers](crate::Membership::recover) by itself once all voters are back. **That can give up the last acknowledged
+    /// writes**, except those that were [synced](crate::Client::sync). Turning it on also turns on [adaptive sync](Self::set_adaptive_sync).
+    pub fn set_auto_recover(&mut self, enabled: bool) {
+        self.auto_recover = enabled;
+        self.adaptive_sync |= enabled;
     }
 
     /// Returns a warning if the group has durability `memory` only because none was chosen.
@@ -199,6 +216,8 @@ impl From<ClusterConfig> for Group {
             config,
             state_bytes_max: None,
             loss_window: None,
+            adaptive_sync: true,
+            auto_recover: false,
             auto_bootstrap: true,
             joins: false,
             is_memory_explicit: false,

@@ -182,6 +182,7 @@ impl<M: StateMachine> Replica<M> {
         batch::encode_header(self.cluster_time_ms(), &mut payload);
         BatchEntry::whole(0, 0, command).encode(&mut payload);
         self.prepare(1, self.ctx.now, payload.freeze());
+        self.membership.on_ordered(self.state.last_op());
     }
 
     /// Sends a no-op if the group is idle, so that the acks show which members are alive. Does nothing while

@@ -129,8 +129,8 @@ pub enum ReplicaEvent {
         /// The other member.
         member: ReplicaId,
     },
-    /// The operator has forced a recovery of the group, accepting possible data loss (D13).
-    #[error("the operator accepted the loss of any writes after op {last_op}")]
+    /// The operator or `auto_recover` has forced a recovery of the group, accepting possible data loss (D13).
+    #[error("a recovery accepted the loss of any writes after op {last_op}")]
     LossAccepted {
         /// The last op of the best log.
         last_op: OpNumber,
@@ -234,6 +234,18 @@ pub enum ReplicaEvent {
         "the state transfer starts again, because the donor has discarded its snapshot or the log after it"
     )]
     TransferRestarts,
+    /// This replica runs the recovery that `auto_recover` allows (D20).
+    #[error(
+        "recovers the group automatically after a power loss. The best log ends with op {last_op}, at Unix time {}.{:03}: \
+         writes that were acknowledged after it are lost, but none whose caller waited for durability",
+        unix_ms / 1000, unix_ms % 1000
+    )]
+    RecoversGroup {
+        /// The last op of the best log.
+        last_op: OpNumber,
+        /// The cluster time of that op.
+        unix_ms: u64,
+    },
 }
 
 /// A kind of call into the application's state machine.
@@ -292,6 +304,7 @@ impl ReplicaEvent {
                 | Self::Conflict { .. }
                 | Self::AwaitsOperator { .. }
                 | Self::LossAccepted { .. }
+                | Self::RecoversGroup { .. }
                 | Self::Outdated { .. }
                 | Self::StateDiffers { .. }
                 | Self::SlowRestore { .. }
@@ -311,7 +324,9 @@ impl ReplicaEvent {
             Self::Recovered { op: last } | Self::CatchesUp { have: last } => op = Some(last),
             Self::ResumesVoting { view: log_view, op: last } => (view, op) = (Some(log_view), Some(last)),
             Self::GivesUp { first } => op = Some(first),
-            Self::LossAccepted { last_op } | Self::AwaitsCommitted { op: last_op } => op = Some(last_op),
+            Self::LossAccepted { last_op }
+            | Self::RecoversGroup { last_op, .. }
+            | Self::AwaitsCommitted { op: last_op } => op = Some(last_op),
             Self::Applying { applied, .. } => op = Some(applied),
             Self::Declines { view: own, member: next } => (view, member) = (Some(own), Some(next)),
             Self::StateDiffers { leader, op: at } => (member, op) = (Some(leader), Some(at)),

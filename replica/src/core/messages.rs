@@ -109,7 +109,12 @@ impl<M: StateMachine> Replica<M> {
                 // `recover` starts a new timeline, so its report is valid only until the first `recover`.
                 if state.meta().timeline.is_first() {
                     let start = KnownStart { incarnation: known_incarnation, ..Default::default() };
-                    self.check_rollback(Expectation { storage_id: 0, start, held: acked_op, view: in_view });
+                    self.check_rollback(Expectation {
+                        start,
+                        held: acked_op,
+                        view: in_view,
+                        ..Default::default()
+                    });
                 }
                 self.ctx.send(from, PeerMessage::Remembers { life: known_incarnation });
                 self.ctx.send_hello(from);
@@ -260,8 +265,19 @@ impl<M: StateMachine> Replica<M> {
                 recovery.on_role(from, if recovering { Role::Recovering } else { Role::ViewChange });
             }
             PeerMessage::LogReport { nonce, log } if recovery_nonce == Some(nonce) => {
-                recovery.on_log_report(from, log)
+                recovery.on_log_report(from, log, false)
             }
+            PeerMessage::SyncedLogReport { nonce, log } if recovery_nonce == Some(nonce) => {
+                recovery.on_log_report(from, log, true)
+            }
+            PeerMessage::Sync { op, early_ns, .. } if from_leader => {
+                self.syncs.on_request(ctx, state, op, early_ns)
+            }
+            PeerMessage::Synced { view, op } if state.is_leader() && view == state.view() => {
+                self.on_peer_synced(from, op)
+            }
+            PeerMessage::Stopped => self.peers[from].sync_report_mut().has_stopped = true,
+            PeerMessage::AutoRecovery(datagram) => self.on_auto_recovery_message(from, &datagram),
 
             PeerMessage::GetState { view, after, upto } if view == state.view() && may_send_log => {
                 if self.donor.has_log_after(ctx, state, &self.peers, from, after) {

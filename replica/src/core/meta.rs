@@ -137,11 +137,26 @@ impl ReplicaMeta {
 
     /// Records that the log is in `state`, unless it is in a worse one already.
     pub fn degrade_log(&mut self, state: LogState) {
+        self.starts.lost_only_unsynced &= state != LogState::Incomplete;
         let state = state.max(self.log_state());
         if !self.needs_recovery && state != LogState::Intact {
             (self.needs_recovery, self.recovery_view) = (true, View(0));
         }
         self.may_resume = state == LogState::Uncertain;
+    }
+
+    /// Records that the ops after the last sync may be missing, although they were acknowledged.
+    pub(crate) fn mark_unsynced_lost(&mut self) {
+        let has_other_loss = self.log_state() == LogState::Incomplete && !self.lost_only_unsynced();
+        self.mark_log_incomplete();
+        self.starts.lost_only_unsynced = !has_other_loss;
+    }
+
+    /// Whether the log is incomplete, but holds everything that this replica has synced (D20).
+    pub(crate) fn lost_only_unsynced(&self) -> bool {
+        self.starts.lost_only_unsynced
+            && self.log_state() == LogState::Incomplete
+            && self.recovery_view == View(0)
     }
 
     /// Whether the log holds everything that the replica acknowledged.
@@ -176,7 +191,7 @@ impl ReplicaMeta {
     }
 
     pub(super) fn mark_intact(&mut self) {
-        (self.needs_recovery, self.may_resume) = (false, false);
+        (self.needs_recovery, self.may_resume, self.starts.lost_only_unsynced) = (false, false, false);
     }
 
     pub(super) fn fenced(&self) -> ReplicaSet {

@@ -9,7 +9,7 @@
 //!
 //! | layer | modules | |
 //! |---|---|---|
-//! | protocol | `normal`, `view_change`, `recovery`, `identity`, `roles`, `start`, `messages`, `admin` | methods of [`Replica`], which connect the components |
+//! | protocol | `normal`, `view_change`, `recovery`, `identity`, `durability`, `roles`, `start`, `messages`, `admin` | methods of [`Replica`], which connect the components |
 //! | components | `executor`, `read`, `transfer`, `membership`, `sessions`, `pipeline`, `time`, `pre_vote` | own their state and borrow the rest |
 //! | peers | `peers` | one record per member |
 //! | state | `state`, `context` | view, role, log and commit number, with their invariants; the output queue |
@@ -31,6 +31,7 @@ mod action;
 mod admin;
 mod config;
 mod context;
+mod durability;
 mod events;
 mod executor;
 mod fingerprints;
@@ -64,6 +65,7 @@ pub use crate::wire::log_report::{LogReport, LogState};
 pub use crate::wire::voters::Voters;
 pub use action::{Action, BatchFlaw, Fatal, GateRole, Warning};
 pub use config::{CLIENT_SESSIONS_MAX, ReplicaConfig, ReplicaConfigError};
+pub use durability::{SyncPolicy, SyncStatus};
 pub use events::{EventFields, MachineCall, ReplicaEvent, ViewChangeReason};
 pub use executor::MachineLoad;
 pub(crate) use executor::{Job, PinnedState, hang_timeout_ns};
@@ -109,6 +111,7 @@ pub struct Replica<M> {
 
     /// What to do once the fast path is frozen, that is, has stopped logging and acknowledging ops.
     intent: Option<Intent>,
+    syncs: durability::Syncs,
     pre_vote: pre_vote::PreVote,
     election: view_change::Election,
     grant: read::LeaseGrant,
@@ -133,6 +136,7 @@ impl<M: StateMachine> Replica<M> {
             let time_ms = self.cluster_time_ms();
             if self.state.is_leader() {
                 self.prepare_queued(time_ms);
+                self.serve_sync_requests();
                 if self.leadership_transfer.is_some() {
                     self.start_internal_transfer();
                 }
@@ -178,7 +182,8 @@ impl<M: StateMachine> Replica<M> {
         let any_role =
             self.handshake.deadline().min(self.donor.deadline()).min(self.membership.deadline(&self.state));
         let machine = if self.has_inline_reads() { self.ctx.now } else { self.backlog.deadline() };
-        Some(role.min(any_role).min(machine)).filter(|deadline| *deadline != NEVER)
+        Some(role.min(any_role).min(machine).min(self.syncs.deadline(&self.ctx)))
+            .filter(|deadline| *deadline != NEVER)
     }
 
     /// Fires the timers that are due. Calling it early or often does no harm.
@@ -189,6 +194,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.handshake.tick(&mut self.ctx, &self.state, &self.peers);
         self.identity_tick();
+        self.sync_tick();
         self.try_finish_bootstrap();
         if self.has_inline_reads() {
             self.run_reads();

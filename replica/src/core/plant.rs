@@ -112,6 +112,13 @@ plants! {
     O5, "D16", "with --operator: an empty member bootstraps although a running group contacts it";
     R3, "D9", "unit test only: a replacement supersedes the old directory before it has recovered";
     V4, "M10", "unit test only: a membership request counts however old it is";
+    O6, "D19", "with --operator: a follower keeps acknowledging early after it has stored that it does not";
+    O7, "D19", "with --operator: a member acknowledges early before it has cleared its flag";
+    O8, "D20", "with --operator: members that lost unsynced ops resume although no log is known to hold every commit";
+    O9, "D20", "with --operator: a replaced or rolled-back log counts as one that only lost power";
+    O10, "D21", "with --operator: a sync request completes when its op commits";
+    O11, "D21", "with --operator: the response to a sync request hides a recovery";
+    V5, "D22", "unit test only: a membership change commits before it is synced";
 }
 
 impl PlantedBug {
@@ -135,6 +142,7 @@ impl PlantedBug {
                 | Self::R2
                 | Self::J3
                 | Self::V4
+                | Self::V5
                 | Self::R3
         )
     }
@@ -211,7 +219,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 72);
+        assert_eq!(PlantedBug::ALL.len(), 79);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

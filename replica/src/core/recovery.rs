@@ -9,7 +9,8 @@
 //! includes the best log of the group, so the view change keeps every entry that survived on any voter.
 //!
 //! Only a replica whose log is [uncertain](LogState::Uncertain) resumes on its own. If its log is
-//! [incomplete](LogState::Incomplete), it waits until the operator accepts the data loss (D13).
+//! [incomplete](LogState::Incomplete), it waits until the operator accepts the data loss (D13), unless it lost only
+//! unsynced ops and another log must hold every commit (D20).
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
@@ -21,12 +22,17 @@ use super::{
 use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, ViewStart};
 
+/// How long a member expects an automatic recovery before it asks for the operator, in multiples of `lost_after_ns`.
+const AUTO_RECOVERY_WAITS: u64 = 5;
+
 #[derive(Debug, Default)]
 pub struct Recovery {
     nonce: u64,
     round: Round,
     /// The time since which no member has been able to serve the recovery.
     stuck_since: Option<u64>,
+    /// Since when an automatic recovery has been possible.
+    recoverable_since: Option<u64>,
     /// The last reported reason why the group waits.
     reported: Option<ReplicaEvent>,
     /// The view whose log is being fetched.
@@ -44,6 +50,8 @@ struct Round {
     recovering: ReplicaSet,
     changing_view: ReplicaSet,
     logs: LogReports,
+    /// The members whose reports qualify for D20.
+    synced: ReplicaSet,
 }
 
 impl Recovery {
@@ -66,8 +74,10 @@ impl Recovery {
         self.round.changing_view = update(self.round.changing_view, Role::ViewChange);
     }
 
-    pub fn on_log_report(&mut self, member: ReplicaId, log: LogReport) {
+    pub fn on_log_report(&mut self, member: ReplicaId, log: LogReport, is_synced: bool) {
         self.round.logs.add(member, log);
+        self.round.synced =
+            if is_synced { self.round.synced.with(member) } else { self.round.synced.without(member) };
     }
 
     /// Records whether the recovery is stuck, and returns for how long it has been.
@@ -110,7 +120,9 @@ impl<M: StateMachine> Replica<M> {
         if self.recovery.has_donor() {
             return self.ctx.ignore();
         }
-        if self.ctx.config.durable {
+        if self.has_synced_log() && self.peers[from].start_id() != 0 {
+            self.ctx.send(from, PeerMessage::SyncedLogReport { nonce, log: self.log_report() });
+        } else if self.ctx.config.durable {
             self.ctx.send(from, PeerMessage::LogReport { nonce, log: self.log_report() });
         }
         let Self { ctx, state, .. } = self;
@@ -267,7 +279,21 @@ impl<M: StateMachine> Replica<M> {
             return Some(ReplicaEvent::AwaitsLogs { members: missing });
         }
         let (next, log) = logs.best(not_intact)?;
-        if log.state == LogState::Incomplete {
+        let have_own_disks = self.has_synced_log() && voters.without(me).difference(round.synced).is_empty();
+        // Planted bug O8: members that lost unsynced ops resume even if no complete log holds every commit.
+        let is_lossless = have_own_disks
+            && (logs.hold_all_commits(|view| self.state.leader_of(view)) || self.ctx.planted(PlantedBug::O8));
+        if log.state == LogState::Incomplete && !is_lossless {
+            if have_own_disks && self.auto_recovers() {
+                // The first wait lets learners return. After the second, the operator has to help.
+                let waited = self.ctx.now - *self.recovery.recoverable_since.get_or_insert(self.ctx.now);
+                if next == me && waited >= self.ctx.config.lost_after_ns {
+                    self.start_auto_recovery();
+                }
+                if waited < AUTO_RECOVERY_WAITS * self.ctx.config.lost_after_ns {
+                    return None;
+                }
+            }
             return Some(ReplicaEvent::AwaitsOperator { members: not_intact });
         }
         // Wait for the lease grant to expire: after a restart it is derived from the last normal view, which
@@ -292,6 +318,7 @@ impl<M: StateMachine> Replica<M> {
         let (state, last_op) = (self.state.meta().log_state(), self.state.last_op());
         // A damaged log may have lost the start of its last normal view. Its last entry shows which view it still belongs to.
         let view = match self.state.log().get(last_op) {
+            _ if self.state.meta().lost_only_unsynced() => self.state.last_normal_view(),
             Some(entry) if state != LogState::Intact => entry.view,
             None if state != LogState::Intact && last_op == OpNumber(0) => View(0),
             _ => self.state.last_normal_view(),

@@ -68,6 +68,7 @@ impl<M: StateMachine> Replica<M> {
         self.sessions.reset(ctx, state);
         self.executor.pin_at = None;
         self.time.reset();
+        self.syncs.reset();
         self.membership.reset(ctx.now);
         self.update_batch_limit();
     }
@@ -198,7 +199,7 @@ impl<M: StateMachine> Replica<M> {
             self.ctx.counters.catch_ups += 1;
             let (view, snapshot) = (self.state.view(), Some((op, bytes)));
             self.ctx.push(Action::InstallLog { view, keep: OpNumber(0), snapshot, entries: Vec::new() });
-            self.state.mark_durable(op);
+            self.state.mark_log_stored();
         }
         if self.state.role() != Role::Stopped {
             self.open_gate();

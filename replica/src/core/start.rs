@@ -151,6 +151,7 @@ impl<M: StateMachine> Replica<M> {
             sessions: Default::default(),
             membership: Default::default(),
             time: Default::default(),
+            syncs: Default::default(),
             pre_vote: Default::default(),
             election: Default::default(),
             grant: Default::default(),

@@ -50,6 +50,8 @@ pub struct State {
     applied: OpNumber,
     /// The last op on disk; `None` if the log is not stored.
     durable: Option<OpNumber>,
+    /// The last synced op in `process` mode, where `durable` can be ahead of it.
+    synced: Option<OpNumber>,
     /// The op that must be applied before local reads are served. `None` from a restart until the replica joins a view.
     load_target: Option<OpNumber>,
     /// The last committed voter change.
@@ -77,6 +79,7 @@ impl State {
             commit: OpNumber(0),
             applied: OpNumber(0),
             durable: config.durable.then_some(OpNumber(0)),
+            synced: None,
             load_target: views.is_none().then_some(OpNumber(0)),
             committed_voters: None,
             reported_voters: None,
@@ -218,6 +221,17 @@ impl State {
     pub fn mark_durable(&mut self, op: OpNumber) {
         self.require(op <= self.last_op(), "only logged ops are stored");
         self.durable = self.durable.map(|_| op);
+    }
+
+    /// Records that the background sync of `process` mode has reached `op`.
+    pub fn mark_synced(&mut self, op: OpNumber) {
+        self.synced = self.synced.max(Some(op.min(self.last_op())));
+    }
+
+    /// Records that the whole log is stored and synced, as after a restart or the installation of a log.
+    pub fn mark_log_stored(&mut self) {
+        self.mark_durable(self.last_op());
+        self.synced = self.synced.and(self.durable);
     }
 
     /// Drops applied batches up to `op`, oldest first, until the log has at most `bytes_max`.
@@ -374,6 +388,16 @@ impl State {
     /// The last op that this replica may acknowledge (L4).
     pub fn stored_op(&self) -> OpNumber {
         self.durable.unwrap_or(self.last_op())
+    }
+
+    /// The last op that survives a power loss, if the log is stored.
+    pub fn synced_op(&self) -> OpNumber {
+        self.synced.unwrap_or(self.stored_op())
+    }
+
+    /// Whether the durability is `process`.
+    pub fn syncs_in_background(&self) -> bool {
+        self.synced.is_some()
     }
 
     pub fn meta(&self) -> &ReplicaMeta {

@@ -326,7 +326,7 @@ impl RawNode {
     ) -> Builder<N> {
         let launch = |opened: Opened, options, clients| {
             let dir = opened.options.data_dir.clone().ok_or(OpenError::OnDiskSettings)?;
-            let is_durable = opened.options.group.durability == Durability::Disk;
+            let is_durable = opened.options.group.durability != Durability::Memory;
             let lifetime = if is_durable { Lifetime::Durable } else { Lifetime::UntilReplaced };
             let factory = OnDisk::factory(dir, lifetime, open);
             launch::start_boxed(Factory::new(move || Box::new(factory.make()) as _), opened, options, clients)

@@ -33,6 +33,7 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use electrode::config::Acks;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use electrode::{Endpoint, WakePolicy};
 
@@ -130,6 +131,14 @@ impl<M: StateMachine> Driver<M> {
             endpoint.wake_on(fd)?;
         }
         replica.set_snapshot_staging(storage.snapshot_staging());
+        let mut acks_early = endpoint.is_log_pinned() || !replica.config().durable;
+        if let Some(status) = storage.sync_status() {
+            replica.on_sync_status(status);
+            if !status.acks_early {
+                endpoint.set_acks(Acks::ByCaller, &mut |_| ())?;
+                acks_early = false;
+            }
+        }
         let mut inbox = Inbox::default();
         inbox.events.replica = replica.config().me.0;
         inbox.path_mtu.schedule_probe(replica.peers());
@@ -143,7 +152,7 @@ impl<M: StateMachine> Driver<M> {
             replica,
             cpu_yields: 0,
             unflushed_broadcasts: Vec::new(),
-            persistence: Persistence::new(storage),
+            persistence: Persistence::new(storage, acks_early),
             encoder: Box::new(ThreadEncoder::default()),
             background: Default::default(),
             inbox,
@@ -247,6 +256,7 @@ impl<M: StateMachine> Driver<M> {
         work_and_send(self)?;
         let is_pending = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();
         let events = if self.all_actions_executed() && is_pending { reply_to_committed(self)? } else { 0 };
+        self.apply_sync_policy()?;
         Ok(self.end_step(events).filter(|_| self.all_actions_executed()))
     }
 
@@ -350,7 +360,9 @@ impl<M: StateMachine> Driver<M> {
         self.persistence.end_step(&self.replica, self.timer.start_ns);
         self.publish();
         let retry_at = self.inbox.local.as_ref().and_then(Local::deadline);
-        self.sleep.plan(&self.endpoint, &self.replica, events, retry_at).filter(|_| !self.has_work())
+        self.sleep
+            .plan(&self.endpoint, &self.replica, self.persistence.acks_early, events, retry_at)
+            .filter(|_| !self.has_work() && !self.persistence.has_unhandled_sync())
     }
 
     fn poll(&mut self) -> Result<usize, DriverError> {
@@ -360,6 +372,7 @@ impl<M: StateMachine> Driver<M> {
         self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.inbox.events);
         let events = self.take_events(now, POLL_BUDGET)?;
         self.poll_storage(now)?;
+        self.persistence.mark_sync_handled();
         if let Some((op, bytes)) = self.encoder.take() {
             self.replica.on_snapshot(now, op, bytes);
         }
@@ -438,7 +451,7 @@ fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, W
     };
     work_and_send(host)?;
     let driver = host.driver();
-    if driver.persistence.has_pinned_log() {
+    if driver.persistence.storage.sync_status().is_some() {
         // Writes the log while the acks are in flight.
         driver.poll_storage(driver.endpoint.now_ns())?;
     }
@@ -452,6 +465,7 @@ fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, W
     if driver.bugs.has(PlantedBug::P23) {
         driver.read_cache.update(&mut driver.endpoint, &mut driver.replica, driver.timer.start_ns);
     }
+    driver.apply_sync_policy()?;
     driver.serve_status_requests()?;
     driver.serve_monitor()?;
     Ok(driver.end_step(events))

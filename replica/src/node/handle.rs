@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use electrode::Choice;
 
 use crate::app::api::Api;
+use crate::client::queue::Mode;
 use crate::client::queue::join;
 use crate::client::{Call, Reason, Ticket, WriteError, Writer, requests, session};
 use crate::machine::RequestKind;
@@ -106,6 +107,30 @@ impl<A: Api> Node<A> {
     /// As for [`Self::write`]. It is always safe to retry.
     pub fn session(&self) -> Call<Ticket, WriteError> {
         self.raw.session(Vec::new())
+    }
+
+    /// Waits until the writes that have completed through this node are synced on a majority of the voters, so
+    /// that they survive a power cut of all hosts. That includes the writes of its clones and writers, and the
+    /// responses to retried tickets. With durability `disk`, it returns at once.
+    ///
+    /// # Errors
+    ///
+    /// - [`Reason::WritesLost`] if the group was recovered after a write that no sync had covered. Every later
+    ///   call fails too, until [`Self::reset_sync`], so that each task that shares this node learns of it.
+    /// - [`Reason::SyncUnavailable`] with durability `memory`, or while a voter runs an older release.
+    /// - Otherwise as for a read. It is always safe to retry or cancel the call.
+    #[doc(alias = "fsync", alias = "flush", alias = "durable")]
+    pub fn sync(&self) -> Call<(), Reason> {
+        self.raw.sync()
+    }
+
+    /// Makes [`Self::sync`] disregard all earlier writes. Call this once you have dealt with [`Reason::WritesLost`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node has stopped.
+    pub fn reset_sync(&self) -> Call<(), Reason> {
+        self.raw.reset_sync()
     }
 
     /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
@@ -260,6 +285,25 @@ impl RawNode {
     /// ```
     pub fn session(&self, no_op: Vec<u8>) -> Call<Ticket, WriteError> {
         requests::session(&self.0.admin.queue, no_op)
+    }
+
+    /// Waits until the completed writes are synced on a majority of the voters. See [`Node::sync`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::sync`].
+    #[doc(alias = "fsync", alias = "flush", alias = "durable")]
+    pub fn sync(&self) -> Call<(), Reason> {
+        self.0.admin.queue.call(Mode::Sync(None))
+    }
+
+    /// Makes [`Self::sync`] disregard all earlier writes. Call this once you have dealt with [`Reason::WritesLost`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node has stopped.
+    pub fn reset_sync(&self) -> Call<(), Reason> {
+        self.0.admin.queue.call(Mode::ResetSync)
     }
 
     /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.

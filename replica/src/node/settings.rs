@@ -183,6 +183,12 @@ impl SettingsSource {
         if new.loss_window != self.current.loss_window {
             return Err(ReloadError::NeedsRestart("loss_window_ms"));
         }
+        if new.adaptive_sync != self.current.adaptive_sync {
+            return Err(ReloadError::NeedsRestart("adaptive_sync"));
+        }
+        if new.auto_recover != self.current.auto_recover {
+            return Err(ReloadError::NeedsRestart("auto_recover"));
+        }
         if new.listen_address(me.0) != self.listen_addresses.get(&me.0).copied() {
             return Err(ReloadError::NeedsRestart("listen_address"));
         }

@@ -10,7 +10,7 @@ use fastrand::Rng;
 use crate::core::log::LogEntry;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::snapshot::Snapshot;
-use crate::core::{LogState, ReplicaMeta};
+use crate::core::{LogState, ReplicaMeta, SyncPolicy};
 use crate::wire::batch::{self, BatchEntry};
 
 /// The contents of one disk.
@@ -36,6 +36,24 @@ pub(super) struct Disk {
     /// The last op that the running sync covers.
     pub syncing: Option<OpNumber>,
     pub pending_snapshot: Option<PendingSnapshot>,
+    /// `None` unless the replica runs `process` mode with adaptive sync.
+    pub background: Option<BackgroundSync>,
+}
+
+/// The background sync of `process` mode (D19). `Disk::durable` is then the last op in the page cache.
+#[derive(Copy, Clone, Debug, Default)]
+pub(super) struct BackgroundSync {
+    pub policy: SyncPolicy,
+    pub synced: OpNumber,
+    /// Whether the disk records that acks follow the sync, now and once the running sync ends.
+    pub flag: bool,
+    pub next_flag: bool,
+}
+
+impl BackgroundSync {
+    pub(super) fn has_settled(self, acks_after_sync: bool) -> bool {
+        [self.flag, self.next_flag, self.policy.acks_after_sync] == [acks_after_sync; 3]
+    }
 }
 
 /// A snapshot that is being written.
@@ -96,6 +114,16 @@ impl Disk {
     pub(super) fn end(&self) -> OpNumber {
         let snapshot = self.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
         self.log.last().map_or(snapshot, |entry| entry.last.max(snapshot))
+    }
+
+    /// Returns the last synced op, if the disk records that no later one is acknowledged.
+    pub(super) fn ack_limit(&self) -> Option<OpNumber> {
+        self.background.filter(|sync| sync.flag).map(|sync| sync.synced)
+    }
+
+    pub(super) fn sync_all(&mut self) {
+        self.durable = self.end();
+        self.background.iter_mut().for_each(|sync| sync.synced = self.durable);
     }
 
     /// Drops a random suffix of the unsynced log.

@@ -211,6 +211,10 @@ impl FastPath for SimKernel {
         self.step("publishing the durable op", |kernel| kernel.control.durable = words::tagged(epoch, op));
     }
 
+    fn set_log_only(&mut self, log_only: bool) {
+        self.step("switching the acks", |kernel| kernel.params.log_only = log_only);
+    }
+
     fn renew_lease(&mut self) {}
 
     fn begin_round(&mut self, round: &RoundSlot) {

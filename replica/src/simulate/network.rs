@@ -15,6 +15,7 @@ use super::frame::{Frame, build, header};
 use super::keys;
 use super::trace::WordHasher;
 use super::world::{SimEvent, World};
+use crate::storage::Durability;
 use crate::wire::codec;
 use crate::wire::message::Packet;
 
@@ -28,13 +29,17 @@ impl World {
     pub(super) fn send_frame(&mut self, node: usize, frame: Frame, verify_ack: bool) {
         self.trace.mix(&[node as u64, frame.len() as u64, hash(&frame)]);
         if let Some(ack) = Ack::parse(&frame) {
-            let log_only = self.nodes[node].kernel.params.log_only;
             let mut checked = Ok(());
             if verify_ack {
                 checked = self.checker.check_ack(node, ack, &self.nodes[node].kernel);
             }
             if checked.is_ok() {
-                let durable = log_only.then_some(self.nodes[node].disk.durable);
+                let disk = &self.nodes[node].disk;
+                let durable = if self.profile.durability == Durability::Disk {
+                    Some(disk.durable)
+                } else {
+                    disk.ack_limit()
+                };
                 checked = self.checker.on_ack_sent(node, ack, durable);
             }
             self.report(checked);

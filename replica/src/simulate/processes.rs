@@ -292,6 +292,11 @@ pub(super) fn start(shared: &Shared, node: usize) {
         world.take_kernel_log(node, &old_kernel);
     }
     world.damage_tail(node);
+    let is_adaptive = pins_log && world.scenario.is_none() && !world.seed.is_multiple_of(3);
+    if is_adaptive {
+        world.nodes[node].disk.background = Some(Default::default());
+        world.nodes[node].disk.sync_all();
+    }
     let start_id = Rng::with_seed(world.seed << 24 | u64::from(incarnation) << 8 | node as u64).u64(..);
     // In every fifth seed, the members move from the legacy handshake to the current one as they restart.
     let is_legacy = world.seed % 5 == 4 && incarnation as usize <= 2 * node && !world.has_bad_disk();
@@ -342,6 +347,7 @@ pub(super) fn start(shared: &Shared, node: usize) {
         let mut replica = Replica::start_with(now, replica, stored, factory)
             .expect("the configuration and stored state are valid");
         replica.seed_address_validation(now);
+        replica.configure_syncs(is_adaptive, false);
         if let Some(bytes) = state_bytes_max {
             replica.set_state_bytes_max(bytes);
         }

@@ -14,7 +14,7 @@ use super::machine::Process;
 use super::world::{Shared, SimEvent, World, lock};
 use crate::core::identity::Coordinator;
 use crate::core::{LogState, ReplicaMeta, log::LogEntry, plant::PlantedBug, snapshot::Snapshot};
-use crate::storage::{Durability, HistoryRecord, Progress, Storage, StorageError};
+use crate::storage::{Durability, HistoryRecord, Progress, Storage, StorageError, SyncPolicy, SyncStatus};
 use crate::wire::recovery::{Datagram, RecoveryRequest};
 
 impl World {
@@ -79,7 +79,11 @@ impl World {
         let machine = &mut nodes[node];
         let (disk, lost_power) = (&mut machine.disk, std::mem::take(&mut machine.lost_power));
         let Some((_, last_normal_view)) = disk.state else { return };
-        let entries = if lost_power {
+        let entries = if let Some(synced) = disk.ack_limit().filter(|_| lost_power) {
+            disk.durable = synced;
+            disk.crash(rng);
+            Some(Vec::new())
+        } else if lost_power {
             if rng.bool() {
                 // Some files are unreadable, so storage discards all of them.
                 disk.snapshot = None;
@@ -105,6 +109,9 @@ impl World {
         let machine = &mut self.nodes[node];
         if let Some(op) = machine.disk.syncing.take() {
             machine.disk.durable = machine.disk.durable.max(op);
+            if let Some(sync) = &mut machine.disk.background {
+                (sync.synced, sync.flag) = (sync.synced.max(op), sync.next_flag);
+            }
         }
         match machine.disk.pending_snapshot.take() {
             Some(PendingSnapshot::Encoded(op, bytes)) => machine.disk.put_snapshot(op, bytes),
@@ -120,7 +127,11 @@ impl World {
 
     fn begin_sync(&mut self, node: usize) {
         let disk = &mut self.nodes[node].disk;
-        if disk.syncing.is_none() && (disk.end() > disk.durable || disk.pending_snapshot.is_some()) {
+        let is_due = disk.background.map_or(disk.end() > disk.durable, |sync| {
+            !sync.has_settled(sync.flag) || sync.policy.delay.is_zero() && disk.end() > sync.synced
+        });
+        if disk.syncing.is_none() && (is_due || disk.pending_snapshot.is_some()) {
+            disk.background.iter_mut().for_each(|sync| sync.next_flag = sync.policy.acks_after_sync);
             disk.syncing = Some(disk.end());
             let incarnation = self.nodes[node].incarnation;
             let at = self.now + self.nodes[node].sync_delay_ns + self.rng.u64(1..=self.profile.fsync_ns_max);
@@ -183,7 +194,7 @@ impl Storage for SimStorage {
     fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
         self.delay_save();
         self.sync("saving the state", |disk| {
-            disk.durable = disk.end();
+            disk.sync_all();
             disk.state = Some((view, last_normal_view));
         })?;
         lock(&self.shared).nodes[self.node].is_saving = false;
@@ -213,7 +224,7 @@ impl Storage for SimStorage {
         self.check_space("appending")?;
         let mut world = lock(&self.shared);
         world.nodes[self.node].disk.log.push(entry.clone());
-        if world.profile.durability == Durability::Disk {
+        if world.profile.durability == Durability::Disk || world.nodes[self.node].disk.background.is_some() {
             world.begin_sync(self.node);
         }
         Ok(())
@@ -242,7 +253,7 @@ impl Storage for SimStorage {
             if let Some((current, last_normal_view)) = &mut disk.state {
                 (*current, *last_normal_view) = (view.max(*current), view.max(*last_normal_view));
             }
-            disk.durable = disk.end();
+            disk.sync_all();
         })
     }
 
@@ -266,7 +277,23 @@ impl Storage for SimStorage {
             disk.durable = disk.end();
         }
         let snapshot = disk.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
-        Ok(Progress { durable: disk.durable, snapshot })
+        let durable =
+            disk.background.filter(|sync| !sync.has_settled(false)).map_or(disk.durable, |sync| sync.synced);
+        Ok(Progress { durable, snapshot })
+    }
+
+    fn set_sync_policy(&mut self, policy: SyncPolicy) -> Result<(), StorageError> {
+        effect(&self.shared, self.node, "changing the sync policy");
+        let mut world = lock(&self.shared);
+        world.nodes[self.node].disk.background.iter_mut().for_each(|sync| sync.policy = policy);
+        world.begin_sync(self.node);
+        Ok(())
+    }
+
+    fn sync_status(&self) -> Option<SyncStatus> {
+        let sync = lock(&self.shared).nodes[self.node].disk.background?;
+        let (acks_early, is_power_safe) = (sync.has_settled(false), sync.has_settled(true));
+        Some(SyncStatus { synced: sync.synced, acks_early, is_power_safe, ..SyncStatus::default() })
     }
 
     fn fd(&self) -> Option<BorrowedFd<'_>> {

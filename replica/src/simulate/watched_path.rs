@@ -87,6 +87,11 @@ impl FastPath for WatchedPath {
         self.call("publishing the durable op", |path| path.durable(epoch, op));
     }
 
+    fn set_log_only(&mut self, log_only: bool) {
+        self.call("switching the acks", |path| path.set_log_only(log_only));
+        lock(&self.shared).nodes[self.node].kernel.params.log_only = log_only;
+    }
+
     fn renew_lease(&mut self) {
         self.inner.renew_lease();
     }

@@ -35,6 +35,7 @@ use electrode::pinned_log;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 pub use crate::config::Durability;
+pub use crate::core::{SyncPolicy, SyncStatus};
 pub use disk::HistoryRecord;
 pub use error::StorageError;
 pub use machine_file::check_machine;
@@ -75,8 +76,8 @@ pub struct Persisted {
     pub met: Vec<u32>,
 }
 
-/// How much of the log is durable. With durability `process`, a write to the page cache counts as durable.
-/// With `memory`, both fields are always zero.
+/// How much of the log is durable. With durability `process`, a write to the page cache counts as durable
+/// while the replica [acknowledges early](SyncStatus::acks_early). With `memory`, both fields are always zero.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The last durable op. It decreases when a shorter log is installed.
@@ -159,6 +160,19 @@ pub trait Storage: Send {
 
     /// Returns the progress. After a background error, this and all other calls fail (D5).
     fn poll(&mut self) -> Result<Progress, StorageError>;
+
+    /// With durability `process`, sets when the log is synced, and stores in the background how the replica
+    /// acknowledges. Before it asks for acks after the sync, the caller must have stopped its early acks, and
+    /// queued every op that they covered (D19).
+    fn set_sync_policy(&mut self, _policy: SyncPolicy) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// With durability `process`, returns the state of the background sync as of the last [`Self::poll`] or
+    /// change of policy.
+    fn sync_status(&self) -> Option<SyncStatus> {
+        None
+    }
 
     /// Flushes the queue, and stops writing.
     fn end(&mut self) {}
@@ -259,7 +273,7 @@ pub(crate) fn open_streaming(
     id: ReplicaId,
     config_hash: u64,
     if_empty: IfEmpty,
-    loss_window: Duration,
+    (loss_window, acks_after_sync): (Duration, bool),
 ) -> Result<Opened, StorageError> {
     let (files, owner) = (Arc::new(RealFiles::open(dir)?), Owner { id, config_hash });
     let options = Options { streams_snapshot: true, ..Options::new(mode) };
@@ -267,7 +281,7 @@ pub(crate) fn open_streaming(
         Durability::Memory => MemoryStorage::open(files, id, config_hash, if_empty),
         Durability::Disk => Ok(disk::open(files, owner, if_empty, options)?.0),
         Durability::Process => {
-            let options = Options { loss_window, ..options };
+            let options = Options { loss_window, acks_after_sync, ..options };
             Ok(process::open_files(files, process::pin_path(dir, kernel_logs), owner, if_empty, options)?.0)
         }
     }
@@ -333,6 +347,7 @@ pub(crate) fn open_simulated(
         stepped: true,
         segment_bytes_max: 2048,
         loss_window: Duration::MAX,
+        acks_after_sync: true,
         entropy,
         ..Options::new(mode)
     };

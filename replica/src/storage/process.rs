@@ -6,7 +6,7 @@
 //! with durability `disk`.
 //!
 //! A power loss destroys the unsynced end of the log. The replica keeps the rest and recovers from the others
-//! (D10). A clean shutdown syncs everything, so a reboot after it loses nothing.
+//! (D10), unless it was acknowledging only synced ops (D19). A clean shutdown syncs everything, so a reboot after it loses nothing.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -18,9 +18,10 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Event, pinned_log};
 use serde::{Deserialize, Serialize};
 
-use super::disk::{self, Options, Owner, Stepper};
+use super::disk::{self, Options, Owner, Stepper, SyncMark};
 use super::files::{Files, RealFiles};
-use super::{Durability, IfEmpty, Opened, StorageError, checked, meta_file};
+use super::state_file::StateFile;
+use super::{Durability, IfEmpty, Opened, StorageError, SyncPolicy, checked, meta_file};
 use crate::core::log::LogEntry;
 
 const FILE: &str = "process.json";
@@ -152,6 +153,8 @@ pub(super) fn open_files(
     let (dir, mount) = (files.path(""), Mount::of(&*files)?);
     let shutdown: Option<ShutdownRecord> = checked::read(&*files, FILE, SCHEMA)?;
     let lost_power = shutdown.map_or(Ok(false), |shutdown| shutdown.lost_page_cache(&*files))?;
+    let stored = StateFile::find(&*files, options.mode, owner.id, owner.config_hash, if_empty)?;
+    let mark = SyncMark::read(&*files, stored.map_or(0, |stored| stored.persisted().incarnation))?;
     let (mut opened, stepper) =
         disk::open(Arc::clone(&files), owner, if_empty, Options { lost_power, ..options })?;
     let end = last_op(opened.snapshot.as_ref(), &opened.log);
@@ -166,12 +169,24 @@ pub(super) fn open_files(
         }
         // At a first start, nothing has been acknowledged yet.
         None if opened.first_life => {}
+        None if mark.is_some_and(|mark| mark.acks_after_sync) => {}
         None => {
-            opened.past.mark_log_incomplete();
+            if mark.is_some() {
+                opened.past.mark_unsynced_lost()
+            } else {
+                opened.past.mark_log_incomplete()
+            }
+            // Record the loss before the flag is set again.
             meta_file::write(&*files, &opened.past)?;
             opened.warnings.push(lost_tail_warning(&dir));
         }
     }
+    opened
+        .storage
+        .set_sync_policy(SyncPolicy { acks_after_sync: options.acks_after_sync, ..Default::default() })?;
+    // This also syncs the entries from the pinned log, and then the flag.
+    opened.storage.save_past(&opened.past)?;
+    opened.storage.poll()?;
     checked::write(&*files, MOUNT_FILE, SCHEMA, &mount)?;
     let shutdown = ShutdownRecord { boot: mount.boot, in_kernel: false, synced: false };
     shutdown.write(&*files)?;

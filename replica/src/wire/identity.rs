@@ -3,7 +3,7 @@
 use electrode::types::{OpNumber, ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
-use super::history::{History, Timeline};
+use super::history::{History, Position, Timeline};
 use super::info::PeerInfo;
 use super::log_report::{LogReport, LogState};
 
@@ -86,6 +86,8 @@ pub(crate) struct Expectation {
     pub start: KnownStart,
     /// An op that the member has acknowledged in `view` or an earlier view.
     pub held: OpNumber,
+    /// The position up to which the member has reported its log as synced.
+    pub synced: Position,
     pub view: View,
 }
 

@@ -83,6 +83,16 @@ impl LogReports {
         self.configurations().flat_map(|configuration| configuration.voters().iter()).collect()
     }
 
+    /// Whether a log that is not incomplete must hold every commit, given that all voters have reported (D20).
+    pub(crate) fn hold_all_commits(&self, leader_of: impl Fn(View) -> ReplicaId) -> bool {
+        let complete = || self.reports().filter(|(_, log)| log.state != LogState::Incomplete);
+        let newest = self.reports().map(|(_, log)| log.view).max().unwrap_or_default();
+        let intersects_quorums =
+            |voters: Voters| voters.count(complete().map(|(member, _)| member)) >= voters.recovery_quorum();
+        complete().any(|(member, log)| (member, log.view) == (leader_of(newest), newest))
+            || self.configurations().all(intersects_quorums)
+    }
+
     pub(crate) fn is_quorum(&self, members: ReplicaSet) -> bool {
         self.configurations().all(|configuration| configuration.is_quorum(members))
     }

@@ -246,7 +246,8 @@ pub struct ClientReply<'a> {
     pub client: u64,
     /// Request that this answers.
     pub request: u64,
-    /// The attempt that was refused, if the request was not executed.
+    /// The attempt that was refused, if the request was not executed. For an applied write, this field holds the
+    /// [timeline](crate::wire::sync::TimelineTag) instead.
     pub attempt: u16,
     /// For `Ok`, the result; for `Large`, its length and checksum; for `BadRequest` and `TryAgain`, a reason
     /// such as [`Self::FULL`]; for `NotLeader`, the [member

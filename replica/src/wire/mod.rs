@@ -17,4 +17,5 @@ pub mod message;
 pub mod peer;
 pub mod progress;
 pub(crate) mod recovery;
+pub mod sync;
 pub(crate) mod voters;

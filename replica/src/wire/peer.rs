@@ -298,6 +298,34 @@ pub enum PeerMessage {
     },
     /// The sender's digest.
     StateReport(StateReport),
+    /// Leader to followers in `process` mode: requests a `Synced` now, and another once `op` is synced.
+    Sync {
+        /// The leader's view.
+        view: View,
+        /// The last op that the follower should sync without delay.
+        op: OpNumber,
+        /// For how long the follower may acknowledge ops before it has synced them (D19).
+        early_ns: u64,
+    },
+    /// Follower to leader: how much of the view's log is synced.
+    Synced {
+        /// The follower's view.
+        view: View,
+        /// The last synced op.
+        op: OpNumber,
+    },
+    /// The sender has synced its whole log, and shuts down.
+    Stopped,
+    /// Like `LogReport`, for a log that holds everything that its member has synced, and that another power
+    /// loss cannot make incomplete (D20).
+    SyncedLogReport {
+        /// The request's nonce.
+        nonce: u64,
+        /// The sender's log.
+        log: LogReport,
+    },
+    /// A request or response of `recover`, when a member runs it instead of the operator (D20).
+    AutoRecovery(Bytes),
 }
 
 /// The digest of a member's whole state after one op.

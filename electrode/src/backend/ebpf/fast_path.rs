@@ -62,6 +62,10 @@ impl FastPath for Ebpf {
         self.control.durable().store(words::tagged(epoch, op), Ordering::Release);
     }
 
+    fn set_log_only(&mut self, log_only: bool) {
+        self.control.log_only().store(log_only.into(), Ordering::Release);
+    }
+
     fn renew_lease(&mut self) {
         if self.leased {
             self.control.lease_ns().store(crate::clock::monotonic_ns() + LEASE_NS, Ordering::Release);

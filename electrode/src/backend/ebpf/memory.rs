@@ -153,6 +153,8 @@ impl Control {
 
     words! {
         gate;
+        /// Non-zero if the programs leave the acks of new ops to user space.
+        log_only;
         /// The last op whose log slot may be reused (F6).
         released;
         /// The last op that user space acknowledged after fsync, tagged with the epoch (F8).

@@ -133,7 +133,6 @@ pub(crate) fn params(
         offload_broadcast: config.offloads.broadcast.into(),
         offload_fast_ack: config.offloads.fast_ack.into(),
         offload_quorum: config.offloads.quorum.into(),
-        log_only: (config.acks == Acks::ByCaller).into(),
         lease_required: leased.into(),
         xdp_generic: (config.hook == Hook::XdpGeneric).into(),
         authenticated: config.keys.is_some().into(),
@@ -228,6 +227,7 @@ impl Ebpf {
         for peer in config.peers().iter() {
             ebpf.expect_incarnation(peer, config.peer_incarnation);
         }
+        ebpf.set_log_only(config.acks == Acks::ByCaller);
         (0..2).for_each(|slot| ebpf.key_slots.write(slot, ebpf.key(slot)));
         // The first broadcast needs the member addresses. The view and leader are set when the gate opens.
         ebpf.write_config(View(0), ReplicaId(0));

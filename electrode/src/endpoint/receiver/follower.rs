@@ -53,6 +53,10 @@ impl Follower {
         *self = Self { last_op, dropped: self.dropped, durable, ..Self::default() };
     }
 
+    pub fn set_acks(&mut self, acks: Acks) {
+        self.durable = Self::new(acks).durable;
+    }
+
     /// Records that the ops up to `op` are durable.
     pub fn make_durable(&mut self, op: OpNumber) {
         self.durable = self.durable.map(|durable| durable.max(op));

@@ -15,8 +15,8 @@ use super::addresses::Addresses;
 use super::credential::Credential;
 use super::discovery::Sweeps;
 use super::flow::Paths;
-use crate::config::ClusterConfig;
 use crate::config::key_file::{KeyFile, KeyFileError};
+use crate::config::{ClusterConfig, Durability};
 use crate::core::large;
 use crate::wire::address::MemberAddresses;
 use crate::wire::message::{self, ClientReply, ClientRequest, Packet, SnapshotRequest};
@@ -38,6 +38,7 @@ pub struct Group {
     timeout: Duration,
     source: Option<SocketAddr>,
     voters: usize,
+    durability: Durability,
     /// The member to which reads go first, even if it is not the leader.
     reads_at: Option<usize>,
     /// The client key, shared by all clones.
@@ -81,12 +82,18 @@ impl Group {
             timeout: config.timeouts.request_timeout(),
             source: None,
             voters: config.voters(),
+            durability: config.durability,
             reads_at: None,
             key: Credential::default(),
             sweeps: Arc::default(),
             paths: Arc::default(),
             removed: Arc::default(),
         }
+    }
+
+    /// Returns the group's durability.
+    pub fn durability(&self) -> Durability {
+        self.durability
     }
 
     /// Creates a group, and loads the client key if the configuration names one.

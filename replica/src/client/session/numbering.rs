@@ -3,6 +3,7 @@
 use crate::client::Ticket;
 use crate::machine::RequestKind;
 use crate::wire::message::{LOCAL, READ};
+use crate::wire::sync::SYNC;
 
 #[derive(Debug, Default)]
 pub(super) struct Numbering {
@@ -48,6 +49,12 @@ impl Numbering {
                 self.writes
             }
         };
+    }
+
+    /// Numbers a sync request. It counts as a read that only the leader can serve.
+    pub fn advance_to_sync(&mut self) {
+        self.reads += 1;
+        self.request = READ | SYNC | self.reads;
     }
 
     pub fn restart(&mut self, session: u64) {

@@ -7,6 +7,7 @@ use super::upload::Progress;
 use super::{Group, RequestError, Session, Step};
 use crate::core::large::RESULT_BYTES_MAX;
 use crate::wire::message::{ClientReply, Fragment, FragmentAck, Packet, ReplyStatus, Sack};
+use crate::wire::sync::TimelineTag;
 
 impl<C> Session<C> {
     /// Handles a packet. Packets for other sessions or older requests are ignored.
@@ -48,6 +49,9 @@ impl<C> Session<C> {
             if reply.status != ReplyStatus::Large {
                 self.transfer.abort_download();
             }
+        }
+        if matches!(reply.status, ReplyStatus::Ok | ReplyStatus::Large) && !self.numbering.is_read() {
+            self.applied_in = Some(TimelineTag::of_reply(reply));
         }
         match reply.status {
             ReplyStatus::Ok => {

@@ -61,7 +61,7 @@ pub struct Executor<M> {
     pub pin_at: Option<OpNumber>,
     /// A restored state that waits for the running job to end.
     replacement: Option<Service<M>>,
-    /// Whether ops are applied only once they are stored, because the files of an on-disk state machine must
+    /// Whether ops are applied only once they are synced, because the files of an on-disk state machine must
     /// not get ahead of the stored log (D15).
     waits_for_storage: bool,
 }
@@ -86,10 +86,14 @@ impl<M: StateMachine> Executor<M> {
         }
     }
 
+    pub fn waits_for_storage(&self) -> bool {
+        self.waits_for_storage
+    }
+
     /// Returns the last op that may be applied.
     #[inline]
     pub fn apply_limit(&self, state: &State) -> OpNumber {
-        if self.waits_for_storage { state.commit().min(state.stored_op()) } else { state.commit() }
+        if self.waits_for_storage { state.commit().min(state.synced_op()) } else { state.commit() }
     }
 
     /// Returns the state, or `None` while a job is running.

@@ -88,6 +88,7 @@ pub enum RecoveryError {
 
 /// The state of one recovery. The caller keeps exchanging requests and responses with all members, before and
 /// after [`Self::plan`].
+#[derive(Debug)]
 pub struct Coordinator {
     /// A random value that responses must echo. It also becomes the ID of the new timeline.
     nonce: u64,
@@ -127,6 +128,19 @@ impl Coordinator {
     pub fn is_done(&self) -> bool {
         let mut participants = self.participants.keys().map(|member| &self.latest[member].identity);
         participants.all(|identity| identity.timeline == self.timeline && identity.phase == Phase::Serving)
+    }
+
+    /// Like [`Self::plan`], but only if all voters take part and no histories conflict. Absent learners are not
+    /// fenced: each can rejoin unless it holds an op that was given up.
+    pub fn plan_unattended(&mut self) -> Option<Recovery> {
+        let recovery = self.plan(true).ok()??;
+        let voters = recovery.logs[recovery.source.index()]?.voters;
+        self.timeline.fenced = 0;
+        recovery
+            .fenced
+            .iter()
+            .all(|member| !voters.has(member) && !self.responders().contains(member))
+            .then_some(recovery)
     }
 
     /// Chooses the log to resume from and the members to fence, that is, to exclude. Returns `None` if the

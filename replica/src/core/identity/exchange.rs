@@ -128,6 +128,7 @@ impl<M: StateMachine> Replica<M> {
                 storage_id: peers[peer].storage_id(),
                 start: state.meta().starts.of_peer(peer, state.meta().peer_incarnation(peer)),
                 held: peers.known_acked(peer),
+                synced: peers[peer].sync_report().synced,
                 // While this replica recovers, its view may have jumped by `VIEW_JUMP_AFTER_LOSS`, so report its last normal view instead.
                 view: if state.meta().needs_recovery() { state.last_normal_view() } else { state.view() },
             }
@@ -346,7 +347,7 @@ impl<M: StateMachine> Replica<M> {
         if theirs.phase == Phase::Serving {
             // This replica will probably stop because of the conflict, so it only waits and leaves its data directory unchanged.
             self.ctx.awaits_peers_until = Some(self.ctx.now + 3 * self.ctx.config.hello_max_ns);
-        } else if own.log.state != LogState::Incomplete {
+        } else if own.log.state != LogState::Incomplete || self.state.meta().lost_only_unsynced() {
             self.state.update_meta(&mut self.ctx, |meta| meta.mark_log_incomplete());
             self.freeze_for(Intent::Recover { view: own.view });
         }

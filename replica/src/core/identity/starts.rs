@@ -51,6 +51,9 @@ pub struct Starts {
     peers: Vec<KnownStart>,
     /// The view of the last recovery from a rollback. An unknown start in an earlier view does not indicate a new rollback.
     pub(in crate::core) recovered_view: View,
+    /// Whether an incomplete log lacks only ops that were never synced (D20). Older releases would reject this field in `past.json`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lost_only_unsynced: bool,
 }
 
 impl Starts {

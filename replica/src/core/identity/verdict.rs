@@ -136,6 +136,12 @@ pub fn rollback_view(
     // The recovery view may be too low, if it came from a peer that was far behind.
     let recovery_view = meta.recovery_view(View(0));
     let is_outdated = recovery_view > View(0) && expectation.view > recovery_view;
-    (!knows_start || must_hold_acked_ops && state.last_op() < expectation.held || is_outdated)
+    // A power loss cannot take synced ops, so such a log is a copy from the same incarnation (D20).
+    let lacks_synced_ops = meta.lost_only_unsynced()
+        && (state.last_normal_view(), state.last_op()) < (expectation.synced.view, expectation.synced.op);
+    (!knows_start
+        || lacks_synced_ops
+        || must_hold_acked_ops && state.last_op() < expectation.held
+        || is_outdated)
         .then(|| View(state.view().max(expectation.view).max(start.view).0 + VIEW_JUMP_AFTER_LOSS))
 }

@@ -41,6 +41,8 @@ pub struct Membership {
     /// The view and op of the last address change that this replica appended as leader.
     last_address_change: (View, OpNumber),
     gossip_at: u64,
+    /// A change is about to be ordered until this time, or was ordered as this op (D22).
+    syncs_until: (u64, OpNumber),
     pub requests: requests::Requests,
 }
 
@@ -49,6 +51,21 @@ impl Membership {
     pub fn reset(&mut self, now: u64) {
         self.role_since = now;
         self.probes.clear();
+        self.syncs_until = Default::default();
+    }
+
+    /// Records that this leader has ordered a change as `op`.
+    pub fn on_ordered(&mut self, op: OpNumber) {
+        self.syncs_until = (0, op);
+    }
+
+    /// Whether a leader in `process` mode commits only synced ops, because of a change (D22).
+    pub fn commits_after_sync(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
+        let (time, op) = self.syncs_until;
+        // Planted bug V5: a membership change commits before it is synced.
+        (ctx.now < time || state.commit() < op)
+            && peers.report_syncs(ctx, state)
+            && !ctx.planted(PlantedBug::V5)
     }
 
     pub fn deadline(&self, state: &State) -> u64 {
@@ -156,6 +173,7 @@ impl Planner<'_> {
             self.pipeline.push_barrier(self.ctx);
         }
         wait_if(ops > 0, WaitReason::Log { member, ops })?;
+        self.require_synced_commits()?;
         self.require_command_boundary()?;
         self.require_progress(member, voters, is_voter)?;
         if member == self.ctx.config.me {
@@ -244,6 +262,7 @@ impl Planner<'_> {
 
     fn append_address_change(&mut self, entry: MemberAddress) -> Plan {
         self.require_settled_view()?;
+        self.require_synced_commits()?;
         self.require_command_boundary()?;
         self.membership.last_address_change = (self.state.view(), entry.since);
         Ok(Change::Address(entry))
@@ -360,6 +379,16 @@ impl Planner<'_> {
             self.pipeline.push_barrier(self.ctx);
         }
         wait_if(self.state.applied() <= self.inherited_op, WaitReason::View)
+    }
+
+    /// Makes commits wait for their syncs, and waits until the earlier commits are synced too (D22).
+    fn require_synced_commits(&mut self) -> Plan<()> {
+        let Self { membership, ctx, state, peers, .. } = self;
+        membership.syncs_until.0 = ctx.now + ctx.config.step_down_ns;
+        wait_if(
+            membership.commits_after_sync(ctx, state, peers) && peers.quorum_synced(state) < state.commit(),
+            WaitReason::Commit,
+        )
     }
 
     /// Waits while a fragmented command is next in the queue, because its fragments must stay adjacent in the log.

@@ -120,7 +120,8 @@ impl<M: StateMachine> Replica<M> {
     /// Sends the queued ops, as far as the pipeline has room.
     pub(in crate::core) fn prepare_queued(&mut self, time_ms: u64) {
         self.pipeline.admit_backlog(&self.ctx, &self.state);
-        if self.reads.needs_op(self.ctx.now, &self.state)
+        let serves_clients = self.pipeline.has_queued() || self.has_reads();
+        if (self.reads.needs_op(self.ctx.now, &self.state) || self.sync_needs_op())
             && !self.pipeline.is_full(&self.ctx)
             && !self.pipeline.has_queued()
         {
@@ -134,6 +135,9 @@ impl<M: StateMachine> Replica<M> {
         }
         while let Some(batch) = self.pipeline.take(&self.ctx, &self.state, &self.peers, time_ms) {
             self.prepare(batch.ops, batch.since, batch.payload);
+            if serves_clients {
+                self.syncs.on_load(&self.ctx);
+            }
         }
     }
 
@@ -219,9 +223,13 @@ impl<M: StateMachine> Replica<M> {
         self.commit_as_leader();
     }
 
-    pub(super) fn commit_as_leader(&mut self) {
-        let Self { ctx, state, leader, .. } = self;
-        if !state.commit_to(leader.quorum_op.min(state.stored_op())) {
+    pub(in crate::core) fn commit_as_leader(&mut self) {
+        let Self { ctx, state, leader, peers, .. } = self;
+        let mut op = leader.quorum_op.min(state.stored_op());
+        if self.membership.commits_after_sync(ctx, state, peers) {
+            op = op.min(peers.quorum_synced(state));
+        }
+        if !state.commit_to(op) {
             return;
         }
         self.election.reset_backoff();

@@ -17,6 +17,7 @@ use crate::wire::message::{
     CHUNK_HEADER_BYTES, ClientReply, ClientRequest, Conditions, Fragment, FragmentAck, LOCAL, Packet, READ,
     ReplyStatus, SnapshotChunk, SnapshotRequest,
 };
+use crate::wire::sync::SYNC;
 
 /// The maximum number of member addresses in the response to a leader query. It keeps the response within
 /// three times the size of the query, which limits amplification attacks.
@@ -57,8 +58,11 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.advance(now);
         self.ctx.counters.requests += 1;
         let (caller, command) = (Caller::new(from, request), request.command);
-        if !self.read_stale(caller, command) {
-            self.route(caller, command, conditions, true);
+        let is_sync = caller.request & (READ | SYNC) == READ | SYNC;
+        if is_sync && self.state.is_leader() {
+            self.on_sync_request(caller, command);
+        } else if !self.read_stale(caller, command) {
+            self.route(caller, command, conditions, !is_sync);
         }
     }
 
@@ -232,7 +236,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(super) fn reply_bad_request(&mut self, caller: Caller) {
+    pub(in crate::core) fn reply_bad_request(&mut self, caller: Caller) {
         self.ctx.counters.requests_bad += 1;
         caller.reply(&mut self.ctx, &self.state, ReplyStatus::BadRequest, &[]);
     }

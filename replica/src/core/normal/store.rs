@@ -40,7 +40,7 @@ impl<M: StateMachine> Replica<M> {
     /// Records that the whole log is in storage. Its size counts towards the next snapshot; otherwise
     /// frequent restarts would let the log grow without bound.
     pub(in crate::core) fn on_log_stored(&mut self) {
-        self.state.mark_durable(self.state.last_op());
+        self.state.mark_log_stored();
         self.snapshot_trigger =
             SnapshotTrigger { bytes: self.state.log().payload_bytes() as u64, pending: None };
     }

@@ -18,6 +18,7 @@ use super::action::Action;
 use super::context::{Context, NEVER};
 use super::events::ReplicaEvent;
 use super::state::State;
+use crate::wire::history::Position;
 use crate::wire::identity::KnownStart;
 use crate::wire::peer::{ViewStart, Vote};
 use crate::wire::voters::Voters;
@@ -53,6 +54,17 @@ struct Incarnation {
     host: info::Host,
     /// When the peer last reported an apply backlog, and its estimate of the time to apply it.
     apply_delay: (u64, u64),
+    sync_report: SyncReport,
+}
+
+/// What a member in `process` mode has reported about its syncs.
+#[derive(Copy, Clone, Debug, Default)]
+pub struct SyncReport {
+    /// The member's view, and its last synced op.
+    pub synced: Position,
+    pub received_at: Option<u64>,
+    /// The member has synced its whole log and shut down.
+    pub has_stopped: bool,
 }
 
 /// What a peer has done since this replica took its current role.
@@ -107,6 +119,14 @@ impl Peer {
 
     pub fn is_admitted(&self) -> bool {
         self.admitted.number != 0
+    }
+
+    pub fn sync_report(&self) -> &SyncReport {
+        &self.admitted.sync_report
+    }
+
+    pub fn sync_report_mut(&mut self) -> &mut SyncReport {
+        &mut self.admitted.sync_report
     }
 
     pub fn set_apply_delay(&mut self, now: u64, delay_ns: u64) {
@@ -262,6 +282,37 @@ impl Peers {
         } else {
             self[member].activity.progress.confirmed()
         }
+    }
+
+    /// The last op that this leader knows to be synced by `member`.
+    pub fn synced(&self, state: &State, member: ReplicaId) -> OpNumber {
+        let reported = self[member].sync_report().synced;
+        match state.syncs_in_background() {
+            false => self.confirmed(state, member),
+            true if member == self.me => state.synced_op(),
+            true if reported.view == state.view() => reported.op,
+            true => OpNumber(0),
+        }
+    }
+
+    /// The last op that this leader and a quorum of the latest voters have synced.
+    pub fn quorum_synced(&self, state: &State) -> OpNumber {
+        let voters = state.voters();
+        let mut ops: Vec<_> = voters.voters().iter().map(|voter| self.synced(state, voter)).collect();
+        ops.sort_unstable();
+        ops[ops.len() - voters.quorum()].min(state.synced_op())
+    }
+
+    /// Whether all voters report their syncs. Those that last ran a release without start IDs do not.
+    pub fn report_syncs(&self, ctx: &Context, state: &State) -> bool {
+        let meta = state.meta();
+        let is_current = |voter| match meta.peer_incarnation(voter) {
+            _ if self[voter].is_admitted() => self[voter].start_id() != 0,
+            incarnation => incarnation == 0 || meta.starts.of_peer(voter, incarnation).id != 0,
+        };
+        state.syncs_in_background()
+            && ctx.start_id != 0
+            && state.voters().voters().without(self.me).iter().all(is_current)
     }
 
     /// Returns when this leader last heard from a quorum, or the maximum time if it is the only voter.

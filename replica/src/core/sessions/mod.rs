@@ -25,6 +25,7 @@ use crate::machine::{RESPONSE_BYTES_MAX, StateMachine};
 use crate::wire::message::{
     ClientReply, FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, ReplyStatus, Sack, window, window_end,
 };
+use crate::wire::sync::TimelineTag;
 pub use caller::{Caller, empty_if_oversized};
 use cancellations::Cancellations;
 pub use reorder::EarlyWrite;
@@ -179,6 +180,7 @@ impl Sessions {
             description = self.buffer_result(ctx.now, caller, result);
             caller.response(state, ReplyStatus::Large, &description)
         };
+        reply.attempt = TimelineTag::new(&state.meta().timeline).0;
         // The reply to a conditional write carries the applied op number in its view field.
         if is_conditional {
             reply.view = View(state.applied().0);

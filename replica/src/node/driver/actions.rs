@@ -127,8 +127,7 @@ impl<M: StateMachine> Driver<M> {
                     self.persistence.storage.install(view, keep, snapshot, &entries)?;
                 }
                 Action::StoreSnapshot { op, bytes } => self.persistence.storage.snapshot(op, bytes)?,
-                // A pinned kernel log survives a process crash, so the endpoint acknowledged the op as soon as it was logged.
-                Action::Acknowledge { op } if !self.endpoint.is_log_pinned() => {
+                Action::Acknowledge { op } if !self.persistence.acks_early => {
                     self.endpoint.acknowledge(op)?
                 }
                 Action::Acknowledge { .. } => {}

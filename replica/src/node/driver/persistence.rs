@@ -3,16 +3,19 @@
 
 use std::sync::Arc;
 
+use electrode::config::Acks;
 use electrode::types::OpNumber;
 use electrode::{Endpoint, Event, PersistRequest};
 
 use super::events::Events;
 use super::inbox::Inbox;
-use super::{Driver, DriverError};
+use super::{Driver, DriverError, send_to};
+use crate::core::plant::PlantedBug;
 use crate::core::{Action, Replica};
 use crate::machine::StateMachine;
 use crate::machine::on_disk::Directories;
-use crate::storage::{HistoryRecord, KernelLog, Storage, StorageError};
+use crate::storage::{HistoryRecord, KernelLog, Storage, StorageError, SyncPolicy, SyncStatus};
+use crate::wire::codec;
 
 /// The minimum time between two writes of the commit number.
 const HISTORY_INTERVAL_NS: u64 = 10_000_000;
@@ -38,7 +41,7 @@ impl<M: StateMachine> EventSink<'_, M> {
     /// Writes the drained entries, before the kernel reuses their slots or the endpoint acknowledges them.
     fn store_drained(&mut self, request: &PersistRequest<'_>) -> Result<(), StorageError> {
         while let Some(entry) = self.replica.next_logged() {
-            self.storage.append(&entry)?;
+            self.storage.enqueue(&entry)?;
         }
         self.storage.poll()?;
         request.done();
@@ -60,12 +63,16 @@ pub(super) struct Persistence {
     /// The minimum number of log bytes between two snapshots. It is `None` if the snapshot interval is fixed,
     /// instead of growing with the state.
     snapshot_bytes_min: Option<u64>,
+    /// Whether the endpoint acknowledges on receipt. Otherwise the driver does, after the sync.
+    pub acks_early: bool,
+    sync_policy: Option<SyncPolicy>,
+    handled_sync: Option<SyncStatus>,
     pinned_log: Option<KernelLog>,
     state_dirs: Option<Arc<Directories>>,
 }
 
 impl Persistence {
-    pub fn new(storage: Box<dyn Storage>) -> Self {
+    pub fn new(storage: Box<dyn Storage>, acks_early: bool) -> Self {
         Self {
             storage,
             pending: None,
@@ -73,13 +80,26 @@ impl Persistence {
             history: HistoryRecord::default(),
             next_history_write_at: 0,
             snapshot_bytes_min: None,
+            acks_early,
+            sync_policy: None,
+            handled_sync: None,
             pinned_log: None,
             state_dirs: None,
         }
     }
 
-    pub fn has_pinned_log(&self) -> bool {
-        self.pinned_log.is_some()
+    fn sync_progress(&self) -> Option<SyncStatus> {
+        self.storage.sync_status().map(|status| SyncStatus { unsynced_since: None, ..status })
+    }
+
+    /// Records that the rest of this step acts on the background sync's progress so far.
+    pub fn mark_sync_handled(&mut self) {
+        self.handled_sync = self.sync_progress();
+    }
+
+    /// Whether a later poll of this step has consumed the wake-up for a sync, so that another step must follow.
+    pub fn has_unhandled_sync(&self) -> bool {
+        self.handled_sync != self.sync_progress()
     }
 
     /// Writes metadata that must be durable before any later action, and returns whether that succeeded. In
@@ -150,7 +170,9 @@ impl Persistence {
             let progress = self.storage.poll()?;
             replica.on_durable(now, progress.durable);
             replica.on_snapshot_stored(progress.snapshot);
-            self.state_dirs.iter().for_each(|dirs| dirs.on_checkpoint_stored(progress.snapshot.0));
+            let status = self.storage.sync_status().inspect(|status| replica.on_sync_status(*status));
+            let checkpoint = status.map_or(progress.snapshot, |status| status.snapshot);
+            self.state_dirs.iter().for_each(|dirs| dirs.on_checkpoint_stored(checkpoint.0));
             self.update_snapshot_interval(replica);
             return Ok(Some(progress.durable));
         }
@@ -186,6 +208,46 @@ impl<M: StateMachine> Driver<M> {
         self.persistence.update_snapshot_interval(&mut self.replica);
     }
 
+    /// In `process` mode, brings the endpoint and the storage in line with the replica's sync policy (D19).
+    pub(super) fn apply_sync_policy(&mut self) -> Result<(), DriverError> {
+        let Some(status) = self.persistence.storage.sync_status() else { return Ok(()) };
+        let policy = self.replica.sync_policy();
+        // Planted bug O6 never stops the early acks, and O7 resumes them before the flag is cleared.
+        let acks_early = !policy.acks_after_sync && (status.acks_early || self.bugs.has(PlantedBug::O7))
+            || self.bugs.has(PlantedBug::O6);
+        if acks_early != self.persistence.acks_early {
+            self.switch_acks(acks_early)?;
+            // This queues the drained ops, so that the sync before the flag covers them.
+            self.execute_actions()?;
+            self.endpoint.flush()?;
+        }
+        if self.persistence.sync_policy.replace(policy) != Some(policy) {
+            self.persistence.storage.set_sync_policy(policy)?;
+        }
+        Ok(())
+    }
+
+    fn switch_acks(&mut self, acks_early: bool) -> Result<(), DriverError> {
+        let Self { endpoint, replica, inbox, persistence, .. } = self;
+        persistence.acks_early = acks_early;
+        let mut sink = EventSink {
+            replica,
+            storage: &mut *persistence.storage,
+            inbox,
+            now: endpoint.now_ns(),
+            result: Ok(()),
+        };
+        let acks = if acks_early { Acks::OnReceipt } else { Acks::ByCaller };
+        let switched = endpoint.set_acks(acks, &mut |event| sink.dispatch(&event));
+        sink.result?;
+        switched?;
+        if !acks_early && replica.is_normal() && !replica.is_leading() {
+            // The switch resets the endpoint's durable op, and the ack that it has sent may be lost (F8).
+            endpoint.acknowledge(persistence.storage.poll()?.durable)?;
+        }
+        Ok(())
+    }
+
     /// Shuts down cleanly: stops acknowledging, and makes all acknowledged ops durable.
     pub(crate) fn close(&mut self) -> Result<(), DriverError> {
         self.persistence.save_history(&self.replica, self.timer.start_ns, false);
@@ -193,6 +255,12 @@ impl<M: StateMachine> Driver<M> {
         self.freeze_gate()?;
         self.persistence.storage.end();
         self.persistence.storage.poll()?;
-        Ok(log.close()?)
+        log.close()?;
+        if let Some(message) = self.replica.stop_announcement() {
+            for to in self.peers.iter() {
+                send_to(&mut self.endpoint, &mut self.inbox.events, to, &codec::encode(&message))?;
+            }
+        }
+        Ok(self.endpoint.flush()?)
     }
 }

@@ -44,7 +44,7 @@ impl SleepPlanner {
     /// Returns whether the follower polls on a timer and need not be woken for each op.
     ///
     /// If the kernel sends the acks, the leader does not wait for this process, so a busy follower can poll.
-    /// With durability `disk`, the process sends the acks, so an op must wake it unless a sync is in
+    /// If acks wait for a sync, the process sends them, so an op must wake it unless a sync is in
     /// progress. The end of that sync wakes the process anyway, and it then reads the ops that have arrived.
     fn polls_on_timer(&self, acks_after_sync: bool, is_storing: bool) -> bool {
         if acks_after_sync { is_storing } else { self.idle_polls < IDLE_POLLS }
@@ -56,6 +56,7 @@ impl SleepPlanner {
         &mut self,
         endpoint: &Endpoint,
         replica: &Replica<impl StateMachine>,
+        acks_early: bool,
         events: usize,
         retry_at: Option<Instant>,
     ) -> Option<(Duration, WakePolicy)> {
@@ -71,8 +72,7 @@ impl SleepPlanner {
         };
         self.idle_polls = if events > 0 { 0 } else { self.idle_polls.saturating_add(1) };
         let config = replica.config();
-        let polls_on_timer =
-            self.polls_on_timer(config.durable && !endpoint.is_log_pinned(), replica.is_storing());
+        let polls_on_timer = self.polls_on_timer(!acks_early, replica.is_storing());
         let uses_kernel_log = !replica.is_leading() && endpoint.logs_in_kernel();
         let (timeout, wake_policy) = if uses_kernel_log && polls_on_timer && !replica.awaits_commit() {
             let until_poll =

@@ -112,7 +112,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn waits_for_syncs(&self) -> bool {
-        self.replica.config().durable && !self.endpoint.is_log_pinned()
+        !self.persistence.acks_early
     }
 
     fn local_progress(&self) -> (OpNumber, bool) {

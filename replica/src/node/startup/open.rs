@@ -72,7 +72,7 @@ pub enum OpenError {
         source: MachineError,
     },
     /// A [`DiskStateMachine`](crate::DiskStateMachine) cannot run with these settings.
-    #[error("a state machine on disk needs a data directory, and durability `disk` or `memory`")]
+    #[error("a state machine on disk needs a data directory")]
     OnDiskSettings,
     /// The configuration file is unreadable or invalid.
     #[error(transparent)]
@@ -149,7 +149,7 @@ impl OpenOptions {
         if id.index() >= members {
             return Err(OpenError::NoSuchMember { id: self.id, members });
         }
-        if self.is_on_disk && (self.data_dir.is_none() || self.group.durability == Durability::Process) {
+        if self.is_on_disk && self.data_dir.is_none() {
             return Err(OpenError::OnDiskSettings);
         }
         let needs_key = self.group.client_key_file.is_some();
@@ -176,7 +176,7 @@ impl OpenOptions {
                     id,
                     config_hash,
                     self.if_empty,
-                    window,
+                    (window, self.group.adaptive_sync),
                 )?
             }
             None if durability == Durability::Memory => MemoryStorage::without_directory(id, config_hash),
@@ -300,6 +300,7 @@ impl Opened {
             crate::core::Replica::start_loaded(endpoint.now_ns(), config, stored_state, factory, loaded)?;
         if group.durability == Durability::Process {
             replica.require_version(crate::wire::info::Version::RECONFIGURATION);
+            replica.configure_syncs(group.adaptive_sync, group.auto_recover);
         }
         if let Some(bytes) = state_bytes_max {
             replica.set_state_bytes_max(bytes);

@@ -12,15 +12,17 @@ use super::network::Socket;
 use super::oracle::{Write, Writes};
 use crate::config::{ClusterConfig, Durability};
 use crate::core::identity::{BootstrapProbe, Entropy};
-use crate::core::{Replica, ReplicaConfig, Voters};
+use crate::core::{LogReport, LogState, Replica, ReplicaConfig, Voters};
 use crate::node::driver::{Driver, Remedy};
 use crate::node::startup::open::{OpenError, endpoint_config};
 use crate::simulate::encoder::SimEncoder;
+use crate::simulate::{Checked, Violation};
 use crate::storage::disk::Stepper;
 use crate::storage::files::{Files, SimFiles};
 use crate::storage::{self, IfEmpty, STATE_FILE};
 use crate::util::lock;
 use crate::wire::batch;
+use crate::wire::history::Position;
 
 /// Hints that appear in log messages and tell the simulated operator which command to run.
 pub const UPDATE_CONFIG: &str = "member save";
@@ -34,9 +36,26 @@ pub struct Volume {
     pub known_committed: Vec<Write>,
     /// Its replica has voted or acknowledged.
     pub has_promised: bool,
+    /// The view and op of its last ack, unless its log is known to be incomplete.
+    pub acked: Position,
 }
 
 impl Volume {
+    /// C11: a log holds the ops that its replica acknowledged, unless the replica knows that it is incomplete.
+    pub fn check_acked(&mut self, member: usize, log: LogReport) -> Checked {
+        if log.state == LogState::Incomplete {
+            self.acked = Position::default();
+        }
+        if log.view == self.acked.view && log.last_op < self.acked.op {
+            return Err(Violation::new(
+                "C11",
+                member,
+                format!("acknowledged op {}, but has {log:?}", self.acked.op),
+            ));
+        }
+        Ok(())
+    }
+
     pub fn has_state(&self) -> bool {
         self.files.read(STATE_FILE).is_ok()
     }
@@ -70,6 +89,9 @@ pub struct Host {
     pub started_at: u64,
     pub paused_until: u64,
     pub wake_at: u64,
+    /// A sync that the replica waits for takes this many further milliseconds on average.
+    pub sync_ms: u8,
+    pub auto_recovers: bool,
     /// The writes that the process had applied at its last step, and at the last background sync.
     pub applied: Vec<Write>,
     pub applied_at_sync: Vec<Write>,
@@ -142,6 +164,9 @@ impl Host {
         }
         let stored_state = stored.load_into(&mut config);
         let mut replica = Replica::start(endpoint.now_ns(), config, stored_state)?;
+        if group.durability == Durability::Process {
+            replica.configure_syncs(true, self.auto_recovers);
+        }
         replica.seed_address_validation(entropy.random);
         let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
         driver.encode_with(Box::<SimEncoder>::default());

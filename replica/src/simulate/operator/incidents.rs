@@ -5,8 +5,8 @@ use super::host::{RECOVER, Volume};
 use super::site::Site;
 use crate::simulate::Checked;
 use crate::simulate::fault_profile::MS;
-use crate::storage::IfEmpty;
 use crate::storage::files::Fault;
+use crate::storage::{Durability, IfEmpty};
 
 const MEMBERS_MAX: usize = 6;
 const YEAR_MS: u64 = 365 * 86_400_000;
@@ -54,6 +54,9 @@ impl Site {
     pub fn run_incidents(&mut self) -> Checked {
         self.build_history()?;
         self.network.fault_percent = [0, 0, 1, 3][self.rng.usize(..4)];
+        if self.config.durability == Durability::Process && self.rng.bool() {
+            return self.run_outages();
+        }
         // Each seed omits some actions, so that the others are combined more often.
         let mut actions = ACTIONS.to_vec();
         self.rng.shuffle(&mut actions);

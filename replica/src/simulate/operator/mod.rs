@@ -11,11 +11,13 @@
 //! | `site` | moves the hosts and a client forward in time |
 //! | `procedures` | the manual's procedures, and the repair that follows the messages (C17, C18) |
 //! | `incidents` | draws the history and the faults of a seed |
+//! | `outages` | the power cuts that a `process` group must survive (C21) |
 
 mod host;
 mod incidents;
 mod network;
 mod oracle;
+mod outages;
 mod procedures;
 mod site;
 

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
+use crate::client::sync::UnsyncedWrites;
 use crate::machine::{At, Halt, Image, RestoreError, StateMachine};
 use crate::simulate::{Checked, Violation};
+use crate::wire::sync::TimelineTag;
 
 /// A write, identified by the time at which the client sent it.
 pub type Write = u64;
@@ -44,6 +46,11 @@ pub struct Oracle {
     /// repair, their logs may diverge.
     pub may_fork: bool,
     pub acknowledged: u64,
+    /// The client's record of its writes, and the writes that no sync has covered, each with its number in that record.
+    pub client: UnsyncedWrites,
+    unsynced: Vec<(u64, Write, (u64, u64))>,
+    /// The writes that must survive a recovery too, because the client has waited for them and no disk was lost since.
+    pub synced: BTreeSet<Write>,
 }
 
 impl Oracle {
@@ -52,10 +59,12 @@ impl Oracle {
         &mut self,
         now: u64,
         leader: usize,
-        (write, op): (Write, u64),
+        (write, op, timeline): (Write, u64, TimelineTag),
         state: &[Write],
     ) -> Checked {
         self.acknowledged += 1;
+        self.client.on_write(timeline);
+        self.unsynced.push((self.client.count(), write, (now, op)));
         self.required.entry(write).or_insert((now, op));
         let mut held = state.to_vec();
         held.sort_unstable();
@@ -76,7 +85,25 @@ impl Oracle {
     /// `held` by the members that take part in it.
     pub fn on_recovery(&mut self, now: u64, complete_until: u64, held: &BTreeSet<Write>) {
         self.recovered_at = Some(now);
-        self.required.retain(|write, (at, _)| *at < complete_until || held.contains(write));
+        self.required.retain(|write, (at, _)| {
+            *at < complete_until || held.contains(write) || self.synced.contains(write)
+        });
+    }
+
+    /// Handles the response to a sync request that the client sent after `count` writes.
+    pub fn on_synced(&mut self, count: u64, timeline: TimelineTag) {
+        if self.client.on_synced(count, timeline).is_err() {
+            return self.reset_client();
+        }
+        for (_, write, ack) in self.unsynced.extract_if(.., |(number, ..)| *number <= count) {
+            self.required.insert(write, ack);
+            self.synced.insert(write);
+        }
+    }
+
+    pub fn reset_client(&mut self) {
+        self.client.reset();
+        self.unsynced.clear();
     }
 
     /// Stops requiring any write that is not in `writes`.

@@ -8,6 +8,7 @@ use electrode::simulation::Clock;
 use super::host::{Host, RECOVER, UPDATE_CONFIG, Volume, id};
 use super::network::DELAY_MS_MAX;
 use super::oracle::Writes;
+use super::outages::Allowed;
 use super::site::{OPERATOR_ADDRESS, Site, address};
 use crate::core::ChangeProgress;
 use crate::core::identity::{Coordinator, RecoveryError};
@@ -204,6 +205,12 @@ impl Site {
         let plan = coordinator.plan(without_missing);
         trace!(self, "> recover, without missing: {without_missing}: {plan:?}");
         let Ok(Some(recovery)) = plan else { return Ok(plan.err()) };
+        if self.allowed < Allowed::Operator {
+            return Err(Violation::new("C21", admin_host, "the group needs an operator".to_owned()));
+        }
+        if !recovery.fenced.is_empty() || self.hosts.iter().any(|host| !host.volume.has_promised) {
+            self.oracle.synced.clear();
+        }
         // `without_missing` skips the check for an outdated cluster.toml, so unlisted members may form a second group.
         self.oracle.may_fork |= without_missing && listed < self.hosts.len();
         let participants = coordinator.responders().difference(recovery.fenced);

@@ -4,12 +4,15 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use electrode::abi::Kind;
 use electrode::simulation::{Clock, Transport};
+use electrode::types::OpNumber;
 use fastrand::Rng;
 
 use super::host::{Host, Process, UPDATE_CONFIG, id};
 use super::network::Network;
 use super::oracle::{Oracle, check_retained};
+use super::outages::Allowed;
 use crate::client::session::Group;
 use crate::config::{ClusterConfig, Durability};
 use crate::core::ReplicaConfig;
@@ -22,7 +25,9 @@ use crate::simulate::trace::Trace;
 use crate::simulate::{Checked, Coverage, Setting};
 use crate::storage::IfEmpty;
 use crate::util::lock;
-use crate::wire::message::{ClientRequest, ReplyStatus};
+use crate::wire::history::Position;
+use crate::wire::message::{ClientRequest, READ, ReplyStatus};
+use crate::wire::sync::{SYNC, SyncRequest, SyncResponse, TimelineTag};
 
 const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 1, 0, 1)), 9000);
 /// The source address of the operator's requests. It is loopback, which members trust.
@@ -49,6 +54,10 @@ pub struct Site {
     pub network: Network,
     pub oracle: Oracle,
     pub is_writing: bool,
+    /// The client waits for durability at this interval, if at all.
+    pub sync_every_ms: Option<u64>,
+    /// The recovery that the current faults justify.
+    pub allowed: Allowed,
     /// The member that acknowledged each write, in order, since the list was last cleared.
     pub serving_leaders: Vec<usize>,
     /// Datagrams for [`OPERATOR_ADDRESS`].
@@ -89,6 +98,8 @@ impl Site {
             network: Network::default(),
             oracle: Oracle::default(),
             is_writing: true,
+            sync_every_ms: None,
+            allowed: Allowed::Operator,
             serving_leaders: Vec::new(),
             operator_inbox: Vec::new(),
             config,
@@ -273,7 +284,16 @@ impl Site {
                 .encode_request(&ClientRequest { client: now, request: 1, attempt: 1, command }, &mut out);
             host.socket.deliver(CLIENT, out);
         }
-        let has_written = self.rng.bool() && stepper.write();
+        if driver.replica().is_leading() && self.sync_every_ms.is_some_and(|ms| is_due(ms * MS)) {
+            let (request, command, mut out) =
+                (READ | SYNC | self.oracle.client.count(), &SyncRequest::SYNCED.encode(), Vec::new());
+            self.group.encode_request(&ClientRequest { client: now, request, attempt: 1, command }, &mut out);
+            host.socket.deliver(CLIENT, out);
+        }
+        let has_written = match self.config.durability {
+            Durability::Process => self.rng.u8(..=host.sync_ms) == 0 && stepper.sync_if_urgent(),
+            _ => self.rng.bool() && stepper.write(),
+        };
         let syncs = is_due(SYNC_INTERVAL_NS);
         if syncs {
             stepper.write();
@@ -283,6 +303,7 @@ impl Site {
         if !(syncs || has_written || host.wake_at <= now || host.socket.is_readable()) {
             return Ok(());
         }
+        host.volume.check_acked(member, driver.replica().log_report())?;
         let stepped = driver.step();
         let (replica, state) = (driver.replica(), &driver.replica().service().machine().0);
         for (to, bytes) in host.socket.take_sent() {
@@ -290,12 +311,27 @@ impl Site {
             if to == OPERATOR_ADDRESS {
                 self.operator_inbox.push(bytes);
             } else if to != CLIENT {
+                if let Ok((ack, _)) = electrode::wire::parse(&bytes)
+                    && ack.kind() == Some(Kind::PrepareOk)
+                {
+                    host.volume.acked = Position { view: ack.view(), op: ack.last() };
+                }
                 self.network.send(now, &mut self.rng, host.configured[member], to, bytes);
             } else if let Some(reply) =
                 self.group.parse_reply(&bytes).filter(|reply| reply.status == ReplyStatus::Ok)
             {
+                if let Some(response) = SyncResponse::parse(reply.result) {
+                    self.oracle.on_synced(reply.request & !(READ | SYNC), response.timeline);
+                    continue;
+                }
                 let op = u64::from_le_bytes(reply.result.try_into().expect("the response is an op"));
-                self.oracle.on_acknowledged(now, member, (reply.client, op), state)?;
+                self.oracle.on_acknowledged(
+                    now,
+                    member,
+                    (reply.client, op, TimelineTag::of_reply(&reply)),
+                    state,
+                )?;
+                host.volume.acked = Position { view: reply.view, op: OpNumber(op) };
                 self.serving_leaders.push(member);
             }
         }
@@ -322,6 +358,9 @@ impl Site {
             if synced.len() > host.volume.known_committed.len() {
                 host.volume.known_committed = synced;
             }
+        }
+        if lock(&host.output).iter().any(|message| message.contains("recovers the group automatically")) {
+            self.on_auto_recovery(member)?;
         }
         self.read_output(member);
         Ok(())

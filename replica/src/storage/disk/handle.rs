@@ -15,17 +15,19 @@ use super::journal::Journal;
 use super::queue::{Command, InstallRequest, QUEUED_BYTES_MAX, Queue, Shared};
 use super::snapshot_file::{self, SnapshotRef, Source};
 use super::staging::StagingArea;
-use super::syncer::{SYNCS_PER_WINDOW, Syncer};
+use super::sync_mark::{SyncMark, SyncMarkFile};
+use super::syncer::{Backlog, Syncer};
 use super::watermark::Watermark;
 use super::worker::{Housekeeper, Writer};
 use super::{FileNumbers, Options, Owner};
+use crate::core::ReplicaMeta;
 use crate::core::log::LogEntry;
 use crate::core::snapshot::{Snapshot, Staging};
-use crate::core::{ReplicaMeta, Voters};
 use crate::platform::lower_thread_priority;
 use crate::storage::files::Files;
 use crate::storage::state_file::StateFile;
-use crate::storage::{Durability, Progress, Storage, StorageError, meta_file};
+use crate::storage::{Durability, Progress, Storage, StorageError, SyncPolicy, SyncStatus, meta_file};
+use crate::util::lock;
 
 /// The storage for durability `disk` and `process`.
 pub(super) struct DiskStorage {
@@ -44,8 +46,9 @@ pub(super) struct DiskStorage {
     /// Last op that was reported as durable.
     reported: OpNumber,
     loss_window: Duration,
-    /// The cluster ID and the voters that were saved last. Both derive from the log.
-    saved_cluster_id_and_voters: (u64, Option<Voters>),
+    status: SyncStatus,
+    /// Whether, in `process` mode, somebody waits for the next sync, so that writes must not wait for a poll.
+    syncs_at_once: bool,
 }
 
 struct Workers {
@@ -74,7 +77,18 @@ impl Stepper {
 
     /// Runs the background sync.
     pub fn sync_background(&self) {
-        sync(&self.syncer);
+        lock(&self.syncer).step(true);
+    }
+
+    /// Runs a background sync that the replica is waiting for. Returns whether there was one.
+    #[cfg(any(test, feature = "simulation"))]
+    pub(crate) fn sync_if_urgent(&self) -> bool {
+        let mut syncer = lock(&self.syncer);
+        let is_urgent = syncer.shared.lock().backlog.is_urgent();
+        if is_urgent {
+            syncer.step(false);
+        }
+        is_urgent
     }
 
     /// Writes the pending snapshot and deletes obsolete files. Returns whether there was any work.
@@ -97,16 +111,21 @@ impl DiskStorage {
         let (progress, initial_snapshot) = (journal.progress(), journal.snapshot());
         let Options { mode, stepped, loss_window, .. } = options;
         let writes_on_poll = mode == Durability::Process;
-        let shared =
-            Arc::new(Shared::new(progress, !writes_on_poll).map_err(io_error("creating an eventfd for"))?);
+        let backlog = Backlog::new(journal.end(), progress, options);
+        let status = backlog.status();
+        let shared = Arc::new(
+            Shared::new(progress, backlog, !writes_on_poll).map_err(io_error("creating an eventfd for"))?,
+        );
         shared.lock().garbage.extend(journal.take_garbage());
         shared.lock().is_snapshot_premature = journal.is_snapshot_premature();
-        let segment = journal.end().segment;
+        let (incarnation, synced) = (state.persisted().incarnation, journal.end());
+        let mark = SyncMark { incarnation, synced, acks_after_sync: false };
+        let mark = writes_on_poll.then(|| SyncMarkFile::create(&*files, mark)).transpose()?;
         let syncer = Arc::new(Mutex::new(Syncer {
             shared: Arc::clone(&shared),
             files: Arc::clone(&files),
-            mode,
-            segment,
+            mark,
+            synced,
         }));
         let writer = Writer {
             shared: Arc::clone(&shared),
@@ -127,7 +146,7 @@ impl DiskStorage {
         let unthreaded = |writer| Some(Arc::new(Mutex::new(writer)));
         let spawn_syncer = || {
             let (shared, syncer) = (Arc::clone(&shared), Arc::clone(&syncer));
-            thread("wal-sync", Box::new(move || run_syncer(&shared, &syncer, loss_window / SYNCS_PER_WINDOW)))
+            thread("wal-sync", Box::new(move || run_syncer(&shared, &syncer)))
         };
         let (threads, writer, housekeeper) = match (stepped, writes_on_poll) {
             (true, _) => (Vec::new(), unthreaded(writer), Some(Arc::new(Mutex::new(housekeeper)))),
@@ -155,7 +174,8 @@ impl DiskStorage {
                 must_wake: false,
                 reported: end,
                 loss_window,
-                saved_cluster_id_and_voters: (0, None),
+                status,
+                syncs_at_once: false,
             },
             stepper,
         ))
@@ -165,7 +185,7 @@ impl DiskStorage {
     fn flush_to_disk(&self) -> Result<(), StorageError> {
         self.flush()?;
         if self.workers.writes_on_poll {
-            sync(&self.workers.syncer);
+            lock(&self.workers.syncer).step(false);
         }
         self.wait(|_| true)
     }
@@ -213,7 +233,7 @@ impl DiskStorage {
 
 impl Storage for DiskStorage {
     fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
-        self.flush()?;
+        self.flush_to_disk()?;
         self.state.save(&*self.files, view, last_normal_view).inspect_err(|e| self.shared.fail(e.clone()))
     }
 
@@ -225,11 +245,8 @@ impl Storage for DiskStorage {
     /// Stores the metadata for rollback detection.
     fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         self.wait(|_| true)?;
-        let from_log = (meta.cluster_id(), meta.voters());
-        if std::mem::replace(&mut self.saved_cluster_id_and_voters, from_log) != from_log
-            && self.workers.writes_on_poll
-        {
-            // Sync the log first, so that a power loss cannot keep the new cluster ID or voters but lose the ops that set them.
+        if self.workers.writes_on_poll {
+            // Sync the log first, so that a power loss cannot keep the cluster ID, voters or addresses but lose the ops that set them.
             self.flush_to_disk()?;
         }
         meta_file::write(&*self.files, meta).inspect_err(|e| self.shared.fail(e.clone()))
@@ -247,7 +264,10 @@ impl Storage for DiskStorage {
 
     fn start_writing(&mut self) {
         if std::mem::take(&mut self.must_wake) {
-            self.shared.wake_writer();
+            match &self.workers.writer {
+                Some(writer) if self.syncs_at_once => _ = step(writer),
+                _ => self.shared.wake_writer(),
+            }
         }
     }
 
@@ -311,15 +331,30 @@ impl Storage for DiskStorage {
         if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.writes_on_poll) {
             step(writer);
         }
-        let progress = self.shared.poll()?;
-        // D12: stop reporting progress while the oldest unsynced write is older than the loss window, so that
+        let progress;
+        (progress, self.status) = self.shared.poll()?;
+        // D12: report only synced ops while the oldest unsynced write is older than the loss window, so that
         // a leader commits nothing more.
         let is_overdue =
-            || self.workers.writes_on_poll && self.shared.lock().backlog.age() > self.loss_window;
-        if progress.durable != self.reported && !is_overdue() {
-            self.reported = progress.durable;
+            || self.status.unsynced_since.is_some_and(|since| since.elapsed() > self.loss_window);
+        if progress.durable != self.reported {
+            let needs_sync = self.workers.writes_on_poll && (!self.status.acks_early || is_overdue());
+            self.reported = if needs_sync { self.reported.max(self.status.synced) } else { progress.durable };
         }
         Ok(Progress { durable: self.reported, ..progress })
+    }
+
+    fn set_sync_policy(&mut self, policy: SyncPolicy) -> Result<(), StorageError> {
+        self.flush()?;
+        let backlog = &mut self.shared.lock().backlog;
+        (backlog.policy, self.syncs_at_once) = (policy, policy.delay.is_zero());
+        self.status = backlog.status();
+        self.shared.syncer_wakeup.notify_one();
+        Ok(())
+    }
+
+    fn sync_status(&self) -> Option<SyncStatus> {
+        self.workers.writes_on_poll.then_some(self.status)
     }
 
     fn end(&mut self) {
@@ -334,12 +369,12 @@ impl Storage for DiskStorage {
             while step(writer) {}
         }
         if has_threads {
-            sync(&self.workers.syncer);
+            lock(&self.workers.syncer).step(true);
         }
     }
 
     fn fd(&self) -> Option<BorrowedFd<'_>> {
-        self.shared.fd.as_ref().map(AsFd::as_fd)
+        Some(self.shared.fd.as_fd())
     }
 }
 
@@ -351,10 +386,6 @@ impl Drop for DiskStorage {
 
 fn step(writer: &Mutex<Writer>) -> bool {
     writer.lock().unwrap_or_else(PoisonError::into_inner).step()
-}
-
-fn sync(syncer: &Mutex<Syncer>) {
-    syncer.lock().unwrap_or_else(PoisonError::into_inner).step();
 }
 
 trait Worker {
@@ -394,19 +425,20 @@ fn run_housekeeper(housekeeper: Housekeeper) {
     run(&shared, &shared.housekeeper_wakeup, housekeeper);
 }
 
-/// Syncs each write at most `interval` after it was made, and sleeps while there is none.
-fn run_syncer(shared: &Shared, syncer: &Mutex<Syncer>, interval: Duration) {
+/// Runs each sync when it is due, and sleeps in between.
+fn run_syncer(shared: &Shared, syncer: &Mutex<Syncer>) {
     let mut queue = shared.lock();
     while queue.failed.is_none() && !queue.closing {
-        let left = interval.saturating_sub(queue.backlog.age());
-        queue = if queue.backlog.is_empty() {
-            wait(&shared.syncer_wakeup, queue)
-        } else if left.is_zero() {
-            drop(queue);
-            sync(syncer);
-            shared.lock()
-        } else {
-            shared.syncer_wakeup.wait_timeout(queue, left).unwrap_or_else(PoisonError::into_inner).0
+        queue = match queue.backlog.due_in() {
+            None => wait(&shared.syncer_wakeup, queue),
+            Some(Duration::ZERO) => {
+                drop(queue);
+                lock(syncer).step(false);
+                shared.lock()
+            }
+            Some(left) => {
+                shared.syncer_wakeup.wait_timeout(queue, left).unwrap_or_else(PoisonError::into_inner).0
+            }
         };
     }
 }

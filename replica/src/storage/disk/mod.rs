@@ -9,6 +9,7 @@
 //! | `past.json`, `starts.json` | incarnations and start IDs (D7) |
 //! | `history` | what is known to be committed (D17) |
 //! | `watermark` | how much of the log may have been acknowledged (D10) |
+//! | `sync-mark` | with `process`, how much of the log is synced, and whether acks wait for that (D19) |
 //! | `wal-N` | consecutive log segments; only the last one grows, up to 16 MiB |
 //! | `snapshot-N` | the snapshot that the log last referred to |
 //! | `*.damaged-N` | unusable files, set aside for the operator |
@@ -49,6 +50,7 @@ mod replay;
 mod segment;
 mod snapshot_file;
 mod staging;
+mod sync_mark;
 mod syncer;
 mod wal_index;
 mod watermark;
@@ -66,6 +68,7 @@ use electrode::types::{OpNumber, ReplicaId};
 pub use handle::Stepper;
 pub use history::HistoryRecord;
 pub(super) use open::{FoundLog, open};
+pub(super) use sync_mark::SyncMark;
 
 use super::files::Files;
 use super::{Durability, LOSS_WINDOW_DEFAULT, StorageError};
@@ -126,6 +129,8 @@ pub(super) struct Options {
     pub(super) loss_window: Duration,
     /// Whether, in `process` mode, the host restarted while the log had unsynced writes. Any recent segment may then be damaged.
     pub(super) lost_power: bool,
+    /// Whether, in `process` mode, the replica starts by acknowledging after its sync (D19).
+    pub(super) acks_after_sync: bool,
     /// Whether the caller streams the snapshot through [`super::Storage::open_snapshot`], instead of getting it in memory.
     pub(super) streams_snapshot: bool,
     pub(super) entropy: Entropy,
@@ -139,6 +144,7 @@ impl Options {
             segment_bytes_max: 16 << 20,
             loss_window: LOSS_WINDOW_DEFAULT,
             lost_power: false,
+            acks_after_sync: false,
             streams_snapshot: false,
             entropy: super::state_file::host_entropy(),
         }

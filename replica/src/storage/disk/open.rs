@@ -10,6 +10,7 @@ use super::history::{self, HistoryFile};
 use super::journal::Journal;
 use super::replay::{self, Replayed};
 use super::staging::Incoming;
+use super::sync_mark::{self, SyncMark};
 use super::watermark::{self, Watermark};
 use super::{FileNumbers, Options, Owner, segment, snapshot_file, syncer};
 use crate::core::LogState;
@@ -118,10 +119,23 @@ pub(in crate::storage) fn open(
     };
 
     remove_matching(&*files, is_unfinished)?;
-    let log_state = if options.lost_power { LogState::Incomplete } else { log_state };
+    let mark = SyncMark::read(&*files, last_incarnation)?;
+    let (log_state, lost_only_unsynced) = match options.lost_power {
+        true => classify_after_power_loss(&*files, replayed.as_ref(), mark)?,
+        false => (log_state, false),
+    };
+    if options.lost_power && log_state == LogState::Intact {
+        warnings.clear();
+    }
+    // Without a mark, an older release may have run since, and may have lost more.
+    meta.starts.lost_only_unsynced &= mark.is_some();
     // Record the data loss before repairing the log, because a repaired log looks intact.
     if log_state != LogState::Intact && stored.as_ref().is_some_and(StateFile::has_saved_view) {
-        meta.degrade_log(log_state);
+        if lost_only_unsynced {
+            meta.mark_unsynced_lost()
+        } else {
+            meta.degrade_log(log_state)
+        }
         meta_file::write(&*files, &meta)?;
     }
     if log_state != LogState::Intact || replayed.is_none() {
@@ -194,6 +208,26 @@ pub(in crate::storage) fn open(
     Ok((Opened { log, snapshot, warnings, ..opened }, stepper))
 }
 
+/// Classifies a `process` log whose page cache was lost, and returns whether it lacks only unsynced ops (D19).
+/// The watermark does not help here, because it holds the written position.
+fn classify_after_power_loss(
+    files: &dyn Files,
+    log: Option<&Replayed>,
+    mark: Option<SyncMark>,
+) -> Result<(LogState, bool), StorageError> {
+    let Some((log, mark)) = log.zip(mark).filter(|(log, mark)| log.end() >= mark.synced) else {
+        return Ok((LogState::Incomplete, false));
+    };
+    if !mark.acks_after_sync {
+        return Ok((LogState::Incomplete, true));
+    }
+    let has_later_segment = list(files)?.iter().any(|name| segment::number(name) > Some(log.end().segment));
+    Ok((
+        if log.last.torn.is_some() || has_later_segment { LogState::Uncertain } else { LogState::Intact },
+        false,
+    ))
+}
+
 fn create_log(files: &dyn Files, owner: Owner) -> Result<Replayed, StorageError> {
     Journal::create(files, owner)?;
     replay::replay(files, owner)?.ok_or_else(|| StorageError::NoLog { path: files.path("") })
@@ -236,6 +270,7 @@ fn is_unfinished(name: &str) -> bool {
             meta_file::FILE,
             meta_file::STARTS_FILE,
             history::FILE,
+            sync_mark::FILE,
             watermark::FILE,
             watermark::LEGACY_FILE,
         ]

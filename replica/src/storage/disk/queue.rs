@@ -11,7 +11,7 @@ use super::staging::Incoming;
 use super::syncer::Backlog;
 use crate::core::log::LogEntry;
 use crate::platform::EventFd;
-use crate::storage::{Progress, StorageError};
+use crate::storage::{Progress, StorageError, SyncStatus};
 
 /// The limit on queued payload bytes. Beyond it, the replica blocks.
 pub(super) const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -67,8 +67,9 @@ pub(super) struct Shared {
     pub(super) syncer_wakeup: Condvar,
     /// Signalled when commands complete.
     pub(super) done: Condvar,
-    /// Readable after progress or a failure. `None` if the replica's thread writes the log itself.
-    pub(super) fd: Option<EventFd>,
+    /// Readable after progress in the background, or a failure.
+    pub(super) fd: EventFd,
+    has_writer: bool,
 }
 
 impl Queue {
@@ -82,7 +83,7 @@ impl Queue {
 }
 
 impl Shared {
-    pub(super) fn new(progress: Progress, has_writer: bool) -> std::io::Result<Self> {
+    pub(super) fn new(progress: Progress, backlog: Backlog, has_writer: bool) -> std::io::Result<Self> {
         Ok(Self {
             queue: Mutex::new(Queue {
                 commands: VecDeque::new(),
@@ -95,7 +96,7 @@ impl Shared {
                 snapshot: None,
                 snapshot_error: None,
                 garbage: VecDeque::new(),
-                backlog: Backlog::default(),
+                backlog,
                 closing: false,
                 is_signalled: false,
             }),
@@ -103,7 +104,8 @@ impl Shared {
             housekeeper_wakeup: Condvar::new(),
             syncer_wakeup: Condvar::new(),
             done: Condvar::new(),
-            fd: has_writer.then(EventFd::new).transpose()?,
+            fd: EventFd::new()?,
+            has_writer,
         })
     }
 
@@ -141,14 +143,14 @@ impl Shared {
     /// Returns whether a separate thread writes the log. If not, callers skip notifications, which cost a
     /// system call even without waiters.
     pub(super) fn has_writer(&self) -> bool {
-        self.fd.is_some()
+        self.has_writer
     }
 
     /// Makes the descriptor readable.
     pub(super) fn signal(&self, queue: &mut Queue) {
-        if let Some(fd) = self.fd.as_ref().filter(|_| !queue.is_signalled) {
+        if !queue.is_signalled {
             queue.is_signalled = true;
-            fd.signal().expect("the counter was zero");
+            self.fd.signal().expect("the counter was zero");
         }
     }
 
@@ -163,12 +165,12 @@ impl Shared {
     }
 
     /// Returns the progress, and clears the descriptor.
-    pub(super) fn poll(&self) -> Result<Progress, StorageError> {
+    pub(super) fn poll(&self) -> Result<(Progress, SyncStatus), StorageError> {
         let mut queue = self.lock();
-        if let Some(fd) = self.fd.as_ref().filter(|_| queue.is_signalled) {
+        if queue.is_signalled {
             queue.is_signalled = false;
-            fd.take().expect("the counter was one");
+            self.fd.take().expect("the counter was one");
         }
-        queue.failed.clone().map_or(Ok(queue.progress), Err)
+        queue.failed.clone().map_or(Ok((queue.progress, queue.backlog.status())), Err)
     }
 }

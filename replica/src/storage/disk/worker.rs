@@ -47,11 +47,11 @@ impl Writer {
                 if self.mode == Durability::Disk {
                     self.shared.delete(&mut queue, std::mem::take(&mut garbage));
                 }
-                if queue.backlog.add(self.journal.end().segment, garbage) {
+                if queue.backlog.add(self.journal.end(), garbage) {
                     self.shared.syncer_wakeup.notify_one();
                 }
-                self.shared.signal(&mut queue);
                 if self.shared.has_writer() {
+                    self.shared.signal(&mut queue);
                     self.shared.done.notify_all();
                 }
                 true

@@ -51,6 +51,8 @@ impl PeerMessage {
             | Self::Backlog { view, .. }
             | Self::Nack { view, .. }
             | Self::Stable { view, .. }
+            | Self::Sync { view, .. }
+            | Self::Synced { view, .. }
             | Self::Suspect { view }
             | Self::StartViewChange { view }
             | Self::DoViewChange { view, .. }
@@ -89,6 +91,8 @@ impl PeerMessage {
             | Self::Reach { .. }
             | Self::Vow { .. }
             | Self::Trains
+            | Self::Stopped
+            | Self::AutoRecovery(_)
             | Self::Challenge { .. }
             | Self::Places { .. }
             | Self::Founding { .. } => true,
@@ -101,7 +105,7 @@ impl PeerMessage {
                         .is_none_or(|it| view_ok(&it.view) && view_ok(&it.start.view) && op_ok(&it.held))
             }
             Self::Place(entry) => op_ok(&entry.since) && entry.member.index() < electrode::abi::MEMBERS_MAX,
-            Self::LogReport { log, .. } => {
+            Self::LogReport { log, .. } | Self::SyncedLogReport { log, .. } => {
                 view_ok(&log.view) && op_ok(&log.last_op) && op_ok(&log.voters.since)
             }
             Self::Info(info) => info.voters.is_none_or(|(voters, _)| op_ok(&voters.since)),
@@ -118,7 +122,10 @@ impl PeerMessage {
             Self::Nack { view, have: last_op, after, upto } => {
                 view_ok(view) && op_ok(last_op) && op_ok(after) && op_ok(upto)
             }
-            Self::Stable { view, op } | Self::StateGone { view, oldest: op } => view_ok(view) && op_ok(op),
+            Self::Stable { view, op }
+            | Self::Sync { view, op, .. }
+            | Self::Synced { view, op }
+            | Self::StateGone { view, oldest: op } => view_ok(view) && op_ok(op),
             Self::DoViewChange { view, vote } | Self::DoViewChangeAmong { view, vote, .. } => {
                 view_ok(view)
                     && view_ok(&vote.last_normal_view)

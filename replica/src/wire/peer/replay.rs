@@ -22,6 +22,10 @@ impl PeerMessage {
             | Self::Recovery { .. }
             | Self::NotNormal { .. }
             | Self::LogReport { .. }
+            | Self::SyncedLogReport { .. }
+            | Self::Sync { .. }
+            | Self::Synced { .. }
+            | Self::AutoRecovery(_)
             | Self::NeedPrepares { .. }
             | Self::Backlog { .. }
             | Self::Nack { .. }
@@ -54,6 +58,7 @@ impl PeerMessage {
             | Self::Voters { .. }
             | Self::Place(_)
             | Self::Trains
+            | Self::Stopped
             | Self::Challenge { .. }
             | Self::Introduction(_)
             | Self::Founding { asks: false, .. } => false,

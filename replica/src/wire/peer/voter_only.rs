@@ -16,6 +16,7 @@ impl PeerMessage {
             Self::RecoveryResponse { .. }
             | Self::NotNormal { .. }
             | Self::LogReport { .. }
+            | Self::SyncedLogReport { .. }
             | Self::Refused { .. } => [true, false],
             Self::Recovery { .. } => [false, true],
             _ => [false; 2],

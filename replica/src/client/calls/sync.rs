@@ -1,0 +1,59 @@
+//! The calls that wait for durability (D21).
+
+use std::time::Instant;
+
+use super::Calls;
+use crate::client::completions::Outcome;
+use crate::client::queue::{Mode, Request};
+use crate::client::sync::UnsyncedWrites;
+use crate::client::{Reason, WriteError};
+use crate::config::Durability;
+use crate::util::lock;
+use crate::wire::sync::SyncResponse;
+
+const NO_LOG: Reason = Reason::SyncUnavailable("durability memory keeps no log on disk; use process or disk");
+const OLD_RELEASE: Reason = Reason::SyncUnavailable("a voter runs an older release; upgrade all members");
+
+impl Calls {
+    /// Starts a sync request, or queues it behind the last write of its sequence.
+    pub(super) fn submit_sync(&mut self, mut call: Request, now: Instant) {
+        if let Mode::Sync(Some(sequence)) = &call.mode {
+            let sequence = lock(sequence);
+            let (tail, has_failed) = (sequence.tail, sequence.has_failed);
+            drop(sequence);
+            if has_failed {
+                return self.completed.push((call, Err(WriteError::Unknown(Reason::EarlierWriteFailed))));
+            }
+            if let Some(tail) = tail {
+                call.queued_at.get_or_insert(now);
+                return self.slots[tail].syncs.push(call);
+            }
+        }
+        self.start_sync(call, now);
+    }
+
+    pub(super) fn start_ready_syncs(&mut self, now: Instant) {
+        while let Some(call) = self.ready_syncs.pop_front() {
+            self.start_sync(call, now);
+        }
+    }
+
+    fn start_sync(&mut self, call: Request, now: Instant) {
+        match self.group.durability() {
+            Durability::Memory => self.completed.push((call, Err(WriteError::NotApplied(NO_LOG)))),
+            Durability::Process => self.start_session(call, now),
+            // Every acknowledged write is synced already.
+            Durability::Disk => self.completed.push((call, Ok(Vec::new()))),
+        }
+    }
+}
+
+/// Interprets the result of a sync request that was sent after `count` of the `unsynced` writes.
+pub(super) fn outcome(result: Outcome, unsynced: &mut UnsyncedWrites, count: u64) -> Outcome {
+    let synced = match result.map(|bytes| SyncResponse::parse(&bytes)).map_err(WriteError::into_reason) {
+        Ok(Some(response)) => unsynced.on_synced(count, response.timeline),
+        Ok(None) | Err(Reason::Refused | Reason::ReadFailed(_)) => Err(OLD_RELEASE),
+        Err(reason) => Err(reason),
+    };
+    synced.map(|()| Vec::new()).map_err(WriteError::Unknown)
+}

@@ -1,0 +1,63 @@
+//! The file `sync-mark` of durability `process`: how much of the log is synced, and whether the replica
+//! acknowledges only synced ops (D19).
+//!
+//! It is one sector, which the syncer overwrites. The flag is exact, and the position is a lower bound.
+
+use serde::{Deserialize, Serialize};
+
+use super::watermark::Position;
+use crate::storage::StorageError;
+use crate::storage::files::{FileWriter, Files, read_if_exists, write_atomic};
+
+pub(super) const FILE: &str = "sync-mark";
+const MAGIC: [u8; 8] = *b"elecsm1\n";
+
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(in crate::storage) struct SyncMark {
+    pub(super) incarnation: u32,
+    pub(super) synced: Position,
+    pub acks_after_sync: bool,
+}
+
+impl SyncMark {
+    /// Reads the mark of `incarnation`. There is none if the file is damaged, or if that incarnation ran an older release.
+    pub fn read(files: &dyn Files, incarnation: u32) -> Result<Option<Self>, StorageError> {
+        let bytes = read_if_exists(files, FILE)?.unwrap_or_default();
+        let body = bytes.strip_prefix(&MAGIC).unwrap_or_default();
+        let decoded = bincode::serde::decode_from_slice::<Self, _>(body, bincode::config::legacy());
+        Ok(decoded
+            .ok()
+            .map(|(mark, _)| mark)
+            .filter(|mark| mark.incarnation == incarnation && mark.encode() == bytes))
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let mut bytes = bincode::serde::encode_to_vec((MAGIC, self), bincode::config::legacy())
+            .expect("numbers serialise");
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        bytes
+    }
+}
+
+pub(super) struct SyncMarkFile {
+    file: Box<dyn FileWriter>,
+    incarnation: u32,
+}
+
+impl SyncMarkFile {
+    pub fn create(files: &dyn Files, mark: SyncMark) -> Result<Self, StorageError> {
+        Ok(Self { file: write_atomic(files, FILE, &[&mark.encode()])?, incarnation: mark.incarnation })
+    }
+
+    /// Replaces the mark durably.
+    pub fn write(
+        &mut self,
+        files: &dyn Files,
+        synced: Position,
+        acks_after_sync: bool,
+    ) -> Result<(), StorageError> {
+        let mark = SyncMark { incarnation: self.incarnation, synced, acks_after_sync };
+        let written = self.file.overwrite(&mark.encode()).and_then(|()| self.file.sync());
+        written.map_err(|error| StorageError::io("writing", files.path(FILE))(error))
+    }
+}
