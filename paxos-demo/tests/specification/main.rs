@@ -17,6 +17,7 @@
 //!   not checked. Read leases have a separate model ([`lease`]).
 //! - *Reads* change no state. Follower reads have a separate model ([`quorum_read`]).
 //! - *Voters* are fixed. Membership changes have a separate model ([`voters`]).
+//! - *`process` mode* has a separate model ([`power_loss`]).
 //! - *Each view has one leader epoch*: a leader does not disable and re-enable its fast path within a view.
 
 mod bounds;
@@ -26,6 +27,7 @@ mod kernel;
 mod lease;
 mod network;
 mod planted_bugs;
+mod power_loss;
 mod process;
 mod properties;
 mod quorum_read;
