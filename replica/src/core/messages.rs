@@ -213,8 +213,10 @@ impl<M: StateMachine> Replica<M> {
         let (now, role) = (ctx.now, state.role());
         let from_leader = state.follows(from, message.view().unwrap_or(state.view()));
         let recovery_nonce = (role == Role::Recovering).then_some(recovery.nonce());
-        // Uncommitted ops may be sent only by the leader, or by a voter to the new leader that it voted for (U6).
+        // Uncommitted ops may be sent only by the leader, by a voter to the new leader that it voted for (U6), or
+        // to a member that resumes after a power loss (D20).
         let may_send_log = state.is_leader()
+            || self.peers[from].activity.may_copy_log
             || (role == Role::ViewChange && self.election.has_vote() && from == state.leader());
         match message {
             PeerMessage::DoViewChangeAmong { view, .. }
@@ -265,10 +267,10 @@ impl<M: StateMachine> Replica<M> {
                 recovery.on_role(from, if recovering { Role::Recovering } else { Role::ViewChange });
             }
             PeerMessage::LogReport { nonce, log } if recovery_nonce == Some(nonce) => {
-                recovery.on_log_report(from, log, false)
+                recovery.on_log_report(from, log, None)
             }
-            PeerMessage::SyncedLogReport { nonce, log } if recovery_nonce == Some(nonce) => {
-                recovery.on_log_report(from, log, true)
+            PeerMessage::SyncedLogReport { nonce, view, log } if recovery_nonce == Some(nonce) => {
+                recovery.on_log_report(from, log, Some(view))
             }
             PeerMessage::Sync { op, early_ns, .. } if from_leader => {
                 self.syncs.on_request(ctx, state, op, early_ns)

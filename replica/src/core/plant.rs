@@ -118,6 +118,7 @@ plants! {
     O9, "D20", "with --operator: a replaced or rolled-back log counts as one that only lost power";
     O10, "D21", "with --operator: a sync request completes when its op commits";
     O11, "D21", "with --operator: the response to a sync request hides a recovery";
+    R4, "D20", "unit test only: a member that lost unsynced ops resumes with its own log";
     V5, "D22", "unit test only: a membership change commits before it is synced";
 }
 
@@ -143,6 +144,7 @@ impl PlantedBug {
                 | Self::J3
                 | Self::V4
                 | Self::V5
+                | Self::R4
                 | Self::R3
         )
     }
@@ -219,7 +221,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 79);
+        assert_eq!(PlantedBug::ALL.len(), 80);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

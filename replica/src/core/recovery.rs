@@ -12,6 +12,9 @@
 //! [incomplete](LogState::Incomplete), it waits until the operator accepts the data loss (D13), unless it lost only
 //! unsynced ops and another log must hold every commit (D20).
 
+mod log_copy;
+
+use electrode::abi::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::plant::PlantedBug;
@@ -39,6 +42,7 @@ pub struct Recovery {
     target: Option<(View, ViewStart)>,
     /// The fetch of an attempt that timed out. The next attempt reuses its progress.
     previous_fetch: Option<Fetch>,
+    copy: Option<log_copy::LogCopy>,
     request_at: u64,
     interval_ns: u64,
     timeout_at: u64,
@@ -50,8 +54,8 @@ struct Round {
     recovering: ReplicaSet,
     changing_view: ReplicaSet,
     logs: LogReports,
-    /// The members whose reports qualify for D20.
-    synced: ReplicaSet,
+    /// The current view of each member whose report qualifies for D20.
+    synced: [Option<View>; MEMBERS_MAX],
 }
 
 impl Recovery {
@@ -74,10 +78,9 @@ impl Recovery {
         self.round.changing_view = update(self.round.changing_view, Role::ViewChange);
     }
 
-    pub fn on_log_report(&mut self, member: ReplicaId, log: LogReport, is_synced: bool) {
+    pub fn on_log_report(&mut self, member: ReplicaId, log: LogReport, view: Option<View>) {
         self.round.logs.add(member, log);
-        self.round.synced =
-            if is_synced { self.round.synced.with(member) } else { self.round.synced.without(member) };
+        self.round.synced[member.index()] = view;
     }
 
     /// Records whether the recovery is stuck, and returns for how long it has been.
@@ -101,7 +104,9 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn retry_recovery(&mut self) {
         let recovery = &mut self.recovery;
         recovery.nonce += 1;
-        recovery.previous_fetch = self.fetch.take().or(recovery.previous_fetch.take());
+        let was_copying = recovery.copy.take().is_some();
+        recovery.previous_fetch =
+            self.fetch.take().filter(|_| !was_copying).or(recovery.previous_fetch.take());
         (recovery.target, recovery.timeout_at) = (None, NEVER);
         (recovery.request_at, recovery.interval_ns) = (self.ctx.now, self.ctx.config.resend_ns);
         self.peers.activities().for_each(|activity| activity.recovery_response = None);
@@ -121,7 +126,11 @@ impl<M: StateMachine> Replica<M> {
             return self.ctx.ignore();
         }
         if self.has_synced_log() && self.peers[from].start_id() != 0 {
-            self.ctx.send(from, PeerMessage::SyncedLogReport { nonce, log: self.log_report() });
+            self.peers[from].activity.may_copy_log = self.state.has_log();
+            self.ctx.send(
+                from,
+                PeerMessage::SyncedLogReport { nonce, view: self.state.view(), log: self.log_report() },
+            );
         } else if self.ctx.config.durable {
             self.ctx.send(from, PeerMessage::LogReport { nonce, log: self.log_report() });
         }
@@ -176,7 +185,7 @@ impl<M: StateMachine> Replica<M> {
             if state.loses_committed_op(view, start.position()) && !ctx.planted(PlantedBug::O2) {
                 return self.stop_on_conflict(leader);
             }
-            recovery.target = Some((view, start));
+            (recovery.target, recovery.copy) = (Some((view, start)), None);
             self.fetch = Some(Fetch::start(
                 ctx,
                 leader,
@@ -191,6 +200,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Ends the recovery if the log is complete.
     pub(super) fn on_recovery_progress(&mut self) {
+        if self.recovery.copy.is_some() {
+            return self.on_copy_progress();
+        }
         self.recovery.timeout_at = self.ctx.now + self.ctx.config.view_change_timeout_ns;
         let Some(((view, start), fetched)) = self.recovery.target.zip(Fetch::finish(&mut self.fetch)) else {
             return;
@@ -279,7 +291,8 @@ impl<M: StateMachine> Replica<M> {
             return Some(ReplicaEvent::AwaitsLogs { members: missing });
         }
         let (next, log) = logs.best(not_intact)?;
-        let have_own_disks = self.has_synced_log() && voters.without(me).difference(round.synced).is_empty();
+        let have_own_disks = self.has_synced_log()
+            && voters.without(me).iter().all(|voter| round.synced[voter.index()].is_some());
         // Planted bug O8: members that lost unsynced ops resume even if no complete log holds every commit.
         let is_lossless = have_own_disks
             && (logs.hold_all_commits(|view| self.state.leader_of(view)) || self.ctx.planted(PlantedBug::O8));
@@ -299,8 +312,16 @@ impl<M: StateMachine> Replica<M> {
         // Wait for the lease grant to expire: after a restart it is derived from the last normal view, which
         // resuming changes (L12).
         if next == me && self.grant.has_expired(&self.ctx) {
-            self.exchange.prefer_log(&self.ctx, logs.best(voters)?.1.position());
-            self.resume_voting(own_log);
+            let (donor, best) = logs.best(voters)?;
+            // Planted bug R4: a member that lost unsynced ops resumes with its own log.
+            let needs_copy = own_log.state == LogState::Incomplete
+                && best.position() > own_log.position()
+                && !self.ctx.planted(PlantedBug::R4);
+            if needs_copy && !self.copy_log(donor, round.synced[donor.index()]?, best) {
+                return None;
+            }
+            self.exchange.prefer_log(&self.ctx, best.position());
+            self.resume_voting(self.log_report());
         }
         None
     }

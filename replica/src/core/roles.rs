@@ -216,9 +216,31 @@ impl<M: StateMachine> Replica<M> {
         if is_unsafe && !self.ctx.planted(PlantedBug::O1) && !self.ctx.planted(PlantedBug::O2) {
             return false;
         }
+        let Some(install) = self.adopt_fetched(fetched, view) else { return false };
+        // In `memory` mode, a view change needs no second save: the view was saved before the vote, and an
+        // outdated last normal view on disk is harmless. After a restart, the replica recovers before it
+        // votes, and starts with a new lease grant (L12).
+        let is_saved = !self.ctx.config.durable && self.state.role() == Role::ViewChange;
+        self.advance_view(view);
+        self.state.set_last_normal_view(view);
+        self.state.record_start(&self.ctx, start.position());
+        // Planted bug P6: the last normal view is durable before its log.
+        if self.ctx.planted(PlantedBug::P6) {
+            self.state.save_views(&mut self.ctx);
+        }
+        self.ctx.push(install);
+        self.on_log_stored();
+        if !is_saved {
+            self.state.save_views(&mut self.ctx);
+        }
+        true
+    }
+
+    /// Replaces the log in memory with that of `view`, and returns the action that stores it.
+    pub(super) fn adopt_fetched(&mut self, fetched: Fetched, view: View) -> Option<Action> {
         let Fetched { keep, snapshot, entries } = fetched;
         let snapshot = match snapshot.map(|snapshot| self.restore_fetched(snapshot)) {
-            Some(None) => return false,
+            Some(None) => return None,
             restored => restored.flatten(),
         };
         let truncated = match snapshot {
@@ -238,25 +260,9 @@ impl<M: StateMachine> Replica<M> {
             truncated.and_then(|()| entries.iter().try_for_each(|entry| self.state.append(entry.clone())))
         {
             self.state.stop(&mut self.ctx, error.into());
-            return false;
+            return None;
         }
-        // In `memory` mode, a view change needs no second save: the view was saved before the vote, and an
-        // outdated last normal view on disk is harmless. After a restart, the replica recovers before it
-        // votes, and starts with a new lease grant (L12).
-        let is_saved = !self.ctx.config.durable && self.state.role() == Role::ViewChange;
-        self.advance_view(view);
-        self.state.set_last_normal_view(view);
-        self.state.record_start(&self.ctx, start.position());
-        // Planted bug P6: the last normal view is durable before its log.
-        if self.ctx.planted(PlantedBug::P6) {
-            self.state.save_views(&mut self.ctx);
-        }
-        self.ctx.push(Action::InstallLog { view, keep, snapshot, entries });
-        self.on_log_stored();
-        if !is_saved {
-            self.state.save_views(&mut self.ctx);
-        }
-        true
+        Some(Action::InstallLog { view, keep, snapshot, entries })
     }
 
     /// Replaces the state machine and the log with a stored snapshot.

@@ -319,6 +319,8 @@ pub enum PeerMessage {
     /// Like `LogReport`, for a log that holds everything that its member has synced, and that another power
     /// loss cannot make incomplete (D20).
     SyncedLogReport {
+        /// The sender's view.
+        view: View,
         /// The request's nonce.
         nonce: u64,
         /// The sender's log.

@@ -76,6 +76,8 @@ pub struct Activity {
     pub waiting_at: u64,
     pub vote: Option<(Vote, Voters)>,
     pub recovery_response: Option<(View, Option<ViewStart>)>,
+    /// The peer is recovering, and may copy the log that this replica has reported to it (D20).
+    pub may_copy_log: bool,
     /// When the leader last received a packet from the peer that was not a replay.
     pub heard_at: u64,
     pub progress: Progress,
@@ -89,6 +91,7 @@ impl Activity {
             waiting_at: NEVER,
             vote: None,
             recovery_response: None,
+            may_copy_log: false,
             heard_at,
             progress,
         }

@@ -105,6 +105,7 @@ impl PeerMessage {
                         .is_none_or(|it| view_ok(&it.view) && view_ok(&it.start.view) && op_ok(&it.held))
             }
             Self::Place(entry) => op_ok(&entry.since) && entry.member.index() < electrode::abi::MEMBERS_MAX,
+            Self::SyncedLogReport { view, .. } if !view_ok(view) => false,
             Self::LogReport { log, .. } | Self::SyncedLogReport { log, .. } => {
                 view_ok(&log.view) && op_ok(&log.last_op) && op_ok(&log.voters.since)
             }
