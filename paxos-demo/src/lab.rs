@@ -17,6 +17,7 @@ pub mod report;
 mod runner;
 pub mod soak;
 pub mod stop;
+pub(crate) mod sync_delay;
 pub(crate) mod testbed;
 
 pub use electrode_store::workload;

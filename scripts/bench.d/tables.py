@@ -38,8 +38,15 @@ def build(series: Series) -> Rows:
     yield [f"`{series.commit}`", host["kernel"], host["cpus"]]
 
 
+SURVIVES = {
+    "memory": "failure of a minority",
+    "process": "crash of all processes; power cuts a second apart",
+    "disk": "power cut of all hosts at once",
+}
+
+
 def headline(series: Series) -> Rows:
-    yield ["durability", "load", "kernel UDP", "eBPF", "ratio (quartiles)"]
+    yield ["replicas", "durability", "survives", "load", "kernel UDP", "eBPF", "ratio (quartiles)"]
     for step, durability, clients, batch in [
         ("replicas", "memory", 16, 1),
         ("auto", "memory", 64, "auto"),
@@ -47,7 +54,11 @@ def headline(series: Series) -> Rows:
     ]:
         udp, ebpf = udp_and_ebpf(series.runs(step).where(replicas=5, durability=durability, clients=clients, batch=batch))
         load = f"{clients} clients, {'unbatched' if batch == 1 else 'batched'}"
-        yield [f"`{durability}`", load, *comparison(udp, ebpf)]
+        yield [5, f"`{durability}`", SURVIVES[durability], load, *comparison(udp, ebpf)]
+    three_replicas = Series(series.directory, "modes")
+    if three_replicas.commands:
+        for (mode,), runs in three_replicas.runs("modes-local").where(clients=16).group_by("durability"):
+            yield [3, f"`{mode}`", SURVIVES[mode], "16 writers, batched", *comparison(*udp_and_ebpf(runs))]
 
 
 def backend_settings(series: Series) -> Iterator[tuple[tuple[object, ...], Runs]]:
@@ -131,6 +142,21 @@ def disk(series: Series) -> Rows:
         yield [*setting, *comparison(*synced), *map(ratio, synced, memory)]
 
 
+MODE_STEPS = ["modes-local", "modes-sync", "modes-failed"]
+
+
+def modes(series: Series) -> Rows:
+    yield ["condition", "clients", "`disk`, writes/s", f"`process` at `{series.commit}`", "`process` / `disk`", "`process`, eBPF / UDP"]
+    for step in MODE_STEPS:
+        report = series.report(step)
+        condition = "shared local disk" if report["sync_us"] is None else f"{report['sync_us'] / 1000:g} ms sync"
+        if report["failed_follower"]:
+            condition += ", one follower failed"
+        for setting, runs in series.runs(step).group_by("clients"):
+            udp, ebpf = udp_and_ebpf(runs.where(durability="process"))
+            yield [condition, *setting, *comparison(runs.where(durability="disk", backend="ebpf"), ebpf), ratio(ebpf, udp)]
+
+
 def reads(series: Series) -> Rows:
     yield ["clients", "reads, %", "ReadIndex, requests/s", "cache, requests/s", "cache / ReadIndex"]
     for setting, runs in series.runs("reads").group_by("clients", "reads"):
@@ -200,6 +226,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "encryption-cost": (encryption, ["encryption-cost"]),
     "process": (process, ["process"]),
     "disk": (disk, ["disk"]),
+    "modes-ratios": (modes, MODE_STEPS),
     "reads": (reads, ["reads"]),
     "failover": (failover, ["failover", "transfer"]),
     "adapters-raft": (raft_rs, ["adapters-raft", "adapters-raft-disk"]),

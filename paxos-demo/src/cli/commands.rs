@@ -169,7 +169,12 @@ fn dispatch(command: Command, extra: Option<&ArgMatches>) -> Result<u8, CommandE
     #[cfg(not(electrode_server))]
     let on_signals = || lab::stop::Stop::on_signals().map_err(crate::admin::system_error("handle signals"));
     match command {
-        Command::Replica(args) => serve::run(&args, flag("join"))?,
+        Command::Replica(args) => {
+            #[cfg(not(electrode_server))]
+            lab::sync_delay::apply(extra, args.data_dir.as_deref())
+                .map_err(crate::admin::system_error("emulate a sync time"))?;
+            serve::run(&args, flag("join"))?;
+        }
         #[cfg(not(electrode_server))]
         Command::Simulate(args) => return Ok(crate::simulate::simulate_with(&args, flag("operator"))?),
         Command::Check(args) => check::check(&args)?,

@@ -32,7 +32,7 @@ use crate::lab::measure;
 use crate::lab::report::{Host, Report};
 use crate::lab::runner::{self, Results};
 use crate::lab::stop::Stop;
-use crate::lab::testbed::{LinkArgs, Testbed};
+use crate::lab::testbed::{BenchOptions, LinkArgs, Testbed};
 use crate::lab::workload::LoadError;
 use crate::server::choices::BackendChoice;
 use crate::store::VALUE_BYTES_MAX;
@@ -83,19 +83,21 @@ impl BenchError {
 
 /// Runs the benchmark. The exit code indicates whether every response was correct.
 pub fn run(args: &BenchArgs, stop: &Stop) -> Result<u8, BenchError> {
-    run_on(args, &Testbed::default(), stop)
+    run_on(args, &BenchOptions::default(), stop)
 }
 
-pub(crate) fn run_on(args: &BenchArgs, testbed: &Testbed, stop: &Stop) -> Result<u8, BenchError> {
-    if let Some(reason) = usage_error(args) {
+pub(crate) fn run_on(args: &BenchArgs, options: &BenchOptions, stop: &Stop) -> Result<u8, BenchError> {
+    if let Some(reason) = usage_error(args).or_else(|| condition_error(args, options)) {
         eprintln!("error: {reason}");
         return Ok(EXIT_USAGE);
     }
+    let testbed = &options.testbed;
     let mut plan = plan::plan(args);
     plan.iter_mut().for_each(|spec| spec.program.clone_from(&testbed.program));
     runner::run(plan.len(), args.json.as_deref(), |progress| {
-        let (measured, traffic) = run_all_on(&plan, &testbed.links, stop, progress)?;
-        let writers = args.replicas.iter().max().filter(|_| args.durability.contains(&Durability::Disk));
+        let (measured, traffic) = run_all_on(&plan, options, stop, progress)?;
+        let uses_disk = args.durability.contains(&Durability::Disk) && options.sync_us.is_none();
+        let writers = args.replicas.iter().max().filter(|_| uses_disk);
         let disk = writers.map(|writers| RawDisk::measure(*writers, args.seconds)).transpose()?;
         let titled: Vec<_> = plan.iter().map(RunSpec::title).zip(traffic.iter().copied()).collect();
         let report = report(&measured);
@@ -103,13 +105,17 @@ pub(crate) fn run_on(args: &BenchArgs, testbed: &Testbed, stop: &Stop) -> Result
         results.errors.extend(
             args.at_least.and_then(|floor| verdict::check_speedup(&report, floor, args.repeat.into())),
         );
+        let mut lines = vec![
+            table::comparison(&report).to_string(),
+            format_traffic_and_testbed(&titled, &testbed.links, disk),
+        ];
+        lines.extend(options.conditions());
+        let mut fields = Vec::from(json_fields(&traffic, testbed, disk));
+        fields
+            .extend([("sync_us", json!(options.sync_us)), ("failed_follower", json!(options.fail_follower))]);
         Ok(Results {
-            text: format!(
-                "{}\n{}",
-                table::comparison(&report),
-                format_traffic_and_testbed(&titled, &testbed.links, disk)
-            ),
-            json: report.to_json_with(&json_fields(&traffic, testbed, disk)),
+            text: lines.join("\n"),
+            json: report.to_json_with(&fields),
             plot: args.plot.clone().zip(Some(report)),
             ..results
         })
@@ -184,21 +190,30 @@ fn usage_error(args: &BenchArgs) -> Option<String> {
     Some(format!("--payload-bytes {too_long}: a value has at most {VALUE_BYTES_MAX} bytes"))
 }
 
+/// Returns an error message if an emulated disk or a failure does not apply to the requested groups.
+fn condition_error(args: &BenchArgs, options: &BenchOptions) -> Option<String> {
+    if options.fail_follower && args.replicas.iter().any(|replicas| *replicas < 3) {
+        return Some("--fail-follower needs at least 3 replicas".to_owned());
+    }
+    let has_log = args.durability.iter().any(|durability| *durability != Durability::Memory);
+    (options.sync_us.is_some() && !has_log).then(|| "--sync-us needs --durability process or disk".to_owned())
+}
+
 /// Executes the runs in order, and stops at the first error.
 pub fn run_all(plan: &[RunSpec], stop: &Stop, progress: &mut Progress) -> Result<Vec<Measured>, BenchError> {
-    Ok(run_all_on(plan, &LinkArgs::default(), stop, progress)?.0)
+    Ok(run_all_on(plan, &BenchOptions::default(), stop, progress)?.0)
 }
 
 fn run_all_on(
     plan: &[RunSpec],
-    links: &LinkArgs,
+    options: &BenchOptions,
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<(Vec<Measured>, Vec<Traffic>), BenchError> {
     plan.iter()
         .map(|spec| {
             progress.begin(&spec.title());
-            let (measured, traffic) = run::measure_on(spec, links, stop, progress)?;
+            let (measured, traffic) = run::measure_with(spec, options, stop, progress)?;
             progress.end(&table::one_line(&measured.run));
             for problem in &measured.problems {
                 progress.note(&format!("    wrong: {problem}"));

@@ -73,6 +73,8 @@ pub struct Cluster {
     /// Whether each replica has lost its data directory since its last start.
     wiped: Vec<bool>,
     links: Option<EmulatedLinks>,
+    /// The emulated sync time.
+    sync_us: Option<u32>,
     _xdp_ports: XdpPorts,
     topology: Topology,
     kernel_logs: KernelLogs,
@@ -90,7 +92,17 @@ impl Cluster {
 
     /// Like [`Cluster::start`], with these links between the replicas.
     pub(super) fn start_on(spec: Spec, links: &LinkArgs, stop: &Stop) -> Result<Self, ClusterError> {
-        let mut cluster = Self::prepare(spec)?;
+        Self::start_with(spec, links, None, stop)
+    }
+
+    /// Like [`Cluster::start_on`]. With `sync_us`, the data is on tmpfs and each sync takes that much longer.
+    pub(super) fn start_with(
+        spec: Spec,
+        links: &LinkArgs,
+        sync_us: Option<u32>,
+        stop: &Stop,
+    ) -> Result<Self, ClusterError> {
+        let mut cluster = Self::prepare(spec, sync_us)?;
         cluster.emulate_links(links)?;
         for id in 0..cluster.spec.replicas {
             cluster.spawn(id)?;
@@ -112,7 +124,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn prepare(spec: Spec) -> Result<Self, ClusterError> {
+    fn prepare(spec: Spec, sync_us: Option<u32>) -> Result<Self, ClusterError> {
         if let Some(first) = spec.resp_port {
             check_ports(first, spec.replicas)?;
         }
@@ -152,7 +164,7 @@ impl Cluster {
         ClusterConfig::parse(&config.to_toml())?;
 
         let kernel_logs = KernelLogs::prepare(&spec)?;
-        let dir = Dir::new(spec.data_dir.as_deref())?;
+        let dir = if sync_us.is_some() { Dir::in_memory()? } else { Dir::new(spec.data_dir.as_deref())? };
         if let (Some(_), Dir::Temporary(dir)) = (&spec.user, &dir) {
             // A temporary directory is private, but the replicas must reach their subdirectories.
             std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o711))
@@ -184,6 +196,7 @@ impl Cluster {
             programs,
             wiped: vec![false; spec.replicas],
             links: None,
+            sync_us,
             _xdp_ports: xdp_ports,
             topology,
             kernel_logs,
@@ -215,6 +228,9 @@ impl Cluster {
         }
         if self.spec.durability == Durability::Process {
             command.arg("--kernel-logs").arg(self.kernel_logs.path());
+        }
+        if let Some(us) = self.sync_us {
+            command.arg(format!("--{}={us}", super::sync_delay::OPTION));
         }
         if !self.has_started[id] {
             // Pass the flag only on the first start. Later, it would let a replica that has lost its disk

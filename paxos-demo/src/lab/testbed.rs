@@ -77,6 +77,33 @@ pub(crate) struct Testbed {
 }
 
 #[derive(Debug, Default, Args)]
+pub(crate) struct BenchOptions {
+    /// Emulate a separate disk for each replica: keep the data in /dev/shm, and make every sync take this many
+    /// microseconds longer, up to 50000.
+    #[arg(long, value_name = "US", conflicts_with = "plot", allow_negative_numbers = true,
+          value_parser = clap::value_parser!(u32).range(0..=50_000))]
+    pub sync_us: Option<u32>,
+    /// Kill one follower with SIGKILL during the warm-up, and measure after the group has reacted.
+    #[arg(long, conflicts_with = "plot")]
+    pub fail_follower: bool,
+    #[command(flatten)]
+    pub testbed: Testbed,
+}
+
+impl BenchOptions {
+    /// Returns a line of the report for each condition that is set.
+    pub fn conditions(&self) -> impl Iterator<Item = String> {
+        let disks = self
+            .sync_us
+            .map(|us| format!("Emulated disks: the data is on tmpfs, and each sync takes {us} us longer."));
+        let failure = self.fail_follower.then(|| {
+            "One follower was killed before each measurement. The checks cover the other replicas.".to_owned()
+        });
+        disks.into_iter().chain(failure)
+    }
+}
+
+#[derive(Debug, Default, Args)]
 pub(crate) struct RejoinOptions {
     /// Size of the clients' values, up to 1 MiB [default: 64].
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=VALUE_BYTES_MAX as i64))]
@@ -96,7 +123,8 @@ pub(crate) fn augment(command: clap::Command) -> clap::Command {
     // Save the command's description, because the derived `augment_args` overwrites it with the type's documentation.
     let about = command.get_about().cloned().unwrap_or_default();
     match command.get_name() {
-        "bench" => Testbed::augment_args(command).about(about),
+        "replica" => command.arg(super::sync_delay::option()),
+        "bench" => BenchOptions::augment_args(command).about(about),
         "rejoin" => RejoinOptions::augment_args(command).about(about),
         "cluster" => Testbed::augment_args(command).about(about).mut_arg("rolling_restart", |arg| {
             arg.conflicts_with_all(["program", "rtt_ms", "loss_percent", "link_mbit", "queue_kb"])

@@ -69,6 +69,58 @@ fn bench_compares_durability_and_reports_leader_cpu() {
     assert!(stdout(&output).contains("vs memory"), "{}", stdout(&output));
 }
 
+/// Checks that writes wait for an emulated sync, and returns the reports. A slow machine cannot break this lower bound.
+fn bench_with_synced_acks(options: &str) -> (serde_json::Value, String) {
+    let backend = if cfg!(feature = "ebpf") { "ebpf" } else { "udp" };
+    let line = format!(
+        "bench --replicas 3 --backends {backend} --clients 1 --reads 0 --seconds 0.5 --repeat 1 --sync-us 10000 {options}"
+    );
+    let (json, output) = json_report::<serde_json::Value>(&mut cli(&line));
+    assert!(json["runs"][0]["latency_us"]["p50"].as_f64().unwrap() >= 10_000.0, "{json}");
+    (json, stdout(&output))
+}
+
+#[test]
+fn bench_emulates_sync_time() {
+    require_root!();
+    let (json, text) = bench_with_synced_acks("--durability disk");
+    assert!(
+        json["sync_us"] == 10_000 && json["failed_follower"] == false && json["raw_disk"].is_null(),
+        "{json}"
+    );
+    assert!(text.contains("each sync takes 10000 us longer") && !text.contains("killed"), "{text}");
+}
+
+#[test]
+fn bench_with_failed_follower_measures_synced_acks() {
+    require_root!();
+    let (json, text) = bench_with_synced_acks("--durability process --fail-follower");
+    assert_eq!(json["failed_follower"], true);
+    assert!(text.contains("One follower was killed"), "{text}");
+}
+
+#[test]
+fn bench_rejects_conditions_that_do_not_apply() {
+    for (line, expected) in [
+        ("bench --sync-us 1000", "--durability process or disk"),
+        ("bench --durability disk --sync-us 50001", "50000"),
+        ("bench --durability disk --sync-us -1", "50000"),
+        ("bench --replicas 1,3 --fail-follower", "at least 3 replicas"),
+        ("bench --fail-follower --plot charts", "cannot be used with"),
+    ] {
+        assert_exit(&cli(line).output().unwrap(), 2, expected);
+    }
+}
+
+#[test]
+fn replica_emulates_sync_time_only_on_tmpfs() {
+    let dir = tempfile::tempdir().unwrap();
+    let on_tmpfs = matches!(rustix::fs::statfs(dir.path()).unwrap().f_type as _, libc::TMPFS_MAGIC);
+    let mut replica = cli("replica --config missing.toml --id 0 --bench-sync-us 1000 --data-dir .");
+    let output = replica.current_dir(&dir).output().unwrap();
+    assert_exit(&output, 1, if on_tmpfs { "missing.toml" } else { "is not on tmpfs" });
+}
+
 #[test]
 fn plot_rejects_reports_of_different_commits() {
     let temp = tempfile::tempdir().unwrap();

@@ -12,7 +12,7 @@ use crate::lab::cluster::{Cluster, ClusterError, Spec};
 use crate::lab::measure::{MachineCpu, ProcessCpu, process_cpu};
 use crate::lab::report::{self, Run, Setting, round};
 use crate::lab::stop::Stop;
-use crate::lab::testbed::LinkArgs;
+use crate::lab::testbed::{BenchOptions, LinkArgs, Testbed};
 use crate::lab::workload::Outcome;
 use crate::server::choices::{BackendChoice, HookChoice};
 use electrode_replica::client::node_status::NodeStatus;
@@ -22,6 +22,10 @@ use electrode_replica::node::config::OffloadChoice;
 /// How long replicas may take to reach the same state after the load ends.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The warm-up grows by this many emulated syncs, because `process` needs several to switch to or from early acks (D19).
+const WARM_UP_SYNCS: u64 = 20;
+/// The leader timeouts between a follower's failure and the measurement. The group notices it after the first.
+const FAILURE_TIMEOUTS: u64 = 3;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -72,6 +76,16 @@ pub fn measure_on(
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<(Measured, Traffic), BenchError> {
+    let testbed = Testbed { links: *links, ..Testbed::default() };
+    measure_with(spec, &BenchOptions { testbed, ..BenchOptions::default() }, stop, progress)
+}
+
+pub(super) fn measure_with(
+    spec: &RunSpec,
+    options: &BenchOptions,
+    stop: &Stop,
+    progress: &mut Progress,
+) -> Result<(Measured, Traffic), BenchError> {
     let mut cluster_spec =
         Spec::new(spec.setting.replicas).map_err(BenchError::system("locate this executable"))?;
     cluster_spec.backend = spec.backend;
@@ -88,7 +102,7 @@ pub fn measure_on(
     if let Some(program) = &spec.program {
         cluster_spec.program.clone_from(program);
     }
-    let mut cluster = Cluster::start_on(cluster_spec, links, stop)?;
+    let mut cluster = Cluster::start_with(cluster_spec, &options.testbed.links, options.sync_us, stop)?;
 
     let Setting { clients, keys, generators, .. } = spec.setting;
     let duration = Duration::from_secs_f64(spec.seconds);
@@ -101,6 +115,11 @@ pub fn measure_on(
                 keys.map_or(0, |keys| u64::from(keys.share(clients).count) * clients as u64),
             )?;
             monitor.warm_up()?;
+            if options.fail_follower {
+                fail_follower(monitor)?;
+            }
+            let syncs = Duration::from_micros(WARM_UP_SYNCS * options.sync_us.map_or(0, u64::from));
+            monitor.until(monitor.elapsed() + syncs)?;
             let before = Sample::take(monitor)?;
             monitor.begin(duration);
             monitor.until(duration)?;
@@ -138,6 +157,17 @@ pub fn measure_on(
     Ok((Measured { run, checked: outcome.checked, problems, fabric: cluster.fabric_name() }, traffic))
 }
 
+/// Kills the last follower, and keeps up the load while the group reacts.
+fn fail_follower(monitor: &mut LoadMonitor<'_>) -> Result<(), BenchError> {
+    let failed = BenchError::system("kill a follower");
+    let cluster = &mut monitor.clusters_and_progress().0[0];
+    let follower = statuses(cluster)?.into_iter().rfind(|status| status.replica.role == RoleName::Follower);
+    let follower = follower.ok_or_else(|| failed(io::Error::other("the group has none")))?;
+    cluster.kill(follower.replica.id.index()).map_err(failed)?;
+    let pause = Duration::from_millis(FAILURE_TIMEOUTS * cluster.config().timeouts.leader_timeout_ms);
+    monitor.until(monitor.elapsed() + pause)
+}
+
 /// Returns the bytes that the replicas have sent to each other, or `None` on loopback.
 pub(crate) fn bytes_sent(cluster: &Cluster) -> Result<Option<u64>, ClusterError> {
     Ok(cluster.fabric().map(traffic::between_replicas).transpose()?)
@@ -157,8 +187,11 @@ impl Sample {
         let system = BenchError::system;
         let cluster = &monitor.clusters()[0];
         let statuses = statuses(cluster)?;
-        let processes = (0..statuses.len())
-            .map(|id| cluster.pid(id).map_or(Ok(ProcessCpu::default()), process_cpu))
+        let processes = statuses
+            .iter()
+            .map(|status| {
+                cluster.pid(status.replica.id.index()).map_or(Ok(ProcessCpu::default()), process_cpu)
+            })
             .collect::<io::Result<_>>()
             .map_err(system("read the CPU time of a replica"))?;
         let machine = MachineCpu::now().map_err(system("read the machine's CPU time"))?;
@@ -216,15 +249,30 @@ pub(crate) fn check_backend(requested: BackendChoice, statuses: &[NodeStatus]) -
     }
 }
 
-/// Returns the status of every replica. Fails if one does not respond.
+/// Returns the ID and the status of every replica that the benchmark has not killed.
+fn query_running(cluster: &Cluster) -> Result<Vec<(usize, Option<NodeStatus>)>, ClusterError> {
+    let is_running = |id| cluster.pid(id).is_some();
+    // A query waits its whole timeout for a killed replica, which would prolong the measurement window.
+    let all_run = (0..cluster.config().replicas.len()).all(is_running);
+    let mut timeout = if all_run { STATUS_TIMEOUT } else { Duration::from_millis(5) };
+    loop {
+        let found: Vec<_> =
+            cluster.statuses(timeout)?.into_iter().enumerate().filter(|(id, _)| is_running(*id)).collect();
+        if timeout >= STATUS_TIMEOUT || found.iter().all(|(_, status)| status.is_some()) {
+            return Ok(found);
+        }
+        timeout *= 2;
+    }
+}
+
+/// Returns the status of every running replica. Fails if one does not respond.
 pub(crate) fn statuses(cluster: &Cluster) -> Result<Vec<NodeStatus>, BenchError> {
     let no_response = |id| {
         let text = format!("replica {id} does not respond");
         let source = io::Error::new(io::ErrorKind::TimedOut, text);
         BenchError::System { action: "query the status", source }
     };
-    let found = cluster.statuses(STATUS_TIMEOUT)?;
-    found.into_iter().enumerate().map(|(id, status)| status.ok_or_else(|| no_response(id))).collect()
+    query_running(cluster)?.into_iter().map(|(id, status)| status.ok_or_else(|| no_response(id))).collect()
 }
 
 /// Fails if a status lacks its counters, which would otherwise read as zeros.
@@ -235,11 +283,11 @@ pub(crate) fn check_counters(statuses: &[NodeStatus]) -> io::Result<()> {
     })
 }
 
-/// Waits until all replicas have applied the same ops, then compares their states.
+/// Waits until all running replicas have applied the same ops, then compares their states.
 pub(crate) fn converge(cluster: &Cluster, stop: &Stop) -> Result<Result<(), String>, BenchError> {
     let start = Instant::now();
     loop {
-        let statuses = cluster.statuses(STATUS_TIMEOUT)?;
+        let statuses: Vec<_> = query_running(cluster)?.into_iter().map(|(_, status)| status).collect();
         if let Some(verdict) = same_state(&statuses) {
             return Ok(verdict);
         }

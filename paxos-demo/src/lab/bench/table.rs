@@ -4,7 +4,9 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
 
 use super::plan::distinct;
-use crate::lab::report::{BASELINE, Latency, Report, Run, Series, Setting, Summary, median, series};
+use crate::lab::report::{
+    BASELINE, Latency, Report, Run, Series, Setting, Summary, median, quantile, series,
+};
 use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
 #[doc(hidden)]
@@ -109,10 +111,29 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
         ("CPU ratio", ratio_text(|s| s.cpu_ratio)),
         ("vs no auth", same_backend_ratio(Setting { authentication: false, ..setting })),
         ("vs memory", same_backend_ratio(Setting { durability: Durability::Memory, ..setting })),
+        ("vs disk", versus_disk(&report.runs, series).unwrap_or_default()),
         ("vs no leases", same_backend_ratio(Setting { no_leases: true, ..setting })),
         ("vs no kernel reads", same_backend_ratio(Setting { no_kernel_reads: true, ..setting })),
         ("vs one thread", same_backend_ratio(Setting { two_threads: false, ..setting })),
     ]
+}
+
+/// Formats the throughput ratio `process` / `disk`, over pairs of runs from the same repetition.
+fn versus_disk(runs: &[Run], series: &Series<'_>) -> Option<String> {
+    if series.setting.durability != Durability::Process {
+        return None;
+    }
+    let runs_in = |durability| {
+        let runs = select(runs, series.backend, Setting { durability, ..series.setting });
+        runs.into_iter().filter(|run| run.offloads == series.offloads)
+    };
+    let ratio = |run: &Run| {
+        let disk = runs_in(Durability::Disk).find(|disk| disk.repeat == run.repeat)?;
+        Some(run.throughput_rps / disk.throughput_rps)
+    };
+    let ratios: Vec<_> = runs_in(Durability::Process).filter_map(ratio).collect();
+    let [low, middle, high] = [0.25, 0.5, 0.75].map(|q| quantile(&ratios, q));
+    Some(format!("{:.2} ({:.2}-{:.2})", middle?, low?, high?))
 }
 
 fn quartiles(summary: &Summary) -> String {
@@ -243,6 +264,19 @@ mod tests {
         }
         let text = comparison(&report).to_string();
         assert!(text.contains("0.20 (0.20-0.20)"), "5 000 / 25 000: {text}");
+    }
+
+    #[test]
+    fn process_is_compared_with_disk_of_same_repetition() {
+        use Durability::{Disk, Process};
+        let runs = [(Process, 0, 800.0), (Disk, 0, 100.0), (Disk, 1, 50.0), (Process, 1, 600.0)];
+        let runs = runs.map(|(durability, repeat, rate)| {
+            let mut run = run("ebpf", repeat, rate);
+            run.setting.durability = durability;
+            run
+        });
+        let text = comparison(&Report::new(host(), runs.into())).to_string();
+        assert!(text.contains("vs disk") && text.contains("10.00 (9.00-11.00)"), "{text}");
     }
 
     #[test]

@@ -28,6 +28,12 @@ impl Dir {
         }
     }
 
+    /// Creates a temporary directory on tmpfs.
+    pub fn in_memory() -> Result<Self, ClusterError> {
+        let dir = TempDir::with_prefix_in("paxos-demo-", "/dev/shm");
+        dir.map(Self::Temporary).map_err(ClusterError::system("create a directory in /dev/shm"))
+    }
+
     pub fn path(&self) -> &Path {
         match self {
             Self::Temporary(dir) => dir.path(),

@@ -10,6 +10,20 @@ use rustix::fs::{FlockOperation, flock};
 use super::{BLOCK_BYTES, FileWriter, Files};
 use crate::storage::StorageError;
 
+#[cfg(feature = "simulation")]
+static SYNC_DELAY: std::sync::OnceLock<std::time::Duration> = std::sync::OnceLock::new();
+
+/// Sleeps for the emulated sync time, if a benchmark has set one.
+fn delay_sync() {
+    #[cfg(feature = "simulation")]
+    if let Some(delay) = SYNC_DELAY.get() {
+        // The default timer slack would add up to 50 us.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::thread::set_current_timer_slack(Some(std::num::NonZeroU64::MIN));
+        std::thread::sleep(*delay);
+    }
+}
+
 /// A directory that belongs to this process.
 #[derive(Debug)]
 pub struct RealFiles {
@@ -34,6 +48,13 @@ impl RealFiles {
             File::open(parent).and_then(|dir| dir.sync_all()).map_err(io("creating"))?;
         }
         Self::lock(path, false)
+    }
+
+    /// Makes every sync through [`Files`] in this process take `delay` longer, for benchmarks. Only the first call counts.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn delay_syncs(delay: std::time::Duration) {
+        let _ = SYNC_DELAY.set(delay);
     }
 
     /// Opens an existing directory with a shared lock. Every attempt to change it fails.
@@ -111,10 +132,12 @@ impl Files for RealFiles {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
+        delay_sync();
         self.dir.sync_all()
     }
 
     fn sync_file(&self, name: &str) -> io::Result<()> {
+        delay_sync();
         File::open(self.path.join(name))?.sync_data()
     }
 
@@ -192,6 +215,7 @@ impl FileWriter for RealWriter {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        delay_sync();
         self.file.sync_data()
     }
 }
