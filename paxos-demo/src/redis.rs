@@ -17,6 +17,7 @@
 //! | `keys` | KEYS and RANDOMKEY |
 //! | [`pipeline`] | batching of pipelined requests |
 //! | `transaction` | MULTI and EXEC |
+//! | `wait` | WAIT and WAITAOF |
 //! | `optimistic`, `sandbox` | execution on local copies of keys, with replicated effects |
 //! | `composed`, `float` | commands that are built from other commands |
 //! | [`scripts`], `script_cache`, `lua` | EVAL |
@@ -47,6 +48,7 @@ mod sandbox;
 mod script_cache;
 pub mod scripts;
 mod transaction;
+mod wait;
 pub mod wire;
 
 /// Translates Redis requests into store commands, and their outcomes into replies.

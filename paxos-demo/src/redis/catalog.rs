@@ -8,6 +8,7 @@ use super::local::{self, Answer, Client};
 use super::options::{self, number};
 use super::outcome::{Args, Refusal, Shape};
 use super::sandbox::Sandbox;
+use super::wait::Wait;
 use super::wire::Reply;
 use crate::store::{Command as C, Strings};
 
@@ -37,6 +38,8 @@ pub enum Handler {
     Transaction,
     /// Handled by [`super::scripts`].
     Script,
+    /// Handled by [`super::wait`].
+    Wait,
 }
 
 const ANY: usize = usize::MAX;
@@ -117,6 +120,9 @@ commands! {
     "eval_ro", 2..=ANY, No, Script;
     "evalsha_ro", 2..=ANY, No, Script;
     "script", 1..=ANY, No, Script;
+
+    "wait", 2..=2, No, Wait;
+    "waitaof", 3..=3, No, Wait;
 
     "ping", 0..=1, No, Local(|client, a| client.ping(a));
     "echo", 1..=1, No, Local(|_, a| Ok(Reply::Bulk(a[0].to_vec())));
@@ -200,6 +206,7 @@ impl Entry {
                 let at = (sandbox.random().f64() * keys.len() as f64) as usize;
                 Ok(keys.into_iter().nth(at).unwrap_or(Reply::Null))
             }
+            (Handler::Wait, ..) => Ok(Wait::parse(args, sandbox.durability)?.reply_without_blocking()),
             (_, "time", _) => Ok(local::time(sandbox.time())),
             (_, "select", [number]) => {
                 sandbox.database = parse_database(number)?;

@@ -20,6 +20,10 @@ impl ShutdownState {
         self.started.store(true, SeqCst);
     }
 
+    pub fn has_started(&self) -> bool {
+        self.started.load(SeqCst)
+    }
+
     /// Returns whether no request is in progress. If this is true after shutdown has started, no further request will execute.
     pub fn is_done(&self) -> bool {
         self.busy_connections.load(SeqCst) == 0
@@ -34,7 +38,7 @@ impl ShutdownState {
 
 impl BusyGuard {
     pub fn may_start_requests(&self) -> bool {
-        !self.0.started.load(SeqCst)
+        !self.0.has_started()
     }
 }
 

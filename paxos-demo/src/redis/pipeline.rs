@@ -189,6 +189,10 @@ impl Pipeline {
         }
     }
 
+    pub(super) fn remote(&mut self) -> &mut Remote {
+        &mut self.remote
+    }
+
     pub(super) fn client(&self) -> &DisconnectDetector {
         &self.remote.client
     }

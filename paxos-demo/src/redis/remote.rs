@@ -16,8 +16,10 @@ use electrode_replica::RequestKind;
 use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::client::session::Commands;
 use electrode_replica::client::socket::{is_transient, open_socket};
+use electrode_replica::client::sync::UnsyncedWrites;
 use electrode_replica::node::local::{LocalClient, LocalTransport};
 use electrode_replica::wire::message::Packet;
+use electrode_replica::wire::sync::{SyncRequest, TimelineTag};
 
 #[doc(hidden)]
 pub use crate::compat::renamed::redis_remote::*;
@@ -67,6 +69,28 @@ impl ReplyBudget {
     }
 }
 
+/// The timelines of a connection's acknowledged writes.
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    pub unsynced: UnsyncedWrites,
+    pub latest: Option<TimelineTag>,
+}
+
+impl Writes {
+    /// Records a completed request. A read has no timeline.
+    pub fn record(&mut self, applied_in: Option<TimelineTag>) {
+        if let Some(timeline) = applied_in {
+            self.unsynced.on_write(timeline);
+            self.latest = applied_in;
+        }
+    }
+}
+
+enum Request<'a> {
+    Command(&'a [u8]),
+    Sync(&'a mut Session, &'a SyncRequest),
+}
+
 /// A client session with its socket and optional local transport.
 #[derive(Debug)]
 pub struct Remote {
@@ -86,6 +110,7 @@ pub struct Remote {
     /// A request is abandoned once this client and all `other_clients` have disconnected.
     pub(super) client: DisconnectDetector,
     pub(super) other_clients: Vec<DisconnectDetector>,
+    pub(super) writes: Writes,
 }
 
 // Earlier releases implemented these auto traits. The timer and the local transport lack them, so implement
@@ -110,6 +135,7 @@ impl Remote {
             permit: None,
             client: DisconnectDetector::default(),
             other_clients: Vec::new(),
+            writes: Writes::default(),
         })
     }
 
@@ -184,11 +210,37 @@ impl Remote {
     }
 
     /// Like [`Self::request`], for callers that already know the request kind.
-    pub(super) async fn request_as(
+    pub(super) fn request_as(
         &mut self,
         kind: RequestKind,
         command: &[u8],
+    ) -> impl Future<Output = Result<Vec<u8>, RequestError>> {
+        self.exchange(kind, Request::Command(command))
+    }
+
+    /// Creates a session for [`Self::sync`]. Abandoning a request in the main session would cost an entry in the client table.
+    pub(super) fn sync_session(&self) -> Session {
+        let session = Session::new(self.session.target()).with_discovery();
+        self.in_process.iter().fold(session, |session, (member, _)| session.with_local_member(*member))
+    }
+
+    /// Executes a sync request. To cancel it, drop the future and `session`.
+    pub(super) async fn sync(
+        &mut self,
+        session: &mut Session,
+        request: SyncRequest,
     ) -> Result<Vec<u8>, RequestError> {
+        // Unless the leader responds, the next request asks the local member who leads. Waits that are too
+        // short for a retry would otherwise keep going to a failed leader.
+        if let Some((member, _)) = self.in_process {
+            self.session.set_target(member);
+        }
+        let result = self.exchange(RequestKind::Read, Request::Sync(session, &request)).await?;
+        self.session.set_target(session.target());
+        Ok(result)
+    }
+
+    async fn exchange(&mut self, kind: RequestKind, request: Request<'_>) -> Result<Vec<u8>, RequestError> {
         self.release();
         let Self {
             group,
@@ -202,6 +254,7 @@ impl Remote {
             permit,
             client,
             other_clients,
+            writes,
         } = self;
         let is_abandoned = |waited| {
             client.is_disconnected(waited) && other_clients.iter().all(|other| other.is_disconnected(waited))
@@ -209,15 +262,24 @@ impl Remote {
         if is_abandoned(Duration::ZERO) {
             return Err(DISCONNECTED);
         }
-        let session = match stale_reads {
-            Some((member, stale_reads)) if kind == RequestKind::Read => {
-                stale_reads.set_target(*member);
-                stale_reads
-            }
-            _ => session,
-        };
         let mut now = Instant::now();
-        session.begin_as(group, kind, command, now);
+        let session = match request {
+            Request::Command(command) => {
+                let session = match stale_reads {
+                    Some((member, stale_reads)) if kind == RequestKind::Read => {
+                        stale_reads.set_target(*member);
+                        stale_reads
+                    }
+                    _ => session,
+                };
+                session.begin_as(group, kind, command, now);
+                session
+            }
+            Request::Sync(session, request) => {
+                session.begin_sync(group, *request, now);
+                session
+            }
+        };
         let mut step = Step::Send;
         loop {
             let waited = now.saturating_duration_since(session.started());
@@ -252,6 +314,7 @@ impl Remote {
                                 tokio::task::consume_budget().await;
                                 step = session.on_packet(group, &packet, now);
                                 if let Step::Done = step {
+                                    writes.record(session.applied_in());
                                     return Ok(session.take_result(&packet));
                                 }
                                 now = Instant::now();
@@ -299,6 +362,7 @@ impl Remote {
                         // waited just as long. The detector caches a disconnect, so those requests are then
                         // abandoned.
                         client.is_disconnected(now.saturating_duration_since(session.started()));
+                        writes.record(session.applied_in());
                         return Ok(session.take_result(&packet));
                     }
                     step => step,

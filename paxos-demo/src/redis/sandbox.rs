@@ -11,6 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use electrode_replica::Durability;
+
 use super::outcome::{Refusal, Shape};
 use super::wire::Reply;
 use crate::store::databases::{database_of, prefixed_key};
@@ -70,6 +72,8 @@ struct Undo {
 pub struct Sandbox {
     /// The selected database.
     pub database: u8,
+    /// The group's durability, for WAITAOF.
+    pub durability: Durability,
     pub is_read_only: bool,
     /// The copies. Their clock is the cluster time at which they were read.
     store: KvStore,

@@ -13,6 +13,7 @@ mod libraries;
 mod listeners;
 mod passwords;
 mod scripts;
+mod wait;
 mod watch;
 
 use std::os::unix::fs::PermissionsExt;

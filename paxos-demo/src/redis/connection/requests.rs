@@ -12,6 +12,7 @@ use crate::redis::local::NO_AUTH;
 use crate::redis::optimistic::{self, Step};
 use crate::redis::outcome::{Args, Refusal};
 use crate::redis::transaction::{Transaction, WATCHED_MAX};
+use crate::redis::wait::Wait;
 use crate::redis::wire::{Reply, short_request};
 use crate::redis::{keys, scripts};
 
@@ -68,6 +69,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 if !matches!(name, "ping" | "echo" | "select") {
                     self.run_pipeline().await?;
                 }
+                if matches!(entry.handler, Handler::Wait) && self.transaction.is_none() {
+                    // The earlier replies must not wait for this one.
+                    self.write().await?;
+                }
                 // Boxed, so that this large future does not slow down every request.
                 let result = Box::pin(self.execute_unbatched(entry, args)).await;
                 // Disable stale reads while keys are watched. A stale read could miss a write that preceded
@@ -121,6 +126,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     (_, None) => {}
                 }
                 Ok(reply)
+            }
+            (Handler::Wait, transaction) => {
+                let remote = self.pipeline.remote();
+                let wait = Wait::parse(args, remote.group().durability());
+                match transaction {
+                    None => Box::pin(wait?.block(remote, &self.closing)).await,
+                    Some(transaction) => transaction.push_reply(match wait {
+                        Ok(wait) => wait.reply_without_blocking(),
+                        Err(refusal) => Reply::Error(refusal.text(name, &[])),
+                    }),
+                }
             }
             (_, Some(transaction)) => transaction.push(database, entry, args),
             (Handler::KeyScan, None) => keys::execute(&mut self.pipeline, database, args).await,

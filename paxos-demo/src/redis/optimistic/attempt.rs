@@ -4,6 +4,8 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use electrode_replica::wire::sync::TimelineTag;
+
 use super::step::Step;
 use crate::redis::lua::Budget;
 use crate::redis::outcome::Refusal;
@@ -38,6 +40,8 @@ pub struct Attempt {
     /// The duration of the last round that ended in a conflict.
     pub last_duration: Duration,
     pub runs_alone: bool,
+    /// The timeline in which another connection's round completed the request.
+    pub applied_in: OnceLock<TimelineTag>,
     /// The request's random seed. It is set once and reused, so that retries choose the same random keys.
     seed: OnceLock<u64>,
 }
@@ -72,6 +76,7 @@ impl Attempt {
             needs,
             conflicts: 0,
             last_duration: Duration::ZERO,
+            applied_in: OnceLock::new(),
             seed: OnceLock::new(),
         }
     }

@@ -71,6 +71,7 @@ impl Scheduler {
     pub(super) async fn execute(&self, pipeline: &mut Pipeline, attempt: &Arc<Attempt>) -> Verdict {
         let mut ticket = self.queues.enter(attempt);
         if let Some(verdict) = ticket.wait().await {
+            pipeline.remote().writes.record(attempt.applied_in.get().copied());
             return verdict;
         }
         let round = Round {
@@ -130,7 +131,10 @@ impl Round<'_> {
         self.pipeline.share_with(Vec::new());
         let mut verdicts = verdicts.into_iter();
         let own = verdicts.next().expect("each attempt has a verdict");
-        for (sender, verdict) in self.senders.drain(..).zip(verdicts) {
+        for ((sender, verdict), attempt) in self.senders.drain(..).zip(verdicts).zip(&self.attempts[1..]) {
+            if let (Verdict::Done(_), Some(timeline)) = (&verdict, self.pipeline.remote().writes.latest) {
+                attempt.applied_in.get_or_init(|| timeline);
+            }
             // The receiver is gone only if the server is stopping.
             let _ = sender.send(verdict);
         }
@@ -157,7 +161,8 @@ impl Round<'_> {
         let (worker, begin_result) = self.begin().await?;
         let (start, watch_seq, is_reserved) =
             (Instant::now(), begin_result.watch_seq, self.reservation.is_some());
-        let (sandbox, is_snapshot) = self.copy(begin_result.copies).await?;
+        let (mut sandbox, is_snapshot) = self.copy(begin_result.copies).await?;
+        sandbox.durability = self.pipeline.remote().group().durability();
         if !is_snapshot && !self.needs.requires_op {
             // The copies came from several reads. Retry with the keys watched, to verify that they did not
             // change between the reads.

@@ -1,0 +1,160 @@
+//! WAIT and WAITAOF. The leader counts as the local server, and all other members as its replicas.
+//!
+//! The leader responds to a sync request once it and a quorum have the writes (D21). A client that asks for
+//! more replicas is served by polling.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use electrode_replica::Durability;
+use electrode_replica::client::Reason;
+use electrode_replica::wire::sync::{SyncRequest, SyncResponse};
+use tokio::time::sleep;
+
+use super::closing::ShutdownState;
+use super::options::number;
+use super::outcome::{Args, Refusal};
+use super::presence::DisconnectDetector;
+use super::remote::Remote;
+use super::wire::Reply;
+use crate::store::session::RequestError;
+
+/// The pause between polls doubles from the first value to the second.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
+/// How often a blocked connection checks for a shutdown or a disconnect.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a blocked connection makes the leader order a new op.
+const BARRIER_INTERVAL: Duration = Duration::from_secs(1);
+
+const NO_LOG: &str =
+    "ERR WAITAOF cannot be used with durability memory, which keeps no log on disk; use process or disk";
+const OLD_RELEASE: &str =
+    "ERR cannot wait for writes while a voter runs an older release; upgrade all members";
+
+/// A valid WAIT or WAITAOF request.
+pub struct Wait {
+    needs_sync: bool,
+    needs_leader: bool,
+    replicas: i64,
+    timeout: Duration,
+}
+
+impl Wait {
+    /// Parses the arguments of WAIT (two) or WAITAOF (three).
+    pub fn parse(args: Args<'_>, durability: Durability) -> Result<Self, Refusal> {
+        match args {
+            [replicas, timeout] => Ok(Self {
+                needs_sync: false,
+                needs_leader: false,
+                replicas: number(replicas)?,
+                timeout: parse_timeout(timeout)?,
+            }),
+            [local, replicas, timeout] => {
+                let local @ 0..=1 = number(local)? else {
+                    return Err(Refusal::Plain("ERR value is out of range, value must between 0 and 1"));
+                };
+                let Ok(replicas @ 0..) = number(replicas) else {
+                    return Err(Refusal::Plain("ERR value is out of range, must be positive"));
+                };
+                let timeout = parse_timeout(timeout)?;
+                if durability == Durability::Memory {
+                    return Err(Refusal::Plain(NO_LOG));
+                }
+                Ok(Self { needs_sync: true, needs_leader: local == 1, replicas, timeout })
+            }
+            _ => Err(Refusal::Arity),
+        }
+    }
+
+    /// Returns the reply inside a transaction or script. Its writes are not committed yet, so no member counts.
+    pub fn reply_without_blocking(&self) -> Reply {
+        self.reply(None)
+    }
+
+    /// Blocks until enough members have the connection's writes, or until the timeout.
+    pub async fn block(&self, remote: &mut Remote, closing: &ShutdownState) -> Result<Reply, Refusal> {
+        let (client, mut latest) = (remote.client.clone(), None);
+        tokio::select! {
+            biased;
+            refusal = interruption(&client, closing) => return Err(refusal),
+            result = self.poll(remote, &mut latest) => result?,
+            () = sleep(self.timeout), if !self.timeout.is_zero() => {}
+        }
+        if self.needs_sync && latest.is_some() {
+            // A quorum has synced all writes of this connection.
+            remote.writes.unsynced.reset();
+        }
+        Ok(self.reply(latest))
+    }
+
+    /// Updates `latest` until it names enough members.
+    async fn poll(&self, remote: &mut Remote, latest: &mut Option<SyncResponse>) -> Result<(), Refusal> {
+        let mut request = if self.needs_sync { SyncRequest::SYNCED } else { SyncRequest::REPLICATED };
+        let (mut session, mut pause, mut last_barrier) =
+            (remote.sync_session(), POLL_INTERVAL_MIN, Instant::now());
+        loop {
+            match remote.sync(&mut session, request).await.map(|result| SyncResponse::parse(&result)) {
+                Ok(Some(response)) => {
+                    if remote.writes.unsynced.check(response.timeline).is_err() {
+                        remote.writes.unsynced.reset();
+                        return Err(Refusal::formatted(format!("WRITESLOST {}", Reason::WritesLost)));
+                    }
+                    (request, *latest) = (request.repeat(&response), Some(response));
+                }
+                Ok(None) | Err(RequestError::Refused) => return Err(Refusal::Plain(OLD_RELEASE)),
+                // The group has no leader or no quorum at the moment.
+                Err(_) => {}
+            }
+            let (has_leader, replicas) = counts(*latest);
+            if (has_leader || !self.needs_leader) && replicas >= self.replicas {
+                return Ok(());
+            }
+            if latest.is_some() && last_barrier.elapsed() >= BARRIER_INTERVAL {
+                // The leader counts a restarted member only once it acknowledges a new op, which an idle group
+                // lacks. The polls stay with the earlier op, so that a lagging member can reach it.
+                let _ = remote.sync(&mut session, SyncRequest::REPLICATED).await;
+                last_barrier = Instant::now();
+            }
+            sleep(pause).await;
+            pause = POLL_INTERVAL_MAX.min(2 * pause);
+        }
+    }
+
+    fn reply(&self, response: Option<SyncResponse>) -> Reply {
+        let (has_leader, replicas) = counts(response);
+        match self.needs_sync {
+            true => Reply::Array(vec![Reply::Integer(has_leader.into()), Reply::Integer(replicas)]),
+            false => Reply::Integer(replicas),
+        }
+    }
+}
+
+/// Returns whether the leader has the writes, and how many other members do.
+fn counts(response: Option<SyncResponse>) -> (bool, i64) {
+    let Some(response) = response else { return (false, 0) };
+    (response.members().contains(response.leader), response.members().without(response.leader).len() as i64)
+}
+
+fn parse_timeout(arg: &[u8]) -> Result<Duration, Refusal> {
+    let ms = number(arg).map_err(|_| Refusal::Plain("ERR timeout is not an integer or out of range"))?;
+    let timeout =
+        Duration::from_millis(ms.try_into().map_err(|_| Refusal::Plain("ERR timeout is negative"))?);
+    let deadline = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() + timeout;
+    i64::try_from(deadline.as_millis()).map_err(|_| Refusal::Plain("ERR timeout is out of range"))?;
+    Ok(timeout)
+}
+
+/// Completes when the server shuts down or the client disconnects. The reply is an error, because a client
+/// without a timeout may take any count for success.
+async fn interruption(client: &DisconnectDetector, closing: &ShutdownState) -> Refusal {
+    let started = Instant::now();
+    loop {
+        if closing.has_started() {
+            return Refusal::Plain("UNBLOCKED this replica is shutting down");
+        }
+        if client.is_disconnected(started.elapsed()) {
+            return Refusal::Plain("UNBLOCKED the client has disconnected");
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
