@@ -89,6 +89,33 @@ fn acks_come_from_the_caller_alone() {
     }
 }
 
+#[test]
+fn acks_switch_while_following() {
+    require!(root);
+    for backend in BACKENDS {
+        let (_fabric, leader, mut follower, mut seen) = pair_with_three_durable(backend);
+        let to = follower.local_addr();
+        leader.prepare_ops(to, [4]);
+        seen.poll_until(&mut follower, "the log", |s| s.log.len() == 4);
+        follower.set_acks(Acks::OnReceipt, &mut |_| ()).unwrap();
+        assert_eq!(acks_of(&leader, &mut follower, &mut seen), [4], "{backend:?}: the pending op");
+
+        // Only the kernel can acknowledge this op before the switch, which must then deliver it.
+        leader.prepare_ops(to, [5]);
+        let expected = if backend == Backend::Ebpf { leader.acks_up_to(5)[0] } else { 4 };
+        follower.set_acks(Acks::ByCaller, &mut |_| ()).unwrap();
+        assert_eq!(follower.last_op(), OpNumber(expected), "{backend:?}");
+        leader.prepare_ops(to, [6, 6]);
+        wait_until("the last op", || {
+            follower.elec_poll_message(16, &mut |_| ()).unwrap();
+            follower.last_op() == OpNumber(6)
+        });
+        assert_eq!(acks_of(&leader, &mut follower, &mut seen), [0u64; 0], "{backend:?}");
+        acknowledge(&mut follower, 6);
+        assert_eq!(leader.acks_up_to(6), [6], "{backend:?}");
+    }
+}
+
 /// To close a gap, user space pauses the eBPF program, appends to the log and resumes the program. The kernel
 /// must still know afterwards which ops are durable.
 #[test]

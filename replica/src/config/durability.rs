@@ -12,7 +12,7 @@ pub enum Durability {
     /// An op survives the crash of a minority of replicas, as in the paper.
     #[default]
     Memory,
-    /// As `memory`, and a crashed process loses nothing. A power loss of all hosts loses at most the last `loss_window_ms`.
+    /// An op survives crashed processes, and power cuts a second apart. A power cut of all hosts under load can lose the last ops.
     Process,
     /// An op survives a power loss of all hosts.
     Disk,

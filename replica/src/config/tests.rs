@@ -162,6 +162,24 @@ fn state_bytes_max_is_per_member() {
 }
 
 #[test]
+fn sync_settings_round_trip_and_must_agree() {
+    let with = |lines: &str| {
+        file::parse(&VALID.replace("group = 7", &format!("group = 7\n{lines}")), &mut hosts::system)
+    };
+    for (line, expected) in [
+        ("", (true, false)),
+        ("adaptive_sync = false", (false, false)),
+        ("auto_recover = true", (true, true)),
+    ] {
+        let group = with(line).unwrap();
+        assert_eq!((group.adaptive_sync, group.auto_recover), expected);
+        assert!(group.to_toml().contains(line));
+    }
+    let error = with("adaptive_sync = false\nauto_recover = true").unwrap_err().to_string();
+    assert!(error.contains("auto_recover needs adaptive_sync"), "{error}");
+}
+
+#[test]
 fn the_loss_window_is_validated() {
     let with = |ms: u64| VALID.replace("group = 7", &format!("group = 7\nloss_window_ms = {ms}"));
     assert_rejected(&with(9), 3, "must be 10 to 600000");

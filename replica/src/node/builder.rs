@@ -308,9 +308,9 @@ impl RawNode {
     /// Returns a builder for a member whose state lives in files. `open` gets a subdirectory of the [data directory](Builder::data_dir),
     /// which is empty at first. It is called at the start, and after each [restore](DiskStateMachine::restore).
     ///
-    /// With durability `disk`, a restart continues from those files. With `memory`, a restarted member
-    /// fetches the state from its peers and then deletes the old files. Durability `process` is refused,
-    /// because after a power cut the files could contain ops that every log has lost.
+    /// With durability `disk` or `process`, a restart continues from those files. With `memory`, a restarted member
+    /// fetches the state from its peers and then deletes the old files. The machine applies only synced ops, so with
+    /// `process` each response still waits for the leader's sync.
     pub fn on_disk<M: DiskStateMachine>(
         group: Group,
         id: u8,

@@ -22,6 +22,7 @@ mod services;
 mod simulation;
 mod slow_machine;
 mod snapshots;
+mod sync;
 mod unknown_fields;
 mod upgrades;
 

@@ -70,7 +70,11 @@ fn wait_for_count(node: &RawNode, count: u64) -> u64 {
 
 #[test]
 fn restart_replays_only_missing_ops_and_answers_retries() {
-    let testbed = TestGroup::new(1, Durability::Disk);
+    [Durability::Disk, Durability::Process].into_iter().for_each(check_restarts);
+}
+
+fn check_restarts(durability: Durability) {
+    let testbed = TestGroup::new(1, durability);
     let node = testbed.start_on_disk(true).remove(0);
     testbed.fill(&node);
     let ticket = node.session(b"add".into()).wait().unwrap();
@@ -104,7 +108,7 @@ fn a_replacement_keeps_one_directory_and_restarts_from_it() {
     let node = old.start_on_disk(true).remove(0);
     (1..20).for_each(|_| _ = add(&node));
     eventually(|| node.admin().backup()).save(old.path("backup")).unwrap();
-    for durability in [Durability::Disk, Durability::Memory] {
+    for durability in [Durability::Disk, Durability::Process, Durability::Memory] {
         let testbed = TestGroup::new(3, durability);
         let mut nodes =
             Vec::from([0, 1, 2].map(|id| testbed.on_disk(id).restore(old.path("backup")).start().unwrap()));
@@ -158,11 +162,9 @@ fn a_failed_commit_stops_the_member_and_loses_nothing() {
 }
 
 #[test]
-fn unsupported_settings_are_refused() {
-    let testbed = TestGroup::new(1, Durability::Process);
-    for builder in [testbed.on_disk(0), RawNode::on_disk(Group::loopback(1).unwrap(), 0, FileCounter::open)] {
-        assert!(matches!(builder.bootstrap(true).start(), Err(OpenError::OnDiskSettings)));
-    }
+fn a_data_directory_is_required() {
+    let builder = RawNode::on_disk(Group::loopback(1).unwrap(), 0, FileCounter::open);
+    assert!(matches!(builder.bootstrap(true).start(), Err(OpenError::OnDiskSettings)));
 }
 
 #[cfg(feature = "simulation")]

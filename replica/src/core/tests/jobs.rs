@@ -192,7 +192,9 @@ fn commits_and_snapshots_end_at_batch_boundaries() {
 fn on_disk_machine_applies_only_stored_ops() {
     use crate::machine::on_disk::{OnDisk, file_counter::FileCounter};
 
-    for planted_bugs in [PlantedBugs::NONE, PlantedBug::J3.into()] {
+    for (planted_bugs, is_process) in
+        [(PlantedBugs::NONE, false), (PlantedBugs::NONE, true), (PlantedBug::J3.into(), false)]
+    {
         let config = ReplicaConfig { durable: true, plants: planted_bugs, ..config(1, 3) };
         let machines =
             OnDisk::factory("unopened".into(), crate::machine::on_disk::Lifetime::Durable, FileCounter::open);
@@ -209,6 +211,11 @@ fn on_disk_machine_applies_only_stored_ops() {
         replica.on_logged(0, View(0), op(1), op(1), op(1), &payload(&[(1, 1, b"add")]));
         assert_eq!(replica.has_job(), planted_bugs != PlantedBugs::NONE);
         replica.on_durable(0, op(1));
+        if is_process {
+            replica.on_sync_status(SyncStatus::default());
+            assert!(!replica.has_job(), "the op is only in the page cache");
+            replica.on_sync_status(SyncStatus { synced: op(1), ..SyncStatus::default() });
+        }
         assert!(replica.has_job());
     }
 }

@@ -18,6 +18,7 @@ mod cluster_id;
 mod discovery;
 mod divergence;
 mod donor;
+mod durability;
 mod flow;
 mod follower;
 mod gated_writes;

@@ -4,7 +4,11 @@ use fastrand::Rng;
 
 use super::*;
 use crate::core::LogState::{Incomplete, Intact, Uncertain};
+use crate::core::SyncStatus;
 use crate::core::identity::{Coordinator, Entropy};
+use crate::core::plant::{PlantedBug, PlantedBugs};
+use crate::wire::history::Position;
+use crate::wire::identity::{Expectation, KnownStart};
 use crate::wire::recovery::{Datagram, RecoveryRequest};
 
 /// Restarted replicas on a lossy network, without a fast path: the tests end when a view has started.
@@ -187,5 +191,60 @@ fn restarted_members_start_from_best_log() {
         let mut logs = [(Intact, 2); 3];
         logs[seed % 3].1 = 5;
         assert_eq!(Group::new(&logs, seed as u64).run(60_000), Some(5), "seed {seed}");
+    }
+}
+
+/// Starts a `process` group whose incomplete logs lost only unsynced ops, except those of `damaged`. Member 1 led their view.
+fn after_power_cut(logs: [(LogState, u64); 3], damaged: &[u8], plants: PlantedBugs) -> Group {
+    let mut group = Group::new(&logs, 1);
+    for (me, replica) in (0..).zip(&mut group.replicas) {
+        let mut config = ReplicaConfig { plants, ..replica.config().clone() };
+        config.past.starts.lost_only_unsynced = !damaged.contains(&me);
+        *replica = Replica::start(0, config, stored_log(4, entries(4, logs[usize::from(me)].1))).unwrap();
+        replica.configure_syncs(true, false);
+        replica.on_sync_status(SyncStatus { is_power_safe: true, ..SyncStatus::default() });
+    }
+    group
+}
+
+#[test]
+fn unsynced_loss_needs_no_operator_if_a_log_holds_every_commit() {
+    for (logs, damaged, expected) in [
+        ([(Incomplete, 3), (Intact, 9), (Incomplete, 5)], &[][..], Some(9)),
+        ([(Incomplete, 3), (Uncertain, 9), (Incomplete, 5)], &[], Some(9)),
+        ([(Uncertain, 7), (Incomplete, 9), (Uncertain, 5)], &[], Some(9)),
+        ([(Intact, 9), (Incomplete, 3), (Incomplete, 5)], &[], None),
+        ([(Incomplete, 3), (Intact, 9), (Incomplete, 5)], &[0], None),
+        ([(Incomplete, 3), (Intact, 9), (Incomplete, 5)], &[2], None),
+    ] {
+        let mut group = after_power_cut(logs, damaged, PlantedBugs::NONE);
+        (0..1000).for_each(|_| group.step());
+        assert_eq!(group.first_view_ops, expected, "{logs:?}, damaged: {damaged:?}");
+    }
+}
+
+#[test]
+fn member_holds_every_commit_before_it_resumes() {
+    for (plants, ops) in [(PlantedBugs::NONE, 9), (PlantedBug::R4.into(), 5)] {
+        let mut group = after_power_cut([(Incomplete, 3), (Intact, 9), (Incomplete, 5)], &[], plants);
+        (0..1000).for_each(|_| group.step());
+        let resumed = Action::Say(ReplicaEvent::ResumesVoting { view: View(4), op: op(ops) });
+        assert!(group.events.contains(&resumed), "{:?}", group.events);
+    }
+}
+
+#[test]
+fn log_without_synced_ops_is_a_rollback() {
+    for (synced, is_power_loss) in [(5, true), (6, false)] {
+        let mut group = after_power_cut([(Incomplete, 5); 3], &[], PlantedBugs::NONE);
+        let replica = &mut group.replicas[0];
+        replica.state.update_meta(&mut replica.ctx, |meta| meta.record_incarnation(0, 1));
+        let start = KnownStart { incarnation: 1, ..KnownStart::default() };
+        replica.check_rollback(Expectation {
+            start,
+            synced: Position { view: View(4), op: op(synced) },
+            ..Expectation::default()
+        });
+        assert_eq!(replica.has_synced_log(), is_power_loss);
     }
 }

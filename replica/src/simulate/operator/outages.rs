@@ -32,10 +32,10 @@ impl Site {
     pub fn run_outages(&mut self) -> Checked {
         use Outage::*;
         self.update_config_files();
-        let auto_recovers = self.rng.bool();
+        let (auto_recovers, sync_ms) = (self.rng.bool(), self.rng.u8(..7));
         for member in self.members() {
             let host = &mut self.hosts[member];
-            (host.auto_recovers, host.sync_ms) = (auto_recovers, self.rng.u8(..6));
+            (host.auto_recovers, host.sync_ms) = (auto_recovers, sync_ms);
             host.kill();
         }
         self.repair()?;
@@ -88,7 +88,13 @@ impl Site {
                 let leader = members.iter().copied().max_by_key(view).filter(|member| view(member).is_some());
                 members.retain(|member| leader.is_some_and(|leader| leader != *member));
             }
-            Outage::UnderLoad => {}
+            Outage::UnderLoad => {
+                // The worst moment is just after a client's sync has completed.
+                let synced = self.oracle.synced.len();
+                for _ in 0..self.sync_every_ms.unwrap_or(0) {
+                    self.run((self.oracle.synced.len() == synced).into())?;
+                }
+            }
         }
         members.into_iter().for_each(|member| self.cut_power(member));
         Ok(())

@@ -1,8 +1,13 @@
 //! Tests of durability `process` across crashes and reboots.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use electrode::types::View;
 
 use super::*;
+use crate::core::LogState;
+use crate::storage::files::{Fault, SimFiles};
 use crate::storage::open_files;
 
 const ID: ReplicaId = ReplicaId(1);
@@ -116,4 +121,79 @@ fn open_files_rejects_process_mode() {
     let files: Arc<dyn Files> = Arc::new(RealFiles::open(&Host::new().0.path().join("data")).unwrap());
     let error = open_files(files, Durability::Process, ID, HASH, true).err().expect("refused");
     assert!(matches!(error, StorageError::Unsupported(Durability::Process)), "{error}");
+}
+
+fn open_simulated(files: &SimFiles) -> Result<(Opened, Stepper), StorageError> {
+    let options = Options {
+        stepped: true,
+        segment_bytes_max: 300,
+        loss_window: Duration::MAX,
+        acks_after_sync: true,
+        ..Options::new(Durability::Process)
+    };
+    let owner = Owner { id: ID, config_hash: HASH };
+    super::open_files(Arc::new(files.clone()), "/dev/null/log".into(), owner, IfEmpty::New, options)
+        .map(|(opened, stepper)| (opened, stepper.unwrap()))
+}
+
+/// D19: cuts the power in every file operation of a run that keeps switching its acks.
+#[test]
+fn power_loss_takes_no_acknowledged_op_unnoticed() {
+    let mut outcomes = BTreeSet::new();
+    for seed in 0..600 {
+        let (files, mut rng) = (SimFiles::new(), fastrand::Rng::with_seed(seed));
+        let (Opened { mut storage, .. }, stepper) = open_simulated(&files).unwrap();
+        storage.save_state(View(3), View(3)).unwrap();
+        files.fault_at(files.operations() + seed % 100, Fault::Stops);
+        let mut acknowledged = OpNumber(0);
+        let run = (1..).try_for_each(|op| {
+            storage.append(&entry(OpNumber(op)))?;
+            match rng.u8(..3) {
+                0 => storage
+                    .set_sync_policy(SyncPolicy { acks_after_sync: rng.bool(), delay: Duration::ZERO })?,
+                1 => _ = stepper.sync_if_urgent(),
+                _ => {}
+            }
+            storage.poll().map(|progress| acknowledged = progress.durable)
+        });
+        let status = storage.sync_status().filter(|_| run.is_err()).unwrap();
+        let files = files.fork();
+        files.lose_power(&mut rng);
+        let Opened { past: meta, log, .. } = open_simulated(&files).unwrap().0;
+        let (end, state) = (last_op(None, &log), meta.log_state());
+        assert!(end >= status.synced, "seed {seed}");
+        match state {
+            LogState::Incomplete => {
+                assert!(meta.lost_only_unsynced() && !status.is_power_safe, "seed {seed}")
+            }
+            _ => assert!(end >= acknowledged, "seed {seed}"),
+        }
+        outcomes.insert(state);
+    }
+    assert_eq!(outcomes.len(), 3);
+}
+
+#[test]
+fn damage_or_an_outdated_mark_is_no_mere_power_loss() {
+    for file in ["wal-", "sync-mark"] {
+        let files = SimFiles::new();
+        open_simulated(&files).unwrap().0.storage.save_state(View(3), View(3)).unwrap();
+        let name = files.list().unwrap().into_iter().find(|name| name.starts_with(file)).unwrap();
+        let old = files.read(&name).unwrap();
+        let (Opened { mut storage, .. }, stepper) = open_simulated(&files).unwrap();
+        storage.append(&entry(OpNumber(1))).unwrap();
+        storage.poll().unwrap();
+        stepper.sync_background();
+        files.lose_power(&mut fastrand::Rng::with_seed(0));
+        files.put(&name, old);
+        // The verdict must outlast a further start.
+        for _ in 0..2 {
+            let meta = open_simulated(&files).unwrap().0.past;
+            assert_eq!(
+                (meta.log_state(), meta.lost_only_unsynced()),
+                (LogState::Incomplete, false),
+                "{file}"
+            );
+        }
+    }
 }
