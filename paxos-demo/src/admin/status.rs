@@ -9,7 +9,7 @@ use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::store::client::Client;
 use electrode_replica::ClusterConfig;
 use electrode_replica::client::membership::Member;
-use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::client::node_status::{AckMode, AckStatus, NodeStatus};
 use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, voters};
 use electrode_replica::core::status::{RoleName, Status};
 use electrode_replica::node::safe_to_stop::StopCheck;
@@ -41,14 +41,13 @@ pub(super) fn status(
 ) -> Result<u8, AdminError> {
     let (deadline, mut check) =
         (Instant::now() + timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT), StopCheck::default());
-    let (config, members, statuses, blocker) = loop {
+    let (config, members, statuses, acks, blocker) = loop {
         let (config, members, mut client) = locate()?;
+        let client = client.status_client().map_err(system_error("query the status"))?;
         let remaining = deadline.saturating_duration_since(Instant::now());
         let result = match wait {
             None => client.statuses(timeout.unwrap_or(RESPONSE_TIMEOUT)).map(|statuses| (statuses, None)),
-            Some(WaitCondition::Safe) => client
-                .status_client()
-                .and_then(|client| check.wait(&client, None, remaining.min(REDISCOVERY_INTERVAL))),
+            Some(WaitCondition::Safe) => check.wait(&client, None, remaining.min(REDISCOVERY_INTERVAL)),
         };
         let (statuses, blocker) = result.map_err(system_error("query the status"))?;
         if blocker.is_none() || Instant::now() >= deadline {
@@ -61,13 +60,14 @@ pub(super) fn status(
                     .any(|(status, member)| status.is_some() && member.protocol_version.is_none());
             let fresh = is_stale.then(&mut locate).and_then(Result::ok).map(|(_, fresh, _)| fresh);
             let members = fresh.filter(|fresh| fresh.len() == members.len()).unwrap_or(members);
-            break (config, members, statuses, blocker);
+            break (config, members, statuses, client.last_acks(), blocker);
         }
     };
     if json {
         let versioned = statuses.iter().enumerate().map(|(id, status)| {
-            Some(StatusWithVersion {
+            Some(MemberStatus {
                 status: status.as_ref()?,
+                acks: acks[id],
                 protocol_version: members.get(id).and_then(|member| member.protocol_version),
             })
         });
@@ -76,7 +76,7 @@ pub(super) fn status(
             serde_json::to_string(&versioned.collect::<Vec<_>>()).expect("numbers and strings serialise")
         );
     } else {
-        print(&statuses, &config, &members);
+        print(&statuses, &acks, &config, &members);
     }
     if let Some(blocker) = &blocker {
         eprintln!("error: it is not safe to stop a replica now: {blocker}");
@@ -95,13 +95,20 @@ pub(super) fn status(
 }
 
 #[derive(serde::Serialize)]
-struct StatusWithVersion<'a> {
+struct MemberStatus<'a> {
     #[serde(flatten)]
     status: &'a NodeStatus,
+    #[serde(flatten)]
+    acks: Option<AckStatus>,
     protocol_version: Option<u8>,
 }
 
-fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig, members: &[Member]) {
+fn print(
+    statuses: &[Option<NodeStatus>],
+    acks: &[Option<AckStatus>],
+    config: &ClusterConfig,
+    members: &[Member],
+) {
     let client_keys = client_key::load(config);
     for (id, status) in statuses.iter().enumerate() {
         let address = config.display_address(id);
@@ -112,7 +119,7 @@ fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig, members: &[Mem
         };
         println!(
             "replica {id} {address}: {:?}{} in view {}{}{}, last op {}, committed {}, applied {}, {} keys in {}, digest {}, backend {} \
-             {}{}{}{}",
+             {}{}{}{}{}",
             replica.role,
             if replica.observes { " (learner)" } else { "" },
             replica.view,
@@ -143,6 +150,7 @@ fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig, members: &[Mem
                 .get(id)
                 .and_then(|member| member.protocol_version)
                 .map_or_else(String::new, |version| format!(", protocol version {version}")),
+            acks[id].map_or_else(String::new, format_acks),
         );
     }
     // The summary goes to stderr, because scripts expect one line per replica on stdout.
@@ -215,6 +223,14 @@ fn summarize(statuses: &[Option<NodeStatus>], voters: &[usize], removed: usize) 
         .map(|status| format!("; replica {} lags by {} ops", status.replica.id.index(), lag(status)))
         .collect();
     format!("{active} of {size}{learners}, {serving}, {fast_path}{behind}{unknown}{mtu_warning}")
+}
+
+fn format_acks(status: AckStatus) -> String {
+    let mode = if status.acks == AckMode::AfterSync { "after sync" } else { "early" };
+    match status.unsynced_ms {
+        0 => format!(", acknowledges {mode}"),
+        ms => format!(", acknowledges {mode}, oldest unsynced write {ms} ms ago"),
+    }
 }
 
 /// Formats the size of the state and its limit.

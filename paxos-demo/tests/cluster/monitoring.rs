@@ -16,6 +16,46 @@ fn prometheus_accepts_the_alerts() {
 }
 
 #[test]
+fn status_and_metrics_show_how_a_member_acknowledges() {
+    // The long loss window keeps a write unsynced for 15 s.
+    let early = "durability = 'process'\nadaptive_sync = false\nloss_window_ms = 60000";
+    for (settings, acks) in [
+        ("durability = 'memory'", None),
+        ("durability = 'disk'", Some("after_sync")),
+        ("durability = 'process'", Some("after_sync")),
+        (early, Some("early")),
+    ] {
+        let (dir, port, is_early) = (tempfile::tempdir().unwrap(), free_ports(2), settings == early);
+        let config =
+            format!("group = 1\n{settings}\n[[replicas]]\nindex = 0\naddress = '127.0.0.1:{port}'\n");
+        std::fs::write(dir.path().join("cluster.toml"), config).unwrap();
+        let address = format!("127.0.0.1:{}", port + 1);
+        let mut command = cli("replica --id 0 --backend udp --bootstrap --data-dir data --metrics");
+        let _replica = KillOnDrop(command.arg(&address).current_dir(&dir).spawn().unwrap());
+        let client = |line| stdout(&succeed(cli(line).args(["--timeout-ms", "60000"]).current_dir(&dir)));
+        // A new group syncs its first write along with its metadata.
+        client("client put first value");
+        client("client put second value");
+        wait_until(settings, || {
+            let json: serde_json::Value = serde_json::from_str(&client("client status --json")).unwrap();
+            json[0]["acks"].as_str() == acks
+                && json[0]["unsynced_ms"].as_u64().map(|ms| ms > 0) == acks.map(|_| is_early)
+        });
+
+        let table = client("client status");
+        let shown = table.trim_end().split(", ").find_map(|field| field.strip_prefix("acknowledges "));
+        assert_eq!(shown, acks.map(|acks| acks.replace('_', " ")).as_deref());
+        assert_eq!(table.contains("oldest unsynced write"), is_early, "{table}");
+
+        let metrics = http_get(std::net::TcpStream::connect(&address).unwrap(), "/metrics");
+        let is_positive =
+            |name| metrics.lines().find_map(|line| line.strip_prefix(name)).map(|value| value != "0.0");
+        assert_eq!(is_positive("electrode_acks_after_sync "), acks.map(|_| !is_early), "{metrics}");
+        assert_eq!(is_positive("electrode_unsynced_seconds "), acks.map(|_| is_early), "{metrics}");
+    }
+}
+
+#[test]
 fn replica_serves_probes_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(2);

@@ -1,6 +1,7 @@
 //! The status reply of a running replica: its protocol state, process and packet counters.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use electrode::abi::Verdict;
 use electrode::types::ReplicaId;
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::session::MIN_MTU_PAYLOAD_BYTES;
 use crate::config::key_file::KeyIds;
+use crate::core::SyncStatus;
 use crate::core::status::Status;
 use crate::wire::message;
 
@@ -21,6 +23,52 @@ pub struct NodeStatus {
     /// The status of the replica's process and fast path.
     #[serde(default)]
     pub node: Node,
+}
+
+/// When a member with a log on disk acknowledges a write.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum AckMode {
+    /// Before its sync, or the member is switching modes. A power loss can make its log incomplete.
+    Early,
+    /// After its sync. A power loss takes nothing that the member has acknowledged.
+    AfterSync,
+}
+
+/// Further fields of a status reply. Older releases and members with durability `memory` omit them.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AckStatus {
+    /// When the member acknowledges.
+    pub acks: AckMode,
+    /// The age of the oldest write that waits for the background sync, rounded up. Zero means that there is none.
+    #[serde(default)]
+    pub unsynced_ms: u64,
+}
+
+impl AckStatus {
+    /// `sync` is `None` with durability `disk`.
+    pub(crate) fn new(sync: Option<SyncStatus>, now: Instant) -> Self {
+        let since = sync.and_then(|sync| sync.unsynced_since);
+        Self {
+            acks: if sync.is_none_or(|sync| sync.is_power_safe) {
+                AckMode::AfterSync
+            } else {
+                AckMode::Early
+            },
+            unsynced_ms: since.map_or(0, |since| now.duration_since(since).as_millis() as u64 + 1),
+        }
+    }
+
+    /// Returns the text to insert before the closing brace of a status.
+    pub(crate) fn json_members(self) -> String {
+        let acks = serde_json::json!(self.acks);
+        match self.unsynced_ms {
+            0 => format!(r#","acks":{acks}"#),
+            ms => format!(r#","acks":{acks},"unsynced_ms":{ms}"#),
+        }
+    }
 }
 
 /// A member's announcement that it is about to stop. It prevents two members from stopping at once if that
@@ -236,6 +284,22 @@ mod tests {
         assert!(short.into_reply(9, 100).is_none(), "a minimal request gets no reply");
     }
 
+    #[test]
+    fn acks_count_as_early_until_power_safe() {
+        let since = Instant::now();
+        let switching = SyncStatus { unsynced_since: Some(since), ..SyncStatus::default() };
+        for (sync, acks, unsynced_ms) in [
+            (Some(SyncStatus { acks_early: true, ..switching }), AckMode::Early, 8),
+            (Some(switching), AckMode::Early, 8),
+            (Some(SyncStatus { is_power_safe: true, ..SyncStatus::default() }), AckMode::AfterSync, 0),
+            (None, AckMode::AfterSync, 0),
+        ] {
+            let status = AckStatus::new(sync, since + std::time::Duration::from_micros(7500));
+            let json = format!(r#"{{"id":0{}}}"#, status.json_members());
+            assert_eq!(serde_json::from_str::<AckStatus>(&json).unwrap(), AckStatus { acks, unsynced_ms });
+        }
+    }
+
     /// Models a leader after years under load.
     #[test]
     fn reply_has_room_for_large_counters() {
@@ -287,7 +351,8 @@ mod tests {
             ..Node::default()
         };
         let status = NodeStatus { replica, node };
-        let reply = status.clone().into_reply(9, 1372).expect("it fits");
+        let acks = AckStatus { acks: AckMode::AfterSync, unsynced_ms: 1000 }.json_members();
+        let reply = status.clone().into_reply(9, 1372 - acks.len()).expect("it fits");
         let Ok(Packet::StatusReply { json, .. }) = Packet::parse(&reply) else { panic!("{reply:?}") };
         assert_eq!(serde_json::from_slice::<NodeStatus>(json).unwrap(), status, "with all counters");
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
-use super::node_status::NodeStatus;
+use super::node_status::{AckStatus, NodeStatus};
 use crate::client::session::{Group, random_id};
 use crate::client::socket::{ignore_transient, open_socket, receive};
 use crate::core::status::{RoleName, Status};
@@ -33,6 +33,7 @@ struct Removals {
 #[derive(Debug)]
 pub struct StatusClient {
     socket: Mutex<UdpSocket>,
+    acks: Mutex<Vec<Option<AckStatus>>>,
     pub(crate) group: Group,
 }
 
@@ -44,12 +45,18 @@ impl StatusClient {
 
     /// Uses a socket that nothing else reads during a round.
     pub fn over(socket: UdpSocket, group: Group) -> Self {
-        Self { socket: Mutex::new(socket), group }
+        Self { socket: Mutex::new(socket), acks: Mutex::default(), group }
     }
 
     /// Returns the status of each member, or `None` for one that does not respond within `timeout`.
     pub fn statuses(&self, timeout: Duration) -> io::Result<Vec<Option<NodeStatus>>> {
         self.statuses_with(timeout, random_id(), |_| false, |_, _| ())
+    }
+
+    /// Returns how each member acknowledges, according to the last round. The entry is `None` for a member that
+    /// did not respond, runs an older release or has durability `memory`.
+    pub fn last_acks(&self) -> Vec<Option<AckStatus>> {
+        lock(&self.acks).clone()
     }
 
     /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
@@ -65,6 +72,7 @@ impl StatusClient {
         // The nonce identifies the round and the member, because NAT can rewrite source addresses.
         let base = nonce & !0xff;
         let mut found: Vec<Option<NodeStatus>> = vec![None; members.len()];
+        let mut acks = vec![None; members.len()];
         let (socket, mut packet, mut buffer) = (lock(&self.socket), Vec::new(), [0; 2048]);
         let deadline = Instant::now() + timeout;
         let (mut send_at, mut attempts) = (Instant::now(), 0);
@@ -113,10 +121,12 @@ impl StatusClient {
                     if let Ok(Removals { removed }) = serde_json::from_slice(json) {
                         self.group.mark_removed(ReplicaSet::from_mask(removed));
                     }
+                    acks[status.replica.id.index()] = serde_json::from_slice(json).ok();
                     *slot = Some(status);
                 }
             }
         }
+        *lock(&self.acks) = acks;
         Ok(found)
     }
 }

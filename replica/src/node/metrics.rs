@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::client::node_status::NodeStatus;
+use crate::client::node_status::{AckStatus, NodeStatus};
 use crate::core::MachineLoad;
 use crate::core::reply_counters::ReplyCounters;
 use crate::core::stages::Stages;
@@ -42,7 +42,7 @@ impl Metrics {
 #[derive(Debug, Default)]
 struct Shared {
     requested: AtomicBool,
-    latest: Mutex<Option<Metrics>>,
+    latest: Mutex<Option<(Metrics, Option<AckStatus>)>>,
     published: Condvar,
 }
 
@@ -53,6 +53,15 @@ pub struct Monitor(Arc<Shared>);
 impl Monitor {
     /// Returns the current metrics, or `None` if the driver hangs or has stopped.
     pub fn sample(&self, timeout: Duration) -> Option<Metrics> {
+        self.request(timeout).map(|(metrics, _)| metrics)
+    }
+
+    /// Like [`Self::sample`], but returns OpenMetrics text that includes the ack status.
+    pub(super) fn openmetrics(&self, timeout: Duration) -> Option<String> {
+        self.request(timeout).map(|(metrics, acks)| metrics.render(acks))
+    }
+
+    fn request(&self, timeout: Duration) -> Option<(Metrics, Option<AckStatus>)> {
         let mut latest = lock(&self.0.latest);
         *latest = None;
         self.0.requested.store(true, Ordering::Release);
@@ -65,8 +74,8 @@ impl Monitor {
         self.0.requested.load(Ordering::Relaxed) && self.0.requested.swap(false, Ordering::Acquire)
     }
 
-    pub(super) fn publish(&self, metrics: Metrics) {
-        *lock(&self.0.latest) = Some(metrics);
+    pub(super) fn publish(&self, metrics: Metrics, acks: Option<AckStatus>) {
+        *lock(&self.0.latest) = Some((metrics, acks));
         self.0.published.notify_all();
     }
 }

@@ -73,7 +73,7 @@ impl Probes {
 
     /// Returns the metrics as OpenMetrics (Prometheus) text, or `None` if the node does not respond in time.
     pub fn metrics(&self, timeout: Duration) -> Option<String> {
-        self.monitor.sample(timeout).map(|metrics| metrics.to_openmetrics())
+        self.monitor.openmetrics(timeout)
     }
 
     /// Waits until this node is safe to stop: enough other voters hold all committed ops and acknowledge a

@@ -1,10 +1,12 @@
 //! Responds to status requests from the network and from the local monitor.
 
+use std::time::Instant;
+
 use electrode::types::ReplicaId;
 
 use super::inbox::StatusRequest;
 use super::{Driver, DriverError};
-use crate::client::node_status::{Node, NodeStatus};
+use crate::client::node_status::{AckStatus, Node, NodeStatus};
 use crate::core::stages::Stages;
 use crate::machine::StateMachine;
 use crate::node::metrics::Metrics;
@@ -19,10 +21,16 @@ impl<M: StateMachine> Driver<M> {
             if !removed.is_empty() {
                 report += &format!(",\"removed\":{}", removed.mask());
             }
-            if let Some(mut reply) = self.status()?.into_reply(nonce, bytes_max.saturating_sub(report.len()))
-            {
+            let status = self.status()?;
+            let encode = |fields: &str| {
+                let mut reply = status.clone().into_reply(nonce, bytes_max.saturating_sub(fields.len()))?;
                 let closing_brace = reply.len() - 1;
-                reply.splice(closing_brace..closing_brace, report.bytes());
+                reply.splice(closing_brace..closing_brace, fields.bytes());
+                Some(reply)
+            };
+            // A reply without the ack status is better than none.
+            let with_acks = self.ack_status().and_then(|acks| encode(&(acks.json_members() + &report)));
+            if let Some(reply) = with_acks.or_else(|| encode(&report)) {
                 self.endpoint.send_message(from, &reply)?;
             }
         }
@@ -39,6 +47,11 @@ impl<M: StateMachine> Driver<M> {
         let acked =
             self.replica.voters().voters().iter().map(|voter| (voter, self.replica.confirmed_op(voter)));
         ProgressReport::json_member(self.replica.log().last_op(), acked)
+    }
+
+    fn ack_status(&self) -> Option<AckStatus> {
+        let sync = self.persistence.storage.sync_status();
+        self.replica.config().durable.then(|| AckStatus::new(sync, Instant::now()))
     }
 
     fn status(&self) -> Result<NodeStatus, DriverError> {
@@ -65,7 +78,7 @@ impl<M: StateMachine> Driver<M> {
             // An unreachable learner may have been retired, and must not raise an alert.
             let is_reported =
                 |member| self.replica.voters().has(member) || !self.replica.is_unreachable(member);
-            self.monitor.publish(Metrics {
+            let metrics = Metrics {
                 status: self.status()?,
                 stages: Stages {
                     sent: self.timer.sent,
@@ -81,7 +94,8 @@ impl<M: StateMachine> Driver<M> {
                 silent: members()
                     .map(|member| self.replica.is_unreachable(member) && is_reported(member))
                     .collect(),
-            });
+            };
+            self.monitor.publish(metrics, self.ack_status());
         }
         Ok(())
     }

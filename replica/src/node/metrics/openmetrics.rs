@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use super::Metrics;
+use crate::client::node_status::{AckMode, AckStatus};
 use crate::core::MachineCall;
 use crate::core::reply_counters::Outcome;
 use crate::core::stages::Histogram;
@@ -65,8 +66,12 @@ fn outcome_label(outcome: Outcome) -> &'static str {
 }
 
 impl Metrics {
-    /// Renders the metrics as OpenMetrics text.
+    /// Renders the metrics as OpenMetrics text. [`Probes::metrics`](crate::Probes::metrics) also shows how the member acknowledges.
     pub fn to_openmetrics(&self) -> String {
+        self.render(None)
+    }
+
+    pub(super) fn render(&self, acks: Option<AckStatus>) -> String {
         let Self { status, stages, answers: responses, lag_ops, silent: unreachable, machine } = self;
         let (mut page, replica, node) = (Page::default(), &status.replica, &status.node);
         page.gauge("leads", "1 if this replica is the leader", replica.role == RoleName::Leader);
@@ -85,6 +90,16 @@ impl Metrics {
         page.gauge("diverged", "1 if this replica's state has diverged", replica.diverged.is_some());
         let help = "1 if acknowledgements and quorum counting are offloaded to the kernel";
         page.gauge("fast_path", help, node.has_programs() && node.bypassed.is_none());
+        if let Some(AckStatus { acks, unsynced_ms }) = acks {
+            let help = "1 if this replica acknowledges writes after its sync, 0 if it acknowledges early";
+            page.gauge("acks_after_sync", help, acks == AckMode::AfterSync);
+            page.family(
+                "gauge",
+                "unsynced_seconds",
+                "Age of the oldest write that waits for the background sync",
+            )
+            .seconds(unsynced_ms * 1_000_000);
+        }
         if let Some(Transfer { bytes, of_bytes: total_bytes }) = replica.transfer {
             page.gauge("transfer_bytes", "Bytes received in the current state transfer", bytes);
             page.gauge("transfer_of_bytes", "Total bytes of the current state transfer", total_bytes);
