@@ -234,6 +234,7 @@ fn pinned_logs_survive_cluster_shutdown() {
     let (durability, backend) = (Durability::Process, BackendChoice::Ebpf);
     let spec = || Spec { durability, data_dir: Some(temp.path().to_owned()), ..virtual_hosts(3, backend) };
     let mut cluster = start(spec());
+    write_until_kernels_ack(cluster.client().unwrap());
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     (0..3).for_each(|id| cluster.kill(id).unwrap());
     drop(cluster);

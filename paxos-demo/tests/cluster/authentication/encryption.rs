@@ -171,6 +171,7 @@ fn pinned_log_survives_crash_and_key_change() {
     let mut group = CapturedCluster::start(spec, true);
     group.write_and_read();
     await_agreement(&mut group.cluster);
+    write_until_kernels_ack(group.cluster.client().unwrap());
     (1..REPLICAS).for_each(|id| pause(group.cluster.pid(id).unwrap()));
     group.cluster.client().unwrap().put(b"last", SECRET.as_bytes()).unwrap();
     (0..REPLICAS).for_each(|id| group.cluster.kill(id).unwrap());

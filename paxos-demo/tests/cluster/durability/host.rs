@@ -1,4 +1,4 @@
-//! A simulated host that can lose power. It has its own ext4 image and boot ID, and needs root.
+//! A simulated host that can lose power. It has its own ext4 image, BPF file system and boot ID, and needs root.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -28,6 +28,7 @@ pub struct Host {
 impl Host {
     pub fn new(dir: PathBuf) -> Self {
         fs::create_dir_all(dir.join("disk")).unwrap();
+        fs::create_dir(dir.join("bpf")).unwrap();
         File::create(dir.join("image")).unwrap().set_len(1 << 30).unwrap();
         succeed(Command::new("mkfs.ext4").args(["-q", "-E", "lazy_journal_init=1"]).arg(dir.join("image")));
         let host = Self { dir };
@@ -37,6 +38,14 @@ impl Host {
 
     pub fn disk(&self) -> PathBuf {
         self.dir.join("disk")
+    }
+
+    pub fn pin_dir(&self) -> PathBuf {
+        self.dir.join("bpf/electrode")
+    }
+
+    pub fn has_pinned_log(&self) -> bool {
+        fs::read_dir(self.pin_dir()).is_ok_and(|mut pins| pins.next().is_some())
     }
 
     /// A command that sees this host's boot ID.
@@ -69,7 +78,7 @@ impl Host {
     pub fn reboot(&self) {
         let (image, copy) = (self.dir.join("image"), self.dir.join("copy"));
         succeed(Command::new("cp").arg("--sparse=always").args([&image, &copy]));
-        succeed(Command::new("umount").arg("--lazy").arg(self.disk()));
+        succeed(Command::new("umount").arg("--lazy").args([self.disk(), self.dir.join("bpf")]));
         fs::rename(copy, image).unwrap();
         self.boot();
     }
@@ -86,6 +95,7 @@ impl Host {
 
     fn boot(&self) {
         fs::write(self.dir.join("boot_id"), fastrand::u64(..).to_string()).unwrap();
+        succeed(Command::new("mount").args(["-t", "bpf", "bpf"]).arg(self.dir.join("bpf")));
         self.mount();
     }
 
@@ -101,6 +111,6 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").arg(self.disk()).status();
+        let _ = Command::new("umount").arg("--lazy").args([self.disk(), self.dir.join("bpf")]).status();
     }
 }

@@ -1,6 +1,7 @@
 //! Tests each failure in the table "What is lost when" of docs/durability.md, in each durability mode, on real ext4 images.
 
 mod host;
+mod outages;
 mod recovery;
 mod testbed;
 
@@ -19,6 +20,14 @@ const SEGMENT: &str = "wal-000000000001";
 /// Starts one cluster per durability mode. Without root, the iterator is empty, which skips the test.
 fn testbeds(modes: &[Durability]) -> impl Iterator<Item = Testbed> {
     modes.iter().filter(|_| electrode_testkit::has_root!()).map(|mode| Testbed::new(*mode))
+}
+
+/// Like [`testbeds`], but members in `process` mode always acknowledge early.
+fn non_adaptive_testbeds(modes: &[Durability]) -> impl Iterator<Item = Testbed> {
+    let start = |mode: &Durability| {
+        Testbed::on_virtual_hosts(*mode, BackendChoice::Udp, |group| group.set_adaptive_sync(false))
+    };
+    modes.iter().filter(|_| electrode_testkit::has_root!()).map(start)
 }
 
 #[test]
@@ -75,7 +84,7 @@ fn disk_mode_recovers_from_torn_logs() {
 
 #[test]
 fn process_mode_keeps_writes_older_than_loss_window() {
-    for mut testbed in testbeds(&[Process]) {
+    for mut testbed in non_adaptive_testbeds(&[Process]) {
         testbed.wait_out_loss_window();
         testbed.power_cycle(ALL);
         testbed.start(ALL, &[]);
@@ -91,7 +100,7 @@ fn process_mode_keeps_writes_older_than_loss_window() {
 
 /// Syncs the initial keys to disk, writes `megabytes` of filler, cuts the power, and backs up one data directory.
 fn back_up_after_power_loss(megabytes: usize) {
-    for mut testbed in testbeds(&[Process]) {
+    for mut testbed in non_adaptive_testbeds(&[Process]) {
         rustix::fs::syncfs(fs::File::open(testbed.data(1)).unwrap()).unwrap();
         let mut client = testbed.client(TIMEOUT);
         (0..megabytes).for_each(|_| client.put(b"filler", &vec![7; 1 << 20]).unwrap());
@@ -189,7 +198,7 @@ fn cluster_recovers_from_last_disk() {
 #[test]
 #[ignore = "full tier"]
 fn random_power_cuts_keep_durable_writes() {
-    for (mode, mut testbed) in [Process, Disk].into_iter().zip(testbeds(&[Process, Disk])) {
+    for (mode, mut testbed) in [Process, Disk].into_iter().zip(non_adaptive_testbeds(&[Process, Disk])) {
         testbed.wait_out_loss_window();
         let mut durable_keys: Vec<String> = Vec::new();
         for round in 0..6 {

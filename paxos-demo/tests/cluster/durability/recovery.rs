@@ -8,7 +8,7 @@ use electrode_replica::Durability::{Disk, Process};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::testbed::{ALL, Testbed};
-use super::{SEGMENT, testbeds};
+use super::{SEGMENT, non_adaptive_testbeds, testbeds};
 use crate::storage::unpadded;
 
 use crate::harness::*;
@@ -75,7 +75,7 @@ fn empty_voters_wait_for_paused_survivor() {
     testbed.set_partitions(&[(3, 0), (3, 1), (3, 2)]);
     std::thread::scope(|scope| {
         scope.spawn(|| testbed.succeed(3, &["recover", "--without-missing", "--timeout-s", "60"]));
-        (0..4).for_each(|id| testbed.await_log(id, "the operator accepted"));
+        (0..4).for_each(|id| testbed.await_log(id, "a recovery accepted"));
         pause(testbed.pid(3));
         testbed.set_partitions(&[]);
         wait_for("the initial voters", || {
@@ -309,7 +309,7 @@ fn late_volumes_are_accepted() {
 
 #[test]
 fn remounted_volume_has_incomplete_log() {
-    for mut testbed in testbeds(&[Process]) {
+    for mut testbed in non_adaptive_testbeds(&[Process]) {
         testbed.kill(&[2]);
         testbed.write(200);
         testbed.hosts[1].cut_power();

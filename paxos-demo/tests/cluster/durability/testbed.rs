@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use electrode::fabric::{Fabric, FabricConfig};
+use electrode_replica::RawClient;
 use paxos_demo::lab::cluster::process::ReplicaProcess;
 use paxos_demo::store::session::Group;
 use tempfile::TempDir;
@@ -25,6 +27,9 @@ pub struct Testbed {
     pub hosts: Vec<Host>,
     pub dir: TempDir,
     config: ClusterConfig,
+    /// Without virtual hosts, the replicas share the loopback address.
+    fabric: Option<Fabric>,
+    pub backend: BackendChoice,
     /// The keys `0..keys` must survive.
     keys: u32,
 }
@@ -51,8 +56,35 @@ impl Testbed {
             (config.key_file, config.client_key_file) = (Some(keys), Some(clients));
         }
         config.save(&dir.path().join("cluster.toml")).unwrap();
+        Self::bootstrap(dir, config, None, BackendChoice::Udp)
+    }
+
+    /// Starts three replicas on virtual hosts, which eBPF needs, and moves this thread to a fourth.
+    pub fn on_virtual_hosts(
+        durability: Durability,
+        backend: BackendChoice,
+        configure: impl FnOnce(&mut electrode_replica::Group),
+    ) -> Self {
+        enter_namespaces();
+        let fabric = Fabric::new(FabricConfig { hosts: ALL.len() + 1, ..FabricConfig::default() }).unwrap();
+        fabric.host(ALL.len()).netns().enter_current_thread().unwrap();
+        let addresses = ALL.iter().map(|id| (fabric.host(*id).addr(), 7100).into()).collect();
+        let config = ClusterConfig { durability, ..ClusterConfig::new(1, addresses) };
+        let (dir, mut group) = (tempfile::tempdir().unwrap(), config.clone().into());
+        configure(&mut group);
+        group.save(&dir.path().join("cluster.toml")).unwrap();
+        Self::bootstrap(dir, config, Some(fabric), backend)
+    }
+
+    fn bootstrap(
+        dir: TempDir,
+        config: ClusterConfig,
+        fabric: Option<Fabric>,
+        backend: BackendChoice,
+    ) -> Self {
+        let voters = config.replicas.len();
         let hosts = (0..voters).map(|id| Host::new(dir.path().join(format!("host-{id}")))).collect();
-        let mut testbed = Self { replicas: BTreeMap::new(), hosts, dir, config, keys: 0 };
+        let mut testbed = Self { replicas: BTreeMap::new(), hosts, dir, config, fabric, backend, keys: 0 };
         testbed.start(&Vec::from_iter(0..voters), &["--bootstrap"]);
         testbed.write(20);
         testbed.assert_no_data_loss();
@@ -135,14 +167,23 @@ impl Testbed {
         self.dir.path().join(format!("{id}.log"))
     }
 
+    fn command(&self, host: usize) -> Command {
+        let mut command = self.hosts[host].command(&program());
+        command.current_dir(&self.dir);
+        if let Some(fabric) = &self.fabric {
+            fabric.host(host).netns().confine(&mut command);
+        }
+        command
+    }
+
     pub fn start(&mut self, ids: &[usize], flags: &[&str]) {
         for &id in ids {
-            let mut command = self.hosts[id].command(&program());
+            let mut command = self.command(id);
             command
-                .current_dir(&self.dir)
-                .args(["replica", "--backend", "udp", "--id", &id.to_string()])
+                .args(["replica", "--backend", &self.backend.to_string(), "--id", &id.to_string()])
                 .args(flags);
             command.arg("--data-dir").arg(self.data(id));
+            command.arg("--kernel-logs").arg(self.hosts[id].pin_dir());
             fs::write(self.log(id), "").unwrap();
             self.replicas.insert(id, ReplicaProcess::spawn(command, &self.log(id)).unwrap());
         }
@@ -152,12 +193,20 @@ impl Testbed {
         ids.iter().for_each(|id| self.replicas.remove(id).unwrap().kill().unwrap());
     }
 
+    pub fn stop_gracefully(&mut self, id: usize) {
+        self.replicas.remove(&id).unwrap().stop_gracefully(TIMEOUT);
+    }
+
     /// Cuts the power of these hosts and boots them, without starting their replicas.
     pub fn power_cycle(&mut self, ids: &[usize]) {
         ids.iter().for_each(|id| signal(self.replicas[id].pid(), libc::SIGKILL));
         ids.iter().for_each(|id| self.hosts[*id].cut_power());
         self.kill(ids);
-        ids.iter().for_each(|id| self.hosts[*id].reboot());
+        for host in ids.iter().map(|id| &self.hosts[*id]) {
+            assert_eq!(host.has_pinned_log(), self.backend == BackendChoice::Ebpf);
+            host.reboot();
+            assert!(!host.has_pinned_log(), "a power cut takes the pinned log");
+        }
     }
 
     pub fn wipe_and_replace(&mut self, ids: &[usize]) {
@@ -167,7 +216,7 @@ impl Testbed {
     }
 
     pub fn run(&self, host: usize, arguments: &[&str]) -> Output {
-        self.hosts[host].command(&program()).current_dir(&self.dir).args(arguments).output().unwrap()
+        self.command(host).args(arguments).output().unwrap()
     }
 
     /// Runs a command that must succeed, and returns its output.
@@ -193,6 +242,17 @@ impl Testbed {
 
     pub fn client(&self, timeout: Duration) -> Client {
         Client::open(Group::with_key_of(&self.config).unwrap().with_timeout(timeout)).unwrap()
+    }
+
+    /// Returns a client whose calls give up soon during an outage.
+    pub fn raw_client(&self) -> RawClient {
+        let mut config = self.config.clone();
+        config.timeouts.request_timeout_ms = 500;
+        RawClient::connect(&config.into()).unwrap()
+    }
+
+    pub fn await_acks(&self, ids: &[usize], mode: AckMode) {
+        await_acks(self.client(TIMEOUT), ids, mode);
     }
 
     pub fn write(&mut self, keys: u32) {

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use electrode_replica::{RawClient, Reason};
+
 use super::Testbed;
 use super::recorder::Recorder;
 use super::{ALL_FAULTS, exclusive, run, seed, start_recorder, verify};
@@ -200,6 +202,32 @@ fn watch_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
     await_agreement(&mut testbed.cluster);
 }
 
+/// While a voter runs an older release, even an idle group acknowledges early, and `sync` fails.
+fn sync_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
+    let _exclusive = exclusive();
+    let mut testbed = start_old_release(durability, backend);
+    let group = testbed.cluster.config().clone().into();
+    let caller = host_netns(&testbed.cluster, 3).run(|| RawClient::connect(&group)).unwrap().unwrap();
+    // The leader is second, so that each release leads the mixed group.
+    let first_leader = leader(&testbed.cluster);
+    for (upgraded, id) in [1, 0, 2].map(|offset| (first_leader + offset) % 3).into_iter().enumerate() {
+        testbed.cluster.client().unwrap().put(b"k", b"v").unwrap();
+        let error = caller.sync().wait().unwrap_err();
+        assert!(matches!(error, Reason::SyncUnavailable(why) if why.contains("older release")), "{error}");
+        // An upgraded group would switch within this time.
+        std::thread::sleep(Duration::from_secs(1));
+        let status = client(&testbed, &program(), &["status"]);
+        assert_eq!(status.matches("acknowledges early").count(), upgraded, "{status}");
+        restart_with_binary(&mut testbed, id, &program());
+    }
+    await_acks(testbed.cluster.client().unwrap(), &[0, 1, 2], AckMode::AfterSync);
+    caller.sync().wait().unwrap();
+
+    restart_with_binary(&mut testbed, 2, &old_program());
+    await_acks(testbed.cluster.client().unwrap(), &[0, 1], AckMode::Early);
+    assert!(matches!(caller.sync().wait(), Err(Reason::SyncUnavailable(_))));
+}
+
 macro_rules! with_another_release {
     ($($name:ident: $run:ident($durability:ident, $backend:ident);)*) => { $(
         #[test]
@@ -216,6 +244,9 @@ with_another_release! {
     upgraded_in_memory_over_ebpf: upgrade_and_back(Memory, Ebpf);
     upgraded_on_disk_over_udp: upgrade_and_back(Disk, Udp);
     upgraded_on_disk_over_ebpf: upgrade_and_back(Disk, Ebpf);
+    upgraded_in_process_over_ebpf: upgrade_and_back(Process, Ebpf);
+    synced_in_process_over_udp: sync_needs_full_upgrade(Process, Udp);
+    synced_in_process_over_ebpf: sync_needs_full_upgrade(Process, Ebpf);
     watched_in_memory_over_ebpf: watch_needs_full_upgrade(Memory, Ebpf);
     watched_on_disk_over_udp: watch_needs_full_upgrade(Disk, Udp);
     half_upgraded_in_memory_over_udp: mixed_faults_half_upgraded(Memory, Udp);

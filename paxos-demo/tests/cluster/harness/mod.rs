@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use electrode::fabric::NetNs;
 pub use electrode_replica::ClusterConfig;
 pub use electrode_replica::Durability;
-pub use electrode_replica::client::node_status::NodeStatus;
+pub use electrode_replica::client::node_status::{AckMode, NodeStatus};
 pub use electrode_replica::core::status::RoleName;
 pub use electrode_testkit::{by_tier, require_root};
 pub use paxos_demo::cli::BackendChoice;
@@ -148,6 +148,28 @@ pub fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
 /// Returns the statuses that arrive within a short timeout.
 pub fn poll_statuses(cluster: &Cluster) -> Vec<Option<NodeStatus>> {
     cluster.statuses(Duration::from_millis(200)).unwrap()
+}
+
+/// Waits until all these replicas report `mode`.
+pub fn await_acks(mut client: Client, ids: &[usize], mode: AckMode) {
+    let client = client.status_client().unwrap();
+    wait_until(&format!("replicas {ids:?} to acknowledge {mode:?}"), || {
+        client.statuses(Duration::from_millis(100)).unwrap();
+        ids.iter().all(|id| client.last_acks()[*id].is_some_and(|status| status.acks == mode))
+    });
+}
+
+/// Writes until the kernels of all followers acknowledge. In `process` mode, they do so only under load.
+pub fn write_until_kernels_ack(mut client: Client) {
+    let kernel_acks = |client: &mut Client| -> Vec<_> {
+        let statuses = client.statuses(TIMEOUT).unwrap();
+        statuses.iter().map(|status| count(status.as_ref().unwrap(), "tx_ack")).collect()
+    };
+    wait_until("acks from the kernels", || {
+        let before = kernel_acks(&mut client);
+        client.put(b"load", b"").unwrap();
+        kernel_acks(&mut client).iter().zip(&before).filter(|(now, before)| now <= before).count() == 1
+    });
 }
 
 /// Returns the leader of the highest view among the replicas that respond.
