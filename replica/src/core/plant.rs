@@ -116,8 +116,8 @@ plants! {
     O7, "D19", "with --operator: a member acknowledges early before it has cleared its flag";
     O8, "D20", "with --operator: members that lost unsynced ops resume although no log is known to hold every commit";
     O9, "D20", "with --operator: a replaced or rolled-back log counts as one that only lost power";
-    O10, "D21", "with --operator: a sync request completes when its op commits";
-    O11, "D21", "with --operator: the response to a sync request hides a recovery";
+    W6, "D21", "unit test only: a sync request completes when its op commits";
+    O10, "D21", "with --operator: the response to a sync request hides a recovery";
     R4, "D20", "unit test only: a member that lost unsynced ops resumes with its own log";
     V5, "D22", "unit test only: a membership change commits before it is synced";
 }
@@ -139,6 +139,7 @@ impl PlantedBug {
                 | Self::W2
                 | Self::W3
                 | Self::W5
+                | Self::W6
                 | Self::R1
                 | Self::R2
                 | Self::J3

@@ -84,8 +84,8 @@ impl<M: StateMachine> Replica<M> {
         syncs.request(ctx, state, peers, syncs.waiters.last_op(true).min(state.last_op()));
         for needs_sync in [false, true] {
             // In `disk` mode, a commit implies the syncs.
-            // Planted bug O10: a sync request completes when its op commits.
-            let awaits_reports = needs_sync && state.syncs_in_background() && !ctx.planted(PlantedBug::O10);
+            // Planted bug W6: a sync request completes when its op commits.
+            let awaits_reports = needs_sync && state.syncs_in_background() && !ctx.planted(PlantedBug::W6);
             let upto =
                 if awaits_reports { peers.quorum_synced(state).min(state.commit()) } else { state.commit() };
             while let Some((op, caller)) = syncs.waiters.pop(needs_sync, upto) {
@@ -95,8 +95,8 @@ impl<M: StateMachine> Replica<M> {
                 let members: ReplicaSet =
                     peers.iter().map(|(member, _)| member).filter(|member| reached(*member) >= op).collect();
                 let response = SyncResponse {
-                    // Planted bug O11: the response to a sync request hides a recovery.
-                    timeline: if ctx.planted(PlantedBug::O11) {
+                    // Planted bug O10: the response to a sync request hides a recovery.
+                    timeline: if ctx.planted(PlantedBug::O10) {
                         TimelineTag::default()
                     } else {
                         TimelineTag::new(&state.meta().timeline)

@@ -133,6 +133,19 @@ fn sync_request_needs_the_leader_and_a_quorum() {
 }
 
 #[test]
+fn commit_completes_only_a_wait_for_replication() {
+    for (request, plants, expected) in [
+        (SyncRequest::REPLICATED, PlantedBugs::NONE, 1),
+        (SyncRequest::SYNCED, PlantedBugs::NONE, 0),
+        (SyncRequest::SYNCED, PlantedBug::W6.into(), 1),
+    ] {
+        let mut group = group(3, &[], plants);
+        request_sync(&mut group, request);
+        assert_eq!(responses(&group).len(), expected);
+    }
+}
+
+#[test]
 fn voter_change_waits_for_syncs() {
     for plants in [PlantedBugs::NONE, PlantedBug::V5.into()] {
         let mut group = group(3, &[], plants);
