@@ -80,10 +80,6 @@ impl Wait {
             result = self.poll(remote, &mut latest) => result?,
             () = sleep(self.timeout), if !self.timeout.is_zero() => {}
         }
-        if self.needs_sync && latest.is_some() {
-            // A quorum has synced all writes of this connection.
-            remote.writes.unsynced.reset();
-        }
         Ok(self.reply(latest))
     }
 
@@ -98,6 +94,10 @@ impl Wait {
                     if remote.writes.unsynced.check(response.timeline).is_err() {
                         remote.writes.unsynced.reset();
                         return Err(Refusal::formatted(format!("WRITESLOST {}", Reason::WritesLost)));
+                    }
+                    if self.needs_sync {
+                        // A quorum has synced all writes of this connection.
+                        remote.writes.unsynced.reset();
                     }
                     (request, *latest) = (request.repeat(&response), Some(response));
                 }

@@ -305,6 +305,8 @@ impl Calls {
     pub fn expire(&mut self, new: impl IntoIterator<Item = Request>, now: Instant) {
         new.into_iter().for_each(|call| self.waiting.push(call, now));
         self.start_waiting(now, false);
+        // These calls have no effect, so their sessions may start. They then time out like all others.
+        self.start_ready_syncs(now);
         for index in 0..self.slots.len() {
             let Slot { session, call, .. } = &mut self.slots[index];
             if call.is_some()

@@ -131,6 +131,7 @@ impl<A: Api> Client<A> {
     }
 
     /// Makes [`Self::sync`] disregard all earlier writes. Call this once you have dealt with [`Reason::WritesLost`].
+    /// Syncs that are in flight end with that error.
     ///
     /// # Errors
     ///
@@ -257,6 +258,7 @@ impl RawClient {
     }
 
     /// Makes [`Self::sync`] disregard all earlier writes. Call this once you have dealt with [`Reason::WritesLost`].
+    /// Syncs that are in flight end with that error.
     ///
     /// # Errors
     ///

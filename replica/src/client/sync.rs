@@ -10,6 +10,8 @@ pub struct UnsyncedWrites {
     timeline: Option<TimelineTag>,
     count: u64,
     may_be_lost: bool,
+    /// Sync requests with a lower count were sent before the last reset, and may cover lost writes.
+    reset_at: u64,
 }
 
 impl UnsyncedWrites {
@@ -41,13 +43,32 @@ impl UnsyncedWrites {
     ///
     /// As for [`Self::check`].
     pub fn on_synced(&mut self, count: u64, timeline: TimelineTag) -> Result<(), Reason> {
+        if count < self.reset_at {
+            return Err(Reason::WritesLost);
+        }
         self.check(timeline)?;
         self.timeline.take_if(|_| count == self.count);
         Ok(())
     }
 
-    /// Forgets all writes so far.
+    /// Forgets all writes so far. Sync requests that are in flight fail.
     pub fn reset(&mut self) {
-        (self.timeline, self.may_be_lost) = (None, false);
+        *self = Self { count: self.count + 1, reset_at: self.count + 1, ..Self::default() };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reset_hides_no_loss_from_a_request_in_flight() {
+        let (mut writes, recovered) = (UnsyncedWrites::default(), TimelineTag(1));
+        writes.on_write(TimelineTag::default());
+        let count = writes.count();
+        assert_eq!(writes.on_synced(count, recovered), Err(Reason::WritesLost));
+        writes.reset();
+        assert_eq!(writes.on_synced(count, recovered), Err(Reason::WritesLost));
+        assert_eq!(writes.on_synced(writes.count(), recovered), Ok(()));
     }
 }

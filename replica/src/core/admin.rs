@@ -262,6 +262,7 @@ impl<M: StateMachine> Replica<M> {
     fn transfer_to(&mut self, view: Option<View>, is_internal: bool) {
         let Some(view) = view else { return self.end_transfer() };
         let is_drained = !self.has_reads()
+            && !self.has_sync_requests()
             && self.executor.queued_reads() == 0
             && !self.pipeline.has_queued()
             && self.state.applied() == self.state.last_op();

@@ -125,6 +125,7 @@ impl<A: Api> Node<A> {
     }
 
     /// Makes [`Self::sync`] disregard all earlier writes. Call this once you have dealt with [`Reason::WritesLost`].
+    /// Syncs that are in flight end with that error.
     ///
     /// # Errors
     ///
@@ -298,6 +299,7 @@ impl RawNode {
     }
 
     /// Makes [`Self::sync`] disregard all earlier writes. Call this once you have dealt with [`Reason::WritesLost`].
+    /// Syncs that are in flight end with that error.
     ///
     /// # Errors
     ///

@@ -43,6 +43,14 @@ pub(super) fn begin_incarnation(
     Ok(meta)
 }
 
+/// Durably records that unsynced ops are lost. The cause is written first, because an incomplete log without
+/// one would need the operator (D20).
+pub(super) fn record_unsynced_loss(files: &dyn Files, meta: &mut ReplicaMeta) -> Result<(), StorageError> {
+    meta.mark_unsynced_lost();
+    checked::write(files, STARTS_FILE, SCHEMA, &meta.starts)?;
+    write(files, meta)
+}
+
 pub(super) fn write(files: &dyn Files, meta: &ReplicaMeta) -> Result<(), StorageError> {
     // The order matters: `starts.json` may mark a rollback as handled only once `past.json` records it.
     checked::write(files, FILE, SCHEMA, meta)?;

@@ -172,12 +172,11 @@ pub(super) fn open_files(
         None if mark.is_some_and(|mark| mark.acks_after_sync) => {}
         None => {
             if mark.is_some() {
-                opened.past.mark_unsynced_lost()
+                meta_file::record_unsynced_loss(&*files, &mut opened.past)?;
             } else {
-                opened.past.mark_log_incomplete()
+                opened.past.mark_log_incomplete();
+                meta_file::write(&*files, &opened.past)?;
             }
-            // Record the loss before the flag is set again.
-            meta_file::write(&*files, &opened.past)?;
             opened.warnings.push(lost_tail_warning(&dir));
         }
     }

@@ -101,14 +101,15 @@ impl StateFile {
                     met: peer_storage_ids,
                 }
             }
-            Some(Self { persisted: last, .. }) => Persisted {
-                incarnation: entropy.incarnation_after(last.incarnation.max(meta.last_incarnation())),
-                ..last
-            },
+            Some(last) => Persisted { incarnation: last.next_incarnation(meta, entropy), ..last.persisted },
         };
         let state = Self { durability, has_saved_view, persisted };
         state.write(files)?;
         Ok((state, !has_saved_view))
+    }
+
+    pub(super) fn next_incarnation(&self, meta: &ReplicaMeta, entropy: Entropy) -> u32 {
+        entropy.incarnation_after(self.persisted.incarnation.max(meta.last_incarnation()))
     }
 
     pub(super) fn read(files: &dyn Files) -> Result<Option<Self>, StorageError> {

@@ -235,8 +235,14 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn sync_tick(&mut self) {
-        if self.syncs.poll_at.is_some_and(|at| self.ctx.now >= at) {
-            self.syncs.poll_followers(&mut self.ctx, &self.state, &self.peers);
+        let Self { ctx, state, peers, syncs, .. } = self;
+        if state.is_leader() && state.syncs_in_background() {
+            // The polls may have ended before a follower restarted, which discards its report.
+            if syncs.poll_at.map_or(peers.quorum_synced(state) < syncs.wanted, |at| ctx.now >= at) {
+                syncs.poll_followers(ctx, state, peers);
+            }
+            // Commits no longer wait for syncs if the operator has abandoned a membership change.
+            self.commit_as_leader();
         }
         self.auto_recovery_tick();
     }

@@ -55,7 +55,7 @@ impl<M: StateMachine> Replica<M> {
         let earlier = request
             .position
             .filter(|position| position.view == state.view() && position.op <= state.commit());
-        if earlier.is_some() && request.needs_sync {
+        if earlier.is_some() && request.needs_sync && state.syncs_in_background() {
             // The leader's own retries end with the quorum, but this client waits for further members.
             syncs.poll_at.get_or_insert(ctx.now + ctx.config.resend_ns);
         }
@@ -65,11 +65,14 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    pub(in crate::core) fn has_sync_requests(&self) -> bool {
+        !self.syncs.waiters.requests.is_empty()
+    }
+
     /// Whether a sync request waits for an op that does not exist yet.
     pub(in crate::core) fn sync_needs_op(&self) -> bool {
         let waiters = &self.syncs.waiters;
-        !waiters.requests.is_empty()
-            && waiters.last_op(true).max(waiters.last_op(false)) > self.state.last_op()
+        self.has_sync_requests() && waiters.last_op(true).max(waiters.last_op(false)) > self.state.last_op()
     }
 
     /// Starts the syncs that clients or a membership change wait for, and responds to the clients whose wait is over.

@@ -58,11 +58,8 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.advance(now);
         self.ctx.counters.requests += 1;
         let (caller, command) = (Caller::new(from, request), request.command);
-        let is_sync = caller.request & (READ | SYNC) == READ | SYNC;
-        if is_sync && self.state.is_leader() {
-            self.on_sync_request(caller, command);
-        } else if !self.read_stale(caller, command) {
-            self.route(caller, command, conditions, !is_sync);
+        if !self.read_stale(caller, command) {
+            self.route(caller, command, conditions, true);
         }
     }
 
@@ -76,9 +73,12 @@ impl<M: StateMachine> Replica<M> {
         if self.hold_for_successor(caller) {
             return;
         }
-        if self.state.is_leader() {
+        let is_sync = caller.request & (READ | SYNC) == READ | SYNC;
+        if self.state.is_leader() && is_sync {
+            self.on_sync_request(caller, command);
+        } else if self.state.is_leader() {
             self.serve(caller, command, conditions);
-        } else if !(follower_may_read && self.read_as_follower(caller, command)) {
+        } else if is_sync || !(follower_may_read && self.read_as_follower(caller, command)) {
             self.reject_as_non_leader(caller);
         }
     }

@@ -166,3 +166,42 @@ fn voter_change_waits_for_syncs() {
         assert_eq!(steps == [(3, 3), (2, 3), (2, 3), (2, 2)], plants == PlantedBugs::NONE, "{steps:?}");
     }
 }
+
+#[test]
+fn commits_resume_after_an_abandoned_change() {
+    let mut group = group(3, &[], PlantedBugs::NONE);
+    write_for(&mut group, 200);
+    for _ in 0..8 {
+        group.replicas[0].change_vote(group.now, id(2), false, false);
+        group.run(20);
+    }
+    write_for(&mut group, 20);
+    let last_op = group.leader().log().last_op();
+    assert!(group.leader().commit() < last_op);
+    // No further report arrives that could trigger the commit.
+    group.down = ids(&[1, 2]);
+    group.run(700);
+    assert_eq!(group.replicas[0].commit(), last_op);
+}
+
+#[test]
+fn repeated_request_leaves_no_timer_in_disk_mode() {
+    let mut group = Network::new(3, 0);
+    group.run(1000);
+    request_sync(&mut group, SyncRequest::SYNCED);
+    let request = SyncRequest::SYNCED.repeat(&responses(&group)[0].unwrap());
+    request_sync(&mut group, request);
+    assert!(group.leader().next_deadline() > Some(group.now));
+}
+
+#[test]
+fn leadership_transfer_waits_for_sync_requests() {
+    let mut group = group(3, &[], PlantedBugs::NONE);
+    request_sync(&mut group, SyncRequest::SYNCED);
+    for _ in 0..3 {
+        group.replicas[0].transfer_leadership(group.now);
+        group.run(10);
+    }
+    sync(&mut group, &[0, 1]);
+    assert!(matches!(responses(&group)[..], [Some(_)]));
+}

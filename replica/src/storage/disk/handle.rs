@@ -15,7 +15,7 @@ use super::journal::Journal;
 use super::queue::{Command, InstallRequest, QUEUED_BYTES_MAX, Queue, Shared};
 use super::snapshot_file::{self, SnapshotRef, Source};
 use super::staging::StagingArea;
-use super::sync_mark::{SyncMark, SyncMarkFile};
+use super::sync_mark::SyncMarkFile;
 use super::syncer::{Backlog, Syncer};
 use super::watermark::Watermark;
 use super::worker::{Housekeeper, Writer};
@@ -103,7 +103,7 @@ impl DiskStorage {
         owner: Owner,
         numbers: FileNumbers,
         mut journal: Journal,
-        (watermark, history): (Watermark, HistoryFile),
+        (watermark, mark, history): (Watermark, Option<SyncMarkFile>, HistoryFile),
         state: StateFile,
         options: Options,
     ) -> Result<(Self, Option<Stepper>), StorageError> {
@@ -111,21 +111,19 @@ impl DiskStorage {
         let (progress, initial_snapshot) = (journal.progress(), journal.snapshot());
         let Options { mode, stepped, loss_window, .. } = options;
         let writes_on_poll = mode == Durability::Process;
-        let backlog = Backlog::new(journal.end(), progress, options);
+        let acks_after_sync = mark.as_ref().is_some_and(|file| file.mark.acks_after_sync);
+        let backlog = Backlog::new(journal.end(), progress, acks_after_sync, loss_window);
         let status = backlog.status();
         let shared = Arc::new(
             Shared::new(progress, backlog, !writes_on_poll).map_err(io_error("creating an eventfd for"))?,
         );
         shared.lock().garbage.extend(journal.take_garbage());
         shared.lock().is_snapshot_premature = journal.is_snapshot_premature();
-        let (incarnation, synced) = (state.persisted().incarnation, journal.end());
-        let mark = SyncMark { incarnation, synced, acks_after_sync: false };
-        let mark = writes_on_poll.then(|| SyncMarkFile::create(&*files, mark)).transpose()?;
         let syncer = Arc::new(Mutex::new(Syncer {
             shared: Arc::clone(&shared),
             files: Arc::clone(&files),
             mark,
-            synced,
+            synced: journal.end(),
         }));
         let writer = Writer {
             shared: Arc::clone(&shared),

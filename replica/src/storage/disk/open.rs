@@ -10,7 +10,7 @@ use super::history::{self, HistoryFile};
 use super::journal::Journal;
 use super::replay::{self, Replayed};
 use super::staging::Incoming;
-use super::sync_mark::{self, SyncMark};
+use super::sync_mark::{self, SyncMark, SyncMarkFile};
 use super::watermark::{self, Watermark};
 use super::{FileNumbers, Options, Owner, segment, snapshot_file, syncer};
 use crate::core::LogState;
@@ -132,11 +132,11 @@ pub(in crate::storage) fn open(
     // Record the data loss before repairing the log, because a repaired log looks intact.
     if log_state != LogState::Intact && stored.as_ref().is_some_and(StateFile::has_saved_view) {
         if lost_only_unsynced {
-            meta.mark_unsynced_lost()
+            meta_file::record_unsynced_loss(&*files, &mut meta)?;
         } else {
-            meta.degrade_log(log_state)
+            meta.degrade_log(log_state);
+            meta_file::write(&*files, &meta)?;
         }
-        meta_file::write(&*files, &meta)?;
     }
     if log_state != LogState::Intact || replayed.is_none() {
         let names = set_aside(&*files, replayed.as_ref())?;
@@ -180,6 +180,12 @@ pub(in crate::storage) fn open(
         (snapshot, log) = (newer_snapshot, Vec::new());
     }
 
+    let (synced, acks_after_sync) = (journal.end(), mark.is_some_and(|mark| mark.acks_after_sync));
+    let create_mark =
+        |incarnations| SyncMarkFile::create(&*files, SyncMark { incarnations, synced, acks_after_sync });
+    if let Some(stored) = stored.as_ref().filter(|_| mark.is_some()) {
+        create_mark([last_incarnation, stored.next_incarnation(&meta, options.entropy)])?;
+    }
     // The state file is written after the log, so that an interrupted first start can be repeated.
     let (mut state, is_first_start) = StateFile::begin_incarnation(
         &*files,
@@ -202,8 +208,9 @@ pub(in crate::storage) fn open(
     let (history_file, history) = HistoryFile::open(&*files, *meta.timeline, &mut warnings)?;
     *meta.history = history;
     let watermark = Watermark::create(&*files, incarnation, journal.end())?;
+    let mark = (mode == Durability::Process).then(|| create_mark([incarnation; 2])).transpose()?;
     let (storage, stepper) =
-        DiskStorage::start(files, owner, numbers, journal, (watermark, history_file), state, options)?;
+        DiskStorage::start(files, owner, numbers, journal, (watermark, mark, history_file), state, options)?;
     let opened = Opened::new(Box::new(storage), is_first_start, persisted, meta);
     Ok((Opened { log, snapshot, warnings, ..opened }, stepper))
 }

@@ -14,7 +14,8 @@ const MAGIC: [u8; 8] = *b"elecsm1\n";
 
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 pub(in crate::storage) struct SyncMark {
-    pub(super) incarnation: u32,
+    /// The incarnations that the mark is valid for. They differ only during a start, which may be interrupted.
+    pub(super) incarnations: [u32; 2],
     pub(super) synced: Position,
     pub acks_after_sync: bool,
 }
@@ -28,7 +29,7 @@ impl SyncMark {
         Ok(decoded
             .ok()
             .map(|(mark, _)| mark)
-            .filter(|mark| mark.incarnation == incarnation && mark.encode() == bytes))
+            .filter(|mark| mark.incarnations.contains(&incarnation) && mark.encode() == bytes))
     }
 
     fn encode(self) -> Vec<u8> {
@@ -41,12 +42,12 @@ impl SyncMark {
 
 pub(super) struct SyncMarkFile {
     file: Box<dyn FileWriter>,
-    incarnation: u32,
+    pub mark: SyncMark,
 }
 
 impl SyncMarkFile {
     pub fn create(files: &dyn Files, mark: SyncMark) -> Result<Self, StorageError> {
-        Ok(Self { file: write_atomic(files, FILE, &[&mark.encode()])?, incarnation: mark.incarnation })
+        Ok(Self { file: write_atomic(files, FILE, &[&mark.encode()])?, mark })
     }
 
     /// Replaces the mark durably.
@@ -56,8 +57,8 @@ impl SyncMarkFile {
         synced: Position,
         acks_after_sync: bool,
     ) -> Result<(), StorageError> {
-        let mark = SyncMark { incarnation: self.incarnation, synced, acks_after_sync };
-        let written = self.file.overwrite(&mark.encode()).and_then(|()| self.file.sync());
+        self.mark = SyncMark { synced, acks_after_sync, ..self.mark };
+        let written = self.file.overwrite(&self.mark.encode()).and_then(|()| self.file.sync());
         written.map_err(|error| StorageError::io("writing", files.path(FILE))(error))
     }
 }

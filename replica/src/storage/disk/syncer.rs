@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::queue::Shared;
 use super::sync_mark::SyncMarkFile;
 use super::watermark::{self, Position};
-use super::{Options, history, segment};
+use super::{history, segment};
 use crate::storage::files::Files;
 use crate::storage::{Progress, StorageError, SyncPolicy, SyncStatus};
 
@@ -37,16 +37,16 @@ pub(super) struct Backlog {
 
 impl Backlog {
     /// Creates the backlog of a log that is synced up to its `end`.
-    pub(super) fn new(end: Position, synced: Progress, options: Options) -> Self {
+    pub(super) fn new(end: Position, synced: Progress, acks_after_sync: bool, loss_window: Duration) -> Self {
         Self {
-            policy: SyncPolicy::default(),
-            interval: options.loss_window / SYNCS_PER_WINDOW,
+            policy: SyncPolicy { acks_after_sync, ..SyncPolicy::default() },
+            interval: loss_window / SYNCS_PER_WINDOW,
             waiting_since: None,
             syncing_since: None,
             metadata_since: None,
             end,
             synced,
-            stored_flag: Some(false),
+            stored_flag: Some(acks_after_sync),
             obsolete: Vec::new(),
         }
     }

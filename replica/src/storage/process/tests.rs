@@ -159,6 +159,10 @@ fn power_loss_takes_no_acknowledged_op_unnoticed() {
         let status = storage.sync_status().filter(|_| run.is_err()).unwrap();
         let files = files.fork();
         files.lose_power(&mut rng);
+        // The next start may lose power too.
+        files.fault_at(files.operations() + rng.u64(..90), Fault::Stops);
+        drop(open_simulated(&files));
+        files.lose_power(&mut rng);
         let Opened { past: meta, log, .. } = open_simulated(&files).unwrap().0;
         let (end, state) = (last_op(None, &log), meta.log_state());
         assert!(end >= status.synced, "seed {seed}");
