@@ -1,6 +1,7 @@
 //! Events that a replica reports to the operator.
 
 use std::net::SocketAddr;
+use std::time::{Duration, UNIX_EPOCH};
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use thiserror::Error;
@@ -236,9 +237,9 @@ pub enum ReplicaEvent {
     TransferRestarts,
     /// This replica runs the recovery that `auto_recover` allows (D20).
     #[error(
-        "recovers the group automatically after a power loss. The best log ends with op {last_op}, at Unix time {}.{:03}: \
+        "recovers the group automatically after a power loss. The best log ends with op {last_op}, written at {}: \
          writes that were acknowledged after it are lost, but none whose caller waited for durability",
-        unix_ms / 1000, unix_ms % 1000
+        format_time(*unix_ms)
     )]
     RecoversGroup {
         /// The last op of the best log.
@@ -246,6 +247,12 @@ pub enum ReplicaEvent {
         /// The cluster time of that op.
         unix_ms: u64,
     },
+}
+
+fn format_time(unix_ms: u64) -> impl std::fmt::Display {
+    // RFC 3339 ends with the year 9999.
+    const UNIX_MS_MAX: u64 = 253_402_300_799_999;
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms.min(UNIX_MS_MAX)))
 }
 
 /// A kind of call into the application's state machine.
