@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::host::id;
 use super::site::Site;
+use crate::simulate::fault_profile::MS;
 use crate::simulate::{Checked, Violation};
 use crate::storage::IfEmpty;
 
@@ -133,7 +134,11 @@ impl Site {
         let logs = self.hosts.iter().filter_map(|host| Some(host.replica()?.log_report()));
         let voters = logs.max_by_key(|log| log.position()).expect("the coordinator runs").voters.voters();
         let hosts = || voters.iter().map(|voter| &self.hosts[voter.index()]);
-        if self.allowed < Allowed::Automatic || hosts().any(|host| !host.volume.has_promised) {
+        // A disk can be lost after its member has responded to the coordinator, which waits for up to a leader timeout.
+        let responded_at = self.now - 2 * self.config.timeouts.leader_timeout_ms * MS;
+        if self.allowed < Allowed::Automatic
+            || hosts().any(|host| !host.volume.has_promised && host.started_at < responded_at)
+        {
             return Err(Violation::new(
                 "C21",
                 coordinator,
