@@ -8,8 +8,8 @@ from pathlib import Path
 
 from rustdoc import Json, Release, Syntax, Unnameable, commas, is_hidden, tagged
 
-# Traits that stable Rust cannot name.
-UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
+# Traits that stable Rust cannot name, and `HasTag`, which is internal to the derive macros of zerocopy.
+UNSTABLE_TRAITS = {"Freeze", "HasTag", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 
 MANIFEST = """[package]
 name = "user"
