@@ -177,7 +177,9 @@ impl World {
 
     /// Returns whether `node` may be lost permanently. That is allowed only after the bootstrap, which needs all members.
     fn may_lose_permanently(&self, node: usize) -> bool {
-        let has_bootstrapped = self.nodes.iter().any(|machine| machine.disk.state.is_some());
+        // A learner can join the first view before the voters have met each other.
+        let has_bootstrapped =
+            self.nodes[..self.profile.voters()].iter().any(|machine| machine.disk.state.is_some());
         has_bootstrapped && self.nodes[node].restart == RestartMode::Normal && self.may_lose_data(node)
     }
 

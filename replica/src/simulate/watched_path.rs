@@ -89,7 +89,6 @@ impl FastPath for WatchedPath {
 
     fn set_log_only(&mut self, log_only: bool) {
         self.call("switching the acks", |path| path.set_log_only(log_only));
-        lock(&self.shared).nodes[self.node].kernel.params.log_only = log_only;
     }
 
     fn renew_lease(&mut self) {

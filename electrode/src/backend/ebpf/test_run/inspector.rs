@@ -176,6 +176,7 @@ impl Inspector {
         // SAFETY: the map's one element, and there is no concurrent writer.
         let raw: elec_control = unsafe { read(self.control.element(0)) };
         kernel.control = (&raw).into();
+        kernel.params.log_only = raw.log_only != 0;
         // SAFETY: as above.
         let raw: elec_config = unsafe { read(self.config.element(0)) };
         (kernel.config.view, kernel.config.leader) = (raw.view, raw.leader);
