@@ -17,7 +17,7 @@ enum Bug {
     AckBeforeClear,
     /// D20: a leader commits without its own ack.
     CommitWithoutLeader,
-    /// D20: one complete log suffices, whoever holds it.
+    /// D20: one complete log suffices, on any member.
     AnyCompleteLog,
     /// D20: a replaced log counts as one that lost only unsynced ops.
     ReplacedQualifies,
