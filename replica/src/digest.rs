@@ -78,6 +78,7 @@ impl HashChain {
 
     /// Appends one word.
     #[must_use]
+    #[inline]
     pub fn word(self, word: u64) -> Self {
         let mixed = (self.0 ^ word.wrapping_mul(0x9e37_79b1_85eb_ca87)).rotate_left(31);
         Self(mixed.wrapping_mul(0xc2b2_ae3d_27d4_eb4f).wrapping_add(0x1656_67b1_9e37_79f9))
@@ -92,6 +93,7 @@ impl HashChain {
     /// Appends a chunk of a byte string whose length was appended as a word. All chunks but the last must be
     /// multiples of 8 bytes.
     #[must_use]
+    #[inline]
     pub fn chunk(self, bytes: &[u8]) -> Self {
         let mut chain = self;
         let (words, rest) = bytes.as_chunks::<8>();
@@ -115,6 +117,12 @@ impl HashChain {
         x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         x ^ x >> 31
     }
+}
+
+/// Other hashing that a state machine's own can overlap with.
+pub trait HashBeside {
+    /// Returns `chain.bytes(bytes)`. It also prefetches `destination`, to which the caller will copy the bytes.
+    fn hash(&mut self, chain: HashChain, bytes: &[u8], destination: &[u8]) -> HashChain;
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ pub(crate) mod state_digest;
 
 use self::on_disk::{MachineError, OnDisk};
 use self::state_digest::StateDigest;
+use crate::digest::HashBeside;
 use crate::digest::HashChain;
 use electrode::endpoint::Validity;
 use std::any::Any;
@@ -76,6 +77,11 @@ pub trait StateMachine: Send + 'static {
     ///
     /// Return [`Halt`] if this member cannot decode the command. The member then stops to avoid diverging.
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt>;
+
+    /// Runs just before [`Self::apply`] of a fragmented command. A state machine that hashes the command can do
+    /// so through `beside`, which takes no extra time.
+    #[doc(hidden)]
+    fn prehash(&mut self, _command: &[u8], _beside: &mut dyn HashBeside) {}
 
     /// Returns the size limit of a write's response. It is clamped to between [`RESPONSE_BYTES_MAX`] and 1 MiB.
     ///
@@ -535,6 +541,10 @@ macro_rules! forward {
 impl StateMachine for Box<dyn StateMachine> {
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
         (**self).apply(command, at, response)
+    }
+
+    fn prehash(&mut self, command: &[u8], beside: &mut dyn HashBeside) {
+        (**self).prehash(command, beside);
     }
 
     fn as_on_disk(&mut self) -> Option<&mut OnDisk> {

@@ -1,4 +1,4 @@
-"""Time-bounded Redis and TCP loads for `links`, and the network namespaces that they run in."""
+"""Time-bounded Redis and TCP loads for `links`, a control for stalls, and the network namespaces that they run in."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import struct
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +21,8 @@ SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
 WARM_UP_SECONDS = 1
 DRAIN_SECONDS = 6
+CONTROL_PERIOD_SECONDS = 0.001
+STALL_SECONDS = 0.002
 
 
 def libc(function: str, *arguments: int) -> None:
@@ -55,7 +58,7 @@ def bytes_sent(hosts: list[str]) -> int:
 class TcpFlow(threading.Thread):
     """A bulk transfer from the first host to the second. `rate` is in bytes per second, after the warm-up."""
 
-    def __init__(self, hosts: list[str], seconds: float) -> None:
+    def __init__(self, hosts: list[str], seconds: float, congestion_control: str) -> None:
         super().__init__(daemon=True)
         self.seconds, self.rate = seconds, 0.0
         with inside(hosts[1]):
@@ -63,6 +66,7 @@ class TcpFlow(threading.Thread):
         with listener, inside(hosts[0]):
             self.sender = socket.create_connection(listener.getsockname(), timeout=5)
             self.receiver = listener.accept()[0]
+        self.sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, congestion_control.encode())
         self.start()
 
     def run(self) -> None:
@@ -76,6 +80,49 @@ class TcpFlow(threading.Thread):
                         self.sender.send(block)
                     elif (length := self.receiver.recv_into(block)) and now >= begin:
                         self.rate += length / self.seconds
+
+
+class Control(threading.Thread):
+    """A real-time thread that only sleeps. If it wakes late, the machine has stalled, and not just the replicas."""
+
+    def __init__(self) -> None:
+        super().__init__(daemon=True)
+        self.stalls: list[tuple[float, float]] = []
+        self.stopped = threading.Event()
+
+    def __enter__(self) -> Control:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stopped.set()
+        self.join()
+
+    def run(self) -> None:
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+        while not self.stopped.is_set():
+            due = time.monotonic() + CONTROL_PERIOD_SECONDS
+            time.sleep(CONTROL_PERIOD_SECONDS)
+            if (late := time.monotonic() - due) >= STALL_SECONDS:
+                self.stalls.append((due, late))
+
+    def summary(self, begin: float, end: float) -> dict[str, float]:
+        stalls = [late for at, late in self.stalls if begin <= at < end]
+        return {"control stalls/s": len(stalls) / (end - begin), "longest stall, ms": max(stalls, default=0) * 1e3}
+
+
+def sync_in_loops(directory: Path, loops: int, seconds: float) -> None:
+    """Overwrites and syncs two blocks as fast as possible, in a file per loop."""
+    end = time.monotonic() + seconds
+
+    def loop(number: int) -> None:
+        with open(directory / f"syncs-{number}", "wb", buffering=0) as file:
+            while time.monotonic() < end:
+                os.pwrite(file.fileno(), bytes(8192), 0)
+                os.fdatasync(file.fileno())
+
+    with ThreadPoolExecutor(loops) as threads:
+        list(threads.map(loop, range(loops)))
 
 
 class Writer:

@@ -52,8 +52,14 @@ impl Keyspace {
         expired
     }
 
-    pub fn set(&mut self, name: KeyRef<'_>, value: &[u8], deadline_ms: Option<u64>, clock_ms: u64) {
-        let key_value_hash = HashChain::seeded(0x6b65_7920_7661_6c75).bytes(name.bytes).bytes(value);
+    pub fn set(
+        &mut self,
+        name: KeyRef<'_>,
+        value: &[u8],
+        key_value_hash: HashChain,
+        deadline_ms: Option<u64>,
+        clock_ms: u64,
+    ) {
         self.bytes += value.len() as u64;
         let Some(pair) = self.pairs.get_mut(name) else {
             let key = name.to_key();

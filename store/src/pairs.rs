@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use electrode_replica::digest::HashChain;
+use electrode_replica::digest::{HashBeside, HashChain};
 
 use super::databases::{DATABASES, database_of};
 use super::key::{self, KeyRef};
@@ -46,6 +46,10 @@ impl Pair {
     }
 }
 
+fn key_hash(key: &[u8]) -> HashChain {
+    HashChain::seeded(0x6b65_7920_7661_6c75).bytes(key)
+}
+
 /// An unordered map of all pairs.
 pub type Pairs =
     imbl::GenericHashMap<Arc<[u8]>, Pair, ahash::RandomState, imbl::shared_ptr::DefaultSharedPtr>;
@@ -59,6 +63,8 @@ pub struct KvStore {
     bytes_max: u64,
     pub(super) watches: Watches,
     pub(super) scripting: Scripting,
+    /// The hash of the pair that the current command sets, with the address and length of its value.
+    pub(super) prehashed: Option<((usize, usize), HashChain)>,
 }
 
 impl Default for KvStore {
@@ -76,6 +82,7 @@ impl KvStore {
             bytes_max: STORE_BYTES_MAX,
             watches: Watches::default(),
             scripting: Scripting::default(),
+            prehashed: None,
         }
     }
 
@@ -166,12 +173,22 @@ impl KvStore {
     pub fn set(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) {
         let (name, clock_ms) = (KeyRef::new(key), self.clock_ms);
         self.watches.touch(name.hash);
+        let key_value_hash = match self.prehashed.take() {
+            Some((place, hash)) if place == (value.as_ptr().addr(), value.len()) => hash,
+            _ => key_hash(key).bytes(value),
+        };
         let keyspace = self.keyspace_of(key);
         let before = keyspace.len();
-        keyspace.set(name, value, deadline_ms, clock_ms);
+        keyspace.set(name, value, key_value_hash, deadline_ms, clock_ms);
         if keyspace.len() != before {
             self.watches.touch_database(database_of(key).0, Some(key));
         }
+    }
+
+    /// Hashes a pair for the next call of [`Self::set`].
+    pub(super) fn prehash_pair(&mut self, key: &[u8], value: &[u8], beside: &mut dyn HashBeside) {
+        let hash = beside.hash(key_hash(key), value, self.get(key).map_or(&[], |pair| &pair.value));
+        self.prehashed = Some(((value.as_ptr().addr(), value.len()), hash));
     }
 
     /// Changes an existing pair's deadline without copying its value.

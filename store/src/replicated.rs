@@ -8,6 +8,7 @@
 
 use std::io::Read;
 
+use electrode_replica::digest::HashBeside;
 use electrode_replica::{
     At, CacheKey, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind, RestoreError, StateMachine,
     Stats,
@@ -38,7 +39,15 @@ impl StateMachine for KvStore {
     /// Never halts, because malformed commands have a deterministic result too.
     fn apply(&mut self, command: &[u8], _at: At, result: &mut Vec<u8>) -> Result<(), Halt> {
         KvStore::apply(self, command, result);
+        self.prehashed = None;
         Ok(())
+    }
+
+    fn prehash(&mut self, command: &[u8], beside: &mut dyn HashBeside) {
+        if let Ok(Command::Set { key, value } | Command::SetWith { key, value, .. }) = Command::parse(command)
+        {
+            self.prehash_pair(key, value, beside);
+        }
     }
 
     fn read(&self, query: &[u8], result: &mut Vec<u8>) {

@@ -59,6 +59,9 @@ struct Args {
     /// MTU between the members. Above 1500, all systems except etcd and openraft send jumbo frames.
     #[arg(long, value_name = "BYTES", default_value_t = 1500, value_parser = clap::value_parser!(u32).range(1500..=9000))]
     mtu: u32,
+    /// The TCP congestion control with which openraft replicates, such as cubic or bbr [default: the host's].
+    #[arg(long, value_name = "NAME")]
+    tcp_congestion: Option<String>,
     /// Write the report to this file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -75,6 +78,8 @@ struct ReportedRun {
     traffic: Traffic,
     durability: Durability,
     links: LinkArgs,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tcp_congestion: Option<String>,
     /// The disk's performance without replication, measured once before the first run.
     #[serde(skip_serializing_if = "Option::is_none")]
     raw_disk: Option<RawDisk>,
@@ -104,6 +109,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
     notes.extend(non_default_mtu(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
     notes.extend(args.reads.map(|percent| format!("{percent}% of the requests are reads.")));
     notes.extend(args.links.is_emulated().then(|| args.links.to_string()));
+    notes.extend(args.tcp_congestion.iter().map(|name| format!("openraft replicates with {name}.")));
     #[cfg(feature = "etcd")]
     notes.extend(systems.contains(&System::Etcd).then(peers::etcd::version).flatten());
     let raw_disk = (args.durability == Durability::Disk)
@@ -168,6 +174,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
         traffic,
         durability,
         links,
+        tcp_congestion: args.tcp_congestion.clone(),
         raw_disk,
     });
     let report = versus::Report { schema, host, notes, runs: runs.collect(), ratios };
@@ -228,6 +235,7 @@ fn measure_server(
                 program: program(system)?,
                 on_disk,
                 payload_bytes: params.payload_bytes,
+                tcp_congestion: args.tcp_congestion.clone(),
             };
             Ok(peers::server::measure(&server, params, &args.links, repeat, stop)?)
         }

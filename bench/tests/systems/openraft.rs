@@ -10,7 +10,12 @@ use paxos_demo::lab::stop::Stop;
 fn values_are_read_back_and_reach_every_member() {
     require_root!();
     for (on_disk, payload_bytes) in [(false, 0), (true, 64), (true, 1 << 20)] {
-        let group = Openraft { program: env!("CARGO_BIN_EXE_openraft_node").into(), on_disk, payload_bytes };
+        let group = Openraft {
+            program: env!("CARGO_BIN_EXE_openraft_node").into(),
+            on_disk,
+            payload_bytes,
+            tcp_congestion: Some("reno".into()),
+        };
         let params =
             RunParams { replicas: 3, clients: 4, payload_bytes, seconds: 0.2, ..RunParams::default() };
         let (_, responses, _) =

@@ -1,4 +1,4 @@
-//! Emulated links with latency, loss and a rate limit, for kernels with or without netem.
+//! Emulated links with latency, loss, reordering and a rate limit, for kernels with or without netem.
 //!
 //! The bridge ports of the affected hosts are isolated, so the bridge does not forward between them. A relay thread
 //! reads their frames from packet sockets and delivers each one when it is due. Traffic to and from all other hosts
@@ -33,20 +33,40 @@ pub struct LinkProfile {
     pub bits_per_second: Option<u64>,
     /// Capacity of the tail-drop queue in front of the rate limit. The default is 1 MB.
     pub queue_bytes: u64,
+    /// Probability that a packet takes half a millisecond longer, so that later ones overtake it, from 0 to 1.
+    /// A GSO batch counts as one packet.
+    pub reordering: f64,
+    /// A second round-trip time, and how long each of the two lasts before the other replaces it, as when a route changes.
+    pub alternate_rtt: Option<(Duration, Duration)>,
 }
 
 impl Default for LinkProfile {
     fn default() -> Self {
-        Self { rtt: Duration::ZERO, loss: 0.0, bits_per_second: None, queue_bytes: 1_000_000 }
+        Self {
+            rtt: Duration::ZERO,
+            loss: 0.0,
+            bits_per_second: None,
+            queue_bytes: 1_000_000,
+            reordering: 0.0,
+            alternate_rtt: None,
+        }
     }
 }
 
 impl LinkProfile {
+    fn rtts(&self) -> [Duration; 2] {
+        [self.rtt, self.alternate_rtt.map_or(self.rtt, |(rtt, _)| rtt)]
+    }
+
     fn check(&self) -> Result<(), FabricError> {
-        let problem = if self.rtt > Duration::from_secs(60) {
+        let problem = if self.rtts().iter().any(|rtt| *rtt > Duration::from_secs(60)) {
             "the round-trip time must be at most 60 s"
         } else if !(0.0..=1.0).contains(&self.loss) {
             "the loss probability must be 0 to 1"
+        } else if !(0.0..=1.0).contains(&self.reordering) {
+            "the reordering probability must be 0 to 1"
+        } else if self.alternate_rtt.is_some_and(|(_, period)| period.is_zero()) {
+            "the time between two changes of the round-trip time must be positive"
         } else if self.bits_per_second == Some(0) {
             "the rate limit must be positive"
         } else {
@@ -124,11 +144,12 @@ impl Fabric {
 }
 
 fn run(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
-    let delay = profile.rtt / 2;
+    let delay = profile.rtt.min(profile.rtts()[1]) / 2;
     // Sleep 1 % of the delay longer than necessary, so that one wake-up delivers several frames.
     let slack = delay / 100;
     prioritize_thread();
-    let mut uplinks: Vec<_> = (0..ports.len()).map(|i| Uplink::new(profile, i as u64)).collect();
+    let started_at = Instant::now();
+    let mut uplinks: Vec<_> = (0..ports.len()).map(|i| Uplink::new(profile, i as u64, started_at)).collect();
     let mut buffer = vec![0; FRAME_BYTES_MAX];
     while !stop.load(Ordering::Relaxed) {
         let polled_at = Instant::now();

@@ -6,15 +6,23 @@
 //! | [`Requester`] | pulls a range, such as the bytes of a snapshot, with many requests in flight |
 //! | [`Rtt`] | estimates a round-trip time, for timers of your own |
 //!
-//! Times are monotonic nanoseconds. RTT estimation, loss thresholds, probe timeouts and the NewReno congestion window follow
+//! Times are monotonic nanoseconds. RTT estimation, loss thresholds and probe timeouts follow
 //! [RFC 9002](https://www.rfc-editor.org/rfc/rfc9002), with these differences:
 //!
 //! - A retransmission keeps its number, so it gives no RTT sample (Karn's algorithm, RFC 6298).
-//! - The caller chooses the minimum window, which is also the initial one. A loss does not count as congestion
-//!   if the bytes in flight are within that minimum.
-//! - Three timeouts in a row mean that the peer was unreachable. The window is then reset, as on a new path
-//!   (section 9.4 of RFC 9000).
-//! - Packets are not paced.
+//! - After a needless retransmission, a packet is lost only after 3/2 of a round trip, until real losses recur.
+//! - Three timeouts in a row mean that the peer was unreachable. Congestion control then starts afresh, as on a
+//!   new path (section 9.4 of RFC 9000).
+//!
+//! The congestion controller is [BBR](https://datatracker.ietf.org/doc/draft-ietf-ccwg-bbr/). It paces packets at the
+//! measured bandwidth, and tolerates random loss of up to 2 %. It differs from the draft as follows:
+//!
+//! - Its model of the RTT is at least 5 ms, because acks wait for the peer's scheduler and disk.
+//! - It probes for bandwidth after every six rounds, as BBRv1 does, and has no short-term limits. Congestion lowers one
+//!   ceiling on the bytes in flight, which rises again at the pace of a Reno flow's recovery.
+//! - Any loss counts as congestion while the RTT shows a queue. This leaves loss-based flows their share.
+//! - During startup, it paces by the window, as slow start does.
+//! - The caller chooses the minimum window, which is also the initial one.
 //!
 //! # Examples
 //!
@@ -30,20 +38,24 @@
 //! }
 //! assert_eq!(last, 4);
 //!
-//! // The peer has packets 1, 3 and 4.
-//! sender.on_ack(5 * MS, 1);
-//! sender.on_gap(5 * MS, 2..=2);
-//! assert_eq!(sender.next_retransmission(5 * MS), Some(2));
-//! sender.on_ack(10 * MS, 4);
+//! // The peer has packets 1 and 3. Packet 2 may only be late, so the sender waits for 9/8 of a round trip.
+//! sender.on_ack(8 * MS, 1);
+//! sender.on_overtaken(8 * MS, 2..=2);
+//! assert_eq!(sender.retransmit_at(), Some(9 * MS));
+//! assert_eq!(sender.next_retransmission(9 * MS), Some(2));
+//! sender.on_ack(17 * MS, 4);
 //! assert_eq!(sender.bytes_in_flight(), 0);
 //! ```
 
+mod bbr;
+mod delivery;
+mod pacer;
 mod requester;
 mod rtt;
 mod sender;
 #[cfg(test)]
 mod tests;
-mod window;
+mod thresholds;
 
 use std::ops::RangeInclusive;
 
@@ -51,7 +63,7 @@ pub use requester::Requester;
 pub use rtt::Rtt;
 pub use sender::Sender;
 
-/// After this many timeouts without progress, the window starts afresh.
+/// After this many timeouts without progress, congestion control starts afresh.
 const PERSISTENT_TIMEOUTS: u32 = 3;
 
 /// The bounds within which a window and a timeout adapt.
@@ -66,8 +78,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Creates the limits. The window and the timeout start at their lower bounds. After a loss, the window
-    /// grows by `datagram_bytes` per round trip.
+    /// Creates the limits. The window and the timeout start at their lower bounds. `datagram_bytes` is the size
+    /// of a full packet.
     /// Each lower bound is raised to 1 and each upper bound to its lower bound, if necessary.
     pub fn new(
         datagram_bytes: u64,

@@ -3,20 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::window::Window;
+use super::bbr::{Ack, Bbr};
+use super::delivery::Transmission;
+use super::thresholds::Thresholds;
 use super::{Limits, PERSISTENT_TIMEOUTS, Rtt};
-
-/// A request is lost once this many later ones have overtaken it (RFC 9002, section 6.1.1).
-const REORDERING_MAX: u64 = 3;
 
 #[derive(Clone, Debug)]
 struct Request {
     /// The first position that has not arrived.
     start: u64,
+    /// The number of positions that were first requested, and the expected size of their response.
+    length: u64,
     bytes: u64,
     /// The sequence number of this request's latest transmission. All requests share one sequence.
     number: u64,
-    sent_at: u64,
+    sent: Transmission,
     /// Whether the response time is unusable as an RTT sample, for example because the request was retransmitted.
     is_ambiguous: bool,
 }
@@ -24,14 +25,16 @@ struct Request {
 /// Decides which ranges of a transfer to request, and when. Positions can be bytes, ops or any other unit.
 ///
 /// Call [`Self::next_request`] until it returns `None`: at the start, after [`Self::on_received`] and at [`Self::deadline`].
-/// The window shrinks on loss. It also stops growing while queueing has doubled the round-trip time, which
-/// limits the delay that a transfer causes for other traffic.
+/// Requests are paced, so that their responses arrive at about the bandwidth of the path.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Requester {
     limits: Limits,
     rtt: Rtt,
-    window: Window,
+    controller: Bbr,
+    thresholds: Thresholds,
+    /// Whether the pacer has held back the last request.
+    is_paced: bool,
     /// The first position that was never requested.
     next: u64,
     /// Incomplete requests, keyed by end position. Each is also in `in_flight` (transmission number to end
@@ -58,7 +61,9 @@ impl Requester {
         Self {
             limits,
             rtt: Rtt::default(),
-            window: Window::new(limits, 0),
+            controller: Bbr::new(limits),
+            thresholds: Thresholds::default(),
+            is_paced: false,
             next: start,
             pending: BTreeMap::new(),
             in_flight: BTreeMap::new(),
@@ -79,18 +84,18 @@ impl Requester {
         self.pending.values().next().map_or(self.next, |request| request.start)
     }
 
-    /// Returns the time of the next retransmission, or `None` if no request is in flight.
+    /// Returns the time of the next retransmission or paced request, or `None` if no request is in flight.
     pub fn deadline(&self) -> Option<u64> {
         let oldest = &self.pending[self.in_flight.values().next()?];
-        Some(self.probe_at()?.min(self.lost_at(oldest)))
+        let paced_until = if self.is_paced { self.controller.paced_until() } else { u64::MAX };
+        Some(self.probe_at()?.min(self.lost_at(oldest)).min(paced_until))
     }
 
     /// Returns when a request counts as lost because later ones were answered.
     fn lost_at(&self, request: &Request) -> u64 {
         match self.highest_answered.saturating_sub(request.number) {
             0 => u64::MAX,
-            1..REORDERING_MAX => request.sent_at.saturating_add(self.rtt.loss_delay_ns()),
-            _ => 0,
+            distance => self.thresholds.lost_at(request.sent.sent_at, distance, &self.rtt),
         }
     }
 
@@ -99,30 +104,30 @@ impl Requester {
         (!self.in_flight.is_empty()).then(|| self.timer_start.saturating_add(timeout))
     }
 
-    /// Returns the next range to request, if the window allows one. Lost ranges come first.
+    /// Returns the next range to request, if the window and the pacer allow one. Lost ranges come first.
     ///
     /// A new range covers at most `length` positions and does not extend past `end`. `bytes` is the expected
     /// size of its response.
     pub fn next_request(&mut self, now: u64, end: u64, length: u64, bytes: u32) -> Option<Range<u64>> {
+        self.is_paced = false;
         self.mark_lost(now, 0);
         if self.probe_at().is_some_and(|at| now >= at) {
             return self.on_timeout(now);
         }
-        if self.bytes_in_flight >= self.window.bytes() {
+        let (start, end) = (self.next, end.min(self.next.saturating_add(length)));
+        if self.bytes_in_flight >= self.controller.window() || (self.lost.is_empty() && start >= end) {
+            return None;
+        }
+        self.is_paced = !self.in_flight.is_empty() && now < self.controller.paced_until();
+        if self.is_paced {
             return None;
         }
         if let Some(end) = self.lost.pop_first() {
             return self.transmit(now, end);
         }
-        let (start, end) = (self.next, end.min(self.next.saturating_add(length)));
-        if start >= end {
-            return None;
-        }
         self.next = end;
-        self.pending.insert(
-            end,
-            Request { start, bytes: bytes.into(), number: 0, sent_at: now, is_ambiguous: false },
-        );
+        let (length, bytes, sent) = (end - start, bytes.into(), Transmission::default());
+        self.pending.insert(end, Request { start, length, bytes, number: 0, sent, is_ambiguous: false });
         self.transmit(now, end)
     }
 
@@ -132,11 +137,10 @@ impl Requester {
             self.timer_start = now;
         }
         self.transmissions += 1;
-        (request.is_ambiguous, request.number, request.sent_at) =
-            (request.number > 0, self.transmissions, now);
+        (request.is_ambiguous, request.number) = (request.number > 0, self.transmissions);
+        request.sent = self.controller.on_sent(now, request.bytes, self.bytes_in_flight);
         self.in_flight.insert(request.number, end);
         self.bytes_in_flight += request.bytes;
-        self.window.on_sent(self.bytes_in_flight);
         Some(request.start..end)
     }
 
@@ -148,7 +152,7 @@ impl Requester {
         }
         (self.timer_start, self.timeouts) = (now, self.timeouts.saturating_add(1));
         if self.timeouts == PERSISTENT_TIMEOUTS && self.rtt.smoothed_ns().is_some() {
-            self.window = Window::new(self.limits, now);
+            self.controller.reset();
         }
         let end = *self.pending.keys().next()?;
         self.withdraw(end);
@@ -168,10 +172,19 @@ impl Requester {
         while let Some((&number, &end)) = self.in_flight.first_key_value()
             && (number < before || now >= self.lost_at(&self.pending[&end]))
         {
-            self.window.on_loss(now, self.pending[&end].sent_at, self.bytes_in_flight);
+            let (sent_at, bytes) = (self.pending[&end].sent.sent_at, self.missing_bytes(end));
+            self.controller.on_loss(now, sent_at, bytes, self.bytes_in_flight, &self.rtt);
             self.withdraw(end);
             self.lost.insert(end);
         }
+    }
+
+    /// Estimates how many bytes of a request's response have not arrived.
+    fn missing_bytes(&self, end: u64) -> u64 {
+        let Request { start, length, bytes, .. } = self.pending[&end];
+        let arrived = self.out_of_order.range(start..end).map(|(from, to)| to.min(&end) - from);
+        let missing = arrived.fold(end - start, u64::saturating_sub);
+        (u128::from(bytes) * u128::from(missing) / u128::from(length)) as u64
     }
 
     /// Records that the peer is still preparing its response. This restarts the timer without backoff, and
@@ -226,16 +239,17 @@ impl Requester {
     fn complete(&mut self, now: u64, end: u64) {
         self.withdraw(end);
         let Some(done) = self.pending.remove(&end) else { return };
+        let (sent_at, mut rtt) = (done.sent.sent_at, None);
         if !done.is_ambiguous {
             let [longest, shortest] =
-                [done.sent_at, done.sent_at.max(self.ack_elicited_at)].map(|at| now.saturating_sub(at));
+                [sent_at, sent_at.max(self.ack_elicited_at)].map(|at| now.saturating_sub(at));
             self.rtt.record(self.rtt.smoothed_ns().unwrap_or(longest).clamp(shortest, longest));
-            self.highest_answered = self.highest_answered.max(done.number);
+            (self.highest_answered, rtt) = (self.highest_answered.max(done.number), Some(longest));
+        } else {
+            self.thresholds
+                .on_retransmission_acked(now.saturating_sub(sent_at), self.controller.min_rtt_ns());
         }
-        // Despite queueing delay, grow the window until two requests fit. A single request might be
-        // retransmitted every time, and would never give a new RTT sample.
-        if !self.rtt.is_inflated() || self.window.bytes() <= done.bytes {
-            self.window.on_ack(done.sent_at, done.bytes);
-        }
+        let ack = Ack { bytes: done.bytes, latest: done.sent, rtt };
+        self.controller.on_ack(now, &ack, self.bytes_in_flight, &self.rtt);
     }
 }

@@ -13,7 +13,6 @@ pub struct Rtt {
     smoothed: u64,
     variation: u64,
     latest: u64,
-    min: u64,
 }
 
 impl Rtt {
@@ -22,12 +21,11 @@ impl Rtt {
     pub fn record(&mut self, ns: u64) {
         let latest = ns.clamp(1, SAMPLE_MAX_NS);
         *self = match self.smoothed {
-            0 => Self { smoothed: latest, variation: latest / 2, latest, min: latest },
+            0 => Self { smoothed: latest, variation: latest / 2, latest },
             smoothed => Self {
                 smoothed: (7 * smoothed + latest) / 8,
                 variation: (3 * self.variation + smoothed.abs_diff(latest)) / 4,
                 latest,
-                min: self.min.min(latest),
             },
         };
     }
@@ -45,10 +43,5 @@ impl Rtt {
     /// Returns the age at which a missing packet counts as lost (section 6.1.2).
     pub(super) fn loss_delay_ns(&self) -> u64 {
         (self.smoothed.max(self.latest) * 9 / 8).max(GRANULARITY_NS)
-    }
-
-    /// Returns whether queueing has more than doubled the minimum round-trip time.
-    pub(super) fn is_inflated(&self) -> bool {
-        self.latest > 2 * self.min + GRANULARITY_NS
     }
 }

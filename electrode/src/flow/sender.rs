@@ -3,7 +3,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Range, RangeInclusive};
 
-use super::window::Window;
+use super::bbr::{Ack, Bbr};
+use super::delivery::Transmission;
+use super::thresholds::Thresholds;
 use super::{Limits, PERSISTENT_TIMEOUTS, Rtt};
 
 /// The maximum backoff exponent after an ack that gives no RTT sample. Some backoff is kept in case the round
@@ -14,6 +16,8 @@ const RETAINED_BACKOFF_MAX: u32 = 4;
 struct Packet {
     number: u64,
     bytes: u64,
+    first: Transmission,
+    /// The time of the latest transmission.
     sent_at: u64,
     /// Whether a retransmission of this packet is in flight.
     is_resent: bool,
@@ -24,14 +28,21 @@ struct Packet {
 /// Packet numbers must increase and may skip values, so the last op of a batch can serve as its number. The caller keeps the packets
 /// and runs the timer: after [`Self::timeout_ns`] without progress, it calls [`Self::on_timeout`] and sends a probe. The oldest and
 /// the newest unacknowledged packet make a good probe, because they elicit an ack or a gap report.
+///
+/// To pace the flow, send nothing before [`Self::paced_until`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Sender {
     limits: Limits,
     rtt: Rtt,
-    window: Window,
+    controller: Bbr,
+    thresholds: Thresholds,
     packets: VecDeque<Packet>,
     bytes: u64,
+    /// Packets that a later one has overtaken, and that have not reached a loss threshold yet.
+    overtaken: BTreeSet<u64>,
+    /// The first number of the latest packet that is known to have arrived beyond a gap.
+    highest_received: u64,
     lost: BTreeSet<u64>,
     resent_bytes: u64,
     /// Packets up to this number give no RTT sample, because their cumulative ack may have waited for a retransmission.
@@ -47,9 +58,12 @@ impl Sender {
         Self {
             limits,
             rtt: Rtt::default(),
-            window: Window::new(limits, 0),
+            controller: Bbr::new(limits),
+            thresholds: Thresholds::default(),
             packets: VecDeque::new(),
             bytes: 0,
+            overtaken: BTreeSet::new(),
+            highest_received: 0,
             lost: BTreeSet::new(),
             resent_bytes: 0,
             ambiguous_upto: None,
@@ -71,7 +85,7 @@ impl Sender {
 
     /// Returns the congestion window. The bytes in flight can exceed it by one packet, or by more after it has shrunk.
     pub fn window_bytes(&self) -> u64 {
-        self.window.bytes()
+        self.controller.window()
     }
 
     /// Returns the bytes that were sent and not acknowledged.
@@ -79,9 +93,23 @@ impl Sender {
         self.bytes
     }
 
-    /// Returns whether a new packet may be sent.
+    /// Returns whether the congestion window has room for a new packet.
     pub fn has_room(&self) -> bool {
-        self.bytes < self.window.bytes()
+        self.bytes < self.controller.window()
+    }
+
+    /// Returns the earliest time at which the pacer admits another packet, new or retransmitted.
+    pub fn paced_until(&self) -> u64 {
+        self.controller.paced_until()
+    }
+
+    /// Returns when [`Self::next_retransmission`] has a packet that the pacer admits, unless an ack arrives first.
+    pub fn retransmit_at(&self) -> Option<u64> {
+        let at = match self.next_lost() {
+            Some(_) => 0,
+            None => self.first_overtaken()?.1,
+        };
+        Some(at.max(self.paced_until()))
     }
 
     /// Returns whether any packet waits for its retransmission.
@@ -106,38 +134,90 @@ impl Sender {
     /// Panics if `number` is not above those in flight.
     pub fn on_sent(&mut self, now: u64, number: u64, bytes: u32) {
         assert!(self.newest() < Some(number), "packet numbers must increase");
-        self.packets.push_back(Packet { number, bytes: bytes.into(), sent_at: now, is_resent: false });
+        let first = self.controller.on_sent(now, bytes.into(), self.bytes);
+        self.packets.push_back(Packet { number, bytes: bytes.into(), first, sent_at: now, is_resent: false });
         self.bytes += u64::from(bytes);
-        self.window.on_sent(self.bytes);
     }
 
     /// Records a cumulative ack of all packets up to `number`. Call this only if the ack covers new packets.
     pub fn on_ack(&mut self, now: u64, number: u64) {
-        let mut newest = None;
+        let (bytes_before, mut newest) = (self.bytes, None);
         while self.packets.front().is_some_and(|packet| packet.number <= number)
             && let Some(packet) = self.packets.pop_front()
         {
             self.bytes -= packet.bytes;
             self.resent_bytes -= if packet.is_resent { packet.bytes } else { 0 };
+            if packet.is_resent {
+                self.thresholds.on_retransmission_acked(
+                    now.saturating_sub(packet.sent_at),
+                    self.controller.min_rtt_ns(),
+                );
+            }
             let is_ambiguous = self.lost.remove(&packet.number) || packet.is_resent;
-            self.window.on_ack(packet.sent_at, packet.bytes);
-            newest = (!is_ambiguous).then_some(packet);
+            newest = Some((packet, is_ambiguous));
         }
+        self.on_received(number);
         (self.acked_at, self.timeouts, self.backoff_exponent) =
             (now, 0, self.backoff_exponent.min(RETAINED_BACKOFF_MAX));
-        if let Some(packet) = newest.filter(|packet| Some(packet.number) > self.ambiguous_upto) {
-            self.rtt.record(now.saturating_sub(packet.sent_at));
+        let Some((packet, is_ambiguous)) = newest else { return };
+        let rtt = (!is_ambiguous).then(|| now.saturating_sub(packet.sent_at));
+        if let Some(sample) = rtt.filter(|_| Some(packet.number) > self.ambiguous_upto) {
+            self.rtt.record(sample);
             self.backoff_exponent = 0;
+        }
+        let ack = Ack { bytes: bytes_before - self.bytes, latest: packet.first, rtt };
+        self.controller.on_ack(now, &ack, self.bytes, &self.rtt);
+    }
+
+    /// Records that the peer holds all packets up to `number`, although it may acknowledge them only after a sync.
+    /// Those that were overtaken are no longer suspected of being lost.
+    pub fn on_received(&mut self, number: u64) {
+        while self.overtaken.first().is_some_and(|first| *first <= number) {
+            self.overtaken.pop_first();
         }
     }
 
-    /// Records that the peer lacks these packets and has a later one. Marks them as lost, unless a
-    /// retransmission may still be in flight.
+    /// Records that the peer lacks these packets and has the next one.
+    ///
+    /// The network may have reordered them. Each counts as lost once a packet three places later has arrived, or
+    /// 9/8 of a round trip after it was sent. [`Self::retransmit_at`] returns that time.
+    pub fn on_overtaken(&mut self, now: u64, numbers: RangeInclusive<u64>) {
+        let indexes = self.indexes(numbers.clone());
+        if !indexes.is_empty() {
+            self.highest_received = self.highest_received.max(numbers.end().saturating_add(1));
+        }
+        for index in indexes {
+            let Packet { number, is_resent, .. } = self.packets[index];
+            if is_resent {
+                self.on_gap(now, number..=number);
+            } else if !self.lost.contains(&number) {
+                self.overtaken.insert(number);
+            }
+        }
+        self.detect_losses(now);
+    }
+
+    fn detect_losses(&mut self, now: u64) {
+        while let Some((number, _)) = self.first_overtaken().filter(|(_, lost_at)| now >= *lost_at) {
+            self.on_gap(now, number..=number);
+        }
+    }
+
+    /// Returns the number of the oldest overtaken packet, and when it counts as lost.
+    fn first_overtaken(&self) -> Option<(u64, u64)> {
+        let number = *self.overtaken.first()?;
+        let index = self.index_of(number);
+        let distance = self.index_of(self.highest_received).saturating_sub(index);
+        Some((number, self.thresholds.lost_at(self.packets[index].sent_at, distance as u64, &self.rtt)))
+    }
+
+    /// Records that these packets are lost, unless a retransmission may still be in flight. If they may only have
+    /// been reordered, use [`Self::on_overtaken`].
     pub fn on_gap(&mut self, now: u64, numbers: RangeInclusive<u64>) {
         for index in self.indexes(numbers) {
-            let Packet { sent_at, is_resent, .. } = self.packets[index];
-            if (!is_resent || self.is_overdue(now, sent_at)) && self.mark_lost(index) {
-                self.window.on_loss(now, sent_at, self.bytes);
+            let Packet { sent_at, bytes, is_resent, .. } = self.packets[index];
+            if (!is_resent || now >= self.overdue_at(index)) && self.mark_lost(index) {
+                self.controller.on_loss(now, sent_at, bytes, self.bytes, &self.rtt);
                 (self.ambiguous_upto, self.backoff_exponent) = (self.newest(), 0);
             }
         }
@@ -149,22 +229,29 @@ impl Sender {
     /// report. Packets in the range that were already retransmitted are sent again too.
     pub fn on_missing(&mut self, now: u64, numbers: RangeInclusive<u64>) {
         let indexes = self.indexes(numbers);
+        let is_stalled = now.saturating_sub(self.acked_at) >= self.rtt.loss_delay_ns();
         for index in indexes.clone() {
-            let Packet { sent_at, is_resent, .. } = self.packets[index];
-            let is_probe = index == indexes.start || index + 1 == indexes.end;
-            if (is_resent || is_probe) && self.is_overdue(now, sent_at.max(self.acked_at)) {
+            // An overtaken packet needs no probe, and its loss must count as one.
+            let is_probe = (index == indexes.start || index + 1 == indexes.end)
+                && !self.overtaken.contains(&self.packets[index].number);
+            if is_stalled && (self.packets[index].is_resent || is_probe) && now >= self.overdue_at(index) {
                 self.mark_lost(index);
             }
         }
     }
 
+    /// Returns the index of the first packet from `number` on.
+    fn index_of(&self, number: u64) -> usize {
+        self.packets.partition_point(|packet| packet.number < number)
+    }
+
     fn indexes(&self, numbers: RangeInclusive<u64>) -> Range<usize> {
-        self.packets.partition_point(|packet| packet.number < *numbers.start())
+        self.index_of(*numbers.start())
             ..self.packets.partition_point(|packet| packet.number <= *numbers.end())
     }
 
-    fn is_overdue(&self, now: u64, since: u64) -> bool {
-        now.saturating_sub(since) >= self.rtt.loss_delay_ns()
+    fn overdue_at(&self, index: usize) -> u64 {
+        self.packets[index].sent_at.saturating_add(self.rtt.loss_delay_ns())
     }
 
     /// Marks a packet as lost. Returns `false` if it was already marked.
@@ -172,6 +259,7 @@ impl Sender {
         let packet = &mut self.packets[index];
         self.resent_bytes -= if std::mem::take(&mut packet.is_resent) { packet.bytes } else { 0 };
         self.timeouts = 0;
+        self.overtaken.remove(&packet.number);
         self.lost.insert(packet.number)
     }
 
@@ -179,20 +267,23 @@ impl Sender {
     ///
     /// Retransmissions have a window of their own, because the packets behind a gap stay unacknowledged although they have arrived.
     pub fn next_retransmission(&mut self, now: u64) -> Option<u64> {
-        let number = *self.lost.first()?;
-        let index = self.packets.partition_point(|packet| packet.number < number);
-        if index > 0 && self.resent_bytes >= self.window.bytes() {
-            return None;
-        }
+        self.detect_losses(now);
+        let index = self.next_lost()?;
         let packet = &mut self.packets[index];
         (packet.sent_at, packet.is_resent) = (now, true);
+        self.controller.on_sent(now, packet.bytes, self.bytes - packet.bytes);
         self.resent_bytes += packet.bytes;
-        self.window.on_sent(self.resent_bytes);
         self.lost.pop_first()
     }
 
+    /// Returns the index of the first lost packet, if the window admits its retransmission.
+    fn next_lost(&self) -> Option<usize> {
+        let index = self.index_of(*self.lost.first()?);
+        (index == 0 || self.resent_bytes < self.controller.window()).then_some(index)
+    }
+
     /// Records a timeout. This declares nothing lost, because the peer may only be slow.
-    pub fn on_timeout(&mut self, now: u64) {
+    pub fn on_timeout(&mut self, _now: u64) {
         (self.timeouts, self.backoff_exponent) =
             (self.timeouts.saturating_add(1), self.backoff_exponent.saturating_add(1));
         // After a timeout, acks normally give no RTT sample. Allow one if there is no estimate yet, because
@@ -201,7 +292,7 @@ impl Sender {
             self.ambiguous_upto = self.newest();
         }
         if self.timeouts == PERSISTENT_TIMEOUTS {
-            self.window = Window::new(self.limits, now);
+            self.controller.reset();
         }
     }
 

@@ -1,138 +1,126 @@
 //! Tests of loss recovery and congestion control, over a simulated bottleneck.
 
-use std::collections::{BTreeSet, VecDeque};
+mod link;
 
+use self::link::{Cubic, Link, transfers};
 use super::*;
 
 const MS: u64 = 1_000_000;
-const STEP_NS: u64 = 100_000;
 const BYTES: u32 = 1000;
-const PACKETS: u64 = 10_000;
 
 fn limits() -> Limits {
     Limits::new(1000, 10_000..=4_000_000, 5 * MS..=1000 * MS)
 }
 
-/// A bottleneck link with a drop-tail queue. Data packets are delayed by the whole RTT, and acks arrive instantly.
-#[derive(Clone, Debug)]
-struct Link {
-    rtt_ns: u64,
-    packet_ns: u64,
-    queue_packets: u64,
-    loss_percent: u32,
-    rng: fastrand::Rng,
-    free_at: u64,
-    sent: u64,
-    packets: VecDeque<(u64, u64)>,
-}
-
-impl Link {
-    fn new(rtt_ms: u64, mb_per_s: u64, queue_packets: u64, loss_percent: u32) -> Self {
-        let (rtt_ns, packet_ns, rng) = (rtt_ms * MS, MS / mb_per_s, fastrand::Rng::with_seed(1));
-        Self {
-            rtt_ns,
-            packet_ns,
-            queue_packets,
-            loss_percent,
-            rng,
-            free_at: 0,
-            sent: 0,
-            packets: VecDeque::new(),
+#[test]
+fn transfers_fill_link_with_few_retransmissions() {
+    let lossy = |rtt_ms, loss| Link::new(rtt_ms, 100, 10_000).with(|link| link.loss = loss);
+    // Each case transfers 10 MB: (link, maximum duration, maximum packets sent).
+    for (case, (link, ms_max, sent_max)) in [
+        (Link::new(0, 100, 10_000), 120, 10_000),
+        (Link::new(30, 100, 10_000), 400, 10_050),
+        (Link::new(200, 100, 10_000), 2800, 10_100),
+        (Link::new(1, 2, 1000), 5900, 12_000),
+        (Link::new(30, 2, 60), 5900, 11_000),
+        (Link::new(30, 2, 10), 5900, 11_000),
+        (lossy(1, 0.01), 150, 10_500),
+        (lossy(1, 0.2), 10_000, 20_000),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        for (name, mut run) in transfers(&link) {
+            let (ms, sent) = (run.transfer(10_000), run.link.sent);
+            assert!(ms <= ms_max && sent <= sent_max, "{name}, case {case}: {ms} ms, {sent} packets");
         }
     }
-
-    fn send(&mut self, now: u64, number: u64) {
-        self.sent += 1;
-        if self.free_at <= now + self.queue_packets * self.packet_ns
-            && self.rng.u32(..100) >= self.loss_percent
-        {
-            self.free_at = self.free_at.max(now) + self.packet_ns;
-            self.packets.push_back((self.free_at + self.rtt_ns, number));
-        }
-    }
-
-    fn receive(&mut self, now: u64) -> Option<u64> {
-        self.packets.front().filter(|(due, _)| *due <= now)?;
-        self.packets.pop_front().map(|(_, number)| number)
-    }
-}
-
-/// Returns the duration of a transfer in milliseconds.
-fn run(mut is_done: impl FnMut(u64) -> bool) -> u64 {
-    (0..600_000).find(|step| is_done(step * STEP_NS)).expect("the transfer ends") * STEP_NS / MS
-}
-
-fn push(link: &mut Link) -> u64 {
-    let (mut sender, mut out_of_order) = (Sender::new(limits()), BTreeSet::new());
-    let (mut sent, mut acked, mut timer_start) = (0, 0, 0);
-    run(|now| {
-        while let Some(number) = link.receive(now) {
-            out_of_order.extend((number > acked).then_some(number));
-            while out_of_order.remove(&(acked + 1)) {
-                (acked, timer_start) = (acked + 1, now);
-                sender.on_ack(now, acked);
-                // Closing one gap reports the next.
-                sender.on_gap(now, acked + 1..=out_of_order.first().map_or(acked, |next| next - 1));
-            }
-            sender.on_gap(now, out_of_order.range(..number).next_back().unwrap_or(&acked) + 1..=number - 1);
-        }
-        if let Some(next) = out_of_order.first().filter(|_| now % (5 * MS) == 0) {
-            sender.on_missing(now, acked + 1..=next - 1);
-        }
-        if now >= timer_start + sender.timeout_ns() {
-            sender.on_timeout(now);
-            timer_start = now;
-            [acked + 1, sent].into_iter().for_each(|number| link.send(now, number));
-        }
-        while let Some(number) = sender.next_retransmission(now) {
-            link.send(now, number);
-        }
-        while sender.has_room() && sent < PACKETS {
-            sent += 1;
-            sender.on_sent(now, sent, BYTES);
-            link.send(now, sent);
-        }
-        assert!(sender.bytes_in_flight() <= 4_000_000);
-        acked == PACKETS
-    })
-}
-
-fn pull(link: &mut Link) -> u64 {
-    let (mut requester, mut received) = (Requester::new(limits(), 0), BTreeSet::new());
-    let ms = run(|now| {
-        while let Some(number) = link.receive(now) {
-            received.extend(requester.on_received(now, number..number + 1).then_some(number));
-        }
-        while let Some(range) = requester.next_request(now, PACKETS, 4, 4 * BYTES) {
-            range.for_each(|number| link.send(now, number));
-        }
-        requester.received() == PACKETS
-    });
-    assert_eq!(received.len() as u64, PACKETS);
-    ms
 }
 
 #[test]
-fn transfers_fill_link_with_few_retransmissions() {
-    // Each case transfers 10 MB: (link, maximum duration, maximum packets sent).
-    for (link, ms_max, sent_max) in [
-        (Link::new(0, 100, 10_000, 0), 120, 10_000),
-        (Link::new(30, 100, 10_000, 0), 450, 10_050),
-        (Link::new(200, 100, 10_000, 0), 2800, 10_100),
-        (Link::new(1, 2, 1000, 0), 5900, 12_000),
-        (Link::new(30, 2, 60, 0), 5900, 11_000),
-        (Link::new(1, 100, 10_000, 1), 1200, 10_500),
-        (Link::new(1, 100, 10_000, 20), 20_000, 20_000),
-    ] {
-        for (name, transfer) in [("push", push as fn(&mut Link) -> u64), ("pull", pull)] {
-            let mut test_link = link.clone();
-            let ms = transfer(&mut test_link);
+fn random_loss_leaves_most_of_the_bandwidth() {
+    for (loss, share_min) in [(0.001, 0.85), (0.01, 0.5)] {
+        for (name, mut run) in transfers(&Link::new(30, 20, 600).with(|link| link.loss = loss)) {
+            let share = run.saturate(6000);
+            assert!(share >= share_min, "{name} at a loss of {loss}: {share:.2}");
+        }
+    }
+}
+
+#[test]
+fn reordering_causes_almost_no_retransmissions() {
+    // The second distance exceeds the packet threshold.
+    for packets in [2, 16] {
+        for (name, mut run) in
+            transfers(&Link::new(10, 20, 1000).with(|link| link.reordering = (0.01, packets)))
+        {
+            let (ms, sent) = (run.transfer(20_000), run.link.sent);
+            assert!(ms <= 1150 && sent <= 20_040, "{name}, overtaken by {packets}: {ms} ms, {sent} packets");
+        }
+    }
+}
+
+#[test]
+fn a_deep_queue_stays_short() {
+    for (name, mut run) in transfers(&Link::new(30, 2, 1000)) {
+        run.saturate(1000);
+        let mut queue_ms = Vec::new();
+        for _ in 0..100 {
+            run.saturate(100);
+            queue_ms.push(run.link.queue_ns(run.now) / MS);
+        }
+        assert!(queue_ms.iter().all(|ms| *ms <= 60), "{name}: {queue_ms:?} of 500 ms");
+    }
+}
+
+#[test]
+fn group_commit_does_not_throttle_a_flow() {
+    for sync_ms in [1, 4, 20] {
+        for (name, mut run) in
+            transfers(&Link::new(0, 20, 10_000).with(|link| link.ack_period_ns = sync_ms * MS))
+        {
+            run.saturate(500);
+            let share = run.saturate(2000);
+            assert!(share >= 0.9, "{name} with a sync every {sync_ms} ms: {share:.2}");
+        }
+    }
+}
+
+#[test]
+fn a_flow_adapts_to_a_changing_path() {
+    for (name, mut run) in transfers(&Link::new(1, 5, 1000)) {
+        for (rtt_ms, mb_per_s) in [(1, 5), (60, 5), (10, 5), (10, 1), (30, 10), (100, 10)] {
+            (run.link.rtt_ns, run.link.packet_ns) = (rtt_ms * MS, MS / mb_per_s);
+            run.saturate(7000);
+            let (share, queue_ms) = (run.saturate(2000), run.link.queue_ns(run.now) / MS);
             assert!(
-                ms <= ms_max && test_link.sent <= sent_max,
-                "{name}: {ms} ms, {} packets on {link:?}",
-                test_link.sent
+                share >= 0.85 && queue_ms <= 2 * rtt_ms + 20,
+                "{name} at {rtt_ms} ms and {mb_per_s} MB/s: {share:.2}, with a queue of {queue_ms} ms"
             );
         }
+    }
+}
+
+#[test]
+fn a_flow_shares_a_link_with_cubic() {
+    // CUBIC takes most of a queue that is many times the BDP.
+    for (rtt_ms, queue_packets, share_min) in [(1, 100, 0.3), (30, 30, 0.3), (30, 90, 0.3), (30, 1000, 0.1)] {
+        let link = Link::new(rtt_ms, 3, queue_packets).with(|link| link.competitor = Some(Cubic::default()));
+        for (name, mut run) in transfers(&link) {
+            let share = run.saturate(30_000);
+            let cubic = (run.link.competitor.unwrap().delivered * link.packet_ns) as f64 / run.now as f64;
+            assert!(
+                share >= share_min && cubic >= 0.33,
+                "{name} at {rtt_ms} ms with a queue of {queue_packets}: {share:.2} versus {cubic:.2}"
+            );
+        }
+    }
+}
+
+#[test]
+fn pacing_hardly_delays_the_bursts_of_a_light_load() {
+    for (name, mut run) in transfers(&Link::new(30, 500, 10_000)) {
+        let ms: Vec<u64> = (0..40).map(|_| run.transfer(1000)).collect();
+        assert!(ms[5..].iter().all(|ms| *ms <= 38), "{name}: {ms:?}");
     }
 }
 
@@ -163,16 +151,42 @@ fn warm_sender() -> Sender {
 }
 
 #[test]
-fn the_losses_of_one_round_trip_halve_the_window_once() {
+fn heavy_loss_reduces_the_window_once_per_round_trip() {
     let mut sender = warm_sender();
     sender.on_gap(4 * MS, 71..=72);
+    assert_eq!(sender.window_bytes(), 80_000, "two losses may be random");
     sender.on_gap(4 * MS, 80..=140);
-    assert_eq!(sender.window_bytes(), 40_000);
-    assert_eq!(std::iter::from_fn(|| sender.next_retransmission(4 * MS)).count(), 40);
+    assert_eq!(sender.window_bytes(), 56_000);
+    assert_eq!(std::iter::from_fn(|| sender.next_retransmission(4 * MS)).count(), 56);
     sender.on_gap(5 * MS, 71..=71);
     assert_eq!(sender.next_retransmission(5 * MS), None, "the retransmission may be on its way");
     sender.on_gap(6 * MS, 71..=71);
-    assert_eq!((sender.next_retransmission(6 * MS), sender.window_bytes()), (Some(71), 20_000));
+    assert_eq!((sender.next_retransmission(6 * MS), sender.window_bytes()), (Some(71), 56_000));
+}
+
+#[test]
+fn an_overtaken_packet_is_lost_at_either_threshold() {
+    let retransmissions =
+        |sender: &mut Sender, now| std::iter::from_fn(|| sender.next_retransmission(now)).collect::<Vec<_>>();
+    let mut sender = warm_sender();
+    sender.on_overtaken(3 * MS, 71..=72);
+    assert_eq!(retransmissions(&mut sender, 3 * MS), [0u64; 0]);
+    sender.on_received(73);
+    sender.on_overtaken(3 * MS, 80..=80);
+    sender.on_overtaken(3 * MS, 82..=82);
+    assert_eq!(retransmissions(&mut sender, 3 * MS), [80], "packet 83 has arrived, and so have 71 and 72");
+    let overdue_at = 3 * MS + MS * 9 / 8;
+    assert_eq!(sender.retransmit_at(), Some(overdue_at));
+    assert_eq!(retransmissions(&mut sender, overdue_at - 1), [0u64; 0]);
+    assert_eq!(retransmissions(&mut sender, overdue_at), [82]);
+    assert_eq!(sender.retransmit_at(), None);
+
+    // The ack comes too soon for the retransmission, so the original was only late.
+    sender.on_ack(overdue_at, 82);
+    sender.on_overtaken(overdue_at, 90..=100);
+    sender.on_missing(3 * MS + MS * 9 / 4, 83..=90);
+    assert_eq!(sender.retransmit_at(), Some(0));
+    assert_eq!(retransmissions(&mut sender, overdue_at), [83], "only the probe");
 }
 
 #[test]
@@ -209,6 +223,29 @@ fn an_unused_window_does_not_grow() {
         sender.on_ack(number, number);
     }
     assert_eq!(sender.window_bytes(), 10_000);
+}
+
+#[test]
+fn a_response_to_a_repeated_first_request_does_not_end_startup() {
+    // The first timeout is below the round trip, so the response follows the latest repetition closely.
+    let mut requester = Requester::new(Limits::new(1000, 10_000..=4_000_000, 29 * MS..=1000 * MS), 0);
+    for now in [0, 29 * MS] {
+        assert_eq!(requester.next_request(now, 10, 10, 10 * BYTES), Some(0..10));
+    }
+    requester.on_received(30 * MS, 0..10);
+    let (mut in_flight, mut per_round) = (std::collections::VecDeque::new(), [0; 8]);
+    requester.on_keepalive(30 * MS);
+    for now in (30..270).map(|ms| ms * MS) {
+        while let Some((_, range)) = in_flight.front().cloned().filter(|(due, _)| *due <= now) {
+            requester.on_received(now, range);
+            in_flight.pop_front();
+        }
+        while let Some(range) = requester.next_request(now, u64::MAX, 10, 10 * BYTES) {
+            in_flight.push_back((now + 25 * MS, range));
+            per_round[(now / (30 * MS) - 1) as usize] += 1;
+        }
+    }
+    assert!(per_round[7] >= 128, "{per_round:?}");
 }
 
 #[test]

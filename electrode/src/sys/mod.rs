@@ -38,6 +38,19 @@ impl AsRawFd for Poller {
     }
 }
 
+/// Starts to load `bytes` bytes from `start` into the CPU's cache, on x86-64. Any address is allowed.
+#[inline]
+pub fn prefetch(start: *const u8, bytes: usize) {
+    const LINE_BYTES: usize = 64;
+    for _line in (0..bytes).step_by(LINE_BYTES).map(|offset| start.wrapping_add(offset)) {
+        // SAFETY: every x86-64 CPU has this instruction, and it neither faults nor changes memory.
+        #[cfg(target_arch = "x86_64")]
+        unsafe {
+            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T1 }>(_line.cast());
+        }
+    }
+}
+
 /// Converts the return value of a system call that sets `errno`.
 pub(crate) fn checked<T: Default + PartialOrd>(result: T) -> io::Result<T> {
     if result < T::default() { Err(io::Error::last_os_error()) } else { Ok(result) }

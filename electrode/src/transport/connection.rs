@@ -72,7 +72,8 @@ impl Connection {
     }
 
     pub fn deadline(&self) -> Option<u64> {
-        self.in_flight.deadline()
+        let is_paced = self.packets.len() > self.packets_in_flight() && self.in_flight.has_room();
+        self.in_flight.deadline().into_iter().chain(is_paced.then(|| self.in_flight.paced_until())).min()
     }
 
     fn packets_in_flight(&self) -> usize {
@@ -171,7 +172,7 @@ impl Connection {
 
     pub fn take_datagrams(&mut self, now: u64) -> impl Iterator<Item = Vec<u8>> {
         while let Some(packet) = self.packets.get(self.packets_in_flight())
-            && self.in_flight.has_room()
+            && self.in_flight.may_send(now)
         {
             self.in_flight.on_sent(now, packet.len());
             self.queue_packet(self.in_flight.sent());

@@ -41,6 +41,16 @@ impl InFlight {
         self.sender.has_room() && self.sent - self.acked < PACKETS_MAX
     }
 
+    /// Returns the earliest time at which the pacer admits a packet.
+    pub fn paced_until(&self) -> u64 {
+        self.sender.paced_until()
+    }
+
+    /// Returns whether the window and the pacer admit a new packet.
+    pub fn may_send(&self, now: u64) -> bool {
+        self.has_room() && now >= self.paced_until()
+    }
+
     pub fn is_reachable(&self) -> bool {
         self.sender.timeouts() < UNREACHABLE_TIMEOUTS
     }
@@ -69,18 +79,24 @@ impl InFlight {
     }
 
     pub fn on_gap(&mut self, now: u64, numbers: RangeInclusive<u64>) {
-        self.sender.on_gap(now, numbers);
+        self.sender.on_overtaken(now, numbers);
     }
 
+    /// Returns when [`Self::take_retransmissions`] next has work.
     pub fn deadline(&self) -> Option<u64> {
+        self.timeout_at().into_iter().chain(self.sender.retransmit_at()).min()
+    }
+
+    fn timeout_at(&self) -> Option<u64> {
         (self.acked < self.sent).then(|| self.timer_started + self.sender.timeout_ns())
     }
 
     /// Returns the packets to retransmit. These are the lost packets and, if the timer has expired, the first
     /// and last unacknowledged packets as probes.
     pub fn take_retransmissions(&mut self, now: u64) -> Vec<u64> {
-        let mut numbers: Vec<u64> = std::iter::from_fn(|| self.sender.next_retransmission(now)).collect();
-        if self.deadline().is_some_and(|at| at <= now) {
+        let next = || (now >= self.sender.paced_until()).then(|| self.sender.next_retransmission(now))?;
+        let mut numbers: Vec<u64> = std::iter::from_fn(next).collect();
+        if self.timeout_at().is_some_and(|at| at <= now) {
             self.sender.on_timeout(now);
             self.timer_started = now;
             numbers.extend([self.acked + 1, self.sent]);

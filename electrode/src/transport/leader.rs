@@ -10,6 +10,7 @@ use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::{Endpoint, Result, Round};
 
 /// The interval at which the leader polls for acks. The kernel wakes it only for the ack that completes a quorum (L5).
+/// These polls also release paced Prepares, because a pacer pauses only while packets are in flight.
 const ACK_POLL_NS: u64 = 1_000_000;
 /// The memory that a retained Prepare takes besides its payload.
 const PREPARE_OVERHEAD_BYTES: usize = 64;
@@ -192,11 +193,11 @@ impl Leader {
         self.members.iter().filter(|m| m.has_joined && filter(&m.in_flight)).map(|member| member.id).collect()
     }
 
-    /// Broadcasts queued Prepares while a quorum of members have room in their congestion windows. The other
-    /// members catch up by unicast.
+    /// Broadcasts queued Prepares while the congestion windows and pacers of a quorum admit them. Members whose
+    /// window is full catch up by unicast.
     pub fn send(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<()> {
         for Member { id, in_flight, .. } in self.members.iter_mut().filter(|member| member.has_joined) {
-            while in_flight.sent() < self.sent && in_flight.has_room() {
+            while in_flight.sent() < self.sent && in_flight.may_send(now) {
                 in_flight.on_sent(now, self.backlog.get(in_flight.sent() + 1).payload.len());
                 self.backlog.unicast(endpoint, in_flight.sent(), *id)?;
             }
@@ -206,11 +207,11 @@ impl Leader {
         while self.sent < self.backlog.tail() {
             let needed =
                 self.joined(InFlight::is_reachable).intersection(voters).len().min(threshold as usize);
-            let ready = self.joined(|in_flight| in_flight.sent() >= self.sent && in_flight.has_room());
+            let ready = self.joined(|in_flight| in_flight.sent() >= self.sent && in_flight.may_send(now));
             if ready.is_empty() || ready.intersection(voters).len() < needed {
                 break;
             }
-            let targets = ready.intersection(self.joined(|in_flight| in_flight.sent() == self.sent));
+            let targets = self.joined(|in_flight| in_flight.sent() == self.sent && in_flight.has_room());
             (self.sent, self.announced_commit) = (self.sent + 1, commit);
             let payload = &self.backlog.get(self.sent).payload;
             endpoint.abandon_rounds(OpNumber(self.sent.saturating_sub(endpoint.quorum_window().into())));

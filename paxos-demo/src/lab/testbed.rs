@@ -13,6 +13,8 @@ use serde::Serialize;
 use crate::store::VALUE_BYTES_MAX;
 
 const LINKS_HEADING: &str = "Emulated links between replicas (need root; clients bypass them)";
+/// How long each round-trip time lasts with `--alternate-rtt-ms`.
+const RTT_PERIOD: Duration = Duration::from_secs(3);
 
 /// The links between the replicas of a local group.
 #[derive(Copy, Clone, Debug, Default, Args, Serialize)]
@@ -34,6 +36,14 @@ pub struct LinkArgs {
     #[arg(long, help_heading = LINKS_HEADING, value_name = "KB", requires = "link_mbit", allow_negative_numbers = true,
           value_parser = |text: &str| number_in_range(text, 2.0..=100_000.0))]
     queue_kb: Option<f64>,
+    /// Packets that take 0.5 ms longer, so that later ones overtake them.
+    #[arg(long, help_heading = LINKS_HEADING, value_name = "PERCENT", default_value_t, allow_negative_numbers = true,
+          value_parser = |text: &str| number_in_range(text, 0.0..=50.0))]
+    reorder_percent: f64,
+    /// A second round-trip time, in milliseconds. The links switch between the two every 3 seconds.
+    #[arg(long, help_heading = LINKS_HEADING, value_name = "MS", allow_negative_numbers = true,
+          value_parser = |text: &str| number_in_range(text, 0.0..=250.0))]
+    alternate_rtt_ms: Option<f64>,
 }
 
 impl LinkArgs {
@@ -53,6 +63,9 @@ impl LinkArgs {
         profile.loss = self.loss_percent / 100.0;
         profile.bits_per_second = self.link_mbit.map(|mbit| (mbit * 1e6) as u64);
         profile.queue_bytes = self.queue_kb.map_or(profile.queue_bytes, |kb| (kb * 1e3) as u64);
+        profile.reordering = self.reorder_percent / 100.0;
+        profile.alternate_rtt =
+            self.alternate_rtt_ms.map(|ms| (Duration::from_secs_f64(ms / 1e3), RTT_PERIOD));
         profile
     }
 }
@@ -60,6 +73,12 @@ impl LinkArgs {
 impl fmt::Display for LinkArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Links between replicas: {} ms round trip, {} % loss", self.rtt_ms, self.loss_percent)?;
+        if self.reorder_percent > 0.0 {
+            write!(f, ", {} % reordering", self.reorder_percent)?;
+        }
+        if let Some(ms) = self.alternate_rtt_ms {
+            write!(f, ", a round trip of {ms} ms in every other period of {} s", RTT_PERIOD.as_secs())?;
+        }
         if let Some(mbit) = self.link_mbit {
             write!(f, ", {mbit} Mbit/s per sender behind a {} kB queue", self.profile().queue_bytes / 1000)?;
         }
@@ -127,7 +146,15 @@ pub(crate) fn augment(command: clap::Command) -> clap::Command {
         "bench" => BenchOptions::augment_args(command).about(about),
         "rejoin" => RejoinOptions::augment_args(command).about(about),
         "cluster" => Testbed::augment_args(command).about(about).mut_arg("rolling_restart", |arg| {
-            arg.conflicts_with_all(["program", "rtt_ms", "loss_percent", "link_mbit", "queue_kb"])
+            arg.conflicts_with_all([
+                "program",
+                "rtt_ms",
+                "loss_percent",
+                "link_mbit",
+                "queue_kb",
+                "reorder_percent",
+                "alternate_rtt_ms",
+            ])
         }),
         _ => command,
     }

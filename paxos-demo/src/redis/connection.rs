@@ -194,8 +194,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 old => old,
             };
             let available = self.input_limit - self.input.len();
-            // Reserve enough to read a pipeline in one call.
-            self.input.reserve(available.min(INPUT_BYTES));
+            // Reserve enough to read a pipeline, or the rest of a long request, in one call.
+            self.input.reserve(available);
             if self.read_ahead.take(&mut self.input, available) || self.busy_poll().await {
                 continue;
             }
@@ -347,8 +347,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if !self.client.is_authenticated() {
             return false;
         }
-        // The limit never needs to grow further, because the parser rejects longer requests.
-        let input_limit = (2 * self.input_limit).min(wire::REQUEST_BYTES_MAX + INPUT_BYTES);
+        // Each growth copies the input, so the first is larger. The parser rejects requests beyond the last limit.
+        let input_limit =
+            (2 * self.input_limit.max(2 * INPUT_BYTES)).min(wire::REQUEST_BYTES_MAX + INPUT_BYTES);
         let Ok(more) = Arc::clone(&self.budget)
             .try_acquire_many_owned(((input_limit - self.input_limit) / PERMIT_BYTES) as u32)
         else {

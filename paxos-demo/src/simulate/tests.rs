@@ -10,7 +10,7 @@ use super::command::run_seeds;
 use super::seeds::{run_seed, run_with_faults};
 use electrode_replica::Durability;
 use electrode_replica::core::plant::PlantedBug;
-use electrode_replica::simulate::fault_profile::{FaultProfile, LinkModel, MS};
+use electrode_replica::simulate::fault_profile::{FaultProfile, LinkModel, MS, Odds};
 use electrode_replica::simulate::operator;
 
 /// Returns the number of seeds that must pass.
@@ -113,9 +113,17 @@ fn groups_with_torn_logs_resume_unattended() {
 #[test]
 fn groups_make_progress_on_slow_links_with_short_queues() {
     let mut dropped = 0;
-    for seed in 0..by_tier(8, 200) {
+    for seed in 0..by_tier(12, 300) {
         let mut rng = Rng::with_seed(seed);
-        let link = Some(LinkModel { latency_ns: MS, bytes_per_second: 1_000_000, queue_bytes: 1500 });
+        // Every other group also has reordering, and a round trip that changes.
+        let is_unsteady = seed % 2 == 1;
+        let link = Some(LinkModel {
+            latency_ns: MS,
+            bytes_per_second: 1_000_000,
+            queue_bytes: 1500,
+            reorder: if is_unsteady { Odds(20) } else { Odds::NEVER },
+            alternate_latency_ns: is_unsteady.then_some((MS / 10, 70 * MS)),
+        });
         let faults = FaultProfile { link, ..FaultProfile::draw(&mut rng, None, None) };
         // Inject faults for one second.
         let setting = Setting { trace: true, storm_ms: Some(1000), ..Setting::default() };

@@ -32,8 +32,16 @@ impl Arena {
         debug_assert!(self.chunk.is_empty());
         self.chunk.reserve(bytes_max);
         write(&mut self.chunk);
-        self.chunk.split().freeze()
+        split_off_written(&mut self.chunk).freeze()
     }
+}
+
+/// Splits the written bytes off `chunk`, and prefetches as much of the unused rest. The split is an atomic
+/// operation, which would otherwise wait for the cache misses of the next write.
+pub(super) fn split_off_written(chunk: &mut BytesMut) -> BytesMut {
+    let written = chunk.split();
+    electrode::sys::prefetch(chunk.as_ptr(), written.len().min(chunk.capacity()));
+    written
 }
 
 #[cfg(test)]

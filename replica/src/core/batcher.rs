@@ -6,6 +6,7 @@
 //!
 //! A command that does not fit a batch is split into consecutive entries ([`crate::core::large`]).
 
+use super::arena::split_off_written;
 pub use crate::config::Batching;
 use crate::wire::batch::{self, BATCH_HEADER_BYTES, BatchEntry, ENTRY_HEADER_BYTES};
 use bytes::{Bytes, BytesMut};
@@ -170,7 +171,7 @@ impl Batcher {
         ClosedBatch {
             ops: std::mem::take(&mut self.open_ops),
             since: self.open_since,
-            payload: self.open.split(),
+            payload: split_off_written(&mut self.open),
             has_fragment: std::mem::take(&mut self.open_has_fragment),
         }
     }

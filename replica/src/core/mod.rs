@@ -35,6 +35,7 @@ mod durability;
 mod events;
 mod executor;
 mod fingerprints;
+mod history_hash;
 pub(crate) mod identity;
 mod membership;
 mod messages;
@@ -169,7 +170,9 @@ impl<M: StateMachine> Replica<M> {
             Role::Stopped => return None,
             Role::Freezing => NEVER,
             Role::Forming => self.pre_vote.deadline().min(self.bootstrap.deadline()),
-            Role::Leader => self.leader.deadline().min(self.peers.resend_deadline()),
+            Role::Leader => {
+                self.leader.deadline().min(self.peers.resend_deadline()).min(self.pipeline.deadline())
+            }
             Role::Follower => self
                 .follower
                 .deadline()

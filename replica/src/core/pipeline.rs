@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use electrode::types::OpNumber;
+use electrode::types::{OpNumber, ReplicaSet};
 
 use super::batcher::{Batch, Batcher, Batching};
 use super::context::{Context, NEVER};
@@ -36,6 +36,8 @@ pub struct Pipeline {
     /// The last op of each uncommitted batch, and when it was sent.
     in_flight: VecDeque<(OpNumber, u64)>,
     stalled_since: u64,
+    /// When a pacer that holds back the next batch admits it.
+    paced_until: u64,
     unapplied_max: u64,
 }
 
@@ -50,6 +52,7 @@ impl Pipeline {
             batcher,
             in_flight,
             stalled_since: NEVER,
+            paced_until: NEVER,
             unapplied_max: u64::MAX,
         }
     }
@@ -57,6 +60,11 @@ impl Pipeline {
     /// Returns the time since which ops have been in flight without any commit.
     pub fn stalled_since(&self) -> u64 {
         self.stalled_since
+    }
+
+    /// Returns when [`Self::take`] may have a batch although no ack has arrived.
+    pub fn deadline(&self) -> u64 {
+        self.paced_until
     }
 
     pub fn has_queued(&self) -> bool {
@@ -165,13 +173,32 @@ impl Pipeline {
     }
 
     /// Takes the next batch if it may be sent now. Up to `pipeline_batches` may always be in flight. Any
-    /// further batch must be full, and must fit the congestion windows of a quorum.
+    /// further batch must be full, and the congestion windows and pacers of a quorum must admit it.
     pub fn take(&mut self, ctx: &Context, state: &State, peers: &Peers, time_ms: u64) -> Option<Batch> {
-        let is_complete = ctx.config.batching == Batching::One || self.batcher.next_is_ready();
-        let ready = || peers.matching(|peer| peer.activity.progress.is_ready_for(state.last_op().next()));
-        let may_send = self.has_queued()
-            && (!self.is_full(ctx) || (is_complete && state.voters().is_quorum(ready().with(ctx.config.me))));
+        self.paced_until = NEVER;
+        let may_send =
+            self.has_queued() && (!self.is_full(ctx) || self.quorum_admits_next(ctx, state, peers));
         if may_send { self.batcher.take(time_ms) } else { None }
+    }
+
+    fn quorum_admits_next(&mut self, ctx: &Context, state: &State, peers: &Peers) -> bool {
+        if ctx.config.batching != Batching::One && !self.batcher.next_is_ready() {
+            return false;
+        }
+        let (mut ready, mut paced_until) = (ReplicaSet::EMPTY.with(ctx.config.me), NEVER);
+        for member in
+            peers.matching(|peer| peer.activity.progress.is_ready_for(state.last_op().next())).iter()
+        {
+            match peers[member].activity.progress.paced_until() {
+                until if until > ctx.now => paced_until = paced_until.min(until),
+                _ => ready = ready.with(member),
+            }
+        }
+        let admits = state.voters().is_quorum(ready);
+        if !admits {
+            self.paced_until = paced_until;
+        }
+        admits
     }
 
     pub fn on_sent(&mut self, now: u64, last: OpNumber) {

@@ -120,6 +120,8 @@ plants! {
     O10, "D21", "with --operator: the response to a sync request hides a recovery";
     R4, "D20", "unit test only: a member that lost unsynced ops resumes with its own log";
     V5, "D22", "unit test only: a membership change commits before it is synced";
+    S6, "D23", "unit test only: a recycled log segment keeps its salt";
+    S7, "D23", "unit test only: no padding separates a recycled log segment's records from its old contents";
 }
 
 impl PlantedBug {
@@ -129,7 +131,7 @@ impl PlantedBug {
     }
 
     /// Returns whether only a unit test can expose the bug. Random simulations do not cover ordered writes,
-    /// backups, or slow or on-disk state machines.
+    /// backups, or slow or on-disk state machines, and they plant no bugs in the storage.
     pub fn needs_unit_test(self) -> bool {
         matches!(
             self,
@@ -147,6 +149,8 @@ impl PlantedBug {
                 | Self::V5
                 | Self::R4
                 | Self::R3
+                | Self::S6
+                | Self::S7
         )
     }
 
@@ -222,7 +226,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 80);
+        assert_eq!(PlantedBug::ALL.len(), 82);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -3,7 +3,7 @@
 //! Replicas that applied the same ops hold equal services. A [`Snapshot`] is a copy of one.
 
 use crate::core::client_table::{ClientTable, Lookup};
-use crate::core::fingerprints::Fingerprints;
+use crate::core::history_hash::{HistoryHash, Op};
 use crate::core::large::Partial;
 use crate::core::snapshot::{self, Restored, Snapshot, SnapshotError};
 use crate::digest::{Digest, HashChain};
@@ -26,9 +26,7 @@ pub struct Service<M> {
     clock_ms: u64,
     clients: ClientTable,
     partial: Partial,
-    /// A running hash of all applied ops and their results.
-    history: HashChain,
-    fingerprints: Fingerprints,
+    history: HistoryHash,
     /// The last applied voter change.
     voters: Option<Voters>,
     addresses: MemberAddresses,
@@ -51,14 +49,12 @@ impl<M: StateMachine + Default> Service<M> {
 impl<M: StateMachine> Service<M> {
     /// Creates the initial state from `machine`.
     pub fn of(machine: M, client_sessions_max: usize) -> Self {
-        let history = HashChain::default();
         Self {
-            fingerprints: Fingerprints::new(OpNumber(0), fingerprint(history, &machine)),
+            history: HistoryHash::new(OpNumber(0), HashChain::default(), machine.stats().digest),
             machine,
             clock_ms: 0,
             clients: ClientTable::new(client_sessions_max),
             partial: Partial::default(),
-            history,
             voters: None,
             addresses: MemberAddresses::default(),
             invalidations: None,
@@ -83,9 +79,34 @@ impl<M: StateMachine> Service<M> {
         time_ms: u64,
         entry: BatchEntry<'_>,
     ) -> Result<Option<&[u8]>, Halt> {
+        self.execute_op(op, time_ms, entry, false)
+    }
+
+    /// Like [`Self::execute`], but faster for large commands. Call [`Self::end_ops`] before any other method.
+    #[inline]
+    pub(super) fn execute_next(
+        &mut self,
+        op: OpNumber,
+        time_ms: u64,
+        entry: BatchEntry<'_>,
+    ) -> Result<Option<&[u8]>, Halt> {
+        self.execute_op(op, time_ms, entry, true)
+    }
+
+    pub(super) fn end_ops(&mut self) {
+        self.history.flush(&self.partial.command);
+    }
+
+    fn execute_op(
+        &mut self,
+        op: OpNumber,
+        time_ms: u64,
+        entry: BatchEntry<'_>,
+        may_defer: bool,
+    ) -> Result<Option<&[u8]>, Halt> {
         self.clock_ms = self.clock_ms.max(time_ms);
         let at = At::new(op.0, self.clock_ms);
-        let Self { machine, clients, partial, invalidations, .. } = self;
+        let Self { machine, clients, partial, invalidations, history, .. } = self;
         if begin_op(machine, at)
             && let Some(invalidations) = invalidations
         {
@@ -95,6 +116,9 @@ impl<M: StateMachine> Service<M> {
             clients.cancel(cancellation);
         }
         let (voters, address, mut outcome) = (entry.voters(), entry.member_address(), Ok(()));
+        if entry.part == 0 || !partial.continues_with(&entry) {
+            history.flush(&partial.command);
+        }
         let result = match partial.join(&entry) {
             Some(command) if !entry.is_no_op() && voters.is_none() && address.is_none() => {
                 clients.commit(entry.client, entry.request, |response| {
@@ -103,6 +127,9 @@ impl<M: StateMachine> Service<M> {
                             .is_err()
                     {
                         invalidations.everything();
+                    }
+                    if let Some(mut deferred) = history.deferred(command) {
+                        machine.prehash(command, &mut deferred);
                     }
                     outcome = machine.apply(command, at, response);
                     if response.len() > RESPONSE_BYTES_MAX
@@ -119,21 +146,19 @@ impl<M: StateMachine> Service<M> {
             self.voters = Some(Voters::new(op, voters));
         }
         self.addresses.merge(&address);
-        if entry == BatchEntry::RESTART_HISTORY {
-            self.history = HashChain::default();
+        let (op, state_digest) = (Op::new(op, self.clock_ms, &entry), machine.stats().digest);
+        if may_defer && partial.is_waiting() {
+            let end = partial.command.len();
+            history.defer(op, end - entry.command.len()..end, state_digest);
+            return Ok(None);
         }
-        self.history = self
-            .history
-            .word(op.0)
-            .word(self.clock_ms)
-            .word(entry.client)
-            .word(entry.request)
-            .word(u64::from(entry.part) << 16 | u64::from(entry.parts))
-            .bytes(entry.command)
-            .word(u64::from(result.is_some()))
-            // A long response is hashed as empty, so that members with different response limits compute the same hash.
-            .bytes(result.filter(|result| result.len() <= RESPONSE_BYTES_MAX).unwrap_or_default());
-        self.fingerprints.push(op, fingerprint(self.history, machine));
+        history.flush(&partial.command);
+        if entry == BatchEntry::RESTART_HISTORY {
+            history.restart();
+        }
+        // A long response is hashed as empty, so that members with different response limits compute the same hash.
+        let hashed = result.map(|result| if result.len() <= RESPONSE_BYTES_MAX { result } else { &[] });
+        history.push(op, entry.command, hashed, state_digest);
         Ok(result)
     }
 
@@ -193,7 +218,7 @@ impl<M: StateMachine> Service<M> {
     /// `op`.
     pub(crate) fn skip_replay(&mut self, op: OpNumber) -> OpNumber {
         let op = self.on_disk().map_or(op, |machine| OpNumber(machine.skip_replay()));
-        self.fingerprints = Fingerprints::new(op, fingerprint(self.history, &self.machine));
+        self.history = HistoryHash::new(op, self.history.chain(), self.machine.stats().digest);
         op
     }
 
@@ -201,7 +226,7 @@ impl<M: StateMachine> Service<M> {
         Snapshot {
             op: applied,
             clock_ms: self.clock_ms,
-            history: self.history,
+            history: self.history.chain(),
             state_digest: self.machine.stats().digest,
             machine_tag: crate::machine_id::snapshot_tag(&self.machine.machine_id()),
             image,
@@ -231,19 +256,9 @@ impl<M: StateMachine> Service<M> {
     ) -> Result<(Self, OpNumber), SnapshotError> {
         let Restored { op, clock_ms, history, machine, clients, partial, voters, addresses } =
             snapshot::decode(chunks, total_bytes, machine, client_sessions_max)?;
-        let fingerprints = Fingerprints::new(op, fingerprint(history, &machine));
+        let history = HistoryHash::new(op, history, machine.stats().digest);
         Ok((
-            Self {
-                machine,
-                clock_ms,
-                clients,
-                partial,
-                history,
-                fingerprints,
-                voters,
-                addresses,
-                invalidations: None,
-            },
+            Self { machine, clock_ms, clients, partial, history, voters, addresses, invalidations: None },
             op,
         ))
     }
@@ -324,17 +339,17 @@ impl<M: StateMachine> Service<M> {
 
     /// Returns the hashes of the applied history and of the state.
     pub fn digest(&self) -> Digest {
-        Digest { history: self.history.value(), contents: self.machine.stats().digest }
+        Digest { history: self.history.chain().value(), contents: self.machine.stats().digest }
     }
 
     /// Returns the digest after `op` as one number, or `None` if `op` is not applied yet or too old.
     pub fn fingerprint(&self, op: OpNumber) -> Option<u64> {
-        self.fingerprints.get(op)
+        self.history.fingerprints().get(op)
     }
 
     /// Oldest op with a [`Self::fingerprint`].
     pub fn oldest_fingerprint(&self) -> OpNumber {
-        self.fingerprints.first()
+        self.history.fingerprints().first()
     }
 
     /// Returns the number of stored items, or 0 if it is unknown.
@@ -346,11 +361,6 @@ impl<M: StateMachine> Service<M> {
     pub fn client_sessions(&self) -> usize {
         self.clients.len()
     }
-}
-
-/// Combines the history hash and the state digest. They are independent, so a difference in either shows in their XOR.
-fn fingerprint(history: HashChain, machine: &impl StateMachine) -> u64 {
-    history.seed() ^ machine.stats().digest
 }
 
 #[cfg(test)]
@@ -449,6 +459,31 @@ mod tests {
         service.read(&read, &mut result);
         assert_eq!(result, b"\x02value");
         assert!(matches!(service.lookup(1, 1), Lookup::Cached(_)));
+    }
+
+    #[test]
+    fn deferred_hashing_survives_interrupted_and_repeated_commands() {
+        let mut bytes = Vec::new();
+        Command::Set { key: b"k", value: &[7; 500] }.encode(&mut bytes).unwrap();
+        let fragments: Vec<BatchEntry<'_>> = (0..3u16)
+            .zip(bytes.chunks(bytes.len().div_ceil(3)))
+            .map(|(part, command)| BatchEntry { part, parts: 3, ..BatchEntry::whole(1, 1, command) })
+            .chain([BatchEntry::NO_OP, BatchEntry::RESTART_HISTORY])
+            .collect();
+        let (mut rng, mut next) = (fastrand::Rng::with_seed(1), 0);
+        let (mut at_once, mut deferring) = (Service::new(8), Service::new(8));
+        for op in (1..=2000).map(OpNumber) {
+            next = if rng.u8(..4) == 0 { rng.usize(..5) } else { (next + 1) % 3 };
+            let entry = BatchEntry { request: fragments[next].request * (op.0 / 40 + 1), ..fragments[next] };
+            let expected = at_once.apply(op, op.0, entry);
+            assert_eq!(deferring.execute_next(op, op.0, entry).unwrap(), expected);
+            if rng.u8(..8) == 0 {
+                deferring.end_ops();
+                assert_eq!(deferring.digest(), at_once.digest());
+            }
+        }
+        deferring.end_ops();
+        assert!((0..=2000).map(OpNumber).all(|op| deferring.fingerprint(op) == at_once.fingerprint(op)));
     }
 
     #[test]

@@ -431,7 +431,7 @@ impl<M: StateMachine> Driver<M> {
     /// Flushes the send queue, and resends to the peers that a broadcast missed (L7).
     fn send(&mut self) -> Result<(), DriverError> {
         self.endpoint.flush()?;
-        self.persistence.storage.start_writing();
+        self.persistence.start_writing();
         self.timer.on_flush(&self.endpoint, &self.replica, !self.unflushed_broadcasts.is_empty());
         while let Some(op) = self.unflushed_broadcasts.pop() {
             let missed = self.endpoint.take_missed(op);

@@ -17,10 +17,10 @@ pub const MS: u64 = 1_000_000;
 
 /// A probability of one in n. Zero means never.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Odds(u32);
+pub struct Odds(pub u32);
 
 impl Odds {
-    pub(super) const NEVER: Self = Self(0);
+    pub const NEVER: Self = Self(0);
 
     /// Returns `true` with this probability.
     pub(super) fn hit(self, rng: &mut Rng) -> bool {
@@ -52,6 +52,10 @@ pub struct LinkModel {
     pub bytes_per_second: u64,
     /// Capacity of the tail-drop queue, including the frame that is being sent.
     pub queue_bytes: u64,
+    /// A frame is delayed by the time of two more, so that the next one overtakes it.
+    pub reorder: Odds,
+    /// A second one-way delay, and how long each of the two lasts before the other replaces it.
+    pub alternate_latency_ns: Option<(u64, u64)>,
 }
 
 /// The configuration and fault rates of one run.

@@ -75,7 +75,7 @@ impl World {
         if self.links[from][to].blocked || self.loses_clock_report(&frame) {
             return;
         }
-        let enqueue = |model| self.links[from][to].enqueue(model, frame.len(), self.now);
+        let enqueue = |model| self.links[from][to].enqueue(model, frame.len(), self.now, &mut self.rng);
         let Some(delay) = self.profile.link.map_or(Some(0), enqueue) else {
             return trace!(self, "r{from} to r{to}: the link's queue is full");
         };

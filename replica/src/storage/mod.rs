@@ -36,7 +36,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 pub use crate::config::Durability;
 pub use crate::core::{SyncPolicy, SyncStatus};
-pub use disk::HistoryRecord;
+pub use disk::{HistoryRecord, ShortWrite};
 pub use error::StorageError;
 pub use machine_file::check_machine;
 pub use memory::MemoryStorage;
@@ -115,6 +115,12 @@ pub trait Storage: Send {
 
     /// Starts writing the batches that [`Self::enqueue`] has queued.
     fn start_writing(&mut self) {}
+
+    /// Returns the queued writes if they are so few, and the disk so fast, that waking a thread for them would
+    /// take a noticeable share of their time. The caller must then run the result or call [`Self::start_writing`].
+    fn short_write(&self) -> Option<ShortWrite> {
+        None
+    }
 
     /// Durably replaces the log after `keep` with `entries`, and the log up to the snapshot's op with the snapshot.
     ///

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use futures_util::stream;
 use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy};
 use paxos_demo::store::{Command, Outcome};
 use serde::{Deserialize, Serialize};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{CLIENT_PORT, ClientError, Request, Response};
 use crate::raft::log::Log;
@@ -33,12 +34,17 @@ pub struct Args {
     /// Sync the log to this new file.
     #[arg(long, value_name = "FILE")]
     wal: Option<PathBuf>,
+    /// The TCP congestion control for replication [default: the host's].
+    #[arg(long, value_name = "NAME")]
+    tcp_congestion: Option<String>,
     /// The addresses of all members.
     hosts: Vec<IpAddr>,
 }
 
 /// Serves until the process is terminated.
-pub fn run(Args { id, snapshot_entries, wal, hosts }: Args) -> Result<Infallible, Box<dyn Error>> {
+pub fn run(
+    Args { id, snapshot_entries, wal, tcp_congestion, hosts }: Args,
+) -> Result<Infallible, Box<dyn Error>> {
     let (host, size) =
         (*hosts.get(id).ok_or("--id must be less than the number of hosts")?, hosts.len() as u64);
     let config = Config {
@@ -47,8 +53,12 @@ pub fn run(Args { id, snapshot_entries, wal, hosts }: Args) -> Result<Infallible
         ..raft::config()
     };
     let log = wal.as_deref().map(Log::on_disk).transpose()?.unwrap_or_default();
-    let network =
-        Network::<Store>::Tcp(Arc::new(move |target| Box::pin(TcpStream::connect((hosts[target], PORT)))));
+    // Fail now if the kernel lacks the algorithm, because openraft would only keep reconnecting.
+    socket(tcp_congestion.as_deref())?;
+    let network = Network::<Store>::Tcp(Arc::new(move |target| {
+        let (socket, address) = (socket(tcp_congestion.as_deref()), (hosts[target], PORT).into());
+        Box::pin(async move { socket?.connect(address).await })
+    }));
     crate::peers::server::runtime()?.block_on(async {
         let state = State::default();
         let member = Raft::new(id as u64, Arc::new(config.validate()?), network, log, state.clone()).await?;
@@ -59,6 +69,23 @@ pub fn run(Args { id, snapshot_entries, wal, hosts }: Args) -> Result<Infallible
             tokio::spawn(Arc::clone(&node).serve(clients.accept().await?.0));
         }
     })
+}
+
+/// Creates a socket for replication.
+fn socket(congestion_control: Option<&str>) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    let Some(name) = congestion_control else { return Ok(socket) };
+    let (fd, length) = (socket.as_raw_fd(), name.len() as libc::socklen_t);
+    // SAFETY: the pointer and the length describe `name`, which the kernel only reads.
+    if unsafe { libc::setsockopt(fd, libc::IPPROTO_TCP, libc::TCP_CONGESTION, name.as_ptr().cast(), length) }
+        < 0
+    {
+        return Err(io::Error::other(format!(
+            "TCP congestion control {name}: {}",
+            io::Error::last_os_error()
+        )));
+    }
+    Ok(socket)
 }
 
 struct Node {

@@ -360,6 +360,9 @@ impl Slots {
         // SAFETY: within the element, and not written while it is published and unreleased; the borrow of
         // self keeps the mapping.
         let payload = unsafe { std::slice::from_raw_parts(element.add(SLOT_HEADER_BYTES), bytes) };
+        // The log is larger than the CPU's cache, and the next batch is probably as long as this one.
+        let next = self.0.element((header.last.wrapping_add(1) & u64::from(self.0.len - 1)) as u32);
+        crate::sys::prefetch(next, SLOT_HEADER_BYTES + bytes);
         let batch = Logged {
             view: View(header.view),
             first: OpNumber(header.first),

@@ -1,4 +1,4 @@
-//! One host's outgoing link, without I/O: a tail-drop queue, a rate limit, random loss and a delay, in this order.
+//! One host's outgoing link, without I/O: a tail-drop queue, a rate limit, random loss, a delay and reordering, in this order.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -9,10 +9,13 @@ use super::LinkProfile;
 
 /// Bounds the memory of a link without a rate limit. Further frames are dropped.
 const IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
+/// The extra delay of a reordered frame. It is long enough for the receiver to notice the gap.
+const REORDERING_DELAY: Duration = Duration::from_micros(500);
 
 pub(super) struct Uplink {
     profile: LinkProfile,
-    /// Frames with their delivery times, oldest first.
+    started_at: Instant,
+    /// Frames with their delivery times, earliest first.
     frames: VecDeque<(Instant, Vec<u8>)>,
     in_flight_bytes: usize,
     /// The time at which the last queued frame finishes transmitting at the limited rate.
@@ -22,8 +25,16 @@ pub(super) struct Uplink {
 }
 
 impl Uplink {
-    pub fn new(profile: LinkProfile, seed: u64) -> Self {
-        Self { profile, frames: VecDeque::new(), in_flight_bytes: 0, busy_until: None, seed, draws: 0 }
+    pub fn new(profile: LinkProfile, seed: u64, started_at: Instant) -> Self {
+        Self {
+            profile,
+            started_at,
+            frames: VecDeque::new(),
+            in_flight_bytes: 0,
+            busy_until: None,
+            seed,
+            draws: 0,
+        }
     }
 
     /// Queues or drops a frame that occupies `wire_bytes` on the link.
@@ -38,17 +49,26 @@ impl Uplink {
             }
             self.busy_until = Some(departure);
         }
-        if !self.draw_loss() && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX {
-            self.in_flight_bytes += frame.len();
-            self.frames.push_back((departure + self.profile.rtt / 2, frame.to_vec()));
+        if self.draw(self.profile.loss) || self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
+            return;
         }
+        self.in_flight_bytes += frame.len();
+        let extra = if self.draw(self.profile.reordering) { REORDERING_DELAY } else { Duration::ZERO };
+        let due = departure + self.rtt_at(departure) / 2 + extra;
+        self.frames.insert(self.frames.partition_point(|(other, _)| *other <= due), (due, frame.to_vec()));
+    }
+
+    fn rtt_at(&self, time: Instant) -> Duration {
+        let elapsed = time.saturating_duration_since(self.started_at).as_nanos();
+        let changes = self.profile.alternate_rtt.map_or(0, |(_, period)| elapsed / period.as_nanos());
+        self.profile.rtts()[(changes % 2) as usize]
     }
 
     pub fn next_due(&self) -> Option<Instant> {
         self.frames.front().map(|(due, _)| *due)
     }
 
-    /// Removes the oldest frame if it is due.
+    /// Removes the earliest frame if it is due.
     pub fn pop(&mut self, now: Instant) -> Option<Vec<u8>> {
         self.next_due().filter(|due| *due <= now)?;
         let (_, frame) = self.frames.pop_front()?;
@@ -56,10 +76,12 @@ impl Uplink {
         Some(frame)
     }
 
-    fn draw_loss(&mut self) -> bool {
-        self.draws += 1;
-        let random = SipHasher13::new_with_keys(self.seed, self.draws).hash(&[]) as u32;
-        f64::from(random) < self.profile.loss * 2f64.powi(32)
+    fn draw(&mut self, probability: f64) -> bool {
+        probability > 0.0 && {
+            self.draws += 1;
+            let random = SipHasher13::new_with_keys(self.seed, self.draws).hash(&[]) as u32;
+            f64::from(random) < probability * 2f64.powi(32)
+        }
     }
 }
 
@@ -69,24 +91,58 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    /// Returns the first byte of each frame, and the millisecond in which it is delivered.
+    fn deliveries(link: &mut Uplink) -> Vec<(u8, u32)> {
+        let (start, mut delivered) = (link.started_at, Vec::new());
+        for ms in 0..100 {
+            delivered.extend(std::iter::from_fn(|| link.pop(start + ms * MS)).map(|frame| (frame[0], ms)));
+        }
+        assert_eq!(link.in_flight_bytes, 0);
+        delivered
+    }
+
+    #[test]
+    fn later_frames_overtake_a_reordered_one() {
+        let start = Instant::now();
+        let mut link = Uplink::new(LinkProfile { rtt: 10 * MS, ..LinkProfile::default() }, 0, start);
+        for (number, reordering, ms) in [(0, 1.0, 0), (1, 0.0, 0), (2, 0.0, 0), (3, 0.0, 1)] {
+            link.profile.reordering = reordering;
+            link.push(&[number], 100, start + ms * MS);
+        }
+        assert_eq!(deliveries(&mut link), [(1, 5), (2, 5), (0, 6), (3, 6)]);
+    }
+
+    #[test]
+    fn the_round_trip_alternates() {
+        let profile =
+            LinkProfile { rtt: 2 * MS, alternate_rtt: Some((40 * MS, 10 * MS)), ..LinkProfile::default() };
+        let start = Instant::now();
+        let mut link = Uplink::new(profile, 0, start);
+        [0, 10, 20, 30].into_iter().for_each(|ms| link.push(&[ms as u8], 100, start + ms * MS));
+        assert_eq!(deliveries(&mut link), [(0, 1), (20, 21), (10, 30), (30, 50)]);
+    }
+
     #[test]
     fn burst_is_paced_and_tail_dropped() {
-        let profile =
-            LinkProfile { rtt: 30 * MS, bits_per_second: Some(8_000_000), queue_bytes: 3000, loss: 0.0 };
-        let (mut link, start) = (Uplink::new(profile, 0), Instant::now());
+        let profile = LinkProfile {
+            rtt: 30 * MS,
+            bits_per_second: Some(8_000_000),
+            queue_bytes: 3000,
+            ..LinkProfile::default()
+        };
+        let start = Instant::now();
+        let mut link = Uplink::new(profile, 0, start);
         (0..5).for_each(|number| link.push(&[number], 1000, start));
         link.push(&[5], 1000, start + MS);
         // The rate limit allows no burst after an idle period. An idle link accepts a frame that is larger than its queue.
         link.push(&[6], 4000, start + 50 * MS);
-        let delivered: Vec<_> = (0..100).filter_map(|ms| Some((link.pop(start + ms * MS)?[0], ms))).collect();
-        assert_eq!(delivered, [(0, 16), (1, 17), (2, 18), (5, 19), (6, 69)]);
-        assert_eq!(link.in_flight_bytes, 0);
+        assert_eq!(deliveries(&mut link), [(0, 16), (1, 17), (2, 18), (5, 19), (6, 69)]);
     }
 
     #[test]
     fn frames_are_lost_with_the_given_probability() {
         for (loss, expected) in [(0.0, 0..=0), (0.01, 160..=240), (1.0, 20_000..=20_000)] {
-            let mut link = Uplink::new(LinkProfile { loss, ..LinkProfile::default() }, 1);
+            let mut link = Uplink::new(LinkProfile { loss, ..LinkProfile::default() }, 1, Instant::now());
             (0..20_000).for_each(|_| link.push(&[], 100, Instant::now()));
             assert!(expected.contains(&(20_000 - link.frames.len())), "{loss}: {}", link.frames.len());
         }

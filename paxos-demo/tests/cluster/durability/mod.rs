@@ -6,6 +6,7 @@ mod recovery;
 mod testbed;
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use electrode_replica::Durability::{Disk, Memory, Process};
@@ -79,6 +80,34 @@ fn disk_mode_recovers_from_torn_logs() {
         testbed.start(ALL, &[]);
         testbed.assert_no_data_loss();
         assert!(testbed.succeed(0, &["recover"]).contains("needs no recovery"));
+    }
+}
+
+#[test]
+fn recycled_segments_end_cleanly_after_a_power_cut() {
+    for mut testbed in testbeds(electrode_testkit::by_tier(&[Disk][..], &[Disk, Process])) {
+        let mut client = testbed.client(TIMEOUT);
+        let ends_in_recycled_segment = |id: &usize| {
+            let paths = fs::read_dir(testbed.data(*id)).unwrap().map(|entry| entry.unwrap().path());
+            let last = paths
+                .filter(|path| path.to_str().unwrap().contains("/wal-") && path.extension().is_none())
+                .max();
+            // The header's flag for a recycled file is at this offset.
+            let mut flag = [0];
+            fs::File::open(last.unwrap()).is_ok_and(|file| file.read_exact_at(&mut flag, 41).is_ok())
+                && flag == [1]
+        };
+        let is_recycling = (0..200).any(|_| {
+            client.put(b"filler", &vec![7; 1 << 20]).unwrap();
+            ALL.iter().all(ends_in_recycled_segment)
+        });
+        assert!(is_recycling);
+        testbed.write(20);
+        testbed.wait_out_loss_window();
+        testbed.power_cycle(ALL);
+        testbed.start(ALL, &[]);
+        testbed.assert_no_data_loss();
+        assert!(!ALL.iter().any(|id| testbed.has_logged(*id, "the log ends at byte")));
     }
 }
 

@@ -16,8 +16,10 @@ use crate::client::packets::Packets;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{ClientRequest, Fragment, Packet, WINDOW_FRAGMENTS, fragment_bytes_max};
 
-/// The longest command or fragment in one packet to the member in this process.
-const LOCAL_PACKET_BYTES_MAX: usize = 16 * 1024;
+/// The longest command or fragment in one packet to the member in this process. A command that fits is
+/// neither fragmented nor reassembled, which saves two copies. The packet's length must fit in 16 bits.
+const LOCAL_PACKET_BYTES_MAX: usize = 60 * 1024;
+const LOCAL_RETAINED_BYTES: usize = 512 << 10;
 /// The number of requests that use the minimum MTU after a suspected path MTU black hole.
 pub(super) const MIN_MTU_REQUESTS: u32 = 1000;
 
@@ -249,9 +251,9 @@ impl Transfer {
 
     pub fn end(&mut self, route: &Route) {
         if self.upload.take().is_some() {
-            // An idle session keeps only enough memory for an initial window.
-            let packet_bytes = if route.is_local() { LOCAL_PACKET_BYTES_MAX } else { MIN_MTU_PAYLOAD_BYTES };
-            self.burst.clear_to(2 * WINDOW_FRAGMENTS * packet_bytes);
+            // An idle session keeps only enough memory for a short upload.
+            let window_bytes = WINDOW_FRAGMENTS * MIN_MTU_PAYLOAD_BYTES;
+            self.burst.clear_to(if route.is_local() { LOCAL_RETAINED_BYTES } else { 2 * window_bytes });
         }
         (self.download, self.prefix, self.cancelling) = (None, None, None);
     }

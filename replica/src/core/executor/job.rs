@@ -205,12 +205,16 @@ impl<M: StateMachine> Job<M> {
         while self.applied < self.commit
             && let Some(batch) = self.batches.pop_front()
         {
+            if let Some(next) = self.batches.front() {
+                electrode::sys::prefetch(next.payload.as_ptr(), next.payload.len());
+            }
             self.results.failure = self.apply_batch(&batch, may_continue).err();
             if self.applied < batch.last || self.results.failure.is_some() {
                 self.batches.push_front(batch);
                 break;
             }
         }
+        self.service.end_ops();
         if let Some(machine) = self.service.on_disk().filter(|_| self.results.failure.is_none()) {
             match machine.end_batch() {
                 Ok(bytes) => self.results.record_bytes += bytes,
@@ -247,7 +251,7 @@ impl<M: StateMachine> Job<M> {
             }
             let response = self
                 .service
-                .execute(op, time_ms, entry)
+                .execute_next(op, time_ms, entry)
                 .map_err(|halt| Fatal::Halted { op, reason: halt.0 })?;
             self.applied = op;
             if self.keeps_responses && entry.is_last_part() {

@@ -198,7 +198,9 @@ impl<M: StateMachine> Executor<M> {
         self.job.take()
     }
 
-    pub fn return_job(&mut self, ctx: &Context, state: &State, job: Box<Job<M>>) {
+    pub fn return_job(&mut self, ctx: &Context, state: &State, mut job: Box<Job<M>>) {
+        // A panic may have interrupted the job.
+        job.service.end_ops();
         self.job = Some(job);
         if let Some(service) = self.replacement.take() {
             self.replace(ctx, state, service);

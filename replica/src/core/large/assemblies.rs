@@ -11,6 +11,8 @@ use crate::wire::message::{Fragment, READ, Sack};
 const LIMITS: Limits = Limits { entries: 256, bytes: 64 << 20, idle_ns: 10_000_000_000 };
 /// The maximum number of out-of-order byte ranges (runs) per request.
 const RUNS_MAX: usize = 512;
+/// The first allocation for a request. One that fits is never moved.
+const FIRST_ALLOCATION_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default)]
 struct ReassemblyBuffer {
@@ -32,9 +34,11 @@ impl ReassemblyBuffer {
     fn extend(&mut self, offset: usize, bytes: &[u8]) {
         let received = self.bytes.len();
         if let Some(new_bytes) = received.checked_sub(offset).and_then(|overlap| bytes.get(overlap..)) {
-            // Allocate at most twice what has arrived, and never more than the announced total.
+            // Any host can announce a length, so grow only by doubling, and never beyond that length.
             if self.bytes.capacity() < received + new_bytes.len() {
-                self.bytes.reserve_exact(received.clamp(new_bytes.len(), self.total_bytes - received));
+                self.bytes.reserve_exact(
+                    received.max(FIRST_ALLOCATION_BYTES).clamp(new_bytes.len(), self.total_bytes - received),
+                );
             }
             self.bytes.extend_from_slice(new_bytes);
         }

@@ -4,7 +4,7 @@ use super::COMMAND_BYTES_MAX;
 use crate::wire::batch::BatchEntry;
 
 /// Buffer capacity that is retained between commands.
-const RETAINED_CAPACITY: usize = 4096;
+const RETAINED_CAPACITY: usize = 128 << 10;
 
 /// The fragments of the current incomplete command, if any.
 ///
@@ -31,15 +31,14 @@ impl Partial {
         if entry.part == 0 {
             self.drop_command();
             (self.client, self.request, self.fragment_count) = (entry.client, entry.request, entry.parts);
-            self.command.reserve(RETAINED_CAPACITY);
         }
-        let continues = (entry.client, entry.request, entry.part, entry.parts)
-            == (self.client, self.request, self.next_fragment, self.fragment_count);
-        // A correct leader never exceeds the limit, but memory must be bounded regardless.
-        if !continues || self.command.len() + entry.command.len() > COMMAND_BYTES_MAX {
+        if !self.continues_with(entry) {
             self.drop_command();
             return None;
         }
+        // Only the first and the last fragment can be short, so this rarely moves more than the first.
+        let expected = usize::from(self.fragment_count - self.next_fragment) * entry.command.len();
+        self.command.reserve_exact(expected.min(COMMAND_BYTES_MAX - self.command.len()));
         self.command.extend_from_slice(entry.command);
         self.next_fragment += 1;
         if self.next_fragment < self.fragment_count {
@@ -48,6 +47,14 @@ impl Partial {
         // The caller executes the command, and the next op clears the buffer.
         (self.client, self.request, self.next_fragment, self.fragment_count) = (0, 0, 0, 0);
         Some(&self.command)
+    }
+
+    /// Returns whether `entry` is the next fragment of the incomplete command. Any other op drops that command.
+    pub(crate) fn continues_with(&self, entry: &BatchEntry<'_>) -> bool {
+        // A correct leader never exceeds the limit, but memory must be bounded regardless.
+        (entry.client, entry.request, entry.part, entry.parts)
+            == (self.client, self.request, self.next_fragment, self.fragment_count)
+            && self.command.len() + entry.command.len() <= COMMAND_BYTES_MAX
     }
 
     /// Returns whether a command is incomplete.

@@ -92,8 +92,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    pub(crate) fn last_job_ns(&self) -> u64 {
+        self.backlog.last_job_ns()
+    }
+
     pub(super) fn is_machine_slow(&self) -> bool {
-        self.backlog.last_job_ns() > QUICK_JOB_NS
+        self.last_job_ns() > QUICK_JOB_NS
     }
 
     fn deliver_results(&mut self) {

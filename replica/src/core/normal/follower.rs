@@ -116,11 +116,11 @@ impl<M: StateMachine> Replica<M> {
         }
         self.handshake.observe(None, true);
         let entry = LogEntry { view, first, last, payload: self.ctx.payloads.copy(payload) };
-        if let Err(error) = self.state.append(entry.clone()) {
+        if let Err(error) = self.state.append(entry) {
             return self.state.stop(&mut self.ctx, error.into());
         }
         self.ctx.counters.batches_logged += 1;
-        self.store(entry);
+        self.store_last_batch();
         let follower = &mut self.follower;
         if follower.retry_at != NEVER {
             let is_answered = follower.requested > OpNumber(0) && last >= follower.requested;

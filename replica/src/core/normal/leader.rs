@@ -193,13 +193,14 @@ impl<M: StateMachine> Replica<M> {
         assert!(state.is_leader(), "only the leader orders ops");
         let (first, last) = (state.last_op().next(), OpNumber(state.last_op().0 + ops));
         let entry = LogEntry { view: state.view(), first, last, payload: payload.clone() };
-        state.append(entry.clone()).expect("the batch is numbered to continue the log");
+        let reaches_all = self.peers.on_broadcast(ctx, &entry);
+        state.append(entry).expect("the batch is numbered to continue the log");
         self.pipeline.on_sent(ctx.now, last);
         self.reads.lease.on_sent(ctx.now, last);
         self.latencies.queued.record(ctx.now.saturating_sub(queued_at));
         leader.piggybacked_notices =
             leader.piggybacked_notices.saturating_add((leader.notice_at != NEVER).into());
-        if self.peers.on_broadcast(ctx, &entry) {
+        if reaches_all {
             leader.on_broadcast(ctx);
         } else {
             leader.notice_at = NEVER;
@@ -209,7 +210,7 @@ impl<M: StateMachine> Replica<M> {
         leader.compact_at = leader.compact_at.min(ctx.now + ctx.config.heartbeat_ns);
         ctx.counters.prepares += 1;
         ctx.push(Action::Prepare { first, last, commit: state.announced_commit(ctx), payload });
-        self.store(entry);
+        self.store_last_batch();
     }
 
     /// Handles the endpoint's report that a quorum, counting this replica, holds every op up to `op` (L4).

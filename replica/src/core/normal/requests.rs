@@ -320,6 +320,11 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Returns the number of linearizable reads so far, as a leader or a follower.
+    pub(crate) fn reads_accepted(&self) -> u64 {
+        self.ctx.counters.reads + self.ctx.counters.reads_by_tails
+    }
+
     /// Returns whether reads are waiting at this leader.
     pub fn has_reads(&self) -> bool {
         self.reads.waiting() > 0

@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use electrode::types::OpNumber;
 
-use crate::core::log::LogEntry;
 use crate::core::snapshot::SnapshotStream;
 use crate::core::{Action, Replica, Role};
 use crate::machine::StateMachine;
@@ -21,11 +20,13 @@ pub struct SnapshotTrigger {
 }
 
 impl<M: StateMachine> Replica<M> {
-    pub(super) fn store(&mut self, entry: LogEntry) {
+    /// Stores the batch that was just appended to the log.
+    pub(super) fn store_last_batch(&mut self) {
         let Self { ctx, state, snapshot_trigger: trigger, .. } = self;
         if !ctx.config.durable {
             return;
         }
+        let entry = state.log().get(state.last_op()).expect("a batch was just appended").clone();
         trigger.bytes += entry.payload.len() as u64;
         ctx.push(Action::LogAppend(entry));
         if trigger.bytes >= ctx.config.snapshot_bytes

@@ -3,7 +3,10 @@
 //! Each follower has its own congestion window. A follower takes part in broadcasts while it has been sent
 //! the whole log and its window has room. Otherwise it is lagging: the leader sends it batches from the log
 //! as its acks arrive, in bursts that leave room for new Prepares. Ops that a follower reports as missing are
-//! retransmitted immediately. A follower that makes no progress is probed with exponential backoff.
+//! retransmitted once they reach a loss threshold. A follower that makes no progress is probed with exponential backoff.
+//!
+//! The pacers of the fastest quorum time the broadcasts. The other followers' pacers do not exclude them from a
+//! broadcast, because followers probe for bandwidth at different times and would keep dropping out.
 
 use std::collections::BTreeMap;
 
@@ -128,6 +131,10 @@ impl Progress {
         self.sent.next() == first && self.has_room()
     }
 
+    pub fn paced_until(&self) -> u64 {
+        self.flow.paced_until()
+    }
+
     fn has_room(&self) -> bool {
         self.flow.has_room() && self.limit.is_none_or(|(limit, _)| self.sent < limit)
     }
@@ -159,12 +166,13 @@ impl Progress {
         let follower_last_op = follower_last_op.max(self.confirmed()).min(state.last_op());
         let is_stream_intact = (self.base..=self.sent).contains(&follower_last_op);
         let batches_upto = |op| follower_last_op.0 + 1..=state.log().get(op).map_or(op, |entry| entry.last).0;
+        self.flow.on_received(follower_last_op.0);
         match missing {
             _ if !is_stream_intact => self.restart_after(follower_last_op),
-            // Only a gap below `sent` proves a loss. A probe can skip ahead of `sent`, so a longer gap may
+            // Only a gap below `sent` indicates a loss. A probe can skip ahead of `sent`, so a longer gap may
             // include ops that were never sent.
             Missing::Gap { after, upto } if upto < self.sent => {
-                self.flow.on_gap(ctx.now, after.0 + 1..=upto.0)
+                self.flow.on_overtaken(ctx.now, after.0 + 1..=upto.0)
             }
             Missing::Gap { after, upto } => self.flow.on_missing(ctx.now, after.0 + 1..=upto.0),
             Missing::UpTo(upto) => self.flow.on_missing(ctx.now, batches_upto(upto)),
@@ -177,6 +185,8 @@ impl Progress {
         if !is_stream_intact || self.flow.has_lost() {
             self.restart_timer(ctx.now, state.last_op());
             self.send_from_log(ctx, state, to);
+        } else {
+            self.send_at = self.send_at.min(self.flow.retransmit_at().unwrap_or(NEVER));
         }
     }
 
@@ -203,11 +213,16 @@ impl Progress {
         }
         self.send_at = now + PAUSE_NS;
         for _ in 0..BURST_BATCHES {
+            if now < self.flow.paced_until() {
+                self.send_at = self.flow.paced_until();
+                return;
+            }
             let Some(entry) = self.next_batch(now, state) else {
                 let waits_for_window = !self.is_at_limit()
                     && self.flow.timeouts() == 0
                     && (self.sent < state.last_op() || self.flow.has_lost());
-                self.send_at = if waits_for_window { self.poll_at(ctx) } else { NEVER };
+                let poll_at = if waits_for_window { self.poll_at(ctx) } else { NEVER };
+                self.send_at = poll_at.min(self.flow.retransmit_at().unwrap_or(NEVER));
                 return;
             };
             let ops = entry.last.0 - entry.first.0 + 1;
@@ -219,6 +234,13 @@ impl Progress {
                 self.send_at = now + pacer::PAUSE_NS;
                 return;
             }
+        }
+    }
+
+    /// Schedules sending from the log for `at` at the latest, unless the leader only pauses between two bursts.
+    fn send_by(&mut self, now: u64, at: u64) {
+        if self.is_started && self.send_at > now + pacer::PAUSE_NS {
+            self.send_at = self.send_at.min(at);
         }
     }
 
@@ -279,11 +301,8 @@ impl Peers {
         if op == last_op || progress.probe_at > now + progress.flow.timeout_ns() {
             progress.restart_timer(now, last_op);
         }
-        if progress.is_started
-            && progress.send_at == NEVER
-            && (progress.sent < last_op || progress.flow.has_lost())
-        {
-            progress.send_at = now;
+        if progress.sent < last_op || progress.flow.has_lost() {
+            progress.send_by(now, now);
         }
         true
     }
@@ -299,8 +318,8 @@ impl Peers {
                 progress.on_sent(ctx.now, entry);
             } else {
                 reaches_all = false;
-                if progress.is_started && progress.send_at == NEVER && progress.flow.timeouts() == 0 {
-                    progress.send_at = progress.poll_at(ctx);
+                if progress.flow.timeouts() == 0 {
+                    progress.send_by(ctx.now, progress.poll_at(ctx));
                 }
             }
             if progress.probe_at == NEVER {

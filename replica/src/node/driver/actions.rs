@@ -36,6 +36,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     pub(super) fn execute_actions(&mut self) -> Result<(), DriverError> {
+        let mut follows_batch = false;
         loop {
             // A pending metadata write blocks all later actions.
             if let Some(action) = self.persistence.pending.take()
@@ -48,7 +49,11 @@ impl<M: StateMachine> Driver<M> {
             {
                 return Ok(());
             }
-            self.send_calls()?;
+            // Sending or storing a batch gives the node's own sessions nothing to send. Checking takes a lock, which
+            // would wait for the batch's copy.
+            if !follows_batch {
+                self.send_calls()?;
+            }
             // Planted bug P23 delays this update until the replies have been sent.
             if !self.bugs.has(PlantedBug::P23) {
                 self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
@@ -63,9 +68,11 @@ impl<M: StateMachine> Driver<M> {
                 send_replies(endpoint, local, to, observed)
             }) {
                 sent?;
+                follows_batch = false;
                 continue;
             }
             let Some(action) = self.replica.next_action() else { return Ok(()) };
+            follows_batch = matches!(action, Action::Prepare { .. } | Action::LogAppend(_));
             if let Some(observer) = &mut self.inbox.observer {
                 observer.action(&action);
             }

@@ -14,11 +14,15 @@ use crate::core::plant::PlantedBug;
 use crate::core::{Action, Replica};
 use crate::machine::StateMachine;
 use crate::machine::on_disk::Directories;
-use crate::storage::{HistoryRecord, KernelLog, Storage, StorageError, SyncPolicy, SyncStatus};
+use crate::storage::{HistoryRecord, KernelLog, ShortWrite, Storage, StorageError, SyncPolicy, SyncStatus};
 use crate::wire::codec;
 
 /// The minimum time between two writes of the commit number.
 const HISTORY_INTERVAL_NS: u64 = 10_000_000;
+/// For this long after a read, the storage's thread does all writes, so that reads do not wait for a sync.
+const READ_PRIORITY_NS: u64 = 10_000_000;
+/// The storage's thread also does all writes after a job of the state machine that took longer than this.
+const QUICK_JOB_NS: u64 = 100_000;
 
 /// Receives the endpoint's events, and stores drained log entries. A storage error stops the replica.
 pub(super) struct EventSink<'a, M> {
@@ -65,6 +69,10 @@ pub(super) struct Persistence {
     snapshot_bytes_min: Option<u64>,
     /// Whether the endpoint acknowledges on receipt. Otherwise the driver does, after the sync.
     pub acks_early: bool,
+    /// Whether this step leaves a short write to the run loop, instead of waking the storage's thread.
+    pub defers_short_write: bool,
+    /// The number of accepted reads, and until when writes make way for further ones.
+    reads: (u64, u64),
     sync_policy: Option<SyncPolicy>,
     handled_sync: Option<SyncStatus>,
     pinned_log: Option<KernelLog>,
@@ -81,6 +89,8 @@ impl Persistence {
             next_history_write_at: 0,
             snapshot_bytes_min: None,
             acks_early,
+            defers_short_write: false,
+            reads: (0, 0),
             sync_policy: None,
             handled_sync: None,
             pinned_log: None,
@@ -188,7 +198,13 @@ impl Persistence {
         if now >= self.next_history_write_at {
             self.save_history(replica, now, false);
         }
-        self.storage.start_writing();
+        self.start_writing();
+    }
+
+    pub fn start_writing(&mut self) {
+        if !self.defers_short_write || self.storage.short_write().is_none() {
+            self.storage.start_writing();
+        }
     }
 }
 
@@ -206,6 +222,30 @@ impl<M: StateMachine> Driver<M> {
         (self.persistence.pinned_log, self.persistence.state_dirs) = (pinned_log, state_dirs);
         self.persistence.snapshot_bytes_min = Some(self.replica.config().snapshot_bytes);
         self.persistence.update_snapshot_interval(&mut self.replica);
+    }
+
+    /// Decides whether the next step may leave a short write to the run loop. That saves two thread switches, but
+    /// the driver does nothing else during the sync, and the write waits for the step's state machine calls.
+    pub(super) fn defer_short_write(&mut self) {
+        let (now, Self { persistence, replica, .. }) = (self.timer.start_ns, self);
+        let (reads, reads_until) = &mut persistence.reads;
+        if std::mem::replace(reads, replica.reads_accepted()) != *reads {
+            *reads_until = now + READ_PRIORITY_NS;
+        }
+        persistence.defers_short_write =
+            !persistence.acks_early && now >= *reads_until && replica.last_job_ns() <= QUICK_JOB_NS;
+    }
+
+    /// Takes the write that the last step has deferred, or hands it to the storage's thread.
+    pub(super) fn take_short_write(&mut self) -> Option<ShortWrite> {
+        if !std::mem::take(&mut self.persistence.defers_short_write) {
+            return None;
+        }
+        let write = self.persistence.storage.short_write();
+        if write.is_none() {
+            self.persistence.storage.start_writing();
+        }
+        write
     }
 
     /// In `process` mode, brings the endpoint and the storage in line with the replica's sync policy (D19).

@@ -65,15 +65,16 @@ impl<D> Shared<D> {
     }
 
     /// Runs the event loop. `control` is called before each step, and returns the maximum sleep after that
-    /// step, or `None` to stop.
+    /// step, or `None` to stop. Only a loop that has a standby may wait for the disk.
     pub fn run<M: StateMachine>(
         &self,
+        has_standby: bool,
         control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
     ) -> Result<(), DriverError>
     where
         D: BorrowMut<Driver<M>>,
     {
-        run_loop(DriverLock { shared: self, guard: None, jobs: 0 }, control)
+        run_loop(DriverLock { shared: self, guard: None, jobs: 0 }, has_standby, control)
             .or_else(|error| error.map_or(Ok(()), Err))
     }
 }
@@ -89,6 +90,17 @@ impl<D> DriverLock<'_, D> {
     fn slot(&mut self) -> &mut Slot<D> {
         self.guard.get_or_insert_with(|| lock(&self.shared.slot))
     }
+
+    /// Runs `job` with the driver unlocked, and passes it a check for whether it is overdue. Fails if the standby
+    /// has ended the loop meanwhile.
+    fn run_unlocked(&mut self, job: impl FnOnce(&dyn Fn() -> bool)) -> Result<(), Option<DriverError>> {
+        self.jobs += 1;
+        self.shared.running_job.store(self.jobs, Ordering::Relaxed);
+        self.guard = None;
+        job(&|| self.shared.overdue_job.load(Ordering::Relaxed) == self.jobs);
+        self.shared.running_job.store(0, Ordering::Relaxed);
+        if self.slot().driver.is_some() { Ok(()) } else { Err(None) }
+    }
 }
 
 impl<M: StateMachine, D: BorrowMut<Driver<M>>> Host<M> for DriverLock<'_, D> {
@@ -100,17 +112,14 @@ impl<M: StateMachine, D: BorrowMut<Driver<M>>> Host<M> for DriverLock<'_, D> {
     }
 
     fn run(&mut self, mut work: Work<M>) -> Result<Option<Work<M>>, Self::Error> {
-        self.jobs += 1;
-        self.shared.running_job.store(self.jobs, Ordering::Relaxed);
-        self.guard = None;
-        work.run_slice(&|| self.shared.overdue_job.load(Ordering::Relaxed) == self.jobs);
-        self.shared.running_job.store(0, Ordering::Relaxed);
-        if self.slot().driver.is_some() { Ok(Some(work)) } else { Err(None) }
+        self.run_unlocked(|is_overdue| work.run_slice(is_overdue))?;
+        Ok(Some(work))
     }
 }
 
 fn run_loop<M: StateMachine>(
     mut host: DriverLock<'_, impl BorrowMut<Driver<M>>>,
+    has_standby: bool,
     control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
 ) -> Result<(), Option<DriverError>> {
     let (driver, mut rung_at) = (host.driver(), None);
@@ -131,7 +140,15 @@ fn run_loop<M: StateMachine>(
         }
         let Some(sleep_max) = control(driver) else { return Ok(()) };
         driver.poll_reload();
-        let Some((timeout, wake_policy)) = step(&mut host)? else { continue };
+        if has_standby {
+            driver.defer_short_write();
+        }
+        let sleep_plan = step(&mut host)?;
+        if let Some(write) = host.driver().take_short_write() {
+            host.run_unlocked(|_| write.run())?;
+            continue;
+        }
+        let Some((timeout, wake_policy)) = sleep_plan else { continue };
         let driver = host.driver();
         let (timeout, local) = (timeout.min(sleep_max), &mut driver.inbox.local);
         if local.as_ref().is_some_and(|local| local.transport.was_rung()) {
@@ -224,7 +241,8 @@ impl<M: StateMachine> Driver<M> {
     pub fn run_shared(self, stop: &Arc<AtomicBool>) -> Result<Self, DriverError> {
         let (shared, control) =
             (self.share(), &mut |_: &mut Self| (!stop.load(Ordering::Relaxed)).then_some(Duration::MAX));
-        let (outcome, driver) = (catch_unwind(AssertUnwindSafe(|| shared.run(control))), shared.take());
+        let (outcome, driver) =
+            (catch_unwind(AssertUnwindSafe(|| shared.run(false, control))), shared.take());
         outcome.unwrap_or_else(|panic| resume_unwind(panic)).map(|()| driver)
     }
 
@@ -251,7 +269,8 @@ impl<M: StateMachine> Driver<M> {
         sleep_max: Duration,
         mut is_done: impl FnMut(&mut Self) -> bool,
     ) -> Result<(), DriverError> {
-        Shared::new(self)
-            .run(&mut |driver| (!stop.load(Ordering::Relaxed) && !is_done(driver)).then_some(sleep_max))
+        Shared::new(self).run(false, &mut |driver| {
+            (!stop.load(Ordering::Relaxed) && !is_done(driver)).then_some(sleep_max)
+        })
     }
 }

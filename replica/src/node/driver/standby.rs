@@ -3,6 +3,7 @@
 //! A hand-off to an apply thread would cost more than a round over the fast path. So the driver's thread runs
 //! application code itself, but unlocks the driver for that time. The standby thread checks periodically, and
 //! takes over the event loop if two consecutive checks find the same job (a run of state machine calls) in progress.
+//! A short write to the log counts as a job too, so that a stalled disk does not block the protocol.
 
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -45,7 +46,7 @@ impl<M: StateMachine> Driver<M> {
         let (loop_shared, mut loop_control) = (Arc::clone(&shared), control.clone());
         let run = move || {
             set_owner_thread(standby);
-            loop_shared.run(&mut loop_control)
+            loop_shared.run(true, &mut loop_control)
         };
         let (readiness, mut thread) = match readiness.and_then(|fd| Ok((fd, AppThread::spawn(name, run)?))) {
             Ok(started) => started,
@@ -89,6 +90,7 @@ impl<M: StateMachine> Driver<M> {
         // Consumes a late doorbell signal, which would keep the descriptor readable.
         self.inbox.local.iter_mut().for_each(|local| _ = local.consumer.park());
         self.unpark();
+        self.persistence.defers_short_write = false;
         self.endpoint.wake_up();
         let Some(sleep_max) = control(self) else { return Ok(None) };
         self.poll_reload();

@@ -7,12 +7,16 @@
 //! A write rewrites the acknowledged records in its first block with identical bytes. They survive a power
 //! loss as long as sector writes are atomic, which buffered appends also rely on.
 //!
-//! Durability `process` relies on the page cache and does not wait for syncs, so it uses plain appends.
+//! A recycled file needs no preallocation. Each write ends in a little padding, which separates the records from
+//! the old contents, and a full segment is truncated to its records (D23).
+//!
+//! Durability `process` relies on the page cache and does not wait for syncs, so it uses plain appends in a new file.
 
 use std::io;
 
 use super::Options;
-use super::segment::PADDING;
+use super::segment::{self, PADDING};
+use crate::core::plant::PlantedBug;
 use crate::storage::Durability;
 use crate::storage::files::{BLOCK_BYTES, FileWriter};
 
@@ -36,6 +40,8 @@ pub(super) struct Appender {
     committed: u64,
     /// Length of the file, with its padding.
     allocated: u64,
+    /// Whether the file has old contents after the padding.
+    is_recycled: bool,
 }
 
 impl Appender {
@@ -51,18 +57,33 @@ impl Appender {
             written: end,
             committed: end,
             allocated: end,
+            is_recycled: false,
         };
-        appender.offset = appender.next_offset();
-        appender.buffer.extend_from_slice(&contents[appender.offset as usize..]);
+        appender.buffer_last_block(contents);
         appender
     }
 
-    /// Like [`Self::new`], but reuses the buffer's memory.
-    pub(super) fn switch_to(&mut self, file: Box<dyn FileWriter>, contents: &[u8]) {
-        let next = Self::new(file, contents, self.options);
+    /// Continues in a file that starts with `header`, and keeps the buffer's memory.
+    pub(super) fn switch_to(&mut self, file: Box<dyn FileWriter>, header: &[u8], is_recycled: bool) {
+        let end = header.len() as u64;
+        (self.file, self.is_recycled) = (file, is_recycled);
+        (self.written, self.committed, self.allocated) = (end, end, end);
+        self.buffer_last_block(header);
+    }
+
+    fn buffer_last_block(&mut self, contents: &[u8]) {
+        self.offset = self.next_offset();
         self.buffer.truncate(self.start);
-        self.buffer.extend_from_slice(&next.buffer);
-        *self = Self { buffer: std::mem::take(&mut self.buffer), start: self.start, ..next };
+        self.buffer.extend_from_slice(&contents[self.offset as usize..]);
+    }
+
+    /// Returns whether the records, including the buffered ones, have reached the segment's size limit.
+    pub(super) fn is_full(&self) -> bool {
+        self.end() >= self.options.segment_bytes_max
+    }
+
+    fn end(&self) -> u64 {
+        self.offset + (self.buffer.len() - self.start) as u64
     }
 
     /// Returns the offset at which the last committed group ends.
@@ -78,7 +99,7 @@ impl Appender {
 
     /// Writes the buffered records.
     pub(super) fn write(&mut self) -> io::Result<()> {
-        let end = self.offset + (self.buffer.len() - self.start) as u64;
+        let end = self.end();
         if end == self.written {
             return Ok(());
         }
@@ -102,6 +123,11 @@ impl Appender {
     /// Ends the group of written records, with a sync in `disk` mode. Returns whether there were any.
     pub(super) fn commit(&mut self) -> io::Result<bool> {
         let has_records = self.committed < self.written;
+        if has_records && self.is_recycled && self.is_full() {
+            // Every release rejects a full segment that has bytes after its records. All full segments end in about
+            // the same block, so this rarely frees one.
+            self.file.truncate(self.written)?;
+        }
         if has_records && self.options.mode == Durability::Disk {
             self.file.sync()?;
         }
@@ -110,7 +136,7 @@ impl Appender {
     }
 
     fn writes_blocks(&self) -> bool {
-        self.options.mode == Durability::Disk && self.file.supports_write_at()
+        self.is_recycled || (self.options.mode == Durability::Disk && self.file.supports_write_at())
     }
 
     /// Returns the offset of the next write. Block writes start at the beginning of the last partial block
@@ -121,6 +147,10 @@ impl Appender {
 
     /// Returns the end offset, including padding, of a write whose records end at `end`.
     fn padded(&self, end: u64) -> u64 {
+        if self.is_recycled {
+            // Planted bug S7: the old contents follow the records directly.
+            return if self.options.plants.has(PlantedBug::S7) { end } else { segment::padding_end(end) };
+        }
         let preallocates = end > self.allocated && end - self.committed <= SMALL_GROUP_BYTES;
         let wanted = if preallocates { end + PREALLOCATE_BYTES } else { end };
         // Padding stops at the size limit, because every release rejects a full segment that has padding.

@@ -29,6 +29,10 @@ use crate::storage::state_file::StateFile;
 use crate::storage::{Durability, Progress, Storage, StorageError, SyncPolicy, SyncStatus, meta_file};
 use crate::util::lock;
 
+/// The limits of a [`ShortWrite`]: its payload, and the time that the previous group commit took.
+const SHORT_WRITE_BYTES_MAX: usize = 16 << 10;
+const SHORT_WRITE_TIME_MAX: Duration = Duration::from_micros(500);
+
 /// The storage for durability `disk` and `process`.
 pub(super) struct DiskStorage {
     files: Arc<dyn Files>,
@@ -53,11 +57,25 @@ pub(super) struct DiskStorage {
 
 struct Workers {
     threads: Vec<JoinHandle<()>>,
-    /// The writer, if it has no thread of its own.
-    writer: Option<Arc<Mutex<Writer>>>,
+    writer: Arc<Mutex<Writer>>,
+    has_writer_thread: bool,
     syncer: Arc<Mutex<Syncer>>,
     /// Whether each poll writes the log without a sync, as in `process` mode.
     writes_on_poll: bool,
+}
+
+/// Queued writes that the caller can commit on its own thread; see [`Storage::short_write`].
+#[must_use]
+pub struct ShortWrite(Arc<Mutex<Writer>>);
+
+impl ShortWrite {
+    /// Writes and syncs the queued records. The storage's descriptor does not report that, so poll afterwards.
+    pub fn run(self) {
+        // If the writer's thread has the lock, it looks at the queue again before it sleeps.
+        if let Ok(mut writer) = self.0.try_lock() {
+            writer.commit_queued();
+        }
+    }
 }
 
 /// Runs the background work on demand, for deterministic tests and simulations. Nothing becomes durable
@@ -125,40 +143,49 @@ impl DiskStorage {
             mark,
             synced: journal.end(),
         }));
-        let writer = Writer {
+        let free_segments = journal.free_segments();
+        let writer = Arc::new(Mutex::new(Writer {
             shared: Arc::clone(&shared),
             journal,
             files: Arc::clone(&files),
             watermark,
             history,
             mode,
-        };
+            written: Vec::new(),
+        }));
         let staging = StagingArea::new(owner, numbers.clone());
-        let housekeeper =
-            Housekeeper { shared: Arc::clone(&shared), files: Arc::clone(&files), owner, numbers };
+        let housekeeper = Housekeeper {
+            shared: Arc::clone(&shared),
+            files: Arc::clone(&files),
+            owner,
+            numbers,
+            free_segments,
+        };
         let thread = |name: &str, worker: Box<dyn FnOnce() + Send>| {
             thread::Builder::new().name(name.into()).spawn(worker).map_err(io_error("starting a thread for"))
         };
-        let spawn_writer = |writer| thread("wal", Box::new(move || run_writer(writer)));
+        let spawn_writer = || {
+            let (shared, writer) = (Arc::clone(&shared), Arc::clone(&writer));
+            thread("wal", Box::new(move || run(&shared, &shared.writer_wakeup, writer)))
+        };
         let spawn_housekeeper = |keeper| thread("snapshots", Box::new(move || run_housekeeper(keeper)));
-        let unthreaded = |writer| Some(Arc::new(Mutex::new(writer)));
         let spawn_syncer = || {
             let (shared, syncer) = (Arc::clone(&shared), Arc::clone(&syncer));
             thread("wal-sync", Box::new(move || run_syncer(&shared, &syncer)))
         };
-        let (threads, writer, housekeeper) = match (stepped, writes_on_poll) {
-            (true, _) => (Vec::new(), unthreaded(writer), Some(Arc::new(Mutex::new(housekeeper)))),
-            (false, true) => {
-                (vec![spawn_housekeeper(housekeeper)?, spawn_syncer()?], unthreaded(writer), None)
-            }
-            (false, false) => {
-                (vec![spawn_writer(writer)?, spawn_housekeeper(housekeeper)?, spawn_syncer()?], None, None)
-            }
+        let (threads, housekeeper) = match (stepped, writes_on_poll) {
+            (true, _) => (Vec::new(), Some(Arc::new(Mutex::new(housekeeper)))),
+            (false, true) => (vec![spawn_housekeeper(housekeeper)?, spawn_syncer()?], None),
+            (false, false) => (vec![spawn_writer()?, spawn_housekeeper(housekeeper)?, spawn_syncer()?], None),
         };
-        let stepper = writer.clone().zip(housekeeper);
-        let stepper =
-            stepper.map(|(writer, housekeeper)| Stepper { writer, housekeeper, syncer: Arc::clone(&syncer) });
-        let (workers, end) = (Workers { threads, writer, syncer, writes_on_poll }, progress.durable);
+        let stepper = housekeeper.map(|housekeeper| Stepper {
+            writer: Arc::clone(&writer),
+            housekeeper,
+            syncer: Arc::clone(&syncer),
+        });
+        let has_writer_thread = !stepped && !writes_on_poll;
+        let workers = Workers { threads, writer, has_writer_thread, syncer, writes_on_poll };
+        let end = progress.durable;
         Ok((
             Self {
                 files,
@@ -198,16 +225,14 @@ impl DiskStorage {
             if ready(&queue) {
                 return Ok(());
             }
-            queue = match &self.workers.writer {
-                None => {
-                    self.shared.wake_writer();
-                    wait(&self.shared.done, queue)
-                }
-                Some(writer) => {
-                    drop(queue);
-                    step(writer);
-                    self.shared.lock()
-                }
+            queue = if self.workers.has_writer_thread {
+                queue.is_awaited = true;
+                self.shared.wake_writer();
+                wait(&self.shared.done, queue)
+            } else {
+                drop(queue);
+                step(&self.workers.writer);
+                self.shared.lock()
             };
         }
     }
@@ -261,12 +286,25 @@ impl Storage for DiskStorage {
     }
 
     fn start_writing(&mut self) {
-        if std::mem::take(&mut self.must_wake) {
-            match &self.workers.writer {
-                Some(writer) if self.syncs_at_once => _ = step(writer),
-                _ => self.shared.wake_writer(),
-            }
+        if !std::mem::take(&mut self.must_wake) {
+            return;
         }
+        if self.syncs_at_once && !self.workers.has_writer_thread {
+            step(&self.workers.writer);
+        } else if !self.shared.lock().commands.is_empty() {
+            self.shared.wake_writer();
+        }
+    }
+
+    fn short_write(&self) -> Option<ShortWrite> {
+        if !self.must_wake || !self.workers.has_writer_thread {
+            return None;
+        }
+        let queue = self.shared.lock();
+        let is_writer_idle = queue.done + queue.commands.len() as u64 == queue.queued;
+        let is_short = queue.bytes <= SHORT_WRITE_BYTES_MAX && queue.commit_time <= SHORT_WRITE_TIME_MAX;
+        (is_writer_idle && is_short && !queue.commands.is_empty())
+            .then(|| ShortWrite(Arc::clone(&self.workers.writer)))
     }
 
     fn enqueue(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
@@ -326,8 +364,8 @@ impl Storage for DiskStorage {
     }
 
     fn poll(&mut self) -> Result<Progress, StorageError> {
-        if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.writes_on_poll) {
-            step(writer);
+        if self.workers.writes_on_poll {
+            step(&self.workers.writer);
         }
         let progress;
         (progress, self.status) = self.shared.poll()?;
@@ -363,8 +401,8 @@ impl Storage for DiskStorage {
             // The panic hook has already reported any panic of the thread.
             let _ = thread.join();
         }
-        if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.writes_on_poll) {
-            while step(writer) {}
+        if self.workers.writes_on_poll {
+            while step(&self.workers.writer) {}
         }
         if has_threads {
             lock(&self.workers.syncer).step(true);
@@ -392,9 +430,9 @@ trait Worker {
     fn has_work(queue: &Queue) -> bool;
 }
 
-impl Worker for Writer {
+impl Worker for Arc<Mutex<Writer>> {
     fn step(&mut self) -> bool {
-        Self::step(self)
+        step(self)
     }
 
     fn has_work(queue: &Queue) -> bool {
@@ -410,11 +448,6 @@ impl Worker for Housekeeper {
     fn has_work(queue: &Queue) -> bool {
         queue.snapshot.is_some() || !queue.garbage.is_empty()
     }
-}
-
-fn run_writer(writer: Writer) {
-    let shared = Arc::clone(&writer.shared);
-    run(&shared, &shared.writer_wakeup, writer);
 }
 
 fn run_housekeeper(housekeeper: Housekeeper) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use electrode::types::{OpNumber, View};
 
 use super::appender::Appender;
+use super::free_segments::FreeSegments;
 use super::record::{self, Install};
 use super::replay::Replayed;
 use super::segment;
@@ -15,7 +16,8 @@ use super::wal_index::{Span, WalIndex};
 use super::watermark::Position;
 use super::{BatchLocation, FileNumbers, Options, Owner};
 use crate::core::log::LogEntry;
-use crate::storage::files::{Files, Unsynced, write_atomic};
+use crate::core::plant::PlantedBug;
+use crate::storage::files::{Access, FileWriter, Files, Unsynced, write_atomic};
 use crate::storage::{Durability, Progress, StorageError};
 
 pub(super) struct Journal {
@@ -25,6 +27,7 @@ pub(super) struct Journal {
     index: WalIndex<BatchLocation>,
     /// The consecutive numbers of all segments. The last one is being written.
     segments: VecDeque<u64>,
+    free: FreeSegments,
     options: Options,
     appender: Appender,
     salt: u32,
@@ -40,7 +43,7 @@ pub(super) struct Journal {
 impl Journal {
     /// Creates the first segment of a new log.
     pub(super) fn create(files: &dyn Files, owner: Owner) -> Result<(), StorageError> {
-        let header = segment::header(owner, 1, fastrand::u32(..), OpNumber(0));
+        let header = segment::header(owner, 1, fastrand::u32(..), OpNumber(0), false);
         write_atomic(files, &segment::name(1), &[&header]).map(drop)
     }
 
@@ -69,6 +72,7 @@ impl Journal {
             replay_bytes: replay_bytes(&locations),
             index: locations,
             segments,
+            free: FreeSegments::default(),
             options,
             appender: Appender::new(file, &last.bytes[..last.valid_bytes], options),
             salt: last.salt,
@@ -92,17 +96,25 @@ impl Journal {
         self.snapshot.map(|(snapshot, _)| snapshot)
     }
 
+    pub(super) fn free_segments(&self) -> FreeSegments {
+        self.free.clone()
+    }
+
     /// See [`crate::storage::Storage::is_snapshot_premature`].
     pub(super) fn is_snapshot_premature(&self) -> bool {
         self.snapshot.is_some_and(|(snapshot, _)| self.replay_bytes < snapshot.bytes)
     }
 
-    /// Takes the names of obsolete files. They must be removed in this order, the oldest first.
+    /// Takes the names of obsolete files. They must be retired in this order, the oldest first.
     pub(super) fn take_garbage(&mut self) -> Vec<String> {
         std::mem::take(&mut self.garbage)
     }
 
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
+        if self.appender.is_full() {
+            // Split the group, so that all segments have about the same length and can replace each other.
+            self.commit()?;
+        }
         let location = BatchLocation::new(entry, self.current_segment());
         self.index.append(location)?;
         self.replay_bytes += location.replay_bytes;
@@ -170,7 +182,7 @@ impl Journal {
             self.find_obsolete();
             self.garbage.append(&mut self.replaced);
         }
-        if self.appender.committed() >= self.options.segment_bytes_max {
+        if self.appender.is_full() {
             self.begin_segment()?;
         }
         Ok(self.progress())
@@ -191,6 +203,7 @@ impl Journal {
 
     fn set_snapshot(&mut self, snapshot: SnapshotRef) {
         self.replay_bytes = replay_bytes(&self.index);
+        self.free.set_needed(snapshot.bytes.div_ceil(self.options.segment_bytes_max.max(1)));
         if let Some((old, _)) = self.snapshot.replace((snapshot, self.current_segment())) {
             self.replaced.push(snapshot_file::name(old.number));
         }
@@ -204,14 +217,37 @@ impl Journal {
 
     fn begin_segment(&mut self) -> Result<(), StorageError> {
         let number = self.current_segment() + 1;
-        let salt = fastrand::u32(..);
-        let header = segment::header(self.owner, number, salt, self.index.end());
-        let unsynced = Unsynced(Arc::clone(&self.files));
-        let files: &dyn Files = if self.options.mode == Durability::Disk { &*self.files } else { &unsynced };
-        self.appender.switch_to(write_atomic(files, &segment::name(number), &[&header])?, &header);
-        self.salt = salt;
+        let (name, is_synced) = (segment::name(number), self.options.mode == Durability::Disk);
+        // D23: counting up from a random salt gives a recycled file another one than its old records have.
+        // Planted bug S6 keeps the salt.
+        self.salt = self.salt.wrapping_add((!self.options.plants.has(PlantedBug::S6)).into());
+        let free = self.free.take(&*self.files, if is_synced { Access::Direct } else { Access::Buffered })?;
+        let is_recycled = free.is_some();
+        let header = segment::header(self.owner, number, self.salt, self.index.end(), is_recycled);
+        let file = match free {
+            Some((free_name, mut file)) => {
+                let recycled = self.recycle(&mut *file, &free_name, &name, &header);
+                recycled.map(|()| file).map_err(StorageError::io("writing", self.files.path(&name)))?
+            }
+            None if is_synced => write_atomic(&*self.files, &name, &[&header])?,
+            None => write_atomic(&Unsynced(Arc::clone(&self.files)), &name, &[&header])?,
+        };
+        self.appender.switch_to(file, &header, is_recycled);
         self.segments.push_back(number);
         Ok(())
+    }
+
+    /// Turns a free segment into an empty one. In `disk` mode, the file gets its name only once its header is durable.
+    fn recycle(&self, file: &mut dyn FileWriter, from: &str, to: &str, header: &[u8]) -> std::io::Result<()> {
+        let is_synced = self.options.mode == Durability::Disk;
+        let mut block = header.to_vec();
+        block.resize(segment::padding_end(header.len() as u64) as usize, segment::PADDING);
+        file.write_at(0, &block)?;
+        if is_synced {
+            file.sync()?;
+        }
+        self.files.rename(from, to)?;
+        if is_synced { self.files.sync_dir() } else { Ok(()) }
     }
 
     /// Marks the segments before both the first live batch and the snapshot's record as garbage.

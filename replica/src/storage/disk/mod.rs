@@ -13,17 +13,18 @@
 //! | `wal-N` | consecutive log segments; only the last one grows, up to 16 MiB |
 //! | `snapshot-N` | the snapshot that the log last referred to |
 //! | `*.damaged-N` | unusable files, set aside for the operator |
-//! | `*.new` | not finished; removed at start |
+//! | `*.new` | not finished, or a free segment; removed at start |
 //!
 //! # Records
 //!
 //! The log is append-only. A record is a batch, a reference to a stored snapshot, or an *installation*, which
 //! replaces the log's suffix: the last op to keep, an optional snapshot, and the batches that follow. An
 //! installation and its snapshot file take effect only if all its records are present, so it is atomic (U6,
-//! P7). Segments are deleted oldest first, once a snapshot covers them.
+//! P7). Segments are retired oldest first, once a snapshot covers them, and later segments recycle their files (D23).
 //!
-//! With durability `disk`, the last segment is preallocated: padding follows its records, and later records overwrite it. Versions
-//! 0.1.0 and 0.1.1 cut the padding off as a torn tail.
+//! With durability `disk`, the last segment is preallocated: padding follows its records, and later records overwrite it. In a
+//! recycled file, the padding ends at a block boundary, and the old contents follow. Older releases cut off as a torn tail what
+//! they do not know: 0.1.0 and 0.1.1 the padding, and all of them the old contents.
 //!
 //! # Crash recovery
 //!
@@ -40,6 +41,7 @@
 //! same reason, the next start rewrites the last segment, because reads may return data that is not on disk.
 
 mod appender;
+mod free_segments;
 mod handle;
 mod history;
 mod journal;
@@ -65,7 +67,7 @@ use std::time::Duration;
 
 use electrode::types::{OpNumber, ReplicaId};
 
-pub use handle::Stepper;
+pub use handle::{ShortWrite, Stepper};
 pub use history::HistoryRecord;
 pub(super) use open::{FoundLog, open};
 pub(super) use sync_mark::SyncMark;
@@ -74,6 +76,7 @@ use super::files::Files;
 use super::{Durability, LOSS_WINDOW_DEFAULT, StorageError};
 use crate::core::identity::Entropy;
 use crate::core::log::LogEntry;
+use crate::core::plant::PlantedBugs;
 
 /// The replica and configuration that the files belong to.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -134,6 +137,7 @@ pub(super) struct Options {
     /// Whether the caller streams the snapshot through [`super::Storage::open_snapshot`], instead of getting it in memory.
     pub(super) streams_snapshot: bool,
     pub(super) entropy: Entropy,
+    pub(super) plants: PlantedBugs,
 }
 
 impl Options {
@@ -147,6 +151,7 @@ impl Options {
             acks_after_sync: false,
             streams_snapshot: false,
             entropy: super::state_file::host_entropy(),
+            plants: PlantedBugs::NONE,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::mpsc::Sender;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use electrode::types::{OpNumber, View};
 
@@ -40,6 +41,10 @@ pub(super) struct Queue {
     /// The total numbers of queued and of completed commands.
     pub(super) queued: u64,
     pub(super) done: u64,
+    /// How long the last group commit of log records took.
+    pub(super) commit_time: Duration,
+    /// Whether a thread waits for commands to complete. A notification costs a system call even without waiters.
+    pub(super) is_awaited: bool,
     pub(super) progress: Progress,
     /// Whether the log is still smaller than the last snapshot, so that a new snapshot is not worth writing.
     pub(super) is_snapshot_premature: bool,
@@ -90,6 +95,8 @@ impl Shared {
                 bytes: 0,
                 queued: 0,
                 done: 0,
+                commit_time: Duration::MAX,
+                is_awaited: false,
                 progress,
                 is_snapshot_premature: false,
                 failed: None,

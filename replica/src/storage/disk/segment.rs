@@ -1,4 +1,5 @@
-//! A WAL segment: a header, then records. The last segment may end in padding.
+//! A WAL segment: a header, then records. The last segment may end in padding and, if it recycles a file, in that
+//! file's old contents. Old records fail their checksums, because they have another salt (D23).
 //!
 //! A new segment is renamed into place only after its header and the whole previous segment are synced. So
 //! only the unsynced tail of the last segment can be torn.
@@ -11,7 +12,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use super::Owner;
 use super::record::{self, Record};
 use crate::storage::StorageError;
-use crate::storage::files::Files;
+use crate::storage::files::{BLOCK_BYTES, Files};
 
 const MAGIC: [u8; 8] = *b"elecwal\n";
 const VERSION: u32 = 1;
@@ -31,13 +32,21 @@ struct Header {
     end: U64,
     config_hash: U64,
     id: u8,
-    zero: [u8; 3],
+    /// 1 if the segment overwrites an older one. Earlier releases write 0 and ignore this field.
+    is_recycled: u8,
+    zero: [u8; 2],
     /// Covers the preceding fields.
     crc: U32,
 }
 
 /// Bytes before the first record.
 pub(super) const HEADER_BYTES: usize = size_of::<Header>();
+
+/// Returns where the padding ends that follows the records of a recycled segment. It is at least as long as a
+/// record header, so that damage to a record cannot easily imitate it.
+pub(super) fn padding_end(records_end: u64) -> u64 {
+    (records_end + record::HEADER_BYTES as u64).next_multiple_of(BLOCK_BYTES as u64)
+}
 
 /// Returns the file name of a segment.
 pub(super) fn name(number: u64) -> String {
@@ -51,7 +60,7 @@ pub(super) fn number(file: &str) -> Option<u64> {
 }
 
 /// Encodes a segment's header.
-pub(super) fn header(owner: Owner, number: u64, salt: u32, end: OpNumber) -> Vec<u8> {
+pub(super) fn header(owner: Owner, number: u64, salt: u32, end: OpNumber, is_recycled: bool) -> Vec<u8> {
     let mut header = Header {
         magic: MAGIC,
         version: VERSION.into(),
@@ -60,7 +69,8 @@ pub(super) fn header(owner: Owner, number: u64, salt: u32, end: OpNumber) -> Vec
         end: end.0.into(),
         config_hash: owner.config_hash.into(),
         id: owner.id.0,
-        zero: [0; 3],
+        is_recycled: is_recycled.into(),
+        zero: [0; 2],
         crc: 0.into(),
     };
     header.crc = header.checksum().into();
@@ -123,7 +133,8 @@ pub(super) fn scan(
         reason,
     };
     let bytes = Bytes::from(files.read(&name).map_err(StorageError::io("reading", files.path(&name)))?);
-    let (salt, end) = check_header(files, owner, number, &bytes)?;
+    let header = check_header(files, owner, number, &bytes)?;
+    let (salt, end) = (header.salt.get(), OpNumber(header.end.get()));
 
     let mut records = Vec::new();
     let mut at = HEADER_BYTES;
@@ -135,9 +146,8 @@ pub(super) fn scan(
                 at = next;
             }
             Err(reason) => {
-                let is_padding =
-                    tolerance != Tolerance::Strict && bytes[at..].iter().all(|byte| *byte == PADDING);
-                torn = (!is_padding).then_some(reason);
+                torn =
+                    (tolerance == Tolerance::Strict || !is_clean_end(&header, &bytes, at)).then_some(reason);
                 break;
             }
         }
@@ -161,12 +171,17 @@ pub(super) fn scan(
     Ok(Scan { salt, end, records, valid_bytes: at, torn, bytes })
 }
 
-fn check_header(
-    files: &dyn Files,
-    owner: Owner,
-    number: u64,
-    bytes: &[u8],
-) -> Result<(u32, OpNumber), StorageError> {
+/// Returns whether only padding and, in a recycled file, old contents follow the records that end at `at`.
+fn is_clean_end(header: &Header, bytes: &[u8], at: usize) -> bool {
+    let old_contents_at = match header.is_recycled {
+        0 => bytes.len(),
+        _ => bytes.len().min(padding_end(at as u64) as usize),
+    };
+    bytes[at..old_contents_at].iter().all(|byte| *byte == PADDING)
+        && !record::proves_synced_beyond(bytes, old_contents_at, 0, header.salt.get())
+}
+
+fn check_header(files: &dyn Files, owner: Owner, number: u64, bytes: &[u8]) -> Result<Header, StorageError> {
     let path = || files.path(&name(number));
     let damaged = |reason: &str| StorageError::Damaged { path: path(), offset: 0, reason: reason.into() };
     let (header, _) = Header::read_from_prefix(bytes).map_err(|_| damaged("truncated header"))?;
@@ -188,7 +203,7 @@ fn check_header(
     if found != owner.config_hash {
         return Err(StorageError::WrongConfig { path: path(), found, expected: owner.config_hash });
     }
-    Ok((header.salt.get(), OpNumber(header.end.get())))
+    Ok(header)
 }
 
 /// Returns the offset of a final `Install` record that lacks some of its batches.

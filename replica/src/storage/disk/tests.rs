@@ -8,6 +8,7 @@ mod faults;
 mod model;
 mod power;
 mod preallocation;
+mod recycling;
 mod staging;
 
 use electrode::types::{OpNumber, View};

@@ -5,15 +5,18 @@ use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Instant;
 
+use super::free_segments::FreeSegments;
 use super::history::HistoryFile;
 use super::journal::Journal;
 use super::queue::{Command, Shared};
 use super::snapshot_file::{self, SnapshotRef, SnapshotWriteError, Source};
 use super::watermark::Watermark;
 use super::{FileNumbers, Owner};
+use crate::core::log::LogEntry;
 use crate::machine::panic_message;
-use crate::storage::files::{Files, remove_in_order};
+use crate::storage::files::Files;
 use crate::storage::{Durability, Progress, StorageError};
 
 /// Writes the log.
@@ -24,11 +27,23 @@ pub(super) struct Writer {
     pub(super) watermark: Watermark,
     pub(super) history: HistoryFile,
     pub(super) mode: Durability,
+    /// The batches of the last group. Releasing their shared payloads is slow, so it follows the replica's wake-up.
+    pub(super) written: Vec<LogEntry>,
 }
 
 impl Writer {
-    /// Commits all queued commands as one group. Returns false if there were none or the storage has failed.
+    /// Like [`Self::commit_queued`], but also wakes the replica.
     pub(super) fn step(&mut self) -> bool {
+        let has_committed = self.commit_queued();
+        if has_committed && self.shared.has_writer() {
+            self.shared.signal(&mut self.shared.lock());
+        }
+        self.written.clear();
+        has_committed
+    }
+
+    /// Commits all queued commands as one group. Returns false if there were none or the storage has failed.
+    pub(super) fn commit_queued(&mut self) -> bool {
         let commands = {
             let mut queue = self.shared.lock();
             if queue.failed.is_some() || queue.commands.is_empty() {
@@ -37,11 +52,15 @@ impl Writer {
             queue.bytes = 0;
             std::mem::take(&mut queue.commands)
         };
-        let count = commands.len() as u64;
+        let (count, end, started) =
+            (commands.len() as u64, self.journal.end(), (self.mode == Durability::Disk).then(Instant::now));
         match self.commit_group(commands) {
             Ok((progress, mut garbage)) => {
                 let mut queue = self.shared.lock();
                 queue.progress = progress;
+                if let Some(started) = started.filter(|_| self.journal.end() != end) {
+                    queue.commit_time = started.elapsed();
+                }
                 queue.is_snapshot_premature = self.journal.is_snapshot_premature();
                 queue.done += count;
                 if self.mode == Durability::Disk {
@@ -50,8 +69,7 @@ impl Writer {
                 if queue.backlog.add(self.journal.end(), garbage) {
                     self.shared.syncer_wakeup.notify_one();
                 }
-                if self.shared.has_writer() {
-                    self.shared.signal(&mut queue);
+                if std::mem::take(&mut queue.is_awaited) {
                     self.shared.done.notify_all();
                 }
                 true
@@ -65,9 +83,13 @@ impl Writer {
 
     fn commit_group(&mut self, commands: VecDeque<Command>) -> Result<(Progress, Vec<String>), StorageError> {
         let mut replies = Vec::new();
+        self.written.clear();
         for command in commands {
             match command {
-                Command::Append(entry) => self.journal.append(&entry)?,
+                Command::Append(entry) => {
+                    self.journal.append(&entry)?;
+                    self.written.push(entry);
+                }
                 Command::RecordSnapshot(snapshot) => self.journal.record_snapshot(snapshot)?,
                 Command::History { record, sync } => self.history.write(&*self.files, &record, sync)?,
                 // Replace the log's suffix after op `keep`.
@@ -94,16 +116,17 @@ impl Writer {
     }
 }
 
-/// Writes snapshots and deletes files.
+/// Writes snapshots and retires obsolete files.
 pub(super) struct Housekeeper {
     pub(super) shared: Arc<Shared>,
     pub(super) files: Arc<dyn Files>,
     pub(super) owner: Owner,
     pub(super) numbers: FileNumbers,
+    pub(super) free_segments: FreeSegments,
 }
 
 impl Housekeeper {
-    /// Deletes the obsolete files and writes the pending snapshot. Returns false if there was no work or the storage has failed.
+    /// Retires the obsolete files and writes the pending snapshot. Returns false if there was no work or the storage has failed.
     pub(super) fn step(&mut self) -> bool {
         let (garbage, snapshot) = {
             let mut queue = self.shared.lock();
@@ -112,8 +135,8 @@ impl Housekeeper {
             }
             (std::mem::take(&mut queue.garbage), queue.snapshot.take())
         };
-        let removed = remove_in_order(&*self.files, &Vec::from(garbage));
-        let written = removed
+        let retired = self.free_segments.retire(&*self.files, &Vec::from(garbage));
+        let written = retired
             .map_err(SnapshotWriteError::from)
             .and_then(|()| snapshot.map(|s| self.write(s)).transpose());
         match written {

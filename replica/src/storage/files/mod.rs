@@ -27,6 +27,16 @@ const SYNC_EVERY_BYTES: usize = 8 << 20;
 /// Direct I/O needs this alignment of the offset, length and memory address.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
+/// How [`FileWriter::write_at`] writes aligned blocks.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Access {
+    /// Bypasses the page cache, if the file system can.
+    Direct,
+    /// Writes to the page cache.
+    Buffered,
+}
+
 /// A flat directory.
 pub trait Files: Send + Sync {
     /// Lists the names of all regular files.
@@ -39,6 +49,11 @@ pub trait Files: Send + Sync {
     }
     /// Creates or truncates a file.
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>>;
+    /// Opens an existing file to overwrite it with [`FileWriter::write_at`] and [`FileWriter::truncate`]. If this
+    /// is unsupported, as by default, the storage removes the file and creates another.
+    fn reopen(&self, _name: &str, _access: Access) -> io::Result<Box<dyn FileWriter>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Renames a file, replacing any file named `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
@@ -79,8 +94,12 @@ pub trait FileWriter: Send {
         false
     }
     /// Writes all of `bytes` at `offset`, which is at most the file's length. Afterwards, the caller may use
-    /// only this method and [`Self::sync`].
+    /// only this method, [`Self::truncate`] and [`Self::sync`].
     fn write_at(&mut self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Shortens the file to `length`. Only files from [`Files::reopen`] need this.
+    fn truncate(&mut self, _length: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }

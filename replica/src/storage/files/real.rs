@@ -2,12 +2,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 
-use super::{BLOCK_BYTES, FileWriter, Files};
+use super::{Access, BLOCK_BYTES, FileWriter, Files};
 use crate::storage::StorageError;
 
 #[cfg(feature = "simulation")]
@@ -123,6 +123,15 @@ impl Files for RealFiles {
         }))
     }
 
+    fn reopen(&self, name: &str, access: Access) -> io::Result<Box<dyn FileWriter>> {
+        let file = File::options().write(true).open(self.writable(name)?)?;
+        if file.metadata()?.nlink() > 1 {
+            // The other name may belong to a copy of this directory, which must not change.
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        Ok(Box::new(RealWriter { file, is_direct: false, direct_unsupported: access == Access::Buffered }))
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.writable(from)?, self.path.join(to))
     }
@@ -159,7 +168,7 @@ struct RealWriter {
     file: File,
     /// `O_DIRECT` is set.
     is_direct: bool,
-    /// The file system has no direct I/O, or needs a larger alignment.
+    /// The caller wants no direct I/O, or the file system has none or needs a larger alignment.
     direct_unsupported: bool,
 }
 
@@ -212,6 +221,10 @@ impl FileWriter for RealWriter {
             self.with_direct(false)?.write_all_at(&bytes[written..], offset + written as u64)?;
         }
         Ok(())
+    }
+
+    fn truncate(&mut self, length: u64) -> io::Result<()> {
+        self.file.set_len(length)
     }
 
     fn sync(&mut self) -> io::Result<()> {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fastrand::Rng;
 
-use super::{FileWriter, Files};
+use super::{Access, FileWriter, Files};
 
 /// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
@@ -65,6 +65,8 @@ struct Inode {
     /// The earlier contents of the sectors whose fsync failed. Later fsyncs do not write them, so a power
     /// loss always reverts them.
     stale: BTreeMap<usize, Vec<Vec<u8>>>,
+    /// The bytes that a truncation has removed since the last fsync. A power loss may bring them back.
+    truncated: Vec<u8>,
 }
 
 /// An atomic change of the directory.
@@ -183,6 +185,8 @@ impl Inode {
     /// Simulates a power loss. Each overwritten sector may revert independently. Only a prefix of the
     /// unsynced appends survives, and sectors within it may be zeroed.
     fn lose_power(&mut self, rng: &mut Rng) {
+        let (length, is_truncated) = (self.bytes.len(), !self.truncated.is_empty());
+        self.bytes.append(&mut self.truncated);
         for (at, versions) in std::mem::take(&mut self.overwritten) {
             if let Some(old) = versions.get(rng.usize(..=versions.len())) {
                 self.bytes[at..at + old.len()].copy_from_slice(old);
@@ -190,6 +194,10 @@ impl Inode {
         }
         for (at, versions) in std::mem::take(&mut self.stale) {
             self.bytes[at..at + versions[0].len()].copy_from_slice(&versions[0]);
+        }
+        if is_truncated && rng.bool() {
+            self.bytes.truncate(length);
+            self.synced = self.synced.min(length);
         }
         let kept = rng.usize(self.synced..=self.bytes.len());
         self.bytes.truncate(kept);
@@ -212,6 +220,10 @@ impl Inode {
 
     fn sync(&mut self) {
         self.overwritten.clear();
+        if !std::mem::take(&mut self.truncated).is_empty() {
+            let length = self.bytes.len();
+            self.stale.retain(|at, versions| at + versions[0].len() <= length);
+        }
         self.synced = self.bytes.len();
     }
 
@@ -219,7 +231,7 @@ impl Inode {
     fn fail_to_sync(&mut self) {
         self.stale.append(&mut self.overwritten);
         self.holes.push(self.synced..self.bytes.len());
-        self.synced = self.bytes.len();
+        self.synced = self.synced.max(self.bytes.len());
     }
 }
 
@@ -285,6 +297,14 @@ impl Files for SimFiles {
         disk.change(true, Change { unlink: None, link: Some((name.into(), inode)) })?;
         disk.inodes.push(Inode::default());
         Ok(Box::new(SimWriter { files: self.clone(), inode, generation: disk.generation }))
+    }
+
+    fn reopen(&self, name: &str, _: Access) -> io::Result<Box<dyn FileWriter>> {
+        let disk = self.disk();
+        if disk.is_append_only {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        Ok(Box::new(SimWriter { files: self.clone(), inode: disk.inode(name)?, generation: disk.generation }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -373,6 +393,20 @@ impl FileWriter for SimWriter {
             return Err(error);
         }
         disk.inodes[self.inode].write_at(0, bytes);
+        Ok(())
+    }
+
+    /// A write between a truncation and its sync is not modelled, because the storage makes none.
+    fn truncate(&mut self, length: u64) -> io::Result<()> {
+        let disk = &mut *self.files.disk();
+        if self.generation != disk.generation {
+            return Err(io::Error::other("the process has died"));
+        }
+        if let Outcome::Fails(error) = disk.operation(false) {
+            return Err(error);
+        }
+        let inode = &mut disk.inodes[self.inode];
+        inode.truncated = inode.bytes.split_off(length as usize);
         Ok(())
     }
 

@@ -195,7 +195,7 @@ fn wrong_durability_is_rejected() {
 /// Builds a segment of arbitrary records with valid checksums.
 fn forged(number: u64, end: u64, records: &[(u8, u64, u64, u64)]) -> Vec<u8> {
     let owner = Owner { id: ID, config_hash: HASH };
-    let mut bytes = segment::header(owner, number, 7, OpNumber(end));
+    let mut bytes = segment::header(owner, number, 7, OpNumber(end), false);
     for &(kind, a, b, c) in records {
         let synced = bytes.len() as u64;
         let entry = LogEntry {
