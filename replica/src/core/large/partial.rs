@@ -5,6 +5,8 @@ use crate::wire::batch::BatchEntry;
 
 /// Buffer capacity that is retained between commands.
 const RETAINED_CAPACITY: usize = 128 << 10;
+/// The buffer grows ahead by at most this many announced fragments.
+const RESERVED_FRAGMENTS_MAX: u16 = 64;
 
 /// The fragments of the current incomplete command, if any.
 ///
@@ -36,9 +38,11 @@ impl Partial {
             self.drop_command();
             return None;
         }
-        // Only the first and the last fragment can be short, so this rarely moves more than the first.
-        let expected = usize::from(self.fragment_count - self.next_fragment) * entry.command.len();
-        self.command.reserve_exact(expected.min(COMMAND_BYTES_MAX - self.command.len()));
+        if self.command.capacity() - self.command.len() < entry.command.len() {
+            // Only the first and the last fragment can be short, so this one predicts the others.
+            let fragments = (self.fragment_count - self.next_fragment).min(RESERVED_FRAGMENTS_MAX);
+            self.command.reserve(usize::from(fragments) * entry.command.len());
+        }
         self.command.extend_from_slice(entry.command);
         self.next_fragment += 1;
         if self.next_fragment < self.fragment_count {

@@ -19,6 +19,11 @@ const SEGMENTS_MIN: u64 = 8;
 #[derive(Clone, Default)]
 pub(super) struct FreeSegments(Arc<Mutex<Pool>>);
 
+pub(super) struct FreeSegment {
+    pub(super) name: String,
+    pub(super) file: Box<dyn FileWriter>,
+}
+
 #[derive(Default)]
 struct Pool {
     names: Vec<String>,
@@ -54,15 +59,15 @@ impl FreeSegments {
         pool.names.len() as u64 >= SEGMENTS_MIN.max(pool.needed.saturating_mul(2))
     }
 
-    /// Opens a free segment, and returns it with its name. Returns `None` if the caller must create a file instead.
+    /// Opens a free segment. Returns `None` if the caller must create a file instead.
     pub(super) fn take(
         &self,
         files: &dyn Files,
         access: Access,
-    ) -> Result<Option<(String, Box<dyn FileWriter>)>, StorageError> {
+    ) -> Result<Option<FreeSegment>, StorageError> {
         let Some(name) = lock(&self.0).names.pop() else { return Ok(None) };
         match files.reopen(&name, access) {
-            Ok(file) => Ok(Some((name, file))),
+            Ok(file) => Ok(Some(FreeSegment { name, file })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 remove_in_order(files, &[name]).map(|()| None)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use electrode::types::{OpNumber, View};
 
 use super::appender::Appender;
-use super::free_segments::FreeSegments;
+use super::free_segments::{FreeSegment, FreeSegments};
 use super::record::{self, Install};
 use super::replay::Replayed;
 use super::segment;
@@ -225,7 +225,7 @@ impl Journal {
         let is_recycled = free.is_some();
         let header = segment::header(self.owner, number, self.salt, self.index.end(), is_recycled);
         let file = match free {
-            Some((free_name, mut file)) => {
+            Some(FreeSegment { name: free_name, mut file }) => {
                 let recycled = self.recycle(&mut *file, &free_name, &name, &header);
                 recycled.map(|()| file).map_err(StorageError::io("writing", self.files.path(&name)))?
             }
