@@ -348,7 +348,8 @@ impl Bbr {
         let gain = if self.phase == Phase::Startup { 3.0 } else { 2.0 };
         let mut target = self.bdp(gain).saturating_add(self.extra_acked.get() as u64);
         if self.phase == Phase::Startup {
-            target = target.max(self.window);
+            // Until the first measurement, the window grows as in slow start.
+            target = if self.bandwidth.get() == 0.0 { window_max } else { target.max(self.window) };
         }
         // An underused window reveals nothing about the path, so it does not grow (RFC 9002, section 7.8).
         let grown = self.window.saturating_add(acked).min(self.peak.saturating_mul(2)).max(self.window);

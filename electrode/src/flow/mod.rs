@@ -65,6 +65,9 @@ pub use sender::Sender;
 
 /// After this many timeouts without progress, congestion control starts afresh.
 const PERSISTENT_TIMEOUTS: u32 = 3;
+/// The maximum backoff exponent after an ack that gives no RTT sample. Some backoff is kept in case the round
+/// trip now exceeds the timeout.
+const RETAINED_BACKOFF_MAX: u32 = 4;
 
 /// The bounds within which a window and a timeout adapt.
 #[derive(Copy, Clone, Debug)]

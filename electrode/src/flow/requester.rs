@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::bbr::{Ack, Bbr};
 use super::delivery::Transmission;
 use super::thresholds::Thresholds;
-use super::{Limits, PERSISTENT_TIMEOUTS, Rtt};
+use super::{Limits, PERSISTENT_TIMEOUTS, RETAINED_BACKOFF_MAX, Rtt};
 
 #[derive(Clone, Debug)]
 struct Request {
@@ -50,6 +50,7 @@ pub struct Requester {
     highest_answered: u64,
     timer_start: u64,
     timeouts: u32,
+    backoff_exponent: u32,
     /// The transmission number of the last timeout probe. Cleared when a request that was sent only once gets a response.
     probe: Option<u64>,
     ack_elicited_at: u64,
@@ -74,6 +75,7 @@ impl Requester {
             highest_answered: 0,
             timer_start: 0,
             timeouts: 0,
+            backoff_exponent: 0,
             probe: None,
             ack_elicited_at: 0,
         }
@@ -84,11 +86,20 @@ impl Requester {
         self.pending.values().next().map_or(self.next, |request| request.start)
     }
 
-    /// Returns the time of the next retransmission or paced request, or `None` if no request is in flight.
+    /// Returns the earlier of [`Self::retransmit_at`] and [`Self::paced_until`].
     pub fn deadline(&self) -> Option<u64> {
+        Some(self.retransmit_at()?.min(self.paced_until().unwrap_or(u64::MAX)))
+    }
+
+    /// Returns the time of the next retransmission, or `None` if no request is in flight.
+    pub fn retransmit_at(&self) -> Option<u64> {
         let oldest = &self.pending[self.in_flight.values().next()?];
-        let paced_until = if self.is_paced { self.controller.paced_until() } else { u64::MAX };
-        Some(self.probe_at()?.min(self.lost_at(oldest)).min(paced_until))
+        Some(self.probe_at()?.min(self.lost_at(oldest)))
+    }
+
+    /// Returns when the pacer admits the request that it has held back, if there is one.
+    pub fn paced_until(&self) -> Option<u64> {
+        self.is_paced.then(|| self.controller.paced_until())
     }
 
     /// Returns when a request counts as lost because later ones were answered.
@@ -100,7 +111,7 @@ impl Requester {
     }
 
     fn probe_at(&self) -> Option<u64> {
-        let timeout = self.limits.timeout_ns(&self.rtt, self.timeouts);
+        let timeout = self.limits.timeout_ns(&self.rtt, self.backoff_exponent);
         (!self.in_flight.is_empty()).then(|| self.timer_start.saturating_add(timeout))
     }
 
@@ -151,6 +162,7 @@ impl Requester {
             self.mark_lost(now, probe);
         }
         (self.timer_start, self.timeouts) = (now, self.timeouts.saturating_add(1));
+        self.backoff_exponent = self.backoff_exponent.saturating_add(1);
         if self.timeouts == PERSISTENT_TIMEOUTS && self.rtt.smoothed_ns().is_some() {
             self.controller.reset();
         }
@@ -191,7 +203,7 @@ impl Requester {
     /// the oldest request gives no RTT sample.
     pub fn on_keepalive(&mut self, now: u64) {
         self.pending.values_mut().take(1).for_each(|oldest| oldest.is_ambiguous = true);
-        (self.timer_start, self.timeouts) = (now, 0);
+        (self.timer_start, self.timeouts, self.backoff_exponent) = (now, 0, 0);
     }
 
     /// Records that the caller has sent a probe to elicit a cumulative ack. That ack may cover earlier
@@ -204,6 +216,8 @@ impl Requester {
     /// case the caller must store the data.
     pub fn on_received(&mut self, now: u64, range: Range<u64>) -> bool {
         let (mut position, mut is_useful) = (range.start, false);
+        // A timeout retransmits only the oldest request, so any other will give an RTT sample.
+        let backoff_max = if self.pending.len() > 1 { 0 } else { RETAINED_BACKOFF_MAX };
         while position < range.end
             && let Some((&end, request)) = self.pending.range_mut(position + 1..).next()
         {
@@ -232,6 +246,7 @@ impl Requester {
         if is_useful {
             self.next = self.next.max(range.end);
             (self.timer_start, self.timeouts) = (now, 0);
+            self.backoff_exponent = self.backoff_exponent.min(backoff_max);
         }
         is_useful
     }
@@ -245,6 +260,7 @@ impl Requester {
                 [sent_at, sent_at.max(self.ack_elicited_at)].map(|at| now.saturating_sub(at));
             self.rtt.record(self.rtt.smoothed_ns().unwrap_or(longest).clamp(shortest, longest));
             (self.highest_answered, rtt) = (self.highest_answered.max(done.number), Some(longest));
+            self.backoff_exponent = 0;
         } else {
             self.thresholds
                 .on_retransmission_acked(now.saturating_sub(sent_at), self.controller.min_rtt_ns());

@@ -6,11 +6,7 @@ use std::ops::{Range, RangeInclusive};
 use super::bbr::{Ack, Bbr};
 use super::delivery::Transmission;
 use super::thresholds::Thresholds;
-use super::{Limits, PERSISTENT_TIMEOUTS, Rtt};
-
-/// The maximum backoff exponent after an ack that gives no RTT sample. Some backoff is kept in case the round
-/// trip now exceeds the timeout.
-const RETAINED_BACKOFF_MAX: u32 = 4;
+use super::{Limits, PERSISTENT_TIMEOUTS, RETAINED_BACKOFF_MAX, Rtt};
 
 #[derive(Clone, Debug)]
 struct Packet {

@@ -209,7 +209,7 @@ impl<C> Session<C> {
 
     /// Returns when to call [`Session::on_time`].
     pub fn resend_at(&self) -> Instant {
-        let at = self.timer.next_at(self.transfer.retransmit_at());
+        let at = self.timer.next_at(self.transfer.deadline());
         self.discovery.as_ref().map_or(at, |discovery| discovery.due().min(at))
     }
 
@@ -289,8 +289,8 @@ impl<C> Session<C> {
                 self.retry(group, now)
             };
         }
-        if self.transfer.retransmit_at().is_some_and(|at| now >= at) {
-            self.transfer.retransmit(group, now);
+        if self.transfer.deadline().is_some_and(|at| now >= at) {
+            self.transfer.on_deadline(group, now);
             return self.flush(group, now);
         }
         if self.discover(group, now) { Step::Send } else { self.wait() }

@@ -134,6 +134,11 @@ impl Download {
         self.flow.as_ref()?.0.deadline()
     }
 
+    /// Returns when a block in flight counts as lost.
+    pub fn retransmit_at(&self) -> Option<Instant> {
+        self.flow.as_ref()?.0.retransmit_at()
+    }
+
     /// Queues the requests that the window allows.
     pub fn poll(&mut self, group: &Group, now: Instant) {
         let Some((flow, fragment_bytes)) = &mut self.flow else {

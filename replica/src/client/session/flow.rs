@@ -97,8 +97,14 @@ impl Flow {
 
     /// Returns when to call [`Self::next_block`] if nothing arrives.
     pub fn deadline(&self) -> Option<Instant> {
+        let paced_until = self.requester.paced_until().map(|ns| self.origin + Duration::from_nanos(ns));
+        self.retransmit_at().into_iter().chain(paced_until).min()
+    }
+
+    /// Returns when a block in flight counts as lost.
+    pub fn retransmit_at(&self) -> Option<Instant> {
         let earliest = self.active_at + self.timeout_min?;
-        Some(earliest.max(self.origin + Duration::from_nanos(self.requester.deadline()?)))
+        Some(earliest.max(self.origin + Duration::from_nanos(self.requester.retransmit_at()?)))
     }
 
     /// Returns the number of transfers that share the window, including this one.

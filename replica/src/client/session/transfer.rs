@@ -233,15 +233,23 @@ impl Transfer {
         self.cancelling.take().map(|cancelling| cancelling.refusal)
     }
 
-    /// Returns when to call [`Self::retransmit`].
+    /// Returns when a block in flight counts as lost.
     pub fn retransmit_at(&self) -> Option<Instant> {
+        match &self.download {
+            Some(download) => download.retransmit_at(),
+            None => self.upload.as_ref()?.retransmit_at(),
+        }
+    }
+
+    /// Returns when to call [`Self::on_deadline`], which retransmits or sends what the pacer has held back.
+    pub fn deadline(&self) -> Option<Instant> {
         match &self.download {
             Some(download) => download.deadline(),
             None => self.upload.as_ref()?.deadline(),
         }
     }
 
-    pub fn retransmit(&mut self, group: &Group, now: Instant) {
+    pub fn on_deadline(&mut self, group: &Group, now: Instant) {
         if let Some(download) = &mut self.download {
             download.poll(group, now);
         } else if let Some(upload) = &mut self.upload {

@@ -129,7 +129,7 @@ impl Upload {
         }
         // A leader discards its fragments at a view change. The flow never resends acknowledged fragments, so
         // it can continue only if the leader still has them.
-        let can_finish = |flow: &Flow| flow.deadline().is_some() && flow.delivered() <= received;
+        let can_finish = |flow: &Flow| flow.retransmit_at().is_some() && flow.delivered() <= received;
         let resumes = is_selective && received == self.acked && self.flow.as_ref().is_some_and(can_finish);
         if (is_new || resumes) && received != total - 1 {
             (self.acked, self.is_paused) = (self.acked.max(received), false);
@@ -153,8 +153,15 @@ impl Upload {
         self.flow.as_ref().filter(|_| !self.is_paused)?.deadline()
     }
 
+    /// Returns when a block in flight counts as lost.
+    pub fn retransmit_at(&self) -> Option<Instant> {
+        self.flow.as_ref().filter(|_| !self.is_paused)?.retransmit_at()
+    }
+
     pub fn on_deadline(&mut self, group: &Group, now: Instant) {
-        self.flow.iter_mut().for_each(|flow| flow.on_ack_elicited(now));
+        if self.retransmit_at().is_some_and(|at| now >= at) {
+            self.flow.iter_mut().for_each(|flow| flow.on_ack_elicited(now));
+        }
         self.poll(group, now);
     }
 
