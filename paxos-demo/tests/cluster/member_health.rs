@@ -96,6 +96,30 @@ impl Drop for CleanupGuard {
     }
 }
 
+/// The replica's own thread writes small groups to a fast disk, so it is the one that blocks here.
+#[test]
+fn follower_responds_while_its_short_write_blocks() {
+    require_root!();
+    let mut testbed = Testbed::new(Durability::Disk);
+    // The image is in memory, so that syncs are fast.
+    let mount = "mkdir ram disk-1 && mount -t tmpfs tmpfs ram && truncate -s 256M ram/image \
+        && mkfs.ext4 -q -O ^has_journal ram/image && mount -o loop ram/image disk-1";
+    let _mounted = CleanupGuard::new(&testbed, mount, "umount --lazy disk-1 ram");
+    (0..3).for_each(|id| testbed.start(id));
+    for round in 0..3 {
+        (0..5).for_each(|_| testbed.await_success("client put key old"));
+        let frozen =
+            CleanupGuard::new(&testbed, "mountpoint -q disk-1 && fsfreeze -f disk-1", "fsfreeze -u disk-1");
+        testbed.await_success(&format!("client put key {round}"));
+        // `status` succeeds only if every member responds.
+        testbed.await_success("client status");
+        wait_until("a response that names replica 1", || testbed.safe_to_stop(2).contains("replica 1"));
+        drop(frozen);
+        testbed.await_success("client status --wait safe");
+        assert_eq!(stdout(&testbed.run("client get key")).trim(), round.to_string());
+    }
+}
+
 #[test]
 fn voter_with_frozen_disk_does_not_count() {
     require_root!();

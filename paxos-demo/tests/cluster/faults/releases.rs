@@ -123,6 +123,8 @@ fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
     let recorder = start_recorder(&testbed, 24, Duration::from_millis(2), seed);
     for program in [&new, &old, &new] {
         if durability == Durability::Disk {
+            // After the second snapshot, today's release writes to a recycled segment.
+            write_until_snapshots(&testbed);
             write_until_snapshots(&testbed);
         }
         rolling_restart(&mut testbed, program, &recorder);

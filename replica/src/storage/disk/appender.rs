@@ -135,6 +135,15 @@ impl Appender {
         Ok(has_records)
     }
 
+    /// Durably removes the old contents of a recycled file.
+    pub(super) fn trim(&mut self) -> io::Result<()> {
+        if !self.is_recycled {
+            return Ok(());
+        }
+        self.file.truncate(self.written)?;
+        self.file.sync()
+    }
+
     fn writes_blocks(&self) -> bool {
         self.is_recycled || (self.options.mode == Durability::Disk && self.file.supports_write_at())
     }

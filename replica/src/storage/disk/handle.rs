@@ -406,6 +406,11 @@ impl Storage for DiskStorage {
         }
         if has_threads {
             lock(&self.workers.syncer).step(true);
+            // Only older releases need the trimming, so its failure loses nothing.
+            let mut writer = lock(&self.workers.writer);
+            if self.shared.lock().failed.is_none() {
+                let _ = writer.journal.trim();
+            }
         }
     }
 

@@ -10,13 +10,14 @@ use electrode_testkit::by_tier;
 use fastrand::Rng;
 
 use super::model::{HASH, ID, batch, state_at};
-use crate::core::LogState;
 use crate::core::log::LogEntry;
 use crate::core::plant::{PlantedBug, PlantedBugs};
+use crate::core::{LogState, SyncPolicy};
 use crate::storage::disk::{self, Options, Owner, Stepper, record, segment, watermark};
 use crate::storage::files::{BLOCK_BYTES, Fault, Files, RealFiles, SimFiles, UNFINISHED};
 use crate::storage::{Durability, IfEmpty, Opened, StorageError, process};
 
+const OWNER: Owner = Owner { id: ID, config_hash: HASH };
 const SEGMENT_BYTES: u64 = 4 * BLOCK_BYTES as u64;
 const MODES: [Durability; 2] = [Durability::Disk, Durability::Process];
 /// With this payload, all records have the same length, so old records lie where new ones are expected.
@@ -32,26 +33,35 @@ fn entry(op: u64, bytes: usize) -> LogEntry {
     LogEntry { payload: vec![op as u8; bytes].into(), ..batch(op, op, op) }
 }
 
+fn open(
+    files: impl Files + 'static,
+    mode: Durability,
+    plants: PlantedBugs,
+    stepped: bool,
+) -> Result<(Opened, Option<Stepper>), StorageError> {
+    let options = Options {
+        stepped,
+        segment_bytes_max: SEGMENT_BYTES,
+        loss_window: Duration::MAX,
+        acks_after_sync: true,
+        plants,
+        ..Options::new(mode)
+    };
+    let (mut opened, stepper) = match mode {
+        Durability::Disk => disk::open(Arc::new(files), OWNER, IfEmpty::New, options)?,
+        _ => process::open_files(Arc::new(files), "no-pinned-log".into(), OWNER, IfEmpty::New, options)?,
+    };
+    opened.storage.save_state(View(0), View(0))?;
+    Ok((opened, stepper))
+}
+
 impl Wal {
     fn open(
         files: impl Files + 'static,
         mode: Durability,
         plants: PlantedBugs,
     ) -> Result<Self, StorageError> {
-        let options = Options {
-            stepped: true,
-            segment_bytes_max: SEGMENT_BYTES,
-            loss_window: Duration::MAX,
-            acks_after_sync: true,
-            plants,
-            ..Options::new(mode)
-        };
-        let (files, owner) = (Arc::new(files), Owner { id: ID, config_hash: HASH });
-        let (mut opened, stepper) = match mode {
-            Durability::Disk => disk::open(files, owner, IfEmpty::New, options)?,
-            _ => process::open_files(files, "no-pinned-log".into(), owner, IfEmpty::New, options)?,
-        };
-        opened.storage.save_state(View(0), View(0))?;
+        let (opened, stepper) = open(files, mode, plants, true)?;
         let base = opened.snapshot.as_ref().map_or(0, |(op, _)| op.0);
         assert!((base + 1..).zip(&opened.log).all(|(op, found)| *found == entry(op, found.payload.len())));
         Ok(Self { last_op: base + opened.log.len() as u64, opened, stepper: stepper.unwrap() })
@@ -130,6 +140,40 @@ fn old_records_are_neither_new_nor_a_torn_tail() {
         for bug in [PlantedBug::S6, PlantedBug::S7] {
             assert!(!ends_cleanly(mode, bug.into()), "{mode}: {bug} went unnoticed");
         }
+    }
+}
+
+#[test]
+fn clean_stop_removes_old_contents_for_older_releases() {
+    for mode in MODES {
+        let files = SimFiles::new();
+        let (Opened { mut storage, .. }, _) = open(files.clone(), mode, PlantedBugs::NONE, false).unwrap();
+        storage.set_sync_policy(SyncPolicy { acks_after_sync: true, delay: Duration::ZERO }).unwrap();
+        let scan = |tolerance| {
+            segment::scan(&files, OWNER, segment::number(&last_segment(&files)).unwrap(), tolerance)
+        };
+        let mut commit = |op| {
+            storage.append(&entry(op, UNIFORM_PAYLOAD_BYTES)).unwrap();
+            while storage.poll().unwrap().durable.0 < op {
+                std::thread::yield_now();
+            }
+            if op % 48 == 0 {
+                let (op, bytes) = state_at(op, 0);
+                storage.snapshot(op, bytes).unwrap();
+            }
+        };
+        // In a new file, only padding follows the records.
+        let has_old_contents = (1..100_000).any(|op| {
+            commit(op);
+            scan(segment::Tolerance::TornTail).is_ok_and(|scan| {
+                scan.bytes[scan.valid_bytes..].iter().any(|byte| *byte != segment::PADDING)
+                    && scan.valid_bytes < 2 * BLOCK_BYTES
+            })
+        });
+        assert!(has_old_contents, "{mode}");
+        drop(storage);
+        files.lose_power(&mut Rng::with_seed(1));
+        assert!(scan(segment::Tolerance::Strict).is_ok(), "{mode}");
     }
 }
 
