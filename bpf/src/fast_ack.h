@@ -64,6 +64,21 @@ static __always_inline void elec_clear_busy(struct elec_control *c)
 	asm volatile("" : : "r"(old));
 }
 
+/*
+ * Loads most cache lines of a slot for a long payload. The log is larger than the CPU's cache, and independent loads
+ * miss in parallel, whereas the copy's stores wait for one line after another.
+ */
+static __always_inline void elec_prefetch(struct elec_slot *slot, __u32 n)
+{
+	enum { PAYLOAD_MIN = 1024, LOADED_BYTES = 1280, LINE_BYTES = 64 };
+
+	if (elec_params.slot_payload_bytes < LOADED_BYTES || n < PAYLOAD_MIN)
+		return;
+#pragma unroll
+	for (int at = 0; at < LOADED_BYTES; at += LINE_BYTES)
+		(void)*(volatile __u8 *)&slot->payload[at];
+}
+
 /* Copies the payload to its slot. With keys, it copies exactly the authenticated bytes (F4). */
 static __always_inline long elec_fill(void *ctx, bool xdp, __u32 at, struct elec_slot *slot, __u32 index, __u32 n)
 {
@@ -105,6 +120,7 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 	slot = bpf_map_lookup_elem(&elec_slots, &index);
 	if (!slot)
 		return ELEC_PASS_LOG_FULL;
+	elec_prefetch(slot, n);
 	/* F6: slots of older epochs have been drained. Those of this epoch must be released first. */
 	if (slot->epoch == epoch && slot->last > elec_load(&c->released))
 		return ELEC_PASS_LOG_FULL;

@@ -19,7 +19,7 @@ use super::Group;
 use super::timer::PROBE_DIVISOR;
 use crate::wire::message::{WINDOW_FRAGMENTS, window_end};
 
-/// The number of command fragments per ack, and the minimum number of result fragments per request.
+/// The minimum number of command fragments per ack, and of result fragments per request.
 pub(super) const BLOCK_FRAGMENTS: usize = 4;
 /// Half of the receive buffer that clients and replicas request.
 const WINDOW_BYTES_MAX: u64 = 2 << 20;

@@ -10,7 +10,7 @@ use std::time::Instant;
 use super::Group;
 use super::flow::{BLOCK_FRAGMENTS, Flow, Path};
 use crate::client::packets::Packets;
-use crate::wire::message::{FRAGMENT_HEADER_BYTES, Fragment, Sack, window_end};
+use crate::wire::message::{FRAGMENT_HEADER_BYTES, Fragment, Sack, WINDOW_FRAGMENTS, window_end};
 
 /// The progress that an ack reports.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -171,8 +171,10 @@ impl Upload {
         let fragment_bytes = self.payload_bytes - FRAGMENT_HEADER_BYTES;
         while let Some(block) = flow.next_block(group, BLOCK_FRAGMENTS, fragment_bytes, now) {
             match self.blocks.last_mut() {
-                // Merge the blocks of the initial window, so that they request a single ack.
-                Some(last) if !flow.is_established() && last.end == block.start => last.end = block.end,
+                // Blocks that leave together request one ack per initial window.
+                Some(last) if last.end == block.start && last.len() < WINDOW_FRAGMENTS * fragment_bytes => {
+                    last.end = block.end;
+                }
                 _ => self.blocks.push(block),
             }
         }
