@@ -163,6 +163,10 @@ impl Bbr {
         self.rtt_probe.map_or(self.window, |probe| self.window.min(probe.window))
     }
 
+    pub fn has_met_congestion(&self) -> bool {
+        self.ceiling.is_some()
+    }
+
     pub fn paced_until(&self) -> u64 {
         self.pacer.paused_until()
     }

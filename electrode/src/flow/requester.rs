@@ -8,6 +8,8 @@ use super::delivery::Transmission;
 use super::thresholds::Thresholds;
 use super::{Limits, PERSISTENT_TIMEOUTS, RETAINED_BACKOFF_MAX, Rtt};
 
+const RESPONSES_PER_WINDOW: u64 = 8;
+
 #[derive(Clone, Debug)]
 struct Request {
     /// The first position that has not arrived.
@@ -100,6 +102,15 @@ impl Requester {
     /// Returns when the pacer admits the request that it has held back, if there is one.
     pub fn paced_until(&self) -> Option<u64> {
         self.is_paced.then(|| self.controller.paced_until())
+    }
+
+    /// Returns the size that a response should not exceed. It arrives in one burst, which must fit the bottleneck's
+    /// queue. There is no limit until the transfer has met congestion.
+    pub fn response_bytes_max(&self) -> u64 {
+        match self.controller.has_met_congestion() {
+            true => (self.controller.window() / RESPONSES_PER_WINDOW).max(self.limits.datagram_bytes),
+            false => u64::MAX,
+        }
     }
 
     /// Returns when a request counts as lost because later ones were answered.
@@ -238,6 +249,10 @@ impl Requester {
                 request.start = request.start.max(early_end);
             }
             is_useful = true;
+            // Any part counts, because a short queue can drop the end of every response.
+            if !request.is_ambiguous {
+                self.highest_answered = self.highest_answered.max(request.number);
+            }
             self.probe = self.probe.filter(|_| request.is_ambiguous);
             if request.start >= end {
                 self.complete(now, end);
@@ -259,8 +274,7 @@ impl Requester {
             let [longest, shortest] =
                 [sent_at, sent_at.max(self.ack_elicited_at)].map(|at| now.saturating_sub(at));
             self.rtt.record(self.rtt.smoothed_ns().unwrap_or(longest).clamp(shortest, longest));
-            (self.highest_answered, rtt) = (self.highest_answered.max(done.number), Some(longest));
-            self.backoff_exponent = 0;
+            (self.backoff_exponent, rtt) = (0, Some(longest));
         } else {
             self.thresholds
                 .on_retransmission_acked(now.saturating_sub(sent_at), self.controller.min_rtt_ns());

@@ -61,6 +61,7 @@ fn seeds() -> Vec<Vec<u8>> {
         PeerMessage::Nack { view, have: op, after: op, upto: OpNumber((1 << 48) - 1) },
         PeerMessage::Backlog { view, limit: Some(op), delay_ns: u64::MAX },
         PeerMessage::GetSnapshot { op: OpNumber(0), offset: 1 << 40 },
+        PeerMessage::GetSnapshotRange { op, offset: 1 << 40, end: 7 },
         PeerMessage::SnapshotChunk { view, op, total_bytes: 9, offset: 4, bytes },
         PeerMessage::Fingerprint { op, fingerprint: u64::MAX, oldest: OpNumber(1) },
         PeerMessage::AskFingerprint { op },

@@ -1,6 +1,6 @@
 //! Validates and dispatches the messages of other members.
 
-use electrode::types::{ReplicaId, View};
+use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::log::LogEntry;
 use super::membership::Membership;
@@ -288,8 +288,10 @@ impl<M: StateMachine> Replica<M> {
                 self.on_catching_up(from);
             }
             PeerMessage::GetSnapshot { op, offset } if role != Role::Recovering => {
-                self.donor.on_get_snapshot(ctx, state, &self.peers, &mut self.executor, from, (op, offset));
-                self.on_catching_up(from);
+                self.on_get_snapshot(from, (op, offset, None));
+            }
+            PeerMessage::GetSnapshotRange { op, offset, end } if role != Role::Recovering => {
+                self.on_get_snapshot(from, (op, offset, Some(end)));
             }
             // Planted bug P5: an outdated state transfer truncates the log.
             PeerMessage::NewState { view, last, .. } if from_leader && ctx.planted(PlantedBug::P5) => {
@@ -320,6 +322,18 @@ impl<M: StateMachine> Replica<M> {
             }
             _ => ctx.ignore(),
         }
+    }
+
+    fn on_get_snapshot(&mut self, from: ReplicaId, request: (OpNumber, u64, Option<u64>)) {
+        self.donor.on_get_snapshot(
+            &mut self.ctx,
+            &self.state,
+            &self.peers,
+            &mut self.executor,
+            from,
+            request,
+        );
+        self.on_catching_up(from);
     }
 
     /// Resumes a snapshot download that is paused until the state machine's restore catches up.

@@ -328,6 +328,15 @@ pub enum PeerMessage {
     },
     /// A request or response of `recover`, when a member runs it instead of the operator (D20).
     AutoRecovery(Bytes),
+    /// Like [`Self::GetSnapshot`], but for fewer bytes. It is sent only to a donor that has offered it.
+    GetSnapshotRange {
+        /// The snapshot's last op.
+        op: OpNumber,
+        /// First byte wanted.
+        offset: u64,
+        /// The end of the wanted bytes.
+        end: u64,
+    },
 }
 
 /// The digest of a member's whole state after one op.

@@ -7,6 +7,7 @@ use crate::core::config::WINDOW_BYTES_MAX;
 use crate::core::snapshot::SnapshotStream;
 use crate::core::transfer::{Chunk, ChunkResult, Download, Fetch, Restorer};
 use crate::machine::{Factory, Image};
+use crate::wire::codec;
 
 /// Keeps a leader of three busy for a second, while its followers acknowledge after these delays in milliseconds. Returns the committed
 /// ops and the batches that each follower was sent.
@@ -74,27 +75,60 @@ fn small_writes_do_not_overtake_queued_large_write() {
     assert_eq!(answered, (1..=30).map(|client| (client, ReplyStatus::Ok, vec![1])).collect::<Vec<_>>());
 }
 
-/// Runs a transfer from `donor` over a link with a round trip of 30 ms, which loses every `loss_period`th response. The receiver is called
-/// with each response and once per millisecond, until it returns true. Returns the round trips and the responses.
+/// The path from a donor to a receiver.
+#[derive(Copy, Clone, Debug)]
+struct Link {
+    rtt: u64,
+    /// Every this many responses, one is lost.
+    loss_period: u64,
+    ns_per_byte: u64,
+    queue_bytes: u64,
+    /// Whether the donor is an older release, which knows no ranges.
+    is_old_release: bool,
+}
+
+const FAST: Link =
+    Link { rtt: 30 * MS, loss_period: u64::MAX, ns_per_byte: 0, queue_bytes: 0, is_old_release: false };
+/// 5 Mbit/s, with a queue that is shorter than a block.
+const SLOW: Link = Link { ns_per_byte: 1600, queue_bytes: 30_000, ..FAST };
+
+/// Runs a transfer from `donor`. The receiver is called with each response and once per millisecond, until it returns
+/// true. Returns the number of responses.
 fn transfer(
     donor: &mut Replica,
     ctx: &mut Context,
-    loss_period: u64,
+    link: Link,
     mut receiver: impl FnMut(&mut Context, Option<PeerMessage>) -> bool,
-) -> (u64, u64) {
-    let (mut link, mut responses) = (VecDeque::<(u64, PeerMessage)>::new(), 0);
+) -> u64 {
+    let (mut in_flight, mut responses, mut busy_until) = (VecDeque::<(u64, PeerMessage)>::new(), 0, 0);
     loop {
-        let response =
-            link.front().is_some_and(|(due, _)| *due <= ctx.now).then(|| link.pop_front()).flatten();
+        let response = in_flight
+            .front()
+            .is_some_and(|(due, _)| *due <= ctx.now)
+            .then(|| in_flight.pop_front())
+            .flatten();
         ctx.now += if response.is_none() { MS } else { 0 };
-        assert!(ctx.now < 60_000 * MS && link.len() as u64 * 300 <= WINDOW_BYTES_MAX);
+        assert!(ctx.now < 60_000 * MS && in_flight.len() as u64 * 300 <= WINDOW_BYTES_MAX);
         if receiver(ctx, response.map(|(_, message)| message)) {
-            return (ctx.now / (30 * MS), responses);
+            return responses;
         }
         while let Some(Action::Send { message, .. }) = ctx.output.pop() {
+            assert!(!link.is_old_release || !matches!(message, PeerMessage::GetSnapshotRange { .. }));
             for response in sent(&deliver(donor, ctx.now, 1, message), 1) {
+                if link.is_old_release
+                    && matches!(response, PeerMessage::SnapshotChunk { total_bytes: 0, .. })
+                {
+                    continue;
+                }
                 responses += 1;
-                link.extend((responses % loss_period != 0).then(|| (ctx.now + 30 * MS, response.clone())));
+                let sent_at =
+                    ctx.now.max(busy_until) + codec::encode(response).len() as u64 * link.ns_per_byte;
+                if responses % link.loss_period != 0
+                    && sent_at - ctx.now <= link.queue_bytes * link.ns_per_byte
+                {
+                    busy_until = sent_at;
+                    in_flight.push_back((sent_at + link.rtt, response.clone()));
+                }
             }
         }
     }
@@ -125,55 +159,78 @@ fn donor_with_ops(ops: u64) -> Replica {
     donor
 }
 
-#[test]
-fn snapshot_transfer_is_pipelined_and_survives_loss() {
-    let value: Vec<u8> = (0..3u32 << 20).flat_map(u32::to_le_bytes).collect();
+/// Downloads a snapshot of about `bytes`. Returns the time, and the chunks that were sent per chunk needed.
+fn download(bytes: u32, link: Link) -> (u64, f64) {
+    let value: Vec<u8> = (0..bytes / 4).flat_map(u32::to_le_bytes).collect();
     let pair = [&[0][..], &(value.len() as u32).to_le_bytes(), &value].concat();
     let mut state = donor_with_ops(1).service().snapshot(op(1));
     (state.image, state.state_digest) = (Image::new(7, move |out| out.write_all(&pair)), 0);
     let (snapshot, restorer) = (state.encode(), Restorer::new(Factory::default(), &Store::default()));
+    let (mut donor, mut ctx) = (donor_with_ops(1), Context::new(0, config(1, 3)));
+    deliver(&mut donor, 0, 1, get_snapshot(0, 0));
+    donor.on_snapshot_stream(0, op(1), SnapshotStream::incremental(&snapshot));
+    let mut download = Download::new(&ctx);
+    let chunks = transfer(&mut donor, &mut ctx, link, |ctx, response| {
+        if let Some(PeerMessage::SnapshotChunk { op, total_bytes, offset, bytes, .. }) = response
+            && let Some(ChunkResult::Complete(whole)) =
+                download.on_chunk(ctx, &restorer, Some(&Chunk { op, total_bytes, offset, bytes }))
+        {
+            assert!(whole.finish::<Store>().unwrap().1 == snapshot);
+            return true;
+        }
+        download.request(ctx, id(0));
+        false
+    });
+    (ctx.now, chunks as f64 / (snapshot.len() / ctx.config.chunk_bytes()) as f64)
+}
+
+/// Fetches a log of `ops` batches. Returns the time, and the batches that were sent per batch needed.
+fn fetch(ops: u64, link: Link) -> (u64, f64) {
+    let (mut donor, mut ctx) = (donor_with_ops(ops), Context::new(0, config(1, 3)));
+    let (mut fetch, mut fetched) = (Some(Fetch::start(&mut ctx, id(0), View(0), op(0), op(ops), None)), None);
+    let batches = transfer(&mut donor, &mut ctx, link, |ctx, response| {
+        let running = fetch.as_mut().unwrap();
+        if let Some(PeerMessage::NewState { ordered_in, first, last, payload, .. }) = response {
+            running.on_batch(ctx, LogEntry { view: ordered_in, first, last, payload });
+        }
+        running.request(ctx);
+        fetched = Fetch::finish(&mut fetch);
+        fetched.is_some()
+    });
+    assert!(fetched.unwrap().entries.iter().eq(donor.log().entries_from(op(1))));
+    (ctx.now, batches as f64 / ops as f64)
+}
+
+#[test]
+fn snapshot_transfer_is_pipelined_and_survives_loss() {
     // Without pipelining, the transfer would take 384 round trips, one per block.
-    for (loss_period, round_trips_max) in [(u64::MAX, 12), (13_001, 25), (997, 450)] {
-        let (mut donor, mut ctx) = (donor_with_ops(1), Context::new(0, config(1, 3)));
-        deliver(&mut donor, 0, 1, get_snapshot(0, 0));
-        donor.on_snapshot_stream(0, op(1), SnapshotStream::incremental(&snapshot));
-        let mut download = Download::new(&ctx);
-        let (round_trips, chunks) = transfer(&mut donor, &mut ctx, loss_period, |ctx, response| {
-            if let Some(PeerMessage::SnapshotChunk { op, total_bytes, offset, bytes, .. }) = response
-                && let Some(ChunkResult::Complete(whole)) =
-                    download.on_chunk(ctx, &restorer, Some(&Chunk { op, total_bytes, offset, bytes }))
-            {
-                assert!(whole.finish::<Store>().unwrap().1 == snapshot);
-                return true;
-            }
-            download.request(ctx, id(0));
-            false
-        });
-        let needed = (snapshot.len() / ctx.config.chunk_bytes()) as u64;
-        assert!(round_trips <= round_trips_max, "{round_trips} round trips at period {loss_period}");
-        assert!(chunks <= needed * 12 / 10, "{chunks} chunks for {needed} at period {loss_period}");
+    for (loss_period, is_old_release, round_trips_max) in
+        [(u64::MAX, false, 12), (13_001, false, 25), (997, false, 25), (997, true, 25)]
+    {
+        let link = Link { loss_period, is_old_release, ..FAST };
+        let (ns, sent) = download(12 << 20, link);
+        assert!(ns <= round_trips_max * link.rtt && sent <= 1.2, "{ns} ns, {sent:.2} on {link:?}");
     }
 }
 
 #[test]
 fn log_transfer_is_pipelined_and_survives_loss() {
-    for (loss_period, round_trips_max) in [(u64::MAX, 8), (997, 100)] {
-        let (mut donor, mut ctx) = (donor_with_ops(10_000), Context::new(0, config(1, 3)));
-        let (mut fetch, mut fetched) =
-            (Some(Fetch::start(&mut ctx, id(0), View(0), op(0), op(10_000), None)), None);
-        let (round_trips, batches) = transfer(&mut donor, &mut ctx, loss_period, |ctx, response| {
-            let running = fetch.as_mut().unwrap();
-            if let Some(PeerMessage::NewState { ordered_in, first, last, payload, .. }) = response {
-                running.on_batch(ctx, LogEntry { view: ordered_in, first, last, payload });
-            }
-            running.request(ctx);
-            fetched = Fetch::finish(&mut fetch);
-            fetched.is_some()
-        });
-        assert!(fetched.unwrap().entries.iter().eq(donor.log().entries_from(op(1))));
-        assert!(
-            round_trips <= round_trips_max && batches <= 12_000,
-            "{round_trips} round trips, {batches} batches"
-        );
+    for (loss_period, round_trips_max) in [(u64::MAX, 9), (997, 25)] {
+        let link = Link { loss_period, ..FAST };
+        let (ns, sent) = fetch(10_000, link);
+        assert!(ns <= round_trips_max * link.rtt && sent <= 1.2, "{ns} ns, {sent:.2} on {link:?}");
+    }
+}
+
+#[test]
+fn transfers_fill_slow_link_with_short_queue() {
+    for link in [0, 30 * MS].map(|rtt| Link { rtt, ..SLOW }) {
+        // Both transfers are about 3 MB, which take the link 5 s.
+        for (name, (ns, sent)) in [("snapshot", download(3_000_000, link)), ("log", fetch(9000, link))] {
+            assert!(ns <= 6500 * MS && sent <= 1.25, "{name}: {ns} ns, {sent:.2} on {link:?}");
+        }
+        // An older donor sends whole blocks, each of which overflows the queue.
+        let (ns, _) = download(3_000_000, Link { is_old_release: true, ..link });
+        assert!(ns <= 20_000 * MS, "{ns} ns on {link:?}");
     }
 }

@@ -38,6 +38,9 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
             PeerMessage::NewState { view, ordered_in: other, first: a, last: b, payload }
         }
         15 => PeerMessage::StateGone { view, oldest: a },
+        16 if rng.bool() => {
+            PeerMessage::GetSnapshotRange { op: a, offset: b.0, end: rng.u64(..) >> rng.u8(..64) }
+        }
         16 => PeerMessage::GetSnapshot { op: a, offset: rng.u64(..) >> rng.u8(..64) },
         17 => PeerMessage::SnapshotChunk { view, op: a, total_bytes: bytes.len() as u64, offset: 0, bytes },
         18 => PeerMessage::Fingerprint { op: a, fingerprint: 1, oldest: b },

@@ -11,7 +11,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId};
 
-use super::fetch::BLOCK_BYTES;
+use super::fetch::{BLOCK_BYTES, OFFERS_RANGES};
 use crate::core::context::{Context, NEVER};
 use crate::core::executor::Executor;
 use crate::core::log::LogEntry;
@@ -82,13 +82,13 @@ impl OutgoingSnapshot {
         self.stream.as_ref().map(SnapshotStream::total_bytes)
     }
 
-    /// Adds the block at `offset` to the pending bytes, and drops requests that are too far from it to be served.
-    fn request(&mut self, offset: u64) {
+    /// Adds up to one block of `bytes` at `offset` to the pending bytes, and drops requests that are too far from it to be served.
+    fn request(&mut self, offset: u64, bytes: u64) {
         self.pending.retain(|block| block.start.abs_diff(offset) <= RETAINED_BYTES);
         let at = self.pending.partition_point(|block| block.start <= offset);
         let start = self.pending.range(..at).next_back().map_or(offset, |before| before.end.max(offset));
         let limit = self.pending.get(at).map_or(self.total_bytes().unwrap_or(0), |after| after.start);
-        let block = start..limit.min(offset.saturating_add(BLOCK_BYTES));
+        let block = start..limit.min(offset.saturating_add(bytes.min(BLOCK_BYTES)));
         if !block.is_empty() && self.can_send_from(start) && self.pending.len() < PENDING_MAX {
             self.pending.insert(at, block);
         }
@@ -234,7 +234,7 @@ impl Donor {
         }
     }
 
-    /// Handles a member's request for the snapshot at `op`, from `offset` on. If that snapshot is
+    /// Handles a member's request for the snapshot at `op`, from `offset` to `end` or for one block. If that snapshot is
     /// unavailable, sends the start of a newer one.
     pub fn on_get_snapshot(
         &mut self,
@@ -243,7 +243,7 @@ impl Donor {
         peers: &Peers,
         executor: &mut Executor<impl StateMachine>,
         to: ReplicaId,
-        (op, offset): (OpNumber, u64),
+        (op, offset, end): (OpNumber, u64, Option<u64>),
     ) {
         // The ops after the snapshot must still be in the log. For a new transfer, they must also fit the member's path MTU.
         let oversized =
@@ -256,11 +256,17 @@ impl Donor {
                 None => self.may_encode(ctx, state).then_some(state.applied()),
                 Some(index) => {
                     let out = &mut self.snapshots[index];
-                    let offset = if op == out.op { offset } else { 0 };
+                    let (offset, end) = if op == out.op { (offset, end) } else { (0, None) };
                     if std::mem::replace(&mut out.offset, offset) != offset {
                         out.advanced_at = ctx.now;
                     }
-                    out.request(offset);
+                    if end.is_none() && offset % BLOCK_BYTES != 0 && Some(offset) < out.total_bytes() {
+                        // Part of a block was lost. Whole blocks would repeat data, and may overflow a queue on the path.
+                        let (view, op, bytes) = (state.view(), OpNumber(0), Bytes::new());
+                        let offset = OFFERS_RANGES;
+                        ctx.send(to, PeerMessage::SnapshotChunk { view, op, total_bytes: 0, offset, bytes });
+                    }
+                    out.request(offset, end.map_or(BLOCK_BYTES, |end| end.saturating_sub(offset)));
                     self.send_chunks(ctx, state, peers);
                     self.snapshots[index].needs_keepalive(ctx.now).then_some(self.snapshots[index].op)
                 }

@@ -23,8 +23,10 @@ use crate::wire::peer::PeerMessage;
 
 /// Ops that may be requested beyond the first missing one.
 const AHEAD_OPS: u64 = 16 * 1024;
-/// Bytes per request. For snapshots, this is part of the wire protocol.
+/// The most bytes per request. This is part of the wire protocol, because [`PeerMessage::GetSnapshot`] implies it.
 pub(super) const BLOCK_BYTES: u64 = 32 * 1024;
+/// The offset of an empty chunk of op 0, by which a donor offers [`PeerMessage::GetSnapshotRange`]. Older releases ignore it.
+pub(super) const OFFERS_RANGES: u64 = 1;
 /// The interval between progress events. A small snapshot completes before the first event.
 const REPORT_NS: u64 = 5_000_000_000;
 /// How often a paused download checks whether the restore has caught up.
@@ -34,10 +36,12 @@ const KEEPALIVE_NS: u64 = 100_000_000;
 
 fn requester(ctx: &Context, start: u64) -> Requester {
     let timeout = ctx.config.repair_retry_ns..=ctx.config.resend_max_ns;
-    Requester::new(
-        Limits::new(ctx.config.payload_bytes_max as u64, BLOCK_BYTES..=WINDOW_BYTES_MAX, timeout),
-        start,
-    )
+    let window = BLOCK_BYTES / 2..=WINDOW_BYTES_MAX;
+    Requester::new(Limits::new(ctx.config.payload_bytes_max as u64, window, timeout), start)
+}
+
+fn block_bytes(requester: &Requester) -> u64 {
+    requester.response_bytes_max().min(BLOCK_BYTES)
 }
 
 /// A new log: the old one up to `keep`, or a snapshot, followed by `entries`.
@@ -79,9 +83,11 @@ impl Fetch {
             Some(earlier) => Self {
                 upto,
                 requester: requester(ctx, earlier.last_op().0),
-                download: earlier
-                    .download
-                    .map(|old| Download { requester: requester(ctx, old.requester.received()), ..old }),
+                download: earlier.download.map(|old| Download {
+                    requester: requester(ctx, old.requester.received()),
+                    uses_ranges: false,
+                    ..old
+                }),
                 ..earlier
             },
             None => Self {
@@ -135,7 +141,9 @@ impl Fetch {
             return download.request(ctx, self.donor);
         }
         let end = self.upto.0.min(self.last_op().0 + AHEAD_OPS);
-        while let Some(ops) = self.requester.next_request(ctx.now, end, self.block_ops, BLOCK_BYTES as u32) {
+        let bytes = block_bytes(&self.requester);
+        let length = (self.block_ops * bytes).div_ceil(BLOCK_BYTES);
+        while let Some(ops) = self.requester.next_request(ctx.now, end, length, bytes as u32) {
             let (after, upto) = (OpNumber(ops.start), OpNumber(ops.end));
             ctx.send(self.donor, PeerMessage::GetState { view: self.view, after, upto });
         }
@@ -225,6 +233,8 @@ pub struct Download {
     waiting: Option<(u64, u64)>,
     keepalive_at: u64,
     is_stalled: bool,
+    /// Whether the donor has offered to send less than a block.
+    uses_ranges: bool,
 }
 
 impl Download {
@@ -239,6 +249,7 @@ impl Download {
             waiting: None,
             keepalive_at: 0,
             is_stalled: false,
+            uses_ranges: false,
         }
     }
 
@@ -268,10 +279,20 @@ impl Download {
         }
         let window_end = self.requester.received() / BLOCK_BYTES * BLOCK_BYTES + RETAINED_BYTES - BLOCK_BYTES;
         let end = self.total_bytes.clamp(BLOCK_BYTES, window_end);
+        let chunk_bytes = ctx.config.chunk_bytes() as u64;
+        let length = match block_bytes(&self.requester) {
+            bytes if self.uses_ranges => (bytes / chunk_bytes).max(1) * chunk_bytes,
+            _ => BLOCK_BYTES,
+        };
         while self.waiting.is_none()
-            && let Some(block) = self.requester.next_request(ctx.now, end, BLOCK_BYTES, BLOCK_BYTES as u32)
+            && let Some(block) = self.requester.next_request(ctx.now, end, length, length as u32)
         {
-            ctx.send(donor, PeerMessage::GetSnapshot { op: self.op, offset: block.start });
+            let (op, offset, end) = (self.op, block.start, block.end);
+            let request = match self.uses_ranges {
+                true => PeerMessage::GetSnapshotRange { op, offset, end },
+                false => PeerMessage::GetSnapshot { op, offset },
+            };
+            ctx.send(donor, request);
         }
     }
 
@@ -284,6 +305,10 @@ impl Download {
         chunk: Option<&Chunk>,
     ) -> Option<ChunkResult> {
         let Some(chunk) = chunk else { return self.poll(ctx) };
+        if (chunk.op, chunk.total_bytes, chunk.offset) == (OpNumber(0), 0, OFFERS_RANGES) {
+            self.uses_ranges = true;
+            return None;
+        }
         if chunk.op > self.op && chunk.offset == 0 {
             if self.snapshot.is_some() {
                 ctx.report(ReplicaEvent::TransferRestarts);

@@ -140,7 +140,10 @@ impl PeerMessage {
             Self::NewState { view, ordered_in, first, last, .. } => {
                 view_ok(view) && view_ok(ordered_in) && first <= last && op_ok(last)
             }
-            Self::GetSnapshot { op, .. } | Self::AskFingerprint { op } | Self::CheckState { op } => op_ok(op),
+            Self::GetSnapshot { op, .. }
+            | Self::GetSnapshotRange { op, .. }
+            | Self::AskFingerprint { op }
+            | Self::CheckState { op } => op_ok(op),
             Self::StateReport(report) => op_ok(&report.op),
             Self::Fingerprint { op, oldest, .. } => op_ok(op) && oldest <= op,
             Self::SnapshotChunk { view, op, .. } => view_ok(view) && op_ok(op),

@@ -31,6 +31,7 @@ impl PeerMessage {
             | Self::Nack { .. }
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }
+            | Self::GetSnapshotRange { .. }
             | Self::AskFingerprint { .. }
             | Self::CheckState { .. }
             | Self::StateReport(_)
