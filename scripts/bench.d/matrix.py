@@ -15,6 +15,7 @@ LINK_LOADS = {
     **{f"single-rtt{rtt}": ("64 B, 1 writer", rtt) for rtt in (0, 1, 30)},
     "catchup-idle": ("catching up 50 MB", 30),
     "catchup-writes": ("catching up 50 MB under writes", 30),
+    "catchup-5mbit": ("catching up 5 MB, 5 Mbit/s with a queue of 30 kB", 0),
     "20mbit": ("32 KiB, 8 writers, 20 Mbit/s", 0),
     "20mbit-tcp": ("the same with a competing BBR flow", 0),
     "20mbit-cubic": ("the same with a competing CUBIC flow", 0),

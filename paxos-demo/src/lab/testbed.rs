@@ -36,11 +36,11 @@ pub struct LinkArgs {
     #[arg(long, help_heading = LINKS_HEADING, value_name = "KB", requires = "link_mbit", allow_negative_numbers = true,
           value_parser = |text: &str| number_in_range(text, 2.0..=100_000.0))]
     queue_kb: Option<f64>,
-    /// Packets that take 0.5 ms longer, so that later ones overtake them.
+    /// The percentage of packets that take 0.5 ms longer, so that later ones overtake them (0 to 50).
     #[arg(long, help_heading = LINKS_HEADING, value_name = "PERCENT", default_value_t, allow_negative_numbers = true,
           value_parser = |text: &str| number_in_range(text, 0.0..=50.0))]
     reorder_percent: f64,
-    /// A second round-trip time, in milliseconds. The links switch between the two every 3 seconds.
+    /// A second round-trip time, in milliseconds (0 to 250). It alternates with --rtt-ms every 3 s, so measure for at least 6 s.
     #[arg(long, help_heading = LINKS_HEADING, value_name = "MS", allow_negative_numbers = true,
           value_parser = |text: &str| number_in_range(text, 0.0..=250.0))]
     alternate_rtt_ms: Option<f64>,
@@ -72,12 +72,13 @@ impl LinkArgs {
 
 impl fmt::Display for LinkArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Links between replicas: {} ms round trip, {} % loss", self.rtt_ms, self.loss_percent)?;
+        write!(f, "Links between replicas: {} ms round trip", self.rtt_ms)?;
+        if let Some(ms) = self.alternate_rtt_ms {
+            write!(f, " for the first {} s, then alternating with {ms} ms", RTT_PERIOD.as_secs())?;
+        }
+        write!(f, ", {} % loss", self.loss_percent)?;
         if self.reorder_percent > 0.0 {
             write!(f, ", {} % reordering", self.reorder_percent)?;
-        }
-        if let Some(ms) = self.alternate_rtt_ms {
-            write!(f, ", a round trip of {ms} ms in every other period of {} s", RTT_PERIOD.as_secs())?;
         }
         if let Some(mbit) = self.link_mbit {
             write!(f, ", {mbit} Mbit/s per sender behind a {} kB queue", self.profile().queue_bytes / 1000)?;
