@@ -235,6 +235,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "redis": (redis, ["redis"]),
     "scripts-limiters": (limiters, ["scripts-limiters"]),
     "links-matrix": (matrix.links, []),
+    "links-tail": (matrix.tail, []),
     "peers-matrix": (matrix.peers, []),
     "peers-disk": (matrix.raw_disk, []),
 }
