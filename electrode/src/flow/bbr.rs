@@ -87,6 +87,8 @@ struct Ceiling {
 struct RttProbe {
     window: u64,
     expired_rtt: u64,
+    /// How long the window stays drained, but at least for one round.
+    duration_ns: u64,
     /// Set once the bytes in flight fit the window.
     drained_at: Option<u64>,
 }
@@ -252,9 +254,10 @@ impl Bbr {
         if sample <= min_rtt.saturating_add(min_rtt / 8).max(RTT_FLOOR_NS) {
             self.min_rtt = Some((min_rtt.min(sample), now));
         } else if now.saturating_sub(confirmed_at) >= MIN_RTT_LIFETIME_NS || self.has_rtt_jumped() {
-            // After a jump, the bandwidth estimate may be outdated too.
-            let window = self.bdp(if self.has_rtt_jumped() { 0.0 } else { 0.5 }).max(self.limits.window_min);
-            self.rtt_probe = Some(RttProbe { window, expired_rtt: min_rtt, drained_at: None });
+            // After a jump, the bandwidth estimate may be outdated too, and no other flow probes at the same time.
+            let (gain, duration_ns) = if self.has_rtt_jumped() { (0.0, 0) } else { (0.5, PROBE_RTT_NS) };
+            let window = self.bdp(gain).max(self.limits.window_min);
+            self.rtt_probe = Some(RttProbe { window, expired_rtt: min_rtt, duration_ns, drained_at: None });
             self.min_rtt = Some((sample, now));
         }
     }
@@ -262,16 +265,21 @@ impl Bbr {
     /// Returns whether the RTT of the last rounds was far above what this flow's own queue can explain. The route
     /// has changed or another flow fills the queue, and waiting for the minimum RTT to expire would starve this flow.
     fn has_rtt_jumped(&self) -> bool {
-        let explained =
-            self.min_rtt_ns().max(RTT_FLOOR_NS) as f64 + self.window as f64 / self.bandwidth.get();
-        self.recent_rtts[..JUMP_ROUNDS].iter().all(|ns| *ns as f64 > 2.0 * explained)
+        // A full window takes this long to drain. It holds at least two BDPs unless congestion has reduced it.
+        let drain_ns = self.window as f64 / self.bandwidth.get();
+        let explained = drain_ns.max(2.0 * self.min_rtt_ns().max(RTT_FLOOR_NS) as f64);
+        let rounds = &self.recent_rtts[..JUMP_ROUNDS];
+        // A new route has a steady RTT. One that still grows is probably a queue, which a restart would overfill.
+        let is_steady = rounds[0] / 5 <= rounds[JUMP_ROUNDS - 1] / 4;
+        let factor = if is_steady { 1.25 } else { 3.0 };
+        rounds.iter().all(|ns| *ns as f64 > factor * explained)
     }
 
     fn update_rtt_probe(&mut self, now: u64, ack: &Ack, in_flight: u64) {
         let Some(probe) = &mut self.rtt_probe else { return };
         match probe.drained_at {
             None if in_flight <= probe.window => probe.drained_at = Some(now),
-            Some(at) if ack.latest.sent_at >= at && now.saturating_sub(at) >= PROBE_RTT_NS => {
+            Some(at) if ack.latest.sent_at >= at && now.saturating_sub(at) >= probe.duration_ns => {
                 let expired_rtt = probe.expired_rtt;
                 self.rtt_probe = None;
                 self.restart_if_rtt_grew(expired_rtt);
@@ -328,9 +336,12 @@ impl Bbr {
             // The bandwidth estimate lags in this phase, so earlier rounds overstate the bursts.
             self.extra_acked.next_period();
         }
+        // After a reset, the estimate comes from earlier packets, and the window must first grow to match it.
+        let is_window_limited =
+            self.phase == Phase::Startup && self.window < self.bdp(2.0).min(self.limits.window_max);
         if self.bandwidth.get() >= self.plateau * growth {
             (self.plateau, self.phase_rounds) = (self.bandwidth.get(), 0);
-        } else if is_saturated {
+        } else if is_saturated && !is_window_limited {
             self.phase_rounds += 1;
         }
         if self.phase_rounds >= PLATEAU_ROUNDS {

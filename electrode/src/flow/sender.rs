@@ -8,6 +8,9 @@ use super::delivery::Transmission;
 use super::thresholds::Thresholds;
 use super::{Limits, PERSISTENT_TIMEOUTS, RETAINED_BACKOFF_MAX, Rtt};
 
+/// Lost retransmissions are repaired one gap at a time for at most this many round trips.
+const GAP_ROUNDS_MAX: u64 = 6;
+
 #[derive(Clone, Debug)]
 struct Packet {
     number: u64,
@@ -215,6 +218,22 @@ impl Sender {
             if (!is_resent || now >= self.overdue_at(index)) && self.mark_lost(index) {
                 self.controller.on_loss(now, sent_at, bytes, self.bytes, &self.rtt);
                 (self.ambiguous_upto, self.backoff_exponent) = (self.newest(), 0);
+                if is_resent {
+                    self.repeat_old_retransmissions(now, index, sent_at);
+                }
+            }
+        }
+    }
+
+    /// Handles the loss of the retransmission at `index`. The peer reports such a loss only once the gaps before it have
+    /// closed. If it had to wait for that, there may be many more, and repairing each would take a round trip.
+    fn repeat_old_retransmissions(&mut self, now: u64, index: usize, sent_at: u64) {
+        let old_until = now.saturating_sub(self.rtt.loss_delay_ns().saturating_mul(GAP_ROUNDS_MAX));
+        if sent_at < old_until {
+            for later in index + 1..self.packets.len() {
+                if self.packets[later].is_resent && self.packets[later].sent_at < old_until {
+                    self.mark_lost(later);
+                }
             }
         }
     }

@@ -101,6 +101,23 @@ fn a_flow_adapts_to_a_changing_path() {
 }
 
 #[test]
+fn a_flow_recovers_quickly_when_the_rtt_grows() {
+    // The last RTT exceeds three timeouts, so congestion control starts afresh.
+    for (short_ms, long_ms, sync_ms, share_min) in
+        [(2, 15, 1, 0.9), (2, 40, 4, 0.8), (20, 60, 1, 0.8), (2, 150, 1, 0.5)]
+    {
+        let link = Link::new(short_ms, 12, 3000).with(|link| link.ack_period_ns = sync_ms * MS);
+        for (name, mut run) in transfers(&link) {
+            for rtt_ms in [short_ms, long_ms, short_ms, long_ms] {
+                run.link.rtt_ns = rtt_ms * MS;
+                let share = run.saturate(3000);
+                assert!(share >= share_min, "{name} at {rtt_ms} of {short_ms} and {long_ms} ms: {share:.2}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_flow_shares_a_link_with_cubic() {
     // CUBIC takes most of a queue that is many times the BDP.
     for (rtt_ms, queue_packets, share_min) in [(1, 100, 0.3), (30, 30, 0.3), (30, 90, 0.3), (30, 1000, 0.1)] {
@@ -162,6 +179,19 @@ fn heavy_loss_reduces_the_window_once_per_round_trip() {
     assert_eq!(sender.next_retransmission(5 * MS), None, "the retransmission may be on its way");
     sender.on_gap(6 * MS, 71..=71);
     assert_eq!((sender.next_retransmission(6 * MS), sender.window_bytes()), (Some(71), 56_000));
+}
+
+#[test]
+fn many_lost_retransmissions_are_repeated_together() {
+    let mut sender = warm_sender();
+    let mut report = |ms: u64, gaps: &[u64]| {
+        sender.on_ack(ms * MS, gaps[0] - 1);
+        gaps.iter().for_each(|gap| sender.on_gap(ms * MS, *gap..=*gap));
+        std::iter::from_fn(|| sender.next_retransmission(ms * MS)).collect::<Vec<_>>()
+    };
+    assert_eq!(report(4, &[71, 73, 75, 77]), [71, 73, 75, 77]);
+    assert_eq!(report(6, &[71]), [71], "the others may have arrived");
+    assert_eq!(report(20, &[73]), [73, 75, 77]);
 }
 
 #[test]
