@@ -21,6 +21,7 @@
 //! - It probes for bandwidth after every six rounds, as BBRv1 does, and has no short-term limits. Congestion lowers one
 //!   ceiling on the bytes in flight, which rises again at the pace of a Reno flow's recovery.
 //! - Any loss counts as congestion while the RTT shows a queue. This leaves loss-based flows their share.
+//! - A steady RTT that its own queue cannot explain means a new route. It then measures the minimum RTT at once.
 //! - During startup, it paces by the window, as slow start does.
 //! - The caller chooses the minimum window, which is also the initial one.
 //!
