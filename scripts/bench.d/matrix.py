@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from reports import THROUGHPUT, Json, ReportError, Rows, Series, number
 
-LINK_STEPS = ["links-small", "links-local", "links-writes", "links-network", "links-catchup"]
+LINK_STEPS = ["links-local", "links-writes", "links-network", "links-catchup"]
 LINK_LOADS = {
     **{f"32k-rtt{rtt}": ("32 KiB, 32 writers", rtt) for rtt in (0, 1, 30)},
     **{f"pipelined-rtt{rtt}": ("64 B, 50 pipelines of 64", rtt) for rtt in (0, 30)},

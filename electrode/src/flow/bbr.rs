@@ -87,8 +87,6 @@ struct Ceiling {
 struct RttProbe {
     window: u64,
     expired_rtt: u64,
-    /// How long the window stays drained, but at least for one round.
-    duration_ns: u64,
     /// Set once the bytes in flight fit the window.
     drained_at: Option<u64>,
 }
@@ -125,6 +123,8 @@ pub(super) struct Bbr {
     min_rtt: Option<(u64, u64)>,
     /// The lowest RTT of each recent round, starting with the current one.
     recent_rtts: [u64; QUEUE_ROUNDS],
+    /// The window at the end of each recent round. Its queue outlasts a reduction of the window.
+    recent_windows: [u64; JUMP_ROUNDS + 1],
     rtt_probe: Option<RttProbe>,
     ceiling: Option<Ceiling>,
     /// The most bytes that were in flight since the last congestion.
@@ -149,6 +149,7 @@ impl Bbr {
             ack_burst: (0, 0),
             min_rtt: None,
             recent_rtts: [0; QUEUE_ROUNDS],
+            recent_windows: [0; JUMP_ROUNDS + 1],
             rtt_probe: None,
             ceiling: None,
             peak: 0,
@@ -254,10 +255,12 @@ impl Bbr {
         if sample <= min_rtt.saturating_add(min_rtt / 8).max(RTT_FLOOR_NS) {
             self.min_rtt = Some((min_rtt.min(sample), now));
         } else if now.saturating_sub(confirmed_at) >= MIN_RTT_LIFETIME_NS || self.has_rtt_jumped() {
-            // After a jump, the bandwidth estimate may be outdated too, and no other flow probes at the same time.
-            let (gain, duration_ns) = if self.has_rtt_jumped() { (0.0, 0) } else { (0.5, PROBE_RTT_NS) };
-            let window = self.bdp(gain).max(self.limits.window_min);
-            self.rtt_probe = Some(RttProbe { window, expired_rtt: min_rtt, duration_ns, drained_at: None });
+            // After a jump, the bandwidth estimate may be outdated too.
+            let gain = if self.has_rtt_jumped() { 0.0 } else { 0.5 };
+            // On a slow link, even the minimum window builds a queue, which would pass for the path's RTT.
+            let window =
+                self.bdp(gain).max(PACED_DATAGRAMS_MIN.saturating_mul(self.limits.datagram_bytes).max(1));
+            self.rtt_probe = Some(RttProbe { window, expired_rtt: min_rtt, drained_at: None });
             self.min_rtt = Some((sample, now));
         }
     }
@@ -266,7 +269,8 @@ impl Bbr {
     /// has changed or another flow fills the queue, and waiting for the minimum RTT to expire would starve this flow.
     fn has_rtt_jumped(&self) -> bool {
         // A full window takes this long to drain. It holds at least two BDPs unless congestion has reduced it.
-        let drain_ns = self.window as f64 / self.bandwidth.get();
+        let drain_ns =
+            self.recent_windows.into_iter().fold(self.window, u64::max) as f64 / self.bandwidth.get();
         let explained = drain_ns.max(2.0 * self.min_rtt_ns().max(RTT_FLOOR_NS) as f64);
         let rounds = &self.recent_rtts[..JUMP_ROUNDS];
         // A new route has a steady RTT. One that still grows is probably a queue, which a restart would overfill.
@@ -279,7 +283,7 @@ impl Bbr {
         let Some(probe) = &mut self.rtt_probe else { return };
         match probe.drained_at {
             None if in_flight <= probe.window => probe.drained_at = Some(now),
-            Some(at) if ack.latest.sent_at >= at && now.saturating_sub(at) >= probe.duration_ns => {
+            Some(at) if ack.latest.sent_at >= at && now.saturating_sub(at) >= PROBE_RTT_NS => {
                 let expired_rtt = probe.expired_rtt;
                 self.rtt_probe = None;
                 self.restart_if_rtt_grew(expired_rtt);
@@ -309,11 +313,16 @@ impl Bbr {
 
     fn end_round(&mut self, now: u64) {
         let next = Round { started_at: now, delivered_before: self.delivery.delivered(), ..Round::default() };
-        let is_saturated = !std::mem::replace(&mut self.round, next).is_app_limited;
+        // Clients that wait for their responses limit a flow even when its bytes only wait in a queue.
+        let has_queue =
+            self.recent_rtts[0] != u64::MAX && self.recent_rtts[0] / 2 > self.min_rtt_ns().max(RTT_FLOOR_NS);
+        let is_saturated = !std::mem::replace(&mut self.round, next).is_app_limited || has_queue;
         if self.recent_rtts[0] != u64::MAX {
             self.recent_rtts.rotate_right(1);
             self.recent_rtts[0] = u64::MAX;
         }
+        self.recent_windows.rotate_right(1);
+        self.recent_windows[0] = self.window;
         if let Some(ceiling) = &mut self.ceiling {
             if ceiling.hold_rounds > 0 && now.saturating_sub(ceiling.set_at) < HOLD_NS_MAX {
                 ceiling.hold_rounds -= 1;

@@ -22,7 +22,7 @@
 //!   ceiling on the bytes in flight, which rises again at the pace of a Reno flow's recovery.
 //! - Any loss counts as congestion while the RTT shows a queue. This leaves loss-based flows their share.
 //! - A steady RTT that its own queue cannot explain means a new route. It then measures the minimum RTT at once.
-//! - During startup, it paces by the window, as slow start does.
+//! - During startup, it paces by the window, as slow start does. A standing queue ends startup, even if the flow is application-limited.
 //! - The caller chooses the minimum window, which is also the initial one.
 //!
 //! # Examples

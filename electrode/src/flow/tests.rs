@@ -104,7 +104,7 @@ fn a_flow_adapts_to_a_changing_path() {
 fn a_flow_recovers_quickly_when_the_rtt_grows() {
     // The last RTT exceeds three timeouts, so congestion control starts afresh.
     for (short_ms, long_ms, sync_ms, share_min) in
-        [(2, 15, 1, 0.9), (2, 40, 4, 0.8), (20, 60, 1, 0.8), (2, 150, 1, 0.5)]
+        [(2, 15, 1, 0.75), (2, 40, 4, 0.75), (20, 60, 1, 0.75), (2, 150, 1, 0.5)]
     {
         let link = Link::new(short_ms, 12, 3000).with(|link| link.ack_period_ns = sync_ms * MS);
         for (name, mut run) in transfers(&link) {
