@@ -98,6 +98,7 @@ spec:
         runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
+        # containerd's default profile allows bpf(). That of CRI-O does not: see docs/containers.md.
         seccompProfile:
           type: RuntimeDefault
       containers:

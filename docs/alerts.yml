@@ -39,6 +39,12 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: The state of {{ $labels.instance }} takes 90 % of its size limit, and writes are refused at 100 %
+      - alert: ElectrodeMemoryNearlyExhausted
+        expr: process_resident_memory_bytes > 0.8 * electrode_memory_limit_bytes
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} uses 80 % of its memory, and will soon refuse writes that grow the state"
       - alert: ElectrodeDiverged
         expr: electrode_diverged == 1
         labels: { severity: page }

@@ -11,12 +11,14 @@ pub mod key;
 pub mod member;
 pub mod network;
 mod process;
+mod progress;
 pub mod recover;
 pub mod reload;
 pub mod rescue;
 pub mod restore;
 pub mod status;
 pub mod stop;
+pub mod transfer_leader;
 
 use std::io;
 

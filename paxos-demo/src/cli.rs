@@ -6,7 +6,7 @@ mod tests;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::admin::{key, member, recover};
+use crate::admin::{key, member, recover, transfer_leader};
 
 pub use crate::admin::adopt::{AdoptArgs, AdoptError};
 pub use crate::admin::backup::{BackupArgs, BackupError};
@@ -52,6 +52,10 @@ enum Program {
     /// Start the replicas first, then run this on the host of one of them. It works for any state machine, prints which writes may be
     /// missing, and changes nothing in a group that needs no recovery.
     Recover(recover::RecoverArgs),
+    /// Make another voter the leader. Run this on the host of any replica.
+    ///
+    /// The leader holds back new requests until its successor has caught up, and stays the leader if that takes too long.
+    TransferLeader(transfer_leader::TransferLeaderArgs),
 }
 
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.
@@ -72,6 +76,9 @@ pub fn main() -> u8 {
     match Program::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
         Program::Released(command) => {
             commands::execute(*command, matches.subcommand().map(|(_, extra)| extra))
+        }
+        Program::TransferLeader(args) => {
+            commands::client_exit_code(transfer_leader::run(&args).map(|()| EXIT_DONE), &args.config)
         }
         Program::Recover(args) => {
             let result = recover::recover(&args).map_err(Into::into);

@@ -2,9 +2,9 @@
 //!
 //! | path | response |
 //! |---|---|
-//! | `/metrics` | metrics in OpenMetrics format ([`text`]) |
+//! | `/metrics` | metrics in OpenMetrics format: those of the replica ([`text`]) and of the process |
 //! | `/live` | 200 while the replica is starting or its run loop responds |
-//! | `/ready` | 200 while it is the leader or a follower of an available group |
+//! | `/ready` | 200 while the group can rely on it; otherwise 503 with the reason |
 //! | `/safe-to-stop` | 200 if it can be stopped now; otherwise 503 with the reason |
 //!
 //! The server has its own thread, and queries the replica only on request.
@@ -23,6 +23,8 @@ pub mod text {
         metrics.to_openmetrics()
     }
 }
+
+mod process;
 
 use std::convert::Infallible;
 use std::io;
@@ -157,12 +159,12 @@ fn probe(method: &Method, path: &str, phase: &Phase) -> Response<Full<Bytes>> {
         (Phase::Starting(_), _) => return not_found(),
     };
     match path {
-        "/live" | "/ready" => match probes.health(PROBE_TIMEOUT) {
-            Health::Ready(_) | Health::NotReady(_) | Health::Failing if path == "/live" => {
+        "/live" | "/ready" => match probes.health_with_reason(PROBE_TIMEOUT) {
+            (Health::Ready(_) | Health::NotReady(_) | Health::Failing, _) if path == "/live" => {
                 text_response(StatusCode::OK, "running")
             }
-            health @ Health::Ready(_) => text_response(StatusCode::OK, &health.to_string()),
-            health => unavailable(&health),
+            (Health::Ready(_), role) => text_response(StatusCode::OK, &role),
+            (_, reason) => unavailable(&reason),
         },
         "/safe-to-stop" => match probes.safe_to_stop(STOP_CHECK_TIMEOUT) {
             Ok(()) => text_response(StatusCode::OK, "this replica is safe to stop"),
@@ -172,7 +174,7 @@ fn probe(method: &Method, path: &str, phase: &Phase) -> Response<Full<Bytes>> {
             let Some(metrics) = probes.metrics(PROBE_TIMEOUT) else {
                 return unavailable(&Health::Unresponsive);
             };
-            let mut response = text_response(StatusCode::OK, &metrics);
+            let mut response = text_response(StatusCode::OK, &(process::metrics() + &metrics));
             response.headers_mut().insert(CONTENT_TYPE, text::CONTENT_TYPE);
             response
         }

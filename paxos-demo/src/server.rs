@@ -5,7 +5,7 @@ pub mod choices;
 pub mod hints;
 pub mod log;
 pub mod privileges;
-mod replica_id;
+pub(crate) mod replica_id;
 pub mod serve;
 pub mod signals;
 mod sweeper;

@@ -183,7 +183,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Estimates how many calls of [`Self::advance`] it takes to free the items that have expired by
-    /// `time_ms`. An idle leader appends no-ops until this is 0.
+    /// `time_ms`, and other memory. An idle leader appends no-ops until this is 0.
     fn reclaim_ops(&self, _time_ms: u64) -> u64 {
         0
     }

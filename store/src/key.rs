@@ -24,6 +24,11 @@ impl Key {
     pub fn hash(&self) -> u64 {
         self.hash
     }
+
+    /// Returns a copy that shares no memory with this key.
+    pub fn reallocated(&self) -> Self {
+        KeyRef { hash: self.hash, bytes: &self.bytes }.to_key()
+    }
 }
 
 /// A borrowed key with its hash, for lookups.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use electrode_replica::digest::HashChain;
 use inline_array::InlineArray;
 
+use super::compaction::UnusedMemory;
 use super::key::KeyRef;
 use super::pair_map::PairMap;
 use super::pairs::{PAIR_OVERHEAD_BYTES, Pair};
@@ -59,10 +60,12 @@ impl Keyspace {
         key_value_hash: HashChain,
         deadline_ms: Option<u64>,
         clock_ms: u64,
+        unused: &mut UnusedMemory,
     ) {
         self.bytes += value.len() as u64;
         let Some(pair) = self.pairs.get_mut(name) else {
             let key = name.to_key();
+            unused.on_pair_added(key.bytes.len(), value.len());
             self.bytes += key.bytes.len() as u64 + PAIR_OVERHEAD_BYTES;
             self.index(&key.bytes, deadline_ms, clock_ms);
             let pair = Pair { value: value.into(), deadline_ms, key_value_hash };
@@ -75,7 +78,10 @@ impl Keyspace {
         // Overwrite in place, unless a snapshot shares the value or its length changes.
         match Arc::get_mut(&mut pair.value).filter(|old| old.len() == value.len()) {
             Some(old) => old.copy_from_slice(value),
-            None => pair.value = value.into(),
+            None => {
+                unused.on_value_replaced(pair.value.len(), value.len());
+                pair.value = value.into();
+            }
         }
         pair.key_value_hash = key_value_hash;
         let old = std::mem::replace(&mut pair.deadline_ms, deadline_ms);
@@ -93,11 +99,26 @@ impl Keyspace {
         true
     }
 
-    pub fn remove(&mut self, name: KeyRef<'_>, clock_ms: u64) {
+    pub fn remove(&mut self, name: KeyRef<'_>, clock_ms: u64, unused: &mut UnusedMemory) {
         let Some((key, pair)) = self.pairs.remove(name) else { return };
+        unused.on_pair_removed(key.bytes.len(), pair.value.len());
         self.digest = self.digest.wrapping_sub(pair.hash());
         self.bytes -= (key.bytes.len() + pair.value.len()) as u64 + PAIR_OVERHEAD_BYTES;
         self.unindex(&key.bytes, pair.deadline_ms, clock_ms);
+    }
+
+    /// Moves the pairs of a shard to new memory. Returns their size, or `None` if there is no such shard.
+    pub fn compact_shard(&mut self, index: usize) -> Option<u64> {
+        let mut bytes = 0;
+        let exists = self.pairs.rebuild_shard(index, |key, pair| {
+            let key = key.reallocated();
+            bytes += (key.bytes.len() + pair.value.len()) as u64 + PAIR_OVERHEAD_BYTES;
+            if let Some(at) = pair.deadline_ms {
+                self.deadlines.replace((at, key.bytes.clone()));
+            }
+            (key, Pair { value: pair.value[..].into(), ..*pair })
+        });
+        exists.then_some(bytes)
     }
 
     /// Removes all pairs in bounded time.

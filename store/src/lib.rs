@@ -21,6 +21,7 @@ pub mod client;
 pub mod command;
 #[doc(hidden)]
 pub mod command_buffer;
+mod compaction;
 mod compat;
 pub mod databases;
 mod encoding;

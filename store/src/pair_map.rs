@@ -70,6 +70,17 @@ impl PairMap {
         self.shard_mut(name.hash).remove_with_key(&name).inspect(|_| self.len -= 1)
     }
 
+    /// Rebuilds a shard from the copies that `copy` makes of its pairs. Returns false if there is no such shard.
+    pub fn rebuild_shard(&mut self, index: usize, mut copy: impl FnMut(&Key, &Pair) -> (Key, Pair)) -> bool {
+        let Some(shard) = self.shards.get_mut(index) else { return false };
+        let old = std::mem::take(shard);
+        let mut pairs: Vec<_> = old.iter().collect();
+        // Inserting in order would leave every node half empty.
+        pairs.sort_unstable_by_key(|(key, _)| key.hash() as u32);
+        shard.extend(pairs.into_iter().map(|(key, pair)| copy(key, pair)));
+        true
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Pair)> {
         self.shards.iter().flatten()
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use electrode_replica::digest::{HashBeside, HashChain};
 
+use super::compaction::{Compactor, UnusedMemory};
 use super::databases::{DATABASES, database_of};
 use super::key::{self, KeyRef};
 use super::keyspace::Keyspace;
@@ -61,6 +62,7 @@ pub struct KvStore {
     keyspaces: Vec<Keyspace>,
     clock_ms: u64,
     bytes_max: u64,
+    compactor: Compactor,
     pub(super) watches: Watches,
     pub(super) scripting: Scripting,
     /// The hash of the pair that the current command sets, with the address and length of its value.
@@ -80,6 +82,7 @@ impl KvStore {
             keyspaces: Vec::new(),
             clock_ms,
             bytes_max: STORE_BYTES_MAX,
+            compactor: Compactor::default(),
             watches: Watches::default(),
             scripting: Scripting::default(),
             prehashed: None,
@@ -97,8 +100,11 @@ impl KvStore {
         self.clock_ms
     }
 
-    /// Starts an op: advances the clock to `time_ms` if that is later, and frees some expired pairs.
+    /// Starts an op: advances the clock to `time_ms` if that is later, and frees some expired pairs and unused memory.
     pub fn advance(&mut self, time_ms: u64) {
+        if self.is_compacting() {
+            self.compactor.step(&mut self.keyspaces, time_ms.saturating_sub(self.clock_ms));
+        }
         if time_ms > self.clock_ms {
             let before = std::mem::replace(&mut self.clock_ms, time_ms);
             self.watches.expire_patterns(time_ms);
@@ -110,6 +116,11 @@ impl KvStore {
             }
         }
         self.sweep_expired();
+    }
+
+    /// Returns whether further ops would free unused memory.
+    pub(super) fn is_compacting(&self) -> bool {
+        self.compactor.has_work(&self.keyspaces)
     }
 
     /// Returns the earliest deadline in the future.
@@ -143,7 +154,7 @@ impl KvStore {
             };
             let (_, key) = keyspace.deadlines.first().expect("an expired pair has a deadline");
             let key = key.clone();
-            keyspace.remove(KeyRef::new(&key), self.clock_ms);
+            keyspace.remove(KeyRef::new(&key), self.clock_ms, &mut self.compactor.unused);
         }
     }
 
@@ -151,12 +162,12 @@ impl KvStore {
         self.keyspaces.get(usize::from(database))
     }
 
-    fn keyspace_of(&mut self, key: &[u8]) -> &mut Keyspace {
+    fn keyspace_of(&mut self, key: &[u8]) -> (&mut Keyspace, &mut UnusedMemory) {
         let at = usize::from(database_of(key).0);
         if at >= self.keyspaces.len() {
             self.keyspaces.resize_with(at + 1, Keyspace::default);
         }
-        &mut self.keyspaces[at]
+        (&mut self.keyspaces[at], &mut self.compactor.unused)
     }
 
     /// Returns a key's pair, unless it has expired.
@@ -177,9 +188,9 @@ impl KvStore {
             Some((place, hash)) if place == (value.as_ptr().addr(), value.len()) => hash,
             _ => key_hash(key).bytes(value),
         };
-        let keyspace = self.keyspace_of(key);
+        let (keyspace, unused) = self.keyspace_of(key);
         let before = keyspace.len();
-        keyspace.set(name, value, key_value_hash, deadline_ms, clock_ms);
+        keyspace.set(name, value, key_value_hash, deadline_ms, clock_ms, unused);
         if keyspace.len() != before {
             self.watches.touch_database(database_of(key).0, Some(key));
         }
@@ -194,7 +205,7 @@ impl KvStore {
     /// Changes an existing pair's deadline without copying its value.
     pub(super) fn update_deadline(&mut self, key: &[u8], deadline_ms: Option<u64>) {
         let (name, clock_ms) = (KeyRef::new(key), self.clock_ms);
-        if self.keyspace_of(key).update_deadline(name, deadline_ms, clock_ms) {
+        if self.keyspace_of(key).0.update_deadline(name, deadline_ms, clock_ms) {
             self.watches.touch(name.hash);
         }
     }
@@ -207,7 +218,8 @@ impl KvStore {
             self.watches.touch_database(database_of(key).0, Some(key));
             self.watches.touch(name.hash);
         }
-        self.keyspace_of(key).remove(name, clock_ms);
+        let (keyspace, unused) = self.keyspace_of(key);
+        keyspace.remove(name, clock_ms, unused);
         existed
     }
 
@@ -228,6 +240,7 @@ impl KvStore {
             } else {
                 self.watches.touch_all(has_live_key);
             }
+            self.compactor.unused.on_flushed(keyspace.bytes);
             keyspace.clear();
         }
     }

@@ -144,7 +144,7 @@ impl StateMachine for KvStore {
     }
 
     fn reclaim_ops(&self, time_ms: u64) -> u64 {
-        self.sweeps_needed(time_ms)
+        self.sweeps_needed(time_ms).max(self.is_compacting().into())
     }
 
     fn advance(&mut self, at: At) {

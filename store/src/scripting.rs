@@ -196,6 +196,12 @@ impl Scripting {
 }
 
 impl KvStore {
+    /// Returns the commands that load the stored scripts, in their order.
+    #[doc(hidden)]
+    pub fn script_loads(&self) -> impl Iterator<Item = ScriptCommand<'_>> {
+        self.scripting.sources.iter().map(|(sha, source)| ScriptCommand::Load { sha: *sha, source })
+    }
+
     pub(super) fn apply_scripting(&mut self, command: &[u8], result: &mut Vec<u8>) {
         let now_ms = self.clock_ms();
         let Scripting { reservations, sources } = &mut self.scripting;

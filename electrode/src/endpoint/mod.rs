@@ -134,6 +134,16 @@ pub enum Event<'a> {
         /// The message.
         payload: &'a [u8],
     },
+    /// A member's key authenticates an application message, but it came from another address than that member's. The
+    /// member may have moved, or someone may have replayed the message. An [`Event::Message`] without a sender follows.
+    Misaddressed {
+        /// The source address.
+        from: SocketAddr,
+        /// The member that wrote the message.
+        sender: ReplicaId,
+        /// The message.
+        payload: &'a [u8],
+    },
     /// A member has a different group number or configuration. Its packets are ignored (F1).
     Misconfigured {
         /// The source address.

@@ -268,6 +268,12 @@ impl Endpoint {
             });
             let is_unlisted =
                 usize::from(header.sender) >= self.config.members.len() && !self.is_from_client(header);
+            if sender.is_none()
+                && self.config.keys.is_some()
+                && usize::from(header.sender) < self.config.members.len()
+            {
+                f(Event::Misaddressed { from, sender: ReplicaId(header.sender), payload });
+            }
             f(Event::Message {
                 from,
                 sender,

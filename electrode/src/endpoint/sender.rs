@@ -262,10 +262,19 @@ impl Endpoint {
         to: SocketAddr,
         payloads: impl IntoIterator<Item = &'a [u8]>,
     ) -> Result<()> {
-        self.queue_gso_batch();
         let targets = (0..).map(ReplicaId).zip(&self.config.members);
-        let targets: ReplicaSet =
-            targets.filter(|(_, addr)| same_address(**addr, to)).map(|(id, _)| id).collect();
+        let targets = targets.filter(|(_, addr)| same_address(**addr, to)).map(|(id, _)| id).collect();
+        self.queue_messages(to, targets, payloads)
+    }
+
+    #[inline]
+    fn queue_messages<'a>(
+        &mut self,
+        to: SocketAddr,
+        targets: ReplicaSet,
+        payloads: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Result<()> {
+        self.queue_gso_batch();
         let common = self.sender.origin.message(self.gate.view(), targets, 0);
         for payload in payloads {
             self.check_size(payload)?;
@@ -312,6 +321,19 @@ impl Endpoint {
             return Err(Error::Config(format!("{to} is not a member")));
         };
         self.send_message(addr, payload)
+    }
+
+    /// Like [`Self::send_to_member`], for a member that may have moved to `address`. Only that member accepts the
+    /// message, if the group has keys.
+    ///
+    /// # Errors
+    ///
+    /// As for `send_to_member`.
+    pub fn send_to_member_at(&mut self, to: ReplicaId, address: SocketAddr, payload: &[u8]) -> Result<()> {
+        if to.index() >= self.config.members.len() {
+            return Err(Error::Config(format!("{to} is not a member")));
+        }
+        self.queue_messages(address, ReplicaSet::EMPTY.with(to), [payload])
     }
 
     /// Queues an application message for several members as one broadcast.

@@ -28,6 +28,10 @@ impl Trial {
 
     pub(super) fn hint(&self) -> &'static str {
         match self.errno {
+            Some(libc::EPERM | libc::EACCES | libc::ENOSYS) if is_blocked_by_seccomp() => {
+                "a seccomp filter blocks bpf(), as the default profile of podman and CRI-O does: allow that \
+                 system call in the profile"
+            }
             Some(libc::EPERM | libc::EACCES) => {
                 "capabilities are missing or ineffective: they do not count in a user namespace, and \
                  containers may filter bpf(); run as root on the host, or in a privileged container"
@@ -47,6 +51,14 @@ impl fmt::Display for Trial {
             Some(error) => write!(f, "is refused: {error}: {}", self.hint()),
         }
     }
+}
+
+/// Returns whether this thread has a seccomp filter, and even an unknown command fails with another error than EINVAL.
+fn is_blocked_by_seccomp() -> bool {
+    let status = std::fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
+    // SAFETY: the kernel reads no attributes, because their size is 0.
+    unsafe { libc::syscall(libc::SYS_bpf, libc::c_int::MAX, std::ptr::null::<u8>(), 0) };
+    io::Error::last_os_error().raw_os_error() != Some(libc::EINVAL) && status.contains("\nSeccomp:\t2")
 }
 
 const BPF_PROG_LOAD: libc::c_long = 5;
@@ -114,6 +126,16 @@ mod tests {
         assert!(refused(libc::EPERM).contains("run as root"), "{}", refused(libc::EPERM));
         assert!(refused(libc::ENOSYS).contains("CONFIG_BPF_SYSCALL"));
         assert_eq!(Trial::from_result(Ok(())).to_string(), "loads");
+    }
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn hint_names_a_seccomp_filter() {
+        let hint = std::thread::spawn(|| {
+            crate::sys::forbid_system_call(libc::SYS_bpf);
+            load().hint()
+        });
+        assert!(hint.join().unwrap().contains("seccomp"));
     }
 
     #[test]

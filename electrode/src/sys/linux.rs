@@ -67,16 +67,16 @@ impl Poller {
 }
 
 #[cfg(all(test, target_arch = "x86_64"))]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    /// Installs a seccomp filter like that of an old container runtime.
-    fn forbid_epoll_pwait2() {
+    /// Installs a seccomp filter for this thread, like that of a container runtime.
+    pub fn forbid_system_call(number: libc::c_long) {
         let filter = |code: u32, jt: u8, jf: u8, k: u32| libc::sock_filter { code: code as u16, jt, jf, k };
         let mut program = [
             // Load the system call number, and return EPERM if it matches.
             filter(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
-            filter(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, libc::SYS_epoll_pwait2 as u32),
+            filter(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, number as u32),
             filter(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
             filter(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ALLOW),
         ];
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn wait_falls_back_without_epoll_pwait2() {
         let waited = std::thread::spawn(|| {
-            forbid_epoll_pwait2();
+            forbid_system_call(libc::SYS_epoll_pwait2);
             Poller::new()?.wait(Duration::from_micros(10))
         });
         assert_eq!(waited.join().unwrap().unwrap(), 0);

@@ -1,12 +1,15 @@
 //! Wrappers for system calls that differ between Linux and macOS. They are public only for the other crates
 //! of this workspace, and are not a stable API.
 
+pub mod files;
 #[cfg_attr(target_os = "linux", path = "linux.rs")]
 #[cfg_attr(target_os = "macos", path = "macos.rs")]
 mod os;
 pub mod socket;
 
 pub use os::boot_id;
+#[cfg(all(test, target_os = "linux", target_arch = "x86_64"))]
+pub(crate) use os::tests::forbid_system_call;
 pub(crate) use os::{CLOCK_AWAKE, CLOCK_WITH_SLEEP, ebpf_unavailable};
 
 use std::io;

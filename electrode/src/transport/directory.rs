@@ -6,7 +6,6 @@
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -15,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::journal::Journal;
 use super::wire::Assembler;
 use super::{Config, Durability, Record};
+use crate::sys::files::{self, LockedDirectory};
 use crate::types::{OpNumber, View};
 use crate::{Error, Event, Result, pinned_log};
 
@@ -45,8 +45,7 @@ struct State {
 
 pub(super) struct Directory {
     path: PathBuf,
-    /// The open directory, which holds the `flock`.
-    handle: File,
+    lock: LockedDirectory,
     state: State,
     journal: Journal,
 }
@@ -78,15 +77,12 @@ impl Directory {
     }
 
     fn load(config: &Config) -> io::Result<Self> {
-        fs::create_dir_all(&config.dir)?;
+        files::create_dir_all(&config.dir)?;
         let path = config.dir.canonicalize()?;
-        let handle = File::open(&path)?;
-        // SAFETY: the descriptor is open.
-        if unsafe { libc::flock(handle.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0 {
-            let error = io::Error::last_os_error();
-            let is_locked = error.kind() == ErrorKind::WouldBlock;
-            return Err(if is_locked { io::Error::other("another member is using it") } else { error });
-        }
+        let lock = LockedDirectory::open(&path, false).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => io::Error::other("another member is using it"),
+            _ => error,
+        })?;
         let state: State = match fs::read(path.join(STATE_FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 File::open(path.parent().unwrap_or(&path))?.sync_all()?;
@@ -100,7 +96,7 @@ impl Directory {
         if state.schema != SCHEMA {
             return Err(io::Error::other(format!("{STATE_FILE} has the unknown schema {}", state.schema)));
         }
-        Ok(Self { journal: Journal::open(&path)?, path, handle, state })
+        Ok(Self { journal: Journal::open(&path)?, path, lock, state })
     }
 
     /// Collects the records in the journal and the pinned log, copies the pinned log into the journal, and
@@ -144,11 +140,11 @@ impl Directory {
 
     fn write_state(&mut self) -> io::Result<()> {
         let temporary = self.path.join(STATE_FILE).with_extension("tmp");
-        let mut file = File::create(&temporary)?;
+        let mut file = files::create(&temporary)?;
         file.write_all(toml::to_string(&self.state).map_err(io::Error::other)?.as_bytes())?;
         file.sync_all()?;
         fs::rename(temporary, self.path.join(STATE_FILE))?;
-        self.handle.sync_all()?;
+        self.lock.handle.sync_all()?;
         if self.needs_journal() { Ok(()) } else { self.journal.clear() }
     }
 

@@ -75,7 +75,7 @@ impl Journal {
     pub fn start_segment(&mut self, view: View, op: u64) -> io::Result<()> {
         self.flush()?;
         let number = self.segments.back().map_or(0, |(number, _)| number + 1);
-        (self.file, self.file_bytes) = (Some(File::create(self.path(number))?), 0);
+        (self.file, self.file_bytes) = (Some(crate::sys::files::create(self.path(number))?), 0);
         self.segments.push_back((number, AFTER_ALL_RECORDS));
         self.buffer(view, op, &[]);
         self.flush()

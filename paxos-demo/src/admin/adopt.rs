@@ -62,6 +62,11 @@ pub enum AdoptError {
 pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     let AdoptArgs { survivor, into } = args;
     let old = ClusterConfig::load(&survivor.config)?;
+    if survivor.file.as_os_str() == "-" {
+        return Err(
+            io::Error::other("`adopt` reads its backup again, so it needs a file instead of `-`").into()
+        );
+    }
     if survivor.file.exists() {
         return Err(AdoptError::Exists(survivor.file.clone()));
     }

@@ -1,22 +1,23 @@
-//! The `backup` command: saves a group's store to a file.
+//! The `backup` command: saves a group's store to a file or a pipe.
 
-use std::io;
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use electrode::types::OpNumber;
+use electrode_replica::ConfigError;
 use electrode_replica::client::copy::CopyError;
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::{Backup, BackupError as LibraryError, BackupInfo, BackupSource};
-use electrode_replica::{ClusterConfig, ConfigError};
 
 use super::backup_file::Contents;
 use super::connect::{self, NamespaceError};
+use super::progress::{Progress, Unit};
 use super::rescue::{RescueError, rescue};
 use crate::store::session::Group;
-
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Options of `backup`.
 #[derive(Debug, Args)]
@@ -36,7 +37,7 @@ pub struct BackupArgs {
     /// Network namespace from which to connect to the group.
     #[arg(long, value_name = "PATH")]
     pub netns: Option<PathBuf>,
-    /// Output file, which is written atomically and replaces an existing one.
+    /// Output file, which is written atomically and replaces an existing one, or `-` for standard output.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 }
@@ -111,7 +112,7 @@ fn member_source(config: &electrode_replica::Group, id: u8) -> Result<BackupSour
 
 /// Copies a store into a file.
 pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
-    let config = electrode_replica::Group::from(ClusterConfig::load(&args.config)?);
+    let config = connect::load(&args.config)?;
     let members = config.replicas.len();
     if let Some(id) = args.from.filter(|id| *id >= members) {
         return Err(BackupError::NoSuchReplica { id, config: args.config.clone(), members });
@@ -119,6 +120,8 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
     if args.file.is_dir() {
         return Err(BackupError::Directory(args.file.clone()));
     }
+    let stream = open_stream(&args.file)
+        .map_err(|source| BackupError::Io { what: "write the backup".into(), source })?;
     let source = match (&args.data_dir, args.from.map(|id| id as u8)) {
         (Some(dir), Some(id)) => rescue(&config, id, dir, args.kernel_logs.as_deref())?,
         (_, from) => {
@@ -132,14 +135,20 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
         }
     };
     source.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
-    let (member, replaces, mut contents) = (source.id(), args.file.exists(), Contents::Store);
+    let (member, mut progress) = (source.id(), Progress::new("backup", Unit::Bytes));
+    let source = source.progress(move |bytes, total_bytes| progress.update(bytes, total_bytes));
+    if let Some(stream) = stream {
+        let BackupInfo { op, bytes, .. } = source.write_to(stream).map_err(translate)?;
+        eprintln!("the state after op {op}, {} KiB, from replica {member}", bytes.div_ceil(1024));
+        return Ok(());
+    }
+    let (replaces, mut contents) = (args.file.exists(), Contents::Store);
     let check = |new: &Backup| {
         contents = Contents::of_replacement(new.path(), &args.file)
             .map_err(|source| LibraryError::Io { what: format!("write {}", args.file.display()), source })?;
         Ok(())
     };
-    let BackupInfo { op, bytes, .. } =
-        source.progress(print_progress()).save_checked(&args.file, check).map_err(translate)?;
+    let BackupInfo { op, bytes, .. } = source.save_checked(&args.file, check).map_err(translate)?;
     let contents = match contents {
         Contents::Store => "the store",
         Contents::Application => {
@@ -158,12 +167,14 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
     Ok(())
 }
 
-fn print_progress() -> impl FnMut(u64, u64) {
-    let mut reported_at = Instant::now();
-    move |bytes, total_bytes| {
-        if reported_at.elapsed() >= PROGRESS_INTERVAL {
-            reported_at = Instant::now();
-            eprintln!("{} of {} MiB", bytes >> 20, total_bytes >> 20);
-        }
+/// Opens the output if it is a stream, which cannot be replaced atomically: standard output, or a named pipe.
+fn open_stream(file: &Path) -> io::Result<Option<File>> {
+    if file != Path::new("-") {
+        let is_pipe = file.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
+        return is_pipe.then(|| File::options().write(true).open(file)).transpose();
     }
+    if io::stdout().is_terminal() {
+        return Err(io::Error::other("standard output is a terminal: redirect it, or name a file"));
+    }
+    Ok(Some(io::stdout().as_fd().try_clone_to_owned()?.into()))
 }

@@ -146,7 +146,9 @@ fn describe_backend(local_members: usize, interface: &Interface) -> String {
     if local_members > 1 {
         return "backend of `auto`: udp, because several members are on this host, and local traffic bypasses the hooks".into();
     }
-    match probe().only(&interface.name) {
+    // A replica first makes its permitted capabilities effective. That also drops all others, so it needs a thread of its own.
+    let as_replica = std::thread::spawn(|| electrode::privileges::keep_needed().map(|()| probe()));
+    match as_replica.join().expect("probing does not panic").and_then(|report| report.only(&interface.name)) {
         Ok(report) => {
             let hook = if report.backend == "ebpf" {
                 format!(", hook {}", report.interfaces[0].hook)

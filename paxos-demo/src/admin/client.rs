@@ -67,7 +67,7 @@ pub enum ClientRequestArgs {
 }
 
 pub fn run(args: &ClientArgs) -> Result<u8, AdminError> {
-    let config = ClusterConfig::load(&args.config)?;
+    let config = ClusterConfig::clone(&*connect::load(&args.config)?);
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let timeout = args.timeout_ms.map(Duration::from_millis);
     let open = |config: &ClusterConfig| -> Result<Client, AdminError> {

@@ -1,17 +1,18 @@
 //! Enters a group's network namespace and discovers its members' current addresses.
 
-use std::net::UdpSocket;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use electrode::fabric::FabricError;
 
+use super::process::bound_addresses;
 use crate::admin::network::{Reachability, reachability};
 use crate::store::session;
 use electrode_replica::ClusterConfig;
 use electrode_replica::client::membership::Member;
 use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, StatusClient};
-use electrode_replica::{Group, Membership};
+use electrode_replica::{ConfigError, Group, Membership};
 
 /// How long to wait for the member list. It is short because replicas of version 0.1.0 never send one.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
@@ -33,6 +34,42 @@ pub enum NamespaceError {
          was sent; restart it with the same options and --data-dir {}", config.display(), dir.display()
     )]
     Gone { config: PathBuf, dir: PathBuf },
+}
+
+/// Reads a cluster.toml for a command. If a replica runs here, it supplies the addresses of the members with host names,
+/// because DNS may be outdated or unavailable.
+pub(crate) fn load(path: &Path) -> Result<Group, ConfigError> {
+    let unresolved = Group::load_unresolved(path)?;
+    let is_member_port = |address: &SocketAddr| {
+        let mut named = unresolved.host_names.addresses.keys();
+        !address.ip().is_unspecified()
+            && named.any(|member| unresolved.replicas[*member].port() == address.port())
+    };
+    let local = bound_addresses()
+        .into_iter()
+        .filter(is_member_port)
+        .find_map(|local| ask_replica_at(local, &unresolved));
+    local.map_or_else(|| Group::load_partial(path), Ok)
+}
+
+/// Fills in the addresses of the members with host names, if one of the group's replicas responds at `local`.
+fn ask_replica_at(local: SocketAddr, unresolved: &Group) -> Option<Group> {
+    let mut group = unresolved.clone();
+    let named: Vec<usize> = group.host_names.addresses.keys().copied().collect();
+    // Every member responds with the whole list, whatever index it is asked under.
+    named.iter().for_each(|member| group.replicas[*member] = local);
+    let (_, members) = with_members(&group);
+    members.iter().find(|member| member.answers && member.address == local)?;
+    for id in named {
+        let Member { address, answers: has_responded, .. } = *members.get(id)?;
+        group.replicas[id] = address;
+        if address == local && !has_responded {
+            let unspecified =
+                if local.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+            group.replicas[id] = SocketAddr::new(unspecified, unresolved.replicas[id].port());
+        }
+    }
+    Some(group)
 }
 
 /// Enters `netns`, if given. Otherwise fails if the group runs in its own namespaces, because its addresses

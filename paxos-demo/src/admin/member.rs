@@ -13,6 +13,7 @@ use electrode_replica::core::status::RoleName;
 use electrode_replica::{ClusterConfig, ConfigError};
 
 use super::connect::{self, NamespaceError};
+use super::progress::{self, CatchUpDisplay};
 use crate::store::client::Client;
 use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, leader, voters};
 
@@ -183,7 +184,7 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), MemberError> {
     let mut connection = Connection::connect(args)?;
     match args.request {
         MemberRequestArgs::List => connection.list(),
-        MemberRequestArgs::Save => connection.save(),
+        MemberRequestArgs::Save => connection.save(None),
         MemberRequestArgs::Add { id, address, no_vote } => connection.add(id, address, !no_vote).map(drop),
         MemberRequestArgs::Remove { id } => connection.set_voter(connection.check_id(id)?, false).map(drop),
         MemberRequestArgs::Move { id, address } => {
@@ -211,14 +212,14 @@ struct Connection<'a> {
 
 impl<'a> Connection<'a> {
     fn connect(args: &'a MemberArgs) -> Result<Self, MemberError> {
-        let config = ClusterConfig::load(&args.config)?;
+        let config = ClusterConfig::clone(&*connect::load(&args.config)?);
         connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
         let mut group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
         let members = group.list()?;
         // A change takes minutes to time out, so print the client key hint with the first progress message.
         let mut hint_config = members.iter().all(|member| !member.answers).then(|| config.clone());
-        let group = group.dry_run(args.dry_run).progress(move |progress| {
-            eprintln!("{progress}");
+        let group = group.dry_run(args.dry_run).progress(move |text| {
+            progress::note(text);
             if let Some(config) = hint_config.take() {
                 super::client_key::print_hint(&config);
             }
@@ -259,20 +260,34 @@ impl<'a> Connection<'a> {
                 None => "--bootstrap",
             };
             self.members = self.group.list()?;
-            self.save()?;
+            let file = match self.save(Some(id)) {
+                Ok(()) => "a copy of that file",
+                Err(MemberError::Save { path, source }) => {
+                    eprintln!(
+                        "note: {} was not written: {source}. The group has stored the address. Add it to every cluster.toml, or run \
+                         `member save` on a writable copy",
+                        path.display()
+                    );
+                    "the updated cluster.toml"
+                }
+                Err(error) => return Err(error),
+            };
             if !self.members.get(id).is_some_and(|member| member.answers) {
-                println!("Start replica {id} there, with a copy of that file and {start_hint}.");
+                println!("Start replica {id} there, with {file} and {start_hint}.");
             }
         }
         Ok(change)
     }
 
     fn set_voter(&mut self, id: usize, as_voter: bool) -> Result<Change, MemberError> {
+        let display =
+            (as_voter && !self.args.dry_run).then(|| CatchUpDisplay::start(self.group.group().clone()));
         let (change, done, what) = match as_voter {
             true => (self.group.promote(id), "is a voter", "was not promoted to voter"),
             false if self.members[id].removed => (Ok(Change::Done), "is removed for good", ""),
             false => (self.group.demote(id), "is a learner", "remains a voter"),
         };
+        drop(display);
         let change = change.map_err(|source| MemberError::Unchanged { id, what, source })?;
         self.print_change(id, change, done);
         if !as_voter {
@@ -301,8 +316,17 @@ impl<'a> Connection<'a> {
         }
     }
 
-    fn save(&self) -> Result<(), MemberError> {
-        let (path, addresses) = (&self.args.config, self.group.group().members());
+    /// Returns the addresses for cluster.toml. A member with a host name keeps it, unless it has just been `moved`.
+    fn addresses_to_save(&self, moved: Option<usize>) -> Vec<SocketAddr> {
+        let mut addresses = self.group.group().members().to_vec();
+        for id in self.config.host_names.addresses.keys().filter(|id| Some(**id) != moved) {
+            addresses[*id] = self.config.replicas[*id];
+        }
+        addresses
+    }
+
+    fn save(&self, moved: Option<usize>) -> Result<(), MemberError> {
+        let (path, addresses) = (&self.args.config, self.addresses_to_save(moved));
         if !self.members.iter().any(|member| member.answers) {
             return Err(MemberError::Silent);
         }
@@ -311,7 +335,7 @@ impl<'a> Connection<'a> {
         } else if self.args.dry_run {
             println!("{} would be written.", path.display());
         } else {
-            file::save(path, &self.config, addresses)
+            file::save(path, &self.config, &addresses)
                 .map_err(|source| MemberError::Save { path: path.clone(), source })?;
             println!("{} was written.", path.display());
         }
@@ -344,7 +368,7 @@ impl<'a> Connection<'a> {
                 false => println!("replica {id} {shown_address}: {role}, {state}"),
             }
         }
-        if group.members() != config.replicas {
+        if self.addresses_to_save(None) != config.replicas {
             eprintln!("{} is out of date: update it with `member save`", self.args.config.display());
         }
         Ok(())

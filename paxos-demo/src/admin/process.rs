@@ -48,7 +48,7 @@ impl ReplicaProcess {
             error => inspect_error(error.into()),
         })?;
         let directory = PathBuf::from(format!("/proc/{pid}"));
-        if !has_socket(&directory, address).map_err(inspect_error)? {
+        if is_out_of_reach(address) || !has_socket(&directory, address).map_err(inspect_error)? {
             return Err(not_local());
         }
         if !sent_status(&directory, config, id, reported).map_err(inspect_error)? {
@@ -61,17 +61,48 @@ impl ReplicaProcess {
         }
     }
 
+    /// Finds a replica by its command line: it has this index, and reads this very file. It need not respond.
+    pub fn started_with(config: &Path, id: usize) -> Option<Self> {
+        let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let config = identity(config)?;
+        let open = |entry: fs::DirEntry| {
+            let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+            // Open the process first, so that the checks below cannot concern an earlier one with this PID.
+            let pidfd = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
+            let process = (replica_id(&entry.path())? == id).then_some(Self { pid, pidfd })?;
+            (identity(&process.config_paths().ok()?.1)? == config).then_some(process)
+        };
+        let mut found = fs::read_dir("/proc").ok()?.flatten().filter_map(open);
+        // The guard that removes clsact filters is a fork with the same command line.
+        let first = found.next()?;
+        Some(found.fold(first, |best, other| if best.parent() == Some(other.pid) { other } else { best }))
+    }
+
+    fn status_field(&self, name: &str) -> Option<String> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
+        status.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_owned())
+    }
+
+    fn parent(&self) -> Option<u32> {
+        self.status_field("PPid:")?.parse().ok()
+    }
+
+    /// Returns whether a signal or a debugger has stopped the process, so that it handles no signal.
+    pub fn is_paused(&self) -> bool {
+        self.status_field("State:").is_some_and(|state| state.starts_with(['T', 't']))
+    }
+
+    /// Returns whether the process handles a signal, instead of taking its default action.
+    pub fn handles(&self, signal: Signal) -> bool {
+        let mask = self.status_field("SigCgt:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
+        mask.is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
+    }
+
     /// Returns the path of the replica's cluster.toml: as given on its command line, and as accessible from this process.
     pub fn config_paths(&self) -> io::Result<(PathBuf, PathBuf)> {
         let directory = PathBuf::from(format!("/proc/{}", self.pid));
         let cmdline = fs::read(directory.join("cmdline"))?;
-        let mut args = cmdline.split(|byte| *byte == 0);
-        let mut name = &b"cluster.toml"[..];
-        while let Some(arg) = args.next() {
-            let given = if arg == b"--config" { args.next() } else { arg.strip_prefix(b"--config=") };
-            name = given.unwrap_or(name);
-        }
-        let name = Path::new(OsStr::from_bytes(name));
+        let name = Path::new(OsStr::from_bytes(option(&cmdline, "--config").unwrap_or(b"cluster.toml")));
         let accessible = match name.strip_prefix("/") {
             Ok(relative) => directory.join("root").join(relative),
             Err(_) => directory.join("cwd").join(name),
@@ -94,6 +125,46 @@ impl ReplicaProcess {
     }
 }
 
+/// Returns the value of an option in the contents of /proc/PID/cmdline.
+fn option<'a>(cmdline: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    let mut args = cmdline.split(|byte| *byte == 0);
+    let rest = args
+        .by_ref()
+        .find_map(|arg| arg.strip_prefix(name.as_bytes()).filter(|rest| matches!(rest, [] | [b'=', ..])))?;
+    rest.strip_prefix(b"=").or_else(|| args.next())
+}
+
+/// Returns the index that a `replica` process was started with.
+fn replica_id(process: &Path) -> Option<usize> {
+    let cmdline = fs::read(process.join("cmdline")).ok()?;
+    cmdline.split(|byte| *byte == 0).nth(1).filter(|command| *command == b"replica")?;
+    let environment = fs::read(process.join("environ")).ok()?;
+    let id = option(&cmdline, "--id").or_else(|| option(&environment, "ELECTRODE_ID"))?;
+    let host_name = |process: &Path| fs::read_link(process.join("ns/uts")).ok();
+    if id == b"hostname" && host_name(process) != host_name(Path::new("/proc/self")) {
+        return None;
+    }
+    crate::server::replica_id::parse(str::from_utf8(id).ok()?).ok().map(usize::from)
+}
+
+/// Returns whether the address is bound only in another network namespace, which only root can enter. Containers that
+/// share a PID namespace see each other's replicas in this way.
+fn is_out_of_reach(address: SocketAddr) -> bool {
+    !rustix::process::geteuid().is_root()
+        && !bound_addresses().iter().any(|bound| (bound.ip(), bound.port()) == (address.ip(), address.port()))
+}
+
+/// Returns the addresses of the UDP sockets in this thread's network namespace.
+pub(super) fn bound_addresses() -> Vec<SocketAddr> {
+    let tables = ["udp", "udp6"]
+        .map(|name| fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default());
+    tables
+        .iter()
+        .flat_map(|table| table.lines())
+        .filter_map(|line| parse_address(line.split_whitespace().nth(1)?))
+        .collect()
+}
+
 /// Returns whether a `replica` process is bound to this address. Also returns true if there is a `replica`
 /// process whose sockets this user cannot inspect.
 pub(super) fn runs_replica(address: SocketAddr) -> bool {
@@ -102,16 +173,17 @@ pub(super) fn runs_replica(address: SocketAddr) -> bool {
         cmdline.split(|byte| *byte == 0).nth(1) == Some(b"replica")
             && has_socket(process, address).unwrap_or(true)
     };
-    fs::read_dir("/proc").is_ok_and(|all| all.flatten().any(|entry| is_replica(&entry.path())))
+    !is_out_of_reach(address)
+        && fs::read_dir("/proc").is_ok_and(|all| all.flatten().any(|entry| is_replica(&entry.path())))
 }
 
 /// Returns whether the process owns the UDP socket with this address in its network namespace.
 fn has_socket(process: &Path, address: SocketAddr) -> io::Result<bool> {
     let table = fs::read_to_string(process.join(if address.is_ipv4() { "net/udp" } else { "net/udp6" }))?;
-    let address = proc_net_address(address);
+    let address = SocketAddr::new(address.ip(), address.port());
     let inode = table.lines().find_map(|line| {
         let mut columns = line.split_whitespace();
-        columns.nth(1).filter(|local| *local == address).and_then(|_| columns.nth(7))
+        columns.nth(1).filter(|local| parse_address(local) == Some(address)).and_then(|_| columns.nth(7))
     });
     let Some(inode) = inode else { return Ok(false) };
     let socket = PathBuf::from(format!("socket:[{inode}]"));
@@ -120,14 +192,15 @@ fn has_socket(process: &Path, address: SocketAddr) -> io::Result<bool> {
     Ok(fs::read_dir(process.join("fd"))?.flatten().any(is_socket))
 }
 
-/// Formats an address as /proc/net/udp does: 32-bit words in native byte order.
-fn proc_net_address(address: SocketAddr) -> String {
-    let bytes = match address.ip() {
-        IpAddr::V4(ip) => ip.octets().to_vec(),
-        IpAddr::V6(ip) => ip.octets().to_vec(),
-    };
-    let word = |bytes: &[u8]| format!("{:08X}", u32::from_ne_bytes(bytes.try_into().expect("four bytes")));
-    format!("{}:{:04X}", bytes.chunks(4).map(word).collect::<String>(), address.port())
+/// Parses an address in /proc/net/udp, which consists of 32-bit words in native byte order.
+fn parse_address(text: &str) -> Option<SocketAddr> {
+    let (ip, port) = text.split_once(':')?;
+    let word = |at| Some(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    let bytes = (0..ip.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
+    let ip = <[u8; 4]>::try_from(&bytes[..])
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from));
+    Some((ip.ok()?, u16::from_str_radix(port, 16).ok()?).into())
 }
 
 /// Returns whether this process sent the status. Several namespaces may use the same address, so this repeats
@@ -159,6 +232,7 @@ mod tests {
             let Ok(socket) = UdpSocket::bind(any) else { continue };
             let address = socket.local_addr().unwrap();
             assert!(has_socket(Path::new("/proc/self"), address).unwrap(), "{address}");
+            assert!(bound_addresses().contains(&address));
             let other = SocketAddr::new(address.ip(), address.port() ^ 1);
             assert!(!has_socket(Path::new("/proc/self"), other).unwrap(), "{other}");
             assert!(

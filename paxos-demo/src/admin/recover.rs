@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use electrode_replica::ConfigError;
 use electrode_replica::core::LogState;
-use electrode_replica::{ClusterConfig, ConfigError};
 use electrode_replica::{Membership, Recovery, RecoveryError};
 
 use super::connect::{self, NamespaceError};
@@ -56,7 +56,7 @@ fn hint(error: &RecoveryError) -> &'static str {
 }
 
 pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RecoverError> {
-    let config = ClusterConfig::load(&args.config)?;
+    let config = connect::load(&args.config)?;
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let group = Membership::connect(&config).map_err(RecoveryError::Io)?;
     let mut group = group.timeout(Duration::from_secs(args.timeout_s)).dry_run(args.dry_run);

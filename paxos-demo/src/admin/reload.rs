@@ -63,7 +63,7 @@ pub enum ReloadError {
 
 /// Signals each local replica, waits for its result and returns the exit code.
 pub(crate) fn reload(args: &ReloadArgs) -> Result<u8, AdminError> {
-    let config = electrode_replica::Group::load_partial(&args.config)?;
+    let config = connect::load(&args.config)?;
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let config = connect::with_listen_addresses(connect::with_current_addresses(&config), &config);
     let members = config.replicas.len();
@@ -80,7 +80,16 @@ pub(crate) fn reload(args: &ReloadArgs) -> Result<u8, AdminError> {
             .as_ref()
             .map(|status| (ReplicaProcess::find(&config, id, &status.node), &status.node))
         {
-            None if runs_replica(config.replicas[id]) => return Err(ReloadError::Silent(id).into()),
+            None if runs_replica(config.replicas[id]) => {
+                // The reload may be what repairs it, as with a new client key. A replica rejects a file that does not fit.
+                let process = ReplicaProcess::started_with(&args.config, id);
+                if process.is_some_and(|process| {
+                    process.handles(Signal::HUP) && process.signal(Signal::HUP).is_ok()
+                }) {
+                    eprintln!("note: replica {id} was told to reload, and its log has the result");
+                }
+                return Err(ReloadError::Silent(id).into());
+            }
             None | Some((Err(StopError::Elsewhere { .. }), _)) => skipped.push(id.to_string()),
             Some((process, node)) => {
                 let count = node.reloads.as_ref().ok_or(ReloadError::Unable(id))?.count;

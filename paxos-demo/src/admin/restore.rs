@@ -1,7 +1,7 @@
 //! The `restore` command: writes a backup into a running group, which may have different members and durability.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -13,6 +13,7 @@ use electrode_replica::{Call, RawClient, Reason, WriteError};
 
 use super::backup_file::Contents;
 use super::connect::{self, NamespaceError};
+use super::progress::{Progress, Unit};
 use crate::store::databases::database_of;
 use crate::store::{
     Command, CommandError, Expiry, KvStore, Outcome, Pair, SHORT_COMMANDS_MAX, SetOptions, Strings,
@@ -23,8 +24,7 @@ const SESSIONS_MAX: usize = 1 << 24;
 /// Bytes of keys and values per request.
 const BATCH_BYTES: usize = 32 << 10;
 const IN_FLIGHT_MAX: usize = 16;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// Delay between the attempts of `enable_databases`.
+/// Delay between the attempts of `write_gated`.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Options of `restore`.
@@ -39,7 +39,7 @@ pub struct RestoreArgs {
     /// Network namespace from which to connect to the group.
     #[arg(long, value_name = "PATH")]
     pub netns: Option<PathBuf>,
-    /// A file created by `backup`.
+    /// A file created by `backup`, or `-` for standard input.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 }
@@ -85,9 +85,20 @@ fn refusal(what: &str, reason: &str) -> RestoreError {
     io_error(what.into())(io::Error::other(reason))
 }
 
+fn read(file: &Path) -> io::Result<Vec<u8>> {
+    if file != Path::new("-") {
+        return std::fs::read(file);
+    }
+    if io::stdin().is_terminal() {
+        return Err(io::Error::other("standard input is a terminal: redirect it, or name a file"));
+    }
+    let mut bytes = Vec::new();
+    io::stdin().read_to_end(&mut bytes).map(|_| bytes)
+}
+
 /// Reads a backup of the store.
 pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
-    let bytes = std::fs::read(file).map_err(io_error(format!("read {}", file.display())))?;
+    let bytes = read(file).map_err(io_error(format!("read {}", file.display())))?;
     let restored = Service::restore(&bytes, SESSIONS_MAX);
     let is_intact = !matches!(restored, Err(SnapshotError::Checksum | SnapshotError::Version(_)));
     if is_intact && matches!(Contents::of(io::Cursor::new(&bytes)), Ok(Contents::Application)) {
@@ -101,9 +112,9 @@ pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
     Ok(service)
 }
 
-/// Writes all pairs of a backup that have not expired.
+/// Writes the scripts of a backup, and all its pairs that have not expired.
 pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
-    let group = electrode_replica::Group::load_partial(&args.config)?;
+    let group = connect::load(&args.config)?;
     let service = load(&args.file)?;
     connect::enter_netns(args.netns.as_deref(), &args.config, &group)?;
     let client = RawClient::connect(&group).map_err(io_error("open a socket".into()))?;
@@ -116,17 +127,37 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let store = service.machine();
     let is_live = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > now_ms);
     let keys = store.iter().filter(|(_, pair)| is_live(pair)).count();
-    if let Some((key, pair)) = store.iter().find(|(key, pair)| database_of(key).0 != 0 && is_live(pair)) {
-        enable_databases(&client, &set_command(key, pair)?, keys, group.timeouts.request_timeout())?;
+    let (timeout, scripts) = (group.timeouts.request_timeout(), store.script_loads().count());
+    for load in store.script_loads() {
+        if !write_gated(&client, &load.encoded()?, keys, timeout)? {
+            let reason =
+                "they need protocol version 3. No key was written: run `paxos-demo member upgrade` and retry";
+            return Err(refusal("restore the scripts", reason));
+        }
     }
-    let mut writer =
-        Writer { client, keys, written: 0, in_flight: VecDeque::new(), reported_at: Instant::now() };
+    // One key outside database 0 goes before all others, so that a group that refuses such keys gets none.
+    if let Some((key, pair)) = store.iter().find(|(key, pair)| database_of(key).0 != 0 && is_live(pair))
+        && !write_gated(&client, &set_command(key, pair)?, keys, timeout)?
+    {
+        return Err(refusal(
+            "restore keys outside database 0",
+            "a member is down or runs a release with only one database. Nothing was written: start or upgrade that member and retry",
+        ));
+    }
+    let mut writer = Writer { client, keys, written: 0, in_flight: VecDeque::new() };
+    let mut progress = Progress::new("restore", Unit::Bytes);
+    let sizes = store
+        .iter()
+        .filter(|(_, pair)| is_live(pair))
+        .map(|(key, pair)| (key.len() + pair.value.len()) as u64);
+    let (mut sent_bytes, total_bytes) = (0, sizes.sum());
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for (key, pair) in store.iter().filter(|(_, pair)| is_live(pair)) {
         let length = key.len() + pair.value.len();
         if batch.len() == SHORT_COMMANDS_MAX || (bytes > 0 && bytes + length > BATCH_BYTES) {
             writer.write(&std::mem::take(&mut batch))?;
-            bytes = 0;
+            sent_bytes += std::mem::take(&mut bytes) as u64;
+            progress.update(sent_bytes, total_bytes);
         }
         bytes += length;
         batch.push(set_command(key, pair)?);
@@ -135,7 +166,11 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     while !writer.in_flight.is_empty() {
         writer.await_response()?;
     }
+    drop(progress);
     println!("{keys} keys were written, {} had expired", store.iter().count() - keys);
+    if scripts > 0 {
+        println!("{scripts} scripts were loaded");
+    }
     Ok(())
 }
 
@@ -145,26 +180,23 @@ fn set_command(key: &[u8], pair: &Pair) -> Result<Vec<u8>, CommandError> {
     Command::SetWith { key, value: &pair.value, options }.encoded()
 }
 
-/// Writes one key outside database 0 before all others, so that a group that refuses such keys is left unchanged.
-/// The leader refuses them until the members have announced their protocol version.
-fn enable_databases(
+/// Writes a command that needs a newer protocol version, which the leader refuses until the members have announced
+/// theirs. Returns false if it still does so after `timeout`.
+fn write_gated(
     client: &RawClient,
-    set: &[u8],
+    command: &[u8],
     keys: usize,
     timeout: Duration,
-) -> Result<(), RestoreError> {
+) -> Result<bool, RestoreError> {
     let started = Instant::now();
     while started.elapsed() < timeout {
-        match client.write(set.to_vec()).wait() {
+        match client.write(command.to_vec()).wait() {
             Err(WriteError::NotApplied(Reason::Refused)) => std::thread::sleep(RETRY_PAUSE),
             Err(source) => return Err(RestoreError::Write { written: 0, keys, source }),
-            Ok(_) => return Ok(()),
+            Ok(_) => return Ok(true),
         }
     }
-    Err(refusal(
-        "restore keys outside database 0",
-        "a member is down or runs a release with only one database. Nothing was written: start or upgrade that member and retry",
-    ))
+    Ok(false)
 }
 
 /// Returns the number of keys in all databases.
@@ -189,7 +221,6 @@ struct Writer {
     keys: usize,
     written: usize,
     in_flight: VecDeque<PendingWrite>,
-    reported_at: Instant,
 }
 
 impl Writer {
@@ -230,10 +261,6 @@ impl Writer {
             outcome => return Err(refused(outcome)),
         }
         self.written += count;
-        if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
-            self.reported_at = Instant::now();
-            eprintln!("{} of {keys} keys", self.written);
-        }
         Ok(())
     }
 }

@@ -4,9 +4,11 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 
+use super::progress::CatchUpDisplay;
 use super::{AdminError, client_key, system_error};
 use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::store::client::Client;
+use crate::store::session::Group;
 use electrode_replica::ClusterConfig;
 use electrode_replica::client::membership::Member;
 use electrode_replica::client::node_status::{AckMode, AckStatus, NodeStatus};
@@ -41,8 +43,12 @@ pub(super) fn status(
 ) -> Result<u8, AdminError> {
     let (deadline, mut check) =
         (Instant::now() + timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT), StopCheck::default());
+    let mut display = None;
     let (config, members, statuses, acks, blocker) = loop {
         let (config, members, mut client) = locate()?;
+        if wait.is_some() && display.is_none() {
+            display = Some(CatchUpDisplay::start(Group::with_key_of(&config)?));
+        }
         let client = client.status_client().map_err(system_error("query the status"))?;
         let remaining = deadline.saturating_duration_since(Instant::now());
         let result = match wait {
@@ -63,6 +69,7 @@ pub(super) fn status(
             break (config, members, statuses, client.last_acks(), blocker);
         }
     };
+    drop(display);
     if json {
         let versioned = statuses.iter().enumerate().map(|(id, status)| {
             Some(MemberStatus {

@@ -82,7 +82,47 @@ pub enum StopError {
 
 /// Stops the replica and waits for its process to exit.
 pub(crate) fn stop(args: &StopArgs) -> Result<(), AdminError> {
-    let config = electrode_replica::Group::load_partial(&args.config)?;
+    match check_and_stop(args) {
+        Err(
+            error @ (AdminError::Config(_)
+            | AdminError::KeyFile(_)
+            | AdminError::Stop(StopError::Silent { .. })),
+        ) => {
+            let process = ReplicaProcess::started_with(&args.config, args.id.into())
+                .filter(|process| !process.is_paused());
+            process.map_or(Err(error), |process| stop_unchecked(&process, args))
+        }
+        result => result,
+    }
+}
+
+/// Stops a replica that cannot be queried, for example because its files have changed. It then decides by itself whether that is safe.
+fn stop_unchecked(process: &ReplicaProcess, args: &StopArgs) -> Result<(), AdminError> {
+    let id = usize::from(args.id);
+    eprintln!(
+        "note: cannot query replica {id} with these files, so its process {} is signalled directly",
+        process.pid
+    );
+    let signal = |signal| process.signal(signal).map_err(system_error("signal the replica"));
+    let exits_within =
+        |timeout| process.wait_for_exit(timeout).map_err(system_error("wait for the replica to exit"));
+    signal(if args.force { Signal::INT } else { Signal::TERM })?;
+    if !args.force && !exits_within(2 * CHECK_TIMEOUT)? {
+        signal(Signal::URG)?;
+        if !exits_within(CHECK_TIMEOUT)? {
+            let reason = "it does not respond, and either hangs or finds that the group needs it. See its log; --force skips that check";
+            return Err(system_error("stop the replica")(io::Error::other(reason)));
+        }
+    }
+    if !exits_within(EXIT_TIMEOUT)? {
+        return Err(StopError::Stays { id, pid: process.pid }.into());
+    }
+    println!("Replica {id} has stopped.");
+    Ok(())
+}
+
+fn check_and_stop(args: &StopArgs) -> Result<(), AdminError> {
+    let config = connect::load(&args.config)?;
     let (id, members) = (usize::from(args.id), config.replicas.len());
     if id >= members {
         return Err(ServeError::NoSuchReplica { id: args.id, config: args.config.clone(), members }.into());
@@ -123,6 +163,10 @@ pub(crate) fn stop(args: &StopArgs) -> Result<(), AdminError> {
         .map_err(system_error("signal the replica"))?;
     let exits_within =
         |timeout| process.wait_for_exit(timeout).map_err(system_error("wait for the replica to exit"));
+    if !must_be_safe && !args.force && !exits_within(CHECK_TIMEOUT)? {
+        // The replica waits for its group, but its log is on disk and the operator has asked for this stop.
+        process.signal(Signal::INT).map_err(system_error("signal the replica"))?;
+    }
     if must_be_safe && !exits_within(CHECK_TIMEOUT)? {
         // Another replica may have stopped in the meantime.
         let (_, blocker) =

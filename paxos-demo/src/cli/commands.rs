@@ -117,7 +117,7 @@ pub(super) fn execute(command: Command, extra: Option<&ArgMatches>) -> u8 {
 pub(super) fn client_exit_code(result: Result<u8, Box<dyn Error>>, config: &Path) -> u8 {
     let unanswered = result.as_ref().is_err_and(|error| is_unanswered(error.as_ref()));
     let code = exit_code(result, None);
-    if unanswered && let Ok(config) = electrode_replica::Group::load_partial(config) {
+    if unanswered && let Ok(config) = electrode_replica::Group::load_unresolved(config) {
         client_key::print_hint(&config);
     }
     code

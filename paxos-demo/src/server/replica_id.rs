@@ -1,7 +1,7 @@
 //! Parser for `replica --id`.
 
 /// Parses an index, or takes it from the host name if `text` is `hostname`.
-pub(super) fn parse(text: &str) -> Result<u8, String> {
+pub(crate) fn parse(text: &str) -> Result<u8, String> {
     if text != "hostname" {
         return text.parse().map_err(|_| "use the replica's index in cluster.toml, or `hostname`".into());
     }

@@ -161,8 +161,8 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     let (admin, handle) = (node.admin().clone(), signals.handle());
     let handle_signals = move || {
         // Read the member count on each call, because a single-member group may have grown since the start.
-        let must_wait = || is_volatile && group.members().len() > 1;
-        signals::handle(signals, &admin, must_wait, || resp.as_ref().is_none_or(Server::close));
+        let must_wait = || group.members().len() > 1;
+        signals::handle(signals, &admin, is_volatile, must_wait, || resp.as_ref().is_none_or(Server::close));
         admin.abort();
     };
     let thread = std::thread::Builder::new().name("signals".into()).spawn(handle_signals);

@@ -53,6 +53,7 @@ pub(super) fn catch() -> io::Result<Signals> {
 pub(super) fn handle(
     mut signals: Signals,
     admin: &Admin,
+    is_volatile: bool,
     must_wait: impl Fn() -> bool,
     drain: impl Fn() -> bool,
 ) {
@@ -62,7 +63,7 @@ pub(super) fn handle(
             CANCEL => {}
             SIGHUP => admin.request_reload(),
             SIGTERM if !is_stopping => {
-                match must_wait().then(|| wait_for_group(&mut signals, admin)).flatten() {
+                match must_wait().then(|| wait_for_group(&mut signals, admin, is_volatile)).flatten() {
                     Some(CANCEL) => tracing::info!("not stopping: the request was cancelled"),
                     Some(_) => return,
                     None => {
@@ -96,7 +97,7 @@ fn interruption(signals: &mut Signals, admin: &Admin) -> Option<i32> {
 }
 
 /// Waits until it is safe to stop, or until the timeout. Returns the signal that interrupted the wait, if any.
-fn wait_for_group(signals: &mut Signals, admin: &Admin) -> Option<i32> {
+fn wait_for_group(signals: &mut Signals, admin: &Admin, is_volatile: bool) -> Option<i32> {
     let (started, mut signal, mut logged) = (Instant::now(), None, None);
     let result = admin.prepare_stop(|reason| {
         if *reason != NotSafe::Unconfirmed && logged.replace(*reason) != Some(*reason) {
@@ -109,7 +110,12 @@ fn wait_for_group(signals: &mut Signals, admin: &Admin) -> Option<i32> {
         signal.is_none() && started.elapsed() < STOP_TIMEOUT
     });
     if let (Err(reason), None) = (result, signal) {
-        tracing::warn!("stopping although {reason}: data held only by this replica is lost");
+        let effect = if is_volatile {
+            "data held only by this replica is lost"
+        } else {
+            "the group may be unavailable until this replica is back"
+        };
+        tracing::warn!("stopping although {reason}: {effect}");
     }
     signal
 }

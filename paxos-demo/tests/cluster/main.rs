@@ -6,6 +6,7 @@ mod harness;
 
 mod accidents;
 mod addresses;
+mod administration;
 mod authentication;
 mod backup;
 mod benchmarks;

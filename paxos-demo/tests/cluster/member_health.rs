@@ -65,8 +65,12 @@ impl Testbed {
         self.running[id] = Some(KillOnDrop(self.command(&line).stdout(Stdio::null()).spawn().unwrap()));
     }
 
+    fn get(&self, id: usize, path: &str) -> String {
+        http_get(TcpStream::connect(self.metrics(id)).unwrap(), path)
+    }
+
     fn safe_to_stop(&self, id: usize) -> String {
-        http_get(TcpStream::connect(self.metrics(id)).unwrap(), "/safe-to-stop")
+        self.get(id, "/safe-to-stop")
     }
 }
 
@@ -141,6 +145,13 @@ fn voter_with_frozen_disk_does_not_count() {
         });
         testbed.await_success("client put key value");
     }
+    wait_until("replica 1 to be unready", || testbed.get(1, "/ready").contains("the disk has stalled"));
+    assert!(testbed.get(1, "/live").starts_with("HTTP/1.1 200"));
+    signal(testbed.running[2].as_ref().unwrap().0.id(), libc::SIGTERM);
+    wait_until("replica 2 to delay its stop", || {
+        testbed.safe_to_stop(0).contains("replica 2 is shutting down")
+    });
+    signal(testbed.running[2].as_ref().unwrap().0.id(), libc::SIGURG);
     assert!(!testbed.run("client status --wait safe --timeout-ms 300").status.success());
     let refused = stderr(&testbed.run("member remove 2 --timeout-s 20"));
     assert!(refused.contains("only 1 of 2"), "{refused}");
@@ -149,6 +160,7 @@ fn voter_with_frozen_disk_does_not_count() {
     });
     drop(frozen);
     testbed.await_success("client status --wait safe");
+    wait_until("replica 1 to be ready", || testbed.get(1, "/ready").starts_with("HTTP/1.1 200"));
 
     let _frozen = freeze();
     let warning = stdout(&testbed.run("stop --id 2"));

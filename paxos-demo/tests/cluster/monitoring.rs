@@ -85,6 +85,8 @@ fn replica_serves_probes_and_metrics() {
         "electrode_requests_total{kind=\"write\",outcome=\"done\"} 1",
         "electrode_requests_total{kind=\"read\",outcome=\"done\"} 1",
         "electrode_requests_total{kind=\"read\",outcome=\"try_again\"} 0",
+        "\nprocess_cpu_seconds_total ",
+        "\nprocess_start_time_seconds ",
         "le=\"+Inf\"",
         "# EOF",
     ] {
@@ -98,7 +100,9 @@ fn replica_serves_probes_and_metrics() {
     // An alert on a metric that does not exist would never fire.
     let rules = std::fs::read_to_string(RULES).unwrap();
     let is_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-    let names = rules.split(|c| !is_name(c)).filter(|word| word.starts_with("electrode_"));
+    let names = rules
+        .split(|c| !is_name(c))
+        .filter(|word| word.starts_with("electrode_") || word.starts_with("process_"));
     let missing: Vec<_> = names.filter(|name| !responses[2].contains(*name)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 

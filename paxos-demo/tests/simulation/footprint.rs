@@ -63,3 +63,40 @@ fn size_estimate_matches_resident_memory() {
         stores.push(store);
     }
 }
+
+#[test]
+fn memory_stays_bounded_while_values_grow() {
+    const LIMIT_BYTES: u64 = 32 << 20;
+    if !isolated() {
+        return;
+    }
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    rustix::thread::disable_transparent_huge_pages(true).unwrap();
+    let (before, mut store, mut ops) = (resident(), KvStore::default(), 0_u64);
+    let mut next_op = |store: &mut KvStore| {
+        ops += 1;
+        store.advance(ops / 100);
+        ops
+    };
+    let mut value_bytes = 1000;
+    while value_bytes < 20_000 {
+        let mut keys = Vec::new();
+        while store.memory_bytes() < LIMIT_BYTES {
+            keys.push(next_op(&mut store).to_le_bytes());
+            store.set(&keys[keys.len() - 1], &vec![7; value_bytes], None);
+        }
+        mi_collect(true);
+        let ratio = (resident() - before) / LIMIT_BYTES as f64;
+        assert!(ratio < 2.0, "{ratio:.1} times the limit with values of {value_bytes} bytes");
+        for key in keys.chunks(16).flat_map(|chunk| &chunk[1..]) {
+            next_op(&mut store);
+            store.remove(key);
+        }
+        while store.reclaim_ops(0) > 0 {
+            next_op(&mut store);
+        }
+        value_bytes += value_bytes / 2;
+    }
+}

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use electrode::sys::files::FILE_MODE;
 use rustix::fs::{FlockOperation, flock};
 
 /// A temporary file in the target's directory. It is removed on drop, unless it was committed.
@@ -23,7 +24,7 @@ impl<'a> PendingFile<'a> {
         let mut path = target.to_owned();
         path.as_mut_os_string().push(".part");
         // A replacement must not be more accessible than the old backup. The umask applies too.
-        let mode = target.metadata().map_or(0o666, |old| old.mode() & 0o066 | 0o600);
+        let mode = target.metadata().map_or(FILE_MODE, |old| old.mode() & FILE_MODE | 0o600);
         let file =
             File::options().mode(mode).read(true).write(true).create(true).truncate(false).open(&path)?;
         // Other errors mean that the file system has no locks.

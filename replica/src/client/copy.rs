@@ -14,7 +14,7 @@ use super::session::{Group, random_id};
 use super::socket::{ignore_transient, receive};
 use crate::core::snapshot::encoded::{Checker, Summary};
 use crate::core::snapshot::{CHUNK_BYTES, RETAINED_BYTES, SnapshotError};
-use crate::wire::message::{Packet, SnapshotChunk, SnapshotRequest};
+use crate::wire::message::{CHUNK_HEADER_BYTES, Packet, SnapshotChunk, SnapshotRequest};
 
 /// The smallest window. Its responses fit the default receive buffer of a socket.
 const WINDOW_BYTES_MIN: u64 = 64 * 1024;
@@ -24,6 +24,9 @@ const RETRY_NS: std::ops::RangeInclusive<u64> = 10_000_000..=1_000_000_000;
 const ENCODING_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long to wait for any response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// After this time without a response, the path may be dropping full-size packets.
+const BLACK_HOLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error from downloading a snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -97,6 +100,9 @@ pub(crate) fn stream_state(
         if last_progress_at.elapsed() > ENCODING_TIMEOUT {
             return Err(CopyError::NotWritten(member));
         }
+        if last_response_at.elapsed() > BLACK_HOLE_TIMEOUT {
+            transfer.use_min_mtu();
+        }
         transfer.send_requests()?;
         let Some(length) = receive(socket, &mut buffer, transfer.deadline())? else { continue };
         if let Some(Packet::Copy(chunk)) = group.parse(group.decrypt(&mut buffer[..length]))
@@ -127,6 +133,8 @@ struct Transfer<'a> {
     oldest: OpNumber,
     nonce: u64,
     progress: Progress,
+    /// The padded length of a request, which limits that of the response.
+    request_bytes: usize,
     /// The chunk length, as learned from the first chunk.
     chunk_bytes: u64,
     /// Time zero for the timestamps that are passed to `requester`.
@@ -149,6 +157,7 @@ impl<'a> Transfer<'a> {
             oldest,
             nonce: random_id(),
             progress: Progress { op: OpNumber(0), bytes: 0, total_bytes: 0 },
+            request_bytes: group.payload_bytes(false),
             chunk_bytes: 1,
             started: Instant::now(),
             requester: Self::requester(group, 0),
@@ -164,6 +173,16 @@ impl<'a> Transfer<'a> {
             Limits::new(group.payload_bytes(false) as u64, WINDOW_BYTES_MIN..=RETAINED_BYTES, RETRY_NS),
             start,
         )
+    }
+
+    /// Continues with chunks that fit the minimum MTU.
+    fn use_min_mtu(&mut self) {
+        let bytes = self.group.payload_bytes(true);
+        if std::mem::replace(&mut self.request_bytes, bytes) > bytes {
+            self.chunk_bytes = self.chunk_bytes.min((bytes - CHUNK_HEADER_BYTES) as u64);
+            self.requester = Self::requester(self.group, self.progress.bytes);
+            self.out_of_order.clear();
+        }
     }
 
     fn now(&self) -> u64 {
@@ -188,7 +207,8 @@ impl<'a> Transfer<'a> {
         while let Some(range) =
             self.requester.next_request(self.now(), end, self.chunk_bytes, self.chunk_bytes as u32)
         {
-            let request = SnapshotRequest { nonce, op, oldest, offset: range.start, bytes: 0 };
+            let request =
+                SnapshotRequest { nonce, op, oldest, offset: range.start, bytes: self.request_bytes };
             self.group.encode_snapshot_request(request, &mut self.packet);
             ignore_transient(self.socket.send_to(&self.packet, self.group.members()[self.member]))?;
         }
@@ -213,8 +233,9 @@ impl<'a> Transfer<'a> {
             return false;
         } else if self.progress.total_bytes == 0 && offset == 0 {
             self.progress = Progress { op, bytes: 0, total_bytes };
-            self.chunk_bytes = end;
-            self.requester = Self::requester(self.group, self.chunk_bytes);
+            // A late response to a full-size request may be longer than later ones.
+            self.chunk_bytes = end.min((self.request_bytes - CHUNK_HEADER_BYTES) as u64);
+            self.requester = Self::requester(self.group, end);
             self.checker = Checker::new(total_bytes);
         } else if (op, total_bytes) != (self.progress.op, self.progress.total_bytes)
             || !self.requester.on_received(self.now(), offset..end)

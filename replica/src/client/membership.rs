@@ -11,8 +11,9 @@ use electrode::abi::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
 use self::probe::MemberProbe;
-use super::session::Group;
+use super::session::{Group, random_id};
 use super::socket::{ignore_transient, open_socket};
+use super::status_client::{StatusClient, leader};
 use crate::config::ClusterConfig;
 pub use crate::core::identity::{Recovery, RecoveryError};
 use crate::wire::address::MemberAddresses;
@@ -255,6 +256,31 @@ impl Membership {
     /// [`MembershipError::NoLeader`] if the leader runs one.
     pub fn upgrade(&mut self) -> Result<Change, MembershipError> {
         self.request(Step::Upgrade { dry_run: self.dry_run })
+    }
+
+    /// Transfers leadership to the voter `to`, or to any up-to-date voter, and returns the new leader. A
+    /// [dry run](Self::dry_run) changes nothing, and returns the current leader.
+    ///
+    /// # Errors
+    /// [`MembershipError::Refused`] if `to` is not a voter or does not catch up in time, and [`MembershipError::NoLeader`]
+    /// if there is no leader or it runs an older release.
+    pub fn transfer_leadership(&mut self, to: Option<usize>) -> Result<usize, MembershipError> {
+        let to = to.map(id).transpose()?;
+        self.list()?;
+        let client = StatusClient::open(self.group.clone())?;
+        let find_leader = || {
+            let statuses = client.statuses_with(
+                RESPONSE_TIMEOUT,
+                random_id(),
+                |all| leader(all).is_some(),
+                |_, _| (),
+            )?;
+            leader(&statuses).map(|leader| (leader.view, leader.id.index())).ok_or(MembershipError::NoLeader)
+        };
+        if !self.dry_run {
+            self.request(Step::Transfer { view: find_leader()?.0, to })?;
+        }
+        Ok(find_leader()?.1)
     }
 
     fn set_voter(&mut self, member: usize, votes: bool) -> Result<Change, MembershipError> {

@@ -71,13 +71,27 @@ impl Group {
         Self::load_with(path.as_ref(), &mut hosts::system)
     }
 
-    /// Like [`Self::load`], but a member whose host name does not resolve gets the unspecified address.
+    /// Like [`Self::load`], but a member whose host name does not resolve gets the unspecified address. So
+    /// does one whose name takes a second longer to resolve than another.
     ///
     /// # Errors
     ///
     /// Fails if the file is unreadable or invalid.
     pub fn load_partial(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
-        Self::load_with(path.as_ref(), &mut hosts::system_or_unspecified)
+        let (path, text) = (path.as_ref(), Self::read(path.as_ref())?);
+        let found = hosts::look_up_most(&Self::parse_file(path, &text, &mut hosts::unspecified)?.host_names);
+        Self::parse_file(path, &text, &mut |host| {
+            found.get(host).cloned().map_or_else(|| hosts::unspecified(host), Ok)
+        })
+    }
+
+    /// Like [`Self::load`], but resolves nothing: every member with a host name gets the unspecified address.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable or invalid.
+    pub fn load_unresolved(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
+        Self::load_with(path.as_ref(), &mut hosts::unspecified)
     }
 
     /// Returns the text of a `cluster.toml` with every setting. Relative key file paths are relative to the

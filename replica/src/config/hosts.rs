@@ -3,8 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 use super::ClusterConfig;
+
+/// How long a lookup is waited for if there is a way to do without it. The resolver's own timeout is 10 s or more.
+pub(crate) const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 
 /// The members that are configured by host name, such as `db1.example:7100`, by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,9 +50,33 @@ pub(crate) fn unspecified(_: &str) -> io::Result<Vec<IpAddr>> {
     Ok(vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()])
 }
 
-/// Like [`system`], but an unknown host gets the unspecified address.
-pub(super) fn system_or_unspecified(host: &str) -> io::Result<Vec<IpAddr>> {
-    system(host).or_else(|_| unspecified(host))
+/// Looks up `host` on a new thread, which passes the result to `done`.
+pub(crate) fn spawn_lookup(
+    host: String,
+    done: impl FnOnce(String, io::Result<Vec<IpAddr>>) + Clone + Send + 'static,
+) {
+    let (name, done_on_thread) = (host.clone(), done.clone());
+    let look_up = move || done_on_thread(name.clone(), system(&name));
+    if std::thread::Builder::new().name("electrode-lookup".into()).spawn(look_up).is_err() {
+        done(host.clone(), system(&host));
+    }
+}
+
+/// Looks up the hosts concurrently, and returns those that resolve. Once one has, the others get only a short time.
+pub(super) fn look_up_most(names: &HostNames) -> BTreeMap<String, Vec<IpAddr>> {
+    let (sender, results) = mpsc::channel();
+    for name in names.addresses.values() {
+        let sender = sender.clone();
+        spawn_lookup(split(name).0.to_owned(), move |host, result| {
+            result.into_iter().for_each(|addresses| _ = sender.send((host.clone(), addresses)));
+        });
+    }
+    drop(sender);
+    let first = results.recv().ok();
+    let deadline = Instant::now() + SLOW_LOOKUP;
+    let others =
+        std::iter::from_fn(|| results.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok());
+    first.into_iter().chain(others).collect()
 }
 
 /// Validates `host:port` and returns it in lower case, because host names are case-insensitive.

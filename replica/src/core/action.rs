@@ -247,7 +247,7 @@ pub enum Warning {
     /// The state has reached a member's size limit. Repeated only after the state has shrunk.
     #[error(
         "the state uses {} MiB, and the limit of replica {member} is {} MiB: writes that could grow it \
-         are refused. Delete data, or raise state_bytes_max on that replica",
+         are refused. Delete data, or raise state_bytes_max or the memory on that replica",
         state_bytes >> 20, max >> 20
     )]
     Full {

@@ -170,6 +170,15 @@ impl<M: StateMachine> Replica<M> {
         Some(self.peers.state_bytes_max(members).0).filter(|bytes| *bytes != UNBOUNDED)
     }
 
+    pub(crate) fn own_state_bytes_max(&self) -> Option<u64> {
+        Some(self.peers[self.ctx.config.me].state_bytes_max()).filter(|bytes| *bytes != UNBOUNDED)
+    }
+
+    /// The state's size, or 0 if the state machine reports none.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.executor.summary().state_bytes
+    }
+
     /// Whether Prepares may be sent in GSO batches. With batching disabled, each Prepare is a separate
     /// packet, as in the Electrode paper.
     pub fn sends_gso(&self) -> bool {

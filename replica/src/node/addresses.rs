@@ -1,7 +1,7 @@
 //! Translates the members' advertised addresses into those that this node's endpoint uses.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use electrode::config::placeholder;
 use electrode::types::ReplicaId;
@@ -47,6 +47,11 @@ pub(super) fn for_endpoint(advertised: &[SocketAddr], me: usize, bound: SocketAd
         _ => *address,
     };
     advertised.iter().enumerate().map(translate).collect()
+}
+
+/// Returns the IP address that stands for an unresolved member of this address family.
+pub(super) fn unspecified_like(address: SocketAddr) -> IpAddr {
+    if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
 
 /// Marks a member as unresolved if its host name does not resolve and its last logged address now belongs to

@@ -12,11 +12,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use self::probes::Probes;
-use self::safe_to_stop::{NotSafe, StopCheck};
+use self::safe_to_stop::{NotSafe, StopCheck, could_keep_quorum};
 use crate::backup::{BackupError, BackupSource};
 use crate::client::Call;
 use crate::client::node_status::Leaving;
 use crate::client::queue::Queue;
+use crate::config::Durability;
 use crate::node::driver::leadership_transfer::TransferError;
 use crate::node::runtime::Command;
 use crate::node::runtime::watchdog::Timers;
@@ -63,18 +64,24 @@ impl Admin {
     /// because the announcement remains in effect.
     ///
     /// Unlike [`Probes::safe_to_stop`], this is safe on several members at once: each treats the others that
-    /// have announced a stop as unavailable, and the lowest ID stops first.
+    /// have announced a stop as unavailable, and the lowest ID stops first. A member with a log on disk does not
+    /// wait if the group has no quorum even with it, as when all members stop.
     ///
     /// # Errors
     /// After each failed check, `keep_waiting` gets the reason. If it returns false, the announcement is withdrawn.
     /// A check takes two rounds, so the first reason in a healthy group is [`NotSafe::Unconfirmed`].
     pub fn prepare_stop(&self, mut keep_waiting: impl FnMut(&NotSafe) -> bool) -> Result<(), NotSafe> {
         let (id, mut check, mut announced) = (self.probes.id, StopCheck::default(), Leaving::Now);
+        let group = &self.probes.client.group;
+        let is_pointless = |statuses: &[_]| {
+            group.durability() != Durability::Memory && !could_keep_quorum(statuses, group.voters(), id)
+        };
         loop {
             // Each member announces before it checks, so of two that stop together at least one sees the other.
             *lock(&self.leaving) = announced;
             let reason = match check.round(&self.probes.client, Some(id)) {
                 Ok((_, None)) if announced == Leaving::Now => return Ok(()),
+                Ok((statuses, _)) if is_pointless(&statuses) => return Ok(()),
                 Ok((statuses, reason)) => {
                     let defers_to_lower_id =
                         statuses[..id].iter().flatten().any(|lower| lower.node.leaving == Leaving::Now);

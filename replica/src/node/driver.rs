@@ -7,12 +7,14 @@
 mod actions;
 mod addresses;
 mod background;
+mod beacons;
 mod diagnostics;
 mod events;
 mod inbox;
 pub(super) mod leadership_transfer;
 pub(super) mod local;
 mod membership;
+mod memory;
 mod pacing;
 mod path_mtu;
 mod persistence;
@@ -44,6 +46,7 @@ pub(super) use self::events::Hints;
 pub use self::events::{Notice, NoticeCallback, Remedy};
 use self::inbox::Inbox;
 pub use self::inbox::Observer;
+use self::leadership_transfer::RemoteTransfer;
 use self::local::Local;
 use self::pacing::SnapshotPacer;
 use self::persistence::{EventSink, Persistence};
@@ -60,7 +63,9 @@ use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::{EventFields, Fatal, Replica};
 use crate::machine::StateMachine;
 use crate::node::local::LocalTransport;
+use crate::node::memory::MemoryWatch;
 use crate::node::metrics::Monitor;
+use crate::node::reachability::Reachability;
 use crate::storage::encoder::{Encoder, ThreadEncoder};
 use crate::storage::{Storage, StorageError};
 use crate::util::lock;
@@ -97,6 +102,10 @@ pub struct Driver<M> {
     bugs: PlantedBugs,
     peers: ReplicaSet,
     addresses: Addresses,
+    /// Like `memory`, it exists only in a node, and not in a simulation.
+    reachability: Option<Box<Reachability>>,
+    memory: Option<MemoryWatch>,
+    remote_transfer: Option<RemoteTransfer>,
     pacer: SnapshotPacer,
     sleep: SleepPlanner,
     /// The number of [CPU yields](electrode::cpu_yield).
@@ -144,6 +153,9 @@ impl<M: StateMachine> Driver<M> {
         inbox.path_mtu.schedule_probe(replica.peers());
         Ok(Self {
             addresses: Addresses::new(endpoint.members().to_vec()),
+            reachability: None,
+            memory: None,
+            remote_transfer: None,
             pacer: SnapshotPacer::default(),
             endpoint,
             bugs: replica.config().plants,
@@ -238,6 +250,9 @@ impl<M: StateMachine> Driver<M> {
         self.tick();
         self.poll_local();
         self.serve_admin_requests()?;
+        self.poll_remote_transfer();
+        self.poll_beacons()?;
+        self.poll_memory();
         self.inbox.path_mtu.poll(
             &mut self.endpoint,
             &self.replica,
@@ -370,6 +385,7 @@ impl<M: StateMachine> Driver<M> {
         self.replica.set_path_payload_bytes(self.endpoint.path_payload_bytes());
         self.endpoint.set_gso(self.replica.sends_gso());
         self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.inbox.events);
+        self.diagnostics.check_transfer(now, self.replica.transfer(), &mut self.inbox.events);
         let events = self.take_events(now, POLL_BUDGET)?;
         self.poll_storage(now)?;
         self.persistence.mark_sync_handled();

@@ -39,10 +39,18 @@ impl Metrics {
     }
 }
 
+/// The part of a sample that [`Metrics`] cannot take without breaking its API.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Details {
+    pub acks: Option<AckStatus>,
+    /// Why the group cannot rely on this member, although it may be in contact with its leader.
+    pub unready_reason: Option<String>,
+}
+
 #[derive(Debug, Default)]
 struct Shared {
     requested: AtomicBool,
-    latest: Mutex<Option<(Metrics, Option<AckStatus>)>>,
+    latest: Mutex<Option<(Metrics, Details)>>,
     published: Condvar,
 }
 
@@ -56,12 +64,12 @@ impl Monitor {
         self.request(timeout).map(|(metrics, _)| metrics)
     }
 
-    /// Like [`Self::sample`], but returns OpenMetrics text that includes the ack status.
+    /// Like [`Self::sample`], but returns OpenMetrics text that includes the details.
     pub(super) fn openmetrics(&self, timeout: Duration) -> Option<String> {
-        self.request(timeout).map(|(metrics, acks)| metrics.render(acks))
+        self.request(timeout).map(|(metrics, details)| metrics.render(&details))
     }
 
-    fn request(&self, timeout: Duration) -> Option<(Metrics, Option<AckStatus>)> {
+    pub(super) fn request(&self, timeout: Duration) -> Option<(Metrics, Details)> {
         let mut latest = lock(&self.0.latest);
         *latest = None;
         self.0.requested.store(true, Ordering::Release);
@@ -74,8 +82,8 @@ impl Monitor {
         self.0.requested.load(Ordering::Relaxed) && self.0.requested.swap(false, Ordering::Acquire)
     }
 
-    pub(super) fn publish(&self, metrics: Metrics, acks: Option<AckStatus>) {
-        *lock(&self.0.latest) = Some((metrics, acks));
+    pub(super) fn publish(&self, metrics: Metrics, details: Details) {
+        *lock(&self.0.latest) = Some((metrics, details));
         self.0.published.notify_all();
     }
 }

@@ -1,14 +1,16 @@
 //! Resolves the host names in cluster.toml: at startup, and then periodically on a separate thread, because a
 //! lookup can take seconds.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::net::IpAddr;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::Duration;
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use electrode::types::ReplicaId;
 
 use crate::config::group::Group;
 use crate::config::{ConfigError, hosts};
@@ -52,13 +54,26 @@ pub fn load(
 
 /// Caches the group's resolved addresses for [`load`].
 pub fn remember(group: &Group, data_dir: &Path) -> io::Result<()> {
-    let mut cached = host_addresses(group);
+    write_cached(host_addresses(group), data_dir)
+}
+
+fn write_cached(mut cached: HostAddresses, data_dir: &Path) -> io::Result<()> {
     cached.retain(|_, addresses| !addresses[0].is_unspecified());
     if cached.is_empty() {
         return Ok(());
     }
     // The write need not be atomic, because a truncated file is ignored.
-    std::fs::write(data_dir.join(FILE), serde_json::to_vec(&cached)?)
+    electrode::sys::files::create(data_dir.join(FILE))?.write_all(&serde_json::to_vec(&cached)?)
+}
+
+/// Returns the cached addresses of the members that have host names.
+pub(super) fn last_addresses(group: &Group, data_dir: Option<&Path>) -> Vec<(ReplicaId, SocketAddr)> {
+    let cached = read_cached(data_dir);
+    let last_address = |(member, name): (&usize, &String)| {
+        let (host, port) = hosts::split(name);
+        Some((ReplicaId(*member as u8), (*cached.get(host)?.first()?, port).into()))
+    };
+    group.host_names.addresses.iter().filter_map(last_address).collect()
 }
 
 fn read_cached(data_dir: Option<&Path>) -> HostAddresses {
@@ -84,33 +99,55 @@ enum Resolution {
 struct Shared {
     resolutions: Mutex<BTreeMap<String, Resolution>>,
     changed: AtomicBool,
+    /// The hosts that are being looked up.
+    in_flight: Mutex<BTreeSet<String>>,
+    finished: Condvar,
+    /// The addresses for the cache file, and whether they have changed since it was written.
+    cached: Mutex<(HostAddresses, bool)>,
 }
 
 impl Shared {
-    fn refresh(&self) {
+    /// Starts a lookup of each host, so that a slow one delays no other.
+    fn refresh(self: &Arc<Self>) {
         let hosts: Vec<String> = lock(&self.resolutions).keys().cloned().collect();
-        for host in hosts {
-            let resolution = match hosts::system(&host) {
-                Ok(mut addresses) => {
-                    addresses.sort_unstable();
-                    addresses.dedup();
-                    Resolution::Known(addresses)
-                }
-                Err(error) => Resolution::Unknown(error.to_string()),
-            };
-            let mut resolutions = lock(&self.resolutions);
-            let before = resolutions.get(&host);
-            // A name that stops resolving keeps its last addresses.
-            let resolution = match (before, resolution) {
-                (Some(Resolution::Known(last) | Resolution::Stale(last)), Resolution::Unknown(_)) => {
-                    Resolution::Stale(last.clone())
-                }
-                (_, resolution) => resolution,
-            };
-            if before != Some(&resolution) {
-                resolutions.insert(host, resolution);
-                self.changed.store(true, Ordering::Release);
+        for host in hosts.into_iter().filter(|host| lock(&self.in_flight).insert(host.clone())) {
+            let shared = Arc::clone(self);
+            hosts::spawn_lookup(host, move |host, result| {
+                shared.record(&host, result);
+                lock(&shared.in_flight).remove(&host);
+                shared.finished.notify_all();
+            });
+        }
+    }
+
+    fn record(&self, host: &str, result: io::Result<Vec<IpAddr>>) {
+        let mut resolutions = lock(&self.resolutions);
+        let before = resolutions.get(host);
+        let resolution = match (before, result) {
+            (_, Ok(mut addresses)) => {
+                addresses.sort_unstable();
+                addresses.dedup();
+                Resolution::Known(addresses)
             }
+            // A name that stops resolving keeps its last addresses.
+            (Some(Resolution::Known(last) | Resolution::Stale(last)), Err(_)) => {
+                Resolution::Stale(last.clone())
+            }
+            (_, Err(error)) => Resolution::Unknown(error.to_string()),
+        };
+        if before != Some(&resolution) {
+            resolutions.insert(host.to_owned(), resolution);
+            self.changed.store(true, Ordering::Release);
+        }
+    }
+
+    fn save(&self, data_dir: &Path) {
+        let changed = {
+            let (cached, has_changed) = &mut *lock(&self.cached);
+            std::mem::take(has_changed).then(|| cached.clone())
+        };
+        if let Some(Err(error)) = changed.map(|cached| write_cached(cached, data_dir)) {
+            tracing::warn!("cannot save the member addresses: {error}");
         }
     }
 }
@@ -125,20 +162,34 @@ pub(super) struct NameCache {
 
 impl NameCache {
     pub fn new(group: &Group) -> Self {
-        let shared = Shared::default();
+        let shared = Shared { cached: Mutex::new((host_addresses(group), false)), ..Shared::default() };
         lock(&shared.resolutions)
             .extend(host_addresses(group).into_iter().map(|(host, ips)| (host, Resolution::Known(ips))));
         Self { shared: Arc::new(shared), wake: OnceLock::new() }
     }
 
-    /// Resolves the group's names on this thread, falling back on `fallback`, then on the addresses of the last start.
-    pub fn resolve(group: &Group, data_dir: Option<&Path>, fallback: &HostAddresses) -> Self {
+    /// Resolves the group's names, falling back on `fallback`, then on the addresses of the last start. If all
+    /// `required` hosts have such an address, this does not wait for a slow resolver. With `None`, it always waits.
+    pub fn resolve(
+        group: &Group,
+        data_dir: Option<&Path>,
+        fallback: &HostAddresses,
+        required: Option<&[&str]>,
+    ) -> Self {
         let (names, mut last) = (Self::new(group), read_cached(data_dir));
         last.extend(fallback.clone());
+        let can_do_without = required.is_some_and(|hosts| hosts.iter().all(|host| last.contains_key(*host)));
+        let timeout = if can_do_without { hosts::SLOW_LOOKUP } else { Duration::MAX };
         for (host, resolution) in lock(&names.shared.resolutions).iter_mut() {
             *resolution = last.remove(host).map_or(Resolution::Pending, Resolution::Stale);
         }
         names.shared.refresh();
+        drop(
+            names
+                .shared
+                .finished
+                .wait_timeout_while(lock(&names.shared.in_flight), timeout, |hosts| !hosts.is_empty()),
+        );
         names
     }
 
@@ -187,21 +238,33 @@ impl NameCache {
         })
     }
 
-    /// Starts the resolver thread.
-    pub fn start_resolver(&self) -> io::Result<()> {
+    /// Starts the resolver thread. It also keeps the cache file in `data_dir` current.
+    pub fn start_resolver(&self, data_dir: Option<PathBuf>) -> io::Result<()> {
         let (shared, (wake, woken)) = (Arc::clone(&self.shared), sync_channel(1));
         self.wake.get_or_init(|| wake);
         let resolve = move || {
-            let mut pause = RETRY_INTERVAL;
-            while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
-                shared.refresh();
+            let mut refresh_at = Instant::now();
+            while let wake @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = woken.recv_timeout(RETRY_INTERVAL) {
+                data_dir.iter().for_each(|dir| shared.save(dir));
                 let is_missing = lock(&shared.resolutions)
                     .values()
                     .any(|resolution| matches!(resolution, Resolution::Stale(_)));
-                pause = if is_missing { RETRY_INTERVAL } else { REFRESH_INTERVAL };
+                if wake.is_ok() || is_missing || Instant::now() >= refresh_at {
+                    refresh_at = Instant::now() + REFRESH_INTERVAL;
+                    shared.refresh();
+                }
             }
         };
         std::thread::Builder::new().name("electrode-names".into()).spawn(resolve).map(drop)
+    }
+
+    /// Caches the address at which a host was reached, for the next start.
+    pub fn remember(&self, host: &str, address: IpAddr) {
+        let (cached, has_changed) = &mut *lock(&self.shared.cached);
+        if cached.insert(host.to_owned(), vec![address]) != Some(vec![address]) {
+            *has_changed = true;
+            self.wake.get().into_iter().for_each(|wake| _ = wake.try_send(()));
+        }
     }
 
     /// Returns whether the result of any lookup has changed since the last call.
@@ -282,7 +345,7 @@ mod tests {
     #[test]
     fn lookup_runs_in_background() {
         let names = NameCache::new(&Group::new(1, vec![([127, 0, 0, 1], 7100).into()]));
-        names.start_resolver().unwrap();
+        names.start_resolver(None).unwrap();
         assert_eq!(names.look_up("localhost").unwrap_err().kind(), io::ErrorKind::WouldBlock);
         while !names.take_changed() {
             std::thread::yield_now();

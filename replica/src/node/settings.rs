@@ -8,11 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use electrode::types::ReplicaId;
+use electrode::types::{ReplicaId, ReplicaSet};
 
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, timeout_fields};
+use crate::config::{
+    Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, hosts, timeout_fields,
+};
 use crate::core::ReplicaConfig;
 use crate::node::names::NameCache;
 
@@ -34,6 +36,8 @@ pub struct SettingsSource {
     listen_addresses: BTreeMap<u8, SocketAddr>,
     set_log_level: fn(LogLevel),
     names: NameCache,
+    /// Where the addresses of host names are cached.
+    pub(super) data_dir: Option<PathBuf>,
     /// Whether a reload is waiting for a host name to resolve.
     awaits_dns: bool,
 }
@@ -103,6 +107,7 @@ impl SettingsSource {
             listen_addresses,
             set_log_level: drop,
             names,
+            data_dir: None,
             awaits_dns: false,
         }
     }
@@ -129,7 +134,19 @@ impl SettingsSource {
     /// Starts to track the host names.
     pub(super) fn start_resolver(&self) -> std::io::Result<()> {
         let is_static = self.path.is_none() && self.current.host_names.addresses.is_empty();
-        if is_static { Ok(()) } else { self.names.start_resolver() }
+        if is_static { Ok(()) } else { self.names.start_resolver(self.data_dir.clone()) }
+    }
+
+    /// Returns the members that are configured by host name.
+    pub(super) fn named_members(&self) -> ReplicaSet {
+        self.current.host_names.addresses.keys().map(|member| ReplicaId(*member as u8)).collect()
+    }
+
+    /// Caches the address at which a member was reached, for the next start.
+    pub(super) fn remember_address(&self, member: ReplicaId, address: SocketAddr) {
+        if let Some(name) = self.current.host_names.addresses.get(&member.index()) {
+            self.names.remember(hosts::split(name).0, address.ip());
+        }
     }
 
     /// Returns whether a reload is due, and clears the request.

@@ -1,7 +1,6 @@
 //! [`Startup`], which waits for DNS and, if the data directory is empty, asks the other members whether the group exists.
 
 mod bootstrap_probe;
-mod memory;
 pub(crate) mod open;
 
 use std::io::ErrorKind;
@@ -149,9 +148,10 @@ impl Startup {
         if self.joins && self.data_dir.is_none() {
             return Err(OpenError::NoDirectory(self.durability.unwrap_or(self.unresolved.durability)));
         }
+        let mut is_first = true;
         loop {
             let retry_at = Instant::now() + RETRY_INTERVAL;
-            match self.attempt()? {
+            match self.attempt(std::mem::take(&mut is_first))? {
                 Attempt::Ready(group, mode) => return Ok((*group, mode)),
                 Attempt::Waiting(reason) if !keep_waiting(&reason) => return Err(OpenError::Cancelled),
                 Attempt::Waiting(_) => {}
@@ -171,10 +171,12 @@ impl Startup {
         file.try_exists().map_err(StorageError::io("looking for", file))
     }
 
-    fn attempt(&mut self) -> Result<Attempt, OpenError> {
+    fn attempt(&mut self, is_first: bool) -> Result<Attempt, OpenError> {
         let (me, has_state) = (usize::from(self.id), self.has_state());
-        let names = NameCache::resolve(&self.unresolved, self.data_dir.as_deref(), &self.fallback);
         let own_host = self.unresolved.host_names.addresses.get(&me).map(|name| hosts::split(name).0);
+        // A restart first tries its cached addresses if DNS is slow. If they do not suffice, it has to wait.
+        let required = (is_first && matches!(has_state, Ok(true))).then_some(own_host.as_slice());
+        let names = NameCache::resolve(&self.unresolved, self.data_dir.as_deref(), &self.fallback, required);
         let needs_all = !self.joins && !matches!(has_state, Ok(true));
         let mut look_up = |host: &str| match names.look_up_for(&self.unresolved, me, host) {
             Err(_) if !needs_all && Some(host) != own_host => hosts::unspecified(host),
@@ -273,7 +275,7 @@ mod tests {
         // A name with a NUL byte fails to resolve without a DNS query.
         let mut group = startup.settings().clone();
         group.host_names.addresses.insert(0, "gone\0:7100".into());
-        let look_up = |fallback| NameCache::resolve(&group, None, &fallback).look_up("gone\0").ok();
+        let look_up = |fallback| NameCache::resolve(&group, None, &fallback, None).look_up("gone\0").ok();
         assert_eq!(look_up([].into()), None);
         assert_eq!(look_up([("gone\0".into(), saved.clone())].into()).as_ref(), Some(&saved));
 

@@ -50,7 +50,7 @@ pub(crate) fn record(dir: &Path, machine: String) -> io::Result<()> {
         fs::rename(dir.join(FILE), dir.join(format!("{FILE}.damaged")))?;
     }
     let unfinished = dir.join(format!("{FILE}{UNFINISHED}"));
-    let mut file = File::create(&unfinished)?;
+    let mut file = electrode::sys::files::create(&unfinished)?;
     file.write_all(&serde_json::to_vec_pretty(&Contents { machine })?)?;
     file.sync_all()?;
     fs::rename(unfinished, dir.join(FILE))?;

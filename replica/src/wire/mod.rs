@@ -5,6 +5,7 @@ pub use crate::compat::wire::*;
 
 pub mod address;
 pub mod batch;
+pub(crate) mod beacon;
 pub(crate) mod cancellation;
 pub mod codec;
 pub(crate) mod compat;

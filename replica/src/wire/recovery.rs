@@ -1,7 +1,7 @@
 //! Administrative requests since release 0.1.2: a tag, a bincode body and zeros up to a fixed length.
 //! A request is as long as its response, which prevents amplification attacks.
 
-use electrode::types::{OpNumber, ReplicaId};
+use electrode::types::{OpNumber, ReplicaId, View};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,11 @@ pub(crate) enum Step {
         member: ReplicaId,
         to: std::net::SocketAddr,
         dry_run: bool,
+    },
+    /// Transfers the leadership of `view` to a voter. A delayed copy cannot end a later view.
+    Transfer {
+        view: View,
+        to: Option<ReplicaId>,
     },
 }
 

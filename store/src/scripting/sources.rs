@@ -43,6 +43,11 @@ impl Sources {
         self.by_sha.get(sha).map(|source| &**source)
     }
 
+    /// Iterates over the scripts, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = (&Sha, &[u8])> {
+        self.order.iter().map(|sha| (sha, &*self.by_sha[sha]))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.by_sha.is_empty()
     }
@@ -58,9 +63,9 @@ impl Sources {
 
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         write_number(out, self.order.len() as u64)?;
-        for sha in &self.order {
+        for (sha, source) in self.iter() {
             out.write_all(sha)?;
-            write_string(out, &self.by_sha[sha])?;
+            write_string(out, source)?;
         }
         Ok(())
     }

@@ -33,6 +33,12 @@ fn with_addresses(text: &str, config: &ClusterConfig, addresses: &[SocketAddr]) 
     for (index, address) in addresses.iter().enumerate() {
         let new_value = Value::from(address.to_string());
         if index >= config.replicas.len() {
+            if address.ip().is_unspecified() {
+                let reason = format!(
+                    "the address of replica {index} is unknown, so copy its entry from a replica's file first"
+                );
+                return Err(io::Error::other(reason));
+            }
             replicas.push(Table::from_iter([
                 ("index", (index as i64).into()),
                 ("address", new_value),
@@ -105,6 +111,14 @@ mod tests {
         })
         .join()
         .unwrap();
+    }
+
+    #[test]
+    fn unknown_address_is_not_written() {
+        let text = "group = 7\nreplicas = [{ index = 0, address = '10.0.0.1:7100' }]";
+        let addresses = [([10, 0, 0, 1], 7100).into(), ([0; 4], 917).into()];
+        let error = with_addresses(text, &ClusterConfig::parse(text).unwrap(), &addresses).unwrap_err();
+        assert!(error.to_string().contains("replica 1 is unknown"), "{error}");
     }
 
     #[test]

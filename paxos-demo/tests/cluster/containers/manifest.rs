@@ -45,3 +45,11 @@ pub fn bounding_set() -> String {
 pub fn file_capabilities() -> &'static str {
     CONTAINERFILE.lines().find_map(|line| line.strip_prefix("RUN setcap ")?.split(' ').next()).unwrap()
 }
+
+#[test]
+fn process_variant_only_adds_to_the_manifest() {
+    let mut variant = include_str!("../../../../deploy/kubernetes-process.yaml").lines();
+    for line in MANIFEST.replace(r#"durability = "disk""#, r#"durability = "process""#).lines() {
+        assert!(variant.any(|other| other == line), "the variant lacks: {line}");
+    }
+}

@@ -3,6 +3,7 @@
 mod manifest;
 mod nat;
 mod pods;
+mod updates;
 
 use std::process::Command;
 
@@ -75,7 +76,9 @@ fn unprivileged_pod_uses_fast_path_and_reloads() {
     }
     let error = std::fs::write(format!("{process}/root/etc/electrode/new"), "").unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
-    assert!(pod.exec("check cluster.toml").contains("group 10001 can read it"));
+    let report = pod.exec("check cluster.toml");
+    assert!(report.contains("group 10001 can read it"), "{report}");
+    assert_eq!(report.contains("backend of `auto`: ebpf"), cfg!(feature = "ebpf"), "{report}");
 
     testbed.write("passwords", "rotated\n");
     assert!(run(&["key", "add", testbed.path("keys.toml").to_str().unwrap()]).status.success());
@@ -190,9 +193,6 @@ fn pod_is_added_with_same_command_line() {
     // The added pod is now a voter. It loses its disk and restarts at a new address.
     drop(added);
     testbed.lose_disk(3);
-    // A replacement derives its incarnation from the clock, in steps of 500 ms. Wait one step, so that the
-    // new incarnation exceeds the old one.
-    std::thread::sleep(std::time::Duration::from_millis(500));
     testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2), (3, 4)]);
     let added = testbed.start(3, 4);
     added.assert_serves();

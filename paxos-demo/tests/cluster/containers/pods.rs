@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -22,6 +22,7 @@ for dir in usr lib lib64; do [ ! -e /$dir ] || mount --bind -o ro /$dir root/$di
 mount -t proc proc root/proc
 mount -t sysfs -o ro sysfs root/sys
 mount --bind "$1" root/var/lib/electrode
+[ ! -e "$1.hosts" ] || mount --bind "$1.hosts" root/etc/hosts
 shift
 exec unshare --root=root --wd=/etc/electrode "$@"
 "#;
@@ -106,10 +107,31 @@ impl Testbed {
 
     /// Replaces all DNS records. Each pair maps a pod ID to the index of a virtual host.
     pub fn set_dns_records(&self, records: &[(usize, usize)]) {
+        self.write("hosts", &self.hosts_file(records));
+        fs::rename(self.path("hosts"), self.path("root/etc/hosts")).unwrap();
+    }
+
+    /// Gives a pod these DNS records from its next start on, whatever [`Self::set_dns_records`] has set.
+    pub fn set_cached_dns_records(&self, id: usize, records: &[(usize, usize)]) {
+        self.write(&format!("electrode-{id}.hosts"), &self.hosts_file(records));
+    }
+
+    /// Sends all lookups to a name server that never responds, for as long as the result exists.
+    pub fn silence_dns(&self) -> UdpSocket {
+        let host = self.fabric.host(5);
+        self.set_dns_records(&[]);
+        self.write("root/etc/nsswitch.conf", "hosts: files dns\n");
+        self.write(
+            "root/etc/resolv.conf",
+            &format!("nameserver {}\noptions timeout:30 attempts:5\n", host.addr()),
+        );
+        host.netns().run(|| UdpSocket::bind((host.addr(), 53))).unwrap().unwrap()
+    }
+
+    fn hosts_file(&self, records: &[(usize, usize)]) -> String {
         let service = manifest::value("serviceName");
         let line = |&(id, host)| format!("{} electrode-{id}.{service}", self.fabric.host(host).addr());
-        self.write("hosts", &(records.iter().map(line).collect::<Vec<_>>().join("\n") + "\n"));
-        fs::rename(self.path("hosts"), self.path("root/etc/hosts")).unwrap();
+        records.iter().map(line).collect::<Vec<_>>().join("\n") + "\n"
     }
 
     pub fn lose_disk(&self, id: usize) {
@@ -187,7 +209,7 @@ impl Pod<'_> {
         host.netns().run(|| TcpStream::connect((host.addr(), port))).unwrap().ok()
     }
 
-    fn get(&self, (path, port): (&str, u16)) -> String {
+    pub fn get(&self, (path, port): (&str, u16)) -> String {
         let (mut stream, mut response) =
             (wait_for("the metrics listener", || self.connect(port)), String::new());
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();

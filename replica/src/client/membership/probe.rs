@@ -4,8 +4,9 @@
 //! applied the most ops.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use electrode::config::placeholder;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use super::Member;
@@ -94,7 +95,17 @@ impl MemberProbe {
             return;
         }
         (self.applied, self.voters) = (list.applied, list.voters);
-        for (index, reported) in list.members().into_iter().enumerate() {
+        for (index, mut reported) in list.members().into_iter().enumerate() {
+            // The log has a placeholder for a member whose host name did not resolve when it was added.
+            if reported == placeholder(reported, index)
+                && self.addresses.get(index).map(SocketAddr::port) != Some(reported.port())
+            {
+                reported.set_ip(if reported.is_ipv4() {
+                    Ipv4Addr::UNSPECIFIED.into()
+                } else {
+                    Ipv6Addr::UNSPECIFIED.into()
+                });
+            }
             match self.addresses.get_mut(index) {
                 Some(_) if reported.ip().is_unspecified() => {}
                 // Update in place, to keep the scope ID of a link-local address, which is specific to this host.
@@ -120,5 +131,28 @@ impl MemberProbe {
             }
         };
         (0..).map(ReplicaId).zip(&self.addresses).map(member).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::ClusterConfig;
+
+    #[test]
+    fn a_placeholder_is_no_address() {
+        let host = |number| SocketAddr::from(([10, 0, 0, number], 7100));
+        let mut probe = MemberProbe::new(&Group::new(&ClusterConfig::new(1, vec![host(1), host(2)])));
+        let packed = MemberList::pack(&[host(1), placeholder(host(1), 1), placeholder(host(1), 2)]);
+        let list = MemberList {
+            nonce: probe.nonce,
+            from: ReplicaId(0),
+            applied: 1,
+            voters: ReplicaSet::all(2),
+            packed: &packed,
+        };
+        probe.on_member_list(&list, host(1));
+        let members = probe.members();
+        assert_eq!((members[1].address, members[2].address.ip().is_unspecified()), (host(2), true));
     }
 }

@@ -295,9 +295,8 @@ impl Group {
         self.encode(out, |out| message::encode_status_request(nonce, bytes, out));
     }
 
-    /// Writes a request for a snapshot chunk into `out`, padded to the maximum size.
+    /// Writes a request for a snapshot chunk into `out`.
     pub(crate) fn encode_snapshot_request(&self, request: SnapshotRequest, out: &mut Vec<u8>) {
-        let request = SnapshotRequest { bytes: self.payload_bytes_max, ..request };
         self.encode(out, |out| request.encode(out));
     }
 

@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
+use electrode::sys::files;
+
 use super::MachineError;
 use crate::util::{lock, random_id};
 
@@ -92,7 +94,7 @@ impl Directories {
         let mut directory = self.directory(random_id());
         let finished = directory.path.clone();
         directory.path.as_mut_os_string().push(UNFINISHED_SUFFIX);
-        fs::create_dir_all(&directory.path)?;
+        files::create_dir_all(&directory.path)?;
         fill(&directory.path)?;
         fs::rename(&directory.path, &finished)?;
         directory.path = finished;
@@ -108,7 +110,7 @@ impl Directories {
             if op > 0 {
                 return Err(format!("{} is missing: put it back, or replace this member", name(id)).into());
             }
-            fs::create_dir(&directory.path)?;
+            files::create_dir_all(&directory.path)?;
             self.sync(&directory)?;
         }
         Ok(directory)
@@ -193,7 +195,7 @@ pub(super) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
         return fs::copy(from, to).map(drop);
     }
-    fs::create_dir_all(to)?;
+    files::create_dir_all(to)?;
     fs::read_dir(from)?
         .try_for_each(|entry| entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name()))))
 }

@@ -14,9 +14,10 @@ use crate::node::metrics::Monitor;
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Health {
-    /// The node is the leader, or a follower in contact with it.
+    /// The group can rely on the node. It is the leader, or a follower in contact with it. Its disk makes progress, it
+    /// is not fetching a snapshot, and it reaches the voters that its peers reach.
     Ready(Role),
-    /// The node runs, but cannot serve requests.
+    /// The node runs, but the group cannot rely on it. [`Probes::health_with_reason`] says why.
     NotReady(Role),
     /// One call of the state machine has been running for ten leader timeouts.
     Hung,
@@ -32,7 +33,7 @@ impl fmt::Display for Health {
         match self {
             Self::Ready(Role::Leader) => f.write_str("leader"),
             Self::Ready(_) => f.write_str("follower"),
-            Self::NotReady(Role::Follower) => f.write_str("no contact with the leader"),
+            Self::NotReady(Role::Follower | Role::Leader) => f.write_str("not ready"),
             Self::NotReady(role) => write!(f, "not active in a view: {role:?}"),
             Self::Hung => f.write_str("the state machine hangs"),
             Self::Failing => f.write_str("the state machine fails"),
@@ -62,13 +63,25 @@ impl Probes {
 
     /// Checks liveness and readiness. Unlike [`Node::status`](crate::Node::status), this detects a node that hangs.
     pub fn health(&self, timeout: Duration) -> Health {
-        match self.monitor.sample(timeout) {
-            Some(metrics) if metrics.machine.is_hung => Health::Hung,
-            Some(metrics) if metrics.machine.is_failing => Health::Failing,
-            Some(metrics) if metrics.is_ready() => Health::Ready(metrics.status.replica.role),
-            Some(metrics) => Health::NotReady(metrics.status.replica.role),
-            None => Health::Unresponsive,
-        }
+        self.health_with_reason(timeout).0
+    }
+
+    /// Like [`Self::health`], with a description for the body of a probe's response.
+    pub fn health_with_reason(&self, timeout: Duration) -> (Health, String) {
+        let (health, reason) = match self.monitor.request(timeout) {
+            None => (Health::Unresponsive, None),
+            Some((metrics, details)) => {
+                let role = metrics.status.replica.role;
+                let is_cut_off = role == Role::Follower && metrics.status.node.cut_off;
+                match is_cut_off.then(|| "no contact with the leader".into()).or(details.unready_reason) {
+                    _ if metrics.machine.is_hung => (Health::Hung, None),
+                    _ if metrics.machine.is_failing => (Health::Failing, None),
+                    None if metrics.is_ready() => (Health::Ready(role), None),
+                    reason => (Health::NotReady(role), reason),
+                }
+            }
+        };
+        (health, reason.unwrap_or_else(|| health.to_string()))
     }
 
     /// Returns the metrics as OpenMetrics (Prometheus) text, or `None` if the node does not respond in time.

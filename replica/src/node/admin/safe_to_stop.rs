@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use electrode::types::OpNumber;
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use self::progress::ProgressCheck;
 use crate::client::node_status::{Leaving, NodeStatus};
@@ -43,6 +43,9 @@ pub enum NotSafe {
     /// A needed voter responds, but makes no progress.
     #[error("replica {0} does not acknowledge new ops (check its disk and its link to the leader)")]
     Stalled(u8),
+    /// The first voter does not reach the second, so they could not elect a leader.
+    #[error("replica {0} has no contact with replica {1}")]
+    Disconnected(u8, u8),
     /// The member is the only voter.
     #[error("there is no other voter")]
     OnlyVoter,
@@ -65,6 +68,12 @@ pub struct StopCheck {
     stalled: Vec<usize>,
 }
 
+/// The status field with the mask of the voters that a member does not reach, although its peers do.
+#[derive(serde::Deserialize)]
+struct Unreached {
+    unreached: u32,
+}
+
 /// The statuses collected in a round, and the reason if a stop is unsafe.
 pub type Round = (Vec<Option<NodeStatus>>, Option<NotSafe>);
 
@@ -73,6 +82,7 @@ impl StopCheck {
     /// Confirming that a stop is safe takes at least two rounds.
     pub fn round(&mut self, client: &StatusClient, leaving: Option<usize>) -> io::Result<Round> {
         let (query, mut reports) = (self.progress.query(), BTreeMap::new());
+        let mut unreached = BTreeMap::new();
         let initial_voters = client.group.voters();
         // Wait only for the voters and the stopping member. Removed members stay in the configuration, and
         // may never respond again.
@@ -83,6 +93,9 @@ impl StopCheck {
         let statuses =
             client.statuses_with(RESPONSE_TIMEOUT, query.mark(random_id()), sufficient, |status, json| {
                 reports.insert(status.replica.id, ProgressReport::parse(json));
+                if let Ok(Unreached { unreached: mask }) = serde_json::from_slice(json) {
+                    unreached.insert(status.replica.id, ReplicaSet::from_mask(mask));
+                }
             })?;
         let stalled = match leader(&statuses).and_then(|leader| Some((leader, reports.remove(&leader.id)??)))
         {
@@ -94,7 +107,21 @@ impl StopCheck {
         let voters = voters(&statuses, initial_voters);
         let reason = match leaving {
             Some(leaving) if !voters.contains(&leaving) => None,
-            _ => unsafe_reason(&statuses, &voters, self.committed, stalled.as_deref(), leaving),
+            _ => {
+                // Of two voters without a path between them, only one counts.
+                let cut = disconnected(&unreached, &voters, leaving);
+                let excluded: Option<Vec<_>> = stalled
+                    .as_ref()
+                    .map(|stalled| stalled.iter().copied().chain(cut.keys().map(|id| id.index())).collect());
+                unsafe_reason(&statuses, &voters, self.committed, excluded.as_deref(), leaving).map(
+                    |reason| match reason {
+                        NotSafe::Stalled(id) => {
+                            cut.get(&ReplicaId(id)).map_or(reason, |other| NotSafe::Disconnected(id, other.0))
+                        }
+                        _ => reason,
+                    },
+                )
+            }
         };
         self.stalled = stalled.unwrap_or_default();
         let is_joining =
@@ -129,6 +156,39 @@ impl StopCheck {
             std::thread::sleep(ROUND_INTERVAL);
         }
     }
+}
+
+/// Returns voters without which the remaining ones all reach each other, each with a voter that it does not reach.
+fn disconnected(
+    unreached: &BTreeMap<ReplicaId, ReplicaSet>,
+    voters: &[usize],
+    leaving: Option<usize>,
+) -> BTreeMap<ReplicaId, ReplicaId> {
+    let mut remaining: ReplicaSet =
+        voters.iter().filter(|id| Some(**id) != leaving).map(|id| ReplicaId(*id as u8)).collect();
+    let mut excluded = BTreeMap::new();
+    for (member, others) in unreached {
+        if let Some(other) =
+            others.intersection(remaining).iter().next().filter(|_| remaining.contains(*member))
+        {
+            remaining = remaining.without(*member);
+            excluded.insert(*member, other);
+        }
+    }
+    excluded
+}
+
+/// Whether the voters that respond and are not stopping form a quorum together with `leaving`.
+pub(super) fn could_keep_quorum(
+    statuses: &[Option<NodeStatus>],
+    initial_voters: usize,
+    leaving: usize,
+) -> bool {
+    let voters = voters(statuses, initial_voters);
+    let stays = |id: usize| {
+        statuses.get(id).and_then(Option::as_ref).is_some_and(|status| status.node.leaving == Leaving::No)
+    };
+    voters.iter().filter(|id| **id == leaving || stays(**id)).count() > voters.len() / 2
 }
 
 fn is_serving(status: &NodeStatus) -> bool {
@@ -210,7 +270,7 @@ fn unsafe_reason(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use electrode::types::{ReplicaId, View};
+    use electrode::types::View;
 
     fn all_ids(statuses: &[Option<NodeStatus>]) -> Vec<usize> {
         (0..statuses.len()).collect()
@@ -320,6 +380,24 @@ mod tests {
             );
         }
         assert_eq!(reason(Some(&[3, 4]), Some(4)), None);
+    }
+
+    #[test]
+    fn one_of_two_disconnected_voters_counts() {
+        let unreached =
+            [(1, 0b100), (2, 0b010)].map(|(id, mask)| (ReplicaId(id), ReplicaSet::from_mask(mask))).into();
+        assert_eq!(disconnected(&unreached, &[0, 1, 2], Some(0)), [(ReplicaId(1), ReplicaId(2))].into());
+        assert!(disconnected(&unreached, &[0, 1, 2], Some(2)).is_empty(), "either of them may stop");
+    }
+
+    #[test]
+    fn a_group_that_shuts_down_has_no_quorum_to_keep() {
+        use RoleName::{Follower, Leader};
+        let mut three = group(&[Follower, Leader, Follower]);
+        three[0] = None;
+        assert!(could_keep_quorum(&three, 3, 2));
+        three[1].as_mut().unwrap().node.leaving = Leaving::Now;
+        assert!(!could_keep_quorum(&three, 3, 2));
     }
 
     #[test]

@@ -57,15 +57,27 @@ pub(super) fn start<M: StateMachine>(
     let (group, id, choice) =
         (opened.options.group.clone(), ReplicaId(opened.options.id), opened.choice().clone());
     let mut warnings = opened.warnings().to_vec();
-    if let Some(Err(error)) = opened.options.data_dir.as_deref().map(|dir| names::remember(&group, dir)) {
+    let data_dir = opened.options.data_dir.clone();
+    let last_addresses = names::last_addresses(&group, data_dir.as_deref());
+    if let Some(Err(error)) = data_dir.as_deref().map(|dir| names::remember(&group, dir)) {
         warnings.push(format!("cannot save the resolved member addresses: {error}"));
     }
-    if opened.options.data_dir.is_some() {
+    if data_dir.is_some() {
         warnings.extend(group.durability_warning().map(String::from));
     }
     // Logged now, because a repair of the data directory may explain a failure below.
     warnings.iter().for_each(|warning| tracing::warn!(replica = id.0, "{warning}"));
-    tracing::info!("replica {id} on {}: {choice}", opened.endpoint().local_addr());
+    let address = opened.endpoint().local_addr();
+    // Nobody expects the fast path on loopback, or from a build without it.
+    if choice.backend != "ebpf"
+        && choice.reason.is_some()
+        && cfg!(feature = "ebpf")
+        && !address.ip().is_loopback()
+    {
+        tracing::warn!("replica {id} on {address}: {choice}");
+    } else {
+        tracing::info!("replica {id} on {address}: {choice}");
+    }
     opened.keys().into_iter().for_each(|keys| tracing::info!("keys: {}", keys.summary()));
     if options.drop_privileges {
         electrode::privileges::drop_all()?;
@@ -106,7 +118,11 @@ pub(super) fn start<M: StateMachine>(
     let admin = Admin { commands, queue, probes, timers, leaving: Arc::default() };
     driver.set_monitor(monitor);
     driver.set_leaving(Arc::clone(&admin.leaving));
-    driver.set_settings_source(SettingsSource::with_path(options.config_file, group));
+    let mut settings = SettingsSource::with_path(options.config_file, group);
+    settings.data_dir = data_dir;
+    driver.set_settings_source(settings);
+    driver.start_beacons(&last_addresses);
+    driver.watch_memory();
     driver.reloader.set_hook(options.on_reload);
 
     let thread = std::thread::Builder::new().name(format!("standby-{id}"));

@@ -1,4 +1,5 @@
-//! Tracks the members' addresses. They come from cluster.toml, unless the log has newer ones (M7).
+//! Tracks the members' addresses. They come from cluster.toml, unless the log has newer ones (M7), or a member was
+//! reached at another.
 
 use std::net::SocketAddr;
 
@@ -16,6 +17,8 @@ use crate::node::addresses;
 pub(super) struct Addresses {
     /// The addresses according to cluster.toml.
     configured: Vec<SocketAddr>,
+    /// The addresses at which members with host names are reached.
+    confirmed: Vec<(ReplicaId, SocketAddr)>,
     /// The current addresses as other hosts know them. Those of unresolved members are unspecified.
     advertised: Vec<SocketAddr>,
     /// Whether this member runs with `--join`. If it restarts with an empty directory, it then asks the
@@ -45,6 +48,13 @@ impl Addresses {
         let mut members = replica.addresses().resolve(&configured);
         let recorded_address = std::mem::replace(&mut members[me], before[me]);
         addresses::drop_reassigned(&mut members, &configured, replica.addresses());
+        for (member, address) in &self.confirmed {
+            // DNS may still give this address to the member that had it before.
+            let former_owners =
+                members.iter_mut().enumerate().filter(|(other, at)| *other != me && *at == address);
+            former_owners.for_each(|(_, at)| at.set_ip(addresses::unspecified_like(*address)));
+            members.get_mut(member.index()).into_iter().for_each(|at| *at = *address);
+        }
         let bound = endpoint.members()[me];
         let mut targets = addresses::for_endpoint(&members, me, bound);
         // The log keeps the address of a removed member, which DNS may since have assigned to another member.
@@ -104,6 +114,20 @@ impl<M: StateMachine> Driver<M> {
     pub fn set_addresses(&mut self, configured: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
         let Self { addresses, endpoint, replica, inbox, .. } = self;
         addresses.update(configured, endpoint, replica, &mut inbox.events).inspect(|_| self.update_peers())
+    }
+
+    /// Prefers these addresses to those from DNS.
+    pub(super) fn set_confirmed_addresses(&mut self, confirmed: Vec<(ReplicaId, SocketAddr)>) {
+        if confirmed == self.addresses.confirmed {
+            return;
+        }
+        confirmed.iter().for_each(|(member, address)| self.reloader.remember_address(*member, *address));
+        self.addresses.confirmed = confirmed;
+        match self.set_addresses(self.addresses.configured.clone()) {
+            Ok(moved) if moved.is_empty() => {}
+            Ok(moved) => self.inbox.events.info(&moved.join(", ")),
+            Err(error) => self.warn(&format!("cannot use the address at which a member responds: {error}")),
+        }
     }
 
     /// See [`Replica::change_address`].

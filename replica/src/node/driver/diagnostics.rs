@@ -1,11 +1,15 @@
 //! Watches the network and the disk, and reports each change once.
 
+use std::time::{Duration, Instant};
+
 use electrode::Endpoint;
 use electrode::types::{OpNumber, ReplicaSet};
 
 use super::events::{Events, Remedy};
+use crate::core::status::Transfer;
 use crate::core::{EventFields, Replica, Warning};
 use crate::machine::StateMachine;
+use crate::storage::SyncStatus;
 
 /// The conditions that were last reported.
 #[derive(Debug, Default)]
@@ -19,7 +23,13 @@ pub(super) struct Diagnostics {
     /// Whether this leader sends jumbo frames.
     is_jumbo: bool,
     disk: Disk,
+    /// In `process` mode, how long a write may stay unsynced.
+    pub loss_window: Duration,
+    /// When the progress of the current state transfer was last reported, and its bytes then.
+    transfer: Option<(u64, u64)>,
 }
+
+const TRANSFER_REPORT_NS: u64 = 5_000_000_000;
 
 /// A healthy disk makes progress within this time.
 const SLOW_NS: u64 = 1_000_000_000;
@@ -63,6 +73,30 @@ impl Diagnostics {
                 events.info(&format!("the disk resumed after {:.1} s", after_ns as f64 / 1e9));
             }
             None => {}
+        }
+    }
+
+    /// Returns whether the log's writes have stalled, or its background sync is overdue.
+    pub fn is_disk_stalled(&self, sync: Option<SyncStatus>) -> bool {
+        let overdue = self.loss_window + Duration::from_nanos(SLOW_NS);
+        self.disk.is_slow
+            || sync.and_then(|sync| sync.unsynced_since).as_ref().map(Instant::elapsed) > Some(overdue)
+    }
+
+    /// Reports the progress of a long state transfer.
+    pub fn check_transfer(&mut self, now: u64, transfer: Option<Transfer>, events: &mut Events) {
+        let Some(Transfer { bytes, of_bytes: total_bytes }) = transfer else {
+            self.transfer = None;
+            return;
+        };
+        let (since, before) = *self.transfer.get_or_insert((now, bytes));
+        if now >= since + TRANSFER_REPORT_NS {
+            self.transfer = Some((now, bytes));
+            events.info(&describe_transfer(
+                bytes,
+                total_bytes,
+                bytes.saturating_sub(before) as f64 * 1e9 / (now - since) as f64,
+            ));
         }
     }
 
@@ -146,6 +180,16 @@ impl Diagnostics {
     }
 }
 
+fn describe_transfer(bytes: u64, total_bytes: u64, bytes_per_s: f64) -> String {
+    let mib = |bytes: f64| bytes / f64::from(1 << 20);
+    let left = match bytes_per_s > 0.0 {
+        true => format!("{:.0} s left", total_bytes.saturating_sub(bytes) as f64 / bytes_per_s),
+        false => "stalled".into(),
+    };
+    let [done, total, rate] = [bytes as f64, total_bytes as f64, bytes_per_s].map(mib);
+    format!("state transfer: {done:.1} of {total:.1} MiB, {rate:.2} MiB/s, {left}")
+}
+
 fn address_of(endpoint: &Endpoint, member: electrode::types::ReplicaId) -> String {
     let address = endpoint.members()[member.index()];
     match address == electrode::config::placeholder(endpoint.local_addr(), member.index()) {
@@ -183,6 +227,24 @@ pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn transfer_report_has_the_rate_and_the_time_left() {
+        let report = |bytes_per_s| describe_transfer(10 << 20, 50 << 20, bytes_per_s);
+        assert_eq!(report(f64::from(2 << 20)), "state transfer: 10.0 of 50.0 MiB, 2.00 MiB/s, 20 s left");
+        assert!(report(0.0).ends_with("stalled"));
+    }
+
+    #[test]
+    fn overdue_background_sync_counts_as_a_stall() {
+        let diagnostics = Diagnostics { loss_window: Duration::from_secs(60), ..Diagnostics::default() };
+        let since = |s| SyncStatus {
+            unsynced_since: Instant::now().checked_sub(Duration::from_secs(s)),
+            ..SyncStatus::default()
+        };
+        assert!(!diagnostics.is_disk_stalled(None) && !diagnostics.is_disk_stalled(Some(since(2))));
+        assert!(Diagnostics::default().is_disk_stalled(Some(since(2))));
+    }
 
     #[test]
     fn disk_stall_is_reported_once() {

@@ -4,14 +4,17 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use electrode::Event;
-use electrode::types::OpNumber;
+use electrode::abi::MEMBERS_MAX;
+use electrode::types::{OpNumber, ReplicaId};
 
+use super::beacons;
 use super::events::{Events, Remedy};
 use super::local::Local;
 use super::membership::AdminRequest;
 use super::path_mtu::PathMtu;
 use crate::core::{Action, EventFields, Replica};
 use crate::machine::StateMachine;
+use crate::wire::beacon::Beacon;
 use crate::wire::codec;
 use crate::wire::message::Packet;
 use crate::wire::peer::PeerMessage;
@@ -48,6 +51,7 @@ pub(super) struct Inbox {
     pub status_requests: VecDeque<StatusRequest>,
     /// Operators' requests, with their source addresses.
     pub admin_requests: VecDeque<(SocketAddr, AdminRequest)>,
+    pub beacons: Vec<beacons::Received>,
     pub path_mtu: PathMtu,
     warned_at: u64,
     pub observer: Option<Box<dyn Observer>>,
@@ -60,6 +64,12 @@ impl Inbox {
     fn queue_admin_request(&mut self, from: SocketAddr, request: AdminRequest) {
         if self.admin_requests.len() < PENDING_REQUESTS_MAX {
             self.admin_requests.push_back((from, request));
+        }
+    }
+
+    fn queue_beacon(&mut self, sender: (ReplicaId, SocketAddr), is_expected: bool, payload: &[u8]) {
+        if self.beacons.len() < 2 * MEMBERS_MAX {
+            self.beacons.extend(Beacon::parse(payload).map(|beacon| (sender, is_expected, beacon)));
         }
     }
 
@@ -79,6 +89,9 @@ impl Inbox {
             Event::NewerView { view, .. } => replica.on_newer_view(now, view),
             // Port 0 is reserved for local clients, and cannot receive a reply.
             Event::Message { from, .. } if from.port() == 0 => {}
+            Event::Misaddressed { from, sender, payload } => {
+                self.queue_beacon((sender, from), false, payload)
+            }
             // `fresh` is false if the message may be a replay.
             Event::Message { from, sender, incarnation, fresh, payload } => match Packet::parse(payload) {
                 Ok(packet) if self.local.as_mut().is_some_and(|local| local.on_packet(&packet)) => {}
@@ -127,6 +140,8 @@ impl Inbox {
                 }
                 Err(_) if replica.on_conditional(now, from, payload) => {}
                 Err(_) => {
+                    // A restarted member's incarnation may be lower, so `fresh` cannot be required. The echo proves freshness.
+                    sender.into_iter().for_each(|sender| self.queue_beacon((sender, from), true, payload));
                     let request = recovery::Request::parse(payload)
                         .map(AdminRequest::Step)
                         .or_else(|| recovery::RecoveryRequest::parse(payload).map(AdminRequest::Recovery));
@@ -163,7 +178,7 @@ mod tests {
     use crate::core::ReplicaConfig;
     use crate::test_store::Store;
     use crate::wire::peer::PeerMessage;
-    use electrode::types::{ReplicaId, View};
+    use electrode::types::View;
 
     type Replica = crate::core::Replica<Store>;
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use electrode::types::{ReplicaId, View};
 
 use super::Driver;
+use crate::core::{ChangeProgress, WaitReason};
 use crate::machine::StateMachine;
 
 /// The longest sleep of the run loop during a transfer.
@@ -70,6 +71,13 @@ impl Transfer {
     }
 }
 
+/// The latest transfer that an operator has requested over the network, and its result.
+pub(super) struct RemoteTransfer {
+    nonce: u64,
+    transfer: Transfer,
+    result: Option<Result<u8, TransferError>>,
+}
+
 /// The transfer before a shutdown. It ends after `leader_timeout_ms`, by when the followers would have elected a leader anyway.
 pub(crate) struct Shutdown {
     deadline: Instant,
@@ -97,6 +105,43 @@ impl<M: StateMachine> Driver<M> {
     pub fn transfer_leadership(&mut self) -> bool {
         self.count_acks();
         self.replica.transfer_leadership(self.endpoint.now_ns())
+    }
+
+    /// Handles an operator's request, at the leader, to transfer the leadership of `view`.
+    pub(super) fn on_transfer_request(
+        &mut self,
+        nonce: u64,
+        view: View,
+        to: Option<ReplicaId>,
+    ) -> Result<ChangeProgress, String> {
+        let (me, current) = (self.replica.config().me, self.replica.view());
+        if current < view {
+            return Ok(ChangeProgress::NotLeader);
+        }
+        if to.map_or(current > view, |to| to == me) {
+            return Ok(ChangeProgress::Done);
+        }
+        if current > view {
+            return Err(format!("replica {me} has become the leader meanwhile: repeat the request"));
+        }
+        match &self.remote_transfer {
+            Some(RemoteTransfer { nonce: known, result: Some(Err(error)), .. }) if *known == nonce => {
+                return Err(error.to_string());
+            }
+            Some(RemoteTransfer { result: None, .. }) => {}
+            _ => {
+                let transfer = Transfer::new(self, to.map(|to| to.0)).map_err(|error| error.to_string())?;
+                self.remote_transfer = Some(RemoteTransfer { nonce, transfer, result: None });
+            }
+        }
+        Ok(ChangeProgress::UnderWay(WaitReason::Successor(me)))
+    }
+
+    pub(super) fn poll_remote_transfer(&mut self) {
+        if let Some(mut remote) = self.remote_transfer.take_if(|remote| remote.result.is_none()) {
+            remote.result = remote.transfer.poll(self);
+            self.remote_transfer = Some(remote);
+        }
     }
 
     fn leader_timeout(&self) -> Duration {

@@ -86,6 +86,7 @@ impl<M: StateMachine> Driver<M> {
                 Step::Vote { member, votes, dry_run } => Ok(self.change_vote(member, votes, dry_run)),
                 Step::Remove { member, dry_run } => Ok(self.remove_member(member, dry_run)),
                 Step::Upgrade { dry_run } => Ok(self.upgrade_protocol(dry_run)),
+                Step::Transfer { view, to } => self.on_transfer_request(nonce, view, to),
                 Step::Inspect | Step::Fence { .. } | Step::AcceptLoss { .. } => continue,
             };
             let (status, text) = match change {

@@ -224,6 +224,10 @@ impl<M: StateMachine> Driver<M> {
         self.persistence.update_snapshot_interval(&mut self.replica);
     }
 
+    pub(crate) fn set_loss_window(&mut self, window: std::time::Duration) {
+        self.diagnostics.loss_window = window;
+    }
+
     /// Decides whether the next step may leave a short write to the run loop. That saves two thread switches, but
     /// the driver does nothing else during the sync, and the write waits for the step's state machine calls.
     pub(super) fn defer_short_write(&mut self) {

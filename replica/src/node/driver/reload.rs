@@ -1,9 +1,11 @@
 //! Applies a changed key file, cluster.toml or DNS address to a running replica. A rejected file changes nothing.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use electrode::Endpoint;
+use electrode::types::{ReplicaId, ReplicaSet};
 use tokio::sync::oneshot;
 
 use super::Driver;
@@ -57,6 +59,18 @@ impl Reloader {
 
     pub fn key_ids(&self) -> Option<KeyIds> {
         self.keys.as_ref().map(|keys| keys.key_ids().clone())
+    }
+
+    pub fn has_keys(&self) -> bool {
+        self.keys.is_some()
+    }
+
+    pub fn named_members(&self) -> ReplicaSet {
+        self.settings.as_ref().map_or(ReplicaSet::EMPTY, |settings| settings.named_members())
+    }
+
+    pub fn remember_address(&self, member: ReplicaId, address: SocketAddr) {
+        self.settings.iter().for_each(|settings| settings.remember_address(member, address));
     }
 
     pub fn status(&self, now: u64) -> Option<Reloads> {
@@ -178,7 +192,7 @@ impl<M: StateMachine> Driver<M> {
             self.endpoint.set_busy_poll(busy_poll);
             self.inbox.local.iter().for_each(|local| local.transport.set_busy_poll(busy_poll));
             self.replica.update_config(|config| apply_timing(config, group));
-            group.state_bytes_max.into_iter().for_each(|bytes| self.replica.set_state_bytes_max(bytes));
+            group.state_bytes_max.into_iter().for_each(|bytes| self.configure_state_limit(bytes));
         }
         self.reloader.start_hook(group, result, &mut self.inbox.events, &self.endpoint);
     }

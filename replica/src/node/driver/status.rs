@@ -9,7 +9,7 @@ use super::{Driver, DriverError};
 use crate::client::node_status::{AckStatus, Node, NodeStatus};
 use crate::core::stages::Stages;
 use crate::machine::StateMachine;
-use crate::node::metrics::Metrics;
+use crate::node::metrics::{Details, Metrics};
 use crate::util::lock;
 use crate::wire::progress::{ProgressQuery, ProgressReport};
 
@@ -20,6 +20,9 @@ impl<M: StateMachine> Driver<M> {
             let (mut report, removed) = (self.progress_report(nonce), self.replica.addresses().removed());
             if !removed.is_empty() {
                 report += &format!(",\"removed\":{}", removed.mask());
+            }
+            if !self.unreached_voters().is_empty() {
+                report += &format!(",\"unreached\":{}", self.unreached_voters().mask());
             }
             let status = self.status()?;
             let encode = |fields: &str| {
@@ -71,6 +74,19 @@ impl<M: StateMachine> Driver<M> {
         Ok(NodeStatus { replica: self.replica.status(), node })
     }
 
+    fn unready_reason(&self) -> Option<String> {
+        if self.diagnostics.is_disk_stalled(self.persistence.storage.sync_status()) {
+            return Some("the disk has stalled".into());
+        }
+        if let Some(transfer) = self.replica.transfer() {
+            return Some(format!("catching up: {} of {} MiB", transfer.bytes >> 20, transfer.of_bytes >> 20));
+        }
+        // Only voters elect a leader, so a learner needs no other path than that to the leader.
+        let is_voter = self.replica.voters().has(self.replica.config().me);
+        let voter = self.unreached_voters().iter().next().filter(|_| is_voter)?;
+        Some(format!("no contact with replica {voter}, which other members reach"))
+    }
+
     pub(super) fn serve_monitor(&mut self) -> Result<(), DriverError> {
         if self.monitor.take_request() {
             self.count_acks();
@@ -95,7 +111,8 @@ impl<M: StateMachine> Driver<M> {
                     .map(|member| self.replica.is_unreachable(member) && is_reported(member))
                     .collect(),
             };
-            self.monitor.publish(metrics, self.ack_status());
+            self.monitor
+                .publish(metrics, Details { acks: self.ack_status(), unready_reason: self.unready_reason() });
         }
         Ok(())
     }

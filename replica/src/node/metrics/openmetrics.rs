@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::Metrics;
+use super::{Details, Metrics};
 use crate::client::node_status::{AckMode, AckStatus};
 use crate::core::MachineCall;
 use crate::core::reply_counters::Outcome;
@@ -68,14 +68,18 @@ fn outcome_label(outcome: Outcome) -> &'static str {
 impl Metrics {
     /// Renders the metrics as OpenMetrics text. [`Probes::metrics`](crate::Probes::metrics) also shows how the member acknowledges.
     pub fn to_openmetrics(&self) -> String {
-        self.render(None)
+        self.render(&Details::default())
     }
 
-    pub(super) fn render(&self, acks: Option<AckStatus>) -> String {
+    pub(super) fn render(&self, details: &Details) -> String {
         let Self { status, stages, answers: responses, lag_ops, silent: unreachable, machine } = self;
         let (mut page, replica, node) = (Page::default(), &status.replica, &status.node);
         page.gauge("leads", "1 if this replica is the leader", replica.role == RoleName::Leader);
-        page.gauge("ready", "1 if this replica is the leader or is in contact with it", self.is_ready());
+        page.gauge(
+            "ready",
+            "1 if the group can rely on this replica",
+            self.is_ready() && details.unready_reason.is_none(),
+        );
         page.gauge("view", "Current view number, which increases with each leader change", replica.view.0);
         page.gauge("log_last_op", "Last op in the log", replica.last_op.0);
         page.gauge("committed_op", "Last op known to be committed", replica.commit.0);
@@ -85,12 +89,19 @@ impl Metrics {
         if let Some(max) = replica.state_bytes_max {
             page.gauge("state_bytes_max", "Memory limit of the state", max);
         }
+        if let Some(bytes) = crate::node::memory::limit_bytes() {
+            page.gauge(
+                "memory_limit_bytes",
+                "Memory of the host, or the cgroup's limit if that is lower",
+                bytes,
+            );
+        }
         page.gauge("keys", "Number of keys in the state", replica.keys);
         page.gauge("client_sessions", "Number of sessions in the client table", replica.client_sessions);
         page.gauge("diverged", "1 if this replica's state has diverged", replica.diverged.is_some());
         let help = "1 if acknowledgements and quorum counting are offloaded to the kernel";
         page.gauge("fast_path", help, node.has_programs() && node.bypassed.is_none());
-        if let Some(AckStatus { acks, unsynced_ms }) = acks {
+        if let Some(AckStatus { acks, unsynced_ms }) = details.acks {
             let help = "1 if this replica acknowledges writes after its sync, 0 if it acknowledges early";
             page.gauge("acks_after_sync", help, acks == AckMode::AfterSync);
             page.family(

@@ -11,7 +11,6 @@ use electrode::config::{Acks, EndpointConfig};
 use electrode::types::{OpNumber, ReplicaId};
 use electrode::{Choice, Endpoint};
 
-use super::memory;
 use crate::backup::{BackupError, Restore};
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
@@ -24,6 +23,7 @@ use crate::machine::{Factory, StateMachine};
 use crate::node::addresses;
 use crate::node::driver::{Driver, DriverError};
 use crate::node::key_source::KeySource;
+use crate::node::memory;
 use crate::node::settings::apply_timing;
 use crate::storage::{self, IfEmpty, MemoryStorage, StorageError};
 
@@ -123,6 +123,10 @@ pub(crate) struct OpenOptions {
 }
 
 impl OpenOptions {
+    fn loss_window(&self) -> Duration {
+        self.loss_window.or(self.group.loss_window).unwrap_or(storage::LOSS_WINDOW_DEFAULT)
+    }
+
     pub fn new(group: Group, id: u8) -> Self {
         Self {
             group,
@@ -166,19 +170,15 @@ impl OpenOptions {
         // D4: the directory's lock proves that the previous process has exited, and so that its eBPF programs have stopped.
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
         let mut stored = match &self.data_dir {
-            Some(dir) => {
-                let window =
-                    self.loss_window.or(self.group.loss_window).unwrap_or(storage::LOSS_WINDOW_DEFAULT);
-                storage::open_streaming(
-                    dir,
-                    &self.kernel_logs,
-                    durability,
-                    id,
-                    config_hash,
-                    self.if_empty,
-                    (window, self.group.adaptive_sync),
-                )?
-            }
+            Some(dir) => storage::open_streaming(
+                dir,
+                &self.kernel_logs,
+                durability,
+                id,
+                config_hash,
+                self.if_empty,
+                (self.loss_window(), self.group.adaptive_sync),
+            )?,
             None if durability == Durability::Memory => MemoryStorage::without_directory(id, config_hash),
             None => return Err(OpenError::NoDirectory(durability)),
         };
@@ -258,6 +258,7 @@ impl Opened {
     /// Loads the stored state, and creates the driver.
     pub fn into_driver<M: StateMachine>(self, factory: Factory<M>) -> Result<Driver<M>, OpenError> {
         let Self { options, mut stored, restore, mut endpoint } = self;
+        let loss_window = options.loss_window();
         let OpenOptions { group, id, waits_for_all, state_bytes_max, keys, data_dir, .. } = options;
         let mut machine = factory.make();
         if let Some(dir) = data_dir.as_ref().filter(|_| !stored.first_life) {
@@ -311,6 +312,7 @@ impl Opened {
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
         driver.init_addresses(group.replicas.clone(), group.joins);
+        driver.set_loss_window(loss_window);
         driver.set_key_source(keys);
         driver.manage_files(stored.kernel_log, state_dirs);
         Ok(driver)

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, flock};
+use electrode::sys::files::{self, LockedDirectory};
 
 use super::{Access, BLOCK_BYTES, FileWriter, Files};
 use crate::storage::StorageError;
@@ -28,8 +28,7 @@ fn delay_sync() {
 #[derive(Debug)]
 pub struct RealFiles {
     path: PathBuf,
-    /// Holds the lock, which the kernel releases when the process exits.
-    dir: File,
+    dir: LockedDirectory,
     read_only: bool,
 }
 
@@ -41,7 +40,7 @@ impl RealFiles {
             return Err(StorageError::NoDirectory { path: path.to_owned(), file: file.to_owned() });
         }
         let missing = path.ancestors().take_while(|p| !p.as_os_str().is_empty() && !p.exists()).count();
-        fs::create_dir_all(path).map_err(io("creating"))?;
+        files::create_dir_all(path).map_err(io("creating"))?;
         // Each new directory is durable only once its parent is synced.
         for parent in path.ancestors().skip(1).take(missing) {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
@@ -68,27 +67,13 @@ impl RealFiles {
     }
 
     fn lock(path: &Path, read_only: bool) -> Result<Self, StorageError> {
-        let io = |what| StorageError::io(what, path.to_owned());
-        let dir = File::open(path).map_err(io("opening"))?;
-        let kind = if read_only {
-            FlockOperation::NonBlockingLockShared
-        } else {
-            FlockOperation::NonBlockingLockExclusive
-        };
-        match flock(&dir, kind) {
-            Ok(()) => Ok(Self { path: path.to_owned(), dir, read_only }),
-            Err(e) if e == rustix::io::Errno::WOULDBLOCK => {
+        match LockedDirectory::open(path, read_only) {
+            Ok(dir) => Ok(Self { path: path.to_owned(), dir, read_only }),
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
                 Err(StorageError::Locked { path: path.to_owned() })
             }
-            Err(e) => Err(io("locking")(e.into())),
+            Err(e) => Err(StorageError::io("opening", path.to_owned())(e)),
         }
-    }
-}
-
-impl Drop for RealFiles {
-    fn drop(&mut self) {
-        // Closing is not enough: a child that another thread has forked shares the descriptor until it execs.
-        let _ = flock(&self.dir, FlockOperation::Unlock);
     }
 }
 
@@ -117,7 +102,7 @@ impl Files for RealFiles {
 
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
         Ok(Box::new(RealWriter {
-            file: File::create(self.writable(name)?)?,
+            file: files::create(self.writable(name)?)?,
             is_direct: false,
             direct_unsupported: false,
         }))
@@ -142,7 +127,7 @@ impl Files for RealFiles {
 
     fn sync_dir(&self) -> io::Result<()> {
         delay_sync();
-        self.dir.sync_all()
+        self.dir.handle.sync_all()
     }
 
     fn sync_file(&self, name: &str) -> io::Result<()> {
@@ -156,7 +141,7 @@ impl Files for RealFiles {
 
     #[cfg(target_os = "linux")]
     fn mount_id(&self) -> io::Result<String> {
-        super::mount::id(&self.dir)
+        super::mount::id(&self.dir.handle)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -273,7 +258,7 @@ mod tests {
         let path = dir.path().join("a/b");
         let first = RealFiles::open(&path).unwrap();
         assert!(matches!(RealFiles::open(&path), Err(StorageError::Locked { .. })));
-        let inherited = first.dir.try_clone().unwrap();
+        let inherited = first.dir.handle.try_clone().unwrap();
         drop(first);
         RealFiles::open(&path).unwrap();
         drop(inherited);

@@ -1,0 +1,177 @@
+# Three replicas of paxos-demo. docs/containers.md explains how to build the image and create the secret `electrode`.
+# This variant of kubernetes.yaml has durability `process`, which pins each replica's kernel log on its node.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: electrode
+data:
+  cluster.toml: |
+    group = 1
+    durability = "process"
+    # Set this to false once the group runs. Otherwise, losing all volumes at once starts a new, empty group.
+    auto_bootstrap = true
+    protected = true
+    key_file = "keys.toml"
+    client_key_file = "clients.toml"
+
+    [[replicas]]
+    index = 0
+    address = "electrode-0.electrode:7100"
+
+    [[replicas]]
+    index = 1
+    address = "electrode-1.electrode:7100"
+
+    [[replicas]]
+    index = 2
+    address = "electrode-2.electrode:7100"
+---
+# Gives each pod its DNS name.
+apiVersion: v1
+kind: Service
+metadata:
+  name: electrode
+spec:
+  clusterIP: None
+  # Pods become ready only after they have found each other.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: electrode
+  ports:
+    - { name: peers, port: 7100, protocol: UDP }
+    - { name: metrics, port: 9100 }
+---
+# Sends Redis clients to any ready pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: electrode-redis
+spec:
+  selector:
+    app.kubernetes.io/name: electrode
+  ports:
+    - { name: redis, port: 6379 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: electrode
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: electrode
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: electrode
+spec:
+  serviceName: electrode
+  replicas: 3
+  # No pod can become ready alone. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: electrode
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: electrode
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      # A planned stop can take 30 s.
+      terminationGracePeriodSeconds: 45
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: electrode
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        # containerd's default profile allows bpf(). That of CRI-O does not: see docs/containers.md.
+        seccompProfile:
+          type: RuntimeDefault
+      initContainers:
+        # The kubelet creates the directory for root.
+        - name: kernel-logs
+          image: electrode:latest # replace with the image that you pushed
+          imagePullPolicy: IfNotPresent
+          command: [chown, "10001:10001", /run/kernel-logs]
+          securityContext:
+            runAsNonRoot: false
+            runAsUser: 0
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: { drop: [ALL], add: [CHOWN] }
+          volumeMounts:
+            - { name: kernel-logs, mountPath: /run/kernel-logs }
+      containers:
+        - name: replica
+          image: electrode:latest # replace with the image that you pushed
+          imagePullPolicy: IfNotPresent
+          args:
+            - replica
+            - --config=/etc/electrode/cluster.toml
+            - --id=hostname
+            - --data-dir=/var/lib/electrode
+            - --kernel-logs=/run/kernel-logs
+            - --join
+            - --resp=0.0.0.0:6379
+            - --resp-passwords=/etc/electrode/passwords
+            - --metrics=0.0.0.0:9100
+          ports:
+            - { name: peers, containerPort: 7100, protocol: UDP }
+            - { name: redis, containerPort: 6379 }
+            - { name: metrics, containerPort: 9100 }
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
+              # For the kernel fast path. Without this line, the replica uses plain UDP.
+              add: [BPF, NET_ADMIN, PERFMON]
+          # /live succeeds while the replica waits for DNS or loads its data, so no startup probe is needed.
+          livenessProbe:
+            httpGet: { path: /live, port: metrics }
+            periodSeconds: 10
+            timeoutSeconds: 6
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /ready, port: metrics }
+            periodSeconds: 2
+            timeoutSeconds: 6
+          # The state may use a quarter of the memory limit. There is no CPU limit, because throttling causes elections.
+          resources:
+            requests: { cpu: 500m, memory: 1Gi }
+            limits: { memory: 1Gi }
+          volumeMounts:
+            - { name: config, mountPath: /etc/electrode, readOnly: true }
+            - { name: data, mountPath: /var/lib/electrode }
+            - { name: kernel-logs, mountPath: /run/kernel-logs }
+      volumes:
+        - name: kernel-logs
+          hostPath: { path: /sys/fs/bpf/electrode, type: DirectoryOrCreate }
+        - name: config
+          projected:
+            defaultMode: 0440
+            sources:
+              - configMap: { name: electrode }
+              - secret: { name: electrode }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }

@@ -1,0 +1,33 @@
+//! Applies the state limit that the free memory allows.
+
+use super::Driver;
+use crate::machine::StateMachine;
+use crate::node::memory::MemoryWatch;
+
+impl<M: StateMachine> Driver<M> {
+    /// Starts to watch the memory, if the state has a limit.
+    pub(in crate::node) fn watch_memory(&mut self) {
+        match self.replica.own_state_bytes_max().map(MemoryWatch::start).transpose() {
+            Ok(watch) => self.memory = watch,
+            Err(error) => self.warn(&format!("cannot watch the memory in use: {error}")),
+        }
+    }
+
+    pub(super) fn configure_state_limit(&mut self, bytes: u64) {
+        self.memory.iter_mut().for_each(|watch| watch.configured = bytes);
+        self.replica.set_state_bytes_max(bytes);
+    }
+
+    pub(super) fn poll_memory(&mut self) {
+        let Self { memory: Some(watch), replica, inbox, .. } = self else { return };
+        let Some(limit) = watch.poll(|| replica.state_bytes()) else { return };
+        if replica.own_state_bytes_max() != Some(limit) {
+            replica.set_state_bytes_max(limit);
+        }
+        if limit < watch.configured && limit <= replica.state_bytes() && replica.state_bytes() > 0 {
+            inbox.events.warn(
+                "this process is running out of memory, so it lets the state grow no further: delete data, or give it more memory",
+            );
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Limits the state by the memory that the process really has.
+//!
+//! The state's size is an estimate, and snapshots, logs, clients and the application need memory too. A member
+//! therefore watches the memory in use, and lowers the state limit that it reports to its leader as that runs out.
+
+mod limits;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::Duration;
+
+pub(super) use self::limits::{colocated_members, state_bytes_max};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// Stands for a sample that was already taken.
+const NO_SAMPLE: i64 = i64::MIN;
+/// The state may grow by the free memory divided by this, which allows for an estimate that is too low.
+const GROWTH_DIVISOR: i64 = 2;
+/// A lowered limit is a multiple of this, so that it rarely changes.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// Returns the memory that this process may use, if it is known.
+pub(super) fn limit_bytes() -> Option<u64> {
+    limits::memory_bytes(Path::new("/"))
+}
+
+/// Returns the state limit for a state of `state_bytes`, if the process can take another `free_bytes`.
+fn usable_limit(configured: u64, state_bytes: u64, free_bytes: i64) -> u64 {
+    let usable = state_bytes.saturating_add_signed(free_bytes / GROWTH_DIVISOR);
+    if usable >= configured { configured } else { usable / STEP_BYTES * STEP_BYTES }
+}
+
+/// Samples the free memory on a thread of its own, because reading a cgroup's statistics can take milliseconds.
+#[derive(Debug)]
+pub(super) struct MemoryWatch {
+    /// The state limit while memory suffices.
+    pub configured: u64,
+    sample: Arc<AtomicI64>,
+    _shutdown: Sender<()>,
+}
+
+impl MemoryWatch {
+    pub fn start(configured: u64) -> io::Result<Self> {
+        let (sample, (_shutdown, stopped)) = (Arc::new(AtomicI64::new(NO_SAMPLE)), channel());
+        let latest = Arc::clone(&sample);
+        std::thread::Builder::new().name("electrode-memory".into()).spawn(move || {
+            while stopped.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                latest.store(limits::free_bytes(Path::new("/")).unwrap_or(NO_SAMPLE), Ordering::Relaxed);
+            }
+        })?;
+        Ok(Self { configured, sample, _shutdown })
+    }
+
+    /// Returns the state limit after each new sample.
+    pub fn poll(&self, state_bytes: impl FnOnce() -> u64) -> Option<u64> {
+        (self.sample.load(Ordering::Relaxed) != NO_SAMPLE)
+            .then(|| self.sample.swap(NO_SAMPLE, Ordering::Relaxed))
+            .filter(|free_bytes| *free_bytes != NO_SAMPLE)
+            .map(|free_bytes| usable_limit(self.configured, state_bytes(), free_bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_falls_only_when_memory_runs_out() {
+        let limit =
+            |state_mib: u64, free_mib: i64| usable_limit(100 << 20, state_mib << 20, free_mib << 20) >> 20;
+        assert_eq!([limit(0, 300), limit(90, 20), limit(100, 0)], [100; 3]);
+        assert_eq!([limit(40, 20), limit(40, 0), limit(40, -20), limit(40, -200)], [50, 40, 30, 0]);
+    }
+}

@@ -1,0 +1,175 @@
+//! Reads the memory limits of the host and the cgroups, and how much of each is in use.
+
+use std::fs::read_to_string;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+/// The default state limit is the available memory divided by this. Taking or fetching a snapshot needs up to
+/// three copies of the state, and logs and clients need memory too.
+const MEMORY_DIVISOR: u64 = 4;
+/// This fraction of each limit is reserved for the kernel, the page cache and bursts.
+const RESERVE_DIVISOR: u64 = 8;
+
+/// Returns the state limit if `members` share this host, or `None` if the memory size is unknown.
+pub(crate) fn state_bytes_max(members: usize) -> Option<u64> {
+    let bytes = if electrode::sys::PORTABLE {
+        crate::platform::physical_memory()
+    } else {
+        memory_bytes(Path::new("/"))
+    }?;
+    Some(bytes / MEMORY_DIVISOR / members.max(1) as u64)
+}
+
+/// Counts the members on the host of member `id`, including itself, by their addresses.
+pub(crate) fn colocated_members(replicas: &[SocketAddr], id: usize) -> usize {
+    let own = replicas[id].ip();
+    let is_colocated =
+        |other: &&SocketAddr| other.ip() == own || own.is_loopback() && other.ip().is_loopback();
+    replicas.iter().filter(is_colocated).count()
+}
+
+/// A memory limit that applies to this process.
+struct Limit {
+    bytes: u64,
+    /// The file and the field with the anonymous memory that counts towards it. The kernel can reclaim the page cache.
+    usage: (PathBuf, &'static str),
+}
+
+/// Returns the lowest memory limit of this process, reading `/proc` and `/sys` under `root`.
+pub(super) fn memory_bytes(root: &Path) -> Option<u64> {
+    limits(root).iter().map(|limit| limit.bytes).min()
+}
+
+/// Returns how much more memory this process can safely take. The result is negative if it uses the reserve.
+pub(super) fn free_bytes(root: &Path) -> Option<i64> {
+    let free = |Limit { bytes, usage: (file, field) }| {
+        Some(
+            i64::try_from(bytes - bytes / RESERVE_DIVISOR).ok()?
+                - i64::try_from(read_bytes(&file, field)?).ok()?,
+        )
+    };
+    limits(root).into_iter().filter_map(free).min()
+}
+
+fn limits(root: &Path) -> Vec<Limit> {
+    let host_bytes = read_bytes(&root.join("proc/meminfo"), "MemTotal:");
+    let cgroups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    let cgroups = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    cgroups
+        .flat_map(|(controllers, path)| cgroup_limits(root, controllers, path))
+        .filter(|limit| host_bytes.is_none_or(|bytes| limit.bytes < bytes))
+        .chain(host_bytes.map(|bytes| Limit { bytes, usage: (root.join("proc/self/status"), "RssAnon:") }))
+        .collect()
+}
+
+/// Reads a line such as `anon 4096` or `MemTotal: 4 kB`.
+fn read_bytes(file: &Path, field: &str) -> Option<u64> {
+    let text = read_to_string(file).ok()?;
+    let mut words =
+        text.lines().map(str::split_whitespace).find(|words| words.clone().next() == Some(field))?;
+    Some(words.nth(1)?.parse::<u64>().ok()? * if words.next() == Some("kB") { 1024 } else { 1 })
+}
+
+/// Returns the limits of a cgroup and its ancestors. In a container, the path may exist only on the
+/// host, and the container's limit is at the root.
+fn cgroup_limits(root: &Path, controllers: &str, path: &str) -> Vec<Limit> {
+    let (mounts, file, field): (&[&str], _, _) = if controllers.is_empty() {
+        (&["sys/fs/cgroup", "sys/fs/cgroup/unified"], "memory.max", "anon")
+    } else if controllers.split(',').any(|name| name == "memory") {
+        (&["sys/fs/cgroup/memory"], "memory.limit_in_bytes", "total_rss")
+    } else {
+        return Vec::new();
+    };
+    let cgroups = Path::new(path.trim_start_matches('/')).ancestors();
+    let directories = cgroups.flat_map(|group| mounts.iter().map(move |mount| root.join(mount).join(group)));
+    let limit = |directory: PathBuf| {
+        // An unlimited cgroup has "max", which does not parse.
+        let bytes = read_to_string(directory.join(file)).ok()?.trim().parse().ok()?;
+        Some(Limit { bytes, usage: (directory.join("memory.stat"), field) })
+    };
+    directories.filter_map(limit).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    fn root_with(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        root
+    }
+
+    fn limit_with(files: &[(&str, &str)]) -> Option<u64> {
+        memory_bytes(root_with(files).path())
+    }
+
+    #[test]
+    fn lowest_limit_applies() {
+        let meminfo = ("proc/meminfo", "MemTotal:        8388608 kB\nMemFree:         100 kB\n");
+        assert_eq!(limit_with(&[]), None);
+        assert_eq!(limit_with(&[meminfo]), Some(8 * GIB));
+
+        let v2 = |own, parent, top| {
+            limit_with(&[
+                meminfo,
+                ("proc/self/cgroup", "0::/a.slice/b.service\n"),
+                ("sys/fs/cgroup/a.slice/b.service/memory.max", own),
+                ("sys/fs/cgroup/a.slice/memory.max", parent),
+                ("sys/fs/cgroup/memory.max", top),
+            ])
+        };
+        assert_eq!(v2("max\n", "max\n", "max\n"), Some(8 * GIB));
+        assert_eq!(v2("1073741824\n", "max\n", "max\n"), Some(GIB));
+        assert_eq!(v2("max\n", "2147483648\n", "max\n"), Some(2 * GIB), "the parent's limit");
+        assert_eq!(v2("99999999999\n", "max\n", "max\n"), Some(8 * GIB), "above physical memory");
+
+        let v1 = ("proc/self/cgroup", "5:cpu,cpuacct:/x\n4:memory:/docker/1\n1:name=systemd:/\n0::/\n");
+        let unlimited = ("sys/fs/cgroup/memory/docker/1/memory.limit_in_bytes", "9223372036854771712\n");
+        let container = ("sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n");
+        assert_eq!(limit_with(&[meminfo, v1, unlimited]), Some(8 * GIB));
+        assert_eq!(limit_with(&[meminfo, v1, container]), Some(GIB / 2));
+    }
+
+    #[test]
+    fn free_memory_is_that_of_the_fullest_limit() {
+        let host = [
+            ("proc/meminfo", "MemTotal:        8388608 kB\n"),
+            ("proc/self/status", "VmRSS:\t 3145728 kB\nRssAnon:\t 2097152 kB\n"),
+            ("proc/self/cgroup", "4:memory:/a\n0::/a\n"),
+        ];
+        let free_mib = |cgroup: &[_]| free_bytes(root_with(&[&host, cgroup].concat()).path()).unwrap() >> 20;
+        assert_eq!(free_mib(&[]), 5 << 10);
+        let v2 = [
+            ("sys/fs/cgroup/a/memory.max", "1073741824\n"),
+            ("sys/fs/cgroup/a/memory.stat", "anon 536870912\nfile 536870912\nanon_thp 0\n"),
+            ("sys/fs/cgroup/memory.max", "2147483648\n"),
+            ("sys/fs/cgroup/memory.stat", "anon 2147483648\n"),
+        ];
+        assert_eq!(free_mib(&v2[..2]), 384, "the kernel can reclaim the page cache");
+        assert_eq!(free_mib(&v2), -256, "other processes fill the parent");
+        let v1 = [
+            ("sys/fs/cgroup/memory/a/memory.limit_in_bytes", "1073741824\n"),
+            ("sys/fs/cgroup/memory/a/memory.stat", "total_rss_huge 0\ntotal_rss 536870912\n"),
+        ];
+        assert_eq!(free_mib(&v1), 384);
+    }
+
+    #[test]
+    fn members_at_one_address_share_the_memory() {
+        let colocated = |addresses: &[&str]| {
+            let replicas: Vec<SocketAddr> = addresses.iter().map(|a| a.parse().unwrap()).collect();
+            colocated_members(&replicas, 0)
+        };
+        assert_eq!(colocated(&["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]), 1);
+        assert_eq!(colocated(&["10.0.0.1:7100", "10.0.0.1:7101", "10.0.0.3:7100"]), 2);
+        assert_eq!(colocated(&["127.0.0.1:7100", "127.0.0.2:7100", "127.3.0.1:7100"]), 3);
+        assert_eq!(colocated(&["[::1]:7100", "[::1]:7101"]), 2);
+    }
+}

@@ -1,0 +1,57 @@
+//! The beacon, with which two members confirm that they reach each other. Older releases ignore it.
+
+use std::net::SocketAddr;
+
+use electrode::abi::MEMBERS_MAX;
+use electrode::types::ReplicaId;
+use serde::{Deserialize, Serialize};
+
+const TAG: u8 = 26;
+/// Bounds what a decoder allocates.
+const DECODED_BYTES_MAX: usize = 4096;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Beacon {
+    /// The address that the sender is bound to.
+    pub address: SocketAddr,
+    pub nonce: u64,
+    /// The latest nonce that the sender has received from the receiver.
+    pub echo: u64,
+    /// How many responses may still follow, in turns.
+    pub responses: u8,
+    /// The members that the sender reaches steadily.
+    pub peers: Vec<(ReplicaId, SocketAddr)>,
+}
+
+impl Beacon {
+    pub fn encode(&self) -> Vec<u8> {
+        bincode::serde::encode_to_vec((TAG, self), bincode::config::legacy()).expect("the fields serialise")
+    }
+
+    pub fn parse(datagram: &[u8]) -> Option<Self> {
+        let (body, config) = (datagram.strip_prefix(&[TAG])?, bincode::config::legacy());
+        let (beacon, _): (Self, _) =
+            bincode::serde::decode_from_slice(body, config.with_limit::<DECODED_BYTES_MAX>()).ok()?;
+        let is_valid =
+            beacon.peers.len() <= MEMBERS_MAX && beacon.peers.iter().all(|(id, _)| id.index() < MEMBERS_MAX);
+        is_valid.then_some(beacon)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_beacon_parses() {
+        let address = "[fd00::1]:7100".parse().unwrap();
+        let peers = (0..MEMBERS_MAX as u8).map(|id| (ReplicaId(id), address)).collect();
+        let mut beacon = Beacon { address, nonce: 1, echo: 2, responses: 2, peers };
+        let datagram = beacon.encode();
+        assert!(datagram.len() < 1000, "it fits the minimum MTU");
+        assert_eq!(Beacon::parse(&datagram), Some(beacon.clone()));
+        assert!((0..datagram.len()).all(|length| Beacon::parse(&datagram[..length]).is_none()));
+        beacon.peers[0].0 = ReplicaId(u8::MAX);
+        assert_eq!(Beacon::parse(&beacon.encode()), None);
+    }
+}
