@@ -22,7 +22,8 @@ isolate_mounts() {
 remove_cgroups() {
     local directory
     for directory in /sys/fs/cgroup/"$cgroup" /sys/fs/cgroup/*/"$cgroup"; do
-        [ ! -d "$directory" ] || find "$directory" -depth -type d -delete
+        # The last processes may still be exiting.
+        [ ! -d "$directory" ] || find "$directory" -depth -type d -delete 2>/dev/null || { sleep 3 && find "$directory" -depth -type d -delete; }
     done
 }
 

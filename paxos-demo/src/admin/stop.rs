@@ -148,7 +148,8 @@ fn check_and_stop(args: &StopArgs) -> Result<(), AdminError> {
         return Err(StopError::Needed { id, obstacle: blocker.to_string() }.into());
     }
     let voters = voters(&statuses, config.voters());
-    if voters.contains(&id) && !has_quorum_without(&statuses, &voters, check.stalled(), id) {
+    let costs_quorum = voters.contains(&id) && !has_quorum_without(&statuses, &voters, check.stalled(), id);
+    if costs_quorum {
         let reason =
             blocker.map_or("the remaining voters are not a quorum".into(), |reason| reason.to_string());
         println!("The group is unavailable until replica {id} is back: {reason}.");
@@ -163,8 +164,8 @@ fn check_and_stop(args: &StopArgs) -> Result<(), AdminError> {
         .map_err(system_error("signal the replica"))?;
     let exits_within =
         |timeout| process.wait_for_exit(timeout).map_err(system_error("wait for the replica to exit"));
-    if !must_be_safe && !args.force && !exits_within(CHECK_TIMEOUT)? {
-        // The replica waits for its group, but its log is on disk and the operator has asked for this stop.
+    if costs_quorum && !must_be_safe && !args.force && !exits_within(CHECK_TIMEOUT)? {
+        // The replica waits for its group, but its log is on disk and the operator has been warned.
         process.signal(Signal::INT).map_err(system_error("signal the replica"))?;
     }
     if must_be_safe && !exits_within(CHECK_TIMEOUT)? {

@@ -178,7 +178,7 @@ fn disconnected(
     excluded
 }
 
-/// Whether the voters that respond and are not stopping form a quorum together with `leaving`.
+/// Whether the voters that respond and are not stopping form a quorum together with `leaving`, which is not the only voter.
 pub(super) fn could_keep_quorum(
     statuses: &[Option<NodeStatus>],
     initial_voters: usize,
@@ -188,7 +188,8 @@ pub(super) fn could_keep_quorum(
     let stays = |id: usize| {
         statuses.get(id).and_then(Option::as_ref).is_some_and(|status| status.node.leaving == Leaving::No)
     };
-    voters.iter().filter(|id| **id == leaving || stays(**id)).count() > voters.len() / 2
+    voters != [leaving]
+        && voters.iter().filter(|id| **id == leaving || stays(**id)).count() > voters.len() / 2
 }
 
 fn is_serving(status: &NodeStatus) -> bool {
@@ -398,6 +399,7 @@ mod tests {
         assert!(could_keep_quorum(&three, 3, 2));
         three[1].as_mut().unwrap().node.leaving = Leaving::Now;
         assert!(!could_keep_quorum(&three, 3, 2));
+        assert!(!could_keep_quorum(&group(&[Leader, Follower]), 1, 0), "a learner cannot take over");
     }
 
     #[test]
