@@ -32,14 +32,16 @@ await_group() {
     for id in "${ids[@]}"; do await "replica $id to be ready" is_ready "$id"; done
 }
 
-redis() { timeout 20 redis-cli -h "$(cat "$work/address-$1")"; }
+# redis ID SECONDS
+redis() { timeout "$2" redis-cli -h "$(cat "$work/address-$1")"; }
 
 # Writes new keys through one replica, and records each acknowledged key with the time.
 write_load() {
     local batch=0 keys key
     while [ -e "$work/loading" ]; do
         batch=$((batch + 1)) keys=$(seq -f "$1:$batch:%g" $BATCH_WRITES)
-        for key in $keys; do echo "SET $key $key"; done | { redis "$1" 2>/dev/null || true; } >"$work/replies-$1"
+        # The short timeout ends a connection to the address of a container that no longer exists.
+        for key in $keys; do echo "SET $key $key"; done | { redis "$1" 2 2>/dev/null || true; } >"$work/replies-$1"
         # After an error, the replies may no longer line up with the requests.
         paste <(echo "$keys") "$work/replies-$1" | awk -v now="$EPOCHREALTIME" '$2 != "OK" { exit } { print $1, now }' >>"$work/acked-$1"
         sleep 0.05
@@ -57,7 +59,7 @@ longest_pause() {
 # verify FILE: every key in it has its value.
 verify() {
     [ -s "$1" ] || fail "no write was acknowledged"
-    awk '{ printf "%s %s", NR % 500 == 1 ? (NR > 1 ? "\nMGET" : "MGET") : "", $1 } END { print "" }' "$1" | redis 0 |
+    awk '{ printf "%s %s", NR % 500 == 1 ? (NR > 1 ? "\nMGET" : "MGET") : "", $1 } END { print "" }' "$1" | redis 0 20 |
         cmp - <(cut -d ' ' -f 1 "$1") || fail "an acknowledged write was lost"
 }
 
