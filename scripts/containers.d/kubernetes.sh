@@ -125,7 +125,7 @@ start_engine() {
     start_containerd
     start_kubelet
     touch /run/records
-    daemon dnsmasq --keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --addn-hosts /run/records --local '/#/' --user root --pid-file=
+    daemon dnsmasq --keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --addn-hosts=/run/records --local='/#/' --user=root --pid-file=
     publish_dns_records $! &
     await "the default service account" kubectl get serviceaccount default
     kubectl create secret generic electrode --from-file "$work/secrets" >/dev/null
