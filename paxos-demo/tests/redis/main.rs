@@ -11,6 +11,7 @@ mod hostile;
 mod large;
 mod libraries;
 mod listeners;
+mod memory;
 mod passwords;
 mod scripts;
 mod wait;
