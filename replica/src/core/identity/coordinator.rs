@@ -126,8 +126,27 @@ impl Coordinator {
 
     /// Whether the planned recovery is complete.
     pub fn is_done(&self) -> bool {
-        let mut participants = self.participants.keys().map(|member| &self.latest[member].identity);
-        participants.all(|identity| identity.timeline == self.timeline && identity.phase == Phase::Serving)
+        self.participant_statuses().all(|status| {
+            status.identity.timeline == self.timeline
+                && (status.identity.phase == Phase::Serving || self.has_caught_up_by_snapshot(status))
+        })
+    }
+
+    fn participant_statuses(&self) -> impl Iterator<Item = &RecoveryStatus> {
+        self.participants.keys().map(|member| &self.latest[member])
+    }
+
+    /// A snapshot does not tell a member which view its ops are from. The member therefore reports that it serves only
+    /// after the next commit, which never comes in an idle group.
+    fn has_caught_up_by_snapshot(&self, status: &RecoveryStatus) -> bool {
+        let Identity { phase, view, history, .. } = &status.identity;
+        *phase == Phase::Normal
+            && history.committed.view < *view
+            && self.participant_statuses().any(|RecoveryStatus { identity: other, .. }| {
+                other.phase == Phase::Serving
+                    && other.view == *view
+                    && other.history.committed.op <= status.commit
+            })
     }
 
     /// Like [`Self::plan`], but only if all voters take part and no histories conflict. Absent learners are not

@@ -8,7 +8,7 @@ use crate::core::SyncStatus;
 use crate::core::identity::{Coordinator, Entropy};
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::wire::history::Position;
-use crate::wire::identity::{Expectation, KnownStart};
+use crate::wire::identity::{Expectation, KnownStart, Phase};
 use crate::wire::recovery::{Datagram, RecoveryRequest};
 
 /// Restarted replicas on a lossy network, without a fast path: the tests end when a view has started.
@@ -133,6 +133,31 @@ fn resumes_from_best_log_in_any_order() {
         }
         assert_eq!(group.run(60_000), Some(best), "seed {seed}: {logs:?}");
     }
+}
+
+#[test]
+fn recovery_ends_although_a_member_has_the_new_op_only_in_a_snapshot() {
+    let mut group = Group::new(&[(Intact, 5), (Incomplete, 0), (Incomplete, 0)], 0);
+    group.run(3000);
+    let mut coordinator = group.collect_statuses();
+    coordinator.plan(false).unwrap().unwrap();
+    let mut is_done_after = |member: u8, phase, commit| {
+        let request = RecoveryRequest::parse(&coordinator.request(id(member))).unwrap();
+        let (_, timeline) = request.resume.unwrap();
+        let mut status = group.replicas[usize::from(member)].on_recovery_request(request, true);
+        (status.commit, status.identity.phase) = (op(commit), phase);
+        (status.identity.timeline, status.identity.view) = (timeline, timeline.view);
+        if phase == Phase::Serving {
+            status.identity.history.committed = Position { view: timeline.view, op: op(commit) };
+        }
+        coordinator.on_response(&status.encode());
+        coordinator.is_done()
+    };
+    assert!(!is_done_after(0, Phase::Serving, 6));
+    assert!(!is_done_after(1, Phase::Serving, 6));
+    assert!(!is_done_after(2, Phase::Waiting, 6));
+    assert!(!is_done_after(2, Phase::Normal, 5), "it lacks the new view's op");
+    assert!(is_done_after(2, Phase::Normal, 6));
 }
 
 #[test]
