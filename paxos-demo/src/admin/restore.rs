@@ -90,7 +90,7 @@ fn read(file: &Path) -> io::Result<Vec<u8>> {
         return std::fs::read(file);
     }
     if io::stdin().is_terminal() {
-        return Err(io::Error::other("standard input is a terminal: redirect it, or name a file"));
+        return Err(io::Error::other("it is a terminal: redirect it, or name a file"));
     }
     let mut bytes = Vec::new();
     io::stdin().read_to_end(&mut bytes).map(|_| bytes)
@@ -98,17 +98,18 @@ fn read(file: &Path) -> io::Result<Vec<u8>> {
 
 /// Reads a backup of the store.
 pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
-    let bytes = read(file).map_err(io_error(format!("read {}", file.display())))?;
+    let name = if file == Path::new("-") { "standard input".into() } else { file.display().to_string() };
+    let bytes = read(file).map_err(io_error(format!("read {name}")))?;
     let restored = Service::restore(&bytes, SESSIONS_MAX);
     let is_intact = !matches!(restored, Err(SnapshotError::Checksum | SnapshotError::Version(_)));
     if is_intact && matches!(Contents::of(io::Cursor::new(&bytes)), Ok(Contents::Application)) {
         return Err(refusal(
-            &format!("restore {}", file.display()),
+            &format!("restore {name}"),
             "it belongs to a state machine other than the store of this release. Restore it with the program that wrote it (`Builder::restore`)",
         ));
     }
     let (service, _) =
-        restored.map_err(|source| RestoreError::NoBackup { file: file.display().to_string(), source })?;
+        restored.map_err(|source| RestoreError::NoBackup { file: name, source })?;
     Ok(service)
 }
 
@@ -168,8 +169,10 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     }
     drop(progress);
     println!("{keys} keys were written, {} had expired", store.iter().count() - keys);
-    if scripts > 0 {
-        println!("{scripts} scripts were loaded");
+    match scripts {
+        0 => {}
+        1 => println!("1 script was loaded"),
+        _ => println!("{scripts} scripts were loaded"),
     }
     Ok(())
 }

@@ -43,12 +43,12 @@ fn backup_and_restore_work_in_a_pipe_and_keep_scripts() {
     let sha = connect_redis(&old, 0).call(&["SCRIPT", "LOAD", "return 7"]);
     let mut backup = KillOnDrop(command(&old, "backup -").stdout(Stdio::piped()).spawn().unwrap());
     let restored = succeed(command(&new, "restore -").stdin(backup.0.stdout.take().unwrap()));
-    assert_eq!(stdout(&restored), "100 keys were written, 0 had expired\n1 scripts were loaded\n");
+    assert_eq!(stdout(&restored), "100 keys were written, 0 had expired\n1 script was loaded\n");
     assert_eq!(backup.exit_code(), Some(0));
     assert_keys(&mut new.client().unwrap(), 100);
     assert_eq!(connect_redis(&new, 0).call(&["EVALSHA", &sha, "0"]), ":7");
 
-    assert_exit(&command(&new, "restore --merge -").output().unwrap(), 1, "cannot be restored");
+    assert_exit(&command(&new, "restore --merge -").output().unwrap(), 1, "standard input cannot be restored");
     let full = File::options().write(true).open("/dev/full").unwrap();
     assert_exit(&command(&old, "backup -").stdout(full).output().unwrap(), 1, "No space left");
 }

@@ -30,8 +30,8 @@ pub enum RequestError {
     Superseded,
     /// The state is as large as a member can hold, and the write could make it larger.
     #[error(
-        "the group's memory is full and nothing was applied: delete data, or raise state_bytes_max in the \
-         members' cluster.toml"
+        "the group's memory is full and nothing was applied: delete data, or raise state_bytes_max or the \
+         memory of the members"
     )]
     Full,
     /// The leader rejected the command as malformed.

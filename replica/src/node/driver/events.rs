@@ -83,7 +83,8 @@ impl Events {
     pub fn warn_about(&mut self, fields: EventFields, text: &str) {
         match self.is_due(text, Instant::now()) {
             Some(0) => self.warn_always(fields, text),
-            Some(times) => self.warn_always(fields, &format!("{text} (repeated {times} more times)")),
+            Some(1) => self.warn_always(fields, &format!("{text} (repeated once)")),
+            Some(times) => self.warn_always(fields, &format!("{text} (repeated {times} times)")),
             None => {}
         }
     }

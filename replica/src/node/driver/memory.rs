@@ -2,7 +2,7 @@
 
 use super::Driver;
 use crate::machine::StateMachine;
-use crate::node::memory::MemoryWatch;
+use crate::node::memory::{self, MemoryWatch};
 
 impl<M: StateMachine> Driver<M> {
     /// Starts to watch the memory, if the state has a limit.
@@ -11,10 +11,25 @@ impl<M: StateMachine> Driver<M> {
             Ok(watch) => self.memory = watch,
             Err(error) => self.warn(&format!("cannot watch the memory in use: {error}")),
         }
+        self.warn_if_limit_exceeds_memory();
+    }
+
+    fn warn_if_limit_exceeds_memory(&mut self) {
+        if let Some((limit, memory)) = self.memory.as_ref().map(|watch| watch.configured).zip(memory::limit_bytes())
+            && limit > memory
+        {
+            let (limit, memory) = (limit >> 20, memory >> 20);
+            self.warn(&format!(
+                "state_bytes_max is {limit} MiB, but this process has only {memory} MiB of memory: set it to at most a third of that"
+            ));
+        }
     }
 
     pub(super) fn configure_state_limit(&mut self, bytes: u64) {
-        self.memory.iter_mut().for_each(|watch| watch.configured = bytes);
+        if let Some(watch) = self.memory.as_mut().filter(|watch| watch.configured != bytes) {
+            watch.configured = bytes;
+            self.warn_if_limit_exceeds_memory();
+        }
         self.replica.set_state_bytes_max(bytes);
     }
 

@@ -16,8 +16,12 @@ use crate::util::lock;
 const SEGMENTS_MIN: u64 = 8;
 
 /// The pool of free segments. The housekeeper fills it, and the writer takes from it.
-#[derive(Clone, Default)]
-pub(super) struct FreeSegments(Arc<Mutex<Pool>>);
+#[derive(Clone)]
+pub(super) struct FreeSegments {
+    pool: Arc<Mutex<Pool>>,
+    /// The first segment that this process has written. Log entries may refer to mappings of the earlier ones.
+    first_recyclable: u64,
+}
 
 pub(super) struct FreeSegment {
     pub(super) name: String,
@@ -32,29 +36,33 @@ struct Pool {
 }
 
 impl FreeSegments {
+    pub(super) fn new(first_recyclable: u64) -> Self {
+        Self { pool: Arc::default(), first_recyclable }
+    }
+
     /// Sets how many segments the log will fill before the next snapshot.
     pub(super) fn set_needed(&self, segments: u64) {
-        lock(&self.0).needed = segments;
+        lock(&self.pool).needed = segments;
     }
 
     /// Adds obsolete segments to the pool while it has room, and removes all other files. A crash leaves a suffix of
     /// `names`. Each rename is durable before the file can be overwritten.
     pub(super) fn retire(&self, files: &dyn Files, names: &[String]) -> Result<(), StorageError> {
         for name in names {
-            if segment::number(name).is_none() || self.is_full() {
+            if segment::number(name) < Some(self.first_recyclable) || self.is_full() {
                 remove_in_order(files, std::slice::from_ref(name))?;
                 continue;
             }
             let free_name = format!("{name}{UNFINISHED}");
             let renamed = files.rename(name, &free_name).and_then(|()| files.sync_dir());
             renamed.map_err(StorageError::io("renaming", files.path(name)))?;
-            lock(&self.0).names.push(free_name);
+            lock(&self.pool).names.push(free_name);
         }
         Ok(())
     }
 
     fn is_full(&self) -> bool {
-        let pool = lock(&self.0);
+        let pool = lock(&self.pool);
         // The log also grows while a snapshot is being written.
         pool.names.len() as u64 >= SEGMENTS_MIN.max(pool.needed.saturating_mul(2))
     }
@@ -65,7 +73,7 @@ impl FreeSegments {
         files: &dyn Files,
         access: Access,
     ) -> Result<Option<FreeSegment>, StorageError> {
-        let Some(name) = lock(&self.0).names.pop() else { return Ok(None) };
+        let Some(name) = lock(&self.pool).names.pop() else { return Ok(None) };
         match files.reopen(&name, access) {
             Ok(file) => Ok(Some(FreeSegment { name, file })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -72,7 +72,7 @@ impl Journal {
             replay_bytes: replay_bytes(&locations),
             index: locations,
             segments,
-            free: FreeSegments::default(),
+            free: FreeSegments::new(current),
             options,
             appender: Appender::new(file, &last.bytes[..last.valid_bytes], options),
             salt: last.salt,

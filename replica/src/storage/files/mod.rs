@@ -16,6 +16,8 @@ use std::io;
 use std::ops::Deref;
 use std::path::PathBuf;
 
+use bytes::Bytes;
+
 use crate::storage::StorageError;
 
 /// Suffix of a file that is not finished. Such files are removed at start.
@@ -43,6 +45,11 @@ pub trait Files: Send + Sync {
     fn list(&self) -> io::Result<Vec<String>>;
     /// Reads a whole file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
+    /// Like [`Self::read`], but the result may be a memory mapping, whose pages the kernel can reclaim. The
+    /// caller must never modify the file again, but may remove or replace it.
+    fn map(&self, name: &str) -> io::Result<Bytes> {
+        self.read(name).map(Bytes::from)
+    }
     /// Opens a file that may be too large to hold in memory.
     fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
         Ok(Box::new(io::Cursor::new(self.read(name)?)))

@@ -96,6 +96,18 @@ impl Files for RealFiles {
         fs::read(self.path.join(name))
     }
 
+    #[cfg(target_os = "linux")]
+    fn map(&self, name: &str) -> io::Result<bytes::Bytes> {
+        let file = File::open(self.path.join(name))?;
+        // SAFETY: the directory's lock excludes other replicas, and the caller never modifies the file.
+        let mapping = unsafe { memmap2::Mmap::map(&file) };
+        // Populating the pages reports an I/O error, which would otherwise raise SIGBUS. The read then names it.
+        match mapping.and_then(|mapping| mapping.advise(memmap2::Advice::PopulateRead).map(|()| mapping)) {
+            Ok(mapping) => Ok(bytes::Bytes::from_owner(mapping)),
+            Err(_) => self.read(name).map(Into::into),
+        }
+    }
+
     fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
         Ok(Box::new(File::open(self.path.join(name))?))
     }

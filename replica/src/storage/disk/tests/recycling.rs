@@ -286,3 +286,21 @@ fn a_deleted_or_hard_linked_segment_is_not_recycled() {
     assert!(std::fs::read(&link).unwrap() == before);
     assert!(!dir.path().join(segment::name(1) + UNFINISHED).exists());
 }
+
+#[test]
+fn replayed_entries_are_mapped_and_outlive_their_segments() {
+    for mode in MODES {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Wal::open(RealFiles::open(dir.path()).unwrap(), mode, PlantedBugs::NONE).unwrap();
+        open().fill(5);
+        let mut wal = open();
+        if let Ok(maps) = std::fs::read_to_string("/proc/self/maps") {
+            assert!(maps.contains(dir.path().join(segment::name(2)).to_str().unwrap()), "{mode}");
+        }
+        for _ in 0..3 {
+            wal.compact().unwrap();
+            wal.fill(5);
+        }
+        assert!((1..).zip(&wal.opened.log).all(|(op, found)| *found == entry(op, UNIFORM_PAYLOAD_BYTES)));
+    }
+}
