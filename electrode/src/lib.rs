@@ -136,6 +136,8 @@ pub mod abi;
 #[doc(hidden)]
 pub mod clock;
 #[doc(hidden)]
+pub mod diagnostics;
+#[doc(hidden)]
 pub mod model;
 #[doc(hidden)]
 pub mod read_cache;

@@ -53,8 +53,7 @@ use crate::sys::Poller;
 /// }
 /// ```
 pub struct AsyncEndpoint {
-    /// A duplicate of the endpoint's poller. The original is closed if the caller replaces the endpoint through `DerefMut`.
-    readiness: AsyncFd<Poller>,
+    readiness: Readiness,
     endpoint: Endpoint,
 }
 
@@ -69,11 +68,7 @@ impl AsyncEndpoint {
     ///
     /// Panics outside a runtime, or in one without `enable_io`.
     pub fn new(endpoint: Endpoint) -> Result<Self> {
-        let fd = endpoint.poller().try_clone().map_err(Error::io("dup"))?;
-        // SAFETY: a poller's descriptor stays open and unchanged for its lifetime, and this poller is private.
-        let registered = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
-        let readiness = registered.map_err(|e| Error::io("registering with tokio")(e.into()))?;
-        Ok(Self { readiness, endpoint })
+        Ok(Self { readiness: Readiness::register(&endpoint)?, endpoint })
     }
 
     /// Flushes queued sends and waits until there is something to poll.
@@ -94,18 +89,7 @@ impl AsyncEndpoint {
         self.endpoint.flush()?;
         // Under load, events are always pending, which must not starve other tasks.
         consume_budget().await;
-        if !self.endpoint.arm(policy) {
-            return Ok(());
-        }
-        let _armed = Armed(&mut self.endpoint);
-        loop {
-            let mut ready = self.readiness.readable().await.map_err(Error::io("waiting with tokio"))?;
-            // Tokio is edge-triggered and caches readiness, so clear it exactly when nothing is pending.
-            if self.readiness.get_ref().wait(Duration::ZERO).map_err(Error::io("waiting for events"))? > 0 {
-                return Ok(());
-            }
-            ready.clear_ready();
-        }
+        self.readiness.wait(&mut self.endpoint, policy).await
     }
 
     /// Returns the underlying blocking endpoint.
@@ -128,11 +112,39 @@ impl DerefMut for AsyncEndpoint {
     }
 }
 
+/// An endpoint's registration with tokio. It duplicates the poller, which is closed if the endpoint is replaced.
+pub(crate) struct Readiness(AsyncFd<Poller>);
+
+impl Readiness {
+    pub fn register(endpoint: &Endpoint) -> Result<Self> {
+        let fd = endpoint.poller().try_clone().map_err(Error::io("dup"))?;
+        // SAFETY: a poller's descriptor stays open and unchanged for its lifetime, and this poller is private.
+        let registered = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
+        registered.map(Self).map_err(|e| Error::io("registering with tokio")(e.into()))
+    }
+
+    /// Waits until the endpoint has something to poll. It is cancel safe.
+    pub async fn wait(&self, endpoint: &mut Endpoint, policy: WakePolicy) -> Result<()> {
+        if !endpoint.arm(policy) {
+            return Ok(());
+        }
+        let _armed = Armed(endpoint);
+        loop {
+            let mut ready = self.0.readable().await.map_err(Error::io("waiting with tokio"))?;
+            // Tokio is edge-triggered and caches readiness, so clear it exactly when nothing is pending.
+            if self.0.get_ref().wait(Duration::ZERO).map_err(Error::io("waiting for events"))? > 0 {
+                return Ok(());
+            }
+            ready.clear_ready();
+        }
+    }
+}
+
 /// Cancels the endpoint's wake-up requests on drop.
 struct Armed<'a>(&'a mut Endpoint);
 
 impl Drop for Armed<'_> {
     fn drop(&mut self) {
-        self.0.disarm();
+        self.0.wake_up();
     }
 }

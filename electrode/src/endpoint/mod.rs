@@ -25,6 +25,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 #[cfg(feature = "tokio")]
 pub use self::async_endpoint::AsyncEndpoint;
+#[cfg(feature = "tokio")]
+pub(crate) use self::async_endpoint::Readiness;
 pub use self::gate::Gate;
 pub use self::leader::Round;
 pub use self::open::Choice;
@@ -38,7 +40,7 @@ use self::monitor::PathMonitor;
 use self::read_cache::CacheIndex;
 use self::receiver::Receiver;
 use self::sender::Sender;
-use crate::auth::{Keys, PREPARE_OVERHEAD_BYTES};
+use crate::auth::Keys;
 use crate::backend::FastPath;
 use crate::backend::Logged;
 use crate::clock::Clock;
@@ -301,9 +303,8 @@ impl Endpoint {
         self.config.client_keys.is_some()
     }
 
-    /// Returns the maximum payload length of a Prepare, leaving room for encryption in case a key rotation enables it.
-    pub(crate) fn prepare_bytes_max(&self) -> usize {
-        self.payload_bytes_max - self.config.keys.as_ref().map_or(0, |_| PREPARE_OVERHEAD_BYTES)
+    pub(crate) fn has_keys(&self) -> bool {
+        self.config.keys.is_some()
     }
 
     /// Returns the highest op that `peer` has acknowledged since the gate was opened. [`Gate::lead`] resets

@@ -1,8 +1,12 @@
 //! The transport's settings.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::config::EndpointConfig;
+
+/// The default of [`Config::peer_timeout`].
+pub const PEER_TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
 
 /// What a follower guarantees when it acknowledges a record, which is a batch of log entries.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
@@ -34,12 +38,25 @@ pub struct Config {
     /// Whether the caller has a log from an earlier run. If so, [`Durability::Process`] takes an empty `dir`
     /// to mean that acknowledged records may be lost.
     pub has_log: bool,
+    /// The caller's ID of this member. Peers that do not list its address get it in [`Unlisted`](super::Unlisted).
+    pub member_id: u64,
+    /// How long a peer's process may acknowledge nothing; 1 s by default, and at least 1 ms. After that, the peer gets no broadcasts and no new
+    /// messages. After ten times as long, its messages [expire](super::Incoming::Unreachable).
+    pub peer_timeout: Duration,
 }
 
 impl Config {
     /// Creates a configuration with [`Durability::Synced`].
     pub fn new(endpoint: EndpointConfig, dir: impl Into<PathBuf>) -> Self {
         let (durability, pin_dir) = (Durability::default(), crate::pinned_log::DIR.into());
-        Self { endpoint, dir: dir.into(), durability, pin_dir, has_log: false }
+        Self {
+            endpoint,
+            dir: dir.into(),
+            durability,
+            pin_dir,
+            has_log: false,
+            member_id: 0,
+            peer_timeout: PEER_TIMEOUT_DEFAULT,
+        }
     }
 }

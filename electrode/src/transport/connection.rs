@@ -4,9 +4,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::in_flight::{InFlight, PACKETS_MAX};
+use super::liveness::Liveness;
 use super::wire::{
     self, ACK, DATA, DATA_HEADER_BYTES, FRAME_HEADER_BYTES, Identity, PREFIX_BYTES, UNRELIABLE,
 };
+use crate::diagnostics::MIN_MTU_PAYLOAD_BYTES;
 
 pub(super) struct Connection {
     id: u64,
@@ -25,10 +27,13 @@ pub(super) struct Connection {
     /// The received bytes of an incomplete frame.
     partial: Vec<u8>,
     must_ack: bool,
+    liveness: Liveness,
+    /// Whether a path MTU black hole may have taken a datagram.
+    needs_probe: bool,
 }
 
 impl Connection {
-    pub fn new(id: u64, payload_bytes: usize) -> Self {
+    pub fn new(id: u64, payload_bytes: usize, liveness: Liveness) -> Self {
         Self {
             id,
             peer: Identity::default(),
@@ -40,7 +45,9 @@ impl Connection {
             received: 0,
             out_of_order: BTreeMap::new(),
             partial: Vec::new(),
-            must_ack: true,
+            must_ack: false,
+            liveness,
+            needs_probe: false,
         }
     }
 
@@ -52,15 +59,58 @@ impl Connection {
         self.peer
     }
 
-    /// Sets the peer's identity. Returns whether the peer has restarted, in which case all frames to and from
-    /// its previous incarnation are discarded.
+    /// Sets the peer's identity. Returns whether frames may have been lost, because the peer has restarted or
+    /// was unreachable. All frames to and from its previous incarnation are then discarded.
     pub fn set_peer(&mut self, peer: Identity) -> bool {
-        let is_restart = self.peer != Identity::default();
+        let is_restart = self.peer != Identity::default() || self.is_unreachable();
         if is_restart {
-            *self = Self::new(self.id, self.payload_bytes);
+            *self = Self::new(self.id, self.payload_bytes, self.liveness);
         }
-        (self.peer, self.in_flight) = (peer, InFlight::new(0));
+        (self.peer, self.in_flight, self.needs_probe) = (peer, InFlight::new(0), true);
+        self.liveness.reset();
         is_restart
+    }
+
+    /// Sets the size of later datagrams.
+    pub fn set_payload_bytes(&mut self, bytes: usize) {
+        self.payload_bytes = bytes;
+    }
+
+    pub fn is_silent(&self) -> bool {
+        self.liveness.is_silent()
+    }
+
+    pub fn is_unreachable(&self) -> bool {
+        self.liveness.is_unreachable()
+    }
+
+    /// Queues a ping if one is due. Returns `true` if the peer has now become unreachable. That discards all
+    /// frames, and the peer will see it as a restart.
+    pub fn ping(&mut self, now: u64, words: &[u64]) -> bool {
+        let was_unreachable = self.is_unreachable();
+        if !self.liveness.take_ping(now) {
+            return false;
+        }
+        let expires = self.is_unreachable() && !was_unreachable;
+        if expires {
+            *self = Self { peer: self.peer, ..Self::new(self.id + 1, self.payload_bytes, self.liveness) };
+        }
+        self.output.push(wire::datagram(DATA, self.id, self.peer, words, &[]));
+        expires
+    }
+
+    /// Records a datagram for the current connection. Returns `true` if that ends an unreachable period: the
+    /// peer knows the new connection ID, so it receives again.
+    pub fn revive(&mut self) -> bool {
+        let was_unreachable = self.is_unreachable();
+        if was_unreachable {
+            self.liveness.reset();
+        }
+        was_unreachable
+    }
+
+    pub fn take_needs_probe(&mut self) -> bool {
+        std::mem::take(&mut self.needs_probe)
     }
 
     pub fn request_ack(&mut self) {
@@ -72,8 +122,14 @@ impl Connection {
     }
 
     pub fn deadline(&self) -> Option<u64> {
-        let is_paced = self.packets.len() > self.packets_in_flight() && self.in_flight.has_room();
-        self.in_flight.deadline().into_iter().chain(is_paced.then(|| self.in_flight.paced_until())).min()
+        let is_paced =
+            self.packets.len() > self.packets_in_flight() && self.in_flight.has_room() && !self.is_silent();
+        let timers = [
+            self.in_flight.deadline(),
+            self.liveness.deadline(),
+            is_paced.then(|| self.in_flight.paced_until()),
+        ];
+        timers.into_iter().flatten().min()
     }
 
     fn packets_in_flight(&self) -> usize {
@@ -87,7 +143,7 @@ impl Connection {
             if self.packets.len() > self.packets_in_flight()
                 && let Some(last) = self.packets.back_mut()
             {
-                let (head, rest) = bytes.split_at(bytes.len().min(capacity - last.len()));
+                let (head, rest) = bytes.split_at(bytes.len().min(capacity.saturating_sub(last.len())));
                 last.extend_from_slice(head);
                 bytes = rest;
             }
@@ -95,7 +151,7 @@ impl Connection {
         }
     }
 
-    /// Queues a frame without retransmission. Returns `false` if the caller must use the reliable stream
+    /// Queues a frame without retransmission, or drops it if the peer is silent. Returns `false` if the caller must use the reliable stream
     /// instead, which happens in two cases:
     ///
     /// - The frame does not fit in a datagram.
@@ -105,11 +161,14 @@ impl Connection {
         let fits_after = |used: usize| used + FRAME_HEADER_BYTES + body.len() <= self.payload_bytes;
         if !fits_after(PREFIX_BYTES) || (self.peer == Identity::default() && fits_after(self.queued_bytes)) {
             return false;
+        } else if self.is_silent() {
+            return true;
         }
         let last = self.output.pop_if(|last| last[0] == UNRELIABLE && fits_after(last.len()));
         let mut datagram = last.unwrap_or_else(|| wire::datagram(UNRELIABLE, self.id, self.peer, &[], &[]));
         datagram.extend(wire::frame_header(kind, body));
         datagram.extend_from_slice(body);
+        self.needs_probe |= datagram.len() > MIN_MTU_PAYLOAD_BYTES;
         self.output.push(datagram);
         true
     }
@@ -130,6 +189,7 @@ impl Connection {
             }
             DATA => self.on_data(wire::take_word(&mut bytes)?, bytes, deliver),
             ACK => {
+                self.liveness.reset();
                 let acked = self.in_flight.on_ack(now, wire::take_word(&mut bytes)?);
                 self.queued_bytes -= self.packets.drain(..acked).map(|packet| packet.len()).sum::<usize>();
                 while !bytes.is_empty() {
@@ -162,6 +222,7 @@ impl Connection {
     pub fn retransmit(&mut self, now: u64) {
         for number in self.in_flight.take_retransmissions(now) {
             self.queue_packet(number);
+            self.needs_probe = true;
         }
     }
 
@@ -173,16 +234,20 @@ impl Connection {
     pub fn take_datagrams(&mut self, now: u64) -> impl Iterator<Item = Vec<u8>> {
         while let Some(packet) = self.packets.get(self.packets_in_flight())
             && self.in_flight.may_send(now)
+            && !self.is_silent()
         {
             self.in_flight.on_sent(now, packet.len());
             self.queue_packet(self.in_flight.sent());
+        }
+        if !(self.output.is_empty() && self.packets.is_empty() && self.partial.is_empty()) {
+            self.liveness.expect_ack(now);
         }
         if std::mem::take(&mut self.must_ack) {
             let arrived = || self.out_of_order.keys().copied();
             let gaps =
                 [self.received].into_iter().chain(arrived()).zip(arrived()).filter(|(a, b)| a + 1 < *b);
-            let gaps =
-                gaps.take((self.payload_bytes - DATA_HEADER_BYTES) / 16).flat_map(|(a, b)| [a + 1, b - 1]);
+            let room = self.payload_bytes.min(MIN_MTU_PAYLOAD_BYTES) - DATA_HEADER_BYTES;
+            let gaps = gaps.take(room / 16).flat_map(|(a, b)| [a + 1, b - 1]);
             let words: Vec<u64> = [self.received].into_iter().chain(gaps).collect();
             self.output.push(wire::datagram(ACK, self.id, self.peer, &words, &[]));
         }

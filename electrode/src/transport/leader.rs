@@ -179,14 +179,22 @@ impl Leader {
         endpoint.abandon_rounds(OpNumber(base + committed as u64));
     }
 
-    pub fn retransmit(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<()> {
-        self.members.retain(|member| !member.in_flight.has_failed());
+    /// Excludes the members that have failed or are `silent`, and returns those that got a retransmission.
+    pub fn retransmit(
+        &mut self,
+        endpoint: &mut Endpoint,
+        now: u64,
+        silent: ReplicaSet,
+    ) -> Result<ReplicaSet> {
+        self.members.retain(|member| !member.in_flight.has_failed() && !silent.contains(member.id));
+        let mut targets = ReplicaSet::EMPTY;
         for member in &mut self.members {
             for op in member.in_flight.take_retransmissions(now) {
                 self.backlog.unicast(endpoint, op, member.id)?;
+                targets = targets.with(member.id);
             }
         }
-        Ok(())
+        Ok(targets)
     }
 
     fn joined(&self, filter: impl Fn(&InFlight) -> bool) -> ReplicaSet {

@@ -1,6 +1,6 @@
 //! Reliable messages and reliable broadcast over an [`Endpoint`], for adapting a consensus library.
 //!
-//! A [`Transport`] handles retransmission, congestion control, fragmentation, peer restarts, and the kernel
+//! A [`Transport`] handles retransmission, congestion control, fragmentation, the path MTU, peer restarts, and the kernel
 //! log that is pinned to survive a process crash. The consensus library remains responsible for elections,
 //! catch-up and storage, and [sends](Transport::send) its own messages for them.
 //!
@@ -36,27 +36,33 @@ mod follower;
 mod in_flight;
 mod journal;
 mod leader;
+mod liveness;
 mod peers;
 mod replication;
+#[cfg(all(test, feature = "simulation"))]
+mod simulation;
 #[cfg(test)]
 mod tests;
+mod warnings;
 mod wire;
 
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
-pub use self::config::{Config, Durability};
-pub use self::peers::Incoming;
+pub use self::config::{Config, Durability, PEER_TIMEOUT_DEFAULT};
+pub use self::peers::{Incoming, Unlisted};
 pub use self::replication::{Invitation, PeerState, Record};
 
 use self::directory::Directory;
 use self::follower::Follower;
 use self::leader::Leader;
 use self::peers::Peers;
+use self::warnings::{PEER_NAME, Warnings};
 use crate::auth::Keys;
 use crate::config::{Acks, EndpointConfig};
-use crate::types::ReplicaId;
+use crate::diagnostics::PathProber;
+use crate::types::{ReplicaId, ReplicaSet};
 use crate::{Endpoint, Error, Event, Result, WakePolicy};
 
 /// The maximum size of a message.
@@ -75,6 +81,9 @@ const POLL_BUDGET: usize = 256;
 /// Dropping the transport makes the acknowledged records survive a reboot, unless the thread is panicking.
 #[non_exhaustive]
 pub struct Transport {
+    /// The registration with tokio, from the first [`Self::wait_async`] on.
+    #[cfg(feature = "tokio")]
+    readiness: Option<crate::endpoint::Readiness>,
     endpoint: Endpoint,
     me: ReplicaId,
     durability: Durability,
@@ -86,6 +95,7 @@ pub struct Transport {
     invitation: Option<Invitation>,
     /// Whether a write to the journal has failed. The pinned log then holds the only copy of some records.
     has_failed: bool,
+    warnings: Warnings,
 }
 
 /// Adds a hint about `pin_dir` to an error that concerns the pinned log at `log`.
@@ -106,6 +116,36 @@ impl Transport {
     ///
     /// [`Error::Directory`] if the directory is in use, damaged or not writable, and the errors of [`Endpoint::open_with_pinned_log`].
     pub fn open(config: Config) -> Result<Self> {
+        Self::open_with(config, |endpoint, pinned_log| match pinned_log {
+            Some(log) => {
+                Endpoint::open_with_pinned_log(endpoint, log).map_err(|error| with_pin_dir_hint(error, log))
+            }
+            None => Endpoint::open(endpoint),
+        })
+    }
+
+    /// Like [`Self::open`], over a simulated network and clock, and without kernel programs.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn open_simulated(
+        config: Config,
+        network: Box<dyn crate::simulation::Transport>,
+        clock: crate::clock::Clock,
+    ) -> Result<Self> {
+        Self::open_with(config, |endpoint, pinned_log| {
+            let path = crate::simulation::udp_path();
+            let mut endpoint = Endpoint::open_simulated(endpoint, network, path, clock, Default::default())?;
+            pinned_log.map_or(Ok(()), |log| endpoint.pin_log(log)).map(|()| endpoint)
+        })
+    }
+
+    fn open_with(
+        mut config: Config,
+        open_endpoint: impl FnOnce(EndpointConfig, Option<&std::path::Path>) -> Result<Endpoint>,
+    ) -> Result<Self> {
+        if config.peer_timeout < Duration::from_millis(1) {
+            return Err(Error::Config("peer_timeout must be at least 1 ms".into()));
+        }
         config.endpoint.validate()?;
         if config.endpoint.payload_bytes_max.is_some_and(|bytes| bytes < PAYLOAD_BYTES_MIN) {
             return Err(Error::Config(format!("payload_bytes_max must be at least {PAYLOAD_BYTES_MIN}")));
@@ -113,15 +153,12 @@ impl Transport {
         let (directory, recovered) = Directory::open(&config)?;
         let (me, durability, incarnation) = (config.endpoint.me, config.durability, directory.incarnation());
         let acks = if durability == Durability::Synced { Acks::ByCaller } else { Acks::OnReceipt };
-        let config = EndpointConfig { acks, incarnation, peer_incarnation: 0, ..config.endpoint };
-        let endpoint = match directory.pinned_log() {
-            Some(log) => {
-                Endpoint::open_with_pinned_log(config, log).map_err(|error| with_pin_dir_hint(error, log))?
-            }
-            None => Endpoint::open(config)?,
-        };
+        config.endpoint = EndpointConfig { acks, incarnation, peer_incarnation: 0, ..config.endpoint };
+        let endpoint = open_endpoint(config.endpoint.clone(), directory.pinned_log())?;
         Ok(Self {
-            peers: Peers::new(&endpoint, me, incarnation),
+            #[cfg(feature = "tokio")]
+            readiness: None,
+            peers: Peers::new(&endpoint, &config),
             endpoint,
             me,
             durability,
@@ -131,6 +168,7 @@ impl Transport {
             follower: Follower::new(recovered),
             invitation: None,
             has_failed: false,
+            warnings: Warnings::default(),
         })
     }
 
@@ -139,9 +177,9 @@ impl Transport {
         &self.endpoint
     }
 
-    /// Queues a message. Messages arrive once and in order, unless either member restarts.
+    /// Queues a message. Messages arrive once and in order, unless either member restarts or finds the other [unreachable](Incoming::Unreachable).
     ///
-    /// Returns `false` and drops the message if `to` is not a peer, [`BACKLOG_BYTES_MAX`] are queued for it, or the message exceeds
+    /// Returns `false` and drops the message if `to` is not [reachable](Self::is_reachable), [`BACKLOG_BYTES_MAX`] are queued for it, or the message exceeds
     /// [`MESSAGE_BYTES_MAX`].
     pub fn send(&mut self, to: ReplicaId, message: &[u8]) -> bool {
         let has_room = self.queued_bytes(to) < BACKLOG_BYTES_MAX && message.len() <= MESSAGE_BYTES_MAX;
@@ -153,6 +191,11 @@ impl Transport {
     pub fn send_unreliable(&mut self, to: ReplicaId, message: &[u8]) -> bool {
         self.peers.get_mut(to).is_some_and(|peer| peer.send_unreliable(wire::MESSAGE, message))
             || self.send(to, message)
+    }
+
+    /// Returns whether `peer` is listed, and neither [removed](Self::set_removed) nor [unreachable](Incoming::Unreachable).
+    pub fn is_reachable(&self, peer: ReplicaId) -> bool {
+        self.peers.get(peer).is_some()
     }
 
     /// Returns the total size of the reliable messages that `peer` has not acknowledged.
@@ -170,6 +213,16 @@ impl Transport {
         self.peers.next_incoming()
     }
 
+    /// Takes the next warning for the operator, such as one about a path MTU black hole, a firewall or a wrong key. Log it after each poll.
+    pub fn next_warning(&mut self) -> Option<String> {
+        self.warnings.pop()
+    }
+
+    /// Returns the number of packets that have failed authentication. It is updated once a second.
+    pub fn unauthenticated_packets(&self) -> u64 {
+        self.warnings.unauthenticated
+    }
+
     /// Receives without blocking, and runs the retransmission timers. Datagrams of non-members go to `on_client`.
     /// Returns the number of endpoint events that were handled.
     ///
@@ -183,8 +236,19 @@ impl Transport {
         for peer in self.peers.take_restarted(&mut self.endpoint)?.iter() {
             self.reset_peer(peer)?;
         }
-        self.peers.retransmit(now);
+        for peer in self.peers.run_timers(now, peers::path_payload_bytes(&self.endpoint)).iter() {
+            self.reset_peer(peer)?;
+            self.warnings.push(format!(
+                "{PEER_NAME} at {} does not respond, so its messages are dropped: check that it runs and lists \
+                 this member's address, and check both hosts' firewalls",
+                self.endpoint.members()[peer.index()]
+            ));
+        }
         self.poll_replication(now)?;
+        for peer in self.peers.probe_paths(&mut self.endpoint, now)?.iter() {
+            self.warnings.push(PathProber::warning(PEER_NAME, self.endpoint.members()[peer.index()], None));
+        }
+        self.warnings.check(&self.endpoint, now);
         Ok(events)
     }
 
@@ -199,12 +263,24 @@ impl Transport {
             return Err(Error::NotKept);
         }
         let (now, mut stored) = (self.endpoint.now_ns(), Ok(()));
+        let (has_keys, mut is_misaddressed) = (self.endpoint.has_keys(), false);
         let result = call(&mut self.endpoint, &mut |event| match event {
             Event::Message { sender: Some(sender), incarnation, payload, .. } => {
                 self.peers.receive(now, sender, incarnation, payload);
             }
-            Event::Message { from, payload, .. } if !self.peers.is_member(from) => on_client(from, payload),
-            Event::Message { from, .. } | Event::Misconfigured { from, .. } => self.peers.reject(from),
+            Event::Misaddressed { .. } => is_misaddressed = true,
+            Event::Message { from, fresh, payload, .. } => {
+                // With keys, a client cannot pass for a member.
+                let is_authentic = std::mem::take(&mut is_misaddressed) || fresh;
+                if self.peers.is_member(from) {
+                    self.peers.reject(from);
+                } else if is_authentic || !has_keys && wire::parse_ping(payload).is_some() {
+                    self.peers.on_unlisted(from, payload);
+                } else {
+                    on_client(from, payload);
+                }
+            }
+            Event::Misconfigured { from, .. } => self.peers.reject(from),
             event if stored.is_ok() => stored = self.follower.on_event(event, &mut self.directory),
             _ => {}
         });
@@ -223,15 +299,44 @@ impl Transport {
     /// Flushes, and blocks until there is something to poll, a timer is due or `timeout` elapses.
     /// The threshold of [`WakePolicy::Batch`] is in datagrams, not records.
     pub fn wait(&mut self, timeout: Duration, policy: WakePolicy) -> Result<()> {
-        self.flush()?;
-        let now = self.endpoint.now_ns();
-        let leader = self.leader.as_ref().and_then(|leader| leader.deadline(now));
-        let deadline = [leader, self.follower.deadline(), self.peers.deadline()].into_iter().flatten().min();
-        let timeout = timeout.min(Duration::from_nanos(deadline.unwrap_or(u64::MAX).saturating_sub(now)));
-        if timeout.is_zero() || self.follower.has_record() {
+        match self.prepare_to_wait(timeout)? {
+            Duration::ZERO => Ok(()),
+            timeout => self.endpoint.wait(timeout, policy),
+        }
+    }
+
+    /// Like [`Self::wait`], but suspends a tokio task (feature `tokio`). It is cancel safe, and does not busy-poll.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside a runtime with I/O and timers. All calls must come from the same runtime.
+    #[cfg(feature = "tokio")]
+    pub async fn wait_async(&mut self, timeout: Duration, policy: WakePolicy) -> Result<()> {
+        let timeout = self.prepare_to_wait(timeout)?;
+        // Under load, events are always pending, which must not starve other tasks.
+        tokio::task::coop::consume_budget().await;
+        if timeout.is_zero() {
             return Ok(());
         }
-        self.endpoint.wait(timeout, policy)
+        let readiness = match &mut self.readiness {
+            Some(readiness) => readiness,
+            none => none.insert(crate::endpoint::Readiness::register(&self.endpoint)?),
+        };
+        tokio::time::timeout(timeout, readiness.wait(&mut self.endpoint, policy)).await.unwrap_or(Ok(()))
+    }
+
+    /// Flushes, and returns how long the caller may sleep.
+    fn prepare_to_wait(&mut self, timeout: Duration) -> Result<Duration> {
+        self.flush()?;
+        let left = self.deadline().unwrap_or(u64::MAX).saturating_sub(self.endpoint.now_ns());
+        Ok(timeout.min(Duration::from_nanos(left)))
+    }
+
+    /// Returns when the next poll is due if no packet arrives.
+    fn deadline(&self) -> Option<u64> {
+        let leader = self.leader.as_ref().and_then(|leader| leader.deadline(self.endpoint.now_ns()));
+        let record = self.follower.has_record().then_some(0);
+        [leader, record, self.follower.deadline(), self.peers.deadline()].into_iter().flatten().min()
     }
 
     /// See [`Endpoint::wake_on`].
@@ -249,6 +354,15 @@ impl Transport {
         self.endpoint.move_members(members)?;
         self.peers.resize(&self.endpoint);
         Ok(())
+    }
+
+    /// Sets the members that have left the group, replacing the previous set. Their queued messages are
+    /// discarded, they get no further ones, and their datagrams are [rejected](Incoming::Rejected).
+    pub fn set_removed(&mut self, removed: ReplicaSet) -> Result<()> {
+        self.peers
+            .set_removed(&mut self.endpoint, removed)
+            .iter()
+            .try_for_each(|peer| self.replace_member(peer))
     }
 
     /// Discards the connection to `peer`. Call this when a new member takes over that ID.

@@ -2,8 +2,10 @@
 //! whether the kernel acknowledges Prepares and counts acks.
 
 use super::leader::Leader;
+use super::peers::path_payload_bytes;
 use super::wire::Control;
 use super::{Durability, Transport};
+use crate::auth::PREPARE_OVERHEAD_BYTES;
 use crate::quorum::majority;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::{GateState, Result};
@@ -39,8 +41,8 @@ pub struct Invitation {
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeerState {
-    /// The peer receives no broadcasts. It was not invited, has left or restarted, has not acknowledged
-    /// anything for several seconds, or has fallen [`BACKLOG_BYTES_MAX`](super::BACKLOG_BYTES_MAX) behind.
+    /// The peer receives no broadcasts. It was not invited, has left or restarted, has
+    /// [timed out](super::Config::peer_timeout), or has fallen [`BACKLOG_BYTES_MAX`](super::BACKLOG_BYTES_MAX) behind.
     Excluded,
     /// The peer has been invited but has not joined yet. The leader retains the records for it.
     Invited,
@@ -83,8 +85,10 @@ impl Transport {
     }
 
     /// Invites `peer` to receive all records after the last one that was broadcast. This replaces an earlier invitation.
+    /// It has no effect while the peer is past its [timeout](super::Config::peer_timeout).
     pub fn invite(&mut self, peer: ReplicaId) {
-        if let Some(leader) = self.leader.as_mut().filter(|_| self.peers.get_mut(peer).is_some()) {
+        let is_responsive = self.peers.get(peer).is_some_and(|connection| !connection.is_silent());
+        if let Some(leader) = self.leader.as_mut().filter(|_| is_responsive) {
             self.invitations_sent += 1;
             self.peers.send_control(peer, &leader.invite(peer, self.invitations_sent));
         }
@@ -98,7 +102,9 @@ impl Transport {
     /// Queues a record for broadcast. It must contain the entries that follow the previous record, up to and including `index`.
     pub fn broadcast(&mut self, index: u64, record: Vec<u8>) {
         if let Some(leader) = &mut self.leader {
-            leader.append(index, record, self.endpoint.prepare_bytes_max());
+            // Leave room for encryption, in case a key rotation enables it.
+            let overhead = if self.endpoint.has_keys() { PREPARE_OVERHEAD_BYTES } else { 0 };
+            leader.append(index, record, path_payload_bytes(&self.endpoint) - overhead);
         }
     }
 
@@ -272,7 +278,11 @@ impl Transport {
                 self.peers.send_control(leader, &Control::Gap { serial, ops });
             }
         }
-        self.leader.as_mut().map_or(Ok(()), |leader| leader.retransmit(&mut self.endpoint, now))
+        if let Some(leader) = &mut self.leader {
+            let targets = leader.retransmit(&mut self.endpoint, now, self.peers.silent())?;
+            self.peers.prober.schedule_probe(targets);
+        }
+        Ok(())
     }
 
     pub(super) fn flush_replication(&mut self, now: u64) -> Result<()> {

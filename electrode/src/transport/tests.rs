@@ -1,55 +1,13 @@
-//! Tests of the parts of the transport that need no eBPF. The tests of `electrode-raft` cover the whole
-//! transport, with eBPF and faults.
+//! Tests of the journal and of restarts, on real files and sockets. `simulation` covers network faults, and the
+//! tests of `electrode-raft` cover the transport with eBPF.
 
 use std::net::UdpSocket;
 use std::time::Instant;
 
-use super::connection::Connection;
 use super::journal::Journal;
 use super::*;
 use crate::config::{Backend, UdpSend};
 use crate::types::View;
-
-#[test]
-fn stream_survives_loss_duplication_and_reordering() {
-    for seed in 0..20 {
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let sizes = [0, 1, 166, 167, 100_000, 3, 0, 5000];
-        let messages =
-            sizes.map(|size| std::iter::repeat_with(|| rng.u8(..)).take(size).collect::<Vec<u8>>());
-        let (mut ends, mut received) = ([Connection::new(1, 200), Connection::new(1, 200)], Vec::new());
-        for step in 0..10_000 {
-            let (now, from) = (step as u64 * 1_000_000, step % 2);
-            messages.get(step).into_iter().for_each(|message| ends[0].send(wire::MESSAGE, message));
-            ends[from].retransmit(now);
-            let mut datagrams: Vec<_> =
-                ends[from].take_datagrams(now).flat_map(|sent| vec![sent; rng.usize(0..3)]).collect();
-            rng.shuffle(&mut datagrams);
-            for datagram in datagrams {
-                assert!(datagram.len() <= 200);
-                let deliver = &mut |_, body: &[u8]| received.push(body.to_vec());
-                ends[1 - from].receive(now, datagram[0], &datagram[wire::PREFIX_BYTES..], deliver).unwrap();
-            }
-        }
-        assert!(received == messages, "seed {seed}");
-        assert_eq!((ends[0].queued_bytes(), ends[0].deadline()), (0, None), "seed {seed}");
-    }
-}
-
-#[test]
-fn arbitrary_datagrams_are_handled_or_rejected() {
-    let (mut rng, mut connection, mut rejected) = (fastrand::Rng::with_seed(1), Connection::new(1, 64), 0);
-    for now in 0..20_000 {
-        connection.send(wire::MESSAGE, b"keeps packets in flight");
-        let words = (0..rng.usize(0..5)).map(|_| rng.u64(..) >> rng.u32(0..64));
-        let bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
-        let deliver = &mut |kind, body: &[u8]| _ = wire::Control::decode(kind, body);
-        rejected += u32::from(connection.receive(now, rng.u8(0..5), &bytes, deliver).is_none());
-        connection.retransmit(now);
-        assert!(connection.take_datagrams(now).all(|datagram| datagram.len() <= 64));
-    }
-    assert!(rejected > 8000);
-}
 
 #[test]
 fn journal_drops_persisted_segments_and_ignores_torn_write() {

@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 
 use super::Record;
-use crate::types::View;
+use crate::diagnostics::Probe;
+use crate::types::{ReplicaId, View};
 
 /// The size of the prefix of every datagram: its kind, the sender's connection ID and the receiver's [`Identity`].
 pub(super) const PREFIX_BYTES: usize = 21;
@@ -18,6 +19,9 @@ pub(super) const UNRELIABLE: u8 = 1;
 pub(super) const DATA: u8 = 2;
 /// The datagram kind for an ack. It holds the number of the last packet received in order, followed by the missing ranges.
 pub(super) const ACK: u8 = 3;
+
+/// Tells a ping from a client's datagram.
+const PING_MAGIC: u64 = u64::from_le_bytes(*b"elecping");
 
 const FIRST_FRAGMENT: u8 = 1;
 const LAST_FRAGMENT: u8 = 2;
@@ -35,6 +39,22 @@ pub(super) fn datagram(kind: u8, sender: u64, receiver: Identity, words: &[u64],
     bytes.extend(words.iter().flat_map(|word| word.to_le_bytes()));
     bytes.extend_from_slice(rest);
     bytes
+}
+
+/// Returns the words of a ping: a stream packet with number 0, which every release acknowledges and ignores.
+pub(super) fn ping(sender: ReplicaId, member_id: u64) -> [u64; 4] {
+    [0, PING_MAGIC, sender.0.into(), member_id]
+}
+
+/// Returns the sender's position and member ID, if the datagram is a ping.
+pub(super) fn parse_ping(datagram: &[u8]) -> Option<(ReplicaId, u64)> {
+    let mut rest = datagram.strip_prefix(&[DATA])?.get(PREFIX_BYTES - 1..)?;
+    match [(); 4].map(|()| take_word(&mut rest)) {
+        [Some(0), Some(PING_MAGIC), Some(position), Some(id)] if position < crate::MEMBERS_MAX as u64 => {
+            Some((ReplicaId(position as u8), id))
+        }
+        _ => None,
+    }
 }
 
 pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
@@ -66,6 +86,29 @@ pub(super) enum Control {
         serial: u64,
         ops: RangeInclusive<u64>,
     },
+}
+
+/// A path MTU probe or its response. It is encoded as a [`Control::Left`] with serial 0, which earlier releases ignore.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub(super) struct PathProbe {
+    pub size: Probe,
+    pub is_response: bool,
+}
+
+impl PathProbe {
+    /// Returns the frame's kind and body, padded to a datagram of `bytes`.
+    pub fn encode(self, bytes: usize) -> (u8, Vec<u8>) {
+        let (kind, mut body) = Control::Left { serial: 0 }.encode();
+        body.extend([self.size as u8, self.is_response.into()]);
+        body.resize(body.len().max(bytes.saturating_sub(PREFIX_BYTES + FRAME_HEADER_BYTES)), 0);
+        (kind, body)
+    }
+
+    pub fn decode(kind: u8, body: &[u8]) -> Option<Self> {
+        let Control::Left { serial: 0 } = Control::decode(kind, body)? else { return None };
+        let [size, is_response] = take(&mut &body[8..])?;
+        Some(Self { size: Probe::from_wire(size.into())?, is_response: is_response != 0 })
+    }
 }
 
 /// The frame kind for the caller's own messages. Frames of all other kinds hold a [`Control`].

@@ -253,12 +253,7 @@ impl<M: StateMachine> Driver<M> {
         self.poll_remote_transfer();
         self.poll_beacons()?;
         self.poll_memory();
-        self.inbox.path_mtu.poll(
-            &mut self.endpoint,
-            &self.replica,
-            &mut self.inbox.events,
-            self.timer.start_ns,
-        )?;
+        self.poll_path_mtu()?;
         self.pacer.poll(&mut self.endpoint, &mut self.replica, &mut self.inbox.events);
         Ok(Some(events))
     }

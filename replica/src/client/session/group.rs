@@ -21,8 +21,7 @@ use crate::core::large;
 use crate::wire::address::MemberAddresses;
 use crate::wire::message::{self, ClientReply, ClientRequest, Packet, SnapshotRequest};
 
-/// The payload size at the minimum MTU. IPv6 guarantees 1280 bytes, and nearly all IPv4 paths carry as much.
-pub(crate) const MIN_MTU_PAYLOAD_BYTES: usize = 1280 - 40 - 8 - HEADER_BYTES;
+pub(crate) use electrode::diagnostics::MIN_MTU_PAYLOAD_BYTES;
 
 /// The addresses, limits and key that a client needs to talk to a group.
 #[derive(Clone, Debug)]

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use electrode::Endpoint;
-use electrode::types::{OpNumber, ReplicaSet};
+use electrode::diagnostics::FaultWatch;
+use electrode::types::OpNumber;
 
 use super::events::{Events, Remedy};
 use crate::core::status::Transfer;
@@ -14,12 +15,9 @@ use crate::storage::SyncStatus;
 /// The conditions that were last reported.
 #[derive(Debug, Default)]
 pub(super) struct Diagnostics {
-    /// Why the fast path is not in use.
-    bypassed: Option<String>,
+    faults: FaultWatch,
     /// Whether frames from other VLANs may be accepted.
     ignores_vlan_tags: bool,
-    /// The members to which sends fail.
-    send_failures: ReplicaSet,
     /// Whether this leader sends jumbo frames.
     is_jumbo: bool,
     disk: Disk,
@@ -127,18 +125,16 @@ impl Diagnostics {
         events: &mut Events,
     ) {
         self.check_frames(replica, events);
-        self.check_send_errors(endpoint, events);
         self.check_vlans(endpoint, events);
-        let reason = endpoint.bypassed();
-        if reason == self.bypassed.as_deref() {
-            return;
-        }
-        // A different reason is reported too, because it may have a different remedy.
-        self.bypassed = reason.map(str::to_owned);
-        match reason {
-            Some(reason) => events
-                .warn(&format!("the kernel fast path is not in use, so this replica is slower: {reason}")),
-            None => events.info("the kernel fast path is in use again"),
+        for report in self.faults.poll(endpoint, |member| format!("replica {member}")) {
+            let fields = report
+                .member
+                .map(|member| EventFields::member(member).at(endpoint.members()[member.index()]));
+            match fields {
+                _ if !report.is_warning => events.info_about(fields.unwrap_or_default(), &report.text),
+                Some(fields) => events.warn_always(fields, &report.text),
+                None => events.warn(&report.text),
+            }
         }
     }
 
@@ -154,29 +150,6 @@ impl Diagnostics {
             );
         }
         self.ignores_vlan_tags = ignores_tags;
-    }
-
-    fn check_send_errors(&mut self, endpoint: &Endpoint, events: &mut Events) {
-        let mut send_failures = ReplicaSet::EMPTY;
-        for (member, error) in endpoint.refused() {
-            send_failures = send_failures.with(member);
-            if !self.send_failures.contains(member) {
-                let address = endpoint.members()[member.index()];
-                let warning = format!(
-                    "this host cannot send to replica {member} at {address}: {error}. Check the \
-                     firewall's output rules (`nft list ruleset`) and the route (`ip route get {}`)",
-                    address.ip()
-                );
-                events.warn_always(EventFields::member(member).at(address), &warning);
-            }
-        }
-        for member in self.send_failures.difference(send_failures).iter() {
-            events.info_about(
-                EventFields::member(member),
-                &format!("this host can send to replica {member} again"),
-            );
-        }
-        self.send_failures = send_failures;
     }
 }
 

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 
 use electrode::Event;
 use electrode::abi::MEMBERS_MAX;
+use electrode::diagnostics::{PathProber, Probe};
 use electrode::types::{OpNumber, ReplicaId};
 
 use super::beacons;
 use super::events::{Events, Remedy};
 use super::local::Local;
 use super::membership::AdminRequest;
-use super::path_mtu::PathMtu;
 use crate::core::{Action, EventFields, Replica};
 use crate::machine::StateMachine;
 use crate::wire::beacon::Beacon;
@@ -52,7 +52,7 @@ pub(super) struct Inbox {
     /// Operators' requests, with their source addresses.
     pub admin_requests: VecDeque<(SocketAddr, AdminRequest)>,
     pub beacons: Vec<beacons::Received>,
-    pub path_mtu: PathMtu,
+    pub path_mtu: PathProber,
     warned_at: u64,
     pub observer: Option<Box<dyn Observer>>,
     pub events: Events,
@@ -136,7 +136,9 @@ impl Inbox {
                     self.queue_admin_request(from, AdminRequest::Address(change))
                 }
                 Ok(Packet::StatusReply { nonce, .. }) => {
-                    sender.into_iter().for_each(|sender| self.path_mtu.on_response(sender, nonce));
+                    if let Some((sender, probe)) = sender.zip(Probe::from_wire(nonce)) {
+                        self.path_mtu.on_response(sender, probe);
+                    }
                 }
                 Err(_) if replica.on_conditional(now, from, payload) => {}
                 Err(_) => {

@@ -15,7 +15,8 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn warn_if_limit_exceeds_memory(&mut self) {
-        if let Some((limit, memory)) = self.memory.as_ref().map(|watch| watch.configured).zip(memory::limit_bytes())
+        if let Some((limit, memory)) =
+            self.memory.as_ref().map(|watch| watch.configured).zip(memory::limit_bytes())
             && limit > memory
         {
             let (limit, memory) = (limit >> 20, memory >> 20);

@@ -1,0 +1,70 @@
+//! Internal: finds the network faults that would otherwise drop packets silently. The replica and
+//! [`Transport`](crate::transport::Transport) share this module. Its interface is unstable.
+
+mod path_mtu;
+
+pub use self::path_mtu::{MIN_MTU_PAYLOAD_BYTES, PathProber, Probe};
+
+use crate::Endpoint;
+use crate::types::{ReplicaId, ReplicaSet};
+
+/// The start or the end of a fault.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Report {
+    /// The member that the fault concerns.
+    pub member: Option<ReplicaId>,
+    /// Whether the fault has started.
+    pub is_warning: bool,
+    /// The message for the operator.
+    pub text: String,
+}
+
+/// Reports each change of an endpoint's faults once.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct FaultWatch {
+    /// Why the fast path is not in use.
+    bypassed: Option<String>,
+    /// The members to which sends fail.
+    send_failures: ReplicaSet,
+}
+
+impl FaultWatch {
+    /// Returns the changes since the last call. `name` gives a member's name in the messages.
+    pub fn poll(&mut self, endpoint: &Endpoint, name: fn(ReplicaId) -> String) -> Vec<Report> {
+        let (mut reports, mut send_failures) = (Vec::new(), ReplicaSet::EMPTY);
+        for (member, error) in endpoint.refused() {
+            send_failures = send_failures.with(member);
+            if !self.send_failures.contains(member) {
+                let address = endpoint.members()[member.index()];
+                let text = format!(
+                    "this host cannot send to {} at {address}: {error}. Check the firewall's output rules \
+                     (`nft list ruleset`) and the route (`ip route get {}`)",
+                    name(member),
+                    address.ip()
+                );
+                reports.push(Report { member: Some(member), is_warning: true, text });
+            }
+        }
+        for member in
+            std::mem::replace(&mut self.send_failures, send_failures).difference(send_failures).iter()
+        {
+            let text = format!("this host can send to {} again", name(member));
+            reports.push(Report { member: Some(member), is_warning: false, text });
+        }
+        // A different reason is reported too, because it may have a different remedy.
+        let reason = endpoint.bypassed();
+        if reason != self.bypassed.as_deref() {
+            self.bypassed = reason.map(str::to_owned);
+            let text = match reason {
+                Some(reason) => {
+                    format!("the kernel fast path is not in use, so replication is slower: {reason}")
+                }
+                None => "the kernel fast path is in use again".into(),
+            };
+            reports.push(Report { member: None, is_warning: reason.is_some(), text });
+        }
+        reports
+    }
+}
