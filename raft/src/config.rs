@@ -36,6 +36,9 @@ pub struct Config {
     /// and applies them; 5 ms by default. A follower that is forwarding proposals or reads does not batch.
     /// Zero wakes the follower for every entry.
     pub drain_interval: Duration,
+    /// How long a member's process may acknowledge nothing; 1 s by default. After that, it gets no heartbeats or entries, as over a
+    /// stalled TCP connection. After ten times as long, its queued messages are dropped and reported to raft-rs.
+    pub peer_timeout: Duration,
     /// The backend, group number, keys and tuning. The node overrides `members`, `me`, `may_grow`, `acks` and the incarnations.
     pub endpoint: EndpointConfig,
 }
@@ -49,6 +52,7 @@ impl Config {
             acks: Acks::default(),
             pin_dir: electrode::pinned_log::DIR.into(),
             drain_interval: Duration::from_millis(5),
+            peer_timeout: electrode::transport::PEER_TIMEOUT_DEFAULT,
             endpoint: EndpointConfig::new(Vec::new(), ReplicaId(0)),
         }
     }

@@ -27,6 +27,9 @@ pub enum Error {
     /// The leader's entries cannot be decoded.
     #[error("the entries up to index {0} are malformed: check that all members run compatible versions")]
     Malformed(u64),
+    /// The closure of [`Node::configure`](crate::Node::configure) has changed more than settings.
+    #[error("`configure` has changed the term, vote, role or log: use the node's own methods for that")]
+    NotASetting,
     /// The node has stopped after an error that it has already returned.
     #[error("the node has stopped after an earlier error")]
     Stopped,

@@ -1,5 +1,6 @@
 #![doc = include_str!("../README.md")]
 
+mod codec;
 mod config;
 mod error;
 mod members;
@@ -9,5 +10,6 @@ mod waker;
 
 pub use config::{Acks, Config};
 pub use electrode;
+pub use electrode::transport::Unlisted;
 pub use error::{Error, Result};
 pub use node::{Node, Stats};

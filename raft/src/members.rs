@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use electrode::MEMBERS_MAX;
-use electrode::types::ReplicaId;
+use electrode::types::{ReplicaId, ReplicaSet};
 
 use crate::{Error, Result};
 
@@ -40,6 +40,11 @@ impl Members {
 
     pub fn position(&self, id: u64) -> Option<ReplicaId> {
         self.iter().find_map(|(position, other)| (other == id).then_some(position))
+    }
+
+    /// Returns the positions of those `ids` that are listed.
+    pub fn positions<'a>(&self, ids: impl IntoIterator<Item = &'a u64>) -> ReplicaSet {
+        ids.into_iter().filter_map(|id| self.position(*id)).collect()
     }
 
     pub fn id(&self, position: ReplicaId) -> u64 {

@@ -11,7 +11,7 @@ use raft::{INVALID_INDEX, RawNode, StateRole, Storage};
 
 use super::Node;
 use super::planted_bug::{PlantedBug, planted};
-use crate::{Error, Result, record};
+use crate::{Error, Result, codec, record};
 
 impl<T: Storage> Node<T> {
     /// Appends the received records to raft-rs's log. They may already be acknowledged, so they bypass
@@ -61,7 +61,7 @@ impl<T: Storage> Node<T> {
 
     pub(super) fn step_message(&mut self, message: Message) -> Result<raft::Result<()>> {
         use MessageType::{MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot, MsgTimeoutNow};
-        let (kind, term) = (message.msg_type, self.raw.raft.term);
+        let (kind, term) = (message.get_msg_type(), self.raw.raft.term);
         let is_election = matches!(kind, MsgRequestVote | MsgRequestPreVote | MsgTimeoutNow);
         if !self.may_vote() && is_election {
             return Ok(Ok(()));
@@ -69,8 +69,12 @@ impl<T: Storage> Node<T> {
         if !self.may_vote() && kind == MsgHeartbeat && message.term < term {
             // Reply with the higher term, so that the stale leader steps down. It would normally learn the
             // term when this member campaigns, which a recovering member never does.
-            let (msg_type, from, to) = (MessageType::MsgAppendResponse, message.to, message.from);
-            self.raw.raft.msgs.push(Message { msg_type, from, to, term, ..Message::default() });
+            self.raw.raft.msgs.push(codec::message(
+                MessageType::MsgAppendResponse,
+                message.to,
+                message.from,
+                term,
+            ));
         }
         if kind == MsgHeartbeat
             && message.commit > self.raw.raft.raft_log.last_index()
@@ -86,7 +90,7 @@ impl<T: Storage> Node<T> {
             }
         }
         if kind == MsgTimeoutNow {
-            self.with_gate_frozen(|raw| if can_campaign(raw) { raw.step(message) } else { Ok(()) })
+            self.on_timeout_now(message)
         } else if is_election || kind == MsgSnapshot || message.term > term {
             self.with_gate_frozen(|raw| raw.step(message))
         } else {

@@ -11,7 +11,7 @@ use raft::{INVALID_INDEX, ProgressState, Raft, RawNode, StateRole, Storage};
 
 use super::planted_bug::{PlantedBug, planted};
 use crate::members::Members;
-use crate::{Result, record};
+use crate::{Result, codec, record};
 
 #[derive(Default)]
 pub(super) struct Leader {
@@ -47,7 +47,7 @@ impl Leader {
         let Some((_, last_broadcast)) = transport.leading() else { return Ok(()) };
         if !std::mem::replace(&mut self.are_voters_set, true) {
             let voters = raft.prs().conf().to_conf_state().voters;
-            transport.set_voters(voters.into_iter().filter_map(|id| members.position(id)).collect());
+            transport.set_voters(members.positions(&voters));
         }
         transport.count_acks();
         for (peer, id) in members.iter().filter(|(peer, _)| *peer != members.me()) {
@@ -90,18 +90,15 @@ impl Leader {
                 if !had_joined {
                     self.joined.push(id);
                     progress.become_replicate();
-                    progress.ins.set_cap(0);
                 }
+                progress.ins.set_cap(0);
                 if matched > progress.matched && can_commit {
-                    let (msg_type, to, term) = (MessageType::MsgAppendResponse, raft.id, raft.term);
-                    raft.step(Message {
-                        msg_type,
-                        from: id,
-                        to,
-                        term,
-                        index: matched,
-                        ..Message::default()
-                    })?;
+                    // X7: the ack may be the kernel's, so it does not show that the follower's process runs.
+                    let was_active = progress.recent_active || planted(PlantedBug::AckCountsAsActivity);
+                    let response = codec::message(MessageType::MsgAppendResponse, id, raft.id, raft.term);
+                    raft.step(Message { index: matched, ..response })?;
+                    raft.mut_prs().get_mut(id).expect("a response removes no member").recent_active =
+                        was_active;
                 }
             }
             _ if had_joined => {

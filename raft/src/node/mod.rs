@@ -2,26 +2,33 @@
 
 mod follower;
 mod leader;
+mod membership;
 mod network;
 mod planted_bug;
 mod raw;
 #[cfg(test)]
 mod tests;
+mod transfer;
+mod wait;
+mod warnings;
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Waker;
 
 use electrode::Endpoint;
 use electrode::auth::Keys;
 use electrode::config::EndpointConfig;
-use electrode::transport::{self, Durability, Transport};
+use electrode::transport::{self, Durability, Transport, Unlisted};
 use raft::{RawNode, Storage};
 use slog::Logger;
 
 use self::leader::Leader;
 use self::network::Network;
 use self::planted_bug::{PlantedBug, planted};
+use self::transfer::Transfer;
+use self::wait::Batching;
+use self::warnings::Warnings;
 use crate::members::Members;
 use crate::waker::Doorbell;
 use crate::{Acks, Config, Error, Result};
@@ -36,8 +43,15 @@ pub struct Node<T: Storage> {
     raw: RawNode<T>,
     transport: Transport,
     members: Members,
+    /// The IDs of the removed members.
+    removed: BTreeSet<u64>,
+    /// The unlisted members that the application has not been told of, one per position.
+    unlisted: Vec<Unlisted>,
     leader: Leader,
     network: Network,
+    batching: Batching,
+    transfer: Option<Transfer>,
+    warnings: Warnings,
     doorbell: Arc<Doorbell>,
     stats: Stats,
     /// The error that stopped the node. Methods that mirror `RawNode` cannot return it, so the next `wait` does.
@@ -54,9 +68,9 @@ pub struct Stats {
     pub entries_unicast: u64,
     /// Entries that this node has appended from broadcasts as follower.
     pub entries_received: u64,
-    /// Messages that were not sent: the receiver has no address, its queue is full, or the message is too large.
+    /// Messages that were not sent: the receiver has no address, is removed or unreachable, its queue is full, or the message is too large.
     pub messages_dropped: u64,
-    /// Received messages and datagrams that were malformed or came from a member with other settings or keys.
+    /// Received messages and datagrams that were malformed or came from a member that is removed, not listed, or has other settings or keys.
     pub messages_rejected: u64,
 }
 
@@ -70,7 +84,7 @@ impl<T: Storage> Node<T> {
         let members = Members::new(config.members.clone(), raft_config.id)?;
         let raw = RawNode::new(raft_config, store, logger)?;
         let logger = logger.new(slog::o!("raft_id" => raft_config.id));
-        let network = Network::new(&config, logger.clone());
+        let batching = Batching::new(&config);
 
         let endpoint = EndpointConfig {
             members: members.addresses(),
@@ -85,7 +99,8 @@ impl<T: Storage> Node<T> {
             Acks::Kernel if planted(PlantedBug::LogNotPinned) => Durability::Memory,
             Acks::Kernel => Durability::Process,
         };
-        settings.pin_dir = config.pin_dir;
+        (settings.pin_dir, settings.member_id, settings.peer_timeout) =
+            (config.pin_dir, raft_config.id, config.peer_timeout);
         // Only a vote or log entries show that the member has run before. A term or snapshot does not,
         // because applications often bootstrap with them.
         settings.has_log = raw.raft.vote != raft::INVALID_ID || log.first_index() <= log.last_index();
@@ -102,9 +117,21 @@ impl<T: Storage> Node<T> {
                  member votes only after it has caught up with a leader that runs electrode-raft, or after `accept_data_loss`"
             );
         }
-        let (leader, stats, failure) = Default::default();
-        let mut node =
-            Self { raw, transport, members, leader, network, doorbell: doorbell.into(), stats, failure };
+        let mut node = Self {
+            raw,
+            transport,
+            members,
+            removed: BTreeSet::new(),
+            unlisted: Vec::new(),
+            leader: Leader::default(),
+            network: Network::default(),
+            batching,
+            transfer: None,
+            warnings: Warnings::new(logger),
+            doorbell: doorbell.into(),
+            stats: Stats::default(),
+            failure: None,
+        };
         node.append_records()?;
         Ok(node)
     }
@@ -112,34 +139,6 @@ impl<T: Storage> Node<T> {
     /// Returns a waker that ends the current or next [`Self::wait`], for threads that submit proposals.
     pub fn waker(&self) -> Waker {
         Arc::clone(&self.doorbell).into()
-    }
-
-    /// Replaces [`Config::members`]. Call it on every member when you add one or an address changes.
-    ///
-    /// Append a new member, or put it in the position of a removed one. The other members keep their positions.
-    ///
-    /// # Errors
-    ///
-    /// Fails without any change if the list is invalid or shorter, moves a member to another position, or changes this node's address.
-    pub fn set_members(&mut self, members: impl IntoIterator<Item = (u64, SocketAddr)>) -> Result<()> {
-        let members = Members::new(members.into_iter().collect(), self.raw.raft.id)?;
-        if members.iter().count() < self.members.iter().count() {
-            return Err(Error::Members(
-                "the list cannot shrink: keep a removed member until another replaces it".into(),
-            ));
-        }
-        let replaced: Vec<_> =
-            self.members.iter().filter(|(position, id)| members.id(*position) != *id).collect();
-        if let Some((_, id)) = replaced.iter().find(|(_, id)| members.position(*id).is_some()) {
-            return Err(Error::Members(format!("ID {id} has changed its position")));
-        }
-        self.transport.set_members(&members.addresses())?;
-        self.members = members;
-        self.leader.on_membership_changed();
-        self.run_unless_stopped(|node| {
-            Ok(replaced.iter().try_for_each(|(peer, _)| node.transport.replace_member(*peer))?)
-        });
-        self.take_failure()
     }
 
     /// Whether this member may have lost entries that it acknowledged with [`Acks::Kernel`]. It neither votes nor campaigns
@@ -163,7 +162,8 @@ impl<T: Storage> Node<T> {
 
     /// Returns the node's counters.
     pub fn stats(&self) -> Stats {
-        self.stats
+        let messages_rejected = self.stats.messages_rejected + self.transport.unauthenticated_packets();
+        Stats { messages_rejected, ..self.stats }
     }
 
     /// Returns the endpoint. [`Endpoint::choice`] reports whether it uses eBPF, and [`Endpoint::stats`] has

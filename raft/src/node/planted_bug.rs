@@ -17,6 +17,8 @@ pub(super) enum PlantedBug {
     VoteWhileRecovering,
     /// X6: the leader commits once a majority of all members has acknowledged, ignoring which of them are voters.
     CommitByThreshold,
+    /// X7: acks from the kernel of a stalled follower renew the leader's lease.
+    AckCountsAsActivity,
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use raft::eraftpb::{ConfState, Message};
-use raft::{GetEntriesContext, LightReady, RawNode, Ready, SnapshotStatus, Storage};
+use raft::{GetEntriesContext, LightReady, Raft, RawNode, Ready, SnapshotStatus, Storage};
 use raft_proto::ConfChangeI;
 
 use super::follower::can_campaign;
@@ -53,8 +53,35 @@ impl<T: Storage> Node<T> {
         fn set_batch_append(batch_append: bool);
     }
 
+    /// Calls setters of [`Raft`], such as `set_max_committed_size_per_ready` or `enable_group_commit`.
+    ///
+    /// `change` must leave the term, the vote, the role and the log as they are. Otherwise the node stops with
+    /// [`Error::NotASetting`]. A follower that receives broadcasts has no window in raft-rs, and returns to
+    /// `max_inflight_msgs` afterwards.
+    pub fn configure<R>(&mut self, change: impl FnOnce(&mut Raft<T>) -> R) -> R {
+        let state = |raft: &Raft<T>| {
+            let log = &raft.raft_log;
+            (
+                raft.term,
+                raft.vote,
+                raft.state,
+                raft.pending_request_snapshot,
+                log.last_index(),
+                log.last_term(),
+            )
+        };
+        let before = state(&self.raw.raft);
+        let result = change(&mut self.raw.raft);
+        if state(&self.raw.raft) != before {
+            self.raw.raft.msgs.clear();
+            self.run_unless_stopped(|_| Err::<(), _>(Error::NotASetting));
+        }
+        result
+    }
+
     /// See [`RawNode::tick`].
     pub fn tick(&mut self) -> bool {
+        self.tick_transfer();
         let raft = &self.raw.raft;
         // A campaign must see every acknowledged entry, so `with_gate_frozen` first stops the kernel's acks.
         let may_campaign = raft.election_elapsed + 1 >= raft.randomized_election_timeout();

@@ -50,7 +50,7 @@ fn learner_starts_from_large_snapshot_and_can_be_replaced() {
                 .snapshot
                 .as_mut()
                 .into_iter()
-                .for_each(|snapshot| snapshot.data = vec![7; 2_000_000].into());
+                .for_each(|snapshot| snapshot.data = std::iter::repeat_n(7, 2_000_000).collect());
             true
         };
         for id in [4, 99] {
@@ -97,13 +97,7 @@ fn a_large_probe_is_sent_once_despite_heartbeats() {
     group.member(1).propose(vec![0; 4 << 20]);
     let before = group.member(1).node.stats().entries_unicast;
     for _ in 0..10 {
-        let response = Message {
-            msg_type: MessageType::MsgHeartbeatResponse,
-            from: 3,
-            to: 1,
-            term: 1,
-            ..Message::default()
-        };
+        let response = codec::message(MessageType::MsgHeartbeatResponse, 3, 1, 1);
         group.member(1).node.step(response).unwrap();
         group.member(1).step();
     }
@@ -123,6 +117,7 @@ fn members_with_equal_keys_replicate_and_a_wrong_key_is_counted() {
         group.elect(1, &[1, 2]);
         group.run(ALL, |group| group.member(3).node.stats().messages_rejected > 0);
         assert_eq!(group.member(3).node.raft.term, 1);
+        assert!(group.has_warned("fail authentication"));
     }
 }
 
@@ -132,12 +127,7 @@ fn encryption_is_enabled_while_large_entries_are_in_flight() {
     let (old, new) = (Key::new(1, [1; 16]).unwrap(), Key::new(2, [2; 16]).unwrap().with_encryption());
     let both = |sends: &Key, accepts: &Key| Keys::new(sends.clone()).with(accepts.clone()).unwrap();
     for mut group in [Group::over_udp(Acks::Kernel)].into_iter().chain(Group::over_ebpf(Acks::Kernel)) {
-        for (id, storage) in [1, 2, 3].map(|id| (id, group.stop(id))) {
-            let mut config = group.config(id);
-            config.endpoint.keys = Some(Keys::new(old.clone()));
-            group.start_with(id, storage, config);
-        }
-        group.elect(1, ALL);
+        group.restart_with(|config| config.endpoint.keys = Some(Keys::new(old.clone())));
         for keys in [both(&old, &new), both(&new, &old), Keys::new(new.clone())] {
             for id in [1, 2, 3] {
                 group.member(1).propose(vec![7; 100_000]);
@@ -284,8 +274,10 @@ fn configuration_errors_name_their_cause() {
     }
     let mut reordered =
         group.open(2, new_storage(), Config { members: vec![one, three, two], ..group.config(4) }).unwrap();
-    reordered.wait(Duration::ZERO).unwrap();
-    group.run(&[1], |group| group.member(1).node.stats().messages_rejected > 0);
+    group.run(&[1], |group| {
+        reordered.wait(Duration::ZERO).unwrap();
+        group.member(1).node.stats().messages_rejected > 0
+    });
 }
 
 #[test]
@@ -319,4 +311,53 @@ fn a_waker_ends_each_wait() {
             group.member(2).node.wait(Duration::MAX).unwrap();
         });
     }
+}
+
+/// The protobuf codec keeps an unknown field. With prost, the entry has this field only in a fork, which
+/// `scripts/raft-variants` builds.
+#[test]
+fn extra_fields_of_an_entry_are_broadcast_and_journaled() {
+    // Field 4 is the data, and field 100 is a varint.
+    let entry = Entry::from_bytes(Bytes::from_static(b"\x22\x01x\xa0\x06\x2a")).unwrap();
+    assert!(entry.encoded_bytes() == 6 || cfg!(prost_codec) && std::env::var_os("RAFT_IS_FORK").is_none());
+    let mut group = Group::over_udp(Acks::Kernel);
+    let mut proposal = codec::message(MessageType::MsgPropose, 1, 1, 0);
+    proposal.entries.push(entry.clone());
+    group.member(1).node.step(proposal).unwrap();
+    group.run(&[1], |group| {
+        group.member(2).poll();
+        !group.member(1).applied.is_empty()
+    });
+    let storage = group.crash(2);
+    group.start(2, storage);
+    assert_eq!(group.member(2).log().unstable_entries(), [Entry { term: 1, index: 2, ..entry }]);
+}
+
+#[test]
+fn unknown_message_type_is_ignored() {
+    let mut group = Group::over_udp(Acks::AfterSync);
+    assert!(group.member(1).node.transport.send(electrode::types::ReplicaId(1), b"\x08\x63\x10\x02"));
+    group.member(1).propose("entry");
+    group.converge(1, ALL);
+    assert_eq!(group.member(2).node.raft.term, 1);
+}
+
+#[test]
+fn setters_are_reachable_and_an_election_through_them_stops_the_node() {
+    let mut group = Group::over_udp(Acks::AfterSync);
+    group.member(1).node.configure(|raft| {
+        raft.enable_group_commit(true);
+        raft.assign_commit_groups(&[(1, 1), (2, 1), (3, 2)]);
+        raft.adjust_max_inflight_msgs(2, 8);
+    });
+    let (index, unicast) = (group.member(1).propose("entry"), group.member(1).node.stats().entries_unicast);
+    group.run(&[1, 2], |group| group.member(1).node.raft.prs().get(2).unwrap().matched == index);
+    assert!(group.member(1).log().committed < index, "the other commit group has not acknowledged");
+    group.converge(1, ALL);
+    group.member(1).propose("broadcast only");
+    group.converge(1, ALL);
+    assert!(group.member(1).node.stats().entries_unicast <= unicast + 1);
+
+    group.member(2).node.configure(|raft| raft.become_candidate());
+    assert!(matches!(group.member(2).node.wait(Duration::ZERO), Err(crate::Error::NotASetting)));
 }

@@ -19,7 +19,7 @@ fn check(acks: Acks, bug: PlantedBug, symptom: &str, scenario: impl Fn(&mut Grou
 
 /// Returns a message to member 2 in term 1.
 fn message(msg_type: MessageType, from: u64) -> Message {
-    Message { msg_type, from, to: 2, term: 1, ..Message::default() }
+    codec::message(msg_type, from, 2, 1)
 }
 
 #[test]
@@ -28,7 +28,8 @@ fn a_stale_tail_keeps_the_gate_frozen_at_the_first_heartbeat() {
         let storage = group.stop(1);
         let stale = (2..=10).map(|index| Entry { index, term: 1, data: "stale".into(), ..Entry::default() });
         storage.wl().append(&stale.collect::<Vec<_>>()).unwrap();
-        group.member(2).filter = |message| message.to != 1 || message.msg_type != MessageType::MsgAppend;
+        group.member(2).filter =
+            |message| message.to != 1 || message.get_msg_type() != MessageType::MsgAppend;
         group.elect(2, &[2, 3]);
         group.stop(3);
         group.start(1, storage);
@@ -64,7 +65,7 @@ fn campaign_freezes_the_gate(campaign: fn(&mut Node<MemStorage>)) {
         campaign(&mut group.member(2).node);
         let request = group.member(2).node.raft.msgs.last().unwrap();
         assert_eq!(
-            (request.msg_type, request.index),
+            (request.get_msg_type(), request.index),
             (MessageType::MsgRequestVote, index),
             "omits an acknowledged entry"
         );
@@ -232,5 +233,20 @@ fn a_joint_configuration_needs_both_majorities() {
         group.run(&[2], |group| !group.member(2).node.raft.promotable());
         [2, 3, 4].into_iter().for_each(|id| _ = group.stop(id));
         assert_eq!(group.commit_with_kernel_acks("new voters"), group.member(1).log().committed);
+    });
+}
+
+#[test]
+fn stalled_followers_do_not_renew_the_lease() {
+    check(Acks::Kernel, PlantedBug::AckCountsAsActivity, "kept its lease", |group| {
+        group.member(1).node.configure(|raft| raft.set_check_quorum(true));
+        // Responses to earlier heartbeats may still arrive in the first period.
+        for _ in 0..3 * group.member(1).node.raft.election_timeout() {
+            if group.member(1).node.raft.state == StateRole::Leader {
+                group.commit_with_kernel_acks("entry");
+                group.member(1).node.tick();
+            }
+        }
+        assert!(group.member(1).node.raft.state == StateRole::Follower, "the leader kept its lease");
     });
 }

@@ -1,22 +1,26 @@
 //! A single-threaded test harness. A member runs only when the test steps it, while its kernel keeps acknowledging.
 
+#[cfg(feature = "tokio")]
+mod asynchronous;
+mod faults;
 mod features;
 mod hazards;
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use electrode::config::{Backend, UdpSend};
 use electrode::fabric::{BpfFs, Fabric, FabricConfig};
 use electrode::transport::PeerState;
-use protobuf::Message as _;
 use raft::StateRole;
 use raft::prelude::*;
 use raft::storage::MemStorage;
 
+use crate::codec::{self, Codec};
 use crate::{Acks, Config, Node};
 
 struct Member {
@@ -36,6 +40,10 @@ impl Member {
 
     fn step(&mut self) {
         self.poll();
+        self.handle_ready();
+    }
+
+    fn handle_ready(&mut self) {
         if self.node.has_ready() {
             let mut ready = self.node.ready();
             self.persist(&mut ready);
@@ -51,7 +59,7 @@ impl Member {
         self.send(ready.take_messages());
         if !ready.snapshot().is_empty() {
             self.node.store().wl().apply_snapshot(ready.snapshot().clone()).unwrap();
-            self.snapshots.push(ready.snapshot().data.clone());
+            self.snapshots.push(ready.snapshot().data.to_vec().into());
         }
         self.apply(ready.take_committed_entries());
         self.reads.extend(ready.take_read_states());
@@ -66,12 +74,13 @@ impl Member {
 
     fn apply(&mut self, entries: Vec<Entry>) {
         for entry in entries {
-            if entry.entry_type == EntryType::EntryConfChangeV2 {
-                let state =
-                    self.node.apply_conf_change(&ConfChangeV2::parse_from_bytes(&entry.data).unwrap());
+            if entry.get_entry_type() == EntryType::EntryConfChangeV2 {
+                let state = self
+                    .node
+                    .apply_conf_change(&ConfChangeV2::from_bytes(entry.data.to_vec().into()).unwrap());
                 self.node.store().wl().set_conf_state(state.unwrap());
             } else if !entry.data.is_empty() {
-                self.applied.push(entry.data);
+                self.applied.push(entry.data.to_vec().into());
             }
         }
     }
@@ -94,6 +103,23 @@ struct Group {
     dir: tempfile::TempDir,
     /// With eBPF: the hosts' network namespaces, and the file system for their pinned logs.
     kernel: Option<(Fabric, BpfFs)>,
+    log: Log,
+}
+
+/// The warnings that the members have logged.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<String>>);
+
+impl slog::Drain for Log {
+    type Ok = ();
+    type Err = slog::Never;
+
+    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
+        if record.level() == slog::Level::Warning {
+            *self.0.lock().unwrap() += &format!("{}\n", record.msg());
+        }
+        Ok(())
+    }
 }
 
 const HOSTS: usize = 5;
@@ -128,7 +154,7 @@ impl Group {
     /// Starts a group in which member 1 is the leader and the others receive its broadcasts.
     fn new(acks: Acks, addresses: Vec<SocketAddr>, kernel: Option<(Fabric, BpfFs)>) -> Self {
         let (addresses, dir) = ((1..).zip(addresses).collect(), tempfile::tempdir().unwrap());
-        let mut group = Self { members: BTreeMap::new(), addresses, acks, dir, kernel };
+        let mut group = Self { members: BTreeMap::new(), addresses, acks, dir, kernel, log: Log::default() };
         ALL.iter().for_each(|id| group.start(*id, new_storage()));
         group.elect(1, ALL);
         group
@@ -139,6 +165,8 @@ impl Group {
         let mut config = Config::new(self.addresses[..known].to_vec(), self.dir.path().join(id.to_string()));
         (config.acks, config.endpoint.log_slots, config.endpoint.backend) =
             (self.acks, 1024, Backend::Udp(UdpSend::Mmsg));
+        // A member that a test does not step must not time out by accident.
+        config.peer_timeout = Duration::MAX;
         if let Some((_, bpf_fs)) = &self.kernel {
             (config.pin_dir, config.endpoint.backend) = (bpf_fs.path(), Backend::Ebpf);
         }
@@ -147,9 +175,10 @@ impl Group {
 
     fn open(&self, id: u64, storage: MemStorage, config: Config) -> crate::Result<Node<MemStorage>> {
         let bug = super::planted_bug::ENABLED_BUG.get();
+        let logger = slog::Logger::root(self.log.clone(), slog::o!());
         let open = || {
             super::planted_bug::ENABLED_BUG.set(bug);
-            Node::new(&raft::Config::new(id), storage, &slog::Logger::root(slog::Discard, slog::o!()), config)
+            Node::new(&raft::Config::new(id), storage, &logger, config)
         };
         match self.kernel.as_ref().zip(self.addresses.iter().position(|(other, _)| *other == id)) {
             Some(((fabric, _), host)) => fabric.host(host).netns().run(open).unwrap(),
@@ -165,6 +194,27 @@ impl Group {
         let (node, (applied, snapshots, reads)) =
             (self.open(id, storage, config).unwrap(), Default::default());
         self.members.insert(id, Member { node, applied, snapshots, reads, filter: |_| true });
+    }
+
+    /// Restarts all members with changed configurations, and elects member 1.
+    fn restart_with(&mut self, change: impl Fn(&mut Config)) {
+        for (id, storage) in [1, 2, 3].map(|id| (id, self.stop(id))) {
+            let mut config = self.config(id);
+            change(&mut config);
+            self.start_with(id, storage, config);
+        }
+        self.elect(1, ALL);
+    }
+
+    fn has_warned(&self, text: &str) -> bool {
+        self.log.0.lock().unwrap().contains(text)
+    }
+
+    /// Runs a shell command on a member's host.
+    fn shell(&self, id: u64, command: &str) {
+        let host = self.kernel.as_ref().unwrap().0.host(id as usize - 1);
+        let status = host.netns().command("sh").args(["-c", command]).env("DEV", host.interface()).status();
+        assert!(status.unwrap().success(), "{command}");
     }
 
     fn member(&mut self, id: u64) -> &mut Member {
@@ -260,7 +310,8 @@ impl Group {
         let changes = steps.iter().map(|(kind, id)| raft_proto::new_conf_change_single(*id, *kind)).collect();
         let transition =
             if steps.len() > 1 { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
-        let change = ConfChangeV2 { changes, transition, ..ConfChangeV2::default() };
+        let mut change = ConfChangeV2 { changes, ..ConfChangeV2::default() };
+        change.set_transition(transition);
         self.member(1).node.propose_conf_change(Vec::new(), change).unwrap();
     }
 }

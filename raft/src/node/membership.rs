@@ -1,0 +1,104 @@
+//! Changes to the list of members, and members that it lacks.
+
+use std::net::SocketAddr;
+
+use electrode::transport::Unlisted;
+use raft::Storage;
+
+use super::Node;
+use crate::members::Members;
+use crate::{Error, Result};
+
+/// Methods for changing the members.
+impl<T: Storage> Node<T> {
+    /// Replaces [`Config::members`](crate::Config::members). Call it on every member when you add one or an address changes.
+    ///
+    /// Append a new member, or put it in the position of a removed one. The other members keep their positions.
+    ///
+    /// # Errors
+    ///
+    /// Fails without any change if the list is invalid or shorter, moves a member to another position, or changes this node's address.
+    pub fn set_members(&mut self, members: impl IntoIterator<Item = (u64, SocketAddr)>) -> Result<()> {
+        let members = Members::new(members.into_iter().collect(), self.raw.raft.id)?;
+        if members.iter().count() < self.members.iter().count() {
+            return Err(Error::Members(
+                "the list cannot shrink: keep a removed member until another replaces it, and call `set_removed`".into(),
+            ));
+        }
+        let replaced: Vec<_> =
+            self.members.iter().filter(|(position, id)| members.id(*position) != *id).collect();
+        if let Some((_, id)) = replaced.iter().find(|(_, id)| members.position(*id).is_some()) {
+            return Err(Error::Members(format!("ID {id} has changed its position")));
+        }
+        self.transport.set_members(&members.addresses())?;
+        self.members = members;
+        self.unlisted.clear();
+        self.leader.on_membership_changed();
+        self.run_unless_stopped(|node| {
+            for (peer, id) in replaced {
+                node.transport.replace_member(peer)?;
+                node.on_messages_lost(peer, id);
+            }
+            node.apply_removed()
+        });
+        self.take_failure()
+    }
+
+    /// Sets the IDs of the members that have left the group, replacing the previous set. The node drops their
+    /// messages in both directions, so that they cannot disrupt the group. This node's own ID has no effect.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::wait`].
+    pub fn set_removed(&mut self, ids: impl IntoIterator<Item = u64>) -> Result<()> {
+        self.removed = ids.into_iter().collect();
+        self.unlisted.retain(|member| !self.removed.contains(&member.id));
+        self.run_unless_stopped(Self::apply_removed);
+        self.take_failure()
+    }
+
+    fn apply_removed(&mut self) -> Result<()> {
+        let removed = self.members.positions(&self.removed);
+        removed.iter().for_each(|peer| self.on_messages_lost(peer, self.members.id(peer)));
+        Ok(self.transport.set_removed(removed)?)
+    }
+
+    /// Takes a member that has sent from an address which this node does not list, because it was added or has
+    /// moved. The node ignores it until you call [`Self::set_members`], and reports it again meanwhile.
+    pub fn next_unlisted(&mut self) -> Option<Unlisted> {
+        self.unlisted.pop()
+    }
+
+    pub(super) fn on_unlisted(&mut self, member: Unlisted) {
+        let Unlisted { id, address, position, .. } = member;
+        if self.removed.contains(&id) {
+            return self.reject_removed(id);
+        }
+        self.stats.messages_rejected += 1;
+        self.warnings.warn(
+            "unlisted",
+            format_args!("ignoring member {id} at {address}, position {position}, which is not listed there: call `set_members`"),
+        );
+        self.unlisted.retain(|earlier| earlier.position != position);
+        self.unlisted.push(member);
+    }
+
+    pub(super) fn reject(&mut self, from: SocketAddr) {
+        let sender = self.members.iter().zip(self.members.addresses()).find(|(_, address)| *address == from);
+        if let Some(((_, id), _)) = sender.filter(|((_, id), _)| self.removed.contains(id)) {
+            return self.reject_removed(id);
+        }
+        self.stats.messages_rejected += 1;
+        self.warnings.warn(
+            "rejected",
+            format_args!(
+                "rejected a message from {from}: check that it lists the same members in the same order, with the same group and keys"
+            ),
+        );
+    }
+
+    fn reject_removed(&mut self, id: u64) {
+        self.stats.messages_rejected += 1;
+        self.warnings.warn("removed", format_args!("ignoring member {id}, which was removed but still runs"));
+    }
+}
