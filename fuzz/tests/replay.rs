@@ -37,7 +37,19 @@ macro_rules! replay {
     };
 }
 
-replay!(resp, cluster_config, wal, batch, frame, snapshot, peer_message, client_message, wire);
+replay!(
+    journal,
+    transport,
+    resp,
+    cluster_config,
+    wal,
+    batch,
+    frame,
+    snapshot,
+    peer_message,
+    client_message,
+    wire
+);
 
 /// A file without a target would never be replayed.
 #[test]

@@ -4,9 +4,11 @@ mod batch;
 mod client_message;
 mod cluster_config;
 mod frame;
+mod journal;
 mod peer_message;
 mod resp;
 mod snapshot;
+mod transport;
 mod wal;
 mod wire;
 
@@ -30,7 +32,9 @@ pub struct Target {
 }
 
 /// All targets, slowest first so that parallel workers finish at about the same time.
-pub const ALL: [Target; 9] = [
+pub const ALL: [Target; 11] = [
+    journal::TARGET,
+    transport::TARGET,
     resp::TARGET,
     cluster_config::TARGET,
     wal::TARGET,
@@ -44,6 +48,6 @@ pub const ALL: [Target; 9] = [
 
 /// Returns the target called `name`.
 pub fn find(name: &str) -> Option<&'static Target> {
-    static TARGETS: [Target; 9] = ALL;
+    static TARGETS: [Target; 11] = ALL;
     TARGETS.iter().find(|target| target.name == name)
 }
