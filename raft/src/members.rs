@@ -24,6 +24,8 @@ impl Members {
             } else if members.position(id) != Some(position) {
                 return Err(Error::Members(format!("ID {id} is listed twice")));
             }
+            electrode::config::reachable(&members.list[position.index()].1)
+                .map_err(|reason| Error::Members(format!("ID {id}: {reason}")))?;
         }
         let missing = || Error::Members(format!("this node's ID {my_id} is not listed"));
         members.me = members.position(my_id).ok_or_else(missing)?;

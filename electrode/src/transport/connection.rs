@@ -10,6 +10,9 @@ use super::wire::{
 };
 use crate::diagnostics::MIN_MTU_PAYLOAD_BYTES;
 
+/// An empty stream frees its buffer if that is larger than this.
+const IDLE_BUFFER_BYTES_MAX: usize = 1 << 20;
+
 pub(super) struct Connection {
     id: u64,
     /// The peer's identity, which is zero until its first datagram arrives. A peer that receives a datagram
@@ -18,9 +21,11 @@ pub(super) struct Connection {
     payload_bytes: usize,
     /// The datagrams to send.
     output: Vec<Vec<u8>>,
-    /// The unacknowledged stream packets, including those not yet sent.
-    packets: VecDeque<Vec<u8>>,
-    queued_bytes: usize,
+    /// The unacknowledged bytes of the stream, including those not yet sent.
+    stream: VecDeque<u8>,
+    /// The stream's offsets of its first unacknowledged byte, and of the end of each packet in flight.
+    acked_offset: u64,
+    packet_ends: VecDeque<u64>,
     in_flight: InFlight,
     received: u64,
     out_of_order: BTreeMap<u64, Vec<u8>>,
@@ -39,8 +44,9 @@ impl Connection {
             peer: Identity::default(),
             payload_bytes,
             output: Vec::new(),
-            packets: VecDeque::new(),
-            queued_bytes: 0,
+            stream: VecDeque::new(),
+            acked_offset: 0,
+            packet_ends: VecDeque::new(),
             in_flight: InFlight::new(0),
             received: 0,
             out_of_order: BTreeMap::new(),
@@ -67,6 +73,7 @@ impl Connection {
             *self = Self::new(self.id, self.payload_bytes, self.liveness);
         }
         (self.peer, self.in_flight, self.needs_probe) = (peer, InFlight::new(0), true);
+        self.packet_ends.clear();
         self.liveness.reset();
         is_restart
     }
@@ -118,12 +125,11 @@ impl Connection {
     }
 
     pub fn queued_bytes(&self) -> usize {
-        self.queued_bytes
+        self.stream.len()
     }
 
     pub fn deadline(&self) -> Option<u64> {
-        let is_paced =
-            self.packets.len() > self.packets_in_flight() && self.in_flight.has_room() && !self.is_silent();
+        let is_paced = self.may_send_more() && self.in_flight.has_room();
         let timers = [
             self.in_flight.deadline(),
             self.liveness.deadline(),
@@ -132,23 +138,19 @@ impl Connection {
         timers.into_iter().flatten().min()
     }
 
-    fn packets_in_flight(&self) -> usize {
-        (self.in_flight.sent() - self.in_flight.acked()) as usize
+    /// Returns where in `stream` the packet in flight with this index starts, or the next packet.
+    fn packet_start(&self, index: usize) -> usize {
+        index.checked_sub(1).map_or(0, |previous| (self.packet_ends[previous] - self.acked_offset) as usize)
+    }
+
+    fn may_send_more(&self) -> bool {
+        self.packet_start(self.packet_ends.len()) < self.stream.len() && !self.is_silent()
     }
 
     pub fn send(&mut self, kind: u8, body: &[u8]) {
-        let capacity = self.payload_bytes - DATA_HEADER_BYTES;
-        for mut bytes in [&wire::frame_header(kind, body), body] {
-            self.queued_bytes += bytes.len();
-            if self.packets.len() > self.packets_in_flight()
-                && let Some(last) = self.packets.back_mut()
-            {
-                let (head, rest) = bytes.split_at(bytes.len().min(capacity.saturating_sub(last.len())));
-                last.extend_from_slice(head);
-                bytes = rest;
-            }
-            self.packets.extend(bytes.chunks(capacity).map(<[u8]>::to_vec));
-        }
+        self.stream.reserve(FRAME_HEADER_BYTES + body.len());
+        self.stream.extend(wire::frame_header(kind, body));
+        self.stream.extend(body);
     }
 
     /// Queues a frame without retransmission, or drops it if the peer is silent. Returns `false` if the caller must use the reliable stream
@@ -159,7 +161,7 @@ impl Connection {
     ///   than a datagram of stream data is queued, so that frames for an unreachable peer do not pile up.
     pub fn send_unreliable(&mut self, kind: u8, body: &[u8]) -> bool {
         let fits_after = |used: usize| used + FRAME_HEADER_BYTES + body.len() <= self.payload_bytes;
-        if !fits_after(PREFIX_BYTES) || (self.peer == Identity::default() && fits_after(self.queued_bytes)) {
+        if !fits_after(PREFIX_BYTES) || (self.peer == Identity::default() && fits_after(self.stream.len())) {
             return false;
         } else if self.is_silent() {
             return true;
@@ -191,7 +193,12 @@ impl Connection {
             ACK => {
                 self.liveness.reset();
                 let acked = self.in_flight.on_ack(now, wire::take_word(&mut bytes)?);
-                self.queued_bytes -= self.packets.drain(..acked).map(|packet| packet.len()).sum::<usize>();
+                if let Some(end) = self.packet_ends.drain(..acked).next_back() {
+                    self.stream.drain(..(end - std::mem::replace(&mut self.acked_offset, end)) as usize);
+                }
+                if self.stream.is_empty() && self.stream.capacity() > IDLE_BUFFER_BYTES_MAX {
+                    self.stream = VecDeque::new();
+                }
                 while !bytes.is_empty() {
                     self.in_flight.on_gap(now, wire::take_word(&mut bytes)?..=wire::take_word(&mut bytes)?);
                 }
@@ -227,19 +234,24 @@ impl Connection {
     }
 
     fn queue_packet(&mut self, number: u64) {
-        let packet = &self.packets[(number - self.in_flight.acked() - 1) as usize];
-        self.output.push(wire::datagram(DATA, self.id, self.peer, &[number], packet));
+        let index = (number - self.in_flight.acked() - 1) as usize;
+        let (start, end) = (self.packet_start(index), self.packet_start(index + 1));
+        let (front, back) = self.stream.as_slices();
+        let (head, tail) = (start.min(front.len())..end.min(front.len()), front.len());
+        let mut datagram = wire::datagram(DATA, self.id, self.peer, &[number], &front[head]);
+        datagram.extend_from_slice(&back[start.saturating_sub(tail)..end.saturating_sub(tail)]);
+        self.output.push(datagram);
     }
 
     pub fn take_datagrams(&mut self, now: u64) -> impl Iterator<Item = Vec<u8>> {
-        while let Some(packet) = self.packets.get(self.packets_in_flight())
-            && self.in_flight.may_send(now)
-            && !self.is_silent()
-        {
-            self.in_flight.on_sent(now, packet.len());
+        while self.may_send_more() && self.in_flight.may_send(now) {
+            let start = self.packet_start(self.packet_ends.len());
+            let end = self.stream.len().min(start + self.payload_bytes - DATA_HEADER_BYTES);
+            self.packet_ends.push_back(self.acked_offset + end as u64);
+            self.in_flight.on_sent(now, end - start);
             self.queue_packet(self.in_flight.sent());
         }
-        if !(self.output.is_empty() && self.packets.is_empty() && self.partial.is_empty()) {
+        if !(self.output.is_empty() && self.stream.is_empty() && self.partial.is_empty()) {
             self.liveness.expect_ack(now);
         }
         if std::mem::take(&mut self.must_ack) {

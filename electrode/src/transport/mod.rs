@@ -238,17 +238,12 @@ impl Transport {
         }
         for peer in self.peers.run_timers(now, peers::path_payload_bytes(&self.endpoint)).iter() {
             self.reset_peer(peer)?;
-            self.warnings.push(format!(
-                "{PEER_NAME} at {} does not respond, so its messages are dropped: check that it runs and lists \
-                 this member's address, and check both hosts' firewalls",
-                self.endpoint.members()[peer.index()]
-            ));
         }
         self.poll_replication(now)?;
         for peer in self.peers.probe_paths(&mut self.endpoint, now)?.iter() {
             self.warnings.push(PathProber::warning(PEER_NAME, self.endpoint.members()[peer.index()], None));
         }
-        self.warnings.check(&self.endpoint, now);
+        self.warnings.check(&self.endpoint, self.peers.silent(), now);
         Ok(events)
     }
 

@@ -38,7 +38,7 @@ pub enum Incoming {
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unlisted {
-    /// Its [`Config::member_id`].
+    /// Its Raft ID, or with another library the `member_id` of its transport.
     pub id: u64,
     /// Its position in its own list of members.
     pub position: ReplicaId,

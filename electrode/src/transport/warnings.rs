@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::diagnostics::FaultWatch;
+use crate::types::ReplicaSet;
 use crate::{Endpoint, Verdict};
 
 const CHECK_INTERVAL_NS: u64 = 1_000_000_000;
@@ -17,6 +18,7 @@ pub(super) const PEER_NAME: &str = "the member";
 pub(super) struct Warnings {
     pending: VecDeque<String>,
     faults: FaultWatch,
+    silent: ReplicaSet,
     check_at: u64,
     /// The packets with an unknown key or an invalid tag, as of the last check.
     pub unauthenticated: u64,
@@ -35,7 +37,14 @@ impl Warnings {
         self.pending.pop_front()
     }
 
-    pub fn check(&mut self, endpoint: &Endpoint, now: u64) {
+    pub fn check(&mut self, endpoint: &Endpoint, silent: ReplicaSet, now: u64) {
+        for peer in silent.difference(std::mem::replace(&mut self.silent, silent)).iter() {
+            self.push(format!(
+                "{PEER_NAME} at {} does not respond, so it gets no further messages: check that it runs, that it \
+                 lists this member and has not removed it, and both hosts' firewalls",
+                endpoint.members()[peer.index()]
+            ));
+        }
         if now < self.check_at {
             return;
         }

@@ -14,6 +14,7 @@ impl<T: Storage> Node<T> {
     /// Replaces [`Config::members`](crate::Config::members). Call it on every member when you add one or an address changes.
     ///
     /// Append a new member, or put it in the position of a removed one. The other members keep their positions.
+    /// The node does not check that a replaced member was removed.
     ///
     /// # Errors
     ///
@@ -23,6 +24,11 @@ impl<T: Storage> Node<T> {
         if members.iter().count() < self.members.iter().count() {
             return Err(Error::Members(
                 "the list cannot shrink: keep a removed member until another replaces it, and call `set_removed`".into(),
+            ));
+        }
+        if members.addresses()[members.me().index()] != self.endpoint().local_addr() {
+            return Err(Error::Members(
+                "a node cannot change its own address: restart it with the new list".into(),
             ));
         }
         let replaced: Vec<_> =
@@ -65,6 +71,7 @@ impl<T: Storage> Node<T> {
 
     /// Takes a member that has sent from an address which this node does not list, because it was added or has
     /// moved. The node ignores it until you call [`Self::set_members`], and reports it again meanwhile.
+    /// Call this after each wait or tick.
     pub fn next_unlisted(&mut self) -> Option<Unlisted> {
         self.unlisted.pop()
     }
@@ -77,7 +84,7 @@ impl<T: Storage> Node<T> {
         self.stats.messages_rejected += 1;
         self.warnings.warn(
             "unlisted",
-            format_args!("ignoring member {id} at {address}, position {position}, which is not listed there: call `set_members`"),
+            format_args!("ignoring member {id} at {address} (position {position}), because this node does not list that address: call `set_members`"),
         );
         self.unlisted.retain(|earlier| earlier.position != position);
         self.unlisted.push(member);

@@ -29,7 +29,7 @@ pub(super) struct Network {
 
 /// Methods for sending and receiving messages.
 impl<T: Storage> Node<T> {
-    /// Sends messages of a `Ready` or `LightReady`, without blocking. The node calls `report_snapshot` and `report_unreachable` for them.
+    /// Sends messages of a `Ready` or `LightReady`, without waiting for the network. The node calls `report_snapshot` and `report_unreachable` for them.
     ///
     /// You may instead send any message, such as a large snapshot, over a transport of your own, and pass it to the receiver's [`Self::step`].
     pub fn send(&mut self, messages: impl IntoIterator<Item = Message>) {
@@ -150,7 +150,14 @@ impl<T: Storage> Node<T> {
     /// Reports that the transport has discarded the messages to a member.
     pub(super) fn on_messages_lost(&mut self, peer: ReplicaId, id: u64) {
         self.network.appends.remove(&peer);
-        self.network.snapshots.retain(|(receiver, _)| *receiver != peer);
+        if self.network.snapshots.extract_if(.., |(receiver, _)| *receiver == peer).count() > 0 {
+            self.warnings.warn(
+                "snapshot",
+                format_args!(
+                    "the snapshot for member {id} has failed: it is unreachable, removed or restarted"
+                ),
+            );
+        }
         self.raw.report_snapshot(id, SnapshotStatus::Failure);
         self.raw.report_unreachable(id);
     }

@@ -143,6 +143,7 @@ fn a_snapshot_for_a_dead_member_fails_and_is_freed() {
         assert!(queued(&mut group) > 1_000_000);
         group.member(1).node.set_removed(is_removed.then_some(3)).unwrap();
         group.run(&[1, 2], |group| queued(group) == 0);
+        assert!(group.has_warned("the snapshot for member 3 has failed"));
         let failed = progress(&mut group, 3);
         assert_eq!((failed.state, failed.next_idx), (raft::ProgressState::Probe, failed.matched + 1));
 

@@ -259,6 +259,7 @@ fn configuration_errors_name_their_cause() {
         (2, vec![one, three], "ID 2 is not listed"),
         (2, vec![one, two, (1, three.1)], "ID 1 is listed twice"),
         (2, vec![(0, one.1), two], "reserves ID 0"),
+        (2, vec![one, two, (3, (three.1.ip(), 0).into())], "ID 3: other members cannot reach"),
         (2, vec![two; 300], "limit of 32"),
         (2, vec![two, (3, two.1)], "share the address"),
         (3, vec![one, two, three], "another member is using it"),
@@ -267,9 +268,11 @@ fn configuration_errors_name_their_cause() {
         let error = group.open(id, new_storage(), Config { members, ..group.config(id) }).err().expect(cause);
         assert!(error.to_string().contains(cause), "{error}");
     }
-    for (members, cause) in
-        [(vec![one, two], "cannot shrink"), (vec![one, three, two], "changed its position")]
-    {
+    for (members, cause) in [
+        (vec![one, two], "cannot shrink"),
+        (vec![one, three, two], "changed its position"),
+        (vec![(1, group.addresses[4].1), two, three], "restart it"),
+    ] {
         assert!(group.member(1).node.set_members(members).unwrap_err().to_string().contains(cause));
     }
     let mut reordered =
