@@ -108,8 +108,7 @@ pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
             "it belongs to a state machine other than the store of this release. Restore it with the program that wrote it (`Builder::restore`)",
         ));
     }
-    let (service, _) =
-        restored.map_err(|source| RestoreError::NoBackup { file: name, source })?;
+    let (service, _) = restored.map_err(|source| RestoreError::NoBackup { file: name, source })?;
     Ok(service)
 }
 

@@ -48,7 +48,11 @@ fn backup_and_restore_work_in_a_pipe_and_keep_scripts() {
     assert_keys(&mut new.client().unwrap(), 100);
     assert_eq!(connect_redis(&new, 0).call(&["EVALSHA", &sha, "0"]), ":7");
 
-    assert_exit(&command(&new, "restore --merge -").output().unwrap(), 1, "standard input cannot be restored");
+    assert_exit(
+        &command(&new, "restore --merge -").output().unwrap(),
+        1,
+        "standard input cannot be restored",
+    );
     let full = File::options().write(true).open("/dev/full").unwrap();
     assert_exit(&command(&old, "backup -").stdout(full).output().unwrap(), 1, "No space left");
 }

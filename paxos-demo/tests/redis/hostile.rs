@@ -1,6 +1,7 @@
 //! Misbehaving clients must not stall the replica or exhaust its memory.
 
 use super::{Redis, cluster, common, connect, request};
+use crate::memory::memory_kib;
 use paxos_demo::lab::cluster::Cluster;
 use paxos_demo::redis::INPUT_BYTES_MAX;
 use paxos_demo::redis::wire::{ARGUMENT_BYTES_MAX, LINE_BYTES_MAX};
@@ -8,12 +9,6 @@ use socket2::SockRef;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
-
-fn memory_kib(cluster: &Cluster) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(0).unwrap())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse().unwrap()
-}
 
 #[test]
 fn protocol_error_closes_connection() {
@@ -66,7 +61,7 @@ fn unfinished_requests_share_a_budget() {
     let cluster = cluster();
     let mut sent = format!("*2\r\n$4\r\nECHO\r\n${ARGUMENT_BYTES_MAX}\r\n").into_bytes();
     sent.resize(ARGUMENT_BYTES_MAX - 1000, b'x');
-    let before = memory_kib(&cluster);
+    let before = memory_kib(&cluster, "VmRSS:");
     let mut streams = Vec::new();
     let mut refused = 0;
     for _ in 0..128 {
@@ -82,7 +77,7 @@ fn unfinished_requests_share_a_budget() {
     // Small requests still work, because they do not use the shared memory budget.
     let mut client = connect(&cluster, 0);
     assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
-    let grown = memory_kib(&cluster).saturating_sub(before);
+    let grown = memory_kib(&cluster, "VmRSS:").saturating_sub(before);
     let bound = (INPUT_BYTES_MAX >> 10) as u64 * 3;
     assert!(grown < bound, "{grown} KiB more, {bound} allowed; {refused} refused at once");
     // Some connections were rejected, and the others can finish their requests.
@@ -113,7 +108,7 @@ fn unfinished_requests_share_a_budget() {
 fn unread_replies_use_bounded_memory() {
     let cluster = cluster();
     let echo = request(&[b"ECHO", &[b'z'; 10_000]]).repeat(10);
-    let before = memory_kib(&cluster);
+    let before = memory_kib(&cluster, "VmRSS:");
     let mut streams = Vec::new();
     for _ in 0..10 {
         let mut stream = TcpStream::connect(cluster.resp_address(0).unwrap()).unwrap();
@@ -131,7 +126,7 @@ fn unread_replies_use_bounded_memory() {
     for n in 1..=100 {
         assert_eq!(client.call(&["INCR", "n"]), format!(":{n}"));
     }
-    let grown = memory_kib(&cluster).saturating_sub(before);
+    let grown = memory_kib(&cluster, "VmRSS:").saturating_sub(before);
     assert!(grown < 30_000 + (INPUT_BYTES_MAX >> 10) as u64, "{grown} KiB more");
 }
 

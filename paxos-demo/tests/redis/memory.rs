@@ -3,9 +3,10 @@
 use super::{connect, free_ports, loopback, request, start};
 use paxos_demo::lab::cluster::Cluster;
 
-fn peak_memory_kib(cluster: &Cluster) -> u64 {
+/// Reads a field of the first replica's status in `/proc`.
+pub(crate) fn memory_kib(cluster: &Cluster, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(0).unwrap())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
@@ -25,9 +26,9 @@ fn deleting_keys_takes_no_further_memory() {
         }
     };
     send_all((0..KEYS).map(|key| request(&[b"SET", &key.to_le_bytes(), &[7; 1000]])).collect(), "+OK");
-    let full = peak_memory_kib(&cluster);
+    let full = memory_kib(&cluster, "VmHWM:");
     let deleted = (0..KEYS).filter(|key| key % 16 != 0);
     send_all(deleted.map(|key| request(&[b"DEL", &key.to_le_bytes()])).collect(), ":1");
-    let peak = peak_memory_kib(&cluster);
+    let peak = memory_kib(&cluster, "VmHWM:");
     assert!(peak < full + full / 8, "the replica grew from {full} to {peak} KiB");
 }

@@ -41,7 +41,7 @@ fn mtu_black_hole_is_detected(backend: BackendChoice) {
         set_switch_mtu(&cluster, "1400");
         cluster.kill(follower).unwrap();
         cluster.restart(follower).unwrap();
-        wait_for_log(&cluster, follower, "large packets are lost between this replica and replica");
+        wait_for_log(&cluster, follower, "large packets are lost between this host and replica");
         wait_until("the status to report the black hole", || {
             // `narrow` lists the peers behind a path MTU black hole.
             !statuses(&cluster)[follower].node.narrow.is_empty()
