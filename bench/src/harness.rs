@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::types::ReplicaId;
 use electrode_replica::ClusterConfig;
 use paxos_demo::cli::{BackendChoice, Cli, Command, EXIT_USAGE, ReplicaArgs};
+use paxos_demo::lab::sync_delay;
 
 pub(crate) use self::frontend::{Frontend, Progress};
 
@@ -27,12 +28,14 @@ pub struct Process {
     pub(crate) endpoint: EndpointConfig,
     pub(crate) dir: PathBuf,
     pub(crate) pin_dir: Option<PathBuf>,
+    /// How much longer each sync takes on an emulated disk.
+    pub(crate) sync_delay: Duration,
     stop: Arc<AtomicBool>,
 }
 
 impl Process {
     /// Enters the network namespace and handles SIGTERM and SIGINT.
-    fn start(args: &ReplicaArgs, backend: Backend) -> Result<Self> {
+    fn start(args: &ReplicaArgs, backend: Backend, sync_delay: Duration) -> Result<Self> {
         let cluster = ClusterConfig::load(&args.config)?;
         let stop = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
@@ -49,7 +52,7 @@ impl Process {
             ..EndpointConfig::new(cluster.replicas.clone(), ReplicaId(args.id))
         };
         let dir = args.data_dir.clone().ok_or("--data-dir is required")?;
-        Ok(Self { cluster, endpoint, dir, pin_dir: args.kernel_logs.clone(), stop })
+        Ok(Self { cluster, endpoint, dir, pin_dir: args.kernel_logs.clone(), sync_delay, stop })
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -63,7 +66,9 @@ pub fn main(run: impl FnOnce(Process) -> Result<()>) -> ExitCode {
         eprintln!("error: {reason}");
         ExitCode::from(EXIT_USAGE)
     };
-    let Command::Replica(args) = Cli::parse().command else {
+    let matches =
+        Cli::command().mut_subcommand("replica", |replica| replica.arg(sync_delay::option())).get_matches();
+    let Ok(Command::Replica(args)) = Cli::from_arg_matches(&matches).map(|cli| cli.command) else {
         return refuse("this program supports only the `replica` command");
     };
     let backend = match args.backend {
@@ -76,7 +81,9 @@ pub fn main(run: impl FnOnce(Process) -> Result<()>) -> ExitCode {
             );
         }
     };
-    crate::exit(Process::start(&args, backend).and_then(run).map(|()| 0))
+    let sync_us = matches.subcommand().and_then(|(_, replica)| replica.get_one::<u32>(sync_delay::OPTION));
+    let sync_delay = Duration::from_micros(sync_us.map_or(0, |us| (*us).into()));
+    crate::exit(Process::start(&args, backend, sync_delay).and_then(run).map(|()| 0))
 }
 
 /// Converts a node ID of OmniPaxos or raft-rs, which start at 1, to a replica ID, which starts at 0.

@@ -237,7 +237,7 @@ pub fn note(system: System) -> Option<&'static str> {
              messages share datagrams as in `omnipaxos`.",
         ),
         System::RaftEbpf => Some(
-            "raft-ebpf: followers acknowledge after their sync with durability `disk`, and otherwise in the kernel.",
+            "raft-ebpf: followers acknowledge after their sync with durability `disk`, and in the kernel otherwise or with --raft-kernel-acks.",
         ),
         System::RaftUdp | System::RaftTcp => None,
         System::Openraft => Some(

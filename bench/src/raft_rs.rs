@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `memory` | in memory | by the kernel |
 //! | `process` | written to a file, not synced | by the kernel |
-//! | `disk` | written and synced | after the sync |
+//! | `disk` | written and synced | after the sync, or by the kernel if [`KERNEL_ACKS`] is set |
 
 mod plain;
 mod storage;
@@ -27,6 +27,9 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use self::plain::SocketNode;
 use self::storage::Log;
 use crate::harness::{Frontend, Process, Progress, Result, member_of};
+
+/// The environment variable through which `peers --raft-kernel-acks` reaches the nodes.
+pub const KERNEL_ACKS: &str = "RAFT_NODE_KERNEL_ACKS";
 
 const TICK: Duration = Duration::from_millis(50);
 /// Upper bounds on the protobuf overhead of an entry and of a message.
@@ -97,7 +100,8 @@ impl Member {
         let bpf_fs = pin_dir.is_none().then(BpfFs::new).and_then(std::io::Result::ok);
         let node = if network == Network::Electrode {
             let mut config = electrode_raft::Config::new((1..).zip(endpoint.members.clone()), dir);
-            config.acks = if durability == Durability::Disk { Acks::AfterSync } else { Acks::Kernel };
+            let waits_for_sync = durability == Durability::Disk && std::env::var_os(KERNEL_ACKS).is_none();
+            config.acks = if waits_for_sync { Acks::AfterSync } else { Acks::Kernel };
             config.pin_dir = pin_dir.or(bpf_fs.as_ref().map(BpfFs::path)).unwrap_or(config.pin_dir);
             config.endpoint = endpoint;
             Node::Electrode(electrode_raft::Node::new(&raft, log, &logger, config)?.into())
@@ -219,6 +223,7 @@ impl Member {
 pub fn run(process: Process, network: Network) -> Result<()> {
     let Process { cluster, endpoint, dir, pin_dir, .. } = &process;
     let mut member = Member::open(network, endpoint.clone(), cluster.durability, dir, pin_dir.clone())?;
+    call!(member.mut_store()).sync_delay = process.sync_delay;
     let mut tick_at = Instant::now() + TICK;
     while process.is_running() {
         let now = Instant::now();

@@ -17,7 +17,8 @@ pub mod report;
 mod runner;
 pub mod soak;
 pub mod stop;
-pub(crate) mod sync_delay;
+#[doc(hidden)]
+pub mod sync_delay;
 pub(crate) mod testbed;
 
 pub use electrode_store::workload;

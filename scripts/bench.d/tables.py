@@ -183,11 +183,17 @@ def omnipaxos(series: Series) -> Rows:
 
 
 def raft_rs(series: Series) -> Rows:
-    yield ["acks", "clients", "batched UDP", "TCP", f"`electrode-raft` at `{series.commit}`", "ratio to UDP", "ratio to TCP"]
-    for step, acks in [("adapters-raft", "kernel"), ("adapters-raft-disk", "after sync")]:
-        for setting, runs in series.runs(step).group_by("clients"):
+    yield ["acks", "logs", "members", "clients", "batched UDP", "TCP", f"`electrode-raft` at `{series.commit}`", "ratio to UDP", "ratio to TCP"]
+    steps = [
+        ("adapters-raft-synced", "kernel", "synced, one shared disk"),
+        ("adapters-raft-1ms", "kernel", "synced in 1 ms"),
+        ("adapters-raft-disk", "after sync", "synced, one shared disk"),
+        ("adapters-raft", "kernel", "in memory"),
+    ]
+    for step, acks, logs in steps:
+        for setting, runs in series.runs(step).group_by("replicas", "clients"):
             udp, tcp, offloaded = (runs.where(system=f"raft-{name}") for name in ("udp", "tcp", "ebpf"))
-            yield [acks, *setting, *map(median, (udp, tcp, offloaded)), ratio(offloaded, udp), ratio(offloaded, tcp)]
+            yield [acks, logs, *setting, *map(median, (udp, tcp, offloaded)), ratio(offloaded, udp), ratio(offloaded, tcp)]
 
 
 def etcd(series: Series) -> Rows:
@@ -229,7 +235,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "modes-ratios": (modes, MODE_STEPS),
     "reads": (reads, ["reads"]),
     "failover": (failover, ["failover", "transfer"]),
-    "adapters-raft": (raft_rs, ["adapters-raft", "adapters-raft-disk"]),
+    "adapters-raft": (raft_rs, ["adapters-raft-synced", "adapters-raft-1ms", "adapters-raft-disk", "adapters-raft"]),
     "adapters-omnipaxos": (omnipaxos, ["adapters-omnipaxos"]),
     "etcd": (etcd, ["etcd"]),
     "redis": (redis, ["redis"]),

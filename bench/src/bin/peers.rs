@@ -62,6 +62,13 @@ struct Args {
     /// The TCP congestion control with which openraft replicates, such as cubic or bbr [default: the host's].
     #[arg(long, value_name = "NAME")]
     tcp_congestion: Option<String>,
+    /// Let the followers of raft-ebpf acknowledge in the kernel although their logs are synced.
+    #[arg(long)]
+    raft_kernel_acks: bool,
+    /// With durability `disk`, emulate a separate disk for each member: keep the data in /dev/shm, and make every
+    /// sync take this many microseconds longer.
+    #[arg(long, value_name = "US", value_parser = clap::value_parser!(u32).range(..=50_000))]
+    sync_us: Option<u32>,
     /// Write the report to this file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -86,12 +93,20 @@ struct ReportedRun {
 }
 
 fn main() -> ExitCode {
-    bench::exit(compare(&Args::parse()))
+    let args = Args::parse();
+    if args.raft_kernel_acks {
+        // SAFETY: no other thread has started.
+        unsafe { std::env::set_var(bench::raft_rs::KERNEL_ACKS, "1") };
+    }
+    bench::exit(compare(&args))
 }
 
 type Error = Box<dyn std::error::Error>;
 
 fn compare(args: &Args) -> Result<u8, Error> {
+    if args.sync_us.is_some() && args.durability != Durability::Disk {
+        return Err("--sync-us needs --durability disk".into());
+    }
     electrode::fabric::available()?;
     let stop = Stop::on_signals()?;
     let mut notes: Vec<String> = Vec::new();
@@ -110,9 +125,13 @@ fn compare(args: &Args) -> Result<u8, Error> {
     notes.extend(args.reads.map(|percent| format!("{percent}% of the requests are reads.")));
     notes.extend(args.links.is_emulated().then(|| args.links.to_string()));
     notes.extend(args.tcp_congestion.iter().map(|name| format!("openraft replicates with {name}.")));
+    notes.extend(args.raft_kernel_acks.then(|| "raft-ebpf acknowledges in the kernel.".to_owned()));
+    notes.extend(
+        args.sync_us.map(|us| format!("Emulated disks: each sync takes {us} us longer than on tmpfs.")),
+    );
     #[cfg(feature = "etcd")]
     notes.extend(systems.contains(&System::Etcd).then(peers::etcd::version).flatten());
-    let raw_disk = (args.durability == Durability::Disk)
+    let raw_disk = (args.durability == Durability::Disk && args.sync_us.is_none())
         .then(|| RawDisk::measure(args.replicas.into(), args.seconds))
         .transpose()?;
     notes.extend(raw_disk.as_ref().map(RawDisk::to_string));
@@ -148,7 +167,8 @@ fn compare(args: &Args) -> Result<u8, Error> {
                 } else {
                     let mut spec = system.run_spec(&params, repeat, program(system)?);
                     spec.setting.durability = args.durability;
-                    let (measured, bytes) = run::measure_on(&spec, &args.links, &stop, &mut progress)?;
+                    let (measured, bytes) =
+                        run::measure_on_disks(&spec, &args.links, args.sync_us, &stop, &mut progress)?;
                     traffic.push((title, bytes));
                     progress.end(&one_line(&measured.run));
                     checked += measured.checked;
@@ -185,6 +205,9 @@ fn compare(args: &Args) -> Result<u8, Error> {
 fn unsupported_reason(system: System, args: &Args) -> Option<String> {
     let is_omnipaxos = system.program() == System::Omnipaxos.program();
     let is_raft_rs = matches!(system, System::RaftEbpf | System::RaftUdp | System::RaftTcp);
+    if args.sync_us.is_some() && matches!(system, System::Etcd | System::Openraft) {
+        return Some("its harness emulates no disks".into());
+    }
     if is_omnipaxos && args.durability != Durability::Memory {
         return Some("its harness needs durability `memory`".into());
     }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use electrode_replica::Durability;
@@ -23,6 +24,8 @@ pub struct Log {
     entries: VecDeque<Entry>,
     file: Option<File>,
     sync_writes: bool,
+    /// How much longer each sync takes on an emulated disk.
+    pub sync_delay: Duration,
 }
 
 pub fn put_frame(out: &mut Vec<u8>, body: &[u8]) {
@@ -42,7 +45,14 @@ impl Log {
     pub fn open(dir: &Path, durability: Durability, voters: u64) -> Result<Self> {
         let state = RaftState::new(HardState::default(), (1..=voters, []).into());
         let (entries, sync_writes) = ([Entry::default()].into(), durability == Durability::Disk);
-        let mut log = Self { state, snapshot: Snapshot::default(), entries, file: None, sync_writes };
+        let mut log = Self {
+            state,
+            snapshot: Snapshot::default(),
+            entries,
+            file: None,
+            sync_writes,
+            sync_delay: Duration::ZERO,
+        };
         if durability != Durability::Memory {
             let path = dir.join("raft-log");
             let file = File::options().create(true).append(true).open(&path)?;
@@ -77,6 +87,7 @@ impl Log {
             put_frame(&mut frame, &change.write_to_bytes()?);
             file.write_all(&frame)?;
             if self.sync_writes {
+                std::thread::sleep(self.sync_delay);
                 file.sync_data()?;
             }
         }

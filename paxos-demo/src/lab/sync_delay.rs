@@ -11,9 +11,10 @@ use clap::{Arg, ArgMatches};
 use electrode_replica::storage::files::RealFiles;
 
 /// The hidden option of `replica`.
-pub(super) const OPTION: &str = "bench-sync-us";
+pub const OPTION: &str = "bench-sync-us";
 
-pub(crate) fn option() -> Arg {
+/// Returns the definition of [`OPTION`].
+pub fn option() -> Arg {
     Arg::new(OPTION).long(OPTION).hide(true).requires("data_dir").value_parser(clap::value_parser!(u32))
 }
 

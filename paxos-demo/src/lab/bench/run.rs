@@ -76,8 +76,19 @@ pub fn measure_on(
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<(Measured, Traffic), BenchError> {
+    measure_on_disks(spec, links, None, stop, progress)
+}
+
+/// Like [`measure_on`]. With `sync_us`, each replica has an emulated disk with that sync time.
+pub fn measure_on_disks(
+    spec: &RunSpec,
+    links: &LinkArgs,
+    sync_us: Option<u32>,
+    stop: &Stop,
+    progress: &mut Progress,
+) -> Result<(Measured, Traffic), BenchError> {
     let testbed = Testbed { links: *links, ..Testbed::default() };
-    measure_with(spec, &BenchOptions { testbed, ..BenchOptions::default() }, stop, progress)
+    measure_with(spec, &BenchOptions { testbed, sync_us, ..BenchOptions::default() }, stop, progress)
 }
 
 pub(super) fn measure_with(
