@@ -67,6 +67,8 @@ pub(super) struct Persistence {
     /// The minimum number of log bytes between two snapshots. It is `None` if the snapshot interval is fixed,
     /// instead of growing with the state.
     snapshot_bytes_min: Option<u64>,
+    /// The last op of the log that was stored at startup.
+    replay_end: OpNumber,
     /// Whether the endpoint acknowledges on receipt. Otherwise the driver does, after the sync.
     pub acks_early: bool,
     /// Whether this step leaves a short write to the run loop, instead of waking the storage's thread.
@@ -88,6 +90,7 @@ impl Persistence {
             history: HistoryRecord::default(),
             next_history_write_at: 0,
             snapshot_bytes_min: None,
+            replay_end: OpNumber(0),
             acks_early,
             defers_short_write: false,
             reads: (0, 0),
@@ -160,11 +163,21 @@ impl Persistence {
         }
     }
 
+    fn scale_snapshot_interval(&mut self, replica: &mut Replica<impl StateMachine>) {
+        (self.snapshot_bytes_min, self.replay_end) =
+            (Some(replica.config().snapshot_bytes), replica.log().last_op());
+        self.update_snapshot_interval(replica);
+    }
+
     /// Suspends snapshots while the log is smaller than the last snapshot. The storage compares the sizes,
     /// because the replica's own count restarts at each view change.
+    ///
+    /// They also wait for the replay after a restart. An earlier snapshot would replace little of the log, and
+    /// would hold an old copy of the state in memory while the replay changes it at full speed.
     fn update_snapshot_interval(&mut self, replica: &mut Replica<impl StateMachine>) {
         let Some(min) = self.snapshot_bytes_min else { return };
-        let bytes = if self.storage.is_snapshot_premature() { u64::MAX } else { min };
+        let is_premature = replica.applied() < self.replay_end || self.storage.is_snapshot_premature();
+        let bytes = if is_premature { u64::MAX } else { min };
         if bytes != replica.config().snapshot_bytes {
             replica.update_config(|config| config.snapshot_bytes = bytes);
         }
@@ -220,8 +233,7 @@ impl<M: StateMachine> Driver<M> {
         state_dirs: Option<Arc<Directories>>,
     ) {
         (self.persistence.pinned_log, self.persistence.state_dirs) = (pinned_log, state_dirs);
-        self.persistence.snapshot_bytes_min = Some(self.replica.config().snapshot_bytes);
-        self.persistence.update_snapshot_interval(&mut self.replica);
+        self.persistence.scale_snapshot_interval(&mut self.replica);
     }
 
     pub(crate) fn set_loss_window(&mut self, window: std::time::Duration) {
@@ -306,5 +318,30 @@ impl<M: StateMachine> Driver<M> {
             }
         }
         Ok(self.endpoint.flush()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use electrode::types::{ReplicaId, View};
+
+    use super::*;
+    use crate::core::log::LogEntry;
+    use crate::core::{ReplicaConfig, StoredState};
+    use crate::storage::MemoryStorage;
+    use crate::test_store::Store;
+
+    #[test]
+    fn snapshots_wait_for_the_replay_of_the_stored_log() {
+        let (view, op) = (View(0), OpNumber(1));
+        for log in [vec![], vec![LogEntry { view, first: op, last: op, payload: Default::default() }]] {
+            let has_replay = !log.is_empty();
+            let stored = StoredState::Log { view, last_normal_view: view, snapshot: None, log };
+            let mut replica =
+                Replica::<Store>::start(0, ReplicaConfig::new(ReplicaId(1), 3, 2, 5), stored).unwrap();
+            let storage = MemoryStorage::without_directory(ReplicaId(1), 5).storage;
+            Persistence::new(storage, false).scale_snapshot_interval(&mut replica);
+            assert_eq!(replica.config().snapshot_bytes == u64::MAX, has_replay);
+        }
     }
 }
