@@ -2,7 +2,6 @@
 
 use super::{Redis, cluster, common, connect, request};
 use crate::memory::memory_kib;
-use paxos_demo::lab::cluster::Cluster;
 use paxos_demo::redis::INPUT_BYTES_MAX;
 use paxos_demo::redis::wire::{ARGUMENT_BYTES_MAX, LINE_BYTES_MAX};
 use socket2::SockRef;
