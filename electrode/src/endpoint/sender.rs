@@ -73,6 +73,12 @@ impl Sender {
         }
     }
 
+    /// Returns how many more Prepares fill the current burst, or the next one if it is full.
+    fn room_in_burst(&self) -> usize {
+        BURST_MAX
+            - self.burst.as_ref().map(|burst| burst.count).filter(|count| *count < BURST_MAX).unwrap_or(0)
+    }
+
     pub fn origin(&self) -> &Origin {
         &self.origin
     }
@@ -128,17 +134,18 @@ impl Endpoint {
         self.leader.begin(*round);
         self.with_prepare(round, payload, |endpoint, (header, payload)| {
             if !endpoint.add_to_gso_batch(round, header, payload) {
-                endpoint.queue_prepares(round, &[(header, payload)]);
+                endpoint.queue_prepares(round, &[(header, payload)], 1);
             }
         });
         Ok(())
     }
 
-    /// Queues `prepares`, which together cover `round`, as one packet per target. Returns whether it used a broadcast template.
-    fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>]) -> bool {
+    /// Queues `prepares`, which together cover `round`, as one packet per target. They count as `weight` Prepares
+    /// in their burst. Returns whether it used a broadcast template.
+    fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>], weight: usize) -> bool {
         let staged = self.queue_broadcast(prepares, round.targets);
         let uses_template = !staged[0].is_empty();
-        self.join_burst(round, prepares.len(), staged);
+        self.join_burst(round, weight, staged);
         uses_template
     }
 

@@ -63,6 +63,17 @@ fn batch_arrives_as_one_packet() {
 }
 
 #[test]
+fn large_batches_share_an_ack_that_answers_a_separate_packet() {
+    require!(root);
+    let fabric = fabric(3, Family::V4);
+    let mut endpoints = gso_group(&fabric, Backend::Ebpf, true);
+    // The packets hold 16, 16, 15, 1, 15 and 1 Prepares.
+    assert_eq!(commit_and_count_packets(&fabric, &mut endpoints, &[1300; 4 * GSO_SEGMENTS_MAX]), 6);
+    let verdicts = [Verdict::DropLogged, Verdict::TxAck];
+    assert_eq!(verdicts.map(|verdict| kernel_count(&endpoints[1], verdict)), [62, 2]);
+}
+
+#[test]
 fn segmented_batch_is_logged_by_kernel() {
     require!(root);
     for (family, has_keys) in [(Family::V4, true), (Family::V6, false)] {

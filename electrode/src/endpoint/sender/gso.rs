@@ -8,15 +8,21 @@ use std::ops::Range;
 
 use zerocopy::IntoBytes;
 
-use super::{Endpoint, Round};
+use super::{BURST_MAX, Endpoint, Round};
 use crate::abi::{FLAG_ACK_LATER, FLAG_PADDED, GSO_SEGMENTS_MAX, HEADER_BYTES, Header, JUMBO_MTU};
-use crate::config::{Backend, Hook, UdpSend};
+use crate::config::{Acks, Backend, Hook, UdpSend};
 use crate::net::socket::GSO_BYTES_MAX;
 use crate::types::{OpNumber, ReplicaSet};
 
 /// At most a quarter of a datagram is padding.
 const PADDING_DIVISOR: usize = 4;
 static PADDING: [u8; JUMBO_MTU / PADDING_DIVISOR] = [0; _];
+
+/// Before a follower's kernel shortens a packet to an ack, it copies the whole packet. From this many payload bytes,
+/// that costs more than another send, so the Prepare that gets the ack is sent as a packet of its own.
+const LARGE_BATCH_BYTES: usize = 16 * 1024;
+/// Large batches share an ack until they add up to this, as TCP's segments do with GRO.
+const LARGE_BURST_BYTES: usize = 64 * 1024;
 
 /// A header and its payload.
 pub(super) type Datagram<'a> = (Header, &'a [u8]);
@@ -97,7 +103,7 @@ impl Endpoint {
             return false;
         }
         if !self.sender.gso.accepts(round, payload.len()) {
-            self.queue_gso_batch();
+            self.queue_segments(true);
         }
         let GsoBatch { segments, payloads, .. } = &mut self.sender.gso;
         segments.push(Segment {
@@ -113,20 +119,36 @@ impl Endpoint {
     /// Queues the pending batch. Call this before queueing anything else, to preserve the order.
     #[inline]
     pub(crate) fn queue_gso_batch(&mut self) {
-        if self.sender.gso.segments.is_empty() {
-            return;
+        if !self.sender.gso.segments.is_empty() {
+            self.queue_segments(false);
         }
+    }
+
+    /// Queues the pending batch, which is not empty. `more_follow` tells whether another batch has begun.
+    fn queue_segments(&mut self, more_follow: bool) {
         let mut batch = std::mem::take(&mut self.sender.gso);
         let prepares: [Datagram<'_>; GSO_SEGMENTS_MAX] = std::array::from_fn(|nth| {
             let segment = batch.segments.get(nth).unwrap_or(&batch.segments[0]);
             (segment.header, &batch.payloads[segment.payload.clone()])
         });
-        // The path MTU may have shrunk since the Prepares were added.
-        let per_packet =
-            if batch.max_payload_len() <= self.path_payload_bytes() { GSO_SEGMENTS_MAX } else { 1 };
+        let (count, bytes) = (batch.segments.len(), batch.payloads.len());
+        // The followers are assumed to acknowledge as this endpoint would.
+        let is_large =
+            bytes >= LARGE_BATCH_BYTES && self.logs_in_kernel() && self.config.acks == Acks::OnReceipt;
+        let weight = if is_large { (bytes * BURST_MAX).div_ceil(LARGE_BURST_BYTES) } else { count };
+        let per_packet = if batch.max_payload_len() > self.path_payload_bytes() {
+            // The path MTU has shrunk since the Prepares were added.
+            1
+        } else if is_large && !(more_follow && weight < self.sender.room_in_burst()) {
+            count - 1
+        } else {
+            count
+        };
         for (segments, prepares) in batch.segments.chunks(per_packet).zip(prepares.chunks(per_packet)) {
             let (first, last) = (segments[0].round, segments[segments.len() - 1].round.last);
-            if self.queue_prepares(&Round { last, ..first }, &prepares[..segments.len()])
+            // The batch counts towards its burst only at its end, so that its packets share one ack.
+            let weight = if last == batch.segments[count - 1].round.last { weight } else { 0 };
+            if self.queue_prepares(&Round { last, ..first }, &prepares[..segments.len()], weight)
                 && segments.len() > 1
             {
                 batch.in_templates.extend(segments.iter().map(|segment| (first.last, segment.round.last)));
