@@ -212,7 +212,7 @@ static __always_inline bool elec_is_cacheable(const struct elec_query_hdr *query
 
 /*
  * Builds the response to a request of `n` bytes in the scratch payload. Returns its length, or 0. Inlined, because
- * Linux 6.1 charges at least 32 bytes of stack per call, and this call chain already uses all 512.
+ * Linux 6.1 charges at least 32 bytes of stack per call, and this is the longest call chain.
  */
 static __always_inline int elec_build_response(__u32 n)
 {

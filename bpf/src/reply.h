@@ -22,10 +22,14 @@ static __always_inline void elec_reverse_headers(struct elec_frame *f, __u32 pay
 	__builtin_memcpy(f->l3.eth.h_source, mac, ETH_ALEN);
 
 	if (elec_params.ipv6) {
-		struct in6_addr addr = f->l3.v6.saddr;
+		/* Swap word by word. A whole address would take stack space in every inlined copy of this function. */
+#pragma unroll
+		for (int i = 0; i < 4; i++) {
+			__be32 word = f->l3.v6.saddr.in6_u.u6_addr32[i];
 
-		f->l3.v6.saddr = f->l3.v6.daddr;
-		f->l3.v6.daddr = addr;
+			f->l3.v6.saddr.in6_u.u6_addr32[i] = f->l3.v6.daddr.in6_u.u6_addr32[i];
+			f->l3.v6.daddr.in6_u.u6_addr32[i] = word;
+		}
 		f->l3.v6.hop_limit = ELEC_ACK_TTL;
 		f->l3.v6.payload_len = bpf_htons(bytes);
 	} else {

@@ -94,9 +94,10 @@ fn variants() -> Vec<elec_params> {
     all
 }
 
-/// Returns clang's major version, if it is installed.
+/// Returns the major version of the clang that compiled the programs, if it is installed.
 fn clang() -> Option<String> {
-    let output = Command::new("clang").arg("-dumpversion").output().ok()?;
+    let output =
+        Command::new(option_env!("ELECTRODE_CLANG").unwrap_or("clang")).arg("-dumpversion").output().ok()?;
     Some(String::from_utf8_lossy(&output.stdout).split('.').next()?.trim().to_owned())
 }
 
