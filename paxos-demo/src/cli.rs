@@ -4,6 +4,8 @@ pub mod commands;
 #[cfg(test)]
 mod tests;
 
+use std::io::{ErrorKind, Write};
+
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::admin::{key, member, recover, transfer_leader};
@@ -56,6 +58,8 @@ enum Program {
     ///
     /// The leader holds back new requests until its successor has caught up, and stays the leader if that takes too long.
     TransferLeader(transfer_leader::TransferLeaderArgs),
+    /// Print a completion script for a shell.
+    Completions { shell: clap_complete::Shell },
 }
 
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.
@@ -66,7 +70,8 @@ pub fn main() -> u8 {
     let program = program
         .mut_subcommands(crate::lab::testbed::augment)
         .mut_subcommand("simulate", |command| command.arg(crate::simulate::operator_flag()));
-    let matches = program.mut_subcommand("key", key::augment).get_matches();
+    let mut program = program.mut_subcommand("key", key::augment);
+    let matches = program.get_matches_mut();
     if let Some(member) = matches.subcommand_matches("member")
         && let Ok(request) = member::ExtraRequest::from_arg_matches(member)
     {
@@ -84,6 +89,20 @@ pub fn main() -> u8 {
             let result = recover::recover(&args).map_err(Into::into);
             commands::client_exit_code(result.map(|()| EXIT_DONE), &args.config)
         }
+        Program::Completions { shell } => print_completions(shell, &mut program),
+    }
+}
+
+fn print_completions(shell: clap_complete::Shell, program: &mut clap::Command) -> u8 {
+    // The generator would panic if the reader closed the pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, program, "paxos-demo", &mut script);
+    match std::io::stdout().write_all(&script) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            eprintln!("error: cannot write the completion script: {error}");
+            EXIT_FAILED
+        }
+        _ => EXIT_DONE,
     }
 }
 

@@ -15,7 +15,27 @@ unsafe extern "C" {
     fn mi_option_set(option: c_int, value: c_long);
 }
 
+/// Restricts a statically linked glibc to its built-in name services. It would otherwise load the modules that
+/// /etc/nsswitch.conf lists, which belong to the host's glibc and can crash in this one.
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+fn use_built_in_name_services() {
+    unsafe extern "C" {
+        fn __nss_configure_lookup(
+            database: *const std::ffi::c_char,
+            services: *const std::ffi::c_char,
+        ) -> c_int;
+    }
+    for (database, services) in
+        [(c"hosts", c"files dns"), (c"passwd", c"files"), (c"group", c"files"), (c"initgroups", c"files")]
+    {
+        // SAFETY: both arguments are C strings, and no other thread has started.
+        unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
+    }
+}
+
 fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    use_built_in_name_services();
     // By default, a thread takes over each full page in which it frees a block. With that setting, the store's
     // compaction takes new pages instead of filling the gaps, and so needs memory when there is least.
     // SAFETY: mimalloc ignores unknown options, and no other thread has started.

@@ -6,11 +6,11 @@ mod doctor;
 mod status;
 mod watch;
 
-use std::io;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 type Failure = Box<dyn std::error::Error>;
 
@@ -64,11 +64,17 @@ enum Command {
         #[arg(long)]
         kept_logs: bool,
     },
+    /// Prints a completion script for a shell.
+    Completions { shell: clap_complete::Shell },
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    match run(cli) {
+    let result = match cli.command {
+        Command::Completions { shell } => print_completions(shell),
+        _ => run(cli),
+    };
+    match result {
         Ok(code) => code,
         // The reader closed the pipe, as `head` does.
         Err(e) if e.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::BrokenPipe) => {
@@ -79,6 +85,14 @@ fn main() -> ExitCode {
             ExitCode::from(EXIT_FAILED)
         }
     }
+}
+
+fn print_completions(shell: clap_complete::Shell) -> Result<ExitCode, Failure> {
+    // The generator would panic if the reader closed the pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "elecctl", &mut script);
+    io::stdout().write_all(&script)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -107,6 +121,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
                 return Ok(ExitCode::from(EXIT_FAILED));
             }
         }
+        Command::Completions { .. } => unreachable!("`main` prints them"),
         #[cfg(not(ebpf))]
         _ => return Err("this build has no eBPF programs; build with feature `ebpf`".into()),
     }
