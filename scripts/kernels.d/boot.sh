@@ -3,7 +3,6 @@
 # A guest that says nothing for this long is lost: each test that ends is a line. (Emulation is 5 to 20 times slower than
 # the machine.)
 guest_silence_seconds_max=${GUEST_SILENCE_SECONDS_MAX:-1200}
-guest_cpu=${GUEST_CPU:-max}
 
 # Prints QEMU's accelerator. Multi-threaded emulation in QEMU 7.2 crashes kernels that patch their own code
 # (paper-notes/kernel-facts.md). Version 10 is the oldest that was tested without this fault.
@@ -14,13 +13,17 @@ guest_accel() {
     echo "${GUEST_ACCEL:-tcg,thread=$thread}"
 }
 
-# guest SERIES CONSOLE-FILE CMDLINE [ARGUMENT...]: runs the guest until it powers off, crashes or stays silent for too long.
+# guest KERNEL CONSOLE-FILE CMDLINE [ARGUMENT...]: runs the guest until it powers off, crashes or stays silent for too long.
 guest() {
-    local dir=$work/$1 console=$2 cmdline=$3 qemu silent=0 said=0 now
+    local dir=$work/$1 console=$2 cmdline=$3 qemu silent=0 said=0 now serial=ttyS0
+    local machine=(qemu-system-x86_64 -accel "$(guest_accel)" -cpu "${GUEST_CPU:-max}")
+    # Pointer authentication and scalable vectors are slow to emulate. Neoverse N1 has neither, but it lacks 16 KiB pages in QEMU.
+    [[ $1 != *arm64* ]] || machine=(qemu-system-aarch64 -accel tcg,thread=multi -machine virt -cpu neoverse-n1) serial=ttyAMA0
+    [[ $1 != *-16k ]] || machine[-1]=max,pauth=off,sve=off,sme=off
     shift 3
     : >"$console"
-    qemu-system-x86_64 -accel "$(guest_accel)" -cpu "$guest_cpu" -smp 2 -m 1536 -nodefaults -nographic -serial stdio -no-reboot \
-        -kernel "$dir/vmlinuz" -initrd "$dir/initrd" -append "console=ttyS0 panic=-1 quiet $cmdline" "$@" \
+    "${machine[@]}" -smp 2 -m 2048 -nodefaults -nographic -serial stdio -no-reboot \
+        -kernel "$dir/vmlinuz" -initrd "$dir/initrd" -append "console=$serial panic=-1 quiet $cmdline" "$@" \
         </dev/null >"$console" 2>&1 &
     qemu=$!
     # Whoever ends this script ends its guests.
@@ -42,20 +45,27 @@ guest() {
 # said CONSOLE-FILE: what is meant for us.
 said() { tr -d '\r' <"$1" | sed -n 's/^.*@@ //p'; }
 
-# boot_one SERIES: the selection; fails if anything in it did, or if the guest did not get to its end.
+# boot_one KERNEL NAME CMDLINE [ARGUMENT...]: runs one guest, and keeps its results in target/kernels/KERNEL/NAME.said.
+# Fails if a test did, or if the guest did not finish.
 boot_one() {
-    # What --only says is no row of the table.
-    local dir=$work/$1 name=console
-    [ -z "$only" ] || name=console-only
-    rm -f "$dir/$name" "$dir/${name/console/said}"
-    guest "$1" "$dir/$name" "${only:+elec_only=$only}"
-    said "$dir/$name" >"$dir/${name/console/said}.now"
-    grep -E '^(backend|because|hooks|result|VERIFIED|skipped|lost)' "$dir/${name/console/said}.now" | sed 's/^/   /'
-    mv "$dir/${name/console/said}.now" "$dir/${name/console/said}"
-    if ! grep -q '^end' "$dir/${name/console/said}"; then
+    local log=$work/$1/$2
+    rm -f "$log.said"
+    guest "$1" "$log.console" "${@:3}"
+    said "$log.console" >"$log.said"
+    grep -E '^(backend|because|hooks|result|VERIFIED|skipped|lost)' "$log.said" | sed 's/^/   /'
+    if ! grep -q '^end' "$log.said"; then
         echo "   the guest did not finish; its last output:"
-        tail -n 20 "$dir/$name"
+        tail -n 20 "$log.console"
         return 1
     fi
-    ! grep -qE '^result [^ ]+ FAILED' "$dir/${name/console/said}"
+    ! grep -qE '^result [^ ]+ FAILED' "$log.said"
+}
+
+# boot_nics KERNEL DRIVER: a guest with three such NICs on one hub.
+boot_nics() {
+    local devices=() i
+    for i in 0 1 2; do
+        devices+=(-netdev "hubport,id=n$i,hubid=0" -device "$2,netdev=n$i,mac=52:54:00:00:00:0$i,romfile=")
+    done
+    boot_one "$1" "$2" "elec_nics=$2" -machine q35 "${devices[@]}"
 }

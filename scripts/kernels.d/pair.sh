@@ -1,7 +1,7 @@
 # Two guests on a cable: a group across two kernels.
 
 # pair_name FIRST SECOND: where in target/kernels its consoles lie.
-pair_name() { echo "pair-$1-$2"; }
+pair_name() { echo "pair-$1+$2"; }
 
 # boot_pair FIRST SECOND: replica 0 on the first, which leads and then loses its power; replicas 1 and 2 on the second,
 # with a device each. Each device has several queues and is a tap on a bridge, in a network namespace that goes away with
@@ -27,7 +27,7 @@ boot_pair() {
         # processor to send with.
         nic() {
             echo "-netdev tap,id=n$1,ifname=tap$1,script=no,downscript=no,queues=4,vhost=off" \
-                "-device virtio-net-pci,mq=on,vectors=10,guest_tso4=off,guest_tso6=off,guest_ufo=off,guest_ecn=off,netdev=n$1,mac=52:54:00:00:00:0$1"
+                "-device virtio-net-pci,mq=on,vectors=10,guest_tso4=off,guest_tso6=off,guest_ufo=off,guest_ecn=off,romfile=,netdev=n$1,mac=52:54:00:00:00:0$1"
         }
         for i in 0 1 2; do
             ip tuntap add dev tap$i mode tap multi_queue
@@ -51,7 +51,7 @@ boot_pair() {
 pair_passed() {
     local said name
     said=$work/$(pair_name "$1" "$2")/said
-    for name in '0 result leader' '1 result followers' '1 result load' '1 result takeover'; do
+    for name in '0 result leader' '1 result followers' '1 result load' '1 result takeover' {0,1}' result exchange'; do
         grep -q "^$name ok" "$said" || return 1
     done
     ! grep -q FAILED "$said"
