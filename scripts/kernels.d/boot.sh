@@ -65,7 +65,9 @@ boot_one() {
 boot_nics() {
     local devices=() i
     for i in 0 1 2; do
-        devices+=(-netdev "hubport,id=n$i,hubid=0" -device "$2,netdev=n$i,mac=52:54:00:00:00:0$i,romfile=")
+        # The virtual functions of an igb need a bus of their own.
+        devices+=(-device "pcie-root-port,id=bus$i,chassis=$((i + 1))")
+        devices+=(-netdev "hubport,id=n$i,hubid=0" -device "$2,bus=bus$i,netdev=n$i,mac=52:54:00:00:00:0$i,romfile=")
     done
     boot_one "$1" "$2" "elec_nics=$2" -machine q35 "${devices[@]}"
 }

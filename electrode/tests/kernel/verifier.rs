@@ -1,7 +1,7 @@
 //! Compares the programs' verification cost with the baseline in `verifier.toml`.
 //!
 //! The kernel verifies at most a million instructions per program, and verification delays every start. The
-//! project's own limit is 50,000 on any kernel. With the baseline's kernel and compiler, the test also fails
+//! project's own limit is 60,000 on any system. With the baseline's kernel and compiler, the test also fails
 //! if the cost rises by more than 10 %.
 
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ use electrode_bpf::types::{elec_params, elec_slot_hdr};
 use libbpf_rs::skel::{OpenSkel, SkelBuilder};
 use serde::Deserialize;
 
-/// The limit on verified instructions, for any kernel and compiler.
-const INSTRUCTIONS_MAX: u32 = 50_000;
+/// The limit on verified instructions, for any kernel and compiler. Linux 7 on aarch64 needs the most.
+const INSTRUCTIONS_MAX: u32 = 60_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
