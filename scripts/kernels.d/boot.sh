@@ -13,7 +13,7 @@ guest_accel() {
     echo "${GUEST_ACCEL:-tcg,thread=$thread}"
 }
 
-# guest KERNEL CONSOLE-FILE CMDLINE [ARGUMENT...]: runs the guest until it powers off, crashes or stays silent for too long.
+# guest KERNEL CONSOLE-FILE CMDLINE [ARGUMENT...]: runs the guest until it powers off, crashes, hangs or stays silent for too long.
 guest() {
     local dir=$work/$1 console=$2 cmdline=$3 qemu silent=0 said=0 now serial=ttyS0
     local machine=(qemu-system-x86_64 -accel "$(guest_accel)" -cpu "${GUEST_CPU:-max}")
@@ -23,7 +23,7 @@ guest() {
     shift 3
     : >"$console"
     "${machine[@]}" -smp 2 -m 2048 -nodefaults -nographic -serial stdio -no-reboot \
-        -kernel "$dir/vmlinuz" -initrd "$dir/initrd" -append "console=$serial panic=-1 quiet $cmdline" "$@" \
+        -kernel "$dir/vmlinuz" -initrd "$dir/initrd" -append "console=$serial panic=-1 sysctl.kernel.hung_task_panic=1 quiet $cmdline" "$@" \
         </dev/null >"$console" 2>&1 &
     qemu=$!
     # Whoever ends this script ends its guests.
