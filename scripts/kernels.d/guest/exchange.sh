@@ -1,47 +1,59 @@
 # shellcheck shell=bash
-# Two guests open each other's data directory and backup, which tests these formats across kernels and CPU architectures.
+# Two guests open each other's data directories and backup, which tests these formats across kernels and CPU architectures.
+# Each has a group of its own on loopback, in the current directory: a voter, and a learner that joins by a snapshot.
 
-# These functions work on a group of one member in the current directory.
-alone() { timeout 300 paxos-demo "$@"; }
-start_alone() {
-    printf '%s\n' 'group = 2' 'durability = "disk"' 'replicas = [{ index = 0, address = "127.0.0.1:7200" }]' \
+local_group() { timeout 300 paxos-demo "$@"; }
+
+configure_group() {
+    printf '%s\n' 'group = 2' 'durability = "disk"' '[[replicas]]' 'index = 0' 'address = "127.0.0.1:7200"' \
         '[timeouts]' 'request_timeout_ms = 120000' 'leader_timeout_ms = 5000' >cluster.toml
-    paxos-demo replica --id 0 --data-dir data --backend udp "$@" >log 2>&1 &
-    replica=$!
-    retry 60 alone client status >/dev/null 2>&1
 }
-stop_alone() { kill -INT "$replica" && wait "$replica"; }
-has_snapshot() { compgen -G 'data/snapshot-*' >/dev/null; }
-fill_log() { alone load --clients 4 --payload-bytes 500000 --reads 0 --seconds 5 >/dev/null && has_snapshot; }
-has_keys() { [ "$(alone client get in-snapshot)" = early ] && [ "$(alone client get in-log)" = late ]; }
 
-# The second half of the digest covers the stored keys and values.
-contents_digest() { alone client status | grep -oE 'digest [0-9a-f]+' | cut -c 24-; }
+# start_member ID [OPTION...]
+start_member() {
+    paxos-demo replica --id "$1" --data-dir "data$1" --backend udp "${@:2}" >>log 2>&1 &
+    members+=($!)
+}
+
+stop_members() { kill -INT "${members[@]}" && wait "${members[@]}" && members=(); }
+is_compacted() { local_group client status --json | grep '"log_bytes":0,' >/dev/null; }
+has_snapshot() { compgen -G 'data1/snapshot-*' >/dev/null; }
+has_keys() { [ "$(local_group client get in-snapshot)" = early ] && [ "$(local_group client get in-log)" = late ]; }
+
+# The second half of a digest covers the stored keys and values.
+contents_digests() { local_group client status | grep -oE 'digest [0-9a-f]+' | cut -c 24-; }
+
+# has_contents MEMBERS
+has_contents() { [ "$(contents_digests | grep -cxF "$(cat digest)")" = "$1" ]; }
 
 create_data() {
-    mkdir /tmp/own && cd /tmp/own && start_alone --bootstrap &&
-        alone client put in-snapshot early && retry 40 fill_log && alone client put in-log late &&
-        contents_digest >digest && [ -s digest ] && alone backup backup && stop_alone
+    mkdir /tmp/own && cd /tmp/own && configure_group && start_member 0 --bootstrap &&
+        local_group client put in-snapshot early && retry 60 is_compacted &&
+        local_group member add 1 127.0.0.1:7201 --learner && start_member 1 --bootstrap &&
+        retry 120 has_snapshot && local_group client put in-log late && local_group backup backup &&
+        contents_digests | head -n 1 >digest && retry 60 has_contents 2 && stop_members
 }
 
 receive_data() { nc "$1" 7300 </dev/null 2>/dev/null | tar -x 2>/dev/null && [ -e digest ]; }
 
 open_data() {
-    start_alone && has_keys && [ "$(contents_digest)" = "$(cat digest)" ] && stop_alone && rm -r data &&
-        start_alone --bootstrap && alone restore backup && has_keys && [ "$(contents_digest)" = "$(cat digest)" ] && stop_alone
+    start_member 0 && start_member 1 && has_keys && retry 60 has_contents 2 && stop_members && rm -r data? &&
+        configure_group && start_member 0 --bootstrap && retry 60 local_group client status && local_group restore backup &&
+        has_keys && has_contents 1 && stop_members
 }
 
 # exchange_data PEER-ADDRESS
 exchange_data() (
-    create_data || { cat log && say exchange FAILED "cannot create a data directory and a backup" && exit; }
-    nc -l -p 7300 -e tar -c data backup digest &
+    members=()
+    create_data || { cat log && say exchange FAILED "cannot create the data directories and a backup" && exit; }
+    nc -l -p 7300 -e tar -c cluster.toml data0 data1 backup digest &
     local sender=$!
     mkdir /tmp/other && cd /tmp/other || exit
     if retry 900 receive_data "$1" && open_data; then
-        say exchange ok "opened the other guest's snapshot, log and backup"
+        say exchange ok "opened the other guest's snapshot, logs and backup"
     else
         cat log
-        say exchange FAILED "cannot open the other guest's data directory or backup"
+        say exchange FAILED "cannot open the other guest's data directories or backup"
     fi
     wait $sender
 )
