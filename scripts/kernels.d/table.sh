@@ -1,7 +1,7 @@
 # What the guests said, as docs/platforms.md shows it between its `kernels`, `compilers` and `nics` marks.
 
 # Both read the file $said.
-cell() { sed -n "s/^$1 //p" "$said" | head -n 1; }
+cell() { sed -n "s|^$1 ||p" "$said" | head -n 1; }
 print_tests() {
     local passed failed skipped
     passed=$(sed -n 's/^result .* ok \([0-9]*\) passed.*/\1/p' "$said" | awk '{ n += $1 } END { print n + 0 }')
