@@ -46,6 +46,7 @@ run_without_libraries() {
     # shellcheck disable=SC2016 # the inner shell expands these
     timeout --signal KILL 120 unshare --net --mount --pid --fork --kill-child --mount-proc="$root/proc" bash -ec '
         ip link set lo up
+        for device in null random urandom; do touch "$1/dev/$device" && mount --bind "/dev/$device" "$1/dev/$device"; done
         server=(chroot "$1" ${2:+"/bin/$2"} /bin/paxos-demo)
         "${server[@]}" replica --id 0 --data-dir /data --bootstrap --backend udp --user electrode >/dev/null &
         until "${server[@]}" client put greeting hello 2>/dev/null; do kill -0 $! && sleep 0.1 || exit 1; done
