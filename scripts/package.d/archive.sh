@@ -31,6 +31,7 @@ write_completions() {
             "${@:2}" "$1/bin/$program" completions zsh >"$1/share/zsh/site-functions/_$program" &&
             "${@:2}" "$1/bin/$program" completions fish >"$1/share/fish/vendor_completions.d/$program.fish" || return
     done
+    grep -q transfer-leader "$1/share/bash-completion/completions/paxos-demo"
 }
 
 # run_without_libraries DIRECTORY [EMULATOR]: the server must resolve a host name and a user in a root that has no libraries,

@@ -60,6 +60,11 @@ pub(crate) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> Resul
             reason: "another XDP program is already attached to this interface".into(),
             hint: "use the hook `tc`, which can share the interface".into(),
         },
+        Some(libc::EINVAL | libc::ERANGE | libc::EOPNOTSUPP) if !generic => Error::Kernel {
+            what: "attach to native XDP".into(),
+            reason: e.to_string(),
+            hint: "the driver does not support this hook, or not with this MTU: use the hook `tc`".into(),
+        },
         _ => attach_error(if generic { "attach to generic XDP" } else { "attach to native XDP" }, &e),
     })
 }
