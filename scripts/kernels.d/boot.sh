@@ -17,7 +17,7 @@ guest_accel() {
 guest() {
     local dir=$work/$1 console=$2 cmdline=$3 qemu silent=0 said=0 now serial=ttyS0
     local machine=(qemu-system-x86_64 -accel "$(guest_accel)" -cpu "${GUEST_CPU:-max}")
-    # Pointer authentication and scalable vectors are slow to emulate. Neoverse N1 has neither, but it lacks 16 KiB pages in QEMU.
+    # These CPUs leave out pointer authentication and scalable vectors, which are slow to emulate.
     [[ $1 != *arm64* ]] || machine=(qemu-system-aarch64 -accel tcg,thread=multi -machine virt -cpu neoverse-n1) serial=ttyAMA0
     [[ $1 != *-16k ]] || machine[-1]=max,pauth=off,sve=off,sme=off
     shift 3
