@@ -6,15 +6,14 @@ fn adapts_to_lower_mtu(backend: BackendChoice) {
     let mut cluster = start(virtual_hosts(MEMBERS, backend));
     let is_fast = |acks: u64| backend == BackendChoice::Udp || covers_most_writes(acks);
     let mut client = cluster.client().unwrap();
-    assert!(is_fast(write_and_verify(&cluster, &mut client, 1)));
+    wait_until("the fast path", || is_fast(write_and_verify(&cluster, &mut client, 1)));
     let leader = leader(&cluster);
 
     // Lower the MTU of one follower, then of the leader, then of the other follower.
     for (round, host) in [(leader + 1) % MEMBERS, leader, (leader + 2) % MEMBERS].into_iter().enumerate() {
         under_load(cluster.client().unwrap(), || ip(&cluster, host, "link set eth0 mtu 1400"));
-        write_and_verify(&cluster, &mut client, 2 + round as u8);
-        let acks = write_and_verify(&cluster, &mut client, 12 + round as u8);
-        assert!(is_fast(acks), "host {host} has another MTU: {acks} acks");
+        // A follower that has missed a Prepare stays in user space until it has caught up.
+        wait_until("the fast path", || is_fast(write_and_verify(&cluster, &mut client, 2 + round as u8)));
         // Also write with a new client, which does not know the path MTU yet. The value needs two full-size
         // fragments and a short one.
         cluster.client().unwrap().put(b"in parts", &[7; 3000]).unwrap();
@@ -24,8 +23,7 @@ fn adapts_to_lower_mtu(backend: BackendChoice) {
         under_load(cluster.client().unwrap(), || restart(&mut cluster, id));
         write_and_verify(&cluster, &mut client, 20 + id as u8);
     }
-    let acks = write_and_verify(&cluster, &mut client, 30);
-    assert!(is_fast(acks), "{acks} acks");
+    wait_until("the fast path", || is_fast(write_and_verify(&cluster, &mut client, 30)));
 }
 
 over_both_backends!(adapts_to_lower_mtu);
