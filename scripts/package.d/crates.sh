@@ -87,7 +87,7 @@ test_minimum_rust() (
     fi
     rustc --version | grep "^rustc $minimum\." || return
     new_dependent minimum packages "${crates[@]}" &&
-        cargo add --quiet "electrode-raft@=$version" --features tokio && cargo check --quiet &&
+        cargo check --quiet --features electrode-raft/tokio &&
         new_dependent minimum-prost packages electrode-raft-prost && cargo check --quiet
 )
 
