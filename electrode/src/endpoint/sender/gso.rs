@@ -16,7 +16,7 @@ use crate::types::{OpNumber, ReplicaSet};
 
 /// At most a quarter of a datagram is padding.
 const PADDING_DIVISOR: usize = 4;
-static PADDING: [u8; JUMBO_MTU / PADDING_DIVISOR] = [0; _];
+static PADDING: [u8; JUMBO_MTU / PADDING_DIVISOR] = [0; JUMBO_MTU / PADDING_DIVISOR];
 
 /// Before a follower's kernel shortens a packet to an ack, it copies the whole packet. From this many payload bytes,
 /// that costs more than another send, so the Prepare that gets the ack is sent as a packet of its own.
