@@ -97,12 +97,11 @@ same_verdicts! {
     TxTail = ELEC_TX_TAIL,
 }
 
-/// Words in a read cache entry, for the query and the response.
-pub(super) const CACHE_ENTRY_WORDS: usize =
-    1 + (read_cache::QUERY_BYTES_MAX + read_cache::RESPONSE_BYTES_MAX) / 8;
-const _: () = assert!(
-    size_of::<c::elec_cache_entry>() == offset_of!(c::elec_cache_entry, words) + 8 * CACHE_ENTRY_WORDS
-);
+// A read cache entry ends with the words that hold the query and the response.
+const _: () = {
+    let words = 1 + (read_cache::QUERY_BYTES_MAX + read_cache::RESPONSE_BYTES_MAX) / 8;
+    assert!(size_of::<c::elec_cache_entry>() == offset_of!(c::elec_cache_entry, words) + 8 * words);
+};
 
 pub(super) const SLOT_HEADER_BYTES: usize = size_of::<c::elec_slot_hdr>();
 const _: () = assert!(SLOT_HEADER_BYTES == abi::SLOT_HEADER_BYTES);
