@@ -97,7 +97,9 @@ fn print_completions(shell: clap_complete::Shell, program: &mut clap::Command) -
     // The generator would panic if the reader closed the pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, program, "paxos-demo", &mut script);
-    match std::io::stdout().write_all(&script) {
+    // For bash, clap_complete 4.6 escapes the hyphen in the program's name in two ways, so no subcommand would match.
+    let script = String::from_utf8_lossy(&script).replace("paxos__subcmd__demo", "paxos__demo");
+    match std::io::stdout().write_all(script.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             eprintln!("error: cannot write the completion script: {error}");
             EXIT_FAILED

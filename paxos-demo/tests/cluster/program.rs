@@ -6,7 +6,7 @@ use paxos_demo::lab::cluster::ready::ReadyFile;
 use paxos_demo::message;
 use paxos_demo::store::COMMAND_HEADER_BYTES;
 use std::fs::File;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::fd::FromRawFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -41,6 +41,27 @@ fn supervisor(flags: &[&str], temp: &Path, stdout: impl Into<Stdio>) -> (KillOnD
 
 fn read_ready_file(path: &Path) -> Option<ReadyFile> {
     Some(serde_json::from_slice(&std::fs::read(path).ok()?).unwrap())
+}
+
+#[test]
+fn bash_completes_subcommands_and_their_options() {
+    let script = String::from_utf8(run(&["completions", "bash"]).stdout).unwrap();
+    for (line, expected) in [
+        ("repl", "replica"),
+        ("replica --data-d", "--data-dir"),
+        ("member li", "list"),
+        ("transfer-leader --conf", "--config"),
+    ] {
+        let complete = format!(
+            r#"source /dev/stdin; COMP_WORDS=(paxos-demo {line}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))
+            _paxos__demo paxos-demo "${{COMP_WORDS[-1]}}" "${{COMP_WORDS[-2]}}"; echo "${{COMPREPLY[@]}}""#
+        );
+        let mut bash = Command::new("bash");
+        let mut bash =
+            bash.args(["-c", &complete]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        bash.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
+        assert_eq!(String::from_utf8(bash.wait_with_output().unwrap().stdout).unwrap().trim(), expected);
+    }
 }
 
 #[test]
