@@ -24,15 +24,15 @@ pub struct LinkArgs {
     #[arg(long, help_heading = LINKS_HEADING, value_name = "MS", default_value_t, allow_negative_numbers = true,
           value_parser = |text: &str| number_in_range(text, 0.0..=250.0))]
     rtt_ms: f64,
-    /// Packet loss in each direction.
+    /// Packet loss in each direction (0 to 50).
     #[arg(long, help_heading = LINKS_HEADING, value_name = "PERCENT", default_value_t, allow_negative_numbers = true,
           value_parser = |text: &str| number_in_range(text, 0.0..=50.0))]
     loss_percent: f64,
-    /// Rate at which each replica can send to all others together, in Mbit/s [default: unlimited].
+    /// Rate at which each replica can send to all others together, in Mbit/s (0.1 to 100000) [default: unlimited].
     #[arg(long, help_heading = LINKS_HEADING, value_name = "MBIT", allow_negative_numbers = true,
           value_parser = |text: &str| number_in_range(text, 0.1..=100_000.0))]
     link_mbit: Option<f64>,
-    /// Size of the tail-drop queue in front of that limit, in kB [default: 1000].
+    /// Size of the tail-drop queue in front of that limit, in kB (2 to 100000) [default: 1000].
     #[arg(long, help_heading = LINKS_HEADING, value_name = "KB", requires = "link_mbit", allow_negative_numbers = true,
           value_parser = |text: &str| number_in_range(text, 2.0..=100_000.0))]
     queue_kb: Option<f64>,

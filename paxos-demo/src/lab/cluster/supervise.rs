@@ -167,7 +167,8 @@ impl Supervisor {
             self.poll_replicas()?;
             self.handle_restart_request(stop);
             if self.down.iter().all(|down| matches!(down, Some(Down::Permanently))) {
-                return Err(ClusterError::system("continue")(io::Error::other("all replicas have exited")));
+                let cause = "all replicas have exited; repeat this command to start the group again";
+                return Err(ClusterError::system("continue")(io::Error::other(cause)));
             }
         }
         println!("Stopping ...");
