@@ -48,7 +48,9 @@ run_without_libraries() {
     timeout --signal KILL 120 unshare --net --mount --pid --fork --kill-child --mount-proc="$root/proc" bash -ec '
         ip link set lo up
         for device in null random urandom; do touch "$1/dev/$device" && mount --bind "/dev/$device" "$1/dev/$device"; done
-        server=(chroot "$1" ${2:+"/bin/$2"} /bin/paxos-demo)
+        server=(chroot "$1" /bin/paxos-demo)
+        # The server cannot drop the privileges of a thread of the emulator, so the emulator starts without any.
+        [ $# = 1 ] || server=(setpriv --no-new-privs chroot --userspec=65534:65534 "$1" "/bin/$2" /bin/paxos-demo)
         "${server[@]}" replica --id 0 --data-dir /data --bootstrap --backend udp --user electrode >/dev/null &
         until "${server[@]}" client put greeting hello 2>/dev/null; do kill -0 $! && sleep 0.1 || exit 1; done
         [ "$("${server[@]}" client get greeting)" = hello ]
