@@ -5,6 +5,8 @@
 
 #[path = "../../../examples/sqlite/database.rs"]
 mod database;
+#[path = "../../../examples/sqlite/digest.rs"]
+mod digest;
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -12,8 +14,8 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use electrode_replica::{Durability, Group, MachineError, RawNode};
-use serde_json::json;
+use database::{Database, Response};
+use electrode_replica::{Durability, Group, MachineError, Node};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -28,7 +30,7 @@ const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789a
 /// A running system under test. In the replicated systems, the first list element is the leader.
 #[derive(Clone)]
 enum System {
-    Electrode(Vec<RawNode>),
+    Electrode(Vec<Node<Database>>),
     Hiqlite(Vec<hiqlite::Client>),
     Sqlite(mpsc::Sender<oneshot::Sender<()>>),
 }
@@ -37,10 +39,10 @@ impl System {
     async fn electrode(dir: &Path) -> Result<Self, MachineError> {
         let mut group = Group::loopback(3)?;
         group.durability = Durability::Disk;
-        let builder = |id| RawNode::on_disk(group.clone(), id, database::Database::open);
+        let builder = |id| Node::on_disk(group.clone(), id, Database::open);
         let start = |id: u8| builder(id).data_dir(dir.join(id.to_string())).bootstrap(true).start();
         let mut nodes = (0..3).map(start).collect::<Result<Vec<_>, _>>()?;
-        nodes[0].write(json!([[CREATE]]).to_string().into()).await?;
+        nodes[0].write(vec![vec![CREATE.into()]]).await?;
         let leader = nodes[0].status().leader.ok_or("no leader")?;
         nodes.swap(0, leader.into());
         Ok(Self::Electrode(nodes))
@@ -99,7 +101,8 @@ impl System {
     async fn insert(&self) -> Result<(), MachineError> {
         match self {
             Self::Electrode(nodes) => {
-                assert_eq!(nodes[0].write(json!([[INSERT, VALUE]]).to_string().into()).await?, b"[[]]")
+                let response = nodes[0].write(vec![vec![INSERT.into(), VALUE.into()]]).await?;
+                assert!(matches!(response, Response::Rows(_)))
             }
             Self::Hiqlite(clients) => assert_eq!(clients[0].execute(INSERT, vec![VALUE.into()]).await?, 1),
             Self::Sqlite(requests) => {
