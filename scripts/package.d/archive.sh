@@ -11,7 +11,7 @@ copy_licences() {
         source=$(compgen -G "${CARGO_HOME:-$HOME/.cargo}/registry/src/*/$name-${crate_version#v}" | head -n 1)
         mkdir -p "$2/crates/$name-${crate_version#v}"
         # The subdirectories have the licences of bundled C libraries.
-        (cd "${source:?no source of $name}" && find . -type f -iregex '.*/\(licen[cs]e\|copying\|copyright\|notice\)[^/]*' \
+        (cd "${source:?no source of $name}" && find . -type f ! -path '*/.github/*' -iregex '.*/\(licen[cs]e\|copying\|copyright\|notice\)[^/]*' \
             -exec cp --parents -t "$2/crates/$name-${crate_version#v}" {} +) || return
     done <"$2/crates.txt"
     find "$2/crates" -type d -empty -delete
