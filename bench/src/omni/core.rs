@@ -1,11 +1,10 @@
 //! One member of an OmniPaxos group: the library's node, its transport and the store. The caller provides the clock.
 
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use electrode::WakePolicy;
-use electrode::config::{Backend, EndpointConfig};
+use electrode::config::Backend;
 use electrode::cpu_yield::CpuYield;
 use electrode::transport::{Config, Durability, Incoming, Transport};
 use electrode::types::ReplicaSet;
@@ -47,7 +46,8 @@ pub struct Core {
 }
 
 impl Core {
-    pub fn open(endpoint: EndpointConfig, dir: &Path) -> Result<Self> {
+    pub fn open(mut config: Config) -> Result<Self> {
+        let endpoint = &config.endpoint;
         let (me, nodes) = (endpoint.me, (1..=endpoint.members.len() as u64).collect());
         let server = ServerConfig {
             pid: u64::from(me.0) + 1,
@@ -62,7 +62,6 @@ impl Core {
         let cluster = ClusterConfig { configuration_id: 1, nodes, ..ClusterConfig::default() };
         let paxos = cluster.build_for_server(server, MemoryStorage::default())?;
         let fast_path = (endpoint.backend == Backend::Ebpf).then(|| FastPath::new(endpoint.peers()));
-        let mut config = Config::new(endpoint, dir);
         config.durability = Durability::Memory;
         let transport = Transport::open(config)?;
         let frontend = Frontend::new(me, transport.endpoint().payload_bytes_max());

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use electrode::config::{Backend, UdpSend};
+use electrode::transport::Config;
 
 use super::core::Core;
 use crate::harness::{Process, Result};
@@ -14,7 +15,7 @@ const TICK: Duration = Duration::from_millis(100);
 
 /// Runs a node until SIGTERM or SIGINT.
 pub fn run(process: Process) -> Result<()> {
-    let mut core = Core::open(process.endpoint.clone(), &process.dir)?;
+    let mut core = Core::open(Config::new(process.endpoint.clone(), &process.dir))?;
     let commit_delay = Duration::from_millis(process.cluster.timeouts.commit_notice_delay_ms);
     // Plain sockets return one datagram per poll, so poll repeatedly to let requests be batched.
     let polls = if process.endpoint.backend == Backend::Udp(UdpSend::Sendto) { POLL_BUDGET } else { 1 };

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use electrode::config::EndpointConfig;
 use electrode::transport::PeerState;
 use electrode::types::ReplicaId;
 
@@ -17,12 +18,15 @@ struct Member {
 
 impl Member {
     fn new(testbed: &Testbed, me: u8) -> Self {
-        let config = EndpointConfig {
+        let endpoint = EndpointConfig {
             backend: Backend::Ebpf,
             ..EndpointConfig::new(testbed.members(), ReplicaId(me))
         };
         let dir = tempfile::tempdir().unwrap();
-        Self { core: testbed.on_host(me.into(), || Core::open(config, dir.path()).unwrap()), _dir: dir }
+        let mut config = Config::new(endpoint, dir.path());
+        // A member that a test does not step must not time out by accident.
+        config.peer_timeout = Duration::MAX;
+        Self { core: testbed.on_host(me.into(), || Core::open(config).unwrap()), _dir: dir }
     }
 
     fn propose(&mut self) {
@@ -76,7 +80,8 @@ fn run_until_applied(members: &mut [Member]) {
     let start = Instant::now();
     while members.iter().any(|member| member.applied() < members[0].core.paxos.get_accepted_idx()) {
         members.iter_mut().for_each(|member| member.step(None));
-        assert!(start.elapsed().as_secs() < 30, "only {} are decided", members[0].applied());
+        let applied = members.iter().map(Member::applied);
+        assert!(start.elapsed().as_secs() < 30, "the members have applied {:?}", applied.collect::<Vec<_>>());
     }
 }
 
@@ -86,14 +91,16 @@ fn lagging_follower_catches_up_without_resync() {
     let testbed = Testbed::new(MEMBERS);
     let Some(mut members) = group(&testbed) else { return };
     members[2].core.transport.freeze().unwrap();
-    // The leader excludes a follower that acknowledges nothing for 2.6 s, so a slow machine must stop earlier.
-    let start = Instant::now();
-    for _ in (0..9000).take_while(|_| start.elapsed().as_millis() < 1500) {
+    for _ in 0..9000 {
         members[0].propose();
-        members[..2].iter_mut().for_each(|member| member.step(None));
+        // The leader does not poll, because that runs the retransmission timer, which would exclude the follower.
+        members[0].core.transport.count_acks();
+        members[0].core.step().unwrap();
+        members[0].core.send(true).unwrap();
+        members[1].step(None);
         members[2].core.poll().unwrap();
     }
-    assert!(members[2].applied() < 100);
+    assert_eq!(members[0].core.transport.peer_state(ReplicaId(2)), PeerState::Joined { matched: 1 });
     // Without ticks, the library cannot ask for a resync.
     run_until_applied(&mut members);
 }
