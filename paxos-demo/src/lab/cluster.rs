@@ -21,6 +21,7 @@ pub mod xdp_ports;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::ops::RangeInclusive;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -59,6 +60,9 @@ const KEY_FILE: &str = "keys.toml";
 const CLIENT_KEY_FILE: &str = "clients.toml";
 /// How long a group may take to start. An idle machine needs only milliseconds.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long one status query waits while the group starts. The timeout is short at first, so that a replica's exit is
+/// noticed early. It doubles after each missing reply, because a late reply does not count for the next query.
+const READY_QUERY_TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(3);
 /// How long a graceful stop may take, including the wait until it is safe.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -261,15 +265,17 @@ impl Cluster {
     /// Waits until every replica is in normal operation. Fails if one exits.
     pub fn await_ready(&mut self, timeout: Duration, stop: &Stop) -> Result<(), ClusterError> {
         let start = Instant::now();
-        let mut client = self.client()?;
+        let (mut client, mut query_timeout) = (self.client()?, *READY_QUERY_TIMEOUT.start());
         loop {
             if stop.requested() {
                 return Err(ClusterError::Interrupted);
             }
             self.check_alive()?;
-            let statuses = client
-                .statuses(Duration::from_millis(200))
-                .map_err(ClusterError::system("query the status"))?;
+            let statuses =
+                client.statuses(query_timeout).map_err(ClusterError::system("query the status"))?;
+            if statuses.iter().any(Option::is_none) {
+                query_timeout = (2 * query_timeout).min(*READY_QUERY_TIMEOUT.end());
+            }
             let not_ready = statuses.iter().position(|status| !status.as_ref().is_some_and(is_ready));
             let Some(first_not_ready) = not_ready else { return Ok(()) };
             if start.elapsed() > timeout {

@@ -34,6 +34,22 @@ fn rejoin_respects_link_rate_limit() {
     assert!(text.contains("Raw disk"), "{text}");
 }
 
+/// An overloaded or emulated machine delays status replies as this link does.
+#[test]
+#[cfg(feature = "ebpf")]
+fn group_with_slow_status_replies_becomes_ready() {
+    const REPLICAS: usize = 3;
+    require_root!();
+    let mut cluster = start(virtual_hosts(REPLICAS, BackendChoice::Udp));
+    let faults = cluster.fabric().unwrap().faults().unwrap();
+    let delay = std::time::Duration::from_millis(300);
+    faults.set_delay(delay..=delay);
+    // The last host runs the clients.
+    faults.set(0, REPLICAS, &electrode::fabric::LinkFaults { delay: 1.0, ..Default::default() }).unwrap();
+    await_ready(&mut cluster);
+    assert!(faults.counts().unwrap().released > 0);
+}
+
 #[test]
 fn bad_options_are_usage_errors() {
     for (line, expected) in [
