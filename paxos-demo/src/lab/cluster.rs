@@ -58,8 +58,8 @@ const PORT: u16 = 7100;
 const KEY_FILE: &str = "keys.toml";
 /// The client key file. If it exists next to the key file, the replicas require clients to authenticate with it.
 const CLIENT_KEY_FILE: &str = "clients.toml";
-/// How long a group may take to start. An idle machine needs only milliseconds.
-const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a group may take to start. On a busy emulated machine, the kernel needs over a minute to verify the programs.
+const READY_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long one status query waits while the group starts. The timeout is short at first, so that a replica's exit is
 /// noticed early. It doubles after each missing reply, because a late reply does not count for the next query.
 const READY_QUERY_TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(200)..=Duration::from_secs(3);
