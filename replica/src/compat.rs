@@ -193,6 +193,11 @@ pub(crate) mod core_plant {
     };
 }
 
+// Earlier releases implement `Drop` for this type. A field's own `Drop` unlocks the directory.
+impl Drop for crate::storage::files::RealFiles {
+    fn drop(&mut self) {}
+}
+
 #[doc(hidden)]
 #[rustfmt::skip]
 impl<N> Builder<N> {
