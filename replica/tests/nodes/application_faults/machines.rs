@@ -83,30 +83,49 @@ impl FailpointId {
 
 const MESSAGES: [&str; 2] = ["request", "response"];
 
-/// A request (`KIND` 0) or response (`KIND` 1): its failpoint, a number, and whether dropping it triggers the
-/// failpoint. The flag is set only on the member's copy, so that the client's copy drops harmlessly.
-pub struct Message<const KIND: usize>(pub FailpointId, pub u64, pub bool);
+/// A request (`KIND` 0) or response (`KIND` 1).
+///
+/// A response must be the same on all members. Otherwise the faulty member diverges, and backups avoid it.
+pub struct Message<const KIND: usize> {
+    /// The failpoint that the client chose. A response repeats that of its request.
+    client_point: FailpointId,
+    pub number: u64,
+    /// The failpoint of a member's copy, which is not serialized. The client's copy has none, so it drops harmlessly.
+    member_point: FailpointId,
+}
+
+impl Message<0> {
+    pub fn new(client_point: FailpointId, number: u64) -> Self {
+        Self { client_point, number, member_point: FailpointId::default() }
+    }
+
+    fn response(&self, member_point: FailpointId, number: u64) -> Message<1> {
+        Message { client_point: self.client_point, number, member_point }
+    }
+}
 
 impl<const KIND: usize> Serialize for Message<KIND> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        self.0.try_call(&format!("{} Serialize", MESSAGES[KIND])).map_err(serde::ser::Error::custom)?;
-        (self.0, self.1).serialize(out)
+        let point = if KIND == 0 { self.client_point } else { self.member_point };
+        point.try_call(&format!("{} Serialize", MESSAGES[KIND])).map_err(serde::ser::Error::custom)?;
+        (self.client_point, self.number).serialize(out)
     }
 }
 
 impl<'de, const KIND: usize> Deserialize<'de> for Message<KIND> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        let (point, number): (FailpointId, u64) = Deserialize::deserialize(input)?;
-        point.try_call(&format!("{} Deserialize", MESSAGES[KIND])).map_err(serde::de::Error::custom)?;
-        Ok(Self(point, number, KIND == 0))
+        let (client_point, number): (FailpointId, u64) = Deserialize::deserialize(input)?;
+        client_point
+            .try_call(&format!("{} Deserialize", MESSAGES[KIND]))
+            .map_err(serde::de::Error::custom)?;
+        let member_point = if KIND == 0 { client_point } else { FailpointId::default() };
+        Ok(Self { client_point, number, member_point })
     }
 }
 
 impl<const KIND: usize> Drop for Message<KIND> {
     fn drop(&mut self) {
-        if self.2 {
-            self.0.call(&format!("{} Drop", MESSAGES[KIND]));
-        }
+        self.member_point.call(&format!("{} Drop", MESSAGES[KIND]));
     }
 }
 
@@ -178,19 +197,19 @@ impl<const CHECKS: bool> App for Counter<CHECKS> {
 
     fn upgrade_command(_: u32, mut old: &[u8]) -> Result<Message<0>, RestoreError> {
         let command: Message<0> = unpack(&mut old)?;
-        command.0.try_call("upgrade_command")?;
+        command.client_point.try_call("upgrade_command")?;
         Ok(command)
     }
 
     fn apply(&mut self, command: Message<0>, _: At) -> Message<1> {
         self.point.call("apply");
-        (self.count, self.has_timer) = (self.count + command.1, true);
-        Message(self.point, self.count, true)
+        (self.count, self.has_timer) = (self.count + command.number, true);
+        command.response(self.point, self.count)
     }
 
-    fn read(&self, _: Message<0>) -> Message<1> {
+    fn read(&self, query: Message<0>) -> Message<1> {
         self.point.call("read");
-        Message(self.point, self.count, true)
+        query.response(self.point, self.count)
     }
 
     fn next_timer_ms(&self) -> Option<u64> {
@@ -210,7 +229,7 @@ impl<const CHECKS: bool> App for Counter<CHECKS> {
     }
 
     fn grows(command: &Message<0>) -> bool {
-        command.0.call("grows");
+        command.client_point.call("grows");
         false
     }
 }
@@ -298,13 +317,13 @@ impl DiskApp for Disk {
 
     fn apply(&mut self, command: Message<0>, _: At) -> Result<Message<1>, MachineError> {
         self.point.try_call("disk apply")?;
-        self.contents.0 += command.1;
-        Ok(Message(FailpointId(None), self.contents.0, false))
+        self.contents.0 += command.number;
+        Ok(command.response(FailpointId::default(), self.contents.0))
     }
 
     fn read(&self, query: Message<0>) -> Result<Message<1>, MachineError> {
-        self.point.try_call("disk read").and(query.0.try_call("disk read everywhere"))?;
-        Ok(Message(FailpointId(None), self.contents.0, false))
+        self.point.try_call("disk read").and(query.client_point.try_call("disk read everywhere"))?;
+        Ok(query.response(FailpointId::default(), self.contents.0))
     }
 
     fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError> {

@@ -189,9 +189,9 @@ impl Cluster {
 
     fn add(&self, id: u8) -> Result<u64, String> {
         self.node(id)
-            .write(Message(FailpointId::default(), 1, false))
+            .write(Message::new(FailpointId::default(), 1))
             .wait()
-            .map(|response| response.1)
+            .map(|response| response.number)
             .map_err(text)
     }
 
@@ -200,7 +200,11 @@ impl Cluster {
         eventually(|| {
             elect(&self.nodes, 0);
             let result = self.act();
-            if self.failpoint.has_fired.load(SeqCst) { Ok(result) } else { Err(result) }
+            if self.failpoint.has_fired.load(SeqCst) {
+                Ok(result)
+            } else {
+                Err(("the failpoint has not fired", result, self.notices.0.lock().unwrap().clone()))
+            }
         })
     }
 
@@ -217,8 +221,7 @@ impl Cluster {
             }
         }
         self.failpoint.is_armed.store(true, SeqCst);
-        let (client, request) =
-            (Client::<Disk>::connect(&self.group).unwrap(), Message(self.point, 1, false));
+        let (client, request) = (Client::<Disk>::connect(&self.group).unwrap(), Message::new(self.point, 1));
         match self.phase {
             Write => client.write(request).wait().map(drop).map_err(text),
             Read => client.read(request).wait().map(drop).map_err(text),
@@ -296,9 +299,9 @@ fn check(call: &'static str, phase: Phase, fault: Fault, outcome: Outcome) {
         let read = || {
             cluster
                 .node(id)
-                .read_local(Message(FailpointId::default(), 0, false))
+                .read_local(Message::new(FailpointId::default(), 0))
                 .wait()
-                .map(|response| response.1)
+                .map(|response| response.number)
         };
         eventually(|| match read() {
             Ok(found) if found >= count => Ok(()),
@@ -345,7 +348,7 @@ fn every_call_has_its_outcome() {
 fn query_failing_everywhere_stops_no_member() {
     let mut cluster = Cluster::new("disk read everywhere", Read, Fault::Error, 0);
     assert_eq!(cluster.trigger_fault(), Err(text(Reason::ReadFailed("injected".into()))));
-    let local = cluster.node(1).read_local(Message(cluster.point, 0, false)).wait();
+    let local = cluster.node(1).read_local(Message::new(cluster.point, 0)).wait();
     assert_eq!(local.err(), Some(Reason::ReadFailed("injected".into())));
     (0..3).for_each(|id| _ = eventually(|| cluster.add(id)));
 }
@@ -354,7 +357,7 @@ fn query_failing_everywhere_stops_no_member() {
 fn a_blocked_event_loop_still_times_out_calls_and_stops() {
     let mut cluster = Cluster::new("request Deserialize", Read, Fault::Hang, 0);
     let _ = cluster.trigger_fault();
-    let (node, request) = (cluster.node(0), || Message(FailpointId::default(), 1, false));
+    let (node, request) = (cluster.node(0), || Message::new(FailpointId::default(), 1));
     let (write, read) =
         pollster::block_on(futures_util::future::join(node.write(request()), node.read_local(request())));
     assert!(write.is_err_and(|error| text(error).starts_with("not applied")));
@@ -409,7 +412,7 @@ fn offline_backups_return_panics_as_errors() {
     let (dir, file) = (root.path().join("0"), root.path().join("backup"));
     let node =
         Node::<Counter<false>>::builder(group.clone(), 0).data_dir(&dir).bootstrap(true).start().unwrap();
-    node.write(Message(FailpointId::default(), 1, false)).wait().unwrap();
+    node.write(Message::new(FailpointId::default(), 1)).wait().unwrap();
     node.stop().wait().unwrap();
     for call in ["apply", "Clone", "Serialize", "Deserialize"] {
         let (point, failpoint) = FailpointId::new(call, Fault::Panic);
