@@ -58,15 +58,17 @@ fn cache_fills_pause_and_resume() {
         (0..reads).for_each(|_| assert_eq!(client.get(b"k").unwrap().unwrap(), b"same"));
         leader_cache_hits(&cluster) - before
     };
-    // The leader stops filling the cache for 1 s after 256 invalidations and 50 ms without a hit. This loop
-    // causes 255 invalidations, and the write after it causes the last.
-    let fill_pause = Duration::from_secs(1);
-    for value in 0..=u8::MAX {
+    let write_and_read = |client: &mut Client, value: u8| {
         client.put(b"k", &[value]).unwrap();
         assert_eq!(client.get(b"k").unwrap().unwrap(), [value]);
-    }
+    };
+    // The leader stops filling the cache for 1 s after 256 invalidations and 50 ms without a hit. The first
+    // loop causes at most 255. The second adds more than one, because a preempted leader can skip a fill.
+    let fill_pause = Duration::from_secs(1);
+    (0..=u8::MAX).for_each(|value| write_and_read(&mut client, value));
     std::thread::sleep(Duration::from_millis(60));
     let before_pause = Instant::now();
+    (0..64).for_each(|value| write_and_read(&mut client, value));
     client.put(b"k", b"same").unwrap();
     let hits = cache_hits(&mut client, 20);
     assert!(hits == 0 || before_pause.elapsed() >= fill_pause, "{hits} hits while fills are paused");
