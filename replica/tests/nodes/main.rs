@@ -114,14 +114,17 @@ impl Notices {
 
 /// Transfers leadership until the member `id` has it.
 fn elect(nodes: &[RawNode], id: u8) {
-    eventually(|| {
-        let leader = nodes.iter().find(|node| node.status().role == Role::Leader).ok_or(None)?;
-        if leader.status().id == id {
-            Ok(())
-        } else {
-            Err(leader.admin().transfer_leadership(Some(id)).wait().err())
-        }
-    });
+    eventually(|| try_elect(nodes, id));
+}
+
+/// Succeeds if the member `id` leads. Otherwise asks the leader to transfer leadership to it.
+fn try_elect(nodes: &[RawNode], id: u8) -> Result<(), String> {
+    let leader = nodes.iter().find(|node| node.status().role == Role::Leader).ok_or("no leader")?;
+    if leader.status().id == id {
+        Ok(())
+    } else {
+        Err(format!("leadership transfer: {:?}", leader.admin().transfer_leadership(Some(id)).wait()))
+    }
 }
 
 /// Builds a node with a boxed machine, so that the tests share one instantiation of the generic replica.
@@ -135,6 +138,13 @@ fn boxed<M: StateMachine>(
 
 fn start<A: App>(group: &Group) -> Vec<Node<A>> {
     (0..group.replicas.len() as u8).map(|id| Node::builder(group.clone(), id).start().unwrap()).collect()
+}
+
+/// Returns the value of a metric, or 0 if the node does not report it.
+fn metric(node: &RawNode, name: &str) -> f64 {
+    let metrics = node.probes().metrics(WAIT_LIMIT).expect("the node responds");
+    let value = metrics.lines().find_map(|line| line.strip_prefix(&format!("electrode_{name} ")));
+    value.map_or(0.0, |value| value.parse().unwrap())
 }
 
 /// Repeats `attempt` until it succeeds.

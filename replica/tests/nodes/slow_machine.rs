@@ -7,7 +7,7 @@ use electrode_replica::{
     At, Builder, Group, Halt, Health, Image, Node, RawNode, Reason, RestoreError, Role, StateMachine,
 };
 
-use super::{Visits, WAIT_LIMIT};
+use super::{Visits, WAIT_LIMIT, metric};
 
 /// Blocks one kind of call, and records whether a call has arrived.
 #[derive(Default)]
@@ -97,12 +97,6 @@ fn wait_for_count(node: &RawNode, count: u8) {
 
 fn wait_for(what: &str, condition: impl Fn() -> bool) {
     super::eventually(|| condition().then_some(()).ok_or(what));
-}
-
-fn metric(node: &RawNode, name: &str) -> f64 {
-    let metrics = node.probes().metrics(WAIT_LIMIT).expect("the node responds");
-    let value = metrics.lines().find_map(|line| line.strip_prefix(&format!("electrode_{name} ")));
-    value.map_or(0.0, |value| value.parse().unwrap())
 }
 
 fn wait_for_slow_call(node: &RawNode, call: &str) {

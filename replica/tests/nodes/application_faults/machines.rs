@@ -25,6 +25,8 @@ pub enum Fault {
 pub struct Failpoint {
     call: &'static str,
     fault: Fault,
+    /// The faulty member.
+    victim: u8,
     pub is_armed: AtomicBool,
     pub has_fired: AtomicBool,
     /// The number of threads that this failpoint is currently delaying.
@@ -38,10 +40,11 @@ static FAILPOINTS: Mutex<Vec<Arc<Failpoint>>> = Mutex::new(Vec::new());
 pub struct FailpointId(Option<usize>);
 
 impl FailpointId {
-    pub fn new(call: &'static str, fault: Fault) -> (Self, Arc<Failpoint>) {
+    pub fn new(call: &'static str, fault: Fault, victim: u8) -> (Self, Arc<Failpoint>) {
         let failpoint = Arc::new(Failpoint {
             call,
             fault,
+            victim,
             is_armed: false.into(),
             has_fired: false.into(),
             delayed_threads: 0.into(),
@@ -59,6 +62,10 @@ impl FailpointId {
         else {
             return Ok(());
         };
+        // A request takes its failpoint to any member that leads, but only the faulty one may hang.
+        if failpoint.fault == Fault::Hang && current_member().is_some_and(|id| id != failpoint.victim) {
+            return Ok(());
+        }
         let delays = usize::from(!matches!(failpoint.fault, Fault::Panic | Fault::Error));
         failpoint.delayed_threads.fetch_add(delays, SeqCst);
         match (failpoint.fault, failpoint.has_fired.swap(true, SeqCst)) {
@@ -79,6 +86,14 @@ impl FailpointId {
     fn call(self, call: &str) {
         self.try_call(call).expect("this call cannot fail");
     }
+}
+
+/// Returns the member whose event loop runs on this thread.
+fn current_member() -> Option<u8> {
+    let thread = std::thread::current();
+    ["electrode-node-", "standby-"]
+        .iter()
+        .find_map(|prefix| thread.name()?.strip_prefix(prefix)?.parse().ok())
 }
 
 const MESSAGES: [&str; 2] = ["request", "response"];

@@ -9,12 +9,12 @@ use std::thread;
 use std::time::Duration;
 
 use electrode_replica::{
-    Backup, BackupSource, Client, Durability, Group, Health, Node, RawNode, Reason, TypedDisk,
+    Backup, BackupSource, Client, Durability, Group, Health, Node, RawNode, Reason, Role, TypedDisk,
 };
 use electrode_testkit::by_tier;
 
 use self::machines::{Counter, Disk, Failpoint, FailpointId, Fault, Message, Raw};
-use super::{Notices, boxed, elect, eventually};
+use super::{Notices, boxed, elect, eventually, metric, try_elect};
 
 const LEADER_TIMEOUT: Duration = Duration::from_millis(150);
 
@@ -108,7 +108,7 @@ struct Cluster {
     group: Group,
     nodes: Vec<RawNode>,
     root: tempfile::TempDir,
-    /// The faulty member and its notices.
+    /// The faulty member, and its notices since its last start.
     victim: u8,
     notices: Notices,
     point: FailpointId,
@@ -124,7 +124,9 @@ impl Drop for Cluster {
 
 impl Cluster {
     fn new(call: &'static str, phase: Phase, fault: Fault, padding: u64) -> Self {
-        let (mut group, (point, failpoint)) = (Group::loopback(3).unwrap(), FailpointId::new(call, fault));
+        let victim = if matches!(phase, Restore | BackUp | Start) { 2 } else { 0 };
+        let (point, failpoint) = FailpointId::new(call, fault, victim);
+        let mut group = Group::loopback(3).unwrap();
         group.set_durability(if call.starts_with("disk") && phase != SendSnapshot || phase == Compact {
             Durability::Disk
         } else {
@@ -137,14 +139,12 @@ impl Cluster {
         if phase != Compact {
             (group.log_slots, group.quorum_window) = (64, 64);
         }
-        let (root, victim) =
-            (tempfile::tempdir().unwrap(), if matches!(phase, Restore | BackUp | Start) { 2 } else { 0 });
         let mut cluster = Self {
             call,
             phase,
             group,
             nodes: Vec::new(),
-            root,
+            root: tempfile::tempdir().unwrap(),
             victim,
             notices: Notices::default(),
             point,
@@ -159,6 +159,7 @@ impl Cluster {
     fn start(&mut self, id: u8, is_first: bool) -> Result<(), String> {
         let (point, notices) =
             if id == self.victim { (self.point, self.notices.clone()) } else { Default::default() };
+        notices.0.lock().unwrap().clear();
         let padding = self.padding;
         let builder = match self.call.split(' ').next() {
             Some("disk") => RawNode::on_disk(self.group.clone(), id, move |dir| {
@@ -197,22 +198,30 @@ impl Cluster {
 
     /// Repeats the phase's action until the failpoint fires, because elections and compaction have no fixed timing.
     fn trigger_fault(&mut self) -> Result<(), String> {
+        let mut result = Ok(());
+        // The failpoint can fire after the action has returned, and then member 0 may be unable to lead.
         eventually(|| {
-            elect(&self.nodes, 0);
-            let result = self.act();
-            if self.failpoint.has_fired.load(SeqCst) {
-                Ok(result)
-            } else {
-                Err(("the failpoint has not fired", result, self.notices.0.lock().unwrap().clone()))
+            if !self.has_fired() && try_elect(&self.nodes, 0).is_ok() {
+                result = self.act();
             }
-        })
+            self.has_fired().then_some(()).ok_or_else(|| {
+                format!("the failpoint has not fired: {result:?}, {:?}", self.notices.0.lock().unwrap())
+            })
+        });
+        result
+    }
+
+    fn has_fired(&self) -> bool {
+        self.failpoint.has_fired.load(SeqCst)
     }
 
     fn act(&mut self) -> Result<(), String> {
         if matches!(self.phase, SendSnapshot | Restore | Start) {
             self.failpoint.is_armed.store(false, SeqCst);
-            // Give the leader time to compact its log, so that member 2 will need a snapshot.
-            thread::sleep(LEADER_TIMEOUT);
+            // Wait until the others have compacted their logs, so that member 2 will need a snapshot.
+            for node in &self.nodes[..2] {
+                eventually(|| (metric(node, "log_bytes") == 0.0).then_some(()).ok_or("the log has ops"));
+            }
             self.nodes.pop();
             // Keep the directory when testing the donor: starting as a replacement causes an election, which
             // would change the donor.
@@ -228,7 +237,7 @@ impl Cluster {
             SendSnapshot | Restore | Start => {
                 self.start(2, false)?;
                 eventually(|| {
-                    (self.failpoint.has_fired.load(SeqCst) || self.nodes[2].status().applied > 0)
+                    (self.has_fired() || self.nodes[2].status().applied > 0)
                         .then_some(())
                         .ok_or("no transfer")
                 });
@@ -236,16 +245,23 @@ impl Cluster {
                 thread::sleep(LEADER_TIMEOUT);
                 Ok(())
             }
-            BackUp => eventually(|| BackupSource::group(&self.group))
-                .save(self.root.path().join("backup"))
-                .map(drop)
-                .map_err(text),
+            BackUp => {
+                let source = eventually(|| BackupSource::group(&self.group));
+                // A leader is the source only if no follower can replace it.
+                if source.id() != 2 || self.nodes[2].status().role != Role::Follower {
+                    return Err(text("member 2 is not a follower that supplies the backup"));
+                }
+                source.save(self.root.path().join("backup")).map(drop).map_err(text)
+            }
             Compact => {
                 // Padding fills the log. The version differs, so `upgrade_command` decodes the command and ignores the padding.
                 let mut command = vec![1];
                 electrode_replica::pack(&request, &mut command).unwrap();
                 electrode_replica::pack(&" ".repeat(1 << 19), &mut command).unwrap();
-                (0..16).try_for_each(|_| self.nodes[1].write(command.clone()).wait().map(drop).map_err(text))
+                // Stop at the fault, because the member is `Failing` only for 10 s after it.
+                (0..16)
+                    .take_while(|_| !self.has_fired())
+                    .try_for_each(|_| self.nodes[1].write(command.clone()).wait().map(drop).map_err(text))
             }
             CheckDivergence => Ok(()),
             Stop => self.node(0).stop().wait().map_err(text),
@@ -261,14 +277,16 @@ fn text(error: impl ToString) -> String {
     error.to_string()
 }
 
+fn timed_out(result: &Result<(), String>) -> bool {
+    result.as_ref().is_err_and(|error| error.starts_with("outcome unknown") || error.contains("in time"))
+}
+
 fn check(call: &'static str, phase: Phase, fault: Fault, outcome: Outcome) {
     let mut cluster = Cluster::new(call, phase, fault, 0);
     let result = cluster.trigger_fault();
     // The request may time out during an election. Otherwise it must fail only if that is the expected outcome.
-    let timed_out =
-        result.as_ref().is_err_and(|error| error.starts_with("outcome unknown") || error.contains("in time"));
     assert!(
-        timed_out || result.is_err() == (outcome == Fails || (phase, fault) == (Stop, Fault::Hang)),
+        timed_out(&result) || result.is_err() == (outcome == Fails || (phase, fault) == (Stop, Fault::Hang)),
         "{result:?}"
     );
     if outcome == FailsOver {
@@ -347,7 +365,9 @@ fn every_call_has_its_outcome() {
 #[test]
 fn query_failing_everywhere_stops_no_member() {
     let mut cluster = Cluster::new("disk read everywhere", Read, Fault::Error, 0);
-    assert_eq!(cluster.trigger_fault(), Err(text(Reason::ReadFailed("injected".into()))));
+    // Each failure causes an election, during which the request may time out.
+    let result = eventually(|| Some(cluster.act()).filter(|result| !timed_out(result)).ok_or("timeout"));
+    assert_eq!(result, Err(text(Reason::ReadFailed("injected".into()))));
     let local = cluster.node(1).read_local(Message::new(cluster.point, 0)).wait();
     assert_eq!(local.err(), Some(Reason::ReadFailed("injected".into())));
     (0..3).for_each(|id| _ = eventually(|| cluster.add(id)));
@@ -369,11 +389,15 @@ fn a_blocked_event_loop_still_times_out_calls_and_stops() {
 
 #[test]
 fn slow_restore_outlasts_donor_idle_timeout() {
-    let mut cluster = Cluster::new("disk restore", Restore, Fault::Slow(Duration::from_secs(13)), 30 << 20);
+    let mut cluster = Cluster::new("disk restore", Restore, Fault::Hang, 30 << 20);
     cluster.trigger_fault().unwrap();
-    cluster.add(0).unwrap();
+    eventually(|| cluster.add(0));
+    cluster.notices.expect("held up");
+    // The donor drops a snapshot that is unused for 10 s.
+    thread::sleep(Duration::from_secs(11));
+    cluster.failpoint.is_armed.store(false, SeqCst);
     cluster.notices.expect("has caught up");
-    assert!(cluster.notices.contain("held up") && !cluster.notices.contain("starts again"));
+    assert!(!cluster.notices.contain("starts again"));
 }
 
 #[test]
@@ -382,7 +406,7 @@ fn a_stop_waits_for_the_encoder_of_a_backup() {
     cluster.failpoint.is_armed.store(true, SeqCst);
     let source = eventually(|| BackupSource::member(&cluster.group, 2));
     thread::spawn(|| source.write_to(std::io::sink()));
-    eventually(|| cluster.failpoint.has_fired.load(SeqCst).then_some(()).ok_or("no backup"));
+    eventually(|| cluster.has_fired().then_some(()).ok_or("no backup"));
     cluster.node(2).stop().wait().unwrap();
     assert_eq!(cluster.failpoint.delayed_threads.load(SeqCst), 0);
 }
@@ -415,7 +439,7 @@ fn offline_backups_return_panics_as_errors() {
     node.write(Message::new(FailpointId::default(), 1)).wait().unwrap();
     node.stop().wait().unwrap();
     for call in ["apply", "Clone", "Serialize", "Deserialize"] {
-        let (point, failpoint) = FailpointId::new(call, Fault::Panic);
+        let (point, failpoint) = FailpointId::new(call, Fault::Panic, 0);
         failpoint.is_armed.store(true, SeqCst);
         let machine = || Counter::<false>::new(point);
         let saved =
