@@ -183,7 +183,11 @@ impl Progress {
             self.flow.on_ack(ctx.now, follower_last_op.0);
         }
         if !is_stream_intact || self.flow.has_lost() {
-            self.restart_timer(ctx.now, state.last_op());
+            // If unacknowledged retransmissions fill the window, only a probe can elicit the missing ack. Repeated
+            // reports must not postpone that probe.
+            if !is_stream_intact || self.flow.retransmit_at().is_some() {
+                self.restart_timer(ctx.now, state.last_op());
+            }
             self.send_from_log(ctx, state, to);
         } else {
             self.send_at = self.send_at.min(self.flow.retransmit_at().unwrap_or(NEVER));

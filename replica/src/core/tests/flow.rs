@@ -60,6 +60,45 @@ fn window_follows_quorum() {
     assert!(silent < 100, "the silent follower got {silent} batches");
 }
 
+/// Follower 1 receives retransmissions, but its acks are lost, so they fill the window.
+#[test]
+fn repeated_reports_do_not_postpone_probe() {
+    let (mut leader, command) = (leading(3), set(&"v".repeat(300)));
+    let was_sent = |leader: &Replica, member, at| leader.peers[id(member)].activity.progress.was_sent(op(at));
+    let (mut clients, mut acked) = (0, [0; 3]);
+    // The window grows for 200 ms. Follower 1 is then silent, and the timeouts shrink it.
+    for ms in 0..3000 {
+        while ms < 250 && clients < leader.commit().0 + 500 {
+            clients += 1;
+            submit(&mut leader, ms * MS, clients, 1, &command);
+        }
+        for member in [1, 2].into_iter().filter(|member| ms % 10 == 0 && (ms < 200 || *member == 2)) {
+            let acked = &mut acked[usize::from(member)];
+            while was_sent(&leader, member, *acked + 1) {
+                *acked += 1;
+            }
+            leader.on_quorum(ms * MS, op(*acked));
+            leader.on_acked(id(member), op(*acked));
+        }
+        leader.on_member_heard(ms * MS, id(2), incarnation_of(2));
+        leader.on_tick(ms * MS);
+        drain(&mut leader);
+    }
+
+    let (first_unacked, mut last_op) = (acked[1] + 1, acked[1] + 1);
+    let is_probed = (3000..6000).any(|ms| {
+        let report = PeerMessage::NeedPrepares { view: View(0), have: op(last_op), upto: op(last_op + 1) };
+        let mut actions = deliver(&mut leader, ms * MS, 1, report);
+        leader.on_tick(ms * MS);
+        actions.extend(drain(&mut leader));
+        let was_resent = |at| resends(&actions).contains(&(at, 0b010));
+        last_op += u64::from(was_resent(last_op + 1));
+        was_resent(first_unacked)
+    });
+    assert!(last_op > first_unacked && was_sent(&leader, 1, last_op + 1), "the window never filled");
+    assert!(is_probed, "the leader stopped at op {last_op}");
+}
+
 #[test]
 fn small_writes_do_not_overtake_queued_large_write() {
     let mut leader = leading_with(ReplicaConfig { window_ops: 8, ..config(0, 3) });
