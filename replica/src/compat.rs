@@ -207,7 +207,7 @@ impl<N> Builder<N> {
 #[doc(hidden)]
 #[rustfmt::skip]
 impl node::opening::Opening {
-    pub fn new(group: impl Into<crate::Group>, id: u8) -> Self { Self::with_launcher(group.into(), id, None) }
+    pub fn new(group: impl Into<crate::Group>, id: u8) -> Self { Self::with_factory(group.into(), id, None) }
     #[must_use]
     pub fn keys(mut self, keys: Option<crate::node::key_source::KeySource>) -> Self { self.open.keys = keys; self }
     pub fn open(self) -> Result<node::opening::Opened, crate::OpenError> { self.open.open() }

@@ -69,7 +69,7 @@ pub(crate) const STACK_BYTES: usize = 8 << 20;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[doc(alias = "FSM")]
-pub trait StateMachine: Send + 'static {
+pub trait StateMachine: Any + Send {
     /// Applies a command and writes its response to the empty buffer `response`. Every member replaces a
     /// response longer than [`Self::response_bytes_max`] with an empty one.
     ///
@@ -538,6 +538,8 @@ macro_rules! forward {
     };
 }
 
+// Every node boxes its machine, so a method that is not forwarded would ignore the application's implementation.
+#[deny(clippy::missing_trait_methods)]
 impl StateMachine for Box<dyn StateMachine> {
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
         (**self).apply(command, at, response)
@@ -610,6 +612,13 @@ impl<M> Factory<M> {
     /// Creates a state machine.
     pub fn make(&self) -> M {
         (self.0)()
+    }
+}
+
+impl Factory<Box<dyn StateMachine>> {
+    /// Like [`Self::new`], but boxes each machine.
+    pub(crate) fn boxed<M: StateMachine>(make: impl Fn() -> M + Send + Sync + 'static) -> Self {
+        Self::new(move || Box::new(make()))
     }
 }
 

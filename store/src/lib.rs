@@ -63,7 +63,6 @@ use thiserror::Error;
 pub use crate::compat::root::*;
 
 /// Returns a builder for member `id` of a group that replicates the store.
-#[inline(never)] // The generic replica code is instantiated in this crate, so it is optimised even if the caller is not.
 pub fn node_builder(group: Group, id: u8) -> Builder<RawNode> {
     RawNode::builder(group, id, KvStore::default)
 }

@@ -22,11 +22,11 @@ use crate::node::driver::{Notice, Remedy};
 use crate::node::handle::{Node, RawNode};
 use crate::node::key_source::KeySource;
 use crate::node::startup::StartMode;
-use crate::node::startup::open::{OpenError, OpenOptions, Opened};
+use crate::node::startup::open::{OpenError, OpenOptions};
 use crate::storage::IfEmpty;
 
-/// Starts the node's thread. The closure hides the type of the state machine, so that calls to it need no dynamic dispatch.
-type Launcher = dyn FnOnce(Opened, NodeOptions, session::Group) -> Result<RawNode, OpenError> + Send;
+/// Makes the factory of a node's state machines. A machine on disk needs the options for that, to find its directory.
+type MakeFactory = dyn FnOnce(&OpenOptions) -> Result<Factory<Box<dyn StateMachine>>, OpenError> + Send;
 
 /// Configures and starts a [`Node`] or a [`RawNode`].
 ///
@@ -55,13 +55,18 @@ type Launcher = dyn FnOnce(Opened, NodeOptions, session::Group) -> Result<RawNod
 pub struct Builder<N> {
     pub(crate) open: OpenOptions,
     node: NodeOptions,
-    launcher: Option<Box<Launcher>>,
+    make_factory: Option<Box<MakeFactory>>,
     kind: PhantomData<fn() -> N>,
 }
 
 impl<N> Builder<N> {
-    pub(crate) fn with_launcher(group: Group, id: u8, launcher: Option<Box<Launcher>>) -> Self {
-        Self { open: OpenOptions::new(group, id), node: NodeOptions::default(), launcher, kind: PhantomData }
+    pub(crate) fn with_factory(group: Group, id: u8, make_factory: Option<Box<MakeFactory>>) -> Self {
+        Self {
+            open: OpenOptions::new(group, id),
+            node: NodeOptions::default(),
+            make_factory,
+            kind: PhantomData,
+        }
     }
 
     /// Sets the directory for persistent state. Each member needs its own. A member without one cannot
@@ -253,14 +258,15 @@ impl<N: From<RawNode>> Builder<N> {
     /// Returns an [`OpenError`] if the ID or configuration is invalid, or if the key file, data directory or
     /// address is unusable. An empty directory requires [`Self::bootstrap`], [`Self::restore`] or [`Self::replaces_lost`].
     pub fn start(mut self) -> Result<N, OpenError> {
-        let launch = self.launcher.expect("a node's builder has a launcher");
+        let make_factory = self.make_factory.expect("a node's builder has a state machine");
         let id = usize::from(self.open.id);
         let clients =
             session::Group::new(&self.open.group).reading_at(self.open.group.follower_reads.then_some(id));
         // Clients get the key even if this member requires none, because others may require it already.
         let source = |file| KeySource::new(file, Arc::default()).with_clients(clients.clone());
         self.open.keys = self.open.group.key_file.clone().map(source);
-        launch(self.open.open()?, self.node, clients).map(N::from)
+        let opened = self.open.open()?;
+        launch::start(make_factory(&opened.options)?, opened, self.node, clients).map(N::from)
     }
 }
 
@@ -276,9 +282,7 @@ impl<N> fmt::Debug for Builder<N> {
 impl<A: App> Node<A> {
     /// Returns a builder for member `id` of `group`.
     pub fn builder(group: Group, id: u8) -> Builder<Self> {
-        let factory = Factory::new(|| Box::new(Typed(A::default())) as Box<dyn StateMachine>);
-        let launch = |opened, options, clients| launch::start_boxed(factory, opened, options, clients);
-        Builder::with_launcher(group, id, Some(Box::new(launch)))
+        RawNode::builder_as(group, id, || Typed(A::default()))
     }
 }
 
@@ -300,9 +304,15 @@ impl RawNode {
         id: u8,
         machine: impl Fn() -> M + Send + Sync + 'static,
     ) -> Builder<Self> {
-        let launch =
-            |opened, options, clients| launch::start(Factory::new(machine), opened, options, clients);
-        Builder::with_launcher(group, id, Some(Box::new(launch)))
+        Self::builder_as(group, id, machine)
+    }
+
+    fn builder_as<N, M: StateMachine>(
+        group: Group,
+        id: u8,
+        machine: impl Fn() -> M + Send + Sync + 'static,
+    ) -> Builder<N> {
+        Builder::with_factory(group, id, Some(Box::new(|_| Ok(Factory::boxed(machine)))))
     }
 
     /// Returns a builder for a member whose state lives in files. `open` gets a subdirectory of the [data directory](Builder::data_dir),
@@ -324,14 +334,14 @@ impl RawNode {
         id: u8,
         open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
     ) -> Builder<N> {
-        let launch = |opened: Opened, options, clients| {
-            let dir = opened.options.data_dir.clone().ok_or(OpenError::OnDiskSettings)?;
-            let is_durable = opened.options.group.durability != Durability::Memory;
+        let make_factory = |options: &OpenOptions| {
+            let dir = options.data_dir.clone().ok_or(OpenError::OnDiskSettings)?;
+            let is_durable = options.group.durability != Durability::Memory;
             let lifetime = if is_durable { Lifetime::Durable } else { Lifetime::UntilReplaced };
             let factory = OnDisk::factory(dir, lifetime, open);
-            launch::start_boxed(Factory::new(move || Box::new(factory.make()) as _), opened, options, clients)
+            Ok(Factory::boxed(move || factory.make()))
         };
-        let mut builder = Builder::with_launcher(group, id, Some(Box::new(launch)));
+        let mut builder = Builder::with_factory(group, id, Some(Box::new(make_factory)));
         builder.open.is_on_disk = true;
         builder
     }

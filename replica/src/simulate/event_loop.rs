@@ -5,7 +5,6 @@ use super::processes::{start, step};
 use super::world::{Shared, SimEvent, World, lock};
 
 /// Processes events up to the time `until`, or until the run ends.
-#[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn run_until(shared: &Shared, until: u64) {
     loop {
         let mut world = lock(shared);

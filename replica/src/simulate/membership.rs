@@ -117,7 +117,6 @@ impl World {
 }
 
 /// Requests the addition of the first learner that the replica does not know.
-#[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn add_next_learner(driver: &mut Driver, new_learners: &[(ReplicaId, SocketAddr)]) {
     let is_missing =
         |(member, _): &&(ReplicaId, SocketAddr)| driver.replica().addresses().get(*member).is_none();
@@ -128,7 +127,6 @@ pub(super) fn add_next_learner(driver: &mut Driver, new_learners: &[(ReplicaId, 
 
 impl RequestedChange {
     /// Submits the change to a replica. Returns whether it has been completed or refused.
-    #[cfg_attr(not(debug_assertions), inline)]
     pub(super) fn submit(self, driver: &mut Driver) -> bool {
         let change = match self.is_permanent {
             true if driver.upgrade_protocol(false) != ChangeProgress::Done => return false,

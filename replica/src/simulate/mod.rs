@@ -29,9 +29,6 @@
 //! 3. Event handlers, such as `network`, `cpu`, `faults` and `requests`.
 //! 4. A process and its environment: `effect`, `transport`, `kernel_path`, `storage`, `processes`.
 //! 5. `event_loop`, and its callers `run` and `scenario`.
-//!
-//! Without debug assertions, every function that runs the driver is `inline`, and so are its callers. The calling crate then
-//! compiles the generic driver. Otherwise `scripts/demo`, which optimises this crate, would optimise a second copy of it.
 
 /// Adds a line to the trace of a world. The arguments are evaluated only if the trace is kept as text.
 macro_rules! trace {

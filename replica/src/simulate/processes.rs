@@ -247,7 +247,6 @@ impl World {
 }
 
 /// Starts a replica's next incarnation, once the programs of the previous one have finished (D4).
-#[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn start(shared: &Shared, node: usize) {
     let mut world = lock(shared);
     if !matches!(world.nodes[node].process, Process::Dead) {
@@ -399,7 +398,6 @@ fn fast_path(
 }
 
 /// Runs one driver step and schedules the next.
-#[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn step(shared: &Shared, node: usize) {
     let (mut driver, keys, shutdown_deadline, change, learners) = {
         let mut world = lock(shared);

@@ -61,7 +61,6 @@ pub struct Outcome {
 }
 
 /// Runs a workload under a fault profile.
-#[cfg_attr(not(debug_assertions), inline)]
 pub fn run_workload(
     mut profile: FaultProfile,
     rng: Rng,
@@ -118,7 +117,6 @@ pub fn run_workload(
 }
 
 /// Runs until the group has converged after the faults, or an invariant is violated.
-#[cfg_attr(not(debug_assertions), inline)]
 fn run_until_converged(shared: &Shared) {
     loop {
         let until = lock(shared).now + MS;

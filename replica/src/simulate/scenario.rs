@@ -93,7 +93,6 @@ impl Scenario {
     }
 
     /// Runs the scenario. The seed only varies the microseconds that a process takes to wake up.
-    #[cfg_attr(not(debug_assertions), inline)]
     pub fn run(&self, seed: u64, bugs: PlantedBugs, application: Application) -> ScenarioResult {
         runner::run(self, seed, bugs, application)
     }

@@ -49,7 +49,6 @@ impl World {
 
     /// Runs `recover` if the group awaits the operator after the faults, but only if a disk really lost synced data.
     /// The checkers still require every committed op to survive.
-    #[cfg_attr(not(debug_assertions), inline)]
     pub(super) fn recover_if_asked(&mut self) {
         if !self.faults_ended
             || !self.nodes.iter().any(|machine| machine.awaits_operator && machine.disk.has_lost_synced_data)

@@ -4,13 +4,13 @@ use std::io::Read;
 use std::time::Duration;
 
 use electrode_replica::{
-    At, Client, Group, Halt, Image, Node, RawClient, Reason, RequestKind, RestoreError, StateMachine,
-    WriteError,
+    At, Client, Group, Halt, Image, Node, RawClient, RawNode, Reason, RequestKind, RestoreError,
+    StateMachine, WriteError,
 };
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
-use super::{Visits, WAIT_LIMIT, boxed, eventually};
+use super::{Visits, WAIT_LIMIT, eventually};
 
 fn sole_node(requests_max: usize) -> (Group, Node<Visits>) {
     let mut group = Group::loopback(1).unwrap();
@@ -100,8 +100,10 @@ impl StateMachine for Lease {
 #[test]
 fn retry_gets_stored_response_despite_failing_check() {
     let group = Group::loopback(1).unwrap();
-    let (_node, client) =
-        (boxed(&group, 0, Lease::default).start().unwrap(), RawClient::connect(&group).unwrap());
+    let (_node, client) = (
+        RawNode::builder(group.clone(), 0, Lease::default).start().unwrap(),
+        RawClient::connect(&group).unwrap(),
+    );
     let (ticket, take) =
         (client.session(Vec::new()).wait().unwrap(), |ticket| client.write_as(ticket, b"take".into()).wait());
     let response = take(ticket).unwrap();

@@ -31,9 +31,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use electrode_replica::{
-    App, At, Builder, Client, Durability, Group, Node, Notice, RawNode, Role, StateMachine, Status,
-};
+use electrode_replica::{App, At, Builder, Client, Durability, Group, Node, Notice, RawNode, Role, Status};
 use serde::{Deserialize, Serialize};
 
 /// A generous limit for every wait.
@@ -125,15 +123,6 @@ fn try_elect(nodes: &[RawNode], id: u8) -> Result<(), String> {
     } else {
         Err(format!("leadership transfer: {:?}", leader.admin().transfer_leadership(Some(id)).wait()))
     }
-}
-
-/// Builds a node with a boxed machine, so that the tests share one instantiation of the generic replica.
-fn boxed<M: StateMachine>(
-    group: &Group,
-    id: u8,
-    machine: impl Fn() -> M + Send + Sync + 'static,
-) -> Builder<RawNode> {
-    RawNode::builder(group.clone(), id, move || Box::new(machine()) as Box<dyn StateMachine>)
 }
 
 fn start<A: App>(group: &Group) -> Vec<Node<A>> {

@@ -8,7 +8,7 @@ use electrode_replica::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Notices, TestGroup, WAIT_LIMIT, boxed, elect, eventually};
+use super::{Notices, TestGroup, WAIT_LIMIT, elect, eventually};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Old {
@@ -169,7 +169,8 @@ impl Cluster {
         if !is_first {
             let _ = self.nodes.remove(id.into()).stop().wait();
         }
-        let builder = boxed(&self.testbed.group, id, Typed::<A>::default).data_dir(self.testbed.path(id));
+        let builder = RawNode::builder(self.testbed.group.clone(), id, Typed::<A>::default)
+            .data_dir(self.testbed.path(id));
         self.nodes
             .insert(id.into(), builder.bootstrap(is_first).notices(self.notices.callback()).start().unwrap());
     }

@@ -198,8 +198,8 @@ fn on_disk_machine_applies_only_stored_ops() {
         let config = ReplicaConfig { durable: true, plants: planted_bugs, ..config(1, 3) };
         let machines =
             OnDisk::factory("unopened".into(), crate::machine::on_disk::Lifetime::Durable, FileCounter::open);
-        let mut replica =
-            crate::core::Replica::start_with(0, config, StoredState::Nothing, machines).unwrap();
+        let machines = crate::Factory::boxed(move || machines.make());
+        let mut replica = BoxedReplica::start_with(0, config, StoredState::Nothing, machines).unwrap();
         // The handshake. In `Founding`, the leader responds that it has no cluster ID yet.
         for message in [
             PeerMessage::Founding { number: 0, answers: incarnation_of(1), asks: false },

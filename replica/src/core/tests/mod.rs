@@ -63,6 +63,8 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use std::net::SocketAddr;
 
 type Replica = super::Replica<Store>;
+/// A replica of any other state machine. Each further type would compile the core once more.
+type BoxedReplica = super::Replica<Box<dyn crate::StateMachine>>;
 
 const MS: u64 = 1_000_000;
 const HASH: u64 = 0xc0ffee;

@@ -1,7 +1,7 @@
 //! Tests of state machine timers (L17).
 
 use super::*;
-use crate::{App, At, Invalidations, Typed};
+use crate::{App, At, Factory, Invalidations, StateMachine, Typed};
 
 const START_MS: u64 = 1_700_000_000_000;
 
@@ -25,8 +25,10 @@ impl<const CLEARS: bool> App for Alarm<CLEARS> {
 }
 
 /// Runs a lone leader for a second, and wakes it only at its deadlines.
-fn idle_leader<A: App>() -> crate::core::Replica<Typed<A>> {
-    let (mut replica, mut now) = (crate::core::Replica::new(0, config(0, 1)).unwrap(), 0);
+fn idle_leader<A: App>() -> BoxedReplica {
+    let machines = Factory::boxed(Typed::<A>::default);
+    let mut replica = BoxedReplica::start_with(0, config(0, 1), StoredState::Nothing, machines).unwrap();
+    let mut now = 0;
     replica.track_invalidations(true);
     while now < 1000 * MS {
         replica.set_wall_clock(START_MS + now / MS);
@@ -42,10 +44,14 @@ fn idle_leader<A: App>() -> crate::core::Replica<Typed<A>> {
     replica
 }
 
+fn fired<const CLEARS: bool>(replica: &BoxedReplica) -> &[u64] {
+    &replica.service().machine().app_state().unwrap().downcast_ref::<Alarm<CLEARS>>().unwrap().0
+}
+
 #[test]
 fn timer_fires_with_one_op_and_invalidates_cache() {
     let (mut replica, mut invalidations) = (idle_leader::<Alarm<true>>(), Invalidations::default());
-    assert_eq!(replica.service().machine().0.0, [123]);
+    assert_eq!(fired::<true>(&replica), [123]);
     assert_eq!(replica.applied(), op(1));
     replica.take_invalidations(&mut invalidations);
     assert!(invalidations.all);
@@ -53,6 +59,6 @@ fn timer_fires_with_one_op_and_invalidates_cache() {
 
 #[test]
 fn uncleared_timer_fires_once_per_heartbeat() {
-    let fired = idle_leader::<Alarm<false>>().service().machine().0.0.len();
+    let fired = fired::<false>(&idle_leader::<Alarm<false>>()).len();
     assert!((10..=20).contains(&fired), "{fired}");
 }

@@ -34,22 +34,10 @@ pub(crate) struct NodeOptions {
     pub drop_privileges: bool,
 }
 
-/// Starts a node with a boxed state machine. This function is not generic, so all applications share one
-/// instantiation of the replica code. A debug build compiles it once, with this crate. Other builds compile
-/// it only where it is used.
-#[cfg_attr(debug_assertions, inline(never))]
-#[cfg_attr(not(debug_assertions), inline)]
-pub(super) fn start_boxed(
+/// Starts a node. The state machine is boxed and this function is not generic, so the replica is compiled once, with
+/// this crate, and not again whenever an application changes.
+pub(super) fn start(
     factory: Factory<Box<dyn StateMachine>>,
-    opened: Opened,
-    options: NodeOptions,
-    clients: session::Group,
-) -> Result<RawNode, OpenError> {
-    start(factory, opened, options, clients)
-}
-
-pub(super) fn start<M: StateMachine>(
-    factory: Factory<M>,
     opened: Opened,
     options: NodeOptions,
     clients: session::Group,

@@ -15,18 +15,17 @@ pub(crate) type Task = Box<dyn FnMut(LocalState<'_>) -> Poll<()> + Send>;
 #[derive(Copy, Clone)]
 pub(crate) struct LocalState<'a> {
     pub machine: &'a dyn StateMachine,
-    any: &'a dyn Any,
     pub applied: u64,
     pub is_loaded: bool,
 }
 
 impl<'a> LocalState<'a> {
-    pub fn new(machine: &'a impl StateMachine, applied: u64, is_loaded: bool) -> Self {
-        Self { machine, any: machine, applied, is_loaded }
-    }
-
+    /// Returns the application's state machine, or the state inside its adapter.
     pub fn downcast<S: 'static>(self) -> Result<&'a S, Reason> {
-        self.any.downcast_ref().or_else(|| self.machine.app_state()?.downcast_ref()).ok_or(Reason::Refused)
+        let machine: &dyn Any = self.machine;
+        let unboxed = machine.downcast_ref::<Box<dyn StateMachine>>().map(|inner| &**inner as &dyn Any);
+        let mut candidates = [unboxed, Some(machine), self.machine.app_state()].into_iter().flatten();
+        candidates.find_map(|candidate| candidate.downcast_ref()).ok_or(Reason::Refused)
     }
 }
 

@@ -97,7 +97,8 @@ impl<M: StateMachine> Work<M> {
             if tasks.is_empty() {
                 return job.run(&mut may_continue);
             }
-            let state = LocalState::new(job.service.machine(), job.applied.0, *is_loaded);
+            let state =
+                LocalState { machine: job.service.machine(), applied: job.applied.0, is_loaded: *is_loaded };
             tasks.retain_mut(|(task, call)| {
                 job.call.set(*call);
                 task(state).is_pending()

@@ -12,10 +12,12 @@ use super::network::Socket;
 use super::oracle::{Write, Writes};
 use crate::config::{ClusterConfig, Durability};
 use crate::core::identity::{BootstrapProbe, Entropy};
-use crate::core::{LogReport, LogState, Replica, ReplicaConfig, Voters};
-use crate::node::driver::{Driver, Remedy};
+use crate::core::{LogReport, LogState, ReplicaConfig, Voters};
+use crate::machine::Factory;
+use crate::node::driver::Remedy;
 use crate::node::startup::open::{OpenError, endpoint_config};
 use crate::simulate::encoder::SimEncoder;
+use crate::simulate::machine::{Driver, Replica};
 use crate::simulate::{Checked, Violation};
 use crate::storage::disk::Stepper;
 use crate::storage::files::{Files, SimFiles};
@@ -66,7 +68,7 @@ pub enum Process {
     #[default]
     Down,
     Joining(BootstrapProbe),
-    Running(Box<Driver<Writes>>, Stepper),
+    Running(Box<Driver>, Stepper),
 }
 
 #[derive(Default)]
@@ -106,12 +108,12 @@ impl Host {
         matches!(self.process, Process::Down)
     }
 
-    pub fn driver(&mut self) -> Option<&mut Driver<Writes>> {
+    pub fn driver(&mut self) -> Option<&mut Driver> {
         let Process::Running(driver, _) = &mut self.process else { return None };
         Some(driver)
     }
 
-    pub fn replica(&self) -> Option<&Replica<Writes>> {
+    pub fn replica(&self) -> Option<&Replica> {
         let Process::Running(driver, _) = &self.process else { return None };
         Some(driver.replica())
     }
@@ -132,7 +134,7 @@ impl Host {
         let batches = replica.log().entries_from(replica.applied().next());
         let ops =
             batches.flat_map(|batch| batch::open(&batch.payload).expect("a leader wrote it").1.flatten());
-        ops.map(|op| op.client).chain(replica.service().machine().0.iter().copied()).collect()
+        ops.map(|op| op.client).chain(Writes::applied_by(replica).iter().copied()).collect()
     }
 
     pub fn kill(&mut self) {
@@ -163,7 +165,8 @@ impl Host {
             endpoint.pin_log(Path::new(""))?;
         }
         let stored_state = stored.load_into(&mut config);
-        let mut replica = Replica::start(endpoint.now_ns(), config, stored_state)?;
+        let mut replica =
+            Replica::start_with(endpoint.now_ns(), config, stored_state, Factory::boxed(Writes::default))?;
         if group.durability == Durability::Process {
             replica.configure_syncs(true, self.auto_recovers);
         }

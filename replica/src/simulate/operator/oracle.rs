@@ -1,10 +1,12 @@
 //! The state machine of the operator simulation, and the test oracle that tracks which writes must survive.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 use crate::client::sync::UnsyncedWrites;
 use crate::machine::{At, Halt, Image, RestoreError, StateMachine};
+use crate::simulate::machine::Replica;
 use crate::simulate::{Checked, Violation};
 use crate::wire::sync::TimelineTag;
 
@@ -14,6 +16,13 @@ pub type Write = u64;
 /// The applied writes, in order.
 #[derive(Clone, Debug, Default)]
 pub struct Writes(pub Vec<Write>);
+
+impl Writes {
+    pub fn applied_by(replica: &Replica) -> &Vec<Write> {
+        let machine: &dyn Any = &**replica.service().machine();
+        &machine.downcast_ref::<Self>().expect("every member has this machine").0
+    }
+}
 
 impl StateMachine for Writes {
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {

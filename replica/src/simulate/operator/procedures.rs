@@ -7,13 +7,12 @@ use electrode::simulation::Clock;
 
 use super::host::{Host, RECOVER, UPDATE_CONFIG, Volume, id};
 use super::network::DELAY_MS_MAX;
-use super::oracle::Writes;
 use super::outages::Allowed;
 use super::site::{OPERATOR_ADDRESS, Site, address};
 use crate::core::ChangeProgress;
 use crate::core::identity::{Coordinator, RecoveryError};
-use crate::node::driver::Driver;
 use crate::simulate::fault_profile::MS;
+use crate::simulate::machine::Driver;
 use crate::simulate::{Checked, Violation};
 use crate::storage::IfEmpty;
 
@@ -32,7 +31,7 @@ impl Site {
     /// Repeats a membership request. Returns whether it was completed.
     pub fn request_change(
         &mut self,
-        request: impl Fn(&mut Driver<Writes>) -> ChangeProgress,
+        request: impl Fn(&mut Driver) -> ChangeProgress,
     ) -> Result<bool, Violation> {
         for _ in 0..TIMEOUT_MS / 2 {
             for host in self.hosts.iter_mut().filter(|host| host.paused_until <= self.now) {

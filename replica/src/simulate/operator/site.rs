@@ -11,7 +11,7 @@ use fastrand::Rng;
 
 use super::host::{Host, Process, UPDATE_CONFIG, id};
 use super::network::Network;
-use super::oracle::{Oracle, check_retained};
+use super::oracle::{Oracle, Writes, check_retained};
 use super::outages::Allowed;
 use crate::client::session::Group;
 use crate::config::{ClusterConfig, Durability};
@@ -305,7 +305,7 @@ impl Site {
         }
         host.volume.check_acked(member, driver.replica().log_report())?;
         let stepped = driver.step();
-        let (replica, state) = (driver.replica(), &driver.replica().service().machine().0);
+        let (replica, state) = (driver.replica(), Writes::applied_by(driver.replica()));
         for (to, bytes) in host.socket.take_sent() {
             self.trace.mix(&[now, member as u64, bytes.len() as u64]);
             if to == OPERATOR_ADDRESS {

@@ -59,7 +59,6 @@ const TIMEOUTS: Timeouts = Timeouts {
     view_change_timeout_ns: 30 * MS,
 };
 
-#[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn run(
     scenario: &Scenario,
     seed: u64,
@@ -91,7 +90,6 @@ struct Runner {
 }
 
 impl Runner {
-    #[cfg_attr(not(debug_assertions), inline)]
     fn run(&mut self, lines: &[Line]) -> Result<(), Failure> {
         self.wait_until(FORM_NS, "the group forms", World::check_formed)?;
         for line in lines {
@@ -119,7 +117,6 @@ impl Runner {
         }
     }
 
-    #[cfg_attr(not(debug_assertions), inline)]
     fn advance(&self, ns: u64) {
         let until = lock(&self.shared).now + ns;
         run_until(&self.shared, until);
@@ -145,7 +142,6 @@ impl Runner {
         }
     }
 
-    #[cfg_attr(not(debug_assertions), inline)]
     fn execute(&self, command: &Command) -> Result<(), String> {
         if let Command::Tick(ms) = command {
             self.advance(ms * MS);
@@ -215,7 +211,6 @@ impl Runner {
     }
 
     /// Heals and restarts everything, then checks convergence (C10) and the responses (C9).
-    #[cfg_attr(not(debug_assertions), inline)]
     fn finish(&mut self) -> Result<(), Failure> {
         {
             let mut world = lock(&self.shared);

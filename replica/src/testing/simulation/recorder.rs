@@ -39,7 +39,7 @@ impl<M> Recorder<M> {
 impl<M: StateMachine> Workload for Recorder<M> {
     fn machines(&self) -> Factory<Box<dyn StateMachine>> {
         let machines = self.subject.factory.clone();
-        Factory::new(move || Box::new(machines.make()) as _)
+        Factory::boxed(move || machines.make())
     }
 
     fn next_request(&mut self, ctx: Context<'_>, client: usize) -> Result<(RequestKind, Vec<u8>), Violation> {

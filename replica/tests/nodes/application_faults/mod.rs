@@ -14,7 +14,7 @@ use electrode_replica::{
 use electrode_testkit::by_tier;
 
 use self::machines::{Counter, Disk, Failpoint, FailpointId, Fault, Message, Raw};
-use super::{Notices, boxed, elect, eventually, metric, try_elect};
+use super::{Notices, elect, eventually, metric, try_elect};
 
 const LEADER_TIMEOUT: Duration = Duration::from_millis(150);
 
@@ -165,11 +165,13 @@ impl Cluster {
             Some("disk") => RawNode::on_disk(self.group.clone(), id, move |dir| {
                 Disk::open(dir, point, padding).map(TypedDisk::new)
             }),
-            Some("raw") => boxed(&self.group, id, move || Raw(point, Counter::new(FailpointId::default()))),
+            Some("raw") => RawNode::builder(self.group.clone(), id, move || {
+                Raw(point, Counter::new(FailpointId::default()))
+            }),
             _ if self.phase == CheckDivergence || self.call == "upgrade_command" => {
-                boxed(&self.group, id, move || Counter::<true>::new(point))
+                RawNode::builder(self.group.clone(), id, move || Counter::<true>::new(point))
             }
-            _ => boxed(&self.group, id, move || Counter::<false>::new(point)),
+            _ => RawNode::builder(self.group.clone(), id, move || Counter::<false>::new(point)),
         };
         let builder = builder.data_dir(self.root.path().join(id.to_string())).notices(notices.callback());
         self.nodes.push(
