@@ -8,7 +8,7 @@ const LAYERS: &str = "util platform digest machine_id machine packed app wire co
                       simulate testing error_debug test_store compat layering lib";
 
 /// The components of `node`, lowest first.
-const NODE_LAYERS: &str = "app_thread addresses memory reachability names settings key_source local metrics driver runtime admin startup handle builder mod";
+const NODE_LAYERS: &str = "app_thread clock addresses memory reachability names settings key_source local metrics driver runtime admin startup handle builder mod";
 
 fn rank(module: &str) -> Option<usize> {
     LAYERS.split(' ').position(|layer| layer == module)

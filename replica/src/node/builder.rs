@@ -69,6 +69,12 @@ impl<N> Builder<N> {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn clock(mut self, clock: Arc<dyn super::clock::Clock>) -> Self {
+        self.node.clock = Some(clock);
+        self
+    }
+
     /// Sets the directory for persistent state. Each member needs its own. A member without one cannot
     /// restart.
     #[must_use]

@@ -16,6 +16,7 @@ mod addresses;
 mod admin;
 mod app_thread;
 mod builder;
+mod clock;
 pub mod driver;
 mod handle;
 pub(crate) mod key_source;

@@ -2,11 +2,13 @@
 
 pub(super) mod notices;
 mod snapshot_probe;
+#[cfg(test)]
+mod tests;
 pub(super) mod watchdog;
 
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, TryLockError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
@@ -62,10 +64,9 @@ pub(super) fn run<M: StateMachine>(
 ) {
     let control = Control { commands, probe: SnapshotProbe::new(), transfer: None, shutdown: None };
     let control = Arc::new(Mutex::new(Some(control)));
-    let (shared, timeout) = (Arc::clone(&control), hang_timeout(&driver));
-    let ended = driver.run_with_standby(move |driver| lock(&shared).as_mut()?.poll(driver), &mut || {
-        watchdog.check(timeout)
-    });
+    let (shared, timeout, clock) = (Arc::clone(&control), hang_timeout(&driver), watchdog.clock());
+    let poll_control = move |driver: &mut Driver<M>| lock(&shared).as_mut()?.poll(driver);
+    let ended = driver.run_with_standby(&*clock, poll_control, &mut || watchdog.check(timeout));
     // Take the control state, so that dropping it fails the queued commands even if the driver's thread never ends.
     let control = match control.try_lock() {
         Ok(mut control) => control.take(),
@@ -107,9 +108,10 @@ fn close<M: StateMachine>(
         driver.release(probe)
     };
     let mut release = AppThread::spawn("electrode-release".into(), release);
+    let clock = watchdog.clock();
     let mut wait_for_release = |watchdog: &mut Watchdog, timeout: Duration| {
-        let (Ok(release), start) = (&mut release, Instant::now()) else { return true };
-        while start.elapsed() < timeout {
+        let (Ok(release), start) = (&mut release, clock.now()) else { return true };
+        while clock.now() - start < timeout {
             if let Some(result) = release.join_within(TIMER_INTERVAL) {
                 if let Ok(Err(cause)) = result {
                     watchdog.warn(&format!("cannot drop the state: {cause}"));

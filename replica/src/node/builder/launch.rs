@@ -11,6 +11,7 @@ use crate::client::session;
 use crate::machine::{Factory, StateMachine, catch_app_panic};
 use crate::node::admin::Admin;
 use crate::node::admin::probes::Probes;
+use crate::node::clock::{Clock, SystemClock};
 use crate::node::driver::watch::StatusPublisher;
 use crate::node::driver::{Hints, Notice, NoticeCallback};
 use crate::node::handle::RawNode;
@@ -32,6 +33,7 @@ pub(crate) struct NodeOptions {
     pub config_file: Option<PathBuf>,
     pub on_reload: Option<Box<ReloadHook>>,
     pub drop_privileges: bool,
+    pub clock: Option<Arc<dyn Clock>>,
 }
 
 /// Starts a node. The state machine is boxed and this function is not generic, so the replica is compiled once, with
@@ -89,7 +91,7 @@ pub(super) fn start(
     let local = driver.open_local(requests_max, Duration::from_micros(group.timeouts.busy_poll_us))?;
     let (mut calls, timers) = (
         Calls::new(own_clients.clone(), id.index(), requests_max),
-        Arc::new(Timers::new(own_clients.timeout())),
+        Arc::new(Timers::new(options.clock.unwrap_or_else(|| Arc::new(SystemClock)), own_clients.timeout())),
     );
     calls.in_process = Some(id.index());
     (local.calls, local.status) = (Some(Arc::new(Mutex::new(calls))), Some(publisher));

@@ -2,7 +2,7 @@
 //!
 //! A hand-off to an apply thread would cost more than a round over the fast path. So the driver's thread runs
 //! application code itself, but unlocks the driver for that time. The standby thread checks periodically, and
-//! takes over the event loop if two consecutive checks find the same job (a run of state machine calls) in progress.
+//! takes over the event loop if the same job (a run of state machine calls) is in progress for a whole check interval.
 //! A short write to the log counts as a job too, so that a stalled disk does not block the protocol.
 
 use std::os::fd::OwnedFd;
@@ -16,6 +16,7 @@ use super::{Driver, DriverError, io_error};
 use crate::client::queue::set_owner_thread;
 use crate::machine::StateMachine;
 use crate::node::app_thread::AppThread;
+use crate::node::clock::Clock;
 
 /// The standby thread does not request wake-ups, so it polls at least this often while it runs the event loop.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -35,6 +36,7 @@ impl<M: StateMachine> Driver<M> {
     /// `should_abandon` returns true; the driver is then released in the background when the loop ends.
     pub(crate) fn run_with_standby(
         self,
+        clock: &dyn Clock,
         control: impl Fn(&mut Self) -> Option<Duration> + Clone + Send + 'static,
         should_abandon: &mut dyn FnMut() -> bool,
     ) -> Option<LoopExit<M>> {
@@ -55,7 +57,7 @@ impl<M: StateMachine> Driver<M> {
                 return Some(LoopExit { driver: shared.take(), outcome, thread: None });
             }
         };
-        let mut last_job = 0;
+        let (mut last_job, mut seen_at) = (0, clock.now());
         let (driver, outcome) = loop {
             if let Some(outcome) = thread.join_within(interval) {
                 break (shared.take(), outcome);
@@ -68,9 +70,11 @@ impl<M: StateMachine> Driver<M> {
                 let _ = AppThread::spawn("electrode-release".into(), release);
                 return None;
             }
-            let job = shared.running_job.load(Ordering::Relaxed);
-            if std::mem::replace(&mut last_job, job) == job
-                && job != 0
+            let (job, now) = (shared.running_job.load(Ordering::Relaxed), clock.now());
+            if job != last_job {
+                (last_job, seen_at) = (job, now);
+            } else if job != 0
+                && now - seen_at >= interval
                 && let Some(ended) = drive_during_job(&shared, job, &readiness, &mut |driver| {
                     should_abandon();
                     control(driver)

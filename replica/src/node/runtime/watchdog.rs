@@ -16,6 +16,7 @@ use crate::client::calls::Calls;
 use crate::client::completions::complete_all;
 use crate::client::queue::Queue;
 use crate::client::{Call, Reason};
+use crate::node::clock::Clock;
 use crate::node::driver::local::Local;
 use crate::node::driver::watch::Stopped;
 use crate::node::driver::{Notice, NoticeCallback};
@@ -29,6 +30,7 @@ pub(crate) const STOP_TIMEOUTS: u32 = 10;
 /// The state that a node's handles share with its watchdog.
 #[derive(Debug)]
 pub(crate) struct Timers {
+    clock: Arc<dyn Clock>,
     timeout: Duration,
     /// The start time and timeout channel of each local read. Dropping the sender makes the read time out.
     reads: Mutex<Vec<(Instant, oneshot::Sender<()>)>>,
@@ -36,8 +38,8 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    pub fn new(timeout: Duration) -> Self {
-        Self { timeout, reads: Mutex::default(), is_stopping: false.into() }
+    pub fn new(clock: Arc<dyn Clock>, timeout: Duration) -> Self {
+        Self { clock, timeout, reads: Mutex::default(), is_stopping: false.into() }
     }
 
     /// Applies the node's timeout to `call`. The timeout no longer applies once `is_exempt` returns true.
@@ -54,7 +56,7 @@ impl Timers {
             }
             let timer = timer.get_or_insert_with(|| {
                 let (sender, timer) = oneshot::channel();
-                lock(&self.reads).push((Instant::now(), sender));
+                lock(&self.reads).push((self.clock.now(), sender));
                 timer
             });
             let _ = ready!(Pin::new(timer).poll(context));
@@ -87,15 +89,19 @@ impl Watchdog {
         let calls = local.calls.clone().expect("a node has sessions");
         Self {
             replica,
+            last_check: (0, timers.clock.now()),
             timers,
             queue,
             calls,
             notices,
             polls,
-            last_check: (0, Instant::now()),
             blocked: Duration::ZERO,
             has_warned: false,
         }
+    }
+
+    pub fn clock(&self) -> Arc<dyn Clock> {
+        Arc::clone(&self.timers.clock)
     }
 
     /// Fires timeouts and warns about a blocked event loop. Returns true if a requested shutdown should stop
@@ -114,7 +120,7 @@ impl Watchdog {
 
     /// Fails the calls that have timed out, and returns how long the event loop has been blocked.
     pub fn fire_timeouts(&mut self) -> Duration {
-        let (now, polls) = (Instant::now(), self.polls.load(Relaxed));
+        let (now, polls) = (self.timers.clock.now(), self.polls.load(Relaxed));
         let is_expired = |(start, timer): &mut (Instant, oneshot::Sender<()>)| {
             timer.is_closed() || now - *start >= self.timers.timeout
         };

@@ -376,20 +376,6 @@ fn query_failing_everywhere_stops_no_member() {
 }
 
 #[test]
-fn a_blocked_event_loop_still_times_out_calls_and_stops() {
-    let mut cluster = Cluster::new("request Deserialize", Read, Fault::Hang, 0);
-    let _ = cluster.trigger_fault();
-    let (node, request) = (cluster.node(0), || Message::new(FailpointId::default(), 1));
-    let (write, read) =
-        pollster::block_on(futures_util::future::join(node.write(request()), node.read_local(request())));
-    assert!(write.is_err_and(|error| text(error).starts_with("not applied")));
-    assert!(matches!(read, Err(Reason::TimedOut { .. })));
-    assert!(text(node.stop().wait().unwrap_err()).contains("hangs"));
-    cluster.failpoint.is_armed.store(false, SeqCst);
-    eventually(|| std::net::UdpSocket::bind(cluster.group.replicas[0]));
-}
-
-#[test]
 fn slow_restore_outlasts_donor_idle_timeout() {
     let mut cluster = Cluster::new("disk restore", Restore, Fault::Hang, 30 << 20);
     cluster.trigger_fault().unwrap();
