@@ -1,12 +1,13 @@
 //! A group of endpoints, each on a virtual host of its own.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use electrode::abi::Verdict;
 use electrode::auth::{Key, Keys, SECRET_BYTES};
-use electrode::config::{Backend, EndpointConfig};
-use electrode::fabric::{Fabric, Family};
+use electrode::config::{Backend, EndpointConfig, TcMechanism};
+use electrode::fabric::{Fabric, Family, Host};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Event, Round};
 
@@ -21,14 +22,39 @@ pub fn members(fabric: &Fabric, n: usize) -> Vec<SocketAddr> {
 }
 
 /// Opens member `i` on the host that has its address, or else on host `i`.
+///
+/// Its gate lease (F2) never expires. Otherwise clsact filters would pass packets to user space whenever the test is
+/// descheduled for half a second.
 pub fn open(fabric: &Fabric, n: usize, i: usize, adjust: &dyn Fn(&mut EndpointConfig)) -> Endpoint {
+    let has_lease = Cell::new(false);
+    let endpoint = open_with_gate_lease(fabric, n, i, &|config| {
+        adjust(config);
+        has_lease.set(config.tc == TcMechanism::Clsact || !super::has_tcx());
+    });
+    if has_lease.get() && endpoint.choice().backend == "ebpf" {
+        #[cfg(feature = "ebpf")]
+        super::map_snapshot::extend_gate_lease(host_of(fabric, endpoint.local_addr(), i));
+    }
+    endpoint
+}
+
+/// Like [`open`], but the gate lease expires as it does in production.
+pub fn open_with_gate_lease(
+    fabric: &Fabric,
+    n: usize,
+    i: usize,
+    adjust: &dyn Fn(&mut EndpointConfig),
+) -> Endpoint {
     let mut config = EndpointConfig::new(members(fabric, n), ReplicaId(i as u8));
     config.log_slots = 256;
     config.quorum_window = 256;
     adjust(&mut config);
-    let host = fabric.hosts().iter().find(|host| host.addr() == config.members[i].ip());
-    let netns = host.unwrap_or(fabric.host(i)).netns();
+    let netns = host_of(fabric, config.members[i], i).netns();
     netns.run(|| Endpoint::open(config)).unwrap().unwrap_or_else(|e| panic!("endpoint {i}: {e}"))
+}
+
+fn host_of(fabric: &Fabric, address: SocketAddr, i: usize) -> &Host {
+    fabric.hosts().iter().find(|host| host.addr() == address.ip()).unwrap_or(fabric.host(i))
 }
 
 /// Opens member 1 as a follower of member 0 in view 0. The backend defaults to eBPF.

@@ -1,7 +1,9 @@
-//! Snapshots of an endpoint's BPF maps, for asserting that packets had no effect.
+//! Direct access to an endpoint's BPF maps, mainly for asserting that packets had no effect.
 
 use std::collections::BTreeMap;
 use std::mem::offset_of;
+use std::os::fd::{AsFd, AsRawFd};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use electrode::fabric::Host;
 use electrode_bpf::types::elec_control;
@@ -40,6 +42,20 @@ impl MapSnapshot {
 fn contents(map: &MapHandle) -> Vec<u8> {
     let element = |index: u32| map.lookup(&index.to_ne_bytes(), MapFlags::ANY).unwrap().unwrap();
     (0..map.max_entries()).flat_map(element).collect()
+}
+
+/// Extends the gate lease (F2) of the endpoint on `host` beyond the end of any test.
+pub fn extend_gate_lease(host: &Host) {
+    let (maps, bytes) = (endpoint_maps(host), size_of::<elec_control>());
+    let (fd, access) = (maps["elec_control"].as_fd().as_raw_fd(), libc::PROT_READ | libc::PROT_WRITE);
+    // SAFETY: the map holds one `elec_control`, whose aligned field `lease_ns` the endpoint accesses atomically too.
+    unsafe {
+        let control = libc::mmap(std::ptr::null_mut(), bytes, access, libc::MAP_SHARED, fd, 0);
+        assert_ne!(control, libc::MAP_FAILED, "mmap: {}", std::io::Error::last_os_error());
+        AtomicU64::from_ptr(control.byte_add(offset_of!(elec_control, lease_ns)).cast())
+            .store(i64::MAX as u64, Ordering::SeqCst);
+        libc::munmap(control, bytes);
+    }
 }
 
 /// Opens the maps of the only endpoint on `host`.

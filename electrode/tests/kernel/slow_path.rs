@@ -3,13 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::group::{Entry, Recorder, group, pair, round};
+use crate::common::group::{Entry, Recorder, group, kernel_count, open_with_gate_lease, pair, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
-use crate::common::mock_peer::{Prepare, payload_of};
+use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, TcMechanism, UdpSend};
 use electrode::fabric::Family;
-use electrode::types::{ReplicaId, ReplicaSet};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::{Endpoint, Round};
 
 fn await_verdict(endpoint: &Endpoint, verdict: Verdict, count: u64) {
@@ -178,24 +178,37 @@ fn duplicates_are_acknowledged_again() {
 fn gate_lease_expires_without_polling() {
     require!(root);
     for (tc, leased) in [(TcMechanism::Clsact, true), (TcMechanism::Tcx, false)] {
-        let (_fabric, leader, mut follower) = pair(&|c| c.tc = tc);
-        let (to, mut seen) = (follower.local_addr(), Recorder::default());
+        let fabric = fabric(2, Family::V4);
+        let mut follower = open_with_gate_lease(&fabric, 2, 1, &|c| (c.backend, c.tc) = (Backend::Ebpf, tc));
+        follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
+        let (leader, to, mut seen) = (MockPeer::new(&fabric, 0), follower.local_addr(), Recorder::default());
         leader.prepare_ops(to, [1]);
+        seen.poll_until(&mut follower, "the first op", |s| s.log.len() == 1);
         assert_eq!(leader.acks_up_to(1), [1]);
+        let kernel_acks =
+            |f: &Endpoint| kernel_count(f, Verdict::TxAck) + kernel_count(f, Verdict::TxAckRepeated);
+        let (acks_before, passed_before) =
+            (kernel_acks(&follower), kernel_count(&follower, Verdict::PassLease));
         std::thread::sleep(Duration::from_millis(700));
         leader.prepare_ops(to, [1, 2, 3]);
-        let acks = leader.acks_so_far();
         if !leased {
-            assert_eq!(acks, [1, 2, 3], "links detach on exit and need no lease");
+            assert_eq!(leader.acks_up_to(3), [1, 2, 3], "links detach on exit and need no lease");
             continue;
         }
-        assert_eq!(acks, [0u64; 0], "neither new ops nor duplicates are acknowledged");
-        assert_eq!(follower.stats().unwrap().kernel(Verdict::PassLease), 3);
+        wait_until("the Prepares are passed on", || {
+            kernel_count(&follower, Verdict::PassLease) == passed_before + 3
+        });
+        assert_eq!(leader.acks_so_far(), [0u64; 0], "neither new ops nor duplicates are acknowledged");
         // The Prepares that arrived meanwhile are waiting in the socket.
         seen.poll_until(&mut follower, "the queued ops", |s| s.log.len() == 3);
         assert_eq!(leader.acks_up_to(3).last(), Some(&3));
-        leader.prepare_ops(to, [4]);
-        assert_eq!(leader.acks_up_to(4), [4]);
+        // A poll renews the lease. It can expire again before a Prepare arrives, so repeat the Prepare as a leader would.
+        wait_until("the program acknowledges again", || {
+            seen.poll(&mut follower);
+            leader.prepare_ops(to, [4]);
+            kernel_acks(&follower) > acks_before
+        });
+        assert_eq!(leader.acks_up_to(4).last(), Some(&4));
         seen.poll(&mut follower);
         assert_log(&seen, 4);
         assert_eq!(follower.stats().unwrap().kernel(Verdict::TxAck), 2);

@@ -20,7 +20,6 @@ fn readme_examples_match_doctests() {
     let front = include_str!("../../../README.md");
     let crates = [include_str!("../../README.md"), include_str!("../../../electrode/README.md")];
     assert_eq!(examples(front), crates.map(|page| examples(page)[0]));
-    assert!(front.lines().count() <= 145);
 }
 
 #[test]

@@ -191,7 +191,9 @@ fn a_raw_machine_with_large_values_passes() {
     });
     let seeds = by_tier(4, 100);
     simulation.duration(Duration::from_secs(3)).run(0..seeds);
-    assert!(restores.load(Ordering::Relaxed) > 16 * seeds, "only the replay restored snapshots");
+    // A single seed that is replayed need not restore any snapshot.
+    let seeds = if std::env::var_os("ELECTRODE_SEED").is_some() { 0 } else { seeds };
+    assert!(restores.load(Ordering::Relaxed) >= 16 * seeds, "only the replay restored snapshots");
 }
 
 #[test]

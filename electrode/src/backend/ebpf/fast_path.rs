@@ -68,7 +68,8 @@ impl FastPath for Ebpf {
 
     fn renew_lease(&mut self) {
         if self.leased {
-            self.control.lease_ns().store(crate::clock::monotonic_ns() + LEASE_NS, Ordering::Release);
+            // A renewal never shortens the lease, so that a test can extend it through the map.
+            self.control.lease_ns().fetch_max(crate::clock::monotonic_ns() + LEASE_NS, Ordering::Release);
         }
     }
 

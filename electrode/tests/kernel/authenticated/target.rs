@@ -121,8 +121,6 @@ impl<'f> Target<'f> {
     pub fn assert_no_effect(&mut self, what: &str, attack: impl FnOnce(&mut Self)) {
         let what = format!("{what}, {:?}", self.path);
         let before = self.path.snapshot(self.fabric, self.host);
-        // Under emulation, the snapshot can outlast the gate lease of clsact filters (F2). A poll renews it.
-        self.seen.poll(&mut self.endpoint);
         let state = |t: &Self| {
             let acked: Vec<_> = (0..N).map(|i| t.endpoint.acked(ReplicaId(i as u8))).collect();
             let seen = (t.seen.log.len(), t.seen.commit, t.seen.quorums.clone(), t.seen.gaps.clone());

@@ -1,6 +1,7 @@
 //! Tests of the divergence check.
 
 use super::*;
+use crate::wire::peer::StateReport;
 
 /// Returns a leader and a follower that have applied `ops` ops, with different commands at op `divergent`.
 fn pair(ops: u64, divergent: u64) -> (Replica, Replica) {
@@ -66,6 +67,22 @@ fn first_divergent_op_is_reported_once() {
         leader.on_quorum(450 * MS, op(101));
         assert_eq!(exchange(&mut leader, &mut follower, 1000).0, []);
     }
+}
+
+#[test]
+fn differing_state_is_reported_until_the_digests_agree() {
+    let mut follower = following(3);
+    let mut compare = |own, leaders| {
+        let report = |digest| StateReport { op: op(0), version: 0, digest, history: 0, has_alarm: false };
+        follower.on_state_report(id(0), report(leaders));
+        follower.on_state_hashed(0, Some(report(own)), 0);
+        let events = select!(drain_all(&mut follower), Action::Say(event) => event.to_string());
+        (events.collect::<String>(), follower.status().diverged)
+    };
+    let (text, diverged) = compare(1, 2);
+    assert!(text.contains("their states differ") && diverged.is_some(), "{text}");
+    assert_eq!(compare(3, 2), (String::new(), diverged));
+    assert_eq!(compare(2, 2), (ReplicaEvent::Converged.to_string(), None));
 }
 
 #[test]

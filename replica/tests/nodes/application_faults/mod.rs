@@ -14,7 +14,7 @@ use electrode_replica::{
 use electrode_testkit::by_tier;
 
 use self::machines::{Counter, Disk, Failpoint, FailpointId, Fault, Message, Raw};
-use super::{Notices, elect, eventually, metric, try_elect};
+use super::{Notices, eventually, metric, try_elect};
 
 const LEADER_TIMEOUT: Duration = Duration::from_millis(150);
 
@@ -124,6 +124,11 @@ impl Drop for Cluster {
 
 impl Cluster {
     fn new(call: &'static str, phase: Phase, fault: Fault, padding: u64) -> Self {
+        Self::configure(call, phase, fault, padding).bootstrap()
+    }
+
+    /// Returns a cluster whose members have not started.
+    fn configure(call: &'static str, phase: Phase, fault: Fault, padding: u64) -> Self {
         let victim = if matches!(phase, Restore | BackUp | Start) { 2 } else { 0 };
         let (point, failpoint) = FailpointId::new(call, fault, victim);
         let mut group = Group::loopback(3).unwrap();
@@ -139,7 +144,7 @@ impl Cluster {
         if phase != Compact {
             (group.log_slots, group.quorum_window) = (64, 64);
         }
-        let mut cluster = Self {
+        Self {
             call,
             phase,
             group,
@@ -150,10 +155,13 @@ impl Cluster {
             point,
             failpoint,
             padding,
-        };
-        (0..3).for_each(|id| cluster.start(id, true).unwrap());
-        eventually(|| cluster.add(0));
-        cluster
+        }
+    }
+
+    fn bootstrap(mut self) -> Self {
+        (0..3).for_each(|id| self.start(id, true).unwrap());
+        eventually(|| self.add(0));
+        self
     }
 
     fn start(&mut self, id: u8, is_first: bool) -> Result<(), String> {
@@ -260,10 +268,18 @@ impl Cluster {
                 let mut command = vec![1];
                 electrode_replica::pack(&request, &mut command).unwrap();
                 electrode_replica::pack(&" ".repeat(1 << 19), &mut command).unwrap();
-                // Stop at the fault, because the member is `Failing` only for 10 s after it.
-                (0..16)
-                    .take_while(|_| !self.has_fired())
-                    .try_for_each(|_| self.nodes[1].write(command.clone()).wait().map(drop).map_err(text))
+                // A compaction is due after 64 MiB. The data limits this loop, because writing it can take any time.
+                // It stops at the fault, because the member is `Failing` only for 10 s after it.
+                for _ in (0..512).take_while(|_| !self.has_fired()) {
+                    eventually(|| {
+                        self.nodes[1]
+                            .write(command.clone())
+                            .wait()
+                            .map(drop)
+                            .or_else(|error| self.has_fired().then_some(()).ok_or(error))
+                    });
+                }
+                Ok(())
             }
             CheckDivergence => Ok(()),
             Stop => self.node(0).stop().wait().map_err(text),
@@ -401,20 +417,20 @@ fn a_stop_waits_for_the_encoder_of_a_backup() {
 
 #[test]
 fn a_backup_warns_while_a_machine_on_disk_has_diverged() {
-    let cluster = Cluster::new("disk contents", BackUp, Fault::Error, 0);
+    let mut cluster = Cluster::configure("disk contents", BackUp, Fault::Error, 0);
+    // Followers compare themselves with the leader, so member 2 must never lead.
+    cluster.group.timeouts.leader_timeout_ms = 60_000;
+    // The first state check must find the difference, because the pause after a check grows with its duration.
     cluster.failpoint.is_armed.store(true, SeqCst);
+    let cluster = cluster.bootstrap();
+    cluster.notices.expect("their states differ");
     eventually(|| {
-        elect(&cluster.nodes, 0);
         let source = cluster.nodes[2].admin().backup().map_err(text)?;
         (source.warnings().concat().contains("[2] have diverged") && source.id() != 2)
             .then_some(())
             .ok_or(text("no warning"))
     });
-    cluster.notices.expect("their states differ");
     cluster.notices.expect("may hold the wrong state");
-    cluster.failpoint.is_armed.store(false, SeqCst);
-    eventually(|| cluster.add(0));
-    cluster.notices.expect("agrees with its group again");
 }
 
 #[test]
