@@ -40,6 +40,17 @@ pub fn by_tier<T>(default: T, full: T) -> T {
 /// If `ELECTRODE_REQUIRE_EBPF=1` forbids skips.
 pub fn skip(test: &str, reason: impl Display) {
     assert!(!is_set(REQUIRE), "{test} must not be skipped ({REQUIRE}=1): {reason}");
+    report_skip(test, reason);
+}
+
+/// Reports that the calling test needs an optional part of the kernel, such as a kind of network device.
+///
+/// `ELECTRODE_REQUIRE_EBPF=1` allows this skip, because `scripts/kernels` runs the test on kernels that have the part.
+pub fn skip_on_this_kernel(missing: impl Display) {
+    report_skip(&test_name(), format_args!("{missing}; scripts/kernels runs it"));
+}
+
+fn report_skip(test: &str, reason: impl Display) {
     let line = format!("SKIPPED {test}: {reason}\n");
     let written = match env::var_os(SKIP_LOG) {
         Some(path) => {

@@ -1,5 +1,5 @@
 //! Tests of the fast path on various kinds of interface. If the kernel does not support a kind, its test
-//! prints a note and passes. `scripts/kernels` provides kernels that support all of them.
+//! reports a skip. `scripts/kernels` provides kernels that support all of them.
 
 use std::net::SocketAddr;
 
@@ -13,15 +13,18 @@ use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook};
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::types::{ReplicaId, ReplicaSet};
+use electrode_testkit::skip_on_this_kernel;
 
 const N: usize = 3;
 const PAYLOAD: &[u8] = b"an ordinary payload";
 
-/// Runs `ip link add`, and returns whether the kernel supports the device.
+/// Runs `ip link add`. Reports a skip and returns false if the kernel does not support the device.
 fn try_add_link(netns: &NetNs, args: &str) -> bool {
     let output = netns.command("ip").args(["link", "add"]).args(args.split_whitespace()).output().unwrap();
     if !output.status.success() {
-        println!("this kernel has no `{args}`: {}", String::from_utf8_lossy(&output.stderr).trim());
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("Unknown device type"), "ip link add {args}: {error}");
+        skip_on_this_kernel(format_args!("this kernel cannot add `{args}`"));
     }
     output.status.success()
 }
@@ -174,10 +177,8 @@ fn ipsec() {
             );
             let output = netns.command("ip").args(state.split(' ')).output().unwrap();
             if !output.status.success() {
-                return println!(
-                    "this kernel has no ESP: {}",
-                    String::from_utf8_lossy(&output.stderr).trim()
-                );
+                let error = String::from_utf8_lossy(&output.stderr);
+                return skip_on_this_kernel(format_args!("this kernel has no ESP ({})", error.trim()));
             }
         }
         for (direction, [from, to]) in [("out", [own, peer]), ("in", [peer, own])] {

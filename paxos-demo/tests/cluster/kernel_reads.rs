@@ -25,6 +25,13 @@ fn has_read_cache() -> bool {
     electrode::probe::kernel_version().is_some_and(|version| version >= (6, 6))
 }
 
+fn skips_without_read_cache() -> bool {
+    if !has_read_cache() {
+        electrode_testkit::skip(&electrode_testkit::test_name(), "no read cache before Linux 6.6");
+    }
+    !has_read_cache()
+}
+
 #[test]
 fn read_cache_serves_reads_unless_disabled() {
     require_root!();
@@ -48,7 +55,7 @@ fn read_cache_serves_reads_unless_disabled() {
 #[test]
 fn cache_fills_pause_and_resume() {
     require_root!();
-    if !has_read_cache() {
+    if skips_without_read_cache() {
         return;
     }
     let cluster = start_ebpf_cluster(true);
@@ -99,7 +106,7 @@ fn expired_key_is_not_served_from_cache() {
 #[test]
 fn reads_continue_while_leader_is_paused() {
     require_root!();
-    if !has_read_cache() {
+    if skips_without_read_cache() {
         return;
     }
     let mut spec = with_long_timeouts(virtual_hosts(3, BackendChoice::Ebpf));
@@ -172,7 +179,7 @@ fn submit_together<T>(client: &RawClient, leader_pid: u32, submit: impl FnOnce()
 #[test]
 fn concurrent_reads_share_packets() {
     require_root!();
-    if !has_read_cache() {
+    if skips_without_read_cache() {
         return;
     }
     let cluster = start_ebpf_cluster(true);
@@ -212,7 +219,7 @@ fn concurrent_reads_share_packets() {
 #[test]
 fn follower_kernel_redirects_writers() {
     require_root!();
-    if !has_read_cache() {
+    if skips_without_read_cache() {
         return;
     }
     let cluster = start_ebpf_cluster(true);

@@ -6,12 +6,13 @@ use crate::harness::*;
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/alerts.yml");
 
-/// This test is skipped if `promtool` is not installed.
 #[test]
 fn prometheus_accepts_the_alerts() {
     match Command::new("promtool").args(["check", "rules", RULES]).output() {
         Ok(output) => assert!(output.status.success(), "{}", stderr(&output)),
-        Err(error) => println!("there is no promtool here: {error}"),
+        Err(error) => {
+            electrode_testkit::skip("docs/alerts.yml", format_args!("cannot run promtool: {error}"))
+        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! Tests of writes and failover on macvlan, ipvlan, VLAN and bond interfaces, and with IPsec.
 //!
-//! If the kernel lacks a feature, its test prints a note and passes. `scripts/kernels` runs the tests on
+//! If the kernel lacks a feature, its test reports a skip. `scripts/kernels` runs the tests on
 //! kernels that have all these features.
 #![cfg(feature = "ebpf")]
+
+use electrode_testkit::skip_on_this_kernel;
 
 use crate::harness::*;
 
@@ -35,8 +37,8 @@ fn move_to_interface(ip_commands: &[&str]) {
         let addr = cluster.fabric().unwrap().host(host).addr();
         for line in ip_commands {
             if let Err(error) = try_ip(&cluster, host, line) {
-                assert_eq!(host, 0, "{line}: {error}");
-                return println!("this kernel has no `{line}`: {error}");
+                assert!(host == 0 && error.contains("Unknown device type"), "{line}: {error}");
+                return skip_on_this_kernel(format_args!("this kernel cannot `{line}`"));
             }
         }
         ip(&cluster, host, "address flush dev eth0");
@@ -99,7 +101,7 @@ fn runs_with_ipsec() {
         let key = format!("0x{}", "0123456789abcdef".repeat(2) + "01234567");
         let state = format!("xfrm state add src {from} dst {to} proto esp spi {spi} mode transport");
         if let Err(error) = try_ip(&cluster, host, &format!("{state} aead rfc4106(gcm(aes)) {key} 128")) {
-            return println!("this kernel has no ESP: {error}");
+            return skip_on_this_kernel(format_args!("this kernel has no ESP ({})", error.trim()));
         }
     }
     for (host, [own, peer]) in [(hosts[0], addrs), (hosts[1], [addrs[1], addrs[0]])] {
@@ -137,5 +139,7 @@ fn state_transfer_is_paced_by_fq() {
         (0..MEMBERS).any(|id| replica_log(&cluster, id).contains("paced by the interface's fq")),
         has_fq
     );
-    println!("fq: {has_fq}");
+    if !has_fq {
+        skip_on_this_kernel("this kernel has no fq, so the transfer ran without it");
+    }
 }

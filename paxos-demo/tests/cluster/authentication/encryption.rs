@@ -164,7 +164,7 @@ fn encryption_is_enabled_rotated_and_disabled(backend: BackendChoice) {
 fn pinned_log_survives_crash_and_key_change() {
     require_root!();
     if !cfg!(feature = "ebpf") {
-        return;
+        return electrode_testkit::skip(&electrode_testkit::test_name(), "this build has no eBPF");
     }
     let mut spec = spec(BackendChoice::Ebpf);
     (spec.durability, spec.timeouts.leader_timeout_ms) = (Durability::Process, 2000);
