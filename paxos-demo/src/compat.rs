@@ -3,11 +3,9 @@
 pub(crate) mod renamed;
 
 pub use crate::cli::commands;
-#[cfg(not(electrode_server))]
 pub use crate::lab::{bench, cluster, demo, failover, groups, load, measure, report, soak, stop, workload};
 pub use crate::redis as resp;
 pub use crate::server::{privileges, serve};
-#[cfg(not(electrode_server))]
 pub use crate::simulate::linearize;
 pub use crate::store as state_machine;
 pub use crate::store::{client, session};

@@ -47,6 +47,7 @@ build_programs() (
     cargo test -q "${options[@]}" --no-run --message-format=json-render-diagnostics |
         sed -n 's/.*"kind":\["\(test\|bin\)"\].*"name":"\([a-z_-]*\)".*"executable":"\([^"]*\)".*/\2 \3/p' |
         while read -r name file; do
+            name=${name%-for-tests}
             [[ $name =~ ^(kernel|fixtures|cluster|elecctl|paxos-demo)$ ]] || continue
             "${system:+aarch64-linux-gnu-}strip" -o "$root/$name" "$file"
             copy_program "$root/$name" "$root" "$system"

@@ -5,7 +5,7 @@
 copy_licences() {
     local name crate_version source package
     mkdir -p "$2" && cp -L LICENSE-MIT LICENSE-APACHE "$2" && cp bpf/LICENSE "$2/LICENSE-BPF" || return
-    RUSTFLAGS='--cfg electrode_server' cargo tree --locked -p paxos-demo -p electrode --target "$1" --edges normal,build --prefix none \
+    cargo tree --locked -p electrode-server -p electrode --target "$1" --edges normal,build --prefix none \
         --no-dedupe --format '{p} {l}' | grep -v -e "($tree" -e "^$" | sort -u >"$2/crates.txt" || return
     while read -r name crate_version _; do
         source=$(compgen -G "${CARGO_HOME:-$HOME/.cargo}/registry/src/*/$name-${crate_version#v}" | head -n 1)

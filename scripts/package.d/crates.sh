@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154 # scripts/package sets the directories and `version`
 # The packaged crates, and what their dependents and docs.rs do with them. Cargo's patches stand in for crates.io.
 
-crates=(electrode-bpf electrode electrode-replica electrode-raft electrode-store paxos-demo)
+crates=(electrode-bpf electrode electrode-replica electrode-raft electrode-store electrode-server paxos-demo)
 
 unpacked() { echo "$outside/packages/$1-$version"; }
 

@@ -1,11 +1,12 @@
 //! Test tiers, skips and process isolation for the tests of this workspace. See `CONTRIBUTING.md`.
 //!
-//! The default tier is the quick test run. The full tier (`scripts/test --full`) adds slow tests and uses larger sizes.
+//! The default tier is the quick test run. The release tier (`scripts/test --full`), adds slow tests and uses larger sizes.
 
 use std::env;
 use std::fmt::Display;
 use std::fs::OpenOptions;
 use std::io::Write;
+use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
@@ -16,6 +17,8 @@ const REQUIRE: &str = "ELECTRODE_REQUIRE_EBPF";
 /// Environment variable with the path of a file that collects the skips. It exists because cargo-nextest
 /// hides the output of tests that pass.
 const SKIP_LOG: &str = "ELECTRODE_TEST_SKIP_LOG";
+/// Set by `scripts/search` to the first seed of a turn.
+const FIRST_SEED: &str = "ELECTRODE_FIRST_SEED";
 /// Set to 1 in the child that [`isolated`] starts.
 const ISOLATED: &str = "ELECTRODE_TEST_ISOLATED";
 
@@ -23,14 +26,30 @@ fn is_set(variable: &str) -> bool {
     env::var_os(variable).is_some_and(|value| value == "1")
 }
 
-/// Whether the tests run at the sizes of the full tier.
-pub fn is_full_tier() -> bool {
+/// Whether the tests run at the sizes of the release tier.
+pub fn is_release_tier() -> bool {
     is_set(FULL)
 }
 
 /// Chooses a size, such as a number of seeds or a duration, for the current tier.
 pub fn by_tier<T>(default: T, full: T) -> T {
-    if is_full_tier() { full } else { default }
+    if is_release_tier() { full } else { default }
+}
+
+/// Returns as many seeds as the current tier runs. They start at 0, unless `scripts/search` runs the test.
+///
+/// # Panics
+///
+/// If `ELECTRODE_FIRST_SEED` is not a number.
+pub fn seeds(default: u64, full: u64) -> Range<u64> {
+    let first =
+        env::var(FIRST_SEED).map_or(0, |seed| seed.parse().expect("ELECTRODE_FIRST_SEED is a number"));
+    first..first + by_tier(default, full)
+}
+
+/// Whether [`seeds`] returns random seeds. Unlike the fixed ones, they need not reach every case that a test expects.
+pub fn is_search() -> bool {
+    env::var_os(FIRST_SEED).is_some()
 }
 
 /// Reports that this machine cannot run `test`.

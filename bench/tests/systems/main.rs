@@ -1,7 +1,7 @@
 //! Correctness tests for the systems and workloads that the benchmarks compare.
 
 mod harness;
-#[path = "../../../paxos-demo/tests/cluster/faults/recorder.rs"]
+#[path = "../../../tests/cluster/faults/recorder.rs"]
 mod recorder;
 
 mod omnipaxos;

@@ -49,7 +49,7 @@ fn statuses_under_load(backend: BackendChoice, responses: u64) -> Vec<NodeStatus
 /// first failover has packet loss, duplication and delay: with a bare majority, OmniPaxos would hold an
 /// election for each lost heartbeat.
 #[test]
-#[ignore = "full tier"]
+#[ignore = "release tier"]
 fn acked_writes_survive_failovers() {
     require_root!();
     let mut cluster = start(NODE, 5, BackendChoice::Ebpf, Durability::Memory);

@@ -122,13 +122,13 @@ fn kernel_acks_stay_linearizable_under_faults() {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "release tier"]
 fn synced_acks_stay_linearizable_under_faults() {
     stays_linearizable(BackendChoice::Ebpf, Durability::Disk);
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "release tier"]
 fn udp_stays_linearizable_under_faults() {
     stays_linearizable(BackendChoice::Udp, Durability::Process);
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use electrode_testkit::by_tier;
+use electrode_testkit::{is_search, seeds};
 use fastrand::Rng;
 
 use self::network::{Faults, Network, Socket};
@@ -335,7 +335,7 @@ impl Simulation {
 #[test]
 fn messages_and_records_survive_every_fault() {
     let mut counts = BTreeMap::<_, u64>::new();
-    for seed in 0..by_tier(60, 3000) {
+    for seed in seeds(60, 3000) {
         let run =
             catch_unwind(|| Simulation::run(seed, None)).unwrap_or_else(|_| panic!("seed {seed} fails"));
         run.counts.into_iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);
@@ -343,7 +343,7 @@ fn messages_and_records_survive_every_fault() {
     for event in
         ["message", "unreliable message", "record", "recovered record", "restart", "expiry", "black hole"]
     {
-        assert!(counts.contains_key(event), "no run had a {event}: {counts:?}");
+        assert!(counts.contains_key(event) || is_search(), "no run had a {event}: {counts:?}");
     }
 }
 

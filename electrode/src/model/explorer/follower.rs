@@ -270,7 +270,7 @@ fn every_acked_op_is_drained() {
 }
 
 #[test]
-#[ignore = "full tier"]
+#[ignore = "release tier"]
 fn three_packets_on_two_cpus() {
     for (name, script, slots) in [
         ("view change", view_change(1), 4),

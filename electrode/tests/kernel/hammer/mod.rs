@@ -2,7 +2,7 @@
 //! programs. A follower must read every op that it acknowledged from the kernel log, and a leader must count
 //! every ack.
 //!
-//! The tests run for a total of four seconds, or one minute in the full test tier. `ELECTRODE_HAMMER_SECONDS`
+//! The tests run for a total of four seconds, or one minute in the release tier. `ELECTRODE_HAMMER_SECONDS`
 //! overrides the duration. No assertion depends on timing.
 
 mod counters;

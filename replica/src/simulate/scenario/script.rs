@@ -1,4 +1,4 @@
-//! The parser for scenario scripts. `paxos-demo/tests/scripts/README.md` describes the language.
+//! The parser for scenario scripts. `tests/scripts/README.md` describes the language.
 
 use super::{ParseError, Scenario};
 use crate::Role;

@@ -1,5 +1,5 @@
 //! Tests of the WAL. Most use [`crate::storage::files::SimFiles`], and a stepper that runs the background work on demand.
-//! `paxos-demo/tests/cluster/storage.rs` tests real kills and full disks.
+//! `tests/cluster/storage.rs` tests real kills and full disks.
 
 mod background;
 mod crash;

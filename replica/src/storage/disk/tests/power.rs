@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use electrode::types::{OpNumber, View};
-use electrode_testkit::by_tier;
+use electrode_testkit::seeds;
 use fastrand::Rng;
 
 use super::model::{self, HASH, ID, SEGMENT_BYTES, batch, state_at, unpadded};
@@ -150,7 +150,7 @@ fn survives(seed: u64, wrap: fn(SimFiles) -> Arc<dyn Files>) -> bool {
 
 #[test]
 fn a_kill_loses_nothing_and_a_power_loss_only_unsynced_writes() {
-    for seed in 0..by_tier(500, 10_000) {
+    for seed in seeds(500, 10_000) {
         assert!(survives(seed, |files| Arc::new(files)), "seed {seed}");
     }
     assert!(!(0..20).all(|seed| survives(seed, |files| Arc::new(SkipsSyncs(files)))), "the planted bug");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use electrode::types::View;
-use electrode_testkit::by_tier;
+use electrode_testkit::seeds;
 use fastrand::Rng;
 
 use super::model::{HASH, ID, batch, unpadded};
@@ -114,7 +114,7 @@ fn append_only_files_get_no_padding_and_survive_a_power_loss() {
 }
 
 fn survive_faults(directory: fn() -> SimFiles) {
-    for seed in 0..by_tier(100, 2000) {
+    for seed in seeds(100, 2000) {
         let (files, mut rng) = (directory(), Rng::with_seed(seed));
         let mut wal = Wal::open(files.clone()).unwrap();
         for fault in [Fault::Stops, Fault::Fails, Fault::Full, Fault::Stops] {

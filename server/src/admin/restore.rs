@@ -1,0 +1,268 @@
+//! The `restore` command: writes a backup into a running group, which may have different members and durability.
+
+use std::collections::VecDeque;
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use electrode_replica::ConfigError;
+use electrode_replica::core::service::Service;
+use electrode_replica::core::snapshot::SnapshotError;
+use electrode_replica::{Call, RawClient, Reason, WriteError};
+
+use super::backup_file::Contents;
+use super::connect::{self, NamespaceError};
+use super::progress::{Progress, Unit};
+use crate::store::databases::database_of;
+use crate::store::{
+    Command, CommandError, Expiry, KvStore, Outcome, Pair, SHORT_COMMANDS_MAX, SetOptions, Strings,
+};
+
+/// Maximum number of client sessions accepted when decoding a backup. The sessions themselves are not restored.
+const SESSIONS_MAX: usize = 1 << 24;
+/// Bytes of keys and values per request.
+const BATCH_BYTES: usize = 32 << 10;
+const IN_FLIGHT_MAX: usize = 16;
+/// Delay between the attempts of `write_gated`.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Restore a backup into a new group, which may have different members and durability.
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// The cluster.toml of the destination group.
+    #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
+    pub config: PathBuf,
+    /// Restore into a non-empty group. Keys in the backup overwrite existing ones; other keys are kept.
+    #[arg(long)]
+    pub merge: bool,
+    /// Network namespace from which to connect to the group.
+    #[arg(long, value_name = "PATH")]
+    pub netns: Option<PathBuf>,
+    /// A file created by `backup`, or `-` for standard input.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+}
+
+/// An error of `restore`.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Reach(#[from] NamespaceError),
+    /// A file or socket operation failed.
+    #[error("cannot {what}: {source}")]
+    Io { what: String, source: io::Error },
+    /// The file is damaged or is not a backup of the store.
+    #[error("{file} cannot be restored: {source}. Use a file created by `paxos-demo backup`")]
+    NoBackup { file: String, source: SnapshotError },
+    /// The group already has keys.
+    #[error("the group has {0} keys; restore into a new group, or add the backup's keys with --merge")]
+    NotEmpty(i64),
+    /// The query for the group's key count failed.
+    #[error(transparent)]
+    NotAsked(#[from] Reason),
+    /// A write failed. Repeating the restore is safe.
+    #[error("{written} of {keys} keys were written before this error: {source}. Retry with --merge")]
+    Write { written: usize, keys: usize, source: WriteError },
+    /// The store refused a key.
+    #[error("{written} of {keys} keys were written, then the store refused one: {outcome}")]
+    Refused { written: usize, keys: usize, outcome: String },
+    /// A command cannot be encoded, or a response cannot be decoded.
+    #[error(transparent)]
+    Answer(#[from] CommandError),
+}
+
+/// A request in flight, with the number of keys in it.
+type PendingWrite = (usize, Call<Vec<u8>, WriteError>);
+
+fn io_error(what: String) -> impl FnOnce(io::Error) -> RestoreError {
+    |source| RestoreError::Io { what, source }
+}
+
+fn refusal(what: &str, reason: &str) -> RestoreError {
+    io_error(what.into())(io::Error::other(reason))
+}
+
+fn read(file: &Path) -> io::Result<Vec<u8>> {
+    if file != Path::new("-") {
+        return std::fs::read(file);
+    }
+    if io::stdin().is_terminal() {
+        return Err(io::Error::other("it is a terminal: redirect it, or name a file"));
+    }
+    let mut bytes = Vec::new();
+    io::stdin().read_to_end(&mut bytes).map(|_| bytes)
+}
+
+/// Reads a backup of the store.
+pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
+    let name = if file == Path::new("-") { "standard input".into() } else { file.display().to_string() };
+    let bytes = read(file).map_err(io_error(format!("read {name}")))?;
+    let restored = Service::restore(&bytes, SESSIONS_MAX);
+    let is_intact = !matches!(restored, Err(SnapshotError::Checksum | SnapshotError::Version(_)));
+    if is_intact && matches!(Contents::of(io::Cursor::new(&bytes)), Ok(Contents::Application)) {
+        return Err(refusal(
+            &format!("restore {name}"),
+            "it belongs to a state machine other than the store of this release. Restore it with the program that wrote it (`Builder::restore`)",
+        ));
+    }
+    let (service, _) = restored.map_err(|source| RestoreError::NoBackup { file: name, source })?;
+    Ok(service)
+}
+
+/// Writes the scripts of a backup, and all its pairs that have not expired.
+pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
+    let group = connect::load(&args.config)?;
+    let service = load(&args.file)?;
+    connect::enter_netns(args.netns.as_deref(), &args.config, &group)?;
+    let client = RawClient::connect(&group).map_err(io_error("open a socket".into()))?;
+    let keys = count_keys(&client)?;
+    if keys > 0 && !args.merge {
+        return Err(RestoreError::NotEmpty(keys));
+    }
+
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+    let store = service.machine();
+    let is_live = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > now_ms);
+    let keys = store.iter().filter(|(_, pair)| is_live(pair)).count();
+    let (timeout, scripts) = (group.timeouts.request_timeout(), store.script_loads().count());
+    for load in store.script_loads() {
+        if !write_gated(&client, &load.encoded()?, keys, timeout)? {
+            let reason =
+                "they need protocol version 3. No key was written: run `paxos-demo member upgrade` and retry";
+            return Err(refusal("restore the scripts", reason));
+        }
+    }
+    // One key outside database 0 goes before all others, so that a group that refuses such keys gets none.
+    if let Some((key, pair)) = store.iter().find(|(key, pair)| database_of(key).0 != 0 && is_live(pair))
+        && !write_gated(&client, &set_command(key, pair)?, keys, timeout)?
+    {
+        return Err(refusal(
+            "restore keys outside database 0",
+            "a member is down or runs a release with only one database. Nothing was written: start or upgrade that member and retry",
+        ));
+    }
+    let mut writer = Writer { client, keys, written: 0, in_flight: VecDeque::new() };
+    let mut progress = Progress::new("restore", Unit::Bytes);
+    let sizes = store
+        .iter()
+        .filter(|(_, pair)| is_live(pair))
+        .map(|(key, pair)| (key.len() + pair.value.len()) as u64);
+    let (mut sent_bytes, total_bytes) = (0, sizes.sum());
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for (key, pair) in store.iter().filter(|(_, pair)| is_live(pair)) {
+        let length = key.len() + pair.value.len();
+        if batch.len() == SHORT_COMMANDS_MAX || (bytes > 0 && bytes + length > BATCH_BYTES) {
+            writer.write(&std::mem::take(&mut batch))?;
+            sent_bytes += std::mem::take(&mut bytes) as u64;
+            progress.update(sent_bytes, total_bytes);
+        }
+        bytes += length;
+        batch.push(set_command(key, pair)?);
+    }
+    writer.write(&batch)?;
+    while !writer.in_flight.is_empty() {
+        writer.await_response()?;
+    }
+    drop(progress);
+    println!("{keys} keys were written, {} had expired", store.iter().count() - keys);
+    match scripts {
+        0 => {}
+        1 => println!("1 script was loaded"),
+        _ => println!("{scripts} scripts were loaded"),
+    }
+    Ok(())
+}
+
+fn set_command(key: &[u8], pair: &Pair) -> Result<Vec<u8>, CommandError> {
+    let expiry = pair.deadline_ms.map_or(Expiry::Never, |at| Expiry::At(at as i64));
+    let options = SetOptions { expiry, ..SetOptions::default() };
+    Command::SetWith { key, value: &pair.value, options }.encoded()
+}
+
+/// Writes a command that needs a newer protocol version, which the leader refuses until the members have announced
+/// theirs. Returns false if it still does so after `timeout`.
+fn write_gated(
+    client: &RawClient,
+    command: &[u8],
+    keys: usize,
+    timeout: Duration,
+) -> Result<bool, RestoreError> {
+    let started = Instant::now();
+    while started.elapsed() < timeout {
+        match client.write(command.to_vec()).wait() {
+            Err(WriteError::NotApplied(Reason::Refused)) => std::thread::sleep(RETRY_PAUSE),
+            Err(source) => return Err(RestoreError::Write { written: 0, keys, source }),
+            Ok(_) => return Ok(true),
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the number of keys in all databases.
+fn count_keys(client: &RawClient) -> Result<i64, RestoreError> {
+    // A leader of version 0.1.0 has one database and refuses `DbSizes`.
+    let response = match client.read(Command::DbSizes.encoded()?).wait() {
+        Ok(response) => response,
+        Err(_) => client.read(Command::DbSize.encoded()?).wait()?,
+    };
+    match Outcome::parse(&response) {
+        Ok(Outcome::Integer(keys)) => Ok(keys),
+        Ok(Outcome::Values(sizes)) => {
+            let keys = sizes.iter().flatten().filter_map(|size| size.first_chunk());
+            Ok(keys.map(|keys| i64::from_le_bytes(*keys)).sum())
+        }
+        _ => Err(refusal("restore into this group", "it runs a state machine other than the store")),
+    }
+}
+
+struct Writer {
+    client: RawClient,
+    keys: usize,
+    written: usize,
+    in_flight: VecDeque<PendingWrite>,
+}
+
+impl Writer {
+    fn write(&mut self, batch: &[Vec<u8>]) -> Result<(), RestoreError> {
+        let mut command = Vec::new();
+        match batch {
+            [] => return Ok(()),
+            // Send a single command as it is: it may have the maximum size, which leaves no room for the `Many` header.
+            [single] => command.clone_from(single),
+            several => {
+                let commands: Vec<&[u8]> = several.iter().map(Vec::as_slice).collect();
+                Command::Many { commands: Strings::new(&commands) }.encode(&mut command)?;
+            }
+        }
+        if self.in_flight.len() == IN_FLIGHT_MAX {
+            self.await_response()?;
+        }
+        self.in_flight.push_back((batch.len(), self.client.write(command)));
+        Ok(())
+    }
+
+    fn await_response(&mut self) -> Result<(), RestoreError> {
+        let Some((count, call)) = self.in_flight.pop_front() else { return Ok(()) };
+        let (written, keys) = (self.written, self.keys);
+        let response = call.wait().map_err(|source| RestoreError::Write { written, keys, source })?;
+        let refused =
+            |outcome: Outcome<'_>| RestoreError::Refused { written, keys, outcome: format!("{outcome:?}") };
+        match Outcome::parse(&response)? {
+            Outcome::Done => {}
+            Outcome::Results(results) => {
+                for result in results.iter().flatten() {
+                    match Outcome::parse(result)? {
+                        Outcome::Done => {}
+                        outcome => return Err(refused(outcome)),
+                    }
+                }
+            }
+            outcome => return Err(refused(outcome)),
+        }
+        self.written += count;
+        Ok(())
+    }
+}

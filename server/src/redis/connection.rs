@@ -1,0 +1,370 @@
+//! A client connection, which reads requests, executes them in order and writes the replies, in bounded memory.
+//!
+//! The connection does not read from its socket while requests execute, unless writing the replies blocks
+//! (see the read-ahead module). Each connection has a small input buffer. Longer requests reserve memory from
+//! a budget that all connections share.
+
+mod busy_poll;
+mod read_ahead;
+mod requests;
+mod watch;
+
+use super::catalog::Entry;
+use super::closing::ShutdownState;
+use super::local::{Client, NO_AUTH};
+use super::optimistic::Scheduler;
+use super::pipeline::Pipeline;
+use super::remote::PERMIT_BYTES;
+pub use super::remote::{budget, permits};
+use super::transaction::Transaction;
+use super::wire::{self, Excess, Progress, ProtocolError, Reply};
+use bytes::{Buf, BufMut, BytesMut};
+use read_ahead::ReadAhead;
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
+use watch::{WatchState, may_be_watch};
+
+#[doc(hidden)]
+pub use crate::compat::redis_connection::*;
+
+/// The bytes of input that a connection may buffer without reserving memory from the shared budget.
+const INPUT_BYTES: usize = 16 * 1024;
+/// The time allowed between a request's first and last byte.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time allowed for a client to read its pending replies.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a write may stall while the pending replies hold part of the shared memory budget.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The value of `TCP_NOTSENT_LOWAT`. It is small so that a slow client's progress is visible.
+pub const UNSENT_BYTES: u32 = 64 * 1024;
+/// The time and size limits for draining the client's input before the connection is closed.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER_BYTES: u64 = 16 << 20;
+/// The size limit of unwritten replies. Once the read-ahead budget is exhausted, writing pauses, but requests
+/// that were already executing still add their replies.
+const STUCK_OUTPUT_BYTES_MAX: usize = 4 << 20;
+/// An upper bound on the length of a command name.
+const NAME_BYTES_MAX: usize = 64;
+
+/// A function that returns a stream's socket, for direct reads. It is only valid for streams that neither encrypt nor buffer.
+pub(super) type Socket<S> = fn(&S) -> BorrowedFd<'_>;
+
+/// A client connection over any byte stream.
+pub struct Connection<S = TcpStream> {
+    stream: S,
+    socket: Option<Socket<S>>,
+    client: Client,
+    pipeline: Pipeline,
+    scheduler: Arc<Scheduler>,
+    budget: Arc<Semaphore>,
+    closing: Arc<ShutdownState>,
+    input: BytesMut,
+    /// The parser's position in `input`.
+    progress: Progress,
+    input_limit: usize,
+    /// The share of the memory budget that is reserved for input beyond [`INPUT_BYTES`].
+    permits: Option<OwnedSemaphorePermit>,
+    read_ahead: ReadAhead,
+    output: Vec<u8>,
+    /// When a partly received request times out.
+    deadline: Option<Instant>,
+    /// The part of an oversized request that remains to be skipped.
+    excess: Option<Excess>,
+    /// The open transaction, between MULTI and EXEC.
+    transaction: Option<Transaction>,
+    watched: WatchState,
+    /// Whether the client has sent READONLY, which allows stale reads from the local replica.
+    local_reads: bool,
+    /// The table entry of the previous store command, cached because the next command is often the same.
+    last_command: Option<&'static Entry>,
+}
+
+/// Shuts down writing and drains the input. Closing with unread input would send a reset, and the client
+/// could lose the last reply.
+pub async fn close_gracefully(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    let _ = timeout_at(Instant::now() + LINGER_TIMEOUT, async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream.take(LINGER_BYTES), &mut tokio::io::sink()).await
+    })
+    .await;
+}
+
+/// Awaits `work` until a deadline. In the common case that it is ready at once, this needs neither the clock nor a timer.
+async fn with_deadline<T>(
+    deadline: impl FnOnce() -> Instant,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::select! {
+        biased;
+        done = work => done,
+        () = async { tokio::time::sleep_until(deadline()).await } => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
+
+/// The result of processing the buffered input.
+enum Processed {
+    /// All complete requests have been answered.
+    All,
+    /// The client sent QUIT or violated the protocol.
+    Close,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Wraps a newly accepted stream.
+    pub fn new(stream: S, client: Client, pipeline: Pipeline, budget: Arc<Semaphore>) -> Self {
+        Self {
+            stream,
+            socket: None,
+            client,
+            pipeline,
+            scheduler: Arc::default(),
+            budget,
+            closing: Arc::default(),
+            input: BytesMut::new(),
+            progress: Progress::default(),
+            input_limit: INPUT_BYTES,
+            permits: None,
+            read_ahead: ReadAhead::default(),
+            output: Vec::new(),
+            deadline: None,
+            excess: None,
+            transaction: None,
+            watched: WatchState::default(),
+            local_reads: false,
+            last_command: None,
+        }
+    }
+
+    /// Limits the size of each argument.
+    #[must_use]
+    pub fn with_argument_limit(self, bytes_max: usize) -> Self {
+        Self { progress: Progress::with_argument_limit(bytes_max), ..self }
+    }
+
+    /// Enables busy-polling on the socket.
+    pub(super) fn with_socket(self, socket: Option<Socket<S>>) -> Self {
+        Self { socket, ..self }
+    }
+
+    /// Enables buffering of requests from a client that is not reading its replies yet.
+    pub(super) fn with_read_ahead(self, budget: Arc<Semaphore>) -> Self {
+        Self { read_ahead: ReadAhead::new(budget), ..self }
+    }
+
+    /// Sets the scheduler for optimistic execution, which the server's connections share.
+    pub(super) fn with_scheduler(self, scheduler: Arc<Scheduler>) -> Self {
+        Self { scheduler, ..self }
+    }
+
+    /// Ends the connection when the server shuts down.
+    pub(super) fn with_closing(self, closing: Arc<ShutdownState>) -> Self {
+        Self { closing, ..self }
+    }
+
+    /// Serves the client until either side closes the connection.
+    pub async fn serve(&mut self) -> io::Result<()> {
+        loop {
+            let busy = self.closing.mark_busy();
+            if !(busy.may_start_requests()
+                && matches!(self.process_requests().await?, Processed::All)
+                && busy.may_start_requests())
+            {
+                close_gracefully(&mut self.stream).await;
+                return Ok(());
+            }
+            drop(busy);
+            if self.read_ahead.is_exhausted() {
+                return Box::pin(self.refuse_pipeline()).await;
+            }
+            if !self.reserve_input() {
+                let full = "ERR too many bytes are buffered by this server, try again later";
+                return self
+                    .write_final_error(if self.client.is_authenticated() { full } else { NO_AUTH })
+                    .await;
+            }
+            self.deadline = match self.deadline {
+                _ if self.input.is_empty() && self.excess.is_none() => None,
+                None => Some(Instant::now() + REQUEST_TIMEOUT),
+                old => old,
+            };
+            let available = self.input_limit - self.input.len();
+            // Reserve enough to read a pipeline, or the rest of a long request, in one call.
+            self.input.reserve(available);
+            if self.read_ahead.take(&mut self.input, available) || self.busy_poll().await {
+                continue;
+            }
+            let mut input = (&mut self.input).limit(available);
+            let read = self.stream.read_buf(&mut input);
+            let read = match self.deadline {
+                None => read.await?,
+                Some(deadline) => match timeout_at(deadline, read).await {
+                    Ok(read) => read?,
+                    Err(_) => return self.write_final_error("ERR Protocol error: unfinished request").await,
+                },
+            };
+            if read == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Executes all complete requests in the input and writes their replies.
+    async fn process_requests(&mut self) -> io::Result<Processed> {
+        // Move the buffer out of `self`, because the requests borrow from it.
+        let input = std::mem::take(&mut self.input);
+        let (mut consumed, mut requests, mut name) = (0, 0, String::new());
+        let result = loop {
+            if self.read_ahead.is_exhausted() {
+                break Processed::All;
+            }
+            if let Some(excess) = &mut self.excess {
+                match excess.skip(&input[consumed..]) {
+                    Ok((skipped, is_complete)) => {
+                        consumed += skipped;
+                        if !is_complete {
+                            break Processed::All;
+                        }
+                        (self.excess, self.deadline) = (None, None);
+                    }
+                    Err(error) => break self.protocol_error(&error),
+                }
+            }
+            while let Some(length) = self.queue_short(&input[consumed..]) {
+                (consumed, requests, self.deadline) = (consumed + length, requests + 1, None);
+            }
+            let mut text = Vec::new();
+            match wire::next_request(&input[consumed..], &mut self.progress, &mut text) {
+                Ok(Some((arguments, length))) => {
+                    consumed += length;
+                    self.deadline = None;
+                    // Empty lines and arrays are ignored.
+                    if let Some(first) = arguments.first() {
+                        requests += 1;
+                        name.clear();
+                        name.extend(
+                            first
+                                .iter()
+                                .take(NAME_BYTES_MAX)
+                                .map(|byte| char::from(byte.to_ascii_lowercase())),
+                        );
+                        if !self.execute(&name, &arguments).await? {
+                            break Processed::Close;
+                        }
+                    }
+                }
+                Ok(None) => break Processed::All,
+                Err(ProtocolError::TooLong(length, excess)) => {
+                    if self.transaction.is_none() && may_be_watch(&input[consumed..]) {
+                        self.watched.record(false);
+                    }
+                    consumed += length;
+                    self.transaction.iter_mut().for_each(Transaction::abort);
+                    let error = ProtocolError::TooLong(length, excess.clone());
+                    self.excess = Some(excess);
+                    self.pipeline.push_reply(&Reply::Error(format!("ERR {error}")), self.client.protocol);
+                }
+                Err(error) => break self.protocol_error(&error),
+            }
+        };
+        self.client.count_requests(requests);
+        self.run_pipeline().await?;
+        self.write().await?;
+        self.input = input;
+        self.input.advance(consumed);
+        Ok(result)
+    }
+
+    fn protocol_error(&mut self, error: &ProtocolError) -> Processed {
+        let reply = Reply::Error(format!("ERR Protocol error: {error}"));
+        self.pipeline.push_reply(&reply, self.client.protocol);
+        Processed::Close
+    }
+
+    /// Executes the queued commands. Their replies stay buffered unless they are large or include errors.
+    async fn run_pipeline(&mut self) -> io::Result<()> {
+        // Write between batches, so that large replies do not accumulate.
+        while self.pipeline.run(self.client.protocol, &mut self.output).await {
+            self.write().await?;
+        }
+        let errors = self.pipeline.take_errors();
+        let is_urgent =
+            !errors.is_empty() || self.pipeline.holds_budget() || self.output.len() >= INPUT_BYTES;
+        self.client.count_errors(errors);
+        if is_urgent {
+            self.write().await?;
+            self.pipeline.release_budget();
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self) -> io::Result<()> {
+        let timeout = if self.pipeline.holds_budget() { PROGRESS_TIMEOUT } else { WRITE_TIMEOUT };
+        let mut overall_deadline = None;
+        let mut deadline_after = |timeout| {
+            (Instant::now() + timeout)
+                .min(*overall_deadline.get_or_insert_with(|| Instant::now() + WRITE_TIMEOUT))
+        };
+        let (mut written, mut is_flushed) = (0, false);
+        while !is_flushed && !self.read_ahead.is_exhausted() {
+            // Finish with a flush, because TLS may have buffered the last bytes.
+            is_flushed = written == self.output.len();
+            let write = self.read_ahead.write(
+                &mut self.stream,
+                &self.output[written..],
+                self.client.is_authenticated(),
+            );
+            written +=
+                with_deadline(|| deadline_after(if is_flushed { WRITE_TIMEOUT } else { timeout }), write)
+                    .await?;
+        }
+        self.output.drain(..written);
+        if self.output.len() > STUCK_OUTPUT_BYTES_MAX {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        self.output.shrink_to(INPUT_BYTES);
+        Ok(())
+    }
+
+    /// Adjusts the input limit to fit a partly received request. Returns `false` if the limit cannot grow.
+    fn reserve_input(&mut self) -> bool {
+        if self.input.len() < INPUT_BYTES {
+            if self.permits.take().is_some() {
+                // The long request is complete, so free its buffer.
+                self.input = BytesMut::from(&self.input[..]);
+                self.input_limit = INPUT_BYTES;
+            }
+            return true;
+        }
+        if self.input.len() < self.input_limit {
+            return true;
+        }
+        if !self.client.is_authenticated() {
+            return false;
+        }
+        // Each growth copies the input, so the first is larger. The parser rejects requests beyond the last limit.
+        let input_limit =
+            (2 * self.input_limit.max(2 * INPUT_BYTES)).min(wire::REQUEST_BYTES_MAX + INPUT_BYTES);
+        let Ok(more) = Arc::clone(&self.budget)
+            .try_acquire_many_owned(((input_limit - self.input_limit) / PERMIT_BYTES) as u32)
+        else {
+            return false;
+        };
+        match &mut self.permits {
+            Some(permits) => permits.merge(more),
+            None => self.permits = Some(more),
+        }
+        self.input_limit = input_limit;
+        true
+    }
+
+    async fn write_final_error(&mut self, text: &str) -> io::Result<()> {
+        wire::write_reply(&Reply::Error(text.to_owned()), self.client.protocol, &mut self.output);
+        self.write().await
+    }
+}

@@ -1,0 +1,382 @@
+//! The asynchronous client session of one connection.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::net::UdpSocket;
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Sleep;
+
+use super::presence::DisconnectDetector;
+use crate::store::KvStore;
+use crate::store::session::{Group, RequestError, Session, Step, random_id};
+use electrode_replica::RequestKind;
+use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::client::session::Commands;
+use electrode_replica::client::socket::{is_transient, open_socket};
+use electrode_replica::client::sync::UnsyncedWrites;
+use electrode_replica::node::local::{LocalClient, LocalTransport};
+use electrode_replica::wire::message::Packet;
+use electrode_replica::wire::sync::{SyncRequest, TimelineTag};
+
+#[doc(hidden)]
+pub use crate::compat::redis_remote::*;
+
+/// The receive buffer size, which exceeds an MTU of 1500.
+const DATAGRAM_BYTES: usize = 2048;
+
+/// The longest result that counts as short.
+const SHORT_BYTES: usize = 64 * 1024;
+/// The budget of all connections for short fragmented results. Each result is copied a few times.
+const SHORT_BYTES_MAX: usize = 4 << 20;
+/// The budget of all connections for long results.
+const LONG_BYTES_MAX: usize = 16 << 20;
+/// The bytes per semaphore permit.
+pub(super) const PERMIT_BYTES: usize = 1024;
+
+const DISCONNECTED: RequestError = RequestError::TryAgain { reason: "the client has disconnected" };
+
+/// Returns the number of permits that `bytes` need.
+pub fn permits(bytes: usize) -> u32 {
+    u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX)
+}
+
+/// Creates a memory budget for connections to share.
+pub fn budget(bytes: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(bytes / PERMIT_BYTES))
+}
+
+/// A server's memory budget for fragmented results. Short and long results have separate budgets, so that a
+/// few long results cannot block the short ones.
+#[derive(Clone, Debug)]
+pub struct ReplyBudget {
+    short: Arc<Semaphore>,
+    long: Arc<Semaphore>,
+}
+
+impl Default for ReplyBudget {
+    fn default() -> Self {
+        Self { short: budget(SHORT_BYTES_MAX), long: budget(LONG_BYTES_MAX) }
+    }
+}
+
+impl ReplyBudget {
+    async fn acquire(&self, bytes: usize) -> Result<OwnedSemaphorePermit, AcquireError> {
+        let budget = if bytes <= SHORT_BYTES { &self.short } else { &self.long };
+        Arc::clone(budget).acquire_many_owned(permits(bytes)).await
+    }
+}
+
+/// The timelines of a connection's acknowledged writes.
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    pub unsynced: UnsyncedWrites,
+    pub latest: Option<TimelineTag>,
+}
+
+impl Writes {
+    /// Records a completed request. A read has no timeline.
+    pub fn record(&mut self, applied_in: Option<TimelineTag>) {
+        if let Some(timeline) = applied_in {
+            self.unsynced.on_write(timeline);
+            self.latest = applied_in;
+        }
+    }
+}
+
+enum Request<'a> {
+    Command(&'a [u8]),
+    Sync(&'a mut Session, &'a SyncRequest),
+}
+
+/// A client session with its socket and optional local transport.
+#[derive(Debug)]
+pub struct Remote {
+    group: Arc<Group>,
+    session: Session,
+    /// The member and session for stale reads, if enabled.
+    stale_reads: Option<(usize, Session)>,
+    socket: UdpSocket,
+    /// The member in this process, and the connection to it.
+    in_process: Option<(usize, LocalClient)>,
+    buffer: Box<[u8; DATAGRAM_BYTES]>,
+    /// The resend timer. All requests reuse it, because postponing a timer is cheap, whereas creating one wakes the runtime.
+    timer: Pin<Box<Sleep>>,
+    reply_budget: ReplyBudget,
+    /// The budget held by the last result.
+    permit: Option<OwnedSemaphorePermit>,
+    /// A request is abandoned once this client and all `other_clients` have disconnected.
+    pub(super) client: DisconnectDetector,
+    pub(super) other_clients: Vec<DisconnectDetector>,
+    pub(super) writes: Writes,
+}
+
+// Earlier releases implemented these auto traits. The timer and the local transport lack them, so implement
+// them explicitly for compatibility.
+impl std::panic::UnwindSafe for Remote {}
+impl std::panic::RefUnwindSafe for Remote {}
+
+impl Remote {
+    /// Opens a socket in the namespace of the calling thread.
+    pub async fn open(group: Arc<Group>, target: usize, reply_budget: ReplyBudget) -> io::Result<Self> {
+        let socket = open_socket(&group)?;
+        socket.set_nonblocking(true)?;
+        Ok(Self {
+            group,
+            session: Session::new(target).with_discovery(),
+            stale_reads: None,
+            socket: UdpSocket::from_std(socket)?,
+            in_process: None,
+            buffer: Box::new([0; DATAGRAM_BYTES]),
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            reply_budget,
+            permit: None,
+            client: DisconnectDetector::default(),
+            other_clients: Vec::new(),
+            writes: Writes::default(),
+        })
+    }
+
+    /// Reaches `member` through the local transport instead of UDP.
+    #[must_use]
+    pub fn with_local_transport(self, member: usize, transport: &LocalTransport) -> Self {
+        Self {
+            session: self.session.with_local_member(member),
+            in_process: Some((member, transport.connect())),
+            ..self
+        }
+    }
+
+    /// Selects stale reads from `member`, or linearizable reads with `None`.
+    pub fn read_from(&mut self, member: Option<usize>) {
+        if member != self.stale_reads.as_ref().map(|(member, _)| *member) {
+            self.stale_reads = member.map(|member| {
+                let session = Session::new(member).with_local_reads().with_discovery();
+                (
+                    member,
+                    self.in_process
+                        .iter()
+                        .fold(session, |session, (in_process, _)| session.with_local_member(*in_process)),
+                )
+            });
+        }
+    }
+
+    /// Returns the group.
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
+    /// Returns whether the last result holds part of the shared budget.
+    pub fn holds_budget(&self) -> bool {
+        self.permit.is_some()
+    }
+
+    /// Returns how long to busy-poll for the next request, if this is the only active client of a leader in this process.
+    pub(super) fn busy_poll_time(&self) -> Option<Duration> {
+        self.in_process.as_ref().filter(|(member, _)| *member == self.session.target())?.1.busy_poll_time()
+    }
+
+    /// Releases the budget held by the last result.
+    pub fn release(&mut self) {
+        self.permit = None;
+    }
+
+    /// Returns a member's status, or `None` if the request or response is lost.
+    pub async fn status(&mut self, member: usize) -> Option<NodeStatus> {
+        let Self { group, socket, buffer, .. } = self;
+        let (request_nonce, mut request) = (random_id(), Vec::new());
+        group.encode_status_request(request_nonce, &mut request);
+        socket.send_to(&request, group.members().get(member)?).await.ok()?;
+        let until = Instant::now() + group.retry();
+        loop {
+            let length =
+                tokio::time::timeout_at(until.into(), socket.recv(&mut buffer[..])).await.ok()?.ok()?;
+            if let Some(Packet::StatusReply { nonce, json }) =
+                group.parse(group.decrypt(&mut buffer[..length]))
+                && nonce == request_nonce
+            {
+                return serde_json::from_slice(json).ok();
+            }
+        }
+    }
+
+    /// Executes a validated command at most once and returns its result.
+    pub async fn request(&mut self, command: &[u8]) -> Result<Vec<u8>, RequestError> {
+        // `verb` classifies the command as a read or a write.
+        self.request_as(KvStore::verb(command), command).await
+    }
+
+    /// Like [`Self::request`], for callers that already know the request kind.
+    pub(super) fn request_as(
+        &mut self,
+        kind: RequestKind,
+        command: &[u8],
+    ) -> impl Future<Output = Result<Vec<u8>, RequestError>> {
+        self.exchange(kind, Request::Command(command))
+    }
+
+    /// Creates a session for [`Self::sync`]. Abandoning a request in the main session would cost an entry in the client table.
+    pub(super) fn sync_session(&self) -> Session {
+        let session = Session::new(self.session.target()).with_discovery();
+        self.in_process.iter().fold(session, |session, (member, _)| session.with_local_member(*member))
+    }
+
+    /// Executes a sync request. To cancel it, drop the future and `session`.
+    pub(super) async fn sync(
+        &mut self,
+        session: &mut Session,
+        request: SyncRequest,
+    ) -> Result<Vec<u8>, RequestError> {
+        // Unless the leader responds, the next request asks the local member who leads. Waits that are too
+        // short for a retry would otherwise keep going to a failed leader.
+        if let Some((member, _)) = self.in_process {
+            self.session.set_target(member);
+        }
+        let result = self.exchange(RequestKind::Read, Request::Sync(session, &request)).await?;
+        self.session.set_target(session.target());
+        Ok(result)
+    }
+
+    async fn exchange(&mut self, kind: RequestKind, request: Request<'_>) -> Result<Vec<u8>, RequestError> {
+        self.release();
+        let Self {
+            group,
+            session,
+            stale_reads,
+            socket,
+            in_process,
+            buffer,
+            timer,
+            reply_budget,
+            permit,
+            client,
+            other_clients,
+            writes,
+        } = self;
+        let is_abandoned = |waited| {
+            client.is_disconnected(waited) && other_clients.iter().all(|other| other.is_disconnected(waited))
+        };
+        if is_abandoned(Duration::ZERO) {
+            return Err(DISCONNECTED);
+        }
+        let mut now = Instant::now();
+        let session = match request {
+            Request::Command(command) => {
+                let session = match stale_reads {
+                    Some((member, stale_reads)) if kind == RequestKind::Read => {
+                        stale_reads.set_target(*member);
+                        stale_reads
+                    }
+                    _ => session,
+                };
+                session.begin_as(group, kind, command, now);
+                session
+            }
+            Request::Sync(session, request) => {
+                session.begin_sync(group, *request, now);
+                session
+            }
+        };
+        let mut step = Step::Send;
+        loop {
+            let waited = now.saturating_duration_since(session.started());
+            let until = match step {
+                Step::Send if is_abandoned(waited) => {
+                    let unknown = RequestError::Unknown {
+                        waited_ms: waited.as_millis() as u64,
+                        sends: session.sends(),
+                    };
+                    session.renew();
+                    return Err(if kind == RequestKind::Read { DISCONNECTED } else { unknown });
+                }
+                // Reserve memory before fetching a fragmented result.
+                Step::Send if permit.is_none() && session.download_bytes().is_some() => {
+                    let bytes = session.download_bytes().unwrap_or_default();
+                    let acquired =
+                        tokio::time::timeout_at(session.deadline(group).into(), reply_budget.acquire(bytes));
+                    match acquired.await {
+                        Ok(Ok(acquired)) => *permit = Some(acquired),
+                        Ok(Err(_)) | Err(_) => step = session.on_time(group, Instant::now()),
+                    }
+                    continue;
+                }
+                Step::Send => {
+                    match in_process {
+                        Some((member, transport)) if *member == session.target() => {
+                            session.packets().for_each(|packet| transport.send(packet));
+                            if let Some(reply) = transport.try_receive_inline()
+                                && let Ok(packet) = Packet::parse(&reply)
+                            {
+                                // A client whose replies are always ready must not monopolise the thread.
+                                tokio::task::consume_budget().await;
+                                step = session.on_packet(group, &packet, now);
+                                if let Step::Done = step {
+                                    writes.record(session.applied_in());
+                                    return Ok(session.take_result(&packet));
+                                }
+                                now = Instant::now();
+                                continue;
+                            }
+                        }
+                        _ => {
+                            let target = group.members()[session.target()];
+                            for packet in session.packets() {
+                                // Treat a failure as packet loss. The timer resends.
+                                let _ = socket.send_to(packet, target).await;
+                            }
+                        }
+                    }
+                    session.resend_at()
+                }
+                Step::Wait(until) => until,
+                Step::Failed(error) => return Err(error),
+                Step::Done => unreachable!("handled when the reply arrives"),
+            };
+            timer.as_mut().reset(until.into());
+            let reply;
+            let incoming = tokio::select! {
+                biased;
+                payload = in_process_reply(in_process) => {
+                    reply = payload;
+                    Packet::parse(&reply).ok()
+                }
+                received = socket.recv(&mut buffer[..]) => match received {
+                    Ok(length) => group.parse(group.decrypt(&mut buffer[..length])),
+                    Err(error) => {
+                        if !is_transient(&error) {
+                            tokio::time::sleep_until(until.into()).await;
+                        }
+                        None
+                    }
+                },
+                () = timer.as_mut() => None,
+            };
+            now = Instant::now();
+            step = match incoming {
+                Some(packet) => match session.on_packet(group, &packet, now) {
+                    Step::Done => {
+                        // Check for a disconnect now, because the pipelined requests behind this one have
+                        // waited just as long. The detector caches a disconnect, so those requests are then
+                        // abandoned.
+                        client.is_disconnected(now.saturating_duration_since(session.started()));
+                        writes.record(session.applied_in());
+                        return Ok(session.take_result(&packet));
+                    }
+                    step => step,
+                },
+                None => session.on_time(group, now),
+            };
+        }
+    }
+}
+
+/// Receives the next reply from the member in this process.
+async fn in_process_reply(in_process: &mut Option<(usize, LocalClient)>) -> Vec<u8> {
+    match in_process {
+        Some((_, transport)) => transport.receive().await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,78 @@
+//! Hints that name the command or flag that resolves an error or warning of the library. A hint is appended
+//! to the error's message.
+
+use electrode_replica::Remedy;
+use electrode_replica::client::membership::MembershipError;
+use electrode_replica::core::Fatal;
+use electrode_replica::node::driver::DriverError;
+use electrode_replica::node::key_file::KeyFileError;
+use electrode_replica::storage::StorageError;
+use electrode_replica::wire::peer::Refusal;
+
+pub(crate) fn remedy(remedy: Remedy) -> Option<&'static str> {
+    Some(match remedy {
+        Remedy::Bootstrap => "use --bootstrap",
+        Remedy::UpdateConfig => "use `paxos-demo member save`, then `paxos-demo reload`",
+        Remedy::MoveMember => "use `paxos-demo member move`",
+        Remedy::Recover => "use `paxos-demo recover`",
+        Remedy::RecoverWithoutMissing => "use `paxos-demo recover --without-missing`",
+        Remedy::UseTcHook => "use `--hook auto` or `--hook tc`",
+        _ => return None,
+    })
+}
+
+pub(crate) fn storage(error: &StorageError) -> &'static str {
+    match error {
+        StorageError::NoState { .. } => " (use --bootstrap or --replace, respectively)",
+        StorageError::NoLog { .. } | StorageError::Damaged { .. } => " (use --replace)",
+        StorageError::WrongReplica { .. } => " (--id and --data-dir)",
+        StorageError::WrongConfig { .. } => " (use --bootstrap after `paxos-demo adopt`)",
+        StorageError::WrongMachine { .. } => " (use `paxos-demo recover`)",
+        _ => "",
+    }
+}
+
+/// Returns the hint for an error that stopped a replica. `OtherFounding` is a cluster ID mismatch, and
+/// `TurnedAway` means that a peer rejected this replica.
+pub(crate) fn driver(error: &DriverError) -> &'static str {
+    match error {
+        DriverError::Storage(error) => storage(error),
+        DriverError::Fatal(Fatal::OtherFounding { .. }) => {
+            ". Use --bootstrap or --replace, respectively. `paxos-demo backup --data-dir` can save the old directory"
+        }
+        DriverError::Fatal(Fatal::StateLost { .. }) => {
+            ". `paxos-demo backup --from N` saves the state of replica N, and `paxos-demo adopt` also restores it into a new group"
+        }
+        DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::REMOVED | Refusal::REPEATED, .. }) => "",
+        DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::FENCED | Refusal::CONFLICT, .. }) => {
+            " (use --replace; `paxos-demo backup --from ID --data-dir DIR FILE` saves what a directory holds)"
+        }
+        DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::Restarted { .. }, .. }) => {
+            ". Use --replace for a replacement. See also `paxos-demo backup --data-dir`, `paxos-demo recover` and `paxos-demo adopt`"
+        }
+        _ => "",
+    }
+}
+
+pub fn key_file(error: &KeyFileError) -> &'static str {
+    match error {
+        KeyFileError::NotAFile { .. } | KeyFileError::Line { .. } => {
+            " (`paxos-demo key new` creates a key file)"
+        }
+        KeyFileError::Step { .. } => " (see `paxos-demo key --help`)",
+        _ => "",
+    }
+}
+
+/// Returns the hint for a failed membership change. It matches on text, because that is how the leader
+/// reports the reason for a refusal.
+pub(crate) fn membership(error: &MembershipError) -> &'static str {
+    match error {
+        MembershipError::NoLeader => " (check `paxos-demo client status`)",
+        MembershipError::Refused(reason) if reason.ends_with("host of a replica") => {
+            " (with `paxos-demo cluster`, pass a replica's `netns` from the ready file as --netns)"
+        }
+        _ if error.to_string().contains("with its address") => " (use `paxos-demo member add ID ADDRESS`)",
+        _ => "",
+    }
+}

@@ -1,0 +1,202 @@
+//! Tests of clusters in which some members cannot contribute to a quorum, because they were demoted and
+//! stopped or because their disk is frozen.
+
+use std::io::{BufRead, BufReader};
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Child, Command, Output, Stdio};
+
+use electrode_replica::RawClient;
+
+use crate::harness::*;
+
+const MEMBERS: usize = 8;
+
+/// A cluster on loopback, with ports reserved for later members.
+struct Testbed {
+    running: [Option<KillOnDrop>; MEMBERS],
+    dir: tempfile::TempDir,
+    first_port: u16,
+}
+
+impl Testbed {
+    fn new(durability: Durability) -> Self {
+        let (dir, first_port) = (tempfile::tempdir().unwrap(), free_ports(3 * MEMBERS as u16));
+        let testbed = Self { running: Default::default(), dir, first_port };
+        let mut config = ClusterConfig::new(1, (0..3).map(|id| testbed.address(id)).collect());
+        config.durability = durability;
+        if durability == Durability::Disk {
+            // Avoid spurious view changes: the replica with the frozen disk would block while it persists the new view.
+            config.timeouts.leader_timeout_ms = 1500;
+        }
+        config.save(&testbed.dir.path().join("cluster.toml")).unwrap();
+        testbed
+    }
+
+    fn address(&self, id: usize) -> SocketAddr {
+        ([127, 0, 0, 1], self.first_port + id as u16).into()
+    }
+
+    fn resp(&self, id: usize) -> SocketAddr {
+        self.address(MEMBERS + id)
+    }
+
+    fn metrics(&self, id: usize) -> SocketAddr {
+        self.address(2 * MEMBERS + id)
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(program());
+        command.args(line.split_whitespace()).args(["--config", "cluster.toml"]).current_dir(&self.dir);
+        command
+    }
+
+    fn run(&self, line: &str) -> Output {
+        self.command(line).output().unwrap()
+    }
+
+    fn await_success(&self, line: &str) {
+        wait_until(line, || self.run(line).status.success());
+    }
+
+    fn start(&mut self, id: usize) {
+        let listeners = format!("--resp {} --metrics {}", self.resp(id), self.metrics(id));
+        let line =
+            format!("replica --id {id} --data-dir disk-{id}/data --backend udp --bootstrap {listeners}");
+        self.running[id] = Some(KillOnDrop(self.command(&line).stdout(Stdio::null()).spawn().unwrap()));
+    }
+
+    fn get(&self, id: usize, path: &str) -> String {
+        http_get(TcpStream::connect(self.metrics(id)).unwrap(), path)
+    }
+
+    fn safe_to_stop(&self, id: usize) -> String {
+        self.get(id, "/safe-to-stop")
+    }
+}
+
+/// A shell that undoes its setup when its stdin closes. The cleanup thus runs even if the test is killed.
+struct CleanupGuard(Child);
+
+impl CleanupGuard {
+    fn new(testbed: &Testbed, setup: &str, undo: &str) -> Self {
+        let script = format!("trap '' INT TERM PIPE; {setup} || exit; echo ready; read line; {undo}");
+        let mut shell = Command::new("setsid");
+        shell
+            .args(["sh", "-c", &script])
+            .current_dir(&testbed.dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let (mut guard, mut line) = (Self(shell.spawn().unwrap()), String::new());
+        BufReader::new(guard.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        assert_eq!(line, "ready\n", "{setup}");
+        guard
+    }
+}
+
+impl Drop for CleanupGuard {
+    fn drop(&mut self) {
+        // `wait` first closes the shell's stdin, which triggers the cleanup.
+        let _ = self.0.wait();
+    }
+}
+
+/// The replica's own thread writes small groups to a fast disk, so it is the one that blocks here.
+#[test]
+fn follower_responds_while_its_short_write_blocks() {
+    require_root!();
+    let mut testbed = Testbed::new(Durability::Disk);
+    // The image is in memory, so that syncs are fast.
+    let mount = "mkdir ram disk-1 && mount -t tmpfs tmpfs ram && truncate -s 256M ram/image \
+        && mkfs.ext4 -q -O ^has_journal ram/image && mount -o loop ram/image disk-1";
+    let _mounted = CleanupGuard::new(&testbed, mount, "umount --lazy disk-1 ram");
+    (0..3).for_each(|id| testbed.start(id));
+    for round in 0..3 {
+        (0..5).for_each(|_| testbed.await_success("client put key old"));
+        let frozen =
+            CleanupGuard::new(&testbed, "mountpoint -q disk-1 && fsfreeze -f disk-1", "fsfreeze -u disk-1");
+        testbed.await_success(&format!("client put key {round}"));
+        // `status` succeeds only if every member responds.
+        testbed.await_success("client status");
+        wait_until("a response that names replica 1", || testbed.safe_to_stop(2).contains("replica 1"));
+        drop(frozen);
+        testbed.await_success("client status --wait safe");
+        assert_eq!(stdout(&testbed.run("client get key")).trim(), round.to_string());
+    }
+}
+
+#[test]
+fn voter_with_frozen_disk_does_not_count() {
+    require_root!();
+    let mut testbed = Testbed::new(Durability::Disk);
+    let mount = "truncate -s 256M image && mkfs.ext4 -q image && mkdir disk-1 && mount -o loop image disk-1";
+    let _mounted = CleanupGuard::new(&testbed, mount, "umount --lazy disk-1");
+    (0..3).for_each(|id| testbed.start(id));
+    testbed.await_success("client put key value");
+    testbed.await_success("client status --wait safe");
+
+    let freeze =
+        || CleanupGuard::new(&testbed, "mountpoint -q disk-1 && fsfreeze -f disk-1", "fsfreeze -u disk-1");
+    let frozen = freeze();
+    for phase in ["idle", "after a write"] {
+        wait_until("a response that names replica 1", || {
+            let response = testbed.safe_to_stop(2);
+            assert!(response.starts_with("HTTP/1.1 503"), "{phase}: {response}");
+            response.contains("replica 1")
+        });
+        testbed.await_success("client put key value");
+    }
+    wait_until("replica 1 to be unready", || testbed.get(1, "/ready").contains("the disk has stalled"));
+    assert!(testbed.get(1, "/live").starts_with("HTTP/1.1 200"));
+    signal(testbed.running[2].as_ref().unwrap().0.id(), libc::SIGTERM);
+    wait_until("replica 2 to delay its stop", || {
+        testbed.safe_to_stop(0).contains("replica 2 is shutting down")
+    });
+    signal(testbed.running[2].as_ref().unwrap().0.id(), libc::SIGURG);
+    assert!(!testbed.run("client status --wait safe --timeout-ms 300").status.success());
+    let refused = stderr(&testbed.run("member remove 2 --timeout-s 20"));
+    assert!(refused.contains("only 1 of 2"), "{refused}");
+    wait_until("permission to stop the stalled replica", || {
+        testbed.safe_to_stop(1).starts_with("HTTP/1.1 200")
+    });
+    drop(frozen);
+    testbed.await_success("client status --wait safe");
+    wait_until("replica 1 to be ready", || testbed.get(1, "/ready").starts_with("HTTP/1.1 200"));
+
+    let _frozen = freeze();
+    let warning = stdout(&testbed.run("stop --id 2"));
+    assert!(warning.contains("The group is unavailable") && warning.contains("replica 1"), "{warning}");
+}
+
+#[test]
+#[ignore = "release tier"]
+fn clients_find_the_leader_after_five_replacements() {
+    let mut testbed = Testbed::new(Durability::Memory);
+    (0..3).for_each(|id| testbed.start(id));
+    testbed.await_success("client put key value");
+    for (old, new) in (3..MEMBERS).enumerate() {
+        testbed.await_success(&format!("member add {new} {} --no-vote", testbed.address(new)));
+        testbed.start(new);
+        testbed.await_success(&format!("member replace {old} {new}"));
+        testbed.running[old] = None;
+    }
+    let output = testbed.run("client get key");
+    assert_eq!(stdout(&output), "value", "{}", stderr(&output));
+    testbed.await_success("client status --wait safe");
+
+    // Make replica 7 the leader by briefly demoting the other voters. Its failure is the worst case for
+    // clients, because the next five IDs in their search order are stopped members.
+    for id in [5, 6] {
+        testbed.await_success(&format!("member remove {id}"));
+        testbed.await_success(&format!("member add {id}"));
+    }
+    let client =
+        RawClient::connect(&electrode_replica::Group::load(testbed.dir.path().join("cluster.toml")).unwrap())
+            .unwrap();
+    let (mut redis, mut write) = (Redis::connect(testbed.resp(5)), Vec::new());
+    paxos_demo::store::Command::Set { key: b"key", value: b"new" }.encode(&mut write).unwrap();
+    client.write(write.clone()).wait().unwrap();
+    assert_eq!(redis.call(&["INCR", "n"]).trim_end(), ":1");
+    testbed.running[7] = None;
+    assert_eq!(redis.call(&["INCR", "n"]).trim_end(), ":2");
+    client.write(write).wait().unwrap();
+}

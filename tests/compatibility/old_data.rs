@@ -1,0 +1,354 @@
+//! Tests that data directories of earlier releases open without loss. `old_data/README.md` describes how they were recorded.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::Command as Program;
+use std::time::{Duration, Instant};
+
+use crate::common::{Redis, TIMEOUT, wait_for};
+use electrode::types::{OpNumber, ReplicaId, View};
+use electrode_replica::Membership;
+use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::core::status::RoleName;
+use electrode_replica::{ClusterConfig, Durability};
+use paxos_demo::batch;
+use paxos_demo::lab::cluster::process::ReplicaProcess;
+use paxos_demo::replica::CLIENT_SESSIONS_MAX;
+use paxos_demo::service::Service;
+use paxos_demo::storage::{self, Opened};
+use paxos_demo::store::client::{Client, open_socket};
+use paxos_demo::store::session::{Group, Session, Step};
+use paxos_demo::store::{Command, Outcome};
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+
+/// The ID of a client session whose only request is in the stored client table. That request returned 5, and
+/// the counter was incremented afterwards, so executing it again would return another value.
+const SESSION: u64 = 0x01d5_e551_0000_0001;
+const FIRST_REQUEST: Command<'_> = Command::IncrBy { key: b"counter", delta: 5 };
+
+/// The expected state, recorded together with the directories.
+#[derive(Debug, Deserialize, Serialize)]
+struct Expected {
+    /// Last op, applied by all replicas.
+    op: u64,
+    /// The state digest after that op.
+    digest: String,
+    /// The last view.
+    view: u64,
+    incarnations: Vec<u32>,
+    /// All keys. Only `expires` has a deadline, in the year 2100.
+    keys: BTreeMap<String, String>,
+}
+
+fn old_data(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("old_data").join(name)
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for file in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        if file.file_type().unwrap().is_file() {
+            std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
+        }
+    }
+}
+
+/// A group on the fixed loopback addresses of its stored data. Only one test at a time can use them.
+struct Fixture {
+    config: ClusterConfig,
+    // Field order matters: the processes exit before their directories are removed and the lock is released.
+    replicas: Vec<ReplicaProcess>,
+    dir: TempDir,
+    program: PathBuf,
+    _address_lock: TcpListener,
+}
+
+impl Fixture {
+    /// Copies the configuration and data directories in `from`.
+    fn copy(from: &Path) -> Self {
+        let lock =
+            wait_for("the lock on the fixed addresses", || TcpListener::bind("127.83.19.100:7411").ok());
+        let dir = tempfile::tempdir().unwrap();
+        copy_files(from, dir.path());
+        for replica in ["r0", "r1", "r2", "r3"].iter().filter(|replica| from.join(replica).exists()) {
+            copy_files(&from.join(replica), &dir.path().join(replica));
+        }
+        let config = ClusterConfig::load(&dir.path().join("cluster.toml")).unwrap();
+        Self { config, replicas: Vec::new(), dir, program: crate::common::program(), _address_lock: lock }
+    }
+
+    fn data(&self, id: usize) -> PathBuf {
+        self.dir.path().join(format!("r{id}"))
+    }
+
+    fn open(&self, id: usize) -> Opened {
+        let (mode, hash) = (self.config.durability, self.config.config_hash());
+        storage::open(&self.data(id), mode, ReplicaId(id as u8), hash, false)
+            .unwrap_or_else(|error| panic!("replica {id}: {error}"))
+    }
+
+    fn membership(&self) -> Membership {
+        Membership::connect(&self.config).unwrap()
+    }
+
+    fn resp(&self, id: usize) -> SocketAddr {
+        (self.config.replicas[id].ip(), 7412).into()
+    }
+
+    fn replica(&self, id: usize, options: &[&str]) -> ReplicaProcess {
+        let mut program = Program::new(&self.program);
+        program.args(["replica", "--backend", "udp", "--id", &id.to_string(), "--config"]);
+        program.arg(self.dir.path().join("cluster.toml")).arg("--data-dir").arg(self.data(id));
+        program.arg("--resp").arg(self.resp(id).to_string()).args(options);
+        ReplicaProcess::spawn(program, &self.dir.path().join(format!("r{id}.log"))).unwrap()
+    }
+
+    fn start(&mut self, options: &[&str]) {
+        self.replicas = (0..self.config.replicas.len()).map(|id| self.replica(id, options)).collect();
+    }
+
+    /// Waits until the group has a leader and all replicas have the same state, and returns their statuses.
+    fn await_converged(&mut self) -> Vec<NodeStatus> {
+        let mut client = Client::open(Group::new(&self.config)).unwrap();
+        wait_for("the replicas to converge", || {
+            for replica in &mut self.replicas {
+                let exit_status = replica.exited().unwrap();
+                assert!(exit_status.is_none(), "a replica exited: {}", replica.log_tail());
+            }
+            let all = client.statuses(Duration::from_secs(1)).unwrap();
+            let all: Vec<_> = all.into_iter().collect::<Option<_>>()?;
+            let first = all[0].replica.clone();
+            let agrees = |NodeStatus { replica, .. }: &NodeStatus| {
+                let role = if replica.id == first.leader { RoleName::Leader } else { RoleName::Follower };
+                (replica.role, replica.view, replica.digest) == (role, first.view, first.digest)
+                    && replica.applied == replica.last_op
+            };
+            all.iter().all(agrees).then_some(all)
+        })
+    }
+}
+
+/// Sends the first request of [`SESSION`] and returns its result.
+fn send_first_request(group: &Group) -> i64 {
+    let socket = open_socket(group).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
+    let (mut command, mut datagram) = (Vec::new(), [0; 2048]);
+    FIRST_REQUEST.encode(&mut command).unwrap();
+    let group = group.clone().with_timeout(TIMEOUT);
+    let mut session = Session::with_id(SESSION, 0);
+    session.begin(&group, &command, Instant::now());
+    let mut step = Step::Send;
+    loop {
+        match step {
+            Step::Send => {
+                let target = group.members()[session.target()];
+                session.packets().for_each(|packet| drop(socket.send_to(packet, target)));
+            }
+            Step::Failed(error) => panic!("{error}"),
+            Step::Wait(_) | Step::Done => {}
+        }
+        step = session.on_time(&group, Instant::now());
+        let Ok(length) = socket.recv(&mut datagram) else { continue };
+        let Some(packet) = group.parse(&datagram[..length]) else { continue };
+        step = session.on_packet(&group, &packet, Instant::now());
+        if step == Step::Done {
+            let Ok(Outcome::Integer(number)) = Outcome::parse(session.result(&packet)) else { panic!() };
+            return number;
+        }
+    }
+}
+
+/// Replays the snapshot and the log up to `upto`. Returns the state and the last applied op.
+fn replay(opened: &Opened, upto: OpNumber) -> (Service, OpNumber) {
+    let (mut service, mut applied) = match &opened.snapshot {
+        Some((op, bytes)) => {
+            let (service, restored) = Service::restore(bytes, CLIENT_SESSIONS_MAX).unwrap();
+            assert_eq!(restored, *op);
+            (service, restored)
+        }
+        None => (Service::new(CLIENT_SESSIONS_MAX), OpNumber(0)),
+    };
+    for entry in &opened.log {
+        let (time_ms, requests) = batch::open(&entry.payload).unwrap();
+        for (op, request) in (entry.first.0..).map(OpNumber).zip(requests) {
+            if applied < op && op <= upto {
+                let _ = service.apply(op, time_ms, request.unwrap());
+                applied = op;
+            }
+        }
+    }
+    (service, applied)
+}
+
+fn expected(name: &str) -> Expected {
+    toml::from_str(&std::fs::read_to_string(old_data(name).join("written.toml")).unwrap()).unwrap()
+}
+
+#[test]
+fn group_resumes_from_old_data() {
+    resume("a601d3f/disk");
+}
+
+#[test]
+fn changed_membership_survives_upgrade() {
+    ["f95738f/disk", "7a7c6d0b/disk"].into_iter().for_each(check_membership);
+}
+
+fn check_membership(name: &str) {
+    let mut fixture = resume(name);
+    let members = fixture.membership().list().unwrap();
+    assert_eq!(members.iter().map(|member| member.votes).collect::<Vec<_>>(), [true, true, false, true]);
+    // Replicas 0 and 3 are a quorum of the stored voters, but not of the voters in cluster.toml.
+    fixture.replicas[1..3].iter_mut().for_each(|replica| replica.kill().unwrap());
+    let mut client = Client::open(Group::new(&fixture.config).with_timeout(TIMEOUT)).unwrap();
+    client.put(b"after", b"upgrade").unwrap();
+}
+
+/// Starts a group from a copy of stored directories, and checks its keys, expiry times and client table.
+fn resume(name: &str) -> Fixture {
+    let expected = expected(name);
+    let mut fixture = Fixture::copy(&old_data(name));
+    fixture.start(&[]);
+    let statuses = fixture.await_converged();
+    for (status, incarnation) in statuses.iter().zip(&expected.incarnations) {
+        assert!(status.node.incarnation > *incarnation, "the incarnation must increase");
+        assert!(status.replica.view > View(expected.view), "a restarted leader must leave its view");
+        assert!(status.replica.applied >= OpNumber(expected.op));
+        assert_eq!(
+            status.replica.digest.to_string()[16..],
+            expected.digest[16..],
+            "the contents are the same"
+        );
+    }
+
+    let mut redis = Redis::connect(fixture.resp(1));
+    assert_eq!(redis.call(&["DBSIZE"]), format!(":{}", expected.keys.len()));
+    for (key, value) in &expected.keys {
+        assert_eq!(redis.call(&["GET", key]), *value, "{key}");
+        let ttl: i64 = redis.call(&["PTTL", key])[1..].parse().unwrap();
+        let has_deadline = key == "expires";
+        assert!(if has_deadline { ttl > 0 } else { ttl == -1 }, "{key} has {ttl} ms left");
+    }
+
+    let group = Group::new(&fixture.config);
+    assert_eq!(send_first_request(&group), 5, "a request that was answered is not executed again");
+    assert_eq!(redis.call(&["INCRBY", "counter", "1"]), ":13");
+    fixture
+}
+
+#[test]
+fn replay_reproduces_old_state() {
+    ["a601d3f/disk", "f95738f/disk", "7a7c6d0b/disk"].into_iter().for_each(check_replay);
+}
+
+fn check_replay(name: &str) {
+    let expected = expected(name);
+    let fixture = Fixture::copy(&old_data(name));
+    for id in 0..fixture.config.replicas.len() {
+        let opened = fixture.open(id);
+        // `first_life` is true only on the first start in a data directory.
+        assert!(opened.warnings.is_empty() && !opened.first_life, "{:?}", opened.warnings);
+        let (service, applied) = replay(&opened, OpNumber(expected.op));
+        assert_eq!((applied, service.digest().to_string()), (OpNumber(expected.op), expected.digest.clone()));
+        let (snapshot_op, _) = opened.snapshot.expect("there is a snapshot");
+        assert!(OpNumber(0) < snapshot_op && snapshot_op < applied, "some ops are only in the log");
+        assert_eq!(service.keys(), expected.keys.len());
+    }
+}
+
+#[test]
+fn memory_mode_keeps_persisted_view() {
+    let mut fixture = Fixture::copy(&old_data("a601d3f/memory"));
+    assert_eq!(fixture.config.durability, Durability::Memory);
+    for id in 0..3 {
+        let persisted = fixture.open(id).persisted;
+        assert!(persisted.id == ReplicaId(id as u8) && persisted.view > View(0));
+        // `born` is the replica's storage ID, and `met` holds the storage IDs of its peers.
+        assert!(persisted.born > 0 && persisted.incarnation > persisted.born);
+        assert_eq!(
+            persisted.met.iter().filter(|storage_id| **storage_id > 0).count(),
+            2,
+            "both peers are recorded"
+        );
+    }
+    // All replicas lost their logs. Mistaking this for a first start would silently form an empty group.
+    fixture.start(&["--bootstrap"]);
+    let output = wait_for("a replica to exit", || {
+        let mut replicas = fixture.replicas.iter_mut();
+        replicas.find_map(|replica| replica.exited().unwrap().map(|_| replica.log_tail()))
+    });
+    assert!(output.contains("the state is lost"), "{output}");
+}
+
+#[test]
+#[ignore = "records the data of a release: see old_data/README.md"]
+fn write_data() {
+    let to = PathBuf::from(std::env::var_os("OLD_DATA_TO").expect("set OLD_DATA_TO")).join("disk");
+    let members: Vec<SocketAddr> = (1..=4).map(|host| ([127, 83, 19, host], 7411).into()).collect();
+    std::fs::create_dir_all(&to).unwrap();
+    // Replica 3 starts as a learner.
+    ClusterConfig { durability: Durability::Disk, observers: 1, ..ClusterConfig::new(83, members) }
+        .save(&to.join("cluster.toml"))
+        .unwrap();
+    let mut fixture = Fixture::copy(&to);
+    fixture.program = std::env::var_os("ELECTRODE_OLD_PROGRAM").map_or(fixture.program, PathBuf::from);
+    fixture.start(&["--bootstrap"]);
+    fixture.await_converged();
+    // One membership change goes into the snapshot, and one into the log after it.
+    fixture.membership().promote(3).unwrap();
+    write_snapshot_keys(&fixture);
+    fixture.await_converged();
+    take_snapshots(&mut fixture);
+    fixture.membership().demote(2).unwrap();
+    write_log_keys_and_record(&mut fixture, &to);
+    wait_for("the sync watermarks", || {
+        (0..4).all(|id| fixture.data(id).join("watermark").exists()).then_some(())
+    });
+    fixture.replicas.clear();
+    (0..4).for_each(|id| copy_files(&fixture.data(id), &to.join(format!("r{id}"))));
+}
+
+fn write_snapshot_keys(fixture: &Fixture) {
+    let mut redis = Redis::connect(fixture.resp(0));
+    assert_eq!(send_first_request(&Group::new(&fixture.config)), 5);
+    assert_eq!(redis.call(&["INCRBY", "counter", "6"]), ":11");
+    assert_eq!(redis.call(&["MSET", "early", "bird", "empty", "", "key with blanks", "1 2"]), "+OK");
+}
+
+/// Wipes and replaces each replica, so that it receives and stores a snapshot. Triggering a regular snapshot
+/// would take 64 MiB of writes, which is too much for test data.
+fn take_snapshots(fixture: &mut Fixture) {
+    for id in 0..fixture.config.replicas.len() {
+        // Wait until the other replicas have compacted their in-memory logs. Until then, they would send log
+        // entries instead of a snapshot.
+        std::thread::sleep(Duration::from_secs(2));
+        fixture.replicas[id].kill().unwrap();
+        std::fs::remove_dir_all(fixture.data(id)).unwrap();
+        fixture.replicas[id] = fixture.replica(id, &["--replace"]);
+        fixture.await_converged();
+    }
+}
+
+/// Writes the keys that are only in the log, and records the expected state.
+fn write_log_keys_and_record(fixture: &mut Fixture, to: &Path) {
+    fixture.await_converged();
+    let mut redis = Redis::connect(fixture.resp(0));
+    let long: String = (0..1000).map(|number| format!("{number} ")).collect();
+    assert_eq!(redis.call(&["SET", "long", &long]), "+OK");
+    assert_eq!(redis.call(&["APPEND", "early", " and worm"]), ":13");
+    assert_eq!(redis.call(&["INCR", "counter"]), ":12");
+    assert_eq!(redis.call(&["SET", "expires", "in 2100", "PXAT", "4102444800000"]), "+OK");
+    let keys = ["counter", "early", "empty", "expires", "key with blanks", "long"];
+    let keys: BTreeMap<_, _> = keys.map(|key| (key.to_owned(), redis.call(&["GET", key]))).into();
+    let statuses = fixture.await_converged();
+    let expected = Expected {
+        op: statuses[0].replica.applied.0,
+        digest: statuses[0].replica.digest.to_string(),
+        view: statuses[0].replica.view.0,
+        incarnations: statuses.iter().map(|status| status.node.incarnation).collect(),
+        keys,
+    };
+    std::fs::write(to.join("written.toml"), toml::to_string(&expected).unwrap()).unwrap();
+}
