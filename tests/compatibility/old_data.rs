@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command as Program;
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::common::{Redis, TIMEOUT, wait_for};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode_replica::Membership;
-use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::client::node_status::{AckMode, NodeStatus};
 use electrode_replica::core::status::RoleName;
 use electrode_replica::{ClusterConfig, Durability};
 use paxos_demo::batch;
@@ -193,7 +194,13 @@ fn group_resumes_from_old_data() {
 
 #[test]
 fn changed_membership_survives_upgrade() {
-    ["f95738f/disk", "7a7c6d0b/disk"].into_iter().for_each(check_membership);
+    ["f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk"].into_iter().for_each(check_membership);
+}
+
+/// These replicas were killed on another host, so they treat their unsynced writes as lost in a power cut.
+#[test]
+fn recovered_process_group_survives_upgrade() {
+    check_membership("c4d90048/process");
 }
 
 fn check_membership(name: &str) {
@@ -240,7 +247,7 @@ fn resume(name: &str) -> Fixture {
 
 #[test]
 fn replay_reproduces_old_state() {
-    ["a601d3f/disk", "f95738f/disk", "7a7c6d0b/disk"].into_iter().for_each(check_replay);
+    ["a601d3f/disk", "f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk"].into_iter().for_each(check_replay);
 }
 
 fn check_replay(name: &str) {
@@ -285,14 +292,19 @@ fn memory_mode_keeps_persisted_view() {
 #[test]
 #[ignore = "records the data of a release: see old_data/README.md"]
 fn write_data() {
-    let to = PathBuf::from(std::env::var_os("OLD_DATA_TO").expect("set OLD_DATA_TO")).join("disk");
+    let to = PathBuf::from(std::env::var_os("OLD_DATA_TO").expect("set OLD_DATA_TO"));
+    write_group(&to.join("disk"), Durability::Disk);
+    write_group(&to.join("process"), Durability::Process);
+}
+
+fn write_group(to: &Path, durability: Durability) {
     let members: Vec<SocketAddr> = (1..=4).map(|host| ([127, 83, 19, host], 7411).into()).collect();
-    std::fs::create_dir_all(&to).unwrap();
+    std::fs::create_dir_all(to).unwrap();
     // Replica 3 starts as a learner.
-    ClusterConfig { durability: Durability::Disk, observers: 1, ..ClusterConfig::new(83, members) }
+    ClusterConfig { durability, observers: 1, ..ClusterConfig::new(83, members) }
         .save(&to.join("cluster.toml"))
         .unwrap();
-    let mut fixture = Fixture::copy(&to);
+    let mut fixture = Fixture::copy(to);
     fixture.program = std::env::var_os("ELECTRODE_OLD_PROGRAM").map_or(fixture.program, PathBuf::from);
     fixture.start(&["--bootstrap"]);
     fixture.await_converged();
@@ -301,10 +313,22 @@ fn write_data() {
     write_snapshot_keys(&fixture);
     fixture.await_converged();
     take_snapshots(&mut fixture);
+    if durability == Durability::Process {
+        start_new_timeline(&mut fixture);
+    }
     fixture.membership().demote(2).unwrap();
-    write_log_keys_and_record(&mut fixture, &to);
-    wait_for("the sync watermarks", || {
-        (0..4).all(|id| fixture.data(id).join("watermark").exists()).then_some(())
+    write_log_keys_and_record(&mut fixture, to);
+    let mut client = Client::open(Group::new(&fixture.config)).unwrap();
+    let client = client.status_client().unwrap();
+    wait_for("the last syncs", || {
+        client.statuses(Duration::from_secs(1)).unwrap();
+        let is_synced = |id: usize| match durability {
+            Durability::Process => {
+                client.last_acks()[id].is_some_and(|status| status.acks == AckMode::AfterSync)
+            }
+            _ => fixture.data(id).join("watermark").exists(),
+        };
+        (0..4).all(is_synced).then_some(())
     });
     fixture.replicas.clear();
     (0..4).for_each(|id| copy_files(&fixture.data(id), &to.join(format!("r{id}"))));
@@ -324,11 +348,24 @@ fn take_snapshots(fixture: &mut Fixture) {
         // Wait until the other replicas have compacted their in-memory logs. Until then, they would send log
         // entries instead of a snapshot.
         std::thread::sleep(Duration::from_secs(2));
-        fixture.replicas[id].kill().unwrap();
-        std::fs::remove_dir_all(fixture.data(id)).unwrap();
-        fixture.replicas[id] = fixture.replica(id, &["--replace"]);
+        replace(fixture, id..id + 1);
         fixture.await_converged();
     }
+}
+
+fn replace(fixture: &mut Fixture, ids: Range<usize>) {
+    fixture.replicas[ids.clone()].iter_mut().for_each(|replica| replica.kill().unwrap());
+    for id in ids {
+        std::fs::remove_dir_all(fixture.data(id)).unwrap();
+        fixture.replicas[id] = fixture.replica(id, &["--replace"]);
+    }
+}
+
+/// Recovers the group after three of its four voters have lost their directories.
+fn start_new_timeline(fixture: &mut Fixture) {
+    replace(fixture, 1..4);
+    wait_for("the recovery", || fixture.membership().recover(false).ok().flatten());
+    fixture.await_converged();
 }
 
 /// Writes the keys that are only in the log, and records the expected state.
