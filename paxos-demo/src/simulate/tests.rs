@@ -1,8 +1,8 @@
 //! Tests that the simulation is deterministic, finds no violation, and detects every deliberately planted bug.
 //!
-//! `by_tier(a, b)` is `a` in the default test tier and `b` in the full one. `paxos-demo simulate --seeds N` runs more seeds.
+//! `by_tier(a, b)` is `a` in the default test tier and `b` in the full one. `scripts/search` runs further seeds.
 
-use electrode_testkit::by_tier;
+use electrode_testkit::{by_tier, is_search, seeds};
 use fastrand::Rng;
 
 use super::Setting;
@@ -15,7 +15,7 @@ use electrode_replica::simulate::operator;
 
 /// Returns the number of seeds that must pass.
 fn clean_seeds() -> u64 {
-    by_tier(60, 2000)
+    by_tier(60, 300)
 }
 
 /// The number of seeds within which each planted bug must be detected. Most bugs need fewer than ten, but the
@@ -29,18 +29,19 @@ const SCHEDULES_PER_BUG: u64 = 300;
 ///
 /// After a protocol change, the recorded schedule may miss the bug, but the seed's fault profile still makes
 /// it likely. The default test tier therefore tries further schedules with that seed, and prints the one that
-/// exposes the bug. The full tier searches the seeds from 0.
+/// exposes the bug. Record it here, because each miss adds a whole run to the test. The release tier searches
+/// the seeds from 0.
 #[rustfmt::skip]
 const RECORDED_SEEDS: &[(PlantedBug, u64, u64)] = {
     use PlantedBug::*;
     &[
-        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3),
-        (A8, 177, 0), (A9, 0, 0), (A11, 0, 5), (A17, 0, 0), (B1, 0, 0), (B2, 3, 2), (B3, 2, 198),
-        (B4, 5, 25), (P1, 0, 0), (P2, 169, 338), (P3, 0, 0), (P4, 8, 1), (P5, 0, 1), (P6, 14, 37),
-        (P7, 0, 0), (P8, 120, 103), (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 208), (P13, 177, 0),
-        (P14, 22, 16), (P15, 78, 43), (P16, 25, 0), (P17, 6, 1), (P18, 28, 4), (P19, 252, 121), (P20, 0, 0),
-        (P21, 26, 0), (P22, 0, 1), (P23, 59, 0), (P24, 2, 4), (P25, 19, 0), (P26, 115, 5), (P27, 3, 1),
-        (P28, 36, 0), (K1, 14, 51), (K2, 55, 3), (T1, 71, 6), (T2, 15, 0), (W4, 15, 0),
+        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3), (A8, 177, 0),
+        (A9, 0, 0), (A11, 0, 105), (A17, 0, 0), (B1, 0, 0), (B2, 3, 2), (B3, 2, 314), (B4, 5, 31),
+        (P1, 0, 0), (P2, 169, 378), (P3, 0, 0), (P4, 8, 2), (P5, 0, 1), (P6, 14, 43), (P7, 0, 0),
+        (P8, 120, 103), (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 227), (P13, 177, 0), (P14, 22, 21),
+        (P15, 78, 75), (P16, 25, 0), (P17, 6, 1), (P18, 28, 5), (P19, 252, 128), (P20, 0, 0), (P21, 26, 0),
+        (P22, 0, 3), (P23, 59, 0), (P24, 2, 4), (P25, 19, 0), (P26, 115, 7), (P27, 3, 1), (P28, 36, 0),
+        (K1, 14, 81), (K2, 55, 3), (T1, 71, 6), (T2, 15, 0), (W4, 15, 0),
         (O1, 14, 0), (O2, 56, 0), (O3, 294, 0), (O4, 578, 0), (O5, 47, 0), (O6, 108, 0), (O7, 551, 0),
         (O8, 38, 0), (O9, 145, 0), (O10, 2331, 0),
     ]
@@ -99,7 +100,7 @@ fn member_without_known_peers_asks_for_new_config() {
 #[test]
 fn groups_with_torn_logs_resume_unattended() {
     let mut resumed = 0;
-    for seed in 0..by_tier(12, 300) {
+    for seed in seeds(12, 60) {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, None, Some(Durability::Disk));
         (faults.power_loss_every_ns, faults.gone_every_ns, faults.restore_every_ns) = (100 * MS, 0, 0);
@@ -107,13 +108,13 @@ fn groups_with_torn_logs_resume_unattended() {
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         resumed += outcome.lines.iter().filter(|line| line.contains("ResumesVoting")).count();
     }
-    assert!(resumed > 0, "no replica had to resume");
+    assert!(resumed > 0 || is_search(), "no replica had to resume");
 }
 
 #[test]
 fn groups_make_progress_on_slow_links_with_short_queues() {
     let mut dropped = 0;
-    for seed in 0..by_tier(12, 300) {
+    for seed in seeds(12, 60) {
         let mut rng = Rng::with_seed(seed);
         // Every other group also has reordering, and a round trip that changes.
         let is_unsteady = seed % 2 == 1;
@@ -131,13 +132,13 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         dropped += outcome.lines.iter().filter(|line| line.ends_with("queue is full")).count();
     }
-    assert!(dropped > 0, "no queue overflowed");
+    assert!(dropped > 0 || is_search(), "no queue overflowed");
 }
 
 /// Applying ops takes so long that views change and snapshots arrive while the state machine is busy.
 #[test]
 fn slow_state_machines_violate_no_invariant() {
-    for seed in 0..by_tier(40, 500) {
+    for seed in seeds(40, 100) {
         let mut rng = Rng::with_seed(seed);
         let job_ns_max = Some([5 * MS, 200 * MS][seed as usize % 2]);
         let faults = FaultProfile { job_ns_max, ..FaultProfile::draw(&mut rng, None, None) };
@@ -171,7 +172,7 @@ fn planted_bugs_are_detected() {
 
 #[test]
 fn operator_loses_no_write_and_repairs_group() {
-    let summary = run_seeds(operator::run_seed, 0, by_tier(300, 5000), &Setting::default(), None);
+    let summary = run_seeds(operator::run_seed, 0, by_tier(300, 1500), &Setting::default(), None);
     assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
     // `elections` counts membership changes.
     assert!(summary.coverage.elections > summary.seeds, "the groups did not grow");
