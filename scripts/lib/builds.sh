@@ -3,10 +3,10 @@
 
 # Everything that builds without eBPF. The crate `bench` does not.
 without_ebpf=(-p electrode -p electrode-raft -p electrode-replica -p electrode-store -p electrode-server -p paxos-demo
-    -p electrode-fuzz -p electrode-tests --no-default-features --features electrode-tests/program)
+    -p electrode-fuzz -p electrode-specification -p electrode-tests --no-default-features --features electrode-tests/program)
 
 # For a variant of the workspace that runs no search. Unlike another profile, this reuses the dependencies of the test build.
 unoptimized=()
-for package in electrode electrode-fuzz electrode-replica electrode-store; do
+for package in electrode electrode-fuzz electrode-replica electrode-specification electrode-store; do
     unoptimized+=(--config "profile.dev.package.$package.opt-level=0")
 done

@@ -1,6 +1,6 @@
 //! Test tiers, skips and process isolation for the tests of this workspace. See `CONTRIBUTING.md`.
 //!
-//! The default tier is the quick test run. The release tier (`scripts/test --full`), adds slow tests and uses larger sizes.
+//! The default tier is the quick test run. The release tier (`scripts/test --full`) adds slow tests and uses larger sizes.
 
 use std::env;
 use std::fmt::Display;
@@ -70,7 +70,7 @@ pub fn skip_on_this_kernel(missing: impl Display) {
 }
 
 fn report_skip(test: &str, reason: impl Display) {
-    let line = format!("SKIPPED {test}: {reason}\n");
+    let line = format!("SKIPPED {test}: {reason}").replace('\n', " ") + "\n";
     let written = match env::var_os(SKIP_LOG) {
         Some(path) => {
             OpenOptions::new().append(true).open(path).and_then(|mut log| log.write_all(line.as_bytes()))

@@ -197,9 +197,11 @@ fn changed_membership_survives_upgrade() {
     ["f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk"].into_iter().for_each(check_membership);
 }
 
-/// These replicas were killed on another host, so they treat their unsynced writes as lost in a power cut.
+/// These replicas were killed during another boot, so they assume a power cut. Their sync marks show that it lost nothing.
 #[test]
 fn recovered_process_group_survives_upgrade() {
+    let shutdown = std::fs::read_to_string(old_data("c4d90048/process/r0/process.json")).unwrap();
+    assert!(shutdown.contains("\"synced\": false"), "{shutdown}");
     check_membership("c4d90048/process");
 }
 
@@ -330,6 +332,10 @@ fn write_group(to: &Path, durability: Durability) {
         };
         (0..4).all(is_synced).then_some(())
     });
+    // Dropping a replica stops it cleanly, after which `process` would have no use for its sync mark.
+    if durability == Durability::Process {
+        fixture.replicas.iter_mut().for_each(|replica| replica.kill().unwrap());
+    }
     fixture.replicas.clear();
     (0..4).for_each(|id| copy_files(&fixture.data(id), &to.join(format!("r{id}"))));
 }

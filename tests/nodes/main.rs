@@ -18,6 +18,7 @@ mod readme;
 mod releases;
 mod requests;
 mod services;
+#[cfg(feature = "simulation")]
 mod simulation;
 mod slow_machine;
 mod snapshots;

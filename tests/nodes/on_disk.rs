@@ -167,6 +167,7 @@ fn a_data_directory_is_required() {
     assert!(matches!(builder.bootstrap(true).start(), Err(OpenError::OnDiskSettings)));
 }
 
+#[cfg(feature = "simulation")]
 #[test]
 fn a_temporary_machine_runs_in_the_simulator() {
     use electrode_replica::testing::{Request, Simulation};

@@ -1,13 +1,13 @@
 //! Tests that the simulation is deterministic, finds no violation, and detects every deliberately planted bug.
 //!
-//! `by_tier(a, b)` is `a` in the default test tier and `b` in the full one. `scripts/search` runs further seeds.
+//! `by_tier(a, b)` is `a` in the default test tier and `b` in the release tier. `scripts/search` runs further seeds.
 
-use electrode_testkit::{by_tier, is_search, seeds};
+use electrode_testkit::{by_tier, is_release_tier, is_search, seeds};
 use fastrand::Rng;
 
-use super::Setting;
 use super::command::run_seeds;
 use super::seeds::{run_seed, run_with_faults};
+use super::{Outcome, Setting};
 use electrode_replica::Durability;
 use electrode_replica::core::plant::PlantedBug;
 use electrode_replica::simulate::fault_profile::{FaultProfile, LinkModel, MS, Odds};
@@ -167,6 +167,14 @@ fn planted_bugs_are_detected() {
             .violation
             .unwrap_or_else(|| panic!("{bug} ({}) went unnoticed in {SEEDS_PER_BUG} seeds", bug.describe()));
         println!("{bug}: seed {}: {}", outcome.seed, outcome.violation.expect("the seed failed"));
+        assert_passes_without_bug(run_seed, outcome.seed);
+    }
+}
+
+/// The seed that exposes a bug may lie beyond those that must pass, and could then fail for another reason.
+fn assert_passes_without_bug(run_seed: fn(u64, &Setting) -> Outcome, seed: u64) {
+    if is_release_tier() {
+        assert_eq!(run_seed(seed, &Setting::default()).violation, None, "seed {seed}");
     }
 }
 
@@ -185,6 +193,8 @@ fn operator_exposes_planted_bugs() {
         let first =
             RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == bug).map_or(0, |(_, seed, _)| *seed);
         let summary = run_seeds(operator::run_seed, by_tier(first, 0), SEEDS_PER_BUG, &setting, None);
-        println!("{bug}: seed {}", summary.violation.unwrap_or_else(|| panic!("{bug} went unnoticed")).seed);
+        let seed = summary.violation.unwrap_or_else(|| panic!("{bug} went unnoticed")).seed;
+        println!("{bug}: seed {seed}");
+        assert_passes_without_bug(operator::run_seed, seed);
     }
 }

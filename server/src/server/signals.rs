@@ -1,6 +1,6 @@
 //! Signal handling of a replica.
 //!
-//! SIGTERM starts a graceful stop, which may first wait until stopping is safe for the group. [`CANCEL`]
+//! SIGTERM starts a graceful stop, which may first wait until stopping is safe for the group. `CANCEL`
 //! aborts the stop during that wait. SIGINT or a second SIGTERM stops the replica at once. SIGHUP reloads its
 //! files.
 

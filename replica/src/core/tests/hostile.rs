@@ -60,7 +60,7 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
 #[test]
 fn forged_messages_trip_no_assertion() {
     let mut roles = std::collections::HashSet::new();
-    for seed in 0..electrode_testkit::by_tier(300, 10_000) {
+    for seed in electrode_testkit::seeds(300, 10_000) {
         let (mut rng, mut network) = (Rng::with_seed(seed), Network::new(3, 1));
         for round in 1..60 {
             network.run(rng.u64(..25));
@@ -74,5 +74,5 @@ fn forged_messages_trip_no_assertion() {
             }
         }
     }
-    assert_eq!(roles.len(), 6, "only {roles:?} were reached");
+    assert!(roles.len() == 6 || electrode_testkit::is_search(), "only {roles:?} were reached");
 }

@@ -105,7 +105,7 @@ impl Group {
 
 #[test]
 fn resumes_from_best_log_in_any_order() {
-    for seed in 0..electrode_testkit::by_tier(300, 5000) {
+    for seed in electrode_testkit::seeds(300, 5000) {
         let mut rng = Rng::with_seed(seed);
         let members = rng.usize(1..=7);
         let (intact, needs_operator) = (rng.usize(..=members / 2), rng.bool());

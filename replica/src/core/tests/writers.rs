@@ -120,7 +120,7 @@ fn check(seed: u64, scenario: Scenario) -> (usize, Vec<WriteError>) {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    0..electrode_testkit::by_tier(20, 500)
+    electrode_testkit::seeds(20, 500)
 }
 
 #[test]

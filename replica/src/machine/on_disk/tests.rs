@@ -63,8 +63,7 @@ impl Member {
 
 #[test]
 fn state_and_sessions_survive_crashes_and_transfers() {
-    // The number of seeds depends on the test tier: default or full.
-    for seed in 0..electrode_testkit::by_tier(10, 100) {
+    for seed in electrode_testkit::seeds(10, 100) {
         let (dir, mut rng) = (tempfile::tempdir().unwrap(), fastrand::Rng::with_seed(seed));
         let (mut member, mut stored) = (Member::restore(dir.path(), None), None);
         for _ in 0..40 {

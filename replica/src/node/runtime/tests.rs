@@ -4,7 +4,7 @@ use std::io::Read;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -176,8 +176,23 @@ fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
 }
 
 /// Polls the call, which also sends it.
+fn poll<T, E>(call: &mut Call<T, E>) -> Poll<Result<T, E>> {
+    Pin::new(call).poll(&mut Context::from_waker(Waker::noop()))
+}
+
 fn is_pending<T, E>(call: &mut Call<T, E>) -> bool {
-    Pin::new(call).poll(&mut Context::from_waker(Waker::noop())).is_pending()
+    poll(call).is_pending()
+}
+
+/// Waits for the call to fail. `Call::wait` could block forever, because the node's timeouts follow the test's clock.
+fn error_of<T, E>(mut call: Call<T, E>) -> E {
+    let mut result = Poll::Pending;
+    wait_until("the end of a call", || {
+        result = poll(&mut call);
+        result.is_ready()
+    });
+    let Poll::Ready(Err(error)) = result else { panic!("the call succeeded") };
+    error
 }
 
 #[test]
@@ -189,7 +204,7 @@ fn standby_takes_over_when_a_job_has_lasted_one_interval() {
     member.clock.advance(MS - Duration::from_nanos(1));
     assert!(is_pending(&mut transfer));
     member.clock.advance(Duration::from_nanos(1));
-    wait_until("the refusal", || !is_pending(&mut transfer));
+    error_of(transfer);
 }
 
 #[test]
@@ -201,10 +216,10 @@ fn calls_time_out_while_the_event_loop_is_blocked() {
     member.clock.settle();
     assert!(is_pending(&mut read));
     member.clock.jump(MS);
-    assert!(matches!(read.wait(), Err(Reason::TimedOut { .. })));
+    assert!(matches!(error_of(read), Reason::TimedOut { .. }));
     // The write's timeout began when the watchdog took it from the queue.
     member.clock.jump(CALL_TIMEOUT);
-    assert!(matches!(write.wait(), Err(WriteError::NotApplied(_))));
+    assert!(matches!(error_of(write), WriteError::NotApplied(_)));
 }
 
 #[test]
@@ -225,7 +240,7 @@ fn stop_abandons_a_blocked_event_loop() {
     member.clock.advance(STOP_TIMEOUTS * HANG_TIMEOUT - MS);
     assert_ne!(member.node.status().role, Role::Stopped);
     member.clock.jump(MS);
-    assert!(matches!(*stop.wait().unwrap_err(), Stopped::Hung));
+    assert!(matches!(*error_of(stop), Stopped::Hung));
     member.latch.block("");
     wait_until("the socket to close", || std::net::UdpSocket::bind(member.group.replicas[0]).is_ok());
 }
@@ -244,5 +259,5 @@ fn stop_abandons_a_state_that_hangs_when_it_is_dropped() {
     member.clock.settle();
     assert!(member.node.status().stopped.is_none());
     member.clock.jump((STOP_TIMEOUTS - 1) * HANG_TIMEOUT);
-    assert!(matches!(*member.node.clone().join().wait().unwrap_err(), Stopped::Hung));
+    assert!(matches!(*error_of(member.node.clone().join()), Stopped::Hung));
 }

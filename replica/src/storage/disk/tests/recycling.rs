@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use electrode::types::View;
-use electrode_testkit::by_tier;
+use electrode_testkit::{by_tier, is_search, seeds};
 use fastrand::Rng;
 
 use super::model::{HASH, ID, batch, state_at};
@@ -204,7 +204,7 @@ fn old_contents_do_not_hide_damage() {
 #[test]
 fn synced_groups_survive_faults_at_every_step_of_recycling() {
     let mut recycling_runs = 0;
-    for (seed, mode) in (0..by_tier(300, 10_000)).zip(MODES.into_iter().cycle()) {
+    for (seed, mode) in seeds(300, 10_000).zip(MODES.into_iter().cycle()) {
         let (files, mut rng) = (SimFiles::new(), Rng::with_seed(seed));
         let mut wal = Wal::open(files.clone(), mode, PlantedBugs::NONE).unwrap();
         for fault in [Fault::Stops, Fault::Fails, Fault::Full, Fault::Stops] {
@@ -233,7 +233,7 @@ fn synced_groups_survive_faults_at_every_step_of_recycling() {
             assert!(mode == Durability::Process || wal.opened.past.log_state() != LogState::Incomplete);
         }
     }
-    assert!(recycling_runs > 300, "{recycling_runs}");
+    assert!(recycling_runs > 300 || is_search(), "{recycling_runs}");
 }
 
 #[test]
