@@ -9,7 +9,7 @@ use std::time::Duration;
 use electrode::privileges;
 
 const NONE: &str = "0000000000000000";
-/// The length of the chain in which each thread spawns the next and exits.
+/// The maximum length of the chain in which each thread spawns the next and exits. It ends early after `drop_all`.
 const CHAIN_LENGTH: u32 = 5000;
 /// The number of idle threads. They slow down each scan, so that the chain's current thread exits during the scan.
 const IDLE_THREADS: usize = 100;
@@ -29,7 +29,7 @@ static DROPPED: AtomicBool = AtomicBool::new(false);
 /// Spawns the next thread. The last one waits for `drop_all` and reports its capabilities.
 fn spawn_chain(remaining: u32, sender: Sender<String>) {
     STARTED.fetch_add(1, Ordering::Relaxed);
-    if remaining == 0 {
+    if remaining == 0 || DROPPED.load(Ordering::Acquire) {
         while !DROPPED.load(Ordering::Acquire) {
             std::thread::sleep(Duration::from_millis(1));
         }
