@@ -1,16 +1,15 @@
 //! Tests with faulty applications, whose snapshots cannot be decoded or change after they are taken.
 
 use std::net::IpAddr;
-use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, RwLock};
 
 use electrode::types::OpNumber;
 use electrode_replica::core::service::Service;
 use electrode_replica::wire::batch::BatchEntry;
-use electrode_replica::{App, At, Builder, Durability, Group, Node, Notice, Typed, testing};
+use electrode_replica::{App, At, Builder, Durability, Group, Node, Typed, testing};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{TestGroup, WAIT_LIMIT};
+use super::{Notices, TestGroup, WAIT_LIMIT};
 
 /// Serde writes the address in its compact form, but expects the textual form inside a tagged enum.
 #[derive(Clone, Serialize, Deserialize)]
@@ -41,19 +40,9 @@ impl App for Undecodable {
     }
 }
 
-fn start_with_warnings<A: App>(builder: Builder<Node<A>>) -> (Node<A>, Receiver<String>) {
-    let (sender, warnings) = channel();
-    let builder = builder.timeout(WAIT_LIMIT).notices(move |notice| {
-        if let Notice::Warning(text) = notice {
-            let _ = sender.send(text.to_owned());
-        }
-    });
-    (builder.start().unwrap(), warnings)
-}
-
-fn wait_for_warning(warnings: &Receiver<String>, parts: &[&str]) {
-    let mut warnings = std::iter::from_fn(|| warnings.recv_timeout(WAIT_LIMIT).ok());
-    assert!(warnings.any(|text| parts.iter().all(|part| text.contains(part))), "no warning with {parts:?}");
+fn start_with_notices<A: App>(builder: Builder<Node<A>>) -> (Node<A>, Notices) {
+    let notices = Notices::default();
+    (builder.timeout(WAIT_LIMIT).notices(notices.callback()).start().unwrap(), notices)
 }
 
 fn log_is_kept(durability: Durability, members: u8) {
@@ -63,15 +52,18 @@ fn log_is_kept(durability: Durability, members: u8) {
     testbed.group.timeouts.leader_timeout_ms = 10_000;
     let start = |bootstrap| -> Vec<_> {
         (0..members)
-            .map(|id| start_with_warnings(testbed.builder::<Undecodable>(id).bootstrap(bootstrap)))
+            .map(|id| start_with_notices(testbed.builder::<Undecodable>(id).bootstrap(bootstrap)))
             .collect()
     };
     let nodes = start(true);
     for write in 1..=WRITES {
         assert_eq!(nodes[0].0.write("x".repeat(1_000_000)).wait(), Ok(write));
     }
-    for (_, warnings) in &nodes {
-        wait_for_warning(warnings, &["cannot be decoded", "compact its log on disk"]);
+    // The first leader always attempts a snapshot, and then hands over. A slow follower may get the last ops from
+    // that view change, which starts no snapshot.
+    nodes[0].1.expect("cannot create a snapshot: the snapshot cannot be decoded");
+    for (node, _) in &nodes {
+        assert_eq!(node.read(()).wait(), Ok(WRITES));
     }
     drop(nodes);
     for (node, _) in &start(false) {
@@ -93,11 +85,11 @@ fn undecodable_snapshot_prevents_compaction_in_group() {
 
 #[test]
 fn an_undecodable_state_is_reported_in_memory_mode() {
-    let (node, warnings) = start_with_warnings(Node::<Undecodable>::builder(Group::loopback(1).unwrap(), 0));
+    let (node, notices) = start_with_notices(Node::<Undecodable>::builder(Group::loopback(1).unwrap(), 0));
     for write in 1..=40 {
         assert_eq!(node.write(String::new()).wait(), Ok(write));
     }
-    wait_for_warning(&warnings, &["cannot be decoded"]);
+    notices.expect("cannot be decoded");
 }
 
 #[test]
@@ -167,9 +159,9 @@ fn a_snapshot_that_changed_is_refused_and_the_next_one_is_correct() {
 
 #[test]
 fn a_node_reports_a_shared_clone_before_it_needs_a_snapshot() {
-    let (node, warnings) = start_with_warnings(Node::<Shared<2>>::builder(Group::loopback(1).unwrap(), 0));
+    let (node, notices) = start_with_notices(Node::<Shared<2>>::builder(Group::loopback(1).unwrap(), 0));
     for write in 1..=200 {
         assert_eq!(node.write(()).wait(), Ok(write));
     }
-    wait_for_warning(&warnings, &["changed after it was taken"]);
+    notices.expect("changed after it was taken");
 }
