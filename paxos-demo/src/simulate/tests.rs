@@ -6,7 +6,7 @@ use electrode_testkit::{by_tier, is_release_tier, is_search, seeds};
 use fastrand::Rng;
 
 use super::command::run_seeds;
-use super::seeds::{run_seed, run_with_faults};
+use super::seeds::{run_schedule, run_seed, run_with_faults};
 use super::{Outcome, Setting};
 use electrode_replica::Durability;
 use electrode_replica::core::plant::PlantedBug;
@@ -28,9 +28,8 @@ const SCHEDULES_PER_BUG: u64 = 300;
 /// schedule varies the later random choices. `paxos-demo simulate --plant list` describes the bugs.
 ///
 /// After a protocol change, the recorded schedule may miss the bug, but the seed's fault profile still makes
-/// it likely. The default test tier therefore tries further schedules with that seed, and prints the one that
-/// exposes the bug. Record it here, because each miss adds a whole run to the test. The release tier searches
-/// the seeds from 0.
+/// it likely. The test therefore tries further schedules with that seed, then later seeds, and prints the one that
+/// exposes the bug. Record it here, because each miss adds a whole run to the test.
 #[rustfmt::skip]
 const RECORDED_SEEDS: &[(PlantedBug, u64, u64)] = {
     use PlantedBug::*;
@@ -156,25 +155,29 @@ fn planted_bugs_are_detected() {
         let setting = Setting { plants: (*bug).into(), ..Setting::default() };
         let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == bug);
         let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{bug} is missing from RECORDED_SEEDS"));
-        let mut schedules = (*first..first + by_tier(SCHEDULES_PER_BUG, 0))
-            .map(|schedule| super::seeds::run_schedule(*seed, schedule, &setting));
-        if let Some(skipped) = schedules.position(|outcome| outcome.violation.is_some()) {
-            println!("{bug}: seed {seed}, schedule {}", first + skipped as u64);
-            continue;
-        }
-        let summary = run_seeds(run_seed, by_tier(*seed, 0), SEEDS_PER_BUG, &setting, None);
-        let outcome = summary
-            .violation
-            .unwrap_or_else(|| panic!("{bug} ({}) went unnoticed in {SEEDS_PER_BUG} seeds", bug.describe()));
-        println!("{bug}: seed {}: {}", outcome.seed, outcome.violation.expect("the seed failed"));
-        assert_passes_without_bug(run_seed, outcome.seed);
+        let exposes = |schedule: &u64| run_schedule(*seed, *schedule, &setting).violation.is_some();
+        let (seed, schedule) = match (*first..first + SCHEDULES_PER_BUG).find(exposes) {
+            Some(schedule) => (*seed, schedule),
+            None => (first_exposing_seed(run_seed, *seed, *bug), 0),
+        };
+        println!("{bug}: seed {seed}, schedule {schedule}");
+        assert_passes_without_bug(|setting| run_schedule(seed, schedule, setting));
     }
 }
 
-/// The seed that exposes a bug may lie beyond those that must pass, and could then fail for another reason.
-fn assert_passes_without_bug(run_seed: fn(u64, &Setting) -> Outcome, seed: u64) {
+fn first_exposing_seed(run_seed: fn(u64, &Setting) -> Outcome, from: u64, bug: PlantedBug) -> u64 {
+    let setting = Setting { plants: bug.into(), ..Setting::default() };
+    let outcome = run_seeds(run_seed, from, SEEDS_PER_BUG, &setting, None).violation;
+    outcome
+        .unwrap_or_else(|| panic!("{bug} ({}) went unnoticed in {SEEDS_PER_BUG} seeds", bug.describe()))
+        .seed
+}
+
+/// The run that exposes a bug may lie beyond those that must pass, and could then fail for another reason.
+fn assert_passes_without_bug(run: impl Fn(&Setting) -> Outcome) {
     if is_release_tier() {
-        assert_eq!(run_seed(seed, &Setting::default()).violation, None, "seed {seed}");
+        let outcome = run(&Setting::default());
+        assert_eq!(outcome.violation, None, "seed {}", outcome.seed);
     }
 }
 
@@ -189,12 +192,10 @@ fn operator_loses_no_write_and_repairs_group() {
 #[test]
 fn operator_exposes_planted_bugs() {
     for bug in PlantedBug::ALL.iter().filter(|bug| bug.needs_operator()) {
-        let setting = Setting { plants: (*bug).into(), ..Setting::default() };
         let first =
             RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == bug).map_or(0, |(_, seed, _)| *seed);
-        let summary = run_seeds(operator::run_seed, by_tier(first, 0), SEEDS_PER_BUG, &setting, None);
-        let seed = summary.violation.unwrap_or_else(|| panic!("{bug} went unnoticed")).seed;
+        let seed = first_exposing_seed(operator::run_seed, first, *bug);
         println!("{bug}: seed {seed}");
-        assert_passes_without_bug(operator::run_seed, seed);
+        assert_passes_without_bug(|setting| operator::run_seed(seed, setting));
     }
 }
