@@ -258,7 +258,8 @@ fn failure(report: &Report) -> Option<String> {
         let rate = run.setting.rate_rps.map(f64::from);
         // Allow for one request that completes just after the window ends.
         let expected = rate.map_or(1.0, |rate| COMPLETED_SHARE_MIN * rate * run.seconds - 1.0);
-        if run.requests as f64 >= expected {
+        // A generator that gets no CPU time during the window measures nothing.
+        if run.requests as f64 >= expected && run.seconds > 0.0 {
             return None;
         }
         let Some(rate) = rate.filter(|_| run.requests > 0) else {
@@ -272,4 +273,16 @@ fn failure(report: &Report) -> Option<String> {
             run.setting
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn window_that_the_generator_missed_is_a_failure() {
+        let run = Run { setting: Setting { rate_rps: Some(1000), ..Setting::default() }, ..Run::default() };
+        let message = failure(&Report::new(bench::host([("", "network")].into_iter()), vec![run]));
+        assert!(message.unwrap().starts_with("no request completed"));
+    }
 }
