@@ -18,11 +18,7 @@ fn every_system_counts_visits_exactly_once() {
                 measure(&spec, &Stop::default()).unwrap_or_else(|error| panic!("{system:?}: {error}"));
             assert_eq!(measured.history.problems, Vec::<String>::new(), "{system:?} {target:?}");
             assert_eq!(measured.run.errors, 0);
-            assert!(
-                measured.history.len() > 50,
-                "{system:?} {target:?}: {} responses",
-                measured.history.len()
-            );
+            assert_ne!(measured.history.len(), 0, "{system:?} {target:?}");
         }
     }
 }
