@@ -52,6 +52,13 @@ fn errors_have_exit_codes_and_messages() {
     assert!(text(&output).contains("/nowhere"), "{}", text(&output));
 }
 
+/// There may be further owners, because other tests open every program of the machine to inspect it.
+#[track_caller]
+fn assert_owned_by_this_process(owners: &serde_json::Value) {
+    let processes = owners["processes"].as_array().unwrap();
+    assert!(processes.iter().any(|process| process["pid"] == std::process::id()), "{owners}");
+}
+
 #[test]
 fn status_lists_endpoints() {
     require!(root);
@@ -75,7 +82,7 @@ fn status_lists_endpoints() {
     assert_eq!((&endpoint["gate"]["view"], &endpoint["gate"]["leader"]), (&0.into(), &0.into()));
     assert_eq!(status["netns"], fabric.host(1).netns().inode().unwrap());
     assert_eq!(endpoint["counters"]["tx_ack"], 1);
-    assert_eq!(endpoint["owners"]["processes"][0]["pid"], std::process::id());
+    assert_owned_by_this_process(&endpoint["owners"]);
     let programs: Vec<_> =
         endpoint["attachments"].as_array().unwrap().iter().map(|a| a["program"].as_str().unwrap()).collect();
     assert_eq!(programs, ["elec_rx_tc", "elec_tx"]);
@@ -215,7 +222,7 @@ fn watch_follows_the_counters() {
         let attachment = &endpoint["attachments"][0];
         assert_eq!((&attachment["interface"], &attachment["hook"]), (&"eth0".into(), &"tcx".into()));
         assert!(attachment["program_id"].as_u64().unwrap() > 0);
-        assert_eq!(endpoint["owners"]["processes"][0]["pid"], std::process::id());
+        assert_owned_by_this_process(&endpoint["owners"]);
     }
     for (path, name) in [("counters", "tx_ack"), ("gate", "op")] {
         let at = |sample| endpoint(sample)[path][name].as_u64().unwrap();

@@ -98,7 +98,13 @@ impl Testbed {
         self.succeed(0, &["member", "save"]);
         self.config = ClusterConfig::load(&self.dir.path().join("cluster.toml")).unwrap();
         self.start(&[id], &["--bootstrap"]);
-        self.succeed(0, &["member", "add", &id.to_string()]);
+        // The leader refuses while another voter lags, as the previous new one can on a busy machine.
+        wait_until("the promotion", || {
+            let output = self.run(0, &["member", "add", &id.to_string()]);
+            let error = stderr(&output);
+            assert!(output.status.success() || error.contains("can be reached"), "{error}");
+            output.status.success()
+        });
     }
 
     pub fn addresses(&self) -> &[SocketAddr] {
