@@ -72,7 +72,8 @@ pub fn start(spec: Spec) -> Cluster {
     Cluster::start(spec, &Stop::default()).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Returns the first of `count` consecutive free TCP ports, and reserves them against other tests until this process exits.
+/// Returns the first of `count` consecutive free ports, and reserves them against other tests until this process exits.
+/// They serve for TCP and UDP, because they lie below the ports that `Cluster` and `ClusterConfig` choose by themselves.
 pub fn free_ports(count: u16) -> u16 {
     // An abstract Unix socket holds the reservation. Binding the TCP port itself is unreliable: a child
     // forked by another test would inherit the socket and keep the port bound until it calls `exec`.
@@ -81,7 +82,7 @@ pub fn free_ports(count: u16) -> u16 {
         unix::UnixDatagram::bind_addr(&name).ok().filter(|_| TcpStream::connect(("127.0.0.1", port)).is_err())
     };
     for _ in 0..1000 {
-        let first = fastrand::u16(20_000..32_000);
+        let first = fastrand::u16(1_100..6_000);
         if let Some(reservations) = (first..first + count).map(reserve).collect::<Option<Vec<_>>>() {
             std::mem::forget(reservations);
             return first;

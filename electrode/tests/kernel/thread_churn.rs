@@ -54,7 +54,11 @@ fn child_with_thread_churn() {
     while STARTED.load(Ordering::Relaxed) < CHAIN_LENGTH / 10 {
         std::thread::yield_now();
     }
-    privileges::drop_all().unwrap();
+    // On a busy machine, the chain can outlast the time limit of `drop_all`, which then reports that it is not sure.
+    // The chain is finite, so a later call succeeds. Only a success that missed a thread is wrong.
+    while let Err(error) = privileges::drop_all() {
+        assert!(error.to_string().contains("faster than they can be inspected"), "{error}");
+    }
     DROPPED.store(true, Ordering::Release);
     // A missed thread would have passed its capabilities down the chain.
     assert_eq!(receiver.recv().unwrap(), NONE);
