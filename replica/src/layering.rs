@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 
 /// The layers, lowest first.
-const LAYERS: &str = "util platform digest machine_id machine packed app wire config core storage client backup node \
+const LAYERS: &str = "ambient util platform digest machine_id machine packed app wire config core storage client backup node \
                       simulate testing error_debug test_store compat layering lib";
 
 /// The components of `node`, lowest first.
-const NODE_LAYERS: &str = "app_thread clock addresses memory reachability names settings key_source local metrics driver runtime admin startup handle builder mod";
+const NODE_LAYERS: &str = "app_thread clock addresses memory environment reachability names settings key_source local metrics driver runtime admin startup handle builder mod";
 
 fn rank(module: &str) -> Option<usize> {
     LAYERS.split(' ').position(|layer| layer == module)

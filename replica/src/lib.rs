@@ -19,6 +19,7 @@
 //! | [`DiskApp`], [`Api`], [`Node::on_disk`], [`DiskStateMachine`] | state that lives in files, such as an embedded database |
 //! | [`testing`] | check determinism and cache invalidation; simulate a cluster with faults |
 
+mod ambient;
 mod app;
 mod backup;
 #[doc(hidden)]

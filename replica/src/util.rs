@@ -1,18 +1,16 @@
 //! Small helpers that several layers share.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Locks a mutex whose data stays valid if a holder panics.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns a random, non-zero ID.
 pub fn random_id() -> u64 {
-    // Each `RandomState` has different keys, seeded by the operating system.
-    RandomState::new().build_hasher().finish().max(1)
+    crate::ambient::random().max(1)
 }
 
 /// The length of every chunk of an encoded snapshot but the last.

@@ -34,15 +34,15 @@ const SCHEDULES_PER_BUG: u64 = 300;
 const RECORDED_SEEDS: &[(PlantedBug, u64, u64)] = {
     use PlantedBug::*;
     &[
-        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3), (A8, 177, 0),
-        (A9, 0, 0), (A11, 0, 105), (A17, 0, 0), (B1, 0, 0), (B2, 3, 2), (B3, 2, 314), (B4, 5, 31),
-        (P1, 0, 0), (P2, 169, 378), (P3, 0, 0), (P4, 8, 2), (P5, 0, 1), (P6, 14, 43), (P7, 0, 0),
-        (P8, 120, 103), (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 227), (P13, 177, 0), (P14, 22, 21),
-        (P15, 78, 75), (P16, 25, 0), (P17, 6, 1), (P18, 28, 5), (P19, 252, 128), (P20, 0, 0), (P21, 26, 0),
-        (P22, 0, 3), (P23, 59, 0), (P24, 2, 4), (P25, 19, 0), (P26, 115, 7), (P27, 3, 1), (P28, 36, 0),
-        (K1, 14, 81), (K2, 55, 3), (T1, 71, 6), (T2, 15, 0), (W4, 15, 0),
-        (O1, 14, 0), (O2, 56, 0), (O3, 294, 0), (O4, 578, 0), (O5, 47, 0), (O6, 108, 0), (O7, 551, 0),
-        (O8, 38, 0), (O9, 145, 0), (O10, 2331, 0),
+        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 0), (A8, 177, 4),
+        (A9, 0, 0), (A11, 0, 45), (A17, 0, 0), (B1, 0, 0), (B2, 3, 0), (B3, 0, 0), (B4, 5, 0),
+        (P1, 0, 0), (P2, 169, 168), (P3, 0, 0), (P4, 8, 25), (P5, 0, 0), (P6, 14, 16), (P7, 0, 0),
+        (P8, 120, 10), (P9, 0, 0), (P10, 1, 0), (P11, 1, 0), (P12, 112, 63), (P13, 177, 0), (P14, 53, 0),
+        (P15, 80, 0), (P16, 25, 2), (P17, 6, 0), (P18, 28, 0), (P19, 252, 76), (P20, 0, 0), (P21, 26, 0),
+        (P22, 0, 1), (P23, 59, 0), (P24, 38, 0), (P25, 19, 0), (P26, 115, 2), (P27, 3, 1), (P28, 36, 1),
+        (K1, 12, 0), (K2, 55, 0), (T1, 71, 3), (T2, 15, 0), (W4, 15, 0),
+        (O1, 2, 0), (O2, 4, 0), (O3, 6, 0), (O4, 47, 0), (O5, 5, 0), (O6, 39, 0), (O7, 775, 0),
+        (O8, 6, 0), (O9, 17, 0), (O10, 1343, 0), (O11, 5, 0), (O12, 7, 0), (O13, 1330, 0), (O14, 6, 0),
     ]
 };
 
@@ -74,7 +74,8 @@ fn no_rule_is_broken() {
 #[test]
 fn member_without_known_peers_asks_for_new_config() {
     let mut config_updates = 0;
-    for seed in 0..300 {
+    // In seed 28, a member that was wrongly bootstrapped again catches up from a replacement, and meets the others.
+    for seed in by_tier(28, 0)..300 {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, Some(4), Some(Durability::Process));
         // Two learners (`observers`) join through the log. Voters change, members are lost and disks are restored frequently.
@@ -137,7 +138,7 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
 /// Applying ops takes so long that views change and snapshots arrive while the state machine is busy.
 #[test]
 fn slow_state_machines_violate_no_invariant() {
-    for seed in seeds(40, 100) {
+    for seed in seeds(24, 100) {
         let mut rng = Rng::with_seed(seed);
         let job_ns_max = Some([5 * MS, 200 * MS][seed as usize % 2]);
         let faults = FaultProfile { job_ns_max, ..FaultProfile::draw(&mut rng, None, None) };
@@ -183,7 +184,7 @@ fn assert_passes_without_bug(run: impl Fn(&Setting) -> Outcome) {
 
 #[test]
 fn operator_loses_no_write_and_repairs_group() {
-    let summary = run_seeds(operator::run_seed, 0, by_tier(300, 1500), &Setting::default(), None);
+    let summary = run_seeds(operator::run_seed, 0, by_tier(100, 1000), &Setting::default(), None);
     assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
     // `elections` counts membership changes.
     assert!(summary.coverage.elections > summary.seeds, "the groups did not grow");

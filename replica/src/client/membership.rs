@@ -4,16 +4,18 @@ mod probe;
 mod recovery;
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
 use self::probe::MemberProbe;
 use super::session::{Group, random_id};
-use super::socket::{ignore_transient, open_socket};
+use super::socket::{Socket, open_socket};
 use super::status_client::{StatusClient, leader};
+use crate::ambient;
 use crate::config::ClusterConfig;
 pub use crate::core::identity::{Recovery, RecoveryError};
 use crate::wire::address::MemberAddresses;
@@ -91,7 +93,7 @@ pub enum Change {
 /// ```
 #[doc(alias = "reconfiguration", alias = "ConfChange")]
 pub struct Membership {
-    socket: UdpSocket,
+    socket: Arc<dyn Socket>,
     group: Group,
     timeout: Duration,
     dry_run: bool,
@@ -115,8 +117,11 @@ impl Membership {
     /// Fails if the socket cannot be opened or the key file cannot be loaded.
     pub fn connect(config: &ClusterConfig) -> io::Result<Self> {
         let group = Group::with_key_of(config).map_err(io::Error::other)?;
-        let socket = open_socket(&group)?;
-        Ok(Self { socket, group, timeout: Self::TIMEOUT, dry_run: false, on_progress: Box::new(|_| ()) })
+        Ok(Self::with_socket(Arc::new(open_socket(&group)?), group))
+    }
+
+    pub(crate) fn with_socket(socket: Arc<dyn Socket>, group: Group) -> Self {
+        Self { socket, group, timeout: Self::TIMEOUT, dry_run: false, on_progress: Box::new(|_| ()) }
     }
 
     /// Sets the timeout of each change.
@@ -159,14 +164,14 @@ impl Membership {
     /// Fails if the socket fails.
     pub fn list_within(&mut self, timeout: Duration) -> io::Result<Vec<Member>> {
         let mut probe = MemberProbe::new(&self.group);
-        let mut deadline = Instant::now() + timeout;
-        while Instant::now() < deadline
+        let mut deadline = ambient::now() + timeout;
+        while ambient::now() < deadline
             && self.group.active().iter().any(|member| !probe.responders.contains_key(&member))
         {
             let before = probe.responders.len();
             self.poll_members(&mut probe, None, |_| ())?;
             if probe.responders.len() > before {
-                deadline = Instant::now() + STRAGGLER_TIMEOUT;
+                deadline = ambient::now() + STRAGGLER_TIMEOUT;
             }
         }
         Ok(probe.members())
@@ -267,7 +272,7 @@ impl Membership {
     pub fn transfer_leadership(&mut self, to: Option<usize>) -> Result<usize, MembershipError> {
         let to = to.map(id).transpose()?;
         self.list()?;
-        let client = StatusClient::open(self.group.clone())?;
+        let client = StatusClient::with_socket(Arc::clone(&self.socket), self.group.clone());
         let find_leader = || {
             let statuses = client.statuses_with(
                 RESPONSE_TIMEOUT,
@@ -288,11 +293,11 @@ impl Membership {
     }
 
     fn request(&mut self, step: Step) -> Result<Change, MembershipError> {
-        let (start, mut waiting_for, mut reported_no_leader) = (Instant::now(), None, false);
+        let (start, mut waiting_for, mut reported_no_leader) = (ambient::now(), None, false);
         let timeout = if self.dry_run { self.timeout.min(2 * RESPONSE_TIMEOUT) } else { self.timeout };
         let mut probe = MemberProbe::new(&self.group);
-        let (nonce, mut reported_at) = (probe.nonce, Instant::now());
-        while start.elapsed() < timeout {
+        let (nonce, mut reported_at) = (probe.nonce, ambient::now());
+        while ambient::elapsed(start) < timeout {
             let mut status = None;
             // Only the leader acts on the request. The other members supply its address.
             self.poll_members(&mut probe, Some(step), |packet| match packet {
@@ -313,15 +318,15 @@ impl Membership {
                     if waiting_for
                         .as_deref()
                         .is_none_or(|before| without_digits(before) != without_digits(&text))
-                        || reported_at.elapsed() > PROGRESS_INTERVAL
+                        || ambient::elapsed(reported_at) > PROGRESS_INTERVAL
                     {
                         (self.on_progress)(&text);
-                        reported_at = Instant::now();
+                        reported_at = ambient::now();
                     }
                     waiting_for = Some(text);
                 }
                 None if waiting_for.is_none()
-                    && start.elapsed() > RESPONSE_TIMEOUT
+                    && ambient::elapsed(start) > RESPONSE_TIMEOUT
                     && !reported_no_leader =>
                 {
                     reported_no_leader = true;
@@ -347,15 +352,12 @@ impl Membership {
             for payload in change.into_iter().chain([probe.inspect_request().encode(), probe.list_request()])
             {
                 self.group.encode_payload(&payload, &mut packet);
-                ignore_transient(self.socket.send_to(&packet, self.group.members()[member.index()]))?;
+                self.socket.send_datagram(&packet, self.group.members()[member.index()])?;
             }
         }
-        let end = Instant::now() + POLL_INTERVAL;
-        while let Some(remaining) = end.checked_duration_since(Instant::now()) {
-            self.socket.set_read_timeout(Some(remaining.max(Duration::from_millis(1))))?;
-            let Some((length, from)) = ignore_transient(self.socket.recv_from(&mut buffer))? else {
-                continue;
-            };
+        let end = ambient::now() + POLL_INTERVAL;
+        while ambient::now() < end {
+            let Some((length, from)) = self.socket.receive_from(&mut buffer, end)? else { continue };
             let datagram = self.group.decrypt(&mut buffer[..length]);
             match self.group.parse(datagram) {
                 Some(Packet::Roster(list)) => probe.on_member_list(&list, from),

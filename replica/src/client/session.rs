@@ -35,6 +35,7 @@ use self::timer::RetryTimer;
 use self::transfer::Transfer;
 use self::upload::Upload;
 use super::Ticket;
+use crate::ambient;
 use crate::machine::RequestKind;
 use crate::wire::message::Packet;
 use crate::wire::sync::{SyncRequest, TimelineTag};
@@ -103,7 +104,7 @@ impl<C> Session<C> {
             is_busy: false,
             numbering: Numbering::new(id),
             route: Route::new(target),
-            timer: RetryTimer::new(Instant::now()),
+            timer: RetryTimer::new(ambient::now()),
             attempts: Attempts::default(),
             transfer: Transfer::default(),
             applied_in: None,

@@ -1,7 +1,9 @@
 //! The blocking UDP socket of a client.
 
+use std::fmt::Debug;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::{Duration, Instant};
 
 use super::session::Group;
@@ -12,6 +14,26 @@ pub use crate::compat::client_socket::*;
 /// The receive buffer size: enough for the responses to a thousand calls, or one window of a backup download.
 /// The kernel caps it at `net.core.rmem_max`.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
+
+/// A UDP socket, real or simulated. A [transient error](is_transient) counts as a lost datagram.
+pub(crate) trait Socket: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
+    fn send_datagram(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;
+
+    /// Returns the length and the source of a datagram, or `None` if none arrives by `deadline`.
+    fn receive_from(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<Option<(usize, SocketAddr)>>;
+}
+
+impl Socket for UdpSocket {
+    fn send_datagram(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+        ignore_transient(self.send_to(datagram, to)).map(drop)
+    }
+
+    fn receive_from(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<Option<(usize, SocketAddr)>> {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        self.set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
+        ignore_transient(self.recv_from(buffer))
+    }
+}
 
 /// Opens a socket that reaches the members of `group`, in the network namespace of the calling thread.
 pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
@@ -28,9 +50,7 @@ pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
 
 /// Receives a datagram and returns its length, or `None` if none arrives by `deadline`.
 pub fn receive(socket: &UdpSocket, buffer: &mut [u8], deadline: Instant) -> io::Result<Option<usize>> {
-    let timeout = deadline.saturating_duration_since(Instant::now());
-    socket.set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
-    ignore_transient(socket.recv(buffer))
+    Ok(socket.receive_from(buffer, deadline)?.map(|(length, _)| length))
 }
 
 /// Turns a [transient error](is_transient) into `None`.

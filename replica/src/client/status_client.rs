@@ -2,14 +2,15 @@
 
 use std::io;
 use std::net::UdpSocket;
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use super::node_status::{AckStatus, NodeStatus};
+use crate::ambient;
 use crate::client::session::{Group, random_id};
-use crate::client::socket::{ignore_transient, open_socket, receive};
+use crate::client::socket::{Socket, open_socket};
 use crate::core::status::{RoleName, Status};
 use crate::util::lock;
 use crate::wire::message::Packet;
@@ -32,7 +33,7 @@ struct Removals {
 /// Sends status requests, one round at a time.
 #[derive(Debug)]
 pub struct StatusClient {
-    socket: Mutex<UdpSocket>,
+    socket: Mutex<Arc<dyn Socket>>,
     acks: Mutex<Vec<Option<AckStatus>>>,
     pub(crate) group: Group,
 }
@@ -45,6 +46,10 @@ impl StatusClient {
 
     /// Uses a socket that nothing else reads during a round.
     pub fn over(socket: UdpSocket, group: Group) -> Self {
+        Self::with_socket(Arc::new(socket), group)
+    }
+
+    pub(crate) fn with_socket(socket: Arc<dyn Socket>, group: Group) -> Self {
         Self { socket: Mutex::new(socket), acks: Mutex::default(), group }
     }
 
@@ -74,13 +79,13 @@ impl StatusClient {
         let mut found: Vec<Option<NodeStatus>> = vec![None; members.len()];
         let mut acks = vec![None; members.len()];
         let (socket, mut packet, mut buffer) = (lock(&self.socket), Vec::new(), [0; 2048]);
-        let deadline = Instant::now() + timeout;
-        let (mut send_at, mut attempts) = (Instant::now(), 0);
+        let deadline = ambient::now() + timeout;
+        let (mut send_at, mut attempts) = (ambient::now(), 0);
         // Requests alternate between full size and the minimum MTU. A reply is no longer than its request, so
         // a short one may omit the counters. Wait briefly for a full-size reply.
         let counters_deadline = send_at + COUNTERS_TIMEOUT;
         loop {
-            let now = Instant::now();
+            let now = ambient::now();
             // `is_short` means that the counters did not fit even in a full-size reply.
             let is_complete = |status: &NodeStatus| {
                 status.node.has_counters() || status.node.is_short || now >= counters_deadline
@@ -101,11 +106,13 @@ impl StatusClient {
                     } else {
                         self.group.encode_short_status_request(nonce, &mut packet);
                     }
-                    ignore_transient(socket.send_to(&packet, members[index]))?;
+                    socket.send_datagram(&packet, members[index])?;
                 }
                 (send_at, attempts) = (now + RETRY_INTERVAL, attempts + 1);
             }
-            let Some(length) = receive(&socket, &mut buffer, send_at.min(deadline))? else { continue };
+            let Some((length, _)) = socket.receive_from(&mut buffer, send_at.min(deadline))? else {
+                continue;
+            };
             if let Some(Packet::StatusReply { nonce, json }) =
                 self.group.parse(self.group.decrypt(&mut buffer[..length]))
                 && nonce & !0xff == base

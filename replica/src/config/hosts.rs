@@ -117,7 +117,7 @@ pub(super) fn resolve(name: &str, resolver: &mut Resolver<'_>) -> io::Result<Vec
 }
 
 /// Picks one address per member, all of one family. The choice does not depend on the resolver's order.
-pub(super) fn choose(found: &[Vec<SocketAddr>]) -> Vec<SocketAddr> {
+pub(crate) fn choose(found: &[Vec<SocketAddr>]) -> Vec<SocketAddr> {
     let is_ipv6 = !found.iter().all(|addresses| addresses.iter().any(SocketAddr::is_ipv4));
     let order = |address: &&SocketAddr| (address.is_ipv6() != is_ipv6, address.ip().is_loopback(), **address);
     found.iter().filter_map(|addresses| addresses.iter().min_by_key(order).copied()).collect()

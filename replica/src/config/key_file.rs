@@ -156,6 +156,12 @@ impl KeyFile {
         }
     }
 
+    /// Returns a file that sends with the first of `keys`.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn with_keys(keys: Vec<Key>) -> Self {
+        Self { send: keys[0].id(), keys }
+    }
+
     /// Returns the keys for an endpoint.
     pub fn keys(&self) -> Keys {
         let (sends, others): (Vec<_>, Vec<_>) = self.keys.iter().partition(|key| key.id() == self.send);

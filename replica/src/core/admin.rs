@@ -62,6 +62,12 @@ impl<M: StateMachine> Replica<M> {
         self.handshake.require_version(version);
     }
 
+    /// Restores snapshots on the caller's thread, so that a simulation decides when they reach the disk.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn restore_inline(&mut self) {
+        self.restorer.is_concurrent = false;
+    }
+
     /// Replaces the random secret of address validation, so that a simulation is deterministic.
     #[cfg(any(test, feature = "simulation"))]
     pub fn seed_address_validation(&mut self, seed: u64) {

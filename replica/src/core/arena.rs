@@ -29,7 +29,7 @@ impl Arena {
 
     /// Returns the bytes that `write` appends, which should be at most `bytes_max`.
     pub fn build(&mut self, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
-        debug_assert!(self.chunk.is_empty());
+        assert!(self.chunk.is_empty(), "each write is split off whole");
         self.chunk.reserve(bytes_max);
         write(&mut self.chunk);
         split_off_written(&mut self.chunk).freeze()

@@ -142,6 +142,11 @@ pub enum ReplicaConfigError {
 const PAYLOAD_BYTES_MIN: usize = COMMAND_OVERHEAD + 70;
 
 impl ReplicaConfig {
+    /// Returns the unit of the node's slow timers, such as those of beacons and lookups. It is a second, except in a simulation.
+    pub(crate) fn second_ns(&self) -> u64 {
+        self.hello_max_ns.max(1)
+    }
+
     /// Returns the defaults for a LAN.
     pub fn new(me: ReplicaId, members: usize, incarnation: u32, config_hash: u64) -> Self {
         Self {

@@ -62,7 +62,7 @@ impl HistoryHash {
     /// Appends an op. All deferred fragments must have been hashed.
     #[inline]
     pub fn push(&mut self, op: Op, command: &[u8], result: Option<&[u8]>, state_digest: u64) {
-        debug_assert!(self.deferred.is_empty());
+        assert!(self.deferred.is_empty(), "ops are hashed in order");
         let chain = self.begin(op, command.len()).chunk(command);
         self.end(op, chain, result, state_digest);
     }

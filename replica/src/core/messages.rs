@@ -2,6 +2,7 @@
 
 use electrode::types::{OpNumber, ReplicaId, View};
 
+use super::identity::Report;
 use super::log::LogEntry;
 use super::membership::Membership;
 use super::peers::{Greeting, Missing};
@@ -105,17 +106,10 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::Refused { reason, .. } => peers.on_refused(ctx, state, from, incarnation, reason),
             PeerMessage::Met { life: known_incarnation, in_view, held: acked_op, .. } => {
                 // With `Met`, a peer of an older release reports what it remembers of this replica, and
-                // `Remembers` confirms the rollback check. Such a peer does not know that the operator's
-                // `recover` starts a new timeline, so its report is valid only until the first `recover`.
-                if state.meta().timeline.is_first() {
-                    let start = KnownStart { incarnation: known_incarnation, ..Default::default() };
-                    self.check_rollback(Expectation {
-                        start,
-                        held: acked_op,
-                        view: in_view,
-                        ..Default::default()
-                    });
-                }
+                // `Remembers` confirms the rollback check. Such a peer knows only the first timeline.
+                let start = KnownStart { incarnation: known_incarnation, ..Default::default() };
+                let expectation = Expectation { start, held: acked_op, view: in_view, ..Default::default() };
+                self.review_vote(Report::Memory(expectation, 0));
                 self.ctx.send(from, PeerMessage::Remembers { life: known_incarnation });
                 self.ctx.send_hello(from);
             }
@@ -278,7 +272,6 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::Synced { view, op } if state.is_leader() && view == state.view() => {
                 self.on_peer_synced(from, op)
             }
-            PeerMessage::Stopped => self.peers[from].sync_report_mut().has_stopped = true,
             PeerMessage::AutoRecovery(datagram) => self.on_auto_recovery_message(from, &datagram),
 
             PeerMessage::GetState { view, after, upto } if view == state.view() && may_send_log => {

@@ -122,6 +122,10 @@ plants! {
     V5, "D22", "unit test only: a membership change commits before it is synced";
     S6, "D23", "unit test only: a recycled log segment keeps its salt";
     S7, "D23", "unit test only: no padding separates a recycled log segment's records from its old contents";
+    O11, "M11", "with --operator: a member moves a peer to the address from which a key holder sends in its name";
+    O12, "M12", "with --operator: a member forwards requests to members that have not admitted it";
+    O13, "D24", "with --operator: a peer on a superseded timeline makes a log incomplete";
+    O14, "D24", "with --operator: an interrupted automatic recovery is not repeated";
 }
 
 impl PlantedBug {
@@ -131,7 +135,7 @@ impl PlantedBug {
     }
 
     /// Returns whether only a unit test can expose the bug. Random simulations do not cover ordered writes,
-    /// backups, or slow or on-disk state machines, and they plant no bugs in the storage.
+    /// backups or slow state machines, and they plant no bugs in the storage.
     pub fn needs_unit_test(self) -> bool {
         matches!(
             self,
@@ -226,7 +230,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 82);
+        assert_eq!(PlantedBug::ALL.len(), 86);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

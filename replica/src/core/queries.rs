@@ -179,6 +179,11 @@ impl<M: StateMachine> Replica<M> {
         self.executor.summary().state_bytes
     }
 
+    /// Returns the peers with which this process has completed the handshake (D18).
+    pub(crate) fn admitted(&self) -> ReplicaSet {
+        self.ctx.admitted
+    }
+
     /// Whether Prepares may be sent in GSO batches. With batching disabled, each Prepare is a separate
     /// packet, as in the Electrode paper.
     pub fn sends_gso(&self) -> bool {

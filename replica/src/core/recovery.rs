@@ -17,6 +17,7 @@ mod log_copy;
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
+use super::identity::Report;
 use super::plant::PlantedBug;
 use super::transfer::Fetch;
 use super::{
@@ -50,12 +51,12 @@ pub struct Recovery {
 
 /// The responses, since the last request, of members that cannot serve a recovery.
 #[derive(Debug, Default)]
-struct Round {
+pub(super) struct Round {
     recovering: ReplicaSet,
-    changing_view: ReplicaSet,
-    logs: LogReports,
+    pub changing_view: ReplicaSet,
+    pub logs: LogReports,
     /// The current view of each member whose report qualifies for D20.
-    synced: [Option<View>; MEMBERS_MAX],
+    pub synced: [Option<View>; MEMBERS_MAX],
 }
 
 impl Recovery {
@@ -125,6 +126,12 @@ impl<M: StateMachine> Replica<M> {
         if self.recovery.has_donor() {
             return self.ctx.ignore();
         }
+        // This precedes the log report, which matters more: with keys, a peer drops a message that a later one overtakes (U9).
+        let recovering = self.state.role() == Role::Recovering;
+        let is_waiting = recovering || self.state.role() == Role::ViewChange && !self.election.is_decided();
+        if is_waiting {
+            self.ctx.send(from, PeerMessage::NotNormal { nonce, recovering });
+        }
         if self.has_synced_log() && self.peers[from].start_id() != 0 {
             self.peers[from].activity.may_copy_log = self.state.has_log();
             self.ctx.send(
@@ -134,35 +141,30 @@ impl<M: StateMachine> Replica<M> {
         } else if self.ctx.config.durable {
             self.ctx.send(from, PeerMessage::LogReport { nonce, log: self.log_report() });
         }
+        if is_waiting {
+            return;
+        }
         let Self { ctx, state, .. } = self;
         let (is_ahead, is_leader) = (view > state.view(), from == state.leader());
-        match state.role() {
-            Role::Recovering => ctx.send(from, PeerMessage::NotNormal { nonce, recovering: true }),
-            Role::ViewChange if !self.election.is_decided() => {
-                ctx.send(from, PeerMessage::NotNormal { nonce, recovering: false })
-            }
-            _ if !state.is_normal()
-                || (is_ahead && !state.may_have_promised(from) && self.peers[from].start_id() == 0) =>
-            {
-                ctx.ignore()
-            }
+        let is_ignored = !state.is_normal()
+            || (is_ahead && !state.may_have_promised(from) && self.peers[from].start_id() == 0)
             // The request is from the current leader, which is alive, so it is a delayed duplicate.
-            _ if is_leader && !is_ahead && !self.pre_vote.is_leader_silent(ctx, state) => ctx.ignore(),
+            || (is_leader && !is_ahead && !self.pre_vote.is_leader_silent(ctx, state));
+        if is_ignored {
+            ctx.ignore();
+        } else if is_leader || is_ahead {
             // Start a new view: the member cannot recover in a view below its own, nor in one that it led (D4).
-            _ if is_leader || is_ahead => {
-                let view = state.view_from(state.view().next().max(view), Some(from));
-                self.change_view_to(view, ViewChangeReason::Restart);
+            let view = state.view_from(state.view().next().max(view), Some(from));
+            self.change_view_to(view, ViewChangeReason::Restart);
+        } else {
+            if state.view_version().has_dynamic_voters() {
+                // Send the current set of voters, which the member needs in order to count the responses.
+                self.peers.send_info(ctx, state, from);
             }
-            _ => {
-                if state.view_version().has_dynamic_voters() {
-                    // Send the current set of voters, which the member needs in order to count the responses.
-                    self.peers.send_info(ctx, state, from);
-                }
-                let start = state.is_leader().then(|| self.leader.view_start(state));
-                self.peers.confirm(ctx, state, from);
-                self.send_identity(from);
-                self.ctx.send(from, PeerMessage::RecoveryResponse { nonce, view: self.state.view(), start });
-            }
+            let start = state.is_leader().then(|| self.leader.view_start(state));
+            self.peers.confirm(ctx, state, from);
+            self.send_identity(from);
+            self.ctx.send(from, PeerMessage::RecoveryResponse { nonce, view: self.state.view(), start });
         }
     }
 
@@ -218,7 +220,7 @@ impl<M: StateMachine> Replica<M> {
         self.on_commit(view, start.commit);
     }
 
-    fn mark_log_intact(&mut self) {
+    pub(super) fn mark_log_intact(&mut self) {
         if self.state.meta().needs_recovery() {
             self.state.update_meta(&mut self.ctx, ReplicaMeta::mark_intact);
             // This prompts the peers to persist this incarnation, which they had admitted only provisionally (D9).
@@ -265,7 +267,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn resume_or_report(&mut self, round: Round) {
-        let wait_reason = if self.recovery.has_donor() { None } else { self.try_resume(round) };
+        let wait_reason =
+            if self.recovery.has_donor() { None } else { self.review_vote(Report::Logs(&round)) };
         if self.recovery.track_stuck(self.ctx.now, wait_reason.is_some())
             >= Some(self.ctx.config.lost_after_ns)
             && let Some(event) = wait_reason
@@ -275,64 +278,14 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Resumes voting if it is this replica's turn. Otherwise returns what the group waits for, if anything.
-    fn try_resume(&mut self, round: Round) -> Option<ReplicaEvent> {
-        let (me, own_log, mut logs) = (self.ctx.config.me, self.log_report(), round.logs);
-        logs.add(me, own_log);
-        let voters = logs.voters().difference(self.state.meta().fenced());
-        // Members in a view change have intact logs. They are counted separately, because older releases send no log report.
-        let not_intact = voters.difference(logs.intact()).difference(round.changing_view);
-        if logs.is_quorum(voters.difference(not_intact)) {
-            return None;
+    /// Starts the automatic recovery if this member is its `coordinator`, after a wait that lets learners return.
+    /// Returns whether the recovery is overdue, so that the operator has to help.
+    pub(super) fn await_auto_recovery(&mut self, coordinator: ReplicaId) -> bool {
+        let waited = self.ctx.now - *self.recovery.recoverable_since.get_or_insert(self.ctx.now);
+        if coordinator == self.ctx.config.me && waited >= self.ctx.config.lost_after_ns {
+            self.start_auto_recovery();
         }
-        let missing = not_intact.difference(logs.reported());
-        // Planted bug S5: a replica with an uncertain log tail votes before all voters have reported.
-        if !missing.is_empty() && !self.ctx.planted(PlantedBug::S5) {
-            return Some(ReplicaEvent::AwaitsLogs { members: missing });
-        }
-        let (next, log) = logs.best(not_intact)?;
-        let have_own_disks = self.has_synced_log()
-            && voters.without(me).iter().all(|voter| round.synced[voter.index()].is_some());
-        // Planted bug O8: members that lost unsynced ops resume even if no complete log holds every commit.
-        let is_lossless = have_own_disks
-            && (logs.hold_all_commits(|view| self.state.leader_of(view)) || self.ctx.planted(PlantedBug::O8));
-        if log.state == LogState::Incomplete && !is_lossless {
-            if have_own_disks && self.auto_recovers() {
-                // The first wait lets learners return. After the second, the operator has to help.
-                let waited = self.ctx.now - *self.recovery.recoverable_since.get_or_insert(self.ctx.now);
-                if next == me && waited >= self.ctx.config.lost_after_ns {
-                    self.start_auto_recovery();
-                }
-                if waited < AUTO_RECOVERY_WAITS * self.ctx.config.lost_after_ns {
-                    return None;
-                }
-            }
-            return Some(ReplicaEvent::AwaitsOperator { members: not_intact });
-        }
-        // Wait for the lease grant to expire: after a restart it is derived from the last normal view, which
-        // resuming changes (L12).
-        if next == me && self.grant.has_expired(&self.ctx) {
-            let (donor, best) = logs.best(voters)?;
-            // Planted bug R4: a member that lost unsynced ops resumes with its own log.
-            let needs_copy = own_log.state == LogState::Incomplete
-                && best.position() > own_log.position()
-                && !self.ctx.planted(PlantedBug::R4);
-            if needs_copy && !self.copy_log(donor, round.synced[donor.index()]?, best) {
-                return None;
-            }
-            self.exchange.prefer_log(&self.ctx, best.position());
-            self.resume_voting(self.log_report());
-        }
-        None
-    }
-
-    /// Resumes voting with the local log, although it may lack ops.
-    pub(super) fn resume_voting(&mut self, own_log: LogReport) {
-        self.ctx.report(ReplicaEvent::ResumesVoting { view: own_log.view, op: own_log.last_op });
-        self.state.set_last_normal_view(own_log.view);
-        self.state.save_views(&mut self.ctx);
-        self.mark_log_intact();
-        self.start_view_change(self.state.next_view());
+        waited >= AUTO_RECOVERY_WAITS * self.ctx.config.lost_after_ns
     }
 
     pub(crate) fn log_report(&self) -> LogReport {

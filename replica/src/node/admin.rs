@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use self::probes::Probes;
 use self::safe_to_stop::{NotSafe, StopCheck, could_keep_quorum};
+use crate::ambient;
 use crate::backup::{BackupError, BackupSource};
 use crate::client::Call;
 use crate::client::node_status::Leaving;
@@ -31,8 +32,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug)]
 pub struct Admin {
     pub(super) commands: Sender<Command>,
-    pub(super) queue: Arc<Queue>,
-    pub(super) probes: Probes,
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) probes: Probes,
     pub(super) timers: Arc<Timers>,
     /// Whether this node has announced a planned stop. Peers see this in its status replies.
     pub(super) leaving: Arc<Mutex<Leaving>>,
@@ -94,7 +95,7 @@ impl Admin {
                 *lock(&self.leaving) = Leaving::No;
                 return Err(reason);
             }
-            std::thread::sleep(CHECK_INTERVAL);
+            ambient::sleep(CHECK_INTERVAL);
         }
     }
 

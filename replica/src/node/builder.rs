@@ -1,11 +1,10 @@
 //! [`Builder`], which configures and starts a node.
 
-mod launch;
+pub(crate) mod launch;
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use electrode::config::EndpointConfig;
@@ -13,14 +12,12 @@ use electrode::config::EndpointConfig;
 use self::launch::NodeOptions;
 use crate::app::on_disk::{DiskApp, TypedDisk};
 use crate::app::{App, Typed};
-use crate::client::session;
 use crate::config::group::Group;
 use crate::config::{Durability, LOSS_WINDOW_MS};
 use crate::machine::on_disk::{DiskStateMachine, Lifetime, MachineError, OnDisk};
 use crate::machine::{Factory, StateMachine};
 use crate::node::driver::{Notice, Remedy};
 use crate::node::handle::{Node, RawNode};
-use crate::node::key_source::KeySource;
 use crate::node::startup::StartMode;
 use crate::node::startup::open::{OpenError, OpenOptions};
 use crate::storage::IfEmpty;
@@ -70,7 +67,7 @@ impl<N> Builder<N> {
     }
 
     #[cfg(test)]
-    pub(super) fn clock(mut self, clock: Arc<dyn super::clock::Clock>) -> Self {
+    pub(super) fn clock(mut self, clock: std::sync::Arc<dyn super::clock::Clock>) -> Self {
         self.node.clock = Some(clock);
         self
     }
@@ -265,12 +262,7 @@ impl<N: From<RawNode>> Builder<N> {
     /// address is unusable. An empty directory requires [`Self::bootstrap`], [`Self::restore`] or [`Self::replaces_lost`].
     pub fn start(mut self) -> Result<N, OpenError> {
         let make_factory = self.make_factory.expect("a node's builder has a state machine");
-        let id = usize::from(self.open.id);
-        let clients =
-            session::Group::new(&self.open.group).reading_at(self.open.group.follower_reads.then_some(id));
-        // Clients get the key even if this member requires none, because others may require it already.
-        let source = |file| KeySource::new(file, Arc::default()).with_clients(clients.clone());
-        self.open.keys = self.open.group.key_file.clone().map(source);
+        let clients = self.open.attach_clients();
         let opened = self.open.open()?;
         launch::start(make_factory(&opened.options)?, opened, self.node, clients).map(N::from)
     }

@@ -102,7 +102,7 @@ pub struct Driver<M> {
     bugs: PlantedBugs,
     peers: ReplicaSet,
     addresses: Addresses,
-    /// Like `memory`, it exists only in a node, and not in a simulation.
+    /// Like `memory`, it exists only in a node.
     reachability: Option<Box<Reachability>>,
     memory: Option<MemoryWatch>,
     remote_transfer: Option<RemoteTransfer>,
@@ -252,6 +252,7 @@ impl<M: StateMachine> Driver<M> {
         self.serve_admin_requests()?;
         self.poll_remote_transfer();
         self.poll_beacons()?;
+        self.poll_admissions();
         self.poll_memory();
         self.poll_path_mtu()?;
         self.pacer.poll(&mut self.endpoint, &mut self.replica, &mut self.inbox.events);
@@ -320,7 +321,7 @@ impl<M: StateMachine> Driver<M> {
         for (member, payload) in outgoing.iter() {
             if member == me {
                 local::deliver(&mut self.replica, now, local::NODE, payload);
-            } else {
+            } else if self.forwarding_targets().contains(ReplicaId(member as u8)) {
                 send_to(&mut self.endpoint, &mut self.inbox.events, ReplicaId(member as u8), payload)?;
             }
         }

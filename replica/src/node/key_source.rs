@@ -8,6 +8,7 @@ use electrode::Endpoint;
 
 use crate::client::session::Group;
 use crate::config::key_file::{KeyFile, KeyFileError, KeyIds};
+use crate::node::environment::{self, Environment};
 use crate::node::settings::ReloadError;
 
 /// A replica's key file, and the keys in use.
@@ -19,12 +20,18 @@ pub struct KeySource {
     /// A description of the keys in use, for the log.
     summary: String,
     clients: Option<Group>,
+    environment: Arc<dyn Environment>,
 }
 
 impl KeySource {
     /// Creates a source that reloads `path` whenever `requested` is set.
     pub fn new(path: PathBuf, requested: Arc<AtomicBool>) -> Self {
-        Self { path, requested, key_ids: KeyIds::default(), summary: String::new(), clients: None }
+        Self { requested, ..Self::in_environment(environment::system(), path) }
+    }
+
+    pub(super) fn in_environment(environment: Arc<dyn Environment>, path: PathBuf) -> Self {
+        let (requested, key_ids, summary) = Default::default();
+        Self { path, requested, key_ids, summary, clients: None, environment }
     }
 
     /// Creates a source that reloads `path` on SIGHUP, which then no longer terminates the process.
@@ -58,7 +65,7 @@ impl KeySource {
     }
 
     pub(super) fn read_for_member(&mut self, clients_need_key: bool) -> Result<KeyFile, KeyFileError> {
-        KeyFile::load_for_member(&self.path, clients_need_key).inspect(|file| self.apply_keys(file))
+        self.environment.read_keys(&self.path, clients_need_key).inspect(|file| self.apply_keys(file))
     }
 
     pub(super) fn summary(&self) -> &str {
@@ -85,7 +92,7 @@ impl KeySource {
         if !self.requested.swap(false, Ordering::Relaxed) {
             return None;
         }
-        let file = KeyFile::load_for_member(&self.path, endpoint.authenticates_clients());
+        let file = self.environment.read_keys(&self.path, endpoint.authenticates_clients());
         let result = file.map_err(ReloadError::from).and_then(|file| {
             endpoint.set_keys(&file.keys())?;
             self.apply_keys(&file);

@@ -73,6 +73,13 @@ impl Monitor {
         let mut latest = lock(&self.0.latest);
         *latest = None;
         self.0.requested.store(true, Ordering::Release);
+        #[cfg(feature = "simulation")]
+        if crate::ambient::simulated::is_installed() {
+            // The driver runs on this thread, while it sleeps.
+            drop(latest);
+            crate::ambient::sleep(timeout);
+            return lock(&self.0.latest).clone();
+        }
         let waited = self.0.published.wait_timeout_while(latest, timeout, |latest| latest.is_none());
         waited.unwrap_or_else(PoisonError::into_inner).0.clone()
     }

@@ -10,14 +10,16 @@
 //! | `admin` | operations and probes, which reach the runtime through commands |
 //! | `runtime` | the node's threads: commands, timeouts and shutdown |
 //! | `driver` | the event loop around the core |
+//! | `environment` | the host's files, sockets and DNS, which the simulator replaces |
 //! | the other modules | the driver's inputs and outputs, such as settings, keys and metrics |
 
 mod addresses;
 mod admin;
 mod app_thread;
-mod builder;
+pub(crate) mod builder;
 mod clock;
 pub mod driver;
+pub(crate) mod environment;
 mod handle;
 pub(crate) mod key_source;
 pub mod local;
@@ -25,7 +27,7 @@ mod memory;
 pub mod metrics;
 pub mod names;
 mod reachability;
-mod runtime;
+pub(crate) mod runtime;
 pub mod settings;
 pub(crate) mod startup;
 

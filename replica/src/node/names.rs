@@ -1,26 +1,26 @@
-//! Resolves the host names in cluster.toml: at startup, and then periodically on a separate thread, because a
-//! lookup can take seconds.
+//! Tracks the addresses of the host names in cluster.toml. Lookups run in the background, because one can take seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
-use std::net::{IpAddr, SocketAddr};
+use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use electrode::types::ReplicaId;
+use electrode::types::{ReplicaId, ReplicaSet};
 
 use crate::config::group::Group;
 use crate::config::{ConfigError, hosts};
+use crate::node::environment::{self, Environment, Lookups};
 use crate::util::lock;
 
 /// The file in the data directory that caches the resolved addresses.
 const FILE: &str = "hosts.json";
-const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval between startup attempts, and between lookups while a name is missing.
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The seconds between two lookups of a name. It is one second while any address is in doubt.
+const REFRESH_SECONDS: u64 = 5;
+/// For how many seconds in a row DNS must contradict an address at which a member responds, before that address is given
+/// up. Caches alternate between old and new answers until their records expire, which takes 30 s in Kubernetes.
+const DISPUTE_SECONDS: u64 = 60;
 
 /// Addresses by host.
 pub(super) type HostAddresses = BTreeMap<String, Vec<IpAddr>>;
@@ -33,7 +33,7 @@ pub fn load(
     data_dir: Option<&Path>,
     mut notify: impl FnMut(&str),
 ) -> Result<Group, ConfigError> {
-    let cached = read_cached(data_dir);
+    let cached = read_cached(&*environment::system(), data_dir);
     let mut last_message = String::new();
     loop {
         let mut look_up =
@@ -45,7 +45,7 @@ pub fn load(
                     notify(&text);
                     last_message = text;
                 }
-                std::thread::sleep(RETRY_INTERVAL);
+                std::thread::sleep(Duration::from_secs(1));
             }
             loaded => return loaded,
         }
@@ -54,30 +54,38 @@ pub fn load(
 
 /// Caches the group's resolved addresses for [`load`].
 pub fn remember(group: &Group, data_dir: &Path) -> io::Result<()> {
-    write_cached(host_addresses(group), data_dir)
+    write_cached(&*environment::system(), host_addresses(group), data_dir)
 }
 
-fn write_cached(mut cached: HostAddresses, data_dir: &Path) -> io::Result<()> {
+fn write_cached(environment: &dyn Environment, mut cached: HostAddresses, data_dir: &Path) -> io::Result<()> {
     cached.retain(|_, addresses| !addresses[0].is_unspecified());
     if cached.is_empty() {
         return Ok(());
     }
     // The write need not be atomic, because a truncated file is ignored.
-    electrode::sys::files::create(data_dir.join(FILE))?.write_all(&serde_json::to_vec(&cached)?)
+    environment.write_file(data_dir, FILE, &serde_json::to_vec(&cached)?)
 }
 
-/// Returns the cached addresses of the members that have host names.
-pub(super) fn last_addresses(group: &Group, data_dir: Option<&Path>) -> Vec<(ReplicaId, SocketAddr)> {
-    let cached = read_cached(data_dir);
-    let last_address = |(member, name): (&usize, &String)| {
-        let (host, port) = hosts::split(name);
-        Some((ReplicaId(*member as u8), (*cached.get(host)?.first()?, port).into()))
-    };
-    group.host_names.addresses.iter().filter_map(last_address).collect()
+/// Returns whether the answer `ips` for `host` would take the address in use from one of `members`.
+pub(super) fn displaces(group: &Group, members: ReplicaSet, host: &str, ips: &[IpAddr]) -> bool {
+    let named = group.host_names.addresses.iter().filter(|(_, name)| hosts::split(name).0 == host);
+    named.flat_map(|(named, _)| members.iter().map(move |member| (*named, member.index()))).any(
+        |(named, member)| {
+            group.replicas.get(member).is_some_and(|address| match member == named {
+                true => {
+                    let answer = ips.iter().map(|ip| (*ip, address.port()).into()).collect();
+                    hosts::choose(&[answer, vec![*address]])
+                        .first()
+                        .is_some_and(|chosen| chosen.ip() != address.ip())
+                }
+                false => ips.contains(&address.ip()) && address.port() == group.replicas[named].port(),
+            })
+        },
+    )
 }
 
-fn read_cached(data_dir: Option<&Path>) -> HostAddresses {
-    let bytes = data_dir.and_then(|dir| std::fs::read(dir.join(FILE)).ok());
+fn read_cached(environment: &dyn Environment, data_dir: Option<&Path>) -> HostAddresses {
+    let bytes = data_dir.and_then(|dir| environment.read_file(dir, FILE).ok());
     bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
@@ -95,34 +103,149 @@ enum Resolution {
     Unknown(String),
 }
 
-#[derive(Debug, Default)]
-struct Shared {
-    resolutions: Mutex<BTreeMap<String, Resolution>>,
-    changed: AtomicBool,
-    /// The hosts that are being looked up.
-    in_flight: Mutex<BTreeSet<String>>,
-    finished: Condvar,
-    /// The addresses for the cache file, and whether they have changed since it was written.
-    cached: Mutex<(HostAddresses, bool)>,
+/// The cache file of a running member.
+#[derive(Debug)]
+struct CacheFile {
+    data_dir: PathBuf,
+    /// The contents that have not been written yet.
+    pending: Mutex<Option<HostAddresses>>,
+    /// Held during a write, so that an earlier write cannot overtake a later one.
+    writing: Mutex<()>,
 }
 
-impl Shared {
-    /// Starts a lookup of each host, so that a slow one delays no other.
-    fn refresh(self: &Arc<Self>) {
-        let hosts: Vec<String> = lock(&self.resolutions).keys().cloned().collect();
-        for host in hosts.into_iter().filter(|host| lock(&self.in_flight).insert(host.clone())) {
-            let shared = Arc::clone(self);
-            hosts::spawn_lookup(host, move |host, result| {
-                shared.record(&host, result);
-                lock(&shared.in_flight).remove(&host);
-                shared.finished.notify_all();
-            });
+/// The addresses of a group's host names.
+#[derive(Debug)]
+pub(super) struct NameCache {
+    environment: Arc<dyn Environment>,
+    resolutions: BTreeMap<String, Resolution>,
+    has_changed: bool,
+    /// The hosts whose last lookup has succeeded.
+    resolving: BTreeSet<String>,
+    /// The hosts that are being looked up.
+    in_flight: BTreeSet<String>,
+    results: Lookups,
+    /// When the last lookups started, and whether the next ones are due at once.
+    refreshed_at: Option<u64>,
+    is_refresh_due: bool,
+    /// Whether a member may have moved since the last lookups.
+    is_in_doubt: bool,
+    /// The hosts whose answers are being ignored, and since when.
+    disputed: BTreeMap<String, u64>,
+    /// The cache file, and what it was last given to store.
+    file: Option<(Arc<CacheFile>, HostAddresses)>,
+}
+
+impl NameCache {
+    /// Starts with the addresses in `group`.
+    pub fn new(environment: Arc<dyn Environment>, group: &Group) -> Self {
+        let resolutions =
+            host_addresses(group).into_iter().map(|(host, ips)| (host, Resolution::Known(ips))).collect();
+        Self {
+            environment,
+            resolutions,
+            has_changed: false,
+            resolving: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
+            results: Lookups::default(),
+            refreshed_at: None,
+            is_refresh_due: true,
+            is_in_doubt: false,
+            disputed: BTreeMap::new(),
+            file: None,
         }
     }
 
-    fn record(&self, host: &str, result: io::Result<Vec<IpAddr>>) {
-        let mut resolutions = lock(&self.resolutions);
-        let before = resolutions.get(host);
+    /// Starts to resolve the group's names. Until a name resolves, it has its address in `fallback`, or else
+    /// that of the last run.
+    pub fn resolve(
+        environment: Arc<dyn Environment>,
+        group: &Group,
+        data_dir: Option<&Path>,
+        fallback: &HostAddresses,
+    ) -> Self {
+        let (mut last, mut names) = (read_cached(&*environment, data_dir), Self::new(environment, group));
+        last.extend(fallback.clone());
+        for (host, resolution) in &mut names.resolutions {
+            *resolution = last.remove(host).map_or(Resolution::Pending, Resolution::Stale);
+        }
+        names.refresh();
+        names
+    }
+
+    fn refresh(&mut self) {
+        let hosts: Vec<_> =
+            self.resolutions.keys().filter(|host| self.in_flight.insert((*host).clone())).cloned().collect();
+        if !hosts.is_empty() {
+            self.environment.look_up(hosts, &self.results);
+        }
+    }
+
+    /// Records the results of finished lookups. Returns whether all lookups have finished.
+    pub fn receive(&mut self) -> bool {
+        self.take_results().into_iter().for_each(|(host, result)| self.record(host, result));
+        self.in_flight.is_empty()
+    }
+
+    fn take_results(&mut self) -> Vec<(String, io::Result<Vec<IpAddr>>)> {
+        let results =
+            if self.in_flight.is_empty() { Vec::new() } else { std::mem::take(&mut *lock(&self.results)) };
+        results.iter().for_each(|(host, _)| _ = self.in_flight.remove(host));
+        results
+    }
+
+    /// Returns the members whose names are not known to resolve. They may still have an address from earlier.
+    pub fn unresolved_members(&self, group: &Group) -> ReplicaSet {
+        let named = group.host_names.addresses.iter();
+        named
+            .filter(|(_, name)| !self.resolving.contains(hosts::split(name).0))
+            .map(|(member, _)| ReplicaId(*member as u8))
+            .collect()
+    }
+
+    /// Makes the next lookups start within a second.
+    pub fn request_lookups(&mut self) {
+        self.is_in_doubt = true;
+    }
+
+    /// Receives results, and starts the lookups that are due. An answer that `displaces` a responding member may come
+    /// from an outdated cache, and is ignored for a while (M11). `second_ns` is shorter in a simulation.
+    #[inline]
+    pub fn poll(&mut self, now: u64, second_ns: u64, displaces: impl Fn(&str, &[IpAddr]) -> bool) {
+        if self.resolutions.is_empty() {
+            return;
+        }
+        for (host, result) in self.take_results() {
+            if let Ok(ips) = &result {
+                let since = self.disputed.remove(&host).unwrap_or(now);
+                if displaces(&host, ips) && now < since + DISPUTE_SECONDS * second_ns {
+                    self.disputed.insert(host, since);
+                    self.is_in_doubt = true;
+                    continue;
+                }
+            }
+            self.record(host, result);
+        }
+        let waited = now.saturating_sub(*self.refreshed_at.get_or_insert(now));
+        let is_missing =
+            || self.resolutions.values().any(|resolution| matches!(resolution, Resolution::Stale(_)));
+        let is_urgent = || self.is_in_doubt || self.is_unresolved() || is_missing();
+        if self.is_refresh_due || waited >= REFRESH_SECONDS * second_ns || waited >= second_ns && is_urgent()
+        {
+            (self.refreshed_at, self.is_refresh_due, self.is_in_doubt) = (Some(now), false, false);
+            self.refresh();
+        }
+    }
+
+    fn is_unresolved(&self) -> bool {
+        self.resolutions.values().any(|resolution| matches!(resolution, Resolution::Known(ips) if ips.iter().all(IpAddr::is_unspecified)))
+    }
+
+    fn record(&mut self, host: String, result: io::Result<Vec<IpAddr>>) {
+        match result {
+            Ok(_) => self.resolving.insert(host.clone()),
+            Err(_) => self.resolving.remove(&host),
+        };
+        let before = self.resolutions.get(&host);
         let resolution = match (before, result) {
             (_, Ok(mut addresses)) => {
                 addresses.sort_unstable();
@@ -136,70 +259,41 @@ impl Shared {
             (_, Err(error)) => Resolution::Unknown(error.to_string()),
         };
         if before != Some(&resolution) {
-            resolutions.insert(host.to_owned(), resolution);
-            self.changed.store(true, Ordering::Release);
+            self.resolutions.insert(host, resolution);
+            self.has_changed = true;
         }
     }
 
-    fn save(&self, data_dir: &Path) {
-        let changed = {
-            let (cached, has_changed) = &mut *lock(&self.cached);
-            std::mem::take(has_changed).then(|| cached.clone())
+    /// Writes the group's addresses to the cache file in `data_dir`, which [`Self::save`] then keeps current.
+    pub fn create_file(&mut self, group: &Group, data_dir: PathBuf) -> io::Result<()> {
+        let file = Arc::new(CacheFile { data_dir, pending: Mutex::default(), writing: Mutex::default() });
+        let (file, addresses) = self.file.insert((file, host_addresses(group)));
+        write_cached(&*self.environment, addresses.clone(), &file.data_dir)
+    }
+
+    /// Caches the group's addresses for the next start, if they have changed.
+    pub fn save(&mut self, group: &Group) {
+        let addresses = host_addresses(group);
+        let Some((file, saved)) = self.file.as_mut().filter(|(_, saved)| *saved != addresses) else { return };
+        saved.clone_from(&addresses);
+        *lock(&file.pending) = Some(addresses);
+        let warn = |error| tracing::warn!("cannot save the member addresses: {error}");
+        let (file, environment) = (Arc::clone(file), Arc::clone(&self.environment));
+        let write = move || {
+            let _writing = lock(&file.writing);
+            let Some(addresses) = lock(&file.pending).take() else { return };
+            write_cached(&*environment, addresses, &file.data_dir).unwrap_or_else(warn);
         };
-        if let Some(Err(error)) = changed.map(|cached| write_cached(cached, data_dir)) {
-            tracing::warn!("cannot save the member addresses: {error}");
-        }
-    }
-}
-
-/// Tracks the addresses of a group's host names.
-#[derive(Debug)]
-pub(super) struct NameCache {
-    shared: Arc<Shared>,
-    /// Wakes the resolver thread, which ends when this is dropped.
-    wake: OnceLock<SyncSender<()>>,
-}
-
-impl NameCache {
-    pub fn new(group: &Group) -> Self {
-        let shared = Shared { cached: Mutex::new((host_addresses(group), false)), ..Shared::default() };
-        lock(&shared.resolutions)
-            .extend(host_addresses(group).into_iter().map(|(host, ips)| (host, Resolution::Known(ips))));
-        Self { shared: Arc::new(shared), wake: OnceLock::new() }
-    }
-
-    /// Resolves the group's names, falling back on `fallback`, then on the addresses of the last start. If all
-    /// `required` hosts have such an address, this does not wait for a slow resolver. With `None`, it always waits.
-    pub fn resolve(
-        group: &Group,
-        data_dir: Option<&Path>,
-        fallback: &HostAddresses,
-        required: Option<&[&str]>,
-    ) -> Self {
-        let (names, mut last) = (Self::new(group), read_cached(data_dir));
-        last.extend(fallback.clone());
-        let can_do_without = required.is_some_and(|hosts| hosts.iter().all(|host| last.contains_key(*host)));
-        let timeout = if can_do_without { hosts::SLOW_LOOKUP } else { Duration::MAX };
-        for (host, resolution) in lock(&names.shared.resolutions).iter_mut() {
-            *resolution = last.remove(host).map_or(Resolution::Pending, Resolution::Stale);
-        }
-        names.shared.refresh();
-        drop(
-            names
-                .shared
-                .finished
-                .wait_timeout_while(lock(&names.shared.in_flight), timeout, |hosts| !hosts.is_empty()),
-        );
-        names
+        self.environment.spawn(Box::new(write)).unwrap_or_else(warn);
     }
 
     /// Like [`Self::look_up`], but resolves conflicts for member `me`. Orchestrators reuse addresses, so two
     /// names can resolve to the same address and port. Member `me` always keeps its own address. Between two
     /// peers, a current DNS record wins over a stale one; otherwise neither keeps the address. A peer with no
     /// address left counts as unresolved.
-    pub fn look_up_for(&self, group: &Group, me: usize, host: &str) -> io::Result<Vec<IpAddr>> {
+    pub fn look_up_for(&mut self, group: &Group, me: usize, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut addresses = self.look_up(host)?;
-        let resolutions = lock(&self.shared.resolutions);
+        let resolutions = &self.resolutions;
         let host_of = |member| group.host_names.addresses.get(&member).map(|name| hosts::split(name).0);
         let is_stale = matches!(resolutions.get(host), Some(Resolution::Stale(_)));
         let owns_address =
@@ -225,7 +319,7 @@ impl NameCache {
 
     /// Returns another member that has the address and port to which the name of `member` currently resolves.
     pub fn conflict(&self, group: &Group, member: usize) -> Option<usize> {
-        let resolutions = lock(&self.shared.resolutions);
+        let resolutions = &self.resolutions;
         let resolved =
             |member| match resolutions.get(hosts::split(group.host_names.addresses.get(&member)?).0) {
                 Some(Resolution::Known(ips)) => Some(ips),
@@ -238,53 +332,20 @@ impl NameCache {
         })
     }
 
-    /// Starts the resolver thread. It also keeps the cache file in `data_dir` current.
-    pub fn start_resolver(&self, data_dir: Option<PathBuf>) -> io::Result<()> {
-        let (shared, (wake, woken)) = (Arc::clone(&self.shared), sync_channel(1));
-        self.wake.get_or_init(|| wake);
-        let resolve = move || {
-            let mut refresh_at = Instant::now();
-            while let wake @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = woken.recv_timeout(RETRY_INTERVAL) {
-                data_dir.iter().for_each(|dir| shared.save(dir));
-                let is_missing = lock(&shared.resolutions)
-                    .values()
-                    .any(|resolution| matches!(resolution, Resolution::Stale(_)));
-                if wake.is_ok() || is_missing || Instant::now() >= refresh_at {
-                    refresh_at = Instant::now() + REFRESH_INTERVAL;
-                    shared.refresh();
-                }
-            }
-        };
-        std::thread::Builder::new().name("electrode-names".into()).spawn(resolve).map(drop)
-    }
-
-    /// Caches the address at which a host was reached, for the next start.
-    pub fn remember(&self, host: &str, address: IpAddr) {
-        let (cached, has_changed) = &mut *lock(&self.shared.cached);
-        if cached.insert(host.to_owned(), vec![address]) != Some(vec![address]) {
-            *has_changed = true;
-            self.wake.get().into_iter().for_each(|wake| _ = wake.try_send(()));
-        }
-    }
-
     /// Returns whether the result of any lookup has changed since the last call.
-    pub fn take_changed(&self) -> bool {
-        self.shared.changed.load(Ordering::Relaxed) && self.shared.changed.swap(false, Ordering::Acquire)
+    pub fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
     }
 
-    /// Returns the cached addresses of `host`, or `WouldBlock` if the lookup is pending.
-    pub fn look_up(&self, host: &str) -> io::Result<Vec<IpAddr>> {
-        let mut resolutions = lock(&self.shared.resolutions);
-        let resolution = resolutions.get(host).cloned().unwrap_or(Resolution::Pending);
-        if let Resolution::Known(addresses) | Resolution::Stale(addresses) = resolution {
-            return Ok(addresses);
+    /// Returns the cached addresses of `host`. Otherwise requests a lookup, and returns the error of the last one or `WouldBlock`.
+    pub fn look_up(&mut self, host: &str) -> io::Result<Vec<IpAddr>> {
+        if let Some(Resolution::Known(addresses) | Resolution::Stale(addresses)) = self.resolutions.get(host)
+        {
+            return Ok(addresses.clone());
         }
-        if let Some(wake) = self.wake.get() {
-            resolutions.insert(host.to_owned(), Resolution::Pending);
-            let _ = wake.try_send(());
-        }
-        match resolution {
-            Resolution::Unknown(reason) => Err(io::Error::new(io::ErrorKind::NotFound, reason)),
+        self.is_refresh_due = true;
+        match self.resolutions.insert(host.to_owned(), Resolution::Pending) {
+            Some(Resolution::Unknown(reason)) => Err(io::Error::new(io::ErrorKind::NotFound, reason)),
             _ => Err(io::ErrorKind::WouldBlock.into()),
         }
     }
@@ -329,11 +390,8 @@ mod tests {
             ([known(1), known(1), stale(1)], [1, 0, 0], Some(0)),
             ([stale(1), known(1), known(3)], [1, 0, 3], Some(0)),
         ] {
-            let names = NameCache::new(&group);
-            lock(&names.shared.resolutions)
-                .values_mut()
-                .zip(resolutions)
-                .for_each(|(slot, resolution)| *slot = resolution);
+            let mut names = NameCache::new(environment::system(), &group);
+            names.resolutions.values_mut().zip(resolutions).for_each(|(slot, resolution)| *slot = resolution);
             let found = group.resolve_all(&mut |host| names.look_up_for(&group, 0, host)).unwrap();
             assert_eq!(found, expected.map(|host| (ip(host), 7100).into()));
             let mut located = group.clone();
@@ -343,11 +401,41 @@ mod tests {
     }
 
     #[test]
+    fn a_responding_member_keeps_its_address_until_dns_insists() {
+        let entries =
+            [0, 1, 2].map(|id| format!("{{ index = {id}, address = 'db{id}.invalid:7100' }}")).join(",");
+        let mut group: Group =
+            crate::ClusterConfig::parse(&format!("group = 1\nreplicas = [{entries}]")).unwrap().into();
+        let ip = |host| IpAddr::from([host; 4]);
+        group.replicas = [1, 2, 3].map(|host| (ip(host), 7100).into()).into();
+        let mut names = NameCache::new(environment::system(), &group);
+        // With its refresh in the future, the cache starts no real lookup.
+        (names.refreshed_at, names.is_refresh_due) = (Some(u64::MAX), false);
+        let mut answer = |second, responding, host| {
+            names.in_flight.insert("db1.invalid".into());
+            lock(&names.results).push(("db1.invalid".into(), Ok(vec![ip(host)])));
+            names
+                .poll(second, 1, |name, ips| displaces(&group, ReplicaSet::from_mask(responding), name, ips));
+            names.look_up("db1.invalid").unwrap()[0]
+        };
+        assert_eq!(answer(0, 0b110, 9), ip(2));
+        assert_eq!(answer(50, 0b110, 2), ip(2));
+        assert_eq!(answer(70, 0b110, 9), ip(2), "the answers alternate");
+        assert_eq!(answer(70 + DISPUTE_SECONDS, 0b110, 9), ip(9));
+        assert_eq!(answer(200, 0b100, 3), ip(9), "member 2 responds there");
+        assert_eq!(answer(201, 0b100, 8), ip(8), "member 1 is silent");
+        let displaces =
+            |ips: [u8; 2]| displaces(&group, ReplicaSet::from_mask(0b100), "db2.invalid", &ips.map(ip));
+        assert!(displaces([1, 3]) && !displaces([3, 4]), "the lowest address counts");
+    }
+
+    #[test]
     fn lookup_runs_in_background() {
-        let names = NameCache::new(&Group::new(1, vec![([127, 0, 0, 1], 7100).into()]));
-        names.start_resolver(None).unwrap();
+        let mut names =
+            NameCache::new(environment::system(), &Group::new(1, vec![([127, 0, 0, 1], 7100).into()]));
         assert_eq!(names.look_up("localhost").unwrap_err().kind(), io::ErrorKind::WouldBlock);
         while !names.take_changed() {
+            names.poll(0, 1, |_, _| false);
             std::thread::yield_now();
         }
         assert!(names.look_up("localhost").unwrap()[0].is_loopback());

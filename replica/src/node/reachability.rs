@@ -1,40 +1,41 @@
-//! Tracks which members this one reaches, and finds those that have moved. It has no I/O and no clock.
+//! Tracks which members this one reaches. It has no I/O and no clock.
 //!
 //! Followers do not talk to each other until the leader fails, so without this check a broken path between them would
 //! show only then. Every member sends every other a [`Beacon`] several times per second. A beacon that echoes a recent
 //! nonce confirms the path in both directions.
 //!
-//! In a group with keys, a member that is configured by host name may also be confirmed at a new address. Beacons for a silent member go to its last
-//! confirmed address and to those that peers report, too. That cannot affect safety, because an address decides only
-//! where packets go, and the handshake admits a member (D18).
+//! A beacon never changes an address, because a copy of a member can send the same beacons as the member (M11).
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use crate::wire::beacon::Beacon;
 
-const INTERVAL_NS: u64 = 250_000_000;
-/// After this silence, a member is no longer reported to peers, and may be found at another address.
-const SILENT_NS: u64 = 3 * INTERVAL_NS;
-/// After this silence, a member is not reached. It is longer than `SILENT_NS`, so that peers stop reporting a failed member first.
-const TIMEOUT_NS: u64 = 8 * INTERVAL_NS;
+/// The number of beacons per second. The following times are multiples of their interval.
+const RATE: u64 = 4;
+/// After this silence, a member is no longer reported to peers.
+const SILENT: u64 = 3;
+/// After this silence, a member is not reached. It is longer than `SILENT`, so that peers stop reporting a failed member first.
+const TIMEOUT: u64 = 8;
 /// A member is reported to peers only after this time, in which they can reach it too.
-const STEADY_NS: u64 = 4 * INTERVAL_NS;
-const ECHO_AGE_NS_MAX: u64 = 3_000_000_000;
+const STEADY: u64 = 4;
+const ECHO_AGE_MAX: u64 = 12;
 /// Two responses confirm the path for both sides.
 const RESPONSES: u8 = 2;
+/// Beacons name no address, so that a member of release 0.1.2 cannot learn one from them.
+const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 #[derive(Clone, Debug, Default)]
 struct Peer {
-    /// Where it was last confirmed, possibly before this start.
+    /// The address in use, if one is known.
     address: Option<SocketAddr>,
     /// When the current series of confirmations began, and the latest one.
     confirmed: Option<(u64, u64)>,
     nonce: u64,
     /// The members that it reaches, if it is reached itself.
-    reports: Vec<(ReplicaId, SocketAddr)>,
+    reports: ReplicaSet,
 }
 
 impl Peer {
@@ -43,117 +44,86 @@ impl Peer {
     }
 }
 
-/// A beacon for a member, and the address to send it to.
-pub(super) type Outgoing = (ReplicaId, SocketAddr, Beacon);
-
 #[derive(Debug)]
 pub(super) struct Reachability {
-    bound: SocketAddr,
+    interval_ns: u64,
     /// A nonce is the time plus this random number.
     nonce_offset: u64,
     send_at: u64,
     peers: [Peer; MEMBERS_MAX],
-    /// The members whose address may change.
-    pub movable: ReplicaSet,
 }
 
 impl Reachability {
-    /// `last_addresses` are where members were before this start.
-    pub fn new(bound: SocketAddr, random: u64, last_addresses: &[(ReplicaId, SocketAddr)]) -> Self {
-        let mut peers: [Peer; MEMBERS_MAX] = Default::default();
-        last_addresses.iter().for_each(|(member, address)| peers[member.index()].address = Some(*address));
-        Self { bound, nonce_offset: random, send_at: 0, peers, movable: ReplicaSet::EMPTY }
+    /// `second_ns` is shorter in a simulation.
+    pub fn new(random: u64, second_ns: u64) -> Self {
+        Self { interval_ns: second_ns / RATE, nonce_offset: random, send_at: 0, peers: Default::default() }
+    }
+
+    /// Sets the addresses in use, which are unspecified if unknown. The path to a new address is tested at once.
+    pub fn set_addresses(&mut self, addresses: &[SocketAddr]) {
+        for (peer, address) in self.peers.iter_mut().zip(addresses) {
+            let address = Some(*address).filter(|address| !address.ip().is_unspecified());
+            if peer.address != address {
+                (*peer, self.send_at) = (Peer { address, ..Peer::default() }, 0);
+            }
+        }
     }
 
     pub fn is_due(&self, now: u64) -> bool {
         now >= self.send_at
     }
 
-    /// Returns the periodic beacons for `members`. `addresses` are those in use, and are unspecified if unknown.
-    pub fn tick(&mut self, now: u64, members: ReplicaSet, addresses: &[SocketAddr]) -> Vec<Outgoing> {
-        self.send_at = now + INTERVAL_NS;
-        let mut outgoing = Vec::new();
-        for (member, current) in (0..).map(ReplicaId).zip(addresses).filter(|(id, _)| members.contains(*id)) {
-            let peer = &self.peers[member.index()];
-            let is_silent = !peer.is_confirmed_within(now, SILENT_NS);
-            let mut targets = vec![*current];
-            if is_silent && self.movable.contains(member) {
-                let reported = self.reports(now).filter(|(id, _)| *id == member).map(|(_, address)| address);
-                targets.extend(reported.chain(peer.address));
-                targets.sort_unstable();
-                targets.dedup();
-            }
-            let beacon = self.beacon(now, peer.nonce, if is_silent { RESPONSES } else { 0 });
-            targets.retain(|to| !to.ip().is_unspecified() && to.is_ipv4() == self.bound.is_ipv4());
-            outgoing.extend(targets.into_iter().map(|to| (member, to, beacon.clone())));
-        }
-        outgoing
+    /// Returns the periodic beacons for `members`.
+    pub fn tick(&mut self, now: u64, members: ReplicaSet) -> Vec<(ReplicaId, Beacon)> {
+        self.send_at = now + self.interval_ns;
+        let (addressed, responding) = (self.matching(|peer| peer.address.is_some()), self.responding(now));
+        let beacon = |member: ReplicaId| {
+            let responses = if responding.contains(member) { 0 } else { RESPONSES };
+            (member, self.beacon(now, self.peers[member.index()].nonce, responses))
+        };
+        members.intersection(addressed).iter().map(beacon).collect()
     }
 
     fn beacon(&self, now: u64, echo: u64, responses: u8) -> Beacon {
-        let is_steady = |peer: &Peer| {
-            peer.is_confirmed_within(now, SILENT_NS)
-                && peer.confirmed.is_some_and(|(since, _)| now >= since + STEADY_NS)
-        };
-        let peers = (0..).map(ReplicaId).zip(&self.peers).filter(|(_, peer)| is_steady(peer));
-        let peers = peers.filter_map(|(id, peer)| Some((id, peer.address?))).collect();
-        Beacon { address: self.bound, nonce: now.wrapping_add(self.nonce_offset), echo, responses, peers }
+        let is_steady =
+            |peer: &Peer| peer.confirmed.is_some_and(|(since, _)| now >= since + STEADY * self.interval_ns);
+        let steady = self.matching(is_steady).intersection(self.responding(now));
+        let peers = steady.iter().map(|member| (member, NO_ADDRESS)).collect();
+        Beacon { address: NO_ADDRESS, nonce: now.wrapping_add(self.nonce_offset), echo, responses, peers }
     }
 
-    /// Handles a beacon, and returns the response. `is_expected` is false if `from` is not the member's address in use.
-    pub fn on_beacon(
-        &mut self,
-        now: u64,
-        (member, from): (ReplicaId, SocketAddr),
-        is_expected: bool,
-        beacon: Beacon,
-    ) -> Option<Outgoing> {
+    /// Handles a beacon from the address in use for `member`, and returns the response.
+    pub fn on_beacon(&mut self, now: u64, member: ReplicaId, beacon: &Beacon) -> Option<Beacon> {
         let peer = self.peers.get_mut(member.index())?;
-        // The key does not cover the source address, so a copy of a beacon could come from anywhere.
-        let is_own_address = (from.ip(), from.port()) == (beacon.address.ip(), beacon.address.port());
-        let has_moved =
-            self.movable.contains(member) && is_own_address && !peer.is_confirmed_within(now, SILENT_NS);
-        if !is_expected && !has_moved {
-            return None;
-        }
-        if now.wrapping_add(self.nonce_offset).wrapping_sub(beacon.echo) <= ECHO_AGE_NS_MAX {
-            let continues = peer.address == Some(from) && peer.is_confirmed_within(now, SILENT_NS);
+        if now.wrapping_add(self.nonce_offset).wrapping_sub(beacon.echo) <= ECHO_AGE_MAX * self.interval_ns {
+            let continues = peer.is_confirmed_within(now, SILENT * self.interval_ns);
             let since = peer.confirmed.filter(|_| continues).map_or(now, |(since, _)| since);
-            (peer.address, peer.confirmed, peer.reports) = (Some(from), Some((since, now)), beacon.peers);
+            (peer.confirmed, peer.reports) =
+                (Some((since, now)), beacon.peers.iter().map(|(id, _)| *id).collect());
         }
         peer.nonce = beacon.nonce;
         let responses = beacon.responses.min(RESPONSES).checked_sub(1)?;
-        Some((member, from, self.beacon(now, beacon.nonce, responses)))
+        Some(self.beacon(now, beacon.nonce, responses))
     }
 
-    fn reached(&self, now: u64) -> impl Iterator<Item = (ReplicaId, &Peer)> {
-        (0..)
-            .map(ReplicaId)
-            .zip(&self.peers)
-            .filter(move |(_, peer)| peer.is_confirmed_within(now, TIMEOUT_NS))
+    fn matching(&self, matches: impl Fn(&Peer) -> bool) -> ReplicaSet {
+        (0..).map(ReplicaId).zip(&self.peers).filter(|(_, peer)| matches(peer)).map(|(id, _)| id).collect()
     }
 
-    fn reports(&self, now: u64) -> impl Iterator<Item = (ReplicaId, SocketAddr)> {
-        let current = self.peers.iter().filter(move |peer| peer.is_confirmed_within(now, SILENT_NS));
-        current.flat_map(|peer| peer.reports.iter().copied())
+    /// Returns the members that have confirmed one of the last few beacons.
+    pub fn responding(&self, now: u64) -> ReplicaSet {
+        self.matching(|peer| peer.is_confirmed_within(now, SILENT * self.interval_ns))
+    }
+
+    pub fn reached(&self, now: u64) -> ReplicaSet {
+        self.matching(|peer| peer.is_confirmed_within(now, TIMEOUT * self.interval_ns))
     }
 
     /// Returns the members that a peer reaches and this one does not, possibly including itself. Those that are down
     /// or run an older release are not among them.
     pub fn unreached(&self, now: u64) -> ReplicaSet {
-        let reported: ReplicaSet = self.reports(now).map(|(id, _)| id).collect();
-        reported.difference(self.reached(now).map(|(id, _)| id).collect())
-    }
-
-    /// Returns the addresses at which the movable members are reached. They take precedence over DNS. If a member has
-    /// taken over the address of another, only the later confirmation counts.
-    pub fn confirmed_addresses(&self, now: u64) -> Vec<(ReplicaId, SocketAddr)> {
-        let latest = |peer: &Peer| peer.confirmed.map(|(_, at)| at);
-        let is_replaced = |peer: &Peer| {
-            self.peers.iter().any(|other| other.address == peer.address && latest(other) > latest(peer))
-        };
-        let current = self.reached(now).filter(|(id, peer)| self.movable.contains(*id) && !is_replaced(peer));
-        current.filter_map(|(id, peer)| Some((id, peer.address?))).collect()
+        let reported = self.responding(now).iter().flat_map(|peer| self.peers[peer.index()].reports.iter());
+        reported.collect::<ReplicaSet>().difference(self.reached(now))
     }
 }
 
@@ -167,7 +137,6 @@ mod tests {
         ([10, 0, 0, number], 7100).into()
     }
 
-    /// Three members, whose DNS always returns hosts 0 to 2.
     struct Network {
         members: [Reachability; 3],
         now: u64,
@@ -177,35 +146,17 @@ mod tests {
 
     impl Network {
         fn new() -> Self {
-            let mut network =
-                Self { members: [0, 1, 2].map(|id| Self::member(id, &[])), now: 1 << 40, cuts: Vec::new() };
+            let mut members = [1, 2, 3].map(|number| Reachability::new(number << 50, 1_000_000_000));
+            members.iter_mut().for_each(|member| member.set_addresses(&[0, 1, 2].map(host)));
+            let mut network = Self { members, now: 1 << 40, cuts: Vec::new() };
             network.run(3000);
             network
         }
 
-        fn member(number: u8, last_addresses: &[(ReplicaId, SocketAddr)]) -> Reachability {
-            let member = Reachability::new(host(number), u64::from(number + 1) << 50, last_addresses);
-            Reachability { movable: ReplicaSet::all(3), ..member }
-        }
-
-        fn addresses(&self, id: usize) -> [SocketAddr; 3] {
-            let mut addresses = [0, 1, 2].map(host);
-            let confirmed = self.members[id].confirmed_addresses(self.now);
-            confirmed.into_iter().for_each(|(member, address)| addresses[member.index()] = address);
-            addresses
-        }
-
-        fn deliver(&mut self, sender: usize, (member, to, beacon): Outgoing) {
-            let (id, from) = (member.index(), self.members[sender].bound);
-            if self.members[id].bound == to && !self.cuts.contains(&[id.min(sender), id.max(sender)]) {
-                let is_expected = self.addresses(id)[sender] == from;
-                let response = self.members[id].on_beacon(
-                    self.now,
-                    (ReplicaId(sender as u8), from),
-                    is_expected,
-                    beacon,
-                );
-                response.into_iter().for_each(|response| self.deliver(id, response));
+        fn deliver(&mut self, from: usize, to: usize, beacon: &Beacon) {
+            if !self.cuts.contains(&[to.min(from), to.max(from)]) {
+                let response = self.members[to].on_beacon(self.now, ReplicaId(from as u8), beacon);
+                response.iter().for_each(|response| self.deliver(to, from, response));
             }
         }
 
@@ -215,11 +166,10 @@ mod tests {
             for _ in 0..ms * 1_000_000 / STEP_NS {
                 self.now += STEP_NS;
                 for (id, unreached) in unreached.iter_mut().enumerate() {
-                    let (others, addresses) =
-                        (ReplicaSet::all(3).without(ReplicaId(id as u8)), self.addresses(id));
+                    let others = ReplicaSet::all(3).without(ReplicaId(id as u8));
                     if self.members[id].is_due(self.now) {
-                        let outgoing = self.members[id].tick(self.now, others, &addresses);
-                        outgoing.into_iter().for_each(|outgoing| self.deliver(id, outgoing));
+                        let outgoing = self.members[id].tick(self.now, others);
+                        outgoing.iter().for_each(|(to, beacon)| self.deliver(id, to.index(), beacon));
                     }
                     *unreached |= self.members[id].unreached(self.now).intersection(others).mask();
                 }
@@ -243,36 +193,11 @@ mod tests {
     }
 
     #[test]
-    fn members_follow_a_rolling_update_without_dns() {
-        let mut network = Network::new();
-        for id in [2, 1, 0] {
-            // The last one has saved only one of its peers' addresses, and learns the other from that peer.
-            let saved = network.members[id].confirmed_addresses(network.now);
-            network.members[id] = Network::member(10 + id as u8, &saved[..1]);
-            network.run(3000);
-        }
-        for (id, other) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-            assert_eq!(network.addresses(id)[other], host(10 + other as u8), "{id} looks for {other}");
-        }
-    }
-
-    #[test]
-    fn a_copied_beacon_moves_no_member() {
-        let mut network = Network::new();
-        let (now, sender) = (network.now, ReplicaId(1));
-        let beacon = network.members[1].beacon(now, network.members[1].peers[0].nonce, 0);
-        let mut deliver = |now, from, beacon| {
-            network.members[0].on_beacon(now, (sender, from), false, beacon);
-            network.members[0].peers[1].address
-        };
-        let moved = Beacon { address: host(9), ..beacon.clone() };
-        assert_eq!(deliver(now, host(9), moved.clone()), Some(host(1)), "it still responds at its address");
-        assert_eq!(deliver(now + SILENT_NS, host(9), beacon), Some(host(1)), "the source is another");
-        assert_eq!(
-            deliver(now + 2 * ECHO_AGE_NS_MAX, host(9), moved.clone()),
-            Some(host(1)),
-            "the echo is old"
-        );
-        assert_eq!(deliver(now + SILENT_NS, host(9), moved), Some(host(9)));
+    fn a_confirmation_does_not_carry_over_to_another_address() {
+        let Network { members: [mut member, ..], now, .. } = Network::new();
+        assert_eq!(member.reached(now).mask(), 0b110);
+        member.set_addresses(&[0, 9, 2].map(host));
+        assert_eq!(member.reached(now).mask(), 0b100);
+        assert!(member.is_due(now));
     }
 }

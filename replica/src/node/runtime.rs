@@ -36,7 +36,7 @@ const TIMER_INTERVAL: Duration = Duration::from_millis(25);
 /// The channel for a command's result. Sending fails only if the caller has stopped waiting.
 type Reply<T, E> = oneshot::Sender<Result<T, E>>;
 
-pub(super) enum Command {
+pub(crate) enum Command {
     Task(Task),
     Reload(Reply<Vec<String>, Arc<ReloadError>>),
     ReloadKeys,
@@ -47,7 +47,8 @@ pub(super) enum Command {
     Abort,
 }
 
-struct Control {
+/// Executes the commands of the handles, and advances the transfers and the shutdown that they start.
+pub(crate) struct Control {
     commands: Receiver<Command>,
     probe: SnapshotProbe,
     transfer: Option<(Transfer, Reply<u8, TransferError>)>,
@@ -150,8 +151,14 @@ fn publish_stop(stopped: Option<Stopped>, status: &watch::Sender<Status>, watchd
 }
 
 impl Control {
+    /// Creates one that takes no trial snapshots, because those run on a thread.
+    #[cfg(feature = "simulation")]
+    pub fn simulated(commands: Receiver<Command>) -> Self {
+        Self { commands, probe: SnapshotProbe::Ended, transfer: None, shutdown: None }
+    }
+
     /// Executes queued commands. Returns the maximum sleep after the next step, or `None` to stop.
-    fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<Duration> {
+    pub fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<Duration> {
         let mut count = 0;
         for command in self.commands.try_iter().take(COMMANDS_PER_STEP_MAX) {
             count += 1;

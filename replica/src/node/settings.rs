@@ -12,11 +12,10 @@ use electrode::types::{ReplicaId, ReplicaSet};
 
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{
-    Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, hosts, timeout_fields,
-};
+use crate::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, timeout_fields};
 use crate::core::ReplicaConfig;
-use crate::node::names::NameCache;
+use crate::node::environment::{self, Environment};
+use crate::node::names::{self, NameCache};
 
 /// Applies the members' addresses, and describes the changes.
 type SetAddresses<'a> = dyn FnMut(Vec<SocketAddr>) -> electrode::Result<Vec<String>> + 'a;
@@ -36,8 +35,7 @@ pub struct SettingsSource {
     listen_addresses: BTreeMap<u8, SocketAddr>,
     set_log_level: fn(LogLevel),
     names: NameCache,
-    /// Where the addresses of host names are cached.
-    pub(super) data_dir: Option<PathBuf>,
+    pub(super) environment: Arc<dyn Environment>,
     /// Whether a reload is waiting for a host name to resolve.
     awaits_dns: bool,
 }
@@ -90,13 +88,21 @@ impl SettingsSource {
     /// Creates a source that reloads `path` whenever `requested` is set. `current` holds the settings in
     /// effect, including overrides.
     pub fn new(path: PathBuf, requested: Arc<AtomicBool>, current: Group) -> Self {
-        Self { requested, ..Self::with_path(Some(path), current) }
+        Self { requested, ..Self::with_path(environment::system(), Some(path), current) }
     }
 
-    pub(super) fn with_path(path: Option<PathBuf>, current: Group) -> Self {
-        let names = NameCache::new(&current);
-        let file =
-            path.as_ref().and_then(|path| Group::load_with(path, &mut |host| names.look_up(host)).ok());
+    pub(super) fn with_path(
+        environment: Arc<dyn Environment>,
+        path: Option<PathBuf>,
+        current: Group,
+    ) -> Self {
+        let names = NameCache::new(Arc::clone(&environment), &current);
+        let file = path.as_ref().and_then(|path| {
+            let mut known = NameCache::new(Arc::clone(&environment), &current);
+            environment
+                .parse_config(path, &environment.read_config(path).ok()?, &mut |host| known.look_up(host))
+                .ok()
+        });
         let listen_addresses = file.as_ref().unwrap_or(&current).listen_addresses.clone();
         let (requested, durability) = (Arc::default(), file.map(|file| file.durability));
         Self {
@@ -107,7 +113,7 @@ impl SettingsSource {
             listen_addresses,
             set_log_level: drop,
             names,
-            data_dir: None,
+            environment,
             awaits_dns: false,
         }
     }
@@ -131,26 +137,34 @@ impl SettingsSource {
         self.requested.store(true, Ordering::Relaxed);
     }
 
-    /// Starts to track the host names.
-    pub(super) fn start_resolver(&self) -> std::io::Result<()> {
-        let is_static = self.path.is_none() && self.current.host_names.addresses.is_empty();
-        if is_static { Ok(()) } else { self.names.start_resolver(self.data_dir.clone()) }
+    /// Caches the addresses of the host names in `data_dir`, now and whenever they change.
+    pub(super) fn cache_addresses_in(&mut self, data_dir: PathBuf) -> std::io::Result<()> {
+        self.names.create_file(&self.current, data_dir)
     }
 
-    /// Returns the members that are configured by host name.
-    pub(super) fn named_members(&self) -> ReplicaSet {
-        self.current.host_names.addresses.keys().map(|member| ReplicaId(*member as u8)).collect()
+    /// Receives the results of lookups, and starts those that are due. `responding` returns the members that
+    /// respond at their current addresses.
+    pub(super) fn poll_names(
+        &mut self,
+        now: u64,
+        config: &ReplicaConfig,
+        responding: impl Fn() -> ReplicaSet,
+    ) {
+        self.names.poll(now, config.second_ns(), |host, ips| {
+            names::displaces(&self.current, responding(), host, ips)
+        });
     }
 
-    /// Caches the address at which a member was reached, for the next start.
-    pub(super) fn remember_address(&self, member: ReplicaId, address: SocketAddr) {
-        if let Some(name) = self.current.host_names.addresses.get(&member.index()) {
-            self.names.remember(hosts::split(name).0, address.ip());
-        }
+    pub(super) fn unresolved_members(&self) -> ReplicaSet {
+        self.names.unresolved_members(&self.current)
+    }
+
+    pub(super) fn request_lookups(&mut self) {
+        self.names.request_lookups();
     }
 
     /// Returns whether a reload is due, and clears the request.
-    pub(super) fn take_request(&self) -> bool {
+    pub(super) fn take_request(&mut self) -> bool {
         self.requested.swap(false, Ordering::Relaxed) || (self.awaits_dns && self.names.take_changed())
     }
 
@@ -172,6 +186,7 @@ impl SettingsSource {
         let found = std::mem::replace(&mut replicas[me.index()], own);
         let moved = set_addresses(replicas.clone())?;
         self.current.replicas = replicas;
+        self.names.save(&self.current);
         if found == own { Ok(moved) } else { Err(ReloadError::OwnAddressChanged(found.ip())) }
     }
 
@@ -183,15 +198,15 @@ impl SettingsSource {
     ) -> Result<Option<Vec<String>>, ReloadError> {
         self.awaits_dns = false;
         let path = self.path.as_ref().ok_or(ReloadError::NoConfigFile)?;
-        let mut new =
-            match Group::load_with(path, &mut |host| self.names.look_up_for(&self.current, me.index(), host))
-            {
-                Err(ConfigError::UnknownHost { source, .. }) if source.kind() == ErrorKind::WouldBlock => {
-                    self.awaits_dns = true;
-                    return Ok(None);
-                }
-                read => read?,
-            };
+        let text = self.environment.read_config(path)?;
+        let look_up = &mut |host: &str| self.names.look_up_for(&self.current, me.index(), host);
+        let mut new = match self.environment.parse_config(path, &text, look_up) {
+            Err(ConfigError::UnknownHost { source, .. }) if source.kind() == ErrorKind::WouldBlock => {
+                self.awaits_dns = true;
+                return Ok(None);
+            }
+            read => read?,
+        };
         if self.durability.is_some_and(|before| before != new.durability) {
             return Err(ReloadError::Immutable("durability"));
         }
@@ -233,6 +248,7 @@ impl SettingsSource {
             Some(_) => {}
         }
         self.current = new;
+        self.names.save(&self.current);
         Ok(Some(changes))
     }
 }

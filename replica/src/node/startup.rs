@@ -4,22 +4,28 @@ mod bootstrap_probe;
 pub(crate) mod open;
 
 use std::io::ErrorKind;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use electrode::types::ReplicaId;
 
 use self::bootstrap_probe::BootstrapProbeDriver;
 use self::open::{OpenError, replica_config};
+use crate::ambient;
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::{ConfigError, Durability, hosts};
+use crate::core::ReplicaConfig;
 use crate::core::identity::BootstrapProbeResult;
+use crate::node::environment::{self, Environment};
 use crate::node::key_source::KeySource;
-use crate::node::names::{HostAddresses, NameCache, RETRY_INTERVAL};
+use crate::node::names::{HostAddresses, NameCache};
 use crate::storage::{STATE_FILE, StorageError};
+
+/// The pause between two polls of the lookups and of the bootstrap probe.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How a member treats its data directory. Pass it to [`Builder::start_mode`](crate::Builder::start_mode).
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -54,6 +60,8 @@ pub enum StartMode {
 #[doc(alias = "Kubernetes", alias = "discovery")]
 #[derive(Debug)]
 pub struct Startup {
+    environment: Arc<dyn Environment>,
+    stage: Stage,
     path: PathBuf,
     text: Vec<u8>,
     unresolved: Group,
@@ -67,9 +75,33 @@ pub struct Startup {
     probe: Option<((SocketAddr, u64), BootstrapProbeDriver)>,
 }
 
-enum Attempt {
+/// The stages of an attempt to start. An attempt that fails is repeated after a second.
+#[derive(Debug)]
+enum Stage {
+    New,
+    /// The lookups have run since `started_at`. With `uses_cache`, slow ones are not waited for.
+    Resolving {
+        names: Box<NameCache>,
+        started_at: Instant,
+        uses_cache: bool,
+    },
+    /// The bootstrap probe runs until its result is final, or until the attempt ends.
+    Probing {
+        group: Box<Group>,
+        peers: Box<session::Group>,
+        names: Box<NameCache>,
+        until: Instant,
+    },
+    Pausing {
+        until: Instant,
+    },
+}
+
+pub(crate) enum Progress {
     Ready(Box<Group>, StartMode),
+    /// An attempt has failed for this reason.
     Waiting(String),
+    Pending,
 }
 
 impl Startup {
@@ -79,13 +111,22 @@ impl Startup {
     ///
     /// Fails if the file is unreadable or invalid, or does not list the member.
     pub fn new(config_file: impl Into<PathBuf>, id: u8) -> Result<Self, OpenError> {
-        let path = config_file.into();
-        let text = Group::read(&path)?;
-        let unresolved = Group::parse_file(&path, &text, &mut hosts::unspecified)?;
+        Self::in_environment(environment::system(), config_file.into(), id)
+    }
+
+    pub(crate) fn in_environment(
+        environment: Arc<dyn Environment>,
+        path: PathBuf,
+        id: u8,
+    ) -> Result<Self, OpenError> {
+        let text = environment.read_config(&path)?;
+        let unresolved = environment.parse_config(&path, &text, &mut hosts::unspecified)?;
         if usize::from(id) >= unresolved.replicas.len() {
             return Err(OpenError::NoSuchMember { id, members: unresolved.replicas.len() });
         }
         Ok(Self {
+            environment,
+            stage: Stage::New,
             path,
             text,
             unresolved,
@@ -148,115 +189,178 @@ impl Startup {
         if self.joins && self.data_dir.is_none() {
             return Err(OpenError::NoDirectory(self.durability.unwrap_or(self.unresolved.durability)));
         }
-        let mut is_first = true;
         loop {
-            let retry_at = Instant::now() + RETRY_INTERVAL;
-            match self.attempt(std::mem::take(&mut is_first))? {
-                Attempt::Ready(group, mode) => return Ok((*group, mode)),
-                Attempt::Waiting(reason) if !keep_waiting(&reason) => return Err(OpenError::Cancelled),
-                Attempt::Waiting(_) => {}
-            }
-            std::thread::sleep(retry_at.saturating_duration_since(Instant::now()));
-            match Self::new(&self.path, self.id) {
-                Ok(new) => (self.text, self.unresolved) = (new.text, new.unresolved),
-                // The process may have dropped the privileges with which it first read the file.
-                Err(OpenError::Config(ConfigError::Read { .. })) => {}
-                Err(error) => return Err(error),
+            match self.poll()? {
+                Progress::Ready(group, mode) => return Ok((*group, mode)),
+                Progress::Waiting(reason) if !keep_waiting(&reason) => return Err(OpenError::Cancelled),
+                Progress::Waiting(_) | Progress::Pending => ambient::sleep(POLL_INTERVAL),
             }
         }
     }
 
-    fn has_state(&self) -> Result<bool, StorageError> {
-        let Some(file) = self.data_dir.as_ref().map(|dir| dir.join(STATE_FILE)) else { return Ok(false) };
-        file.try_exists().map_err(StorageError::io("looking for", file))
+    /// Does what is possible without blocking. Call it again after [`POLL_INTERVAL`].
+    pub(crate) fn poll(&mut self) -> Result<Progress, OpenError> {
+        let now = ambient::now();
+        match std::mem::replace(&mut self.stage, Stage::Pausing { until: now }) {
+            Stage::New => return self.resolve_names(true),
+            Stage::Pausing { until } if now >= until => {
+                self.reread_config()?;
+                return self.resolve_names(false);
+            }
+            Stage::Resolving { mut names, started_at, uses_cache } => {
+                let until = started_at + self.second();
+                if names.receive() || uses_cache && now >= until {
+                    self.stage = Stage::Pausing { until };
+                    return self.on_resolved(names);
+                }
+                self.stage = Stage::Resolving { names, started_at, uses_cache };
+            }
+            Stage::Probing { group, peers, names, until } => {
+                let (_, probe) = self.probe.as_mut().expect("this stage begins by opening it");
+                let result = probe.poll(&peers).map_err(OpenError::listen(&group, self.id))?;
+                match Self::interpret(result, &group, &names) {
+                    Ok(mode) => return Ok(Progress::Ready(group, mode)),
+                    Err(reason) if now >= until => return Ok(Progress::Waiting(reason)),
+                    Err(_) => self.stage = Stage::Probing { group, peers, names, until },
+                }
+            }
+            pausing => self.stage = pausing,
+        }
+        Ok(Progress::Pending)
     }
 
-    fn attempt(&mut self, is_first: bool) -> Result<Attempt, OpenError> {
-        let (me, has_state) = (usize::from(self.id), self.has_state());
-        let own_host = self.unresolved.host_names.addresses.get(&me).map(|name| hosts::split(name).0);
+    fn replica_config(&self, group: &Group) -> ReplicaConfig {
+        let mut config = replica_config(group, ReplicaId(self.id), 0);
+        self.environment.adjust_replica(&mut config);
+        config
+    }
+
+    fn second(&self) -> Duration {
+        Duration::from_nanos(self.replica_config(&self.unresolved).second_ns())
+    }
+
+    fn reread_config(&mut self) -> Result<(), OpenError> {
+        match Self::in_environment(Arc::clone(&self.environment), self.path.clone(), self.id) {
+            Ok(new) => (self.text, self.unresolved) = (new.text, new.unresolved),
+            // The process may have dropped the privileges with which it first read the file.
+            Err(OpenError::Config(ConfigError::Read { .. })) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn has_state(&self) -> Result<bool, StorageError> {
+        let Some(dir) = &self.data_dir else { return Ok(false) };
+        self.environment
+            .has_file(dir, STATE_FILE)
+            .map_err(StorageError::io("looking for", dir.join(STATE_FILE)))
+    }
+
+    fn own_host(&self) -> Option<&str> {
+        self.unresolved.host_names.addresses.get(&self.id.into()).map(|name| hosts::split(name).0)
+    }
+
+    fn resolve_names(&mut self, is_first: bool) -> Result<Progress, OpenError> {
+        let environment = Arc::clone(&self.environment);
+        let mut names =
+            NameCache::resolve(environment, &self.unresolved, self.data_dir.as_deref(), &self.fallback);
         // A restart first tries its cached addresses if DNS is slow. If they do not suffice, it has to wait.
-        let required = (is_first && matches!(has_state, Ok(true))).then_some(own_host.as_slice());
-        let names = NameCache::resolve(&self.unresolved, self.data_dir.as_deref(), &self.fallback, required);
+        let uses_cache = is_first
+            && matches!(self.has_state(), Ok(true))
+            && self.own_host().is_none_or(|host| names.look_up(host).is_ok());
+        self.stage = Stage::Resolving { names: names.into(), started_at: ambient::now(), uses_cache };
+        self.poll()
+    }
+
+    fn on_resolved(&mut self, mut names: Box<NameCache>) -> Result<Progress, OpenError> {
+        let (me, has_state, own_host) = (usize::from(self.id), self.has_state(), self.own_host());
         let needs_all = !self.joins && !matches!(has_state, Ok(true));
         let mut look_up = |host: &str| match names.look_up_for(&self.unresolved, me, host) {
             Err(_) if !needs_all && Some(host) != own_host => hosts::unspecified(host),
             found => found,
         };
-        let mut group = match Group::parse_file(&self.path, &self.text, &mut look_up) {
+        let mut group = match self.environment.parse_config(&self.path, &self.text, &mut look_up) {
             Err(error @ ConfigError::UnknownHost { .. }) => {
-                return Ok(Attempt::Waiting(format!("{error} This replica waits until the name resolves")));
+                return Ok(Progress::Waiting(format!("{error} This replica waits until the name resolves")));
             }
             parsed => parsed?,
         };
         group.joins = self.joins;
         self.durability.into_iter().for_each(|durability| group.set_durability(durability));
+        let is_local =
+            |address: SocketAddr| !address.ip().is_unspecified() && self.environment.has_address(address);
         if own_host.is_some() && group.listen_address(self.id).is_none() && !is_local(group.replicas[me]) {
-            return Ok(Attempt::Waiting(format!(
+            return Ok(Progress::Waiting(format!(
                 "{} is not an address of this host. This replica waits until the name is updated. Check its ID; \
                  behind NAT, set listen_address",
                 group.display_address(me)
             )));
         }
         if !self.joins || has_state? {
-            return Ok(Attempt::Ready(group.into(), StartMode::Restart));
+            return Ok(Progress::Ready(group.into(), StartMode::Restart));
         }
-        self.probe_peers(group, &names)
+        self.probe_peers(group, names)
     }
 
-    fn probe_peers(&mut self, group: Group, names: &NameCache) -> Result<Attempt, OpenError> {
+    fn probe_peers(&mut self, group: Group, names: Box<NameCache>) -> Result<Progress, OpenError> {
         let peers = session::Group::new(&group);
         if let Some(file) = group.key_file.clone() {
-            KeySource::new(file, Arc::default())
+            KeySource::in_environment(Arc::clone(&self.environment), file)
                 .with_clients(peers.clone())
                 .read_for_member(group.client_key_file.is_some())?;
         }
         let failed = OpenError::listen(&group, self.id);
         let key @ (address, _) = (group.bind_address(self.id).map_err(failed)?, group.wire_hash());
-        let mut probe = match self.probe.take().filter(|(valid_for, _)| *valid_for == key) {
-            Some((_, probe)) => probe,
-            None => match BootstrapProbeDriver::open(address, &replica_config(&group, ReplicaId(self.id), 0))
-            {
+        self.probe.take_if(|(valid_for, _)| *valid_for != key);
+        if self.probe.is_none() {
+            match BootstrapProbeDriver::open(&*self.environment, address, &self.replica_config(&group)) {
                 // An IPv6 address cannot be bound during duplicate address detection.
                 Err(error) if address.is_ipv6() && error.kind() == ErrorKind::AddrNotAvailable => {
-                    return Ok(Attempt::Waiting(failed(error).to_string()));
+                    return Ok(Progress::Waiting(failed(error).to_string()));
                 }
-                opened => opened.map_err(failed)?,
-            },
-        };
-        let deadline = Instant::now() + RETRY_INTERVAL;
-        let result = probe.run(&peers, group.auto_bootstrap, deadline).map_err(failed)?;
-        let describe = |member: ReplicaId| match names.conflict(&group, member.index()) {
+                opened => self.probe = Some((key, opened.map_err(failed)?)),
+            }
+        }
+        let until = ambient::now() + self.second();
+        self.stage = Stage::Probing { group: group.into(), peers: peers.into(), names, until };
+        self.poll()
+    }
+
+    /// Returns the start mode that a result of the bootstrap probe calls for, or the reason to wait.
+    fn interpret(
+        result: BootstrapProbeResult,
+        group: &Group,
+        names: &NameCache,
+    ) -> Result<StartMode, String> {
+        let describe = |member: ReplicaId| match names.conflict(group, member.index()) {
             Some(other) if group.replicas[member.index()].ip().is_unspecified() => format!(
                 "replica {member} at {} (resolves to the same address and port as replica {other}: check DNS)",
                 group.host_names.addresses[&member.index()]
             ),
             _ => format!("replica {member} at {}", group.display_address(member.index())),
         };
-
-        self.probe = Some((key, probe));
-        Ok(Attempt::Waiting(match result {
-            BootstrapProbeResult::ExistingGroup => return Ok(Attempt::Ready(group.into(), StartMode::Replace)),
-            BootstrapProbeResult::NewGroup if group.auto_bootstrap => return Ok(Attempt::Ready(group.into(), StartMode::Bootstrap)),
-            BootstrapProbeResult::NewGroup => "no member has any state, and cluster.toml sets auto_bootstrap = false. Check the volumes, or \
-                     remove that setting to form a new, empty group"
+        Err(match result {
+            BootstrapProbeResult::ExistingGroup => return Ok(StartMode::Replace),
+            BootstrapProbeResult::NewGroup if group.auto_bootstrap => return Ok(StartMode::Bootstrap),
+            BootstrapProbeResult::NewGroup => {
+                "no member has any state, and cluster.toml sets auto_bootstrap = false. \
+                 Check the volumes, or remove that setting to form a new, empty group"
+                    .into()
+            }
+            BootstrapProbeResult::Listening => "no member in cluster.toml has any state. \
+                 This replica listens for other members before it forms a new group"
                 .into(),
-BootstrapProbeResult::Listening => "no member in cluster.toml has any state. This replica listens for other members before it forms a new group".into(),
-BootstrapProbeResult::Unlisted(member) => format!(
+            BootstrapProbeResult::Unlisted(member) => format!(
                 "the data directory is empty, and replica {member} of a running group is contacting this replica, but cluster.toml does \
-                 not list it. This replica waits for an up-to-date cluster.toml from another host"),
-BootstrapProbeResult::Missing(missing) => format!(
+                 not list it. This replica waits for an up-to-date cluster.toml from another host"
+            ),
+            BootstrapProbeResult::Missing(missing) => format!(
                 "the data directory is empty, and the group may have run before. Waiting for {}, with the same \
                  cluster.toml and keys. If they are gone for good, start this replica as a replacement instead",
                 missing.iter().map(describe).collect::<Vec<_>>().join(", ")
             ),
-        }))
+        })
     }
-}
-
-fn is_local(mut address: SocketAddr) -> bool {
-    address.set_port(0);
-    let is_foreign = UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
-    !address.ip().is_unspecified() && !is_foreign
 }
 
 #[cfg(test)]
@@ -275,7 +379,13 @@ mod tests {
         // A name with a NUL byte fails to resolve without a DNS query.
         let mut group = startup.settings().clone();
         group.host_names.addresses.insert(0, "gone\0:7100".into());
-        let look_up = |fallback| NameCache::resolve(&group, None, &fallback, None).look_up("gone\0").ok();
+        let look_up = |fallback| {
+            let mut names = NameCache::resolve(environment::system(), &group, None, &fallback);
+            while !names.receive() {
+                std::thread::yield_now();
+            }
+            names.look_up("gone\0").ok()
+        };
         assert_eq!(look_up([].into()), None);
         assert_eq!(look_up([("gone\0".into(), saved.clone())].into()).as_ref(), Some(&saved));
 

@@ -15,6 +15,9 @@ use super::world::{SimEvent, World};
 impl World {
     /// Handles a frame that arrives at a host.
     pub(super) fn arrive(&mut self, node: usize, frame: Frame) {
+        if self.deliver_to_socket(node, &frame) {
+            return;
+        }
         let machine = &mut self.nodes[node];
         if !machine.leaked_programs.is_empty() && self.run_leaked_programs(node, &frame) {
             return;
@@ -155,6 +158,9 @@ impl World {
 
     /// C13: the kernel read cache may serve reads only while no later view has a leader.
     pub(super) fn check_cached_read(&mut self, node: usize) {
+        if self.profile.has_operator {
+            return;
+        }
         let view = self.nodes[node].kernel.config.view;
         let leads = |machine: &Machine| machine.kernel.gate().state == GateState::Lead;
         let later = self.nodes.iter().position(|machine| leads(machine) && machine.kernel.config.view > view);
@@ -175,6 +181,7 @@ impl World {
         trace!(self, "r{node} cpu{cpu} tail {} -> {} in epoch {}", before.op, after.op, after.epoch);
         if let Some(ack) = Ack::for_prepare(frame, machine.addr)
             && !machine.kernel.params.log_only
+            && !self.profile.has_operator
         {
             let checked = self.checker.check_ack(node, ack, &machine.kernel);
             self.report(checked);
@@ -207,7 +214,7 @@ impl World {
     /// Models the network stack: queues a valid datagram in the socket, if there is one and it has room.
     pub(super) fn deliver(&mut self, node: usize, frame: &Frame) {
         let machine = &self.nodes[node];
-        if matches!(machine.process, Process::Dead) {
+        if matches!(machine.process, Process::Dead | Process::Starting(_)) {
             return;
         }
         let Ok(datagram) = frame::parse(frame, machine.addr) else { return };
@@ -240,7 +247,7 @@ impl World {
     /// Schedules the process to run at `at`, unless it runs earlier.
     pub(super) fn wake(&mut self, node: usize, at: u64) {
         let machine = &mut self.nodes[node];
-        if !matches!(machine.process, Process::Asleep(_)) {
+        if !matches!(machine.process, Process::Starting(_) | Process::Asleep(_)) {
             return;
         }
         let at = at.max(machine.paused_until);

@@ -19,9 +19,8 @@ pub(super) fn effect(shared: &Shared, node: usize, label: &'static str) {
     }
     world.advance_stalled_programs(node);
     if world.tick_kill_countdown(node) {
-        trace!(world, "r{node} dies at {label}");
         drop(world);
-        std::panic::resume_unwind(Box::new(Killed));
+        die(shared, node, label);
     }
     if world.interrupted < INTERRUPTED_MAX && {
         let World { profile, rng, .. } = &mut *world;
@@ -32,6 +31,15 @@ pub(super) fn effect(shared: &Shared, node: usize, label: &'static str) {
         drop(world);
         pass_time(shared, node, max_ns);
     }
+}
+
+/// Ends the calling process. Its destructors run, but change no file.
+pub(super) fn die(shared: &Shared, node: usize, label: &'static str) -> ! {
+    let mut world = lock(shared);
+    trace!(world, "r{node} dies at {label}");
+    world.nodes[node].close_files();
+    drop(world);
+    std::panic::resume_unwind(Box::new(Killed))
 }
 
 /// Blocks the process for a random time while the rest of the simulation runs.

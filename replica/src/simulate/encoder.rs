@@ -12,30 +12,29 @@ use crate::storage::encoder::Encoder;
 /// Snapshots with their completion times.
 type Queue = VecDeque<(u64, Box<Snapshot>)>;
 
-/// An encoder that finishes each snapshot after a random delay, or at the driver's next poll if `shared` is `None`.
-#[derive(Default)]
+/// An encoder that finishes each snapshot after a random delay.
 pub(super) struct SimEncoder {
-    shared: Option<Shared>,
+    shared: Shared,
     buffered: Queue,
     streams: Queue,
 }
 
 impl SimEncoder {
     pub(super) fn new(shared: Shared) -> Self {
-        Self { shared: Some(shared), ..Self::default() }
+        Self { shared, buffered: Queue::new(), streams: Queue::new() }
     }
 
     /// Draws the completion time of a snapshot that starts now.
     fn done_at(&self) -> u64 {
-        let Some(mut world) = self.shared.as_ref().map(lock) else { return 0 };
+        let mut world = lock(&self.shared);
         let max_ns = world.profile.encode_ns_max;
         world.now + if max_ns > 0 { world.rng.u64(0..=max_ns) } else { 0 }
     }
 }
 
 /// Encodes the first snapshot if it is due. Encoding this late verifies that later commits do not leak into it.
-fn pop_completed(queue: &mut Queue, shared: Option<&Shared>) -> Option<(OpNumber, Bytes)> {
-    let now = shared.map_or(0, |shared| lock(shared).now);
+fn pop_completed(queue: &mut Queue, shared: &Shared) -> Option<(OpNumber, Bytes)> {
+    let now = lock(shared).now;
     queue.front().filter(|(done_at, _)| *done_at <= now)?;
     let (_, snapshot) = queue.pop_front()?;
     Some((snapshot.op(), snapshot.encode()))
@@ -47,7 +46,7 @@ impl Encoder for SimEncoder {
     }
 
     fn take(&mut self) -> Option<(OpNumber, Bytes)> {
-        pop_completed(&mut self.buffered, self.shared.as_ref())
+        pop_completed(&mut self.buffered, &self.shared)
     }
 
     fn write(&mut self, snapshot: Box<Snapshot>) {
@@ -55,7 +54,7 @@ impl Encoder for SimEncoder {
     }
 
     fn take_stream(&mut self) -> Option<(OpNumber, SnapshotStream)> {
-        let (op, bytes) = pop_completed(&mut self.streams, self.shared.as_ref())?;
+        let (op, bytes) = pop_completed(&mut self.streams, &self.shared)?;
         Some((op, SnapshotStream::incremental(&bytes)))
     }
 }

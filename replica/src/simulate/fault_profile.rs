@@ -68,6 +68,15 @@ pub struct FaultProfile {
     pub durability: Durability,
     /// The group has keys, which rotate during the run. Forged frames lack only the key.
     pub authenticated: bool,
+    /// No host has kernel programs.
+    pub udp_only: bool,
+    /// cluster.toml has host names instead of addresses.
+    pub has_names: bool,
+    /// The operator's state machine keeps its state on disk.
+    pub is_on_disk: bool,
+    /// An operator acts on the group. A recovery or a restore may then discard committed ops, so the operator's
+    /// checks take the place of the invariants C1 to C14.
+    pub has_operator: bool,
     pub clients: usize,
     pub log_slots: u32,
     pub quorum_window: u32,
@@ -98,6 +107,7 @@ pub struct FaultProfile {
     pub overtake_ns_max: u64,
     pub replay: Odds,
     pub forge: Odds,
+    pub dns_fails: Odds,
     /// Each `_every_ns` field is a mean interval between faults. Zero disables the fault.
     pub partition_every_ns: u64,
     /// A link holds back its frames for a while.
@@ -133,7 +143,7 @@ pub struct FaultProfile {
     pub follower_reads: bool,
     /// Clients run the expiry workload of `paxos-demo`.
     pub expiry: bool,
-    /// The longest time until a killed replica restarts.
+    /// The longest time until the supervisor restarts a process. Zero means that there is no supervisor.
     pub away_ns_max: u64,
     /// A process is preempted before a side effect.
     pub interrupt: Odds,
@@ -255,6 +265,9 @@ impl FaultProfile {
             socket_loses: pick(rng, &[0, 100, 20]),
             socket_room: [4, 16, 256][rng.usize(0..3)],
             fsync_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],
+            udp_only: rare_rng.u8(0..8) == 0,
+            has_names: rare_rng.u8(0..4) == 0,
+            dns_fails: pick(rare_rng, &[0, 20, 3]),
             ..rare
         }
     }
@@ -278,9 +291,9 @@ impl FaultProfile {
         self.fast_clocks.map_or(0, |_| now * DRIFT / 1000 / MS)
     }
 
-    /// Returns the payload size of an incarnation's log slots.
-    pub(super) fn slot_bytes(&self, node: usize, incarnation: u32) -> usize {
-        PAYLOAD_BYTES[usize::from(self.jumbo && !(incarnation as usize + node).is_multiple_of(8))]
+    /// Returns the payload size of the log slots at a host's `start`.
+    pub(super) fn slot_bytes(&self, node: usize, start: u32) -> usize {
+        PAYLOAD_BYTES[usize::from(self.jumbo && !(start as usize + node).is_multiple_of(8))]
     }
 
     /// Disables all faults except replays from earlier incarnations.
@@ -291,6 +304,7 @@ impl FaultProfile {
             overtake: Odds::NEVER,
             replay: Odds::NEVER,
             forge: Odds::NEVER,
+            dns_fails: Odds::NEVER,
             partition_every_ns: 0,
             clog_every_ns: 0,
             kill_every_ns: 0,

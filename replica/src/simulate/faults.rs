@@ -1,19 +1,18 @@
 //! Scheduled faults: partitions, pauses, crashes, lost or restored disks, and replayed traffic.
 
-use super::disk::Disk;
 use super::fault_profile::{MS, US};
-use super::machine::{DiskBackup, Machine, RestartMode};
+use super::machine::{Machine, RestartMode, VolumeBackup};
+use super::volume::{Confirmed, Volume};
 use super::world::{Fault, SimEvent, World};
 use crate::config::Durability;
 use crate::core::Voters;
+use crate::storage::IfEmpty;
 use electrode::types::ReplicaId;
 
 /// The time within which the group must converge after the faults end (C10).
 const SETTLE_NS: u64 = 4_000 * MS;
 /// Requests that each client makes after the faults.
 const LAST_REQUESTS: u32 = 10;
-/// The time limit for a leadership transfer at shutdown.
-const SHUTDOWN_NS_MAX: u64 = 9 * MS;
 
 impl World {
     /// Schedules the first fault of each kind, and the end of all faults.
@@ -76,15 +75,11 @@ impl World {
             Fault::PowerLoss
                 if node == 0 && self.profile.durability == Durability::Disk && self.rng.bool() =>
             {
-                for node in 0..members {
-                    self.nodes[node].kill_countdown = Some(0);
-                    self.cut_power(node);
-                }
+                (0..members).for_each(|node| self.cut_power(node));
             }
             Fault::PowerLoss => {
                 let loses_data = self.profile.durability == Durability::Process;
                 if self.may_crash(node) && (!loses_data || self.may_lose_data(node)) {
-                    self.nodes[node].kill_countdown = Some(0);
                     self.cut_power(node);
                 }
             }
@@ -99,8 +94,7 @@ impl World {
             }
             Fault::Shutdown => {
                 trace!(self, "r{node} shuts down");
-                self.nodes[node].shutdown_deadline =
-                    Some(self.profile.local_time(node, now) + SHUTDOWN_NS_MAX);
+                self.request_stop(node);
             }
             Fault::HostLoss => {
                 if self.may_lose_permanently(node) {
@@ -119,29 +113,29 @@ impl World {
             return;
         }
         let machine = &self.nodes[node];
-        let (id, latest) = (ReplicaId(node as u8), machine.disk.incarnation);
+        let (id, latest) = (ReplicaId(node as u8), machine.volume.confirmed.incarnation);
         let Some(backup) = &machine.backup else {
-            let mut disk = machine.disk.clone();
-            disk.crash(&mut self.rng);
             // Sometimes simulate a lost disk instead (D9).
-            if latest % 4 == 3 {
-                disk = Disk::replacement(latest);
-            }
+            let (volume, if_empty) = match machine.starts % 4 {
+                3 => (Volume::default(), IfEmpty::Lost),
+                _ => (machine.volume.snapshot(), machine.if_empty),
+            };
             trace!(self, "a backup is made of the disk of r{node}");
-            self.nodes[node].backup = (latest > 0).then_some(DiskBackup { disk, is_due: false });
+            self.nodes[node].backup =
+                (latest > 0).then_some(VolumeBackup { volume, if_empty, is_due: false });
             return;
         };
         let others =
             self.nodes.iter().enumerate().filter(|(other, _)| *other != node).map(|(_, machine)| machine);
         let all_know_incarnation = others
             .filter(|m| m.restart == RestartMode::Normal)
-            .all(|m| m.disk.identity.peer_incarnation(id) == latest);
-        if backup.disk.incarnation < latest
+            .all(|m| m.volume.confirmed.meta.peer_incarnation(id) == latest);
+        if backup.volume.confirmed.incarnation < latest
             && all_know_incarnation
             && machine.restart == RestartMode::Normal
             && self.may_lose_data(node)
             && self.may_crash(node)
-            && !self.revives_old_quorum(node, &backup.disk)
+            && !self.revives_old_quorum(node, backup)
         {
             trace!(self, "r{node} will start from the backup");
             let machine = &mut self.nodes[node];
@@ -152,14 +146,17 @@ impl World {
 
     /// Returns whether, after restoring `backup`, a quorum of the voters that it lists would have outdated
     /// data. That quorum could then proceed without any member detecting the rollback (D7).
-    fn revives_old_quorum(&self, node: usize, backup: &Disk) -> bool {
-        let old = backup.identity.voters().unwrap_or_else(|| Voters::initial(self.profile.voters()));
+    fn revives_old_quorum(&self, node: usize, backup: &VolumeBackup) -> bool {
+        let meta = &backup.volume.confirmed.meta;
+        let old = meta.voters().unwrap_or_else(|| Voters::initial(self.profile.voters()));
         let is_rolled_back = |id: &ReplicaId| {
             id.index() == node
                 || self.nodes[id.index()].is_restore_due()
+                || self.nodes[id.index()].is_restored
                 || !self.checker.is_intact(id.index())
         };
-        !backup.identity.needs_recovery()
+        backup.volume.has_state()
+            && !meta.needs_recovery()
             && old.count(old.voters().iter().filter(is_rolled_back)) >= old.quorum()
     }
 
@@ -171,15 +168,17 @@ impl World {
     /// Returns whether a member has lost data, or is about to.
     pub(super) fn has_lost_data(&self, node: usize) -> bool {
         let machine = &self.nodes[node];
-        let loses_disk = machine.is_restore_due() || machine.restart != RestartMode::Normal;
+        let loses_disk =
+            machine.is_restore_due() || machine.is_restored || machine.restart != RestartMode::Normal;
         loses_disk || machine.lost_power || !self.checker.is_intact(node)
     }
 
     /// Returns whether `node` may be lost permanently. That is allowed only after the bootstrap, which needs all members.
     fn may_lose_permanently(&self, node: usize) -> bool {
         // A learner can join the first view before the voters have met each other.
-        let has_bootstrapped =
-            self.nodes[..self.profile.voters()].iter().any(|machine| machine.disk.state.is_some());
+        let has_bootstrapped = self.nodes[..self.profile.voters()]
+            .iter()
+            .any(|machine| machine.volume.confirmed.views.is_some());
         has_bootstrapped && self.nodes[node].restart == RestartMode::Normal && self.may_lose_data(node)
     }
 
@@ -191,14 +190,15 @@ impl World {
             .filter(|machine| machine.restart == RestartMode::Normal)
             .collect();
         // A member that never saw the old storage ID cannot distinguish a wipe from a first start (D6).
-        let all_know_storage_id = remaining
-            .iter()
-            .all(|m| m.disk.peer_storage_ids.get(node).is_some_and(|storage_id| *storage_id != 0));
+        let all_know_storage_id = remaining.iter().all(|m| {
+            m.volume.confirmed.peer_storage_ids.get(node).is_some_and(|storage_id| *storage_id != 0)
+        });
         // A member without a cluster ID could be rejected by the old cluster (D8).
-        let has_cluster_id = |disk: &Disk| disk.identity.cluster_id() != 0;
-        let all_have_cluster_ids = remaining
-            .iter()
-            .all(|m| has_cluster_id(&m.disk) && m.backup.iter().all(|backup| has_cluster_id(&backup.disk)));
+        let has_cluster_id = |confirmed: &Confirmed| confirmed.meta.cluster_id() != 0;
+        let all_have_cluster_ids = remaining.iter().all(|m| {
+            has_cluster_id(&m.volume.confirmed)
+                && m.backup.iter().all(|backup| has_cluster_id(&backup.volume.confirmed))
+        });
         // A quorum of wiped initial voters could bootstrap again, if configured not to wait for the others.
         let initial_voters = self.profile.voters();
         let is_wiped =
@@ -269,7 +269,6 @@ impl World {
             let machine = &mut self.nodes[node];
             machine.paused_until = 0;
             machine.full_until = 0;
-            machine.shutdown_deadline = None;
             if machine.kill_countdown.is_some_and(|remaining| remaining > 0)
                 && machine.restart == RestartMode::Normal
             {

@@ -1,10 +1,11 @@
 //! Key rotation in a simulated group (`electrode::auth`).
 
-use electrode::auth::{Key, Keys, SECRET_BYTES};
+use electrode::auth::{Key, SECRET_BYTES};
 
 use super::fault_profile::MS;
 use super::machine::Process;
 use super::world::World;
+use crate::config::key_file::KeyFile;
 
 /// The number of steps in one rotation.
 const STEPS: u32 = 3;
@@ -14,14 +15,13 @@ fn key(id: u32) -> Key {
 }
 
 /// Returns the contents of the key file at a rotation step.
-pub(super) fn at_step(step: u32) -> Keys {
-    let (old, new) = (1 + step / STEPS, 2 + step / STEPS);
-    let both = |sends, accepts| Keys::new(key(sends)).with(key(accepts)).expect("one is even, one is odd");
-    match step % STEPS {
-        0 => Keys::new(key(old)),
-        1 => both(old, new),
-        _ => both(new, old),
-    }
+pub(super) fn at_step(step: u32) -> KeyFile {
+    let (old, new) = (key(1 + step / STEPS), key(2 + step / STEPS));
+    KeyFile::with_keys(match step % STEPS {
+        0 => vec![old],
+        1 => vec![old, new],
+        _ => vec![new, old],
+    })
 }
 
 /// Returns a key that no member has, for forged frames.
@@ -35,10 +35,10 @@ impl World {
         if !self.profile.authenticated || self.now < self.keys_change_at {
             return;
         }
-        let all_loaded = self
-            .nodes
-            .iter()
-            .all(|machine| matches!(machine.process, Process::Dead) || machine.key_step == self.key_step);
+        let all_loaded = self.nodes.iter().all(|machine| {
+            matches!(machine.process, Process::Dead | Process::Starting(_))
+                || machine.key_step == self.key_step
+        });
         if all_loaded {
             self.key_step += 1;
             self.keys_change_at = self.now + self.rng.u64(20 * MS..600 * MS);
@@ -47,9 +47,7 @@ impl World {
         }
     }
 
-    /// Returns the key file if the process has not loaded its current version.
-    pub(super) fn unread_keys(&self, node: usize) -> Option<(u32, Keys)> {
-        (self.profile.authenticated && self.nodes[node].key_step != self.key_step)
-            .then(|| (self.key_step, at_step(self.key_step)))
+    pub(super) fn has_unread_keys(&self, node: usize) -> bool {
+        self.profile.authenticated && self.nodes[node].key_step_read != self.key_step
     }
 }

@@ -1,22 +1,28 @@
-//! A simulated host: shared kernel memory, two CPUs, a socket, a process and a disk.
+//! A simulated host: shared kernel memory, two CPUs, a socket, a process and a volume.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use electrode::auth;
+use electrode::config::{Acks, EndpointConfig};
 use electrode::model::params::{BUSY_TRIES, SWAP_TRIES};
 use electrode::model::{Kernel, Params, PlantedBugs as KernelPlants, Run};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::words::mac_word;
 
 use super::bytecode::Object;
-use super::disk::Disk;
-use super::fault_profile::FaultProfile;
+use super::dns::DnsView;
 use super::frame::Frame;
 use super::frame::MAC;
-use crate::config::{ClusterConfig, Durability};
+use super::volume::Volume;
+use crate::config::group::Group;
+use crate::core::Action;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::machine::StateMachine;
+use crate::node::runtime::Control;
+use crate::node::{Admin, StartMode, Startup};
+use crate::storage::IfEmpty;
+use crate::storage::disk::Stepper;
 
 pub(super) type Driver = crate::node::driver::Driver<Box<dyn StateMachine>>;
 pub(super) type Replica = crate::core::Replica<Box<dyn StateMachine>>;
@@ -38,6 +44,8 @@ pub(super) struct Cpu {
 /// The process of a machine.
 pub(super) enum Process {
     Dead,
+    /// It waits for DNS or for its peers, and has not opened its directory.
+    Starting(Box<Startup>),
     /// Between steps.
     Asleep(Box<Driver>),
     /// Within a step, possibly preempted.
@@ -71,12 +79,31 @@ pub(super) struct FailedClones {
     pub peers: u32,
 }
 
-/// An older copy of a disk.
-#[derive(Clone, Debug)]
-pub(super) struct DiskBackup {
-    pub disk: Disk,
+/// An older copy of a volume, or an empty one for a replacement.
+#[derive(Debug)]
+pub(super) struct VolumeBackup {
+    pub volume: Volume,
+    pub if_empty: IfEmpty,
     /// It is restored at the replica's next start.
     pub is_due: bool,
+}
+
+/// The work of the storage's threads.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub(super) enum Background {
+    Write,
+    Sync,
+    Housekeeping,
+}
+
+/// What a process has done since the operator's checks last looked.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub start_mode: Option<StartMode>,
+    pub messages: Vec<String>,
+    /// Its replies to clients, and its admissions of peers.
+    pub actions: Vec<Action>,
+    pub error: Option<String>,
 }
 
 /// The state of a member's cluster.toml.
@@ -90,9 +117,19 @@ pub(super) enum ConfigFile {
     Current,
 }
 
-/// A simulated host.
+/// A simulated host. Its index equals its member's, except with an operator, who may run a member on several hosts.
 pub(super) struct Machine {
+    pub member: ReplicaId,
     pub addr: SocketAddr,
+    pub dns: DnsView,
+    pub is_unplugged: bool,
+    /// The wall clock at the start of the simulation, in Unix milliseconds. Only incarnations depend on it.
+    pub epoch_ms: u64,
+    /// The member addresses in the programs' memory.
+    pub peer_addresses: Vec<SocketAddr>,
+    /// Whether the programs' log outlives the process, and the log that an earlier process has left.
+    pub pins_log: bool,
+    pub pinned_log: Option<Kernel>,
     /// The programs' memory. With real bytecode, this is a copy for the checker.
     pub kernel: Kernel,
     /// The loaded bytecode, if it is used.
@@ -109,28 +146,43 @@ pub(super) struct Machine {
     pub templates: u64,
     /// The socket's receive queue.
     pub inbox: VecDeque<(Vec<u8>, SocketAddr)>,
-    pub disk: Disk,
+    pub volume: Volume,
+    /// The volume is an older copy, and no process has opened it yet.
+    pub is_restored: bool,
+    pub stepper: Option<Stepper>,
+    /// When each kind of [`Background`] work that is under way was due.
+    pub background_due: [Option<u64>; 3],
     /// The disk rejects writes until this time.
     pub full_until: u64,
     /// The delay that a scenario adds to each log sync or, in `memory` mode, to each save of the view.
     pub sync_delay_ns: u64,
     pub is_saving: bool,
-    pub backup: Option<DiskBackup>,
-    /// The key rotation step that the process has loaded.
+    pub backup: Option<VolumeBackup>,
+    /// The key rotation step that the process uses, and the one that it has last read.
     pub key_step: u32,
+    pub key_step_read: u32,
     pub config_file: ConfigFile,
+    /// The cluster.toml that an operator has put on this host.
+    pub config: Option<Group>,
+    /// The flags `--bootstrap`, `--replace` and `--join`.
+    pub if_empty: IfEmpty,
+    pub joins: bool,
     pub process: Process,
+    pub control: Option<Control>,
+    pub admin: Option<Admin>,
+    pub output: Output,
     pub restart: RestartMode,
     /// The host lost power since the process last ran, which loses the kernel log and possibly unsynced files.
     pub lost_power: bool,
     /// The replica has reported that the group waits for the operator (D13).
     pub awaits_operator: bool,
-    /// The current incarnation, or 0 before the first start.
+    /// The number of processes that have started on this host, and the incarnation of the last one.
+    pub starts: u32,
     pub incarnation: u32,
     /// The number of side effects after which the process is killed.
     pub kill_countdown: Option<u32>,
-    /// The deadline of a graceful shutdown, by the host's clock. The process exits earlier once it is not the leader.
-    pub shutdown_deadline: Option<u64>,
+    /// The process was asked to shut down.
+    pub is_stopping: bool,
     /// The process was killed while preempted.
     pub kill_pending: bool,
     /// The process is paused until this time.
@@ -144,19 +196,39 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    pub(super) fn new(id: usize, config: &ClusterConfig, profile: &FaultProfile) -> Self {
+    pub(super) fn new(member: usize, addr: SocketAddr, quorum_window: u32) -> Self {
+        let mut no_programs = EndpointConfig::new(vec![addr], ReplicaId(0));
+        (no_programs.log_slots, no_programs.quorum_window, no_programs.slot_payload_bytes) = (4, 8, Some(64));
         Self {
-            addr: config.replicas[id],
-            kernel: new_kernel(id, config, profile, 0, PlantedBugs::NONE),
+            member: ReplicaId(member as u8),
+            addr,
+            dns: DnsView::default(),
+            is_unplugged: false,
+            epoch_ms: 0,
+            peer_addresses: Vec::new(),
+            pins_log: false,
+            pinned_log: None,
+            kernel: new_kernel(&no_programs, PlantedBugs::NONE),
             object: None,
             memory_trace_count: 0,
             cpus: Default::default(),
             attached: false,
             leaked_programs: Vec::new(),
-            missed: vec![FailedClones::default(); config.quorum_window as usize],
+            missed: vec![FailedClones::default(); quorum_window as usize],
             templates: 0,
             inbox: VecDeque::new(),
-            disk: Disk::default(),
+            volume: Volume::default(),
+            is_restored: false,
+            stepper: None,
+            background_due: [None; 3],
+            key_step_read: 0,
+            config: None,
+            if_empty: IfEmpty::New,
+            joins: false,
+            control: None,
+            admin: None,
+            output: Output::default(),
+            starts: 0,
             backup: None,
             key_step: 0,
             config_file: ConfigFile::Initial,
@@ -169,7 +241,7 @@ impl Machine {
             is_saving: false,
             incarnation: 0,
             kill_countdown: None,
-            shutdown_deadline: None,
+            is_stopping: false,
             kill_pending: false,
             paused_until: 0,
             doorbell_armed: false,
@@ -179,6 +251,36 @@ impl Machine {
         }
     }
 
+    pub(super) fn replica(&self) -> Option<&Replica> {
+        let Process::Asleep(driver) = &self.process else { return None };
+        Some(driver.replica())
+    }
+
+    pub(super) fn is_dead(&self) -> bool {
+        matches!(self.process, Process::Dead)
+    }
+
+    /// Takes the files away from the current process, as its death does.
+    pub(super) fn close_files(&mut self) {
+        self.volume.files = self.volume.files.after_crash();
+        (self.stepper, self.background_due) = Default::default();
+    }
+
+    /// Stops the kernel programs at once, and discards their pinned log.
+    pub(super) fn stop_programs(&mut self) {
+        (self.attached, self.pins_log, self.pinned_log) = (false, false, None);
+        for cpu in &mut self.cpus {
+            cpu.queue.clear();
+            cpu.run = None;
+        }
+    }
+
+    /// Swaps the volume while no process has it open. A pinned log belongs to one directory, so the new one has none.
+    pub(super) fn mount(&mut self, volume: Volume) -> Volume {
+        self.stop_programs();
+        std::mem::replace(&mut self.volume, volume)
+    }
+
     /// Returns whether the programs are detached and have finished running.
     pub(super) fn is_quiescent(&self) -> bool {
         !self.attached && self.cpus.iter().all(|cpu| cpu.run.is_none() && cpu.queue.is_empty())
@@ -186,8 +288,8 @@ impl Machine {
 
     /// Returns whether the process is dead or about to die.
     pub(super) fn is_down_or_dying(&self) -> bool {
-        let is_dying = self.kill_pending || self.kill_countdown.is_some() || self.shutdown_deadline.is_some();
-        is_dying || matches!(self.process, Process::Dead)
+        let is_dying = self.kill_pending || self.kill_countdown.is_some() || self.is_stopping;
+        is_dying || self.admin.is_none()
     }
 
     pub(super) fn is_restore_due(&self) -> bool {
@@ -220,27 +322,21 @@ impl Machine {
 }
 
 /// Creates fresh kernel memory for an incarnation (D1).
-pub(super) fn new_kernel(
-    id: usize,
-    config: &ClusterConfig,
-    profile: &FaultProfile,
-    incarnation: u32,
-    bugs: PlantedBugs,
-) -> Kernel {
+pub(super) fn new_kernel(config: &EndpointConfig, bugs: PlantedBugs) -> Kernel {
     let mut kernel = Kernel::new(Params {
-        config_hash: auth::config_hash(config.config_hash(), profile.authenticated),
+        config_hash: auth::config_hash(config.config_hash, config.keys.is_some()),
         group: config.group,
         slots: config.log_slots,
-        slot_payload_bytes: profile.slot_bytes(id, incarnation) as u32,
+        slot_payload_bytes: config.slot_payload_bytes.expect("a node sets it") as u32,
         window: config.quorum_window,
-        incarnation,
-        own: config.replicas[id],
-        me: ReplicaId(id as u8),
+        incarnation: config.incarnation,
+        own: config.addr(),
+        me: config.me,
         offload_fast_ack: true,
         offload_quorum: true,
-        log_only: profile.durability == Durability::Disk,
+        log_only: config.acks == Acks::ByCaller,
         lease_required: false,
-        authenticated: profile.authenticated,
+        authenticated: config.keys.is_some(),
         // The size and hash seed of the kernel read cache.
         answers: READ_CACHE_ENTRIES,
         answer_seed: 0,
@@ -248,7 +344,10 @@ pub(super) fn new_kernel(
         busy_tries: BUSY_TRIES.min(4),
         swap_tries: SWAP_TRIES,
     });
-    kernel.config.members = config.replicas.clone();
+    kernel.config.members.clone_from(&config.members);
+    // The programs' member table has zeros for members that have not joined.
+    kernel.config.members.resize(electrode::abi::MEMBERS_MAX, ([0u8; 16], 0).into());
+    config.keys.iter().for_each(|keys| kernel.keys = keys.slots());
     kernel.control.own_mac = mac_word(Some(MAC));
     // Enable the planted bugs of the kernel model. Each field names the defect that the bug's ID stands for.
     kernel.plants = KernelPlants {

@@ -10,8 +10,8 @@ use electrode::types::{ReplicaId, ReplicaSet};
 use super::fault_profile::MS;
 use super::machine::{ConfigFile, Driver, RestartMode};
 use super::world::{RequestedChange, World};
+use crate::config::group::Group;
 use crate::core::ChangeProgress;
-use crate::node::driver::Notice;
 
 /// How long the operator repeats a request.
 const REQUEST_TIMEOUT_NS: u64 = 100 * MS;
@@ -64,27 +64,33 @@ impl World {
         !self.is_changing() && (!is_voter(node) || 2 * (lost + 1) < voters.len())
     }
 
-    /// Returns the number of members in the cluster.toml of `node`.
-    pub(super) fn configured_members(&self, node: usize) -> usize {
+    /// Returns the cluster.toml of a host.
+    pub(super) fn config_of(&self, node: usize) -> Group {
+        let machine = &self.nodes[node];
+        let mut config = machine.config.as_ref().unwrap_or(&self.config).clone();
         // With `grows`, learners are added through the log, so earlier members' files do not list them.
-        let is_old = self.profile.grows && self.nodes[node].config_file != ConfigFile::Current;
-        if is_old { self.profile.voters().max(node + 1) } else { self.profile.members }
+        if self.profile.grows && machine.config_file != ConfigFile::Current {
+            let listed = self.profile.voters().max(node + 1);
+            config.replicas.truncate(listed);
+            config.host_names.addresses.retain(|member, _| *member < listed);
+            // The number of learners.
+            config.observers = listed - self.profile.voters();
+        }
+        config
     }
 
     /// Records a member's warning that its cluster.toml is outdated.
-    pub(super) fn on_notice(&mut self, node: usize, notice: Notice<'_>) {
+    pub(super) fn on_notice(&mut self, node: usize, message: &str) {
         let file = &mut self.nodes[node].config_file;
-        if *file == ConfigFile::Initial
-            && matches!(notice, Notice::Warning(text) if text.contains("give it an up-to-date cluster.toml"))
-        {
+        if *file == ConfigFile::Initial && message.contains("give it an up-to-date cluster.toml") {
             *file = ConfigFile::UpdateRequested;
         }
     }
 
-    /// Returns an updated cluster.toml for a member that has requested one and knows only the first `known`
+    /// Returns whether it has updated the cluster.toml of a member that has requested that, and knows only the first `known`
     /// members. It gets the file only if each of those members is permanently lost, or has lost its state and
     /// requested an update too. Otherwise it must learn the new addresses from one of them (M7).
-    pub(super) fn updated_config(&mut self, node: usize, known: usize) -> Option<Vec<SocketAddr>> {
+    pub(super) fn update_config(&mut self, node: usize, known: usize) -> bool {
         let is_stranded = |other: usize| {
             self.nodes[other].config_file == ConfigFile::UpdateRequested && !self.checker.is_intact(other)
         };
@@ -94,11 +100,11 @@ impl World {
             })
         };
         if !self.faults_ended || self.nodes[node].config_file != ConfigFile::UpdateRequested || !is_alone() {
-            return None;
+            return false;
         }
         self.nodes[node].config_file = ConfigFile::Current;
         trace!(self, "r{node} gets a new cluster.toml");
-        Some(self.config.replicas.clone())
+        true
     }
 
     /// Returns the learners that should have been added through the log by now.

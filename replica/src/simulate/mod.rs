@@ -1,9 +1,9 @@
 //! Deterministic simulation of whole groups, in virtual time and with fault injection.
 //!
-//! The replica core, its driver and the library's user-space code are the production ones. Sockets, kernel
-//! programs, clocks and disks are simulated. By default, the programs are [`electrode::model`], which runs on
-//! two CPUs per host and can be preempted between any two steps. The real bytecode can run instead; each
-//! program run and each fast-path call is then atomic.
+//! A member is a whole production node: its startup, name resolution, driver, core, endpoint and storage. Files,
+//! sockets, DNS, threads, clocks and kernel programs are simulated. By default, the programs are
+//! [`electrode::model`], which runs on two CPUs per host and can be preempted between any two steps. The real
+//! bytecode can run instead; each program run and each fast-path call is then atomic.
 //!
 //! ```text
 //!  Driver (core + Endpoint) ──FastPath──> kernel_path ──> Machine: kernel memory, CPUs, socket
@@ -19,16 +19,16 @@
 //! A [`workload`] supplies the state machine and the requests, and checks the responses. `paxos-demo` has one
 //! for its store, and [`crate::testing::Simulation`] makes one for any state machine.
 //!
-//! A [`scenario`] replaces the random faults with a script. The [`operator`] runs the procedures of the
-//! manual, with the production storage and without kernel programs.
+//! A [`scenario`] replaces the random faults with a script, and the [`operator`] replaces them with incidents
+//! and the procedures of the manual.
 //!
 //! Each layer imports only those before it:
 //!
-//! 1. State, such as `fault_profile`, `disk`, `check`, `machine` and `clients`.
+//! 1. State, such as `fault_profile`, `volume`, `check`, `machine` and `clients`.
 //! 2. `world`, which holds that state and the event queue.
-//! 3. Event handlers, such as `network`, `cpu`, `faults` and `requests`.
-//! 4. A process and its environment: `effect`, `transport`, `kernel_path`, `storage`, `processes`.
-//! 5. `event_loop`, and its callers `run` and `scenario`.
+//! 3. Event handlers, such as `network`, `dns`, `cpu`, `faults` and `requests`.
+//! 4. A process and its environment: `effect`, `transport`, `kernel_path`, `storage`, `environment`, `processes`.
+//! 5. `event_loop`, and its callers `run`, `scenario` and `operator`.
 
 /// Adds a line to the trace of a world. The arguments are evaluated only if the trace is kept as text.
 macro_rules! trace {
@@ -43,9 +43,11 @@ mod bytecode;
 mod check;
 mod clients;
 mod cpu;
-mod disk;
+mod damage;
+mod dns;
 mod effect;
 mod encoder;
+mod environment;
 mod event_loop;
 pub mod fault_profile;
 mod faults;
@@ -56,6 +58,7 @@ mod links;
 mod machine;
 mod membership;
 mod network;
+mod observer;
 pub mod operator;
 pub mod panics;
 mod processes;
@@ -68,6 +71,7 @@ mod scenario_state;
 mod storage;
 mod trace;
 mod transport;
+mod volume;
 mod watched_path;
 pub mod workload;
 mod world;

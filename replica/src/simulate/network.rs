@@ -2,6 +2,7 @@
 
 use std::hash::Hasher;
 use std::net::SocketAddr;
+use std::sync::Weak;
 
 use electrode::abi::{HEADER_BYTES, Header, Kind};
 use electrode::model::frame;
@@ -14,9 +15,10 @@ use super::fault_profile::{MS, US};
 use super::frame::{Frame, build, header};
 use super::keys;
 use super::trace::WordHasher;
-use super::world::{SimEvent, World};
+use super::world::{PORT, SimEvent, World};
 use crate::storage::Durability;
 use crate::wire::codec;
+use crate::wire::history::Position;
 use crate::wire::message::Packet;
 
 /// The number of recent frames that are kept for replay and forgery.
@@ -28,26 +30,34 @@ impl World {
     /// Sends a frame from a host. `verify_ack` is false for an ack that was checked when the tail advanced.
     pub(super) fn send_frame(&mut self, node: usize, frame: Frame, verify_ack: bool) {
         self.trace.mix(&[node as u64, frame.len() as u64, hash(&frame)]);
-        if let Some(ack) = Ack::parse(&frame) {
+        if self.profile.has_operator {
+            let acked = &mut self.nodes[node].volume.acked;
+            *acked = Ack::parse(&frame).map_or(*acked, |Ack { view, op }| Position { view, op }.max(*acked));
+        } else if let Some(ack) = Ack::parse(&frame) {
             let mut checked = Ok(());
             if verify_ack {
                 checked = self.checker.check_ack(node, ack, &self.nodes[node].kernel);
             }
             if checked.is_ok() {
-                let disk = &self.nodes[node].disk;
+                let disk = &self.nodes[node].volume.confirmed;
                 let durable = if self.profile.durability == Durability::Disk {
                     Some(disk.durable)
                 } else {
-                    disk.ack_limit()
+                    disk.ack_limit
                 };
                 checked = self.checker.on_ack_sent(node, ack, durable);
             }
             self.report(checked);
         } else if let Some(commit) = claimed_commit(&frame) {
-            let durable = self.nodes[node].disk.durable;
+            let durable = self.nodes[node].volume.confirmed.durable;
             let checked = self.checker.on_commit(node, commit, Some(durable));
             self.report(checked);
         }
+        self.route(node, frame);
+    }
+
+    /// Sends a frame from a host to the host or client with its destination address.
+    pub(super) fn route(&mut self, node: usize, frame: Frame) {
         let Some(to) = destination(&frame) else { return };
         match self.node_at(to) {
             Some(peer) => self.transmit(node, peer, frame),
@@ -72,7 +82,11 @@ impl World {
         }
         self.record_recent(to, &frame);
         self.record(from, to, &frame);
-        if self.links[from][to].blocked || self.loses_clock_report(&frame) {
+        if self.links[from][to].blocked
+            || self.nodes[from].is_unplugged
+            || self.nodes[to].is_unplugged
+            || self.loses_clock_report(&frame)
+        {
             return;
         }
         let enqueue = |model| self.links[from][to].enqueue(model, frame.len(), self.now, &mut self.rng);
@@ -85,6 +99,17 @@ impl World {
             self.schedule(at, SimEvent::Arrive { node: to, frame: frame.clone() });
         }
         self.replay_or_forge();
+    }
+
+    /// Queues a frame in a socket other than the endpoint's. Returns whether its destination is such a socket.
+    pub(super) fn deliver_to_socket(&mut self, node: usize, frame: &Frame) -> bool {
+        let is_for_endpoint = |to: &SocketAddr| to.port() == PORT && self.nodes[node].admin.is_some();
+        let Some(to) = destination(frame).filter(|to| !is_for_endpoint(to)) else { return false };
+        let Some(inbox) = self.sockets.get(&to).and_then(Weak::upgrade) else { return false };
+        let datagram =
+            frame::parse(frame, to).ok().map(|datagram| (datagram.payload(frame).to_vec(), datagram.from));
+        crate::util::lock(&inbox).extend(datagram);
+        true
     }
 
     /// Sends a client's frame to a host.
@@ -194,8 +219,9 @@ impl World {
         let (op, view) = (header.last(), header.view());
         let prepare = header.kind() == Some(Kind::Prepare);
         let from = self.nodes[node].addr;
-        for peer in (0..self.profile.members).filter(|peer| header.targets.get() >> peer & 1 == 1) {
-            if peer == node {
+        for peer in (0..electrode::abi::MEMBERS_MAX).filter(|peer| header.targets.get() >> peer & 1 == 1) {
+            let to = self.nodes[node].peer_addresses[peer];
+            if to == from || !to.is_ipv4() {
                 continue;
             }
             if self.profile.clone_fails.hit(&mut self.rng) {
@@ -205,7 +231,7 @@ impl World {
                 }
                 continue;
             }
-            let frame = build(from, self.nodes[peer].addr, datagram);
+            let frame = build(from, to, datagram);
             self.send_frame(node, frame, true);
         }
     }

@@ -1,430 +1,257 @@
-//! Starts, steps and kills simulated replica processes.
+//! Starts, steps and kills simulated nodes. This is the simulator's counterpart of a node's threads.
 
+use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
 
-use electrode::config::{Acks, EndpointConfig};
-use electrode::simulation::{Clock, EndpointPlants, FastPath};
-use electrode::types::{OpNumber, ReplicaId, View};
-use electrode::{Endpoint, Event};
-use fastrand::Rng;
-
-use super::bytecode::{self, Programs};
-use super::check::{Violation, times};
-use super::disk::Disk;
-use super::effect::Killed;
+use super::check::Violation;
+use super::effect::{Killed, effect};
 use super::encoder::SimEncoder;
-use super::fault_profile::{MS, PAYLOAD_BYTES, Timeouts, US};
-use super::kernel_path::SimKernel;
-use super::keys;
-use super::machine::{ConfigFile, Driver, Process, READ_CACHE_ENTRIES, Replica, RestartMode, new_kernel};
+use super::environment::SimEnvironment;
+use super::fault_profile::{MS, US};
+use super::machine::{ConfigFile, Driver, Process, RestartMode};
 use super::membership;
+use super::observer::CheckerObserver;
+use super::operator::machines_on_disk;
 use super::panics::panic_message;
-use super::storage::SimStorage;
-use super::transport::SimTransport;
-use super::watched_path::WatchedPath;
+use super::volume::Volume;
 use super::world::{Shared, SimEvent, World, lock};
-use crate::config::Durability;
-use crate::core::batcher::Batching;
-use crate::core::identity::Entropy;
-use crate::core::plant::{PlantedBug, PlantedBugs};
-use crate::core::{Action, Fatal, GateRole, ReplicaConfig, ReplicaEvent, StoredState, Warning};
-use crate::node::driver::{DriverError, Observer};
-use crate::storage::StorageError;
+use crate::config::group::Group;
+use crate::core::Fatal;
+use crate::core::plant::PlantedBug;
+use crate::node::builder::launch::{Assembled, NodeOptions, assemble};
+use crate::node::driver::{DriverError, Remedy};
+use crate::node::runtime::Control;
+use crate::node::startup::open::{OpenError, OpenOptions};
+use crate::node::startup::{POLL_INTERVAL, Progress, StartMode, Startup};
+use crate::storage::{IfEmpty, StorageError};
 
-/// Reports a replica's events and actions to the checker.
-struct CheckerObserver {
-    shared: Shared,
-    node: usize,
-}
+const CONFIG_FILE: &str = "cluster.toml";
+const DATA_DIR: &str = "data";
 
-impl Observer for CheckerObserver {
-    fn event(&mut self, event: &Event<'_>) {
-        let mut world = lock(&self.shared);
-        let World { checker, nodes, .. } = &mut *world;
-        let gate = nodes[self.node].kernel.gate().state;
-        let checked = match event {
-            Event::Logged { first, last, payload, .. } => {
-                checker.on_logged(self.node, *first, *last, payload, gate)
-            }
-            Event::Quorum { last, .. } => checker.on_quorum(self.node, *last),
-            _ => Ok(()),
-        };
-        world.report(checked);
-    }
+/// Hints that appear in log messages and tell the simulated operator which command to run.
+pub(super) const UPDATE_CONFIG: &str = "member save";
+pub(super) const RECOVER: &str = "run recover";
 
-    fn action(&mut self, action: &Action) {
-        let mut world = lock(&self.shared);
-        // A leader extrapolates clock reports with its own clock, which may run fast.
-        let true_time_ms = Clock::Virtual(world.clock()).unix_ms() + world.profile.gained_ms(world.now);
-        let node = self.node;
-        // `OpenGate` enables the kernel programs, which starts normal operation in a view.
-        if let Action::OpenGate { role: GateRole::Lead, view, .. } = action {
-            let lease_check = check_no_older_lease(&world, node, *view);
-            world.report(lease_check);
-        }
-        // `Say` reports an event to the operator.
-        world.nodes[node].awaits_operator |=
-            matches!(action, Action::Say(ReplicaEvent::AwaitsOperator { .. }));
-        let World { checker, nodes, .. } = &mut *world;
-        let disk = &nodes[self.node].disk;
-        let checked = match action {
-            Action::Prepare { first, payload, .. } => checker
-                .on_prepare(self.node, *first, payload)
-                .and_then(|()| times::check_timestamp(self.node, payload, true_time_ms)),
-            Action::InstallLog { keep, snapshot, entries, .. } => {
-                checker.on_install_log(self.node, *keep, snapshot.as_ref().map(|(op, _)| *op), entries)
-            }
-            Action::OpenGate { role, view, last_op, .. } => {
-                checker.on_open_gate(self.node, *role == GateRole::Lead, *view, *last_op, disk)
-            }
-            Action::Send { message, .. } => checker.on_send(self.node, message, disk),
-            Action::Say(ReplicaEvent::ResumesVoting { view, .. }) => {
-                checker.on_resume_voting(self.node, *view, disk)
-            }
-            Action::Warn(warning @ Warning::Diverged { .. }) => {
-                Err(Violation::new("C9", self.node, warning.to_string()))
-            }
-            _ => Ok(()),
-        };
-        if !matches!(action, Action::Prepare { .. } | Action::Send { .. } | Action::Reply { .. }) {
-            trace!(world, "r{node} {action:?}");
-        }
-        world.report(checked);
-    }
-}
-
-/// C13: when a view starts, no earlier leader still holds a lease.
-fn check_no_older_lease(world: &World, node: usize, view: View) -> Result<(), Violation> {
-    for (other, machine) in world.nodes.iter().enumerate() {
-        // A process in the middle of a step reads the clock again before it serves a read.
-        let Process::Asleep(driver) = &machine.process else { continue };
-        let (before, until) = (driver.replica().view(), driver.replica().lease_until());
-        if before < view && until > world.profile.local_time(other, world.now) {
-            let detail = format!(
-                "leads view {view}, and replica {other} holds a lease in view {before} until {until}"
-            );
-            return Err(Violation::new("C13", node, detail));
-        }
-    }
-    Ok(())
-}
-
-/// Selects the endpoint's planted bugs. Each field names the defect that the bug's ID stands for.
-fn endpoint_bugs(bugs: PlantedBugs) -> EndpointPlants {
-    EndpointPlants {
-        append_beside_kernel: bugs.has(PlantedBug::A5),
-        single_vote_commits: bugs.has(PlantedBug::A6),
-        count_by_bits: bugs.has(PlantedBug::A8) || bugs.has(PlantedBug::P13),
-        no_scan: bugs.has(PlantedBug::A9),
-        same_epoch: bugs.has(PlantedBug::P2),
+fn hint(remedy: Remedy) -> Option<&'static str> {
+    match remedy {
+        Remedy::UpdateConfig | Remedy::MoveMember => Some(UPDATE_CONFIG),
+        Remedy::Recover | Remedy::RecoverWithoutMissing => Some(RECOVER),
+        _ => None,
     }
 }
 
 impl World {
-    fn endpoint_config(&self, node: usize, incarnation: u32) -> EndpointConfig {
-        let config = &self.config;
-        let mut endpoint = EndpointConfig::new(
-            config.replicas[..self.configured_members(node)].to_vec(),
-            ReplicaId(node as u8),
-        );
-        endpoint.may_grow = self.profile.grows;
-        endpoint.group = config.group;
-        endpoint.config_hash = config.config_hash();
-        endpoint.keys = self.profile.authenticated.then(|| keys::at_step(self.key_step));
-        endpoint.incarnation = incarnation;
-        endpoint.peer_incarnation = 0;
-        endpoint.offloads = electrode::config::Offloads::ALL;
-        // The size of the kernel read cache.
-        endpoint.answers = READ_CACHE_ENTRIES;
-        endpoint.log_slots = config.log_slots;
-        endpoint.payload_bytes_max = Some(PAYLOAD_BYTES[1]);
-        endpoint.slot_payload_bytes = Some(self.profile.slot_bytes(node, incarnation));
-        endpoint.quorum_window = config.quorum_window;
-        if self.profile.durability == Durability::Disk {
-            endpoint.acks = Acks::ByCaller;
+    /// Kills a process. One that is preempted dies when it would run again, and changes no file meanwhile.
+    pub(super) fn kill(&mut self, node: usize) {
+        let machine = &mut self.nodes[node];
+        machine.close_files();
+        match machine.process {
+            Process::Dead => {}
+            Process::Running => machine.kill_pending = true,
+            Process::Starting(_) | Process::Asleep(_) => self.on_death(node),
         }
-        endpoint
     }
 
-    fn replica_config(&self, node: usize, incarnation: u32) -> ReplicaConfig {
-        let hash = self.config.config_hash();
-        let mut replica = ReplicaConfig::new(ReplicaId(node as u8), self.profile.voters(), incarnation, hash);
-        // `observers` is the number of learners.
-        replica.observers = self.configured_members(node) - self.profile.voters();
-        // Enable the kernel read cache and GSO batches.
-        (replica.kernel_answers, replica.takes_trains) = (true, true);
-        replica.follower_reads = self.profile.follower_reads;
-        replica.payload_bytes_max = self.config.payload_bytes_max as usize;
-        replica.jumbo_bytes_max = self.profile.slot_bytes(node, incarnation);
-        replica.batching = if self.profile.batch_one { Batching::One } else { Batching::Auto };
-        replica.pipeline_batches = self.profile.pipeline_batches;
-        replica.window_ops = u64::from(self.config.quorum_window) / 2;
-        replica.client_sessions_max = super::workload::CLIENT_SESSIONS_MAX;
-        let Timeouts { heartbeat_ns, resend_ns, leader_timeout_ns, view_change_timeout_ns } =
-            self.profile.times;
-        (replica.heartbeat_ns, replica.resend_ns) = (heartbeat_ns, resend_ns);
-        // `vow_ns` is the duration of a lease grant.
-        (replica.leader_timeout_ns, replica.vow_ns, replica.vow_ns_max) =
-            (leader_timeout_ns, leader_timeout_ns, leader_timeout_ns);
-        replica.view_change_timeout_ns = view_change_timeout_ns;
-        replica.resend_max_ns = 40 * MS;
-        replica.hello_ns = 5 * MS;
-        replica.hello_max_ns = 40 * MS;
-        replica.formation_wait_ns = 20 * MS;
-        replica.formation_timeout_ns = 100 * MS;
-        replica.lost_after_ns = 2000 * MS;
-        // Retry a failed save without delay, because each attempt already takes virtual time.
-        replica.save_again_ns = 0;
-        replica.clock_step_ns = 0;
-        replica.repair_ops = self.profile.repair_ops;
-        replica.log_bytes_max = self.profile.log_bytes_max;
-        replica.snapshot_bytes = self.profile.log_bytes_max as u64;
-        replica.durable = self.profile.durability != Durability::Memory;
-        let disk = &self.nodes[node].disk;
-        // `born` is this member's storage ID, `met` those of its peers, and `past` its persisted metadata.
-        replica.born = disk.storage_id.unwrap_or(incarnation);
-        replica.met = disk.peer_storage_ids.clone();
-        replica.past = disk.identity.clone();
-        // Whether a bootstrap waits for all initial voters.
-        replica.begins_with_all = !self.nodes.iter().any(|machine| machine.restart.is_old_cluster());
-        // The deliberately planted bugs.
-        replica.plants = self.bugs;
-        replica
+    /// Asks a process to stop, as a signal does.
+    pub(super) fn request_stop(&mut self, node: usize) {
+        let Some(admin) = &self.nodes[node].admin else { return self.kill(node) };
+        admin.request_stop();
+        self.nodes[node].is_stopping = true;
+        self.wake(node, self.now);
+    }
+
+    pub(super) fn request_reload(&mut self, node: usize) {
+        self.nodes[node].admin.iter().for_each(|admin| admin.request_reload());
+        self.wake(node, self.now);
     }
 
     /// Cleans up after a dead process, and schedules the detachment of its programs and its restart.
-    pub(super) fn on_death(&mut self, node: usize) {
-        let Self { nodes, rng, bugs, .. } = self;
-        nodes[node].disk.crash(rng);
-        // Planted bugs P9 and A17 leave the dead process's programs running.
-        if bugs.has(PlantedBug::P9) || bugs.has(PlantedBug::A17) {
-            let leaked = nodes[node].kernel.clone();
-            nodes[node].leaked_programs.push(leaked);
-            nodes[node].attached = false;
-        }
+    fn on_death(&mut self, node: usize) {
         let machine = &mut self.nodes[node];
-        machine.process = Process::Dead;
-        machine.kill_pending = false;
-        machine.kill_countdown = None;
-        machine.shutdown_deadline = None;
-        machine.doorbell_armed = false;
-        machine.wake_at = u64::MAX;
+        machine.close_files();
+        // Planted bugs P9 and A17 leave the dead process's programs running.
+        if machine.attached && (self.bugs.has(PlantedBug::P9) || self.bugs.has(PlantedBug::A17)) {
+            machine.leaked_programs.push(machine.kernel.clone());
+            machine.attached = false;
+        }
+        (machine.process, machine.control, machine.admin) = (Process::Dead, None, None);
+        (machine.kill_pending, machine.kill_countdown, machine.is_stopping) = (false, None, false);
+        (machine.doorbell_armed, machine.wake_at) = (false, u64::MAX);
         machine.inbox.clear();
-        let incarnation = machine.incarnation;
+        let (start, restart) = (machine.starts, machine.restart);
         trace!(self, "r{node} is dead");
         let detach = self.now + self.rng.u64(0..MS);
-        self.schedule(detach, SimEvent::Detach { node, incarnation });
-        if self.scenario.is_some() {
-            // Scenarios restart processes explicitly.
+        self.schedule(detach, SimEvent::Detach { node, start });
+        // Scenarios restart processes explicitly.
+        if self.scenario.is_some() || restart == RestartMode::Never || self.profile.away_ns_max == 0 {
             return;
         }
-        if self.nodes[node].restart == RestartMode::Never {
-            return;
-        }
-        let downtime_max = self.profile.away_ns_max;
         // Slow down the restart loop of a member that its peers will reject.
-        let pause = if self.nodes[node].restart == RestartMode::Normal { 0 } else { 50 * MS };
-        let restart_at = self.now + pause + self.rng.u64(US..downtime_max);
+        let pause = if restart == RestartMode::Normal { 0 } else { 50 * MS };
+        let restart_at = self.now + pause + self.rng.u64(US..self.profile.away_ns_max);
         self.schedule(restart_at, SimEvent::Start { node });
     }
 
-    /// Cuts a host's power, which also stops its kernel programs at once.
-    pub(super) fn cut_power(&mut self, node: usize) {
-        trace!(self, "r{node} loses power");
-        let machine = &mut self.nodes[node];
-        machine.attached = false;
-        machine.lost_power = self.profile.durability == Durability::Process;
-        machine.disk.lost_power = self.profile.durability == Durability::Disk;
-        for cpu in &mut machine.cpus {
-            cpu.queue.clear();
-            cpu.run = None;
+    /// Swaps the volume if a fault has asked for that.
+    fn change_volume(&mut self, node: usize) {
+        let (settings, machine) = (self.storage_settings(node), &mut self.nodes[node]);
+        if machine.restart == (RestartMode::Wiped { replaced: false }) {
+            machine.restart = RestartMode::Wiped { replaced: true };
+            machine.if_empty = IfEmpty::New;
+            machine.mount(Volume::default());
         }
-        if matches!(machine.process, Process::Running) {
-            machine.kill_pending = true;
+        if machine.restart == (RestartMode::OldCluster { replaced: false }) {
+            machine.restart = RestartMode::OldCluster { replaced: true };
+            machine.mount(
+                Volume::of_old_cluster(settings, self.profile.members).expect("the files have no faults"),
+            );
+        }
+        if let Some(backup) = machine.backup.take_if(|backup| backup.is_due) {
+            (machine.is_restored, machine.if_empty) = (true, backup.if_empty);
+            machine.mount(backup.volume);
         }
     }
 }
 
-/// Starts a replica's next incarnation, once the programs of the previous one have finished (D4).
+/// Starts a process, once the programs of the previous one have finished (D4).
 pub(super) fn start(shared: &Shared, node: usize) {
     let mut world = lock(shared);
-    if !matches!(world.nodes[node].process, Process::Dead) {
+    let machine = &world.nodes[node];
+    let is_switched_off = world.profile.has_operator && machine.restart == RestartMode::Never;
+    if !matches!(machine.process, Process::Dead) || is_switched_off {
         return;
     }
-    if !world.nodes[node].is_quiescent() {
+    if !machine.is_quiescent() {
         let at = world.now + 100 * US;
         return world.schedule(at, SimEvent::Start { node });
     }
-    let incarnation = world.nodes[node].incarnation + 1;
-    trace!(world, "r{node} starts, incarnation {incarnation}");
-    let mut fresh = new_kernel(node, &world.config, &world.profile, incarnation, world.bugs);
-    let pins_log = world.profile.durability == Durability::Process;
-    let (key_step, members) = (world.key_step, world.profile.members);
-    if world.profile.authenticated {
-        fresh.keys = keys::at_step(key_step).slots();
-    }
+    world.checker.coverage.lives += 1;
     let machine = &mut world.nodes[node];
     if let Some(object) = machine.object.take() {
         object.fetch(&mut machine.kernel);
     }
-    let old_kernel = std::mem::replace(&mut machine.kernel, fresh);
-    machine.key_step = key_step;
-    machine.incarnation = incarnation;
-    machine.attached = true;
+    if std::mem::take(&mut machine.pins_log) {
+        machine.pinned_log = Some(machine.kernel.clone());
+    }
     if machine.config_file == ConfigFile::UpdateRequested {
         machine.config_file = ConfigFile::Initial;
     }
-    if machine.restart == (RestartMode::Wiped { replaced: false }) {
-        machine.restart = RestartMode::Wiped { replaced: true };
-        machine.disk = Disk::default();
-    }
-    if machine.restart == (RestartMode::OldCluster { replaced: false }) {
-        machine.restart = RestartMode::OldCluster { replaced: true };
-        machine.disk = Disk::from_old_cluster(node, members);
-    }
-    let restored = machine.backup.take_if(|backup| backup.is_due);
-    if let Some(backup) = &restored {
-        machine.disk = backup.disk.clone();
-    }
-    if pins_log {
-        world.take_kernel_log(node, &old_kernel);
-    }
-    world.damage_tail(node);
-    let is_adaptive = pins_log && world.scenario.is_none() && !world.seed.is_multiple_of(3);
-    if is_adaptive {
-        world.nodes[node].disk.background = Some(Default::default());
-        world.nodes[node].disk.sync_all();
-    }
-    let start_id = Rng::with_seed(world.seed << 24 | u64::from(incarnation) << 8 | node as u64).u64(..);
-    // In every fifth seed, the members move from the legacy handshake to the current one as they restart.
-    let is_legacy = world.seed % 5 == 4 && incarnation as usize <= 2 * node && !world.has_bad_disk();
-    let machine = &mut world.nodes[node];
-    machine.disk.begin_incarnation(incarnation);
-    if !is_legacy {
-        machine.disk.identity.starts.record_start(Entropy { unix_ms: 0, random: start_id });
-    }
-    machine.templates = 0;
-    machine.inbox.clear();
-    machine.process = Process::Running;
-    let stored = world.load_state(node);
-    let World { checker, nodes, .. } = &mut *world;
-    // The checker has no record of the old cluster's log.
-    let is_old_cluster = nodes[node].restart.is_old_cluster();
-    let checked =
-        checker.on_start(node, incarnation, &nodes[node].disk, restored.is_some() || is_old_cluster);
-    if !is_old_cluster {
-        world.report(checked);
-    }
-    let (endpoint, replica) =
-        (world.endpoint_config(node, incarnation), world.replica_config(node, incarnation));
-    let (bugs, log_slots) = (world.bugs, world.config.log_slots);
-    let clock = match world.profile.wrong_clock {
-        Some((wrong, ahead_ms)) if wrong == node => Clock::Wrong { now: world.clock(), ahead_ms },
-        _ => Clock::Virtual(world.clock()),
-    };
-    let clock = Clock::Drifting { of: Box::new(clock), per_mille: world.profile.clock_rate(node) };
-    let path = match fast_path(shared, &mut world, &endpoint) {
-        Ok(path) => path,
-        Err(error) => {
-            world.report(Err(Violation::new("start", node, error.to_string())));
-            return world.on_death(node);
-        }
-    };
-    let (factory, state_bytes_max) =
-        (world.clients.workload.machines(), world.clients.workload.state_bytes_max());
+    (machine.starts, machine.dns.has_failed, machine.process) = (machine.starts + 1, false, Process::Running);
+    let (id, joins, starts) = (machine.member.0, machine.joins, machine.starts);
+    trace!(world, "r{node} starts, for the {starts}. time");
+    world.change_volume(node);
     drop(world);
+    let startup = Startup::in_environment(SimEnvironment::of(shared, node), CONFIG_FILE.into(), id);
+    let startup = startup.expect("the simulator writes a valid file").data_dir(DATA_DIR).join(joins);
+    step_startup(shared, node, Box::new(startup));
+}
 
-    let transport = SimTransport { shared: shared.clone(), node };
-    let driver = catch_unwind(AssertUnwindSafe(|| {
-        let mut endpoint =
-            Endpoint::open_simulated(endpoint, Box::new(transport), path, clock, endpoint_bugs(bugs))?;
-        if pins_log {
-            endpoint.pin_log(Path::new("pinned"))?;
+fn step_startup(shared: &Shared, node: usize, mut startup: Box<Startup>) {
+    let stepped = catch_unwind(AssertUnwindSafe(|| match startup.poll()? {
+        Progress::Ready(group, mode) => {
+            drop(startup);
+            open_node(shared, node, *group, mode).map(Process::Asleep)
         }
-        let now = endpoint.now_ns();
-        let mut replica = Replica::start_with(now, replica, stored, factory)
-            .expect("the configuration and stored state are valid");
-        replica.seed_address_validation(now);
-        replica.configure_syncs(is_adaptive, false);
-        if let Some(bytes) = state_bytes_max {
-            replica.set_state_bytes_max(bytes);
+        progress => {
+            if let Progress::Waiting(reason) = progress {
+                lock(shared).on_output(node, reason);
+            }
+            effect(shared, node, "waiting to start");
+            Ok(Process::Starting(startup))
         }
-        let storage = SimStorage { shared: shared.clone(), node };
-        let mut driver = Driver::new(endpoint, replica, Box::new(storage), log_slots)?;
-        driver.encode_with(Box::new(SimEncoder::new(shared.clone())));
-        driver.observe(Box::new(CheckerObserver { shared: shared.clone(), node }));
-        let world = shared.clone();
-        driver.set_notice_callback(move |notice| lock(&world).on_notice(node, notice));
-        Ok::<_, DriverError>(Box::new(driver))
     }));
     let mut world = lock(shared);
-    match driver {
-        Ok(Ok(driver)) => {
-            world.nodes[node].process = Process::Asleep(driver);
-            let now = world.now;
-            world.wake(node, now);
-            world.replay_after_start(node);
+    match stepped {
+        Ok(Ok(process)) => {
+            let is_open = matches!(process, Process::Asleep(_));
+            world.nodes[node].process = process;
+            let at = world.now + if is_open { 0 } else { POLL_INTERVAL.as_nanos() as u64 };
+            world.wake(node, at);
+            if is_open {
+                world.replay_after_start(node);
+            }
         }
         Ok(Err(error)) => {
-            world.report(Err(Violation::new("start", node, error.to_string())));
+            // The node takes a kill during its assembly for a panic of the application.
+            let is_killed = world.nodes[node].kill_pending || world.nodes[node].kill_countdown == Some(0);
+            let is_expected = is_killed || matches!(error, OpenError::Storage(StorageError::Io { .. }));
+            world.on_exit(node, (!is_expected).then_some("start"), &error);
         }
         Err(payload) => world.on_unwind(node, payload),
     }
+    world.notify_watcher(node);
 }
 
-/// Creates the fast path of a new incarnation, and loads the bytecode if it is used.
-fn fast_path(
-    shared: &Shared,
-    world: &mut World,
-    config: &EndpointConfig,
-) -> electrode::Result<Box<dyn FastPath>> {
-    let node = config.me.index();
-    let is_atomic = world.programs != Programs::Stepped;
-    let mut members = config.members.clone();
-    if config.may_grow {
-        // The programs' member table has zeros for members that have not joined.
-        members.resize(electrode::abi::MEMBERS_MAX, ([0u8; 16], 0).into());
-    }
-    world.nodes[node].kernel.config.members.clone_from(&members);
-    let inner: Box<dyn FastPath> = if world.programs == Programs::Bytecode {
-        let (object, path) = bytecode::load(world.seed, config, world.profile.local_time(node, world.now))?;
-        world.nodes[node].object = Some(object);
-        path
-    } else {
-        Box::new(SimKernel { shared: shared.clone(), node, members, stepped: !is_atomic })
-    };
-    Ok(Box::new(WatchedPath { shared: shared.clone(), node, inner, is_atomic }))
-}
-
-/// Runs one driver step and schedules the next.
-pub(super) fn step(shared: &Shared, node: usize) {
-    let (mut driver, keys, shutdown_deadline, change, learners) = {
+/// Does what `Builder::start` does, except for starting threads.
+fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Result<Box<Driver>, OpenError> {
+    let mut options = OpenOptions::new(group, lock(shared).nodes[node].member.0);
+    options.environment = SimEnvironment::of(shared, node);
+    let (factory, restores_inline) = {
         let mut world = lock(shared);
-        let keys = world.unread_keys(node);
-        let (change, learners) = (world.pending_change(), world.new_learners());
         let machine = &mut world.nodes[node];
-        let Process::Asleep(driver) = std::mem::replace(&mut machine.process, Process::Running) else {
-            unreachable!("only a sleeping process is woken")
+        machine.output.start_mode = Some(mode);
+        options.if_empty = match mode {
+            StartMode::Restart => machine.if_empty,
+            StartMode::Bootstrap => IfEmpty::New,
+            StartMode::Replace => IfEmpty::Lost,
         };
-        machine.wake_at = u64::MAX;
-        (driver, keys, machine.shutdown_deadline, change, learners)
+        options.waits_for_all = !world.nodes.iter().any(|machine| machine.restart.is_old_cluster());
+        options.is_on_disk = world.profile.is_on_disk;
+        let factory = match options.is_on_disk {
+            true => machines_on_disk(&world.nodes[node].volume.files),
+            false => world.clients.workload.machines(),
+        };
+        (factory, world.restores_inline())
     };
+    (options.data_dir, options.read_cache) = (Some(DATA_DIR.into()), true);
+    let clients = options.attach_clients();
+    let opened = options.open()?;
+    opened.warnings().iter().for_each(|warning| lock(shared).on_output(node, format!("warning: {warning}")));
+    let node_options =
+        NodeOptions { hints: Some(hint), config_file: Some(CONFIG_FILE.into()), ..NodeOptions::default() };
+    let Assembled { mut driver, commands, admin, .. } = assemble(factory, opened, node_options, clients)?;
+
+    driver.replica_mut().seed_address_validation(crate::ambient::random());
+    if restores_inline {
+        driver.replica_mut().restore_inline();
+    }
+    driver.encode_with(Box::new(SimEncoder::new(shared.clone())));
+    driver.observe(Box::new(CheckerObserver { shared: shared.clone(), node }));
+    let world = shared.clone();
+    driver.set_notice_callback(move |notice| lock(&world).on_output(node, notice.to_string()));
+    let machine = &mut lock(shared).nodes[node];
+    (machine.control, machine.admin) = (Some(Control::simulated(commands)), Some(admin));
+    machine.key_step = machine.key_step_read;
+    Ok(Box::new(driver))
+}
+
+/// Runs one step of a process and schedules the next.
+pub(super) fn step(shared: &Shared, node: usize) {
+    let process = std::mem::replace(&mut lock(shared).nodes[node].process, Process::Running);
+    match process {
+        Process::Starting(startup) => step_startup(shared, node, startup),
+        Process::Asleep(driver) => step_driver(shared, node, driver),
+        Process::Dead | Process::Running => unreachable!("only a sleeping process is woken"),
+    }
+}
+
+fn step_driver(shared: &Shared, node: usize, mut driver: Box<Driver>) {
+    let (mut control, change, learners) = {
+        let mut world = lock(shared);
+        if world.has_unread_keys(node) | world.update_config(node, driver.replica().config().member_count()) {
+            world.request_reload(node);
+        }
+        (
+            world.nodes[node].control.take().expect("the process is open"),
+            world.pending_change(),
+            world.new_learners(),
+        )
+    };
+    // The result is the time to sleep, or `None` after a clean shutdown.
     let stepped = catch_unwind(AssertUnwindSafe(|| {
         driver.endpoint_mut().disarm();
-        if let Some((step, keys)) = keys {
-            driver.endpoint_mut().set_keys(&keys)?;
-            lock(shared).nodes[node].key_step = step;
-        }
-        let shuts_down = shutdown_deadline
-            .is_some_and(|at| driver.transfer_leadership() || driver.endpoint_mut().now_ns() >= at);
-        if shuts_down {
-            lock(shared).nodes[node].kill_countdown = Some(0);
-        }
-        let file = lock(shared).updated_config(node, driver.replica().config().member_count());
-        if let Some(members) = file {
-            driver.set_addresses(members)?;
-        }
+        let Some(sleep_max) = control.poll(&mut driver) else { return driver.close().map(|()| None) };
+        driver.poll_reload();
         membership::add_next_learner(&mut driver, &learners);
         if change.is_some_and(|change| change.submit(&mut driver)) {
             lock(shared).requested_change = None;
@@ -436,33 +263,42 @@ pub(super) fn step(shared: &Shared, node: usize) {
         };
         driver.replica().check_invariants();
         let sleeps = sleep.filter(|(_, policy)| driver.endpoint_mut().arm(*policy));
-        Ok::<_, DriverError>(sleeps.map(|(timeout, _)| timeout.as_nanos() as u64))
+        Ok(Some(sleeps.map_or(0, |(timeout, _)| timeout.min(sleep_max).as_nanos() as u64)))
     }));
     let mut world = lock(shared);
     match stepped {
-        Ok(Ok(sleep)) => {
+        Ok(Ok(Some(sleep))) => {
             if driver.all_actions_executed() {
-                world.after_step(node, driver.replica());
+                let (commit, applied) = (driver.replica().commit(), driver.replica().applied());
+                world.trace.mix(&[node as u64, commit.0, applied.0]);
+                world.check_commit(node, commit);
             }
             let machine = &mut world.nodes[node];
-            machine.process = Process::Asleep(driver);
+            (machine.process, machine.control) = (Process::Asleep(driver), Some(control));
+            machine.key_step = machine.key_step_read;
             let awake = machine.doorbell_rung || !machine.inbox.is_empty();
             let pause = world.rng.u64(2 * US..20 * US);
-            let sleep = (sleep.unwrap_or(0) * 1000).div_ceil(world.profile.clock_rate(node));
+            let sleep = (sleep * 1000).div_ceil(world.profile.clock_rate(node));
             let at = world.now + if awake { pause } else { sleep.max(pause) };
             world.wake(node, at);
+            world.schedule_background(node);
+        }
+        Ok(Ok(None)) => {
+            // The storage's threads finish their work before the process exits.
+            if let Some(stepper) = &world.nodes[node].stepper {
+                stepper.write();
+                stepper.sync_background();
+            }
+            trace!(world, "r{node} has shut down");
+            world.on_death(node);
         }
         Ok(Err(error)) => {
-            world.on_exit(node, &error);
-            drop(world);
-            drop(driver);
+            let is_expected = world.is_expected_exit(node, &error);
+            world.on_exit(node, (!is_expected).then_some("stop"), &error);
         }
-        Err(payload) => {
-            world.on_unwind(node, payload);
-            drop(world);
-            drop(driver);
-        }
+        Err(payload) => world.on_unwind(node, payload),
     }
+    world.notify_watcher(node);
 }
 
 impl World {
@@ -472,39 +308,26 @@ impl World {
         Some((self.rng.u32(1..8), if self.faults_ended || self.rng.bool() { 0 } else { ns }))
     }
 
-    /// Returns the state that a new incarnation loads from disk.
-    fn load_state(&self, node: usize) -> StoredState {
-        let memory_only = self.memory_only();
-        // Planted bug A17 also makes a restarted process start at op 0.
-        let ignores_disk = self.bugs.has(PlantedBug::A17);
-        let disk = &self.nodes[node].disk;
-        let Some((view, last_normal_view)) = disk.state.filter(|_| !ignores_disk) else {
-            return StoredState::Nothing;
-        };
-        if memory_only {
-            return StoredState::View { view, last_normal_view };
+    /// Handles a log message of a process.
+    fn on_output(&mut self, node: usize, message: String) {
+        trace!(self, "r{node}: {message}");
+        if !self.profile.has_operator {
+            return self.on_notice(node, &message);
         }
-        let (snapshot, log) = (disk.snapshot.clone(), disk.log.clone());
-        StoredState::Log { view, last_normal_view, snapshot, log }
+        // A recovery has many steps, and a crash between any two of them is unlikely by chance.
+        if self.kills_in_recovery > 0
+            && ["recover", "resumes"].iter().any(|word| message.contains(word))
+            && self.rng.u8(..3) == 0
+        {
+            self.kills_in_recovery -= 1;
+            self.nodes[node].kill_countdown = Some(self.rng.u32(..12));
+        }
+        self.nodes[node].output.messages.push(message);
     }
 
-    /// Traces and checks a replica after a step.
-    fn after_step(&mut self, node: usize, replica: &Replica) {
-        let commit = replica.commit();
-        self.trace.mix(&[node as u64, commit.0, replica.applied().0]);
-        self.check_commit(node, commit);
-    }
-
-    pub(super) fn check_commit(&mut self, node: usize, op: OpNumber) {
-        let durable = self.nodes[node].disk.durable;
-        let leader_durable = self.checker.has_led(node).then_some(durable);
-        let checked = self.checker.on_commit(node, op, leader_durable);
-        self.report(checked);
-    }
-
-    /// Handles a driver error. It is a violation unless a wiped disk (D6), an old cluster's disk (D8) or a full disk explains it.
-    fn on_exit(&mut self, node: usize, error: &DriverError) {
-        let is_expected = match error {
+    /// Returns whether a wiped disk (D6), an old cluster's disk (D8) or a full disk explains a driver error.
+    fn is_expected_exit(&self, node: usize, error: &DriverError) -> bool {
+        match error {
             // A peer has rejected this member.
             DriverError::Fatal(Fatal::TurnedAway { .. }) => self.nodes[node].restart != RestartMode::Normal,
             // The cluster IDs differ. That is also expected of a wiped member, which may have joined the old cluster.
@@ -516,11 +339,18 @@ impl World {
             // A failed log write is never retried (D5).
             DriverError::Storage(StorageError::Io { .. }) => !self.memory_only(),
             _ => false,
-        };
-        if !is_expected {
-            self.report(Err(Violation::new("stop", node, error.to_string())));
         }
+    }
+
+    /// Handles a process that exits with an error. An operator reads the error instead of counting it as a `violation`.
+    fn on_exit(&mut self, node: usize, violation: Option<&'static str>, error: &dyn Display) {
         trace!(self, "r{node} stops: {error}");
+        self.nodes[node].volume.has_failed_write = true;
+        if self.profile.has_operator {
+            self.nodes[node].output.error = Some(error.to_string());
+        } else if let Some(kind) = violation {
+            self.report(Err(Violation::new(kind, node, error.to_string())));
+        }
         self.on_death(node);
     }
 

@@ -1,14 +1,13 @@
 //! Runs one seed to completion.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
 
 use electrode::abi::Verdict;
 use fastrand::Rng;
 
 use super::bytecode::Programs;
 use super::check::{Coverage, Violation};
-use super::event_loop::run_until;
+use super::event_loop::{Simulator, run_until};
 use super::fault_profile::{FaultProfile, MS, US};
 use super::machine::{Process, RestartMode};
 use super::panics::capture_panics;
@@ -70,10 +69,13 @@ pub fn run_workload(
 ) -> Outcome {
     // Cap the duration of fault injection.
     profile.storm_ns = setting.storm_ms.map_or(profile.storm_ns, |ms| profile.storm_ns.min(ms * MS));
+    // Only the model can be left out, because the other settings ask for kernel programs.
+    profile.udp_only &= setting.programs == Programs::Stepped;
     let mut trace = Trace::new(setting.trace);
     trace.line(0, || format!("seed {seed}: {profile:?}"));
     let mut world = World::new(rng, profile, setting.plants, setting.programs, workload, trace, run_until);
     world.seed = seed;
+    world.config.adaptive_sync = !seed.is_multiple_of(3);
     for node in 0..world.nodes.len() {
         let at = world.rng.u64(0..5 * MS);
         world.schedule(at, SimEvent::Start { node });
@@ -83,14 +85,13 @@ pub fn run_workload(
         world.schedule(at, SimEvent::ClientTimer { client });
     }
     world.schedule_faults();
-    let shared: Shared = Arc::new(Mutex::new(world));
-    capture_panics(|| run_until_converged(&shared));
+    let simulator = Simulator::new(world);
+    capture_panics(|| run_until_converged(&simulator.shared));
 
-    let mut world = lock(&shared);
+    let mut world = lock(&simulator.shared);
     if setting.programs != Programs::Stepped {
         world.trace_all_memory();
     }
-    let processes = world.take_processes();
     let World { checker, clients, violation, .. } = &mut *world;
     if let Some(found) = violation.take() {
         *violation = Some(clients.workload.diagnose(checker.committed_ops(), found));
@@ -99,21 +100,8 @@ pub fn run_workload(
         let checked = world.check_not_applied().and(checked);
         world.report(checked);
     }
-    let outcome = Outcome {
-        seed,
-        violation: world.violation.take(),
-        trace_hash: world.trace.hash(),
-        events: world.trace.events(),
-        ops: world.checker.committed_ops().len() as u64,
-        verdicts: std::mem::take(&mut world.verdicts),
-        coverage: world.checker.coverage,
-        answers: world.clients.responses,
-        virtual_ns: world.now,
-        lines: world.trace.take_lines(),
-    };
-    drop(world);
-    drop(processes);
-    outcome
+    let (ops, responses) = (world.checker.committed_ops().len() as u64, world.clients.responses);
+    world.take_outcome(ops, responses)
 }
 
 /// Runs until the group has converged after the faults, or an invariant is violated.
@@ -160,9 +148,19 @@ impl World {
         Ok(())
     }
 
-    /// Removes the processes, to break the reference cycle between them and the world. Release the lock before dropping them.
-    pub(super) fn take_processes(&mut self) -> Vec<Process> {
-        self.nodes.iter_mut().map(|m| std::mem::replace(&mut m.process, Process::Dead)).collect()
+    pub(super) fn take_outcome(&mut self, ops: u64, responses: u64) -> Outcome {
+        Outcome {
+            seed: self.seed,
+            violation: self.violation.take(),
+            trace_hash: self.trace.hash(),
+            events: self.trace.events(),
+            ops,
+            verdicts: std::mem::take(&mut self.verdicts),
+            coverage: self.checker.coverage,
+            answers: responses,
+            virtual_ns: self.now,
+            lines: self.trace.take_lines(),
+        }
     }
 
     /// Summarises each replica's role and progress.

@@ -50,7 +50,11 @@ impl FastPath for WatchedPath {
         let (shared, node) = (self.shared.clone(), self.node);
         self.call("draining", |path| {
             path.drain(from, &mut |logged| {
-                lock(&shared).checker.on_drained(node, logged.last);
+                let mut world = lock(&shared);
+                if !world.profile.has_operator {
+                    world.checker.on_drained(node, logged.last);
+                }
+                drop(world);
                 sink(logged);
             })
         })
@@ -59,11 +63,12 @@ impl FastPath for WatchedPath {
     fn open(&mut self, opening: &Opening) -> Result<()> {
         let (shared, node) = (self.shared.clone(), self.node);
         self.call("opening", |path| {
-            {
-                let mut world = lock(&shared);
+            let mut world = lock(&shared);
+            if !world.profile.has_operator {
                 let checked = world.checker.on_open_epoch(node, opening);
                 world.report(checked);
             }
+            drop(world);
             path.open(opening)?;
             let mut world = lock(&shared);
             trace!(world, "r{node} opens {opening:?}");
@@ -140,7 +145,9 @@ impl FastPath for WatchedPath {
 
     fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
         self.call("moving a member", |path| path.move_member(member, to));
-        if let Some(object) = &lock(&self.shared).nodes[self.node].object {
+        let machine = &mut lock(&self.shared).nodes[self.node];
+        machine.peer_addresses[member.index()] = to;
+        if let Some(object) = &machine.object {
             object.resolve_all();
         }
     }

@@ -1,9 +1,9 @@
 //! The state of a simulation, and its event queue.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use electrode::abi::Verdict;
 use electrode::types::ReplicaId;
@@ -12,15 +12,18 @@ use fastrand::Rng;
 use super::bytecode::Programs;
 use super::check::{Checker, Violation};
 use super::clients::Clients;
-use super::fault_profile::FaultProfile;
+use super::dns::name_of;
+use super::fault_profile::{FaultProfile, MS};
 use super::frame::Frame;
 use super::links::LinkState;
-use super::machine::Machine;
+use super::machine::{Background, Machine};
 use super::scenario_state::ScenarioState;
 use super::trace::Trace;
 use super::workload::Workload;
-use crate::config::ClusterConfig;
+use crate::config::Batching;
+use crate::config::group::Group;
 use crate::core::plant::PlantedBugs;
+use crate::node::environment::Lookups;
 
 /// The shared world. The lock is never held while replica code runs.
 pub(super) type Shared = Arc<Mutex<World>>;
@@ -28,6 +31,19 @@ pub(super) type Shared = Arc<Mutex<World>>;
 /// Locks the world. A killed process unwinds, but never while it holds the lock.
 pub(super) fn lock(shared: &Shared) -> MutexGuard<'_, World> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The port of every member.
+pub(super) const PORT: u16 = 7000;
+
+/// The receive queue of a socket.
+pub(super) type Inbox = Mutex<VecDeque<(Vec<u8>, SocketAddr)>>;
+
+/// Follows a run from outside, between the steps of its processes.
+pub(super) trait Watcher: Send {
+    fn after_step(&mut self, world: &mut World, node: usize);
+    /// Called every millisecond.
+    fn on_tick(&mut self, world: &mut World);
 }
 
 /// A scheduled event.
@@ -44,15 +60,19 @@ pub(super) enum SimEvent {
     /// A client's timer.
     ClientTimer { client: usize },
     /// The programs of a dead process are detached.
-    Detach { node: usize, incarnation: u32 },
+    Detach { node: usize, start: u32 },
     /// A process starts, as soon as the previous one's programs have finished.
     Start { node: usize },
     /// A fault is injected, and the next one of its kind is scheduled.
     Fault(Fault),
     /// A link works again.
     Heal { from: usize, to: usize },
-    /// A disk sync completes.
-    Synced { node: usize, incarnation: u32 },
+    /// A thread of the storage completes its work.
+    Background { node: usize, start: u32, work: Background, due_at: u64 },
+    /// A lookup completes.
+    Resolved { name: String, answer: Option<IpAddr>, results: Lookups },
+    /// The watcher's timer.
+    Tick,
     /// The faults are over.
     EndFaults,
     /// The time for convergence has run out.
@@ -111,13 +131,20 @@ pub(super) struct World {
     pub profile: FaultProfile,
     pub bugs: PlantedBugs,
     pub programs: Programs,
-    pub config: ClusterConfig,
+    /// The operator's current cluster.toml, with the addresses that DNS has.
+    pub config: Group,
     /// Ordered by time, then by sequence number.
     queue: BTreeMap<(u64, u64), SimEvent>,
     sequence: u64,
     pub nodes: Vec<Machine>,
     /// By sender, then by receiver.
     pub links: Vec<Vec<LinkState>>,
+    /// The sockets other than the endpoints', and how many have been opened.
+    pub sockets: BTreeMap<SocketAddr, Weak<Inbox>>,
+    pub sockets_opened: u16,
+    pub watcher: Option<Arc<Mutex<dyn Watcher>>>,
+    /// How many more processes are killed just after they have logged a step of a recovery.
+    pub kills_in_recovery: u32,
     /// Recent frames, for replay and forgery.
     pub recent_frames: VecDeque<(usize, Frame)>,
     pub clients: Clients,
@@ -151,7 +178,9 @@ impl World {
         event_loop: fn(&Shared, u64),
     ) -> Self {
         let config = cluster_config(&profile);
-        let nodes = (0..profile.members).map(|id| Machine::new(id, &config, &profile)).collect();
+        let nodes = (0..profile.members)
+            .map(|id| Machine::new(id, config.replicas[id], profile.quorum_window))
+            .collect();
         let clients = Clients::new(&profile, &config, &mut rng, workload);
         Self {
             now: 0,
@@ -168,6 +197,10 @@ impl World {
             queue: BTreeMap::new(),
             sequence: 0,
             nodes,
+            sockets: BTreeMap::new(),
+            sockets_opened: 0,
+            watcher: None,
+            kills_in_recovery: 0,
             recent_frames: VecDeque::new(),
             scenario: None,
             clients,
@@ -215,7 +248,21 @@ impl World {
 
     /// Returns the index of the host with this address.
     pub(super) fn node_at(&self, addr: SocketAddr) -> Option<usize> {
-        self.config.replicas.iter().position(|member| *member == addr)
+        self.nodes.iter().position(|machine| machine.addr.ip() == addr.ip())
+    }
+
+    /// Adds a host for `member`, and returns its index.
+    pub(super) fn add_host(&mut self, member: usize, addr: SocketAddr) -> usize {
+        self.nodes.push(Machine::new(member, addr, self.profile.quorum_window));
+        self.links.resize(self.nodes.len(), Vec::new());
+        self.links.iter_mut().for_each(|links| links.resize(self.nodes.len(), LinkState::default()));
+        self.nodes.len() - 1
+    }
+
+    pub(super) fn notify_watcher(&mut self, node: usize) {
+        if let Some(watcher) = self.watcher.clone() {
+            crate::util::lock(&watcher).after_step(self, node);
+        }
     }
 
     /// Records the result of a check. Only the first violation is kept.
@@ -230,16 +277,29 @@ impl World {
 }
 
 /// Returns a configuration with small limits, so that log slots and rounds wrap around often.
-fn cluster_config(profile: &FaultProfile) -> ClusterConfig {
-    let replicas = (1..=profile.members).map(|host| SocketAddr::from(([10, 0, 0, host as u8], 7000)));
-    let mut config = ClusterConfig::new(1, replicas.collect());
+fn cluster_config(profile: &FaultProfile) -> Group {
+    let replicas = (1..=profile.members).map(|host| SocketAddr::from(([10, 0, 0, host as u8], PORT)));
+    let mut config = Group::new(1, replicas.collect());
     // The number of learners.
     config.observers = profile.observers;
-    config.durability = profile.durability;
+    config.set_durability(profile.durability);
+    config.key_file = profile.authenticated.then(|| "keys".into());
+    if profile.has_names {
+        config.host_names.addresses =
+            (0..profile.members).map(|member| (member, format!("{}:{PORT}", name_of(member)))).collect();
+    }
+    config.batching = if profile.batch_one { Batching::One } else { Batching::Auto };
+    config.follower_reads = profile.follower_reads;
     config.log_slots = profile.log_slots;
     config.quorum_window = profile.quorum_window;
-    config.payload_bytes_max = super::fault_profile::PAYLOAD_BYTES[0] as u32;
-    config.timeouts.client_retry_ms = 10;
-    config.timeouts.request_timeout_ms = profile.patience_ms;
+    if !profile.has_operator {
+        config.payload_bytes_max = super::fault_profile::PAYLOAD_BYTES[0] as u32;
+    }
+    let (timeouts, times) = (&mut config.timeouts, profile.times);
+    timeouts.heartbeat_interval_ms = times.heartbeat_ns / MS;
+    timeouts.resend_timeout_ms = times.resend_ns / MS;
+    timeouts.leader_timeout_ms = times.leader_timeout_ns / MS;
+    timeouts.client_retry_ms = 10;
+    timeouts.request_timeout_ms = profile.patience_ms;
     config
 }

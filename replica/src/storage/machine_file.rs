@@ -3,14 +3,13 @@
 //! Earlier releases neither write nor read this file. A directory without it is identified by its contents: the machine must
 //! recognize the commands in the log, and restore the snapshot. Only then is the file written.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::StorageError;
-use super::files::UNFINISHED;
+use super::files::{Files, write_atomic};
 use crate::core::large::Partial;
 use crate::core::log::LogEntry;
 use crate::machine::StateMachine;
@@ -29,8 +28,27 @@ struct Contents {
 
 /// Checks that the directory `dir`, which holds `log`, belongs to `machine`. Writes nothing.
 pub fn check_machine(dir: &Path, machine: &impl StateMachine, log: &[LogEntry]) -> Result<(), StorageError> {
+    check_recorded(dir, parse(dir, std::fs::read(dir.join(FILE)))?, machine, log)
+}
+
+/// Like [`check_machine`], for a directory that is open.
+pub(crate) fn check(
+    files: &dyn Files,
+    machine: &impl StateMachine,
+    log: &[LogEntry],
+) -> Result<(), StorageError> {
+    let dir: PathBuf = files.path("").components().collect();
+    check_recorded(&dir, parse(&dir, files.read(FILE))?, machine, log)
+}
+
+fn check_recorded(
+    dir: &Path,
+    recorded: Option<String>,
+    machine: &impl StateMachine,
+    log: &[LogEntry],
+) -> Result<(), StorageError> {
     let expected = machine.machine_id();
-    let evidence = match read(dir)? {
+    let evidence = match recorded {
         Some(recorded) if recorded == expected => return Ok(()),
         Some(recorded) if !machine_id::is_unnamed_predecessor(&recorded, &expected) => {
             format!("{FILE} names `{recorded}`")
@@ -41,30 +59,28 @@ pub fn check_machine(dir: &Path, machine: &impl StateMachine, log: &[LogEntry]) 
     Err(StorageError::WrongMachine { path: dir.to_owned(), expected, evidence })
 }
 
-/// Records the machine durably, unless it is recorded already. The caller holds the directory's lock.
-pub(crate) fn record(dir: &Path, machine: String) -> io::Result<()> {
-    if read(dir).is_ok_and(|recorded| recorded.as_ref() == Some(&machine)) {
-        return Ok(());
+/// Records the machine durably, unless it is recorded already.
+pub(crate) fn record(files: &dyn Files, machine: String) -> Result<(), StorageError> {
+    let bytes = files.read(FILE);
+    let exists = bytes.is_ok();
+    match parse(&files.path(""), bytes) {
+        Ok(Some(recorded)) if recorded == machine => return Ok(()),
+        Ok(None) if exists => files
+            .rename(FILE, &format!("{FILE}.damaged"))
+            .map_err(StorageError::io("renaming", files.path(FILE)))?,
+        _ => {}
     }
-    if dir.join(FILE).exists() && matches!(read(dir), Ok(None)) {
-        fs::rename(dir.join(FILE), dir.join(format!("{FILE}.damaged")))?;
-    }
-    let unfinished = dir.join(format!("{FILE}{UNFINISHED}"));
-    let mut file = electrode::sys::files::create(&unfinished)?;
-    file.write_all(&serde_json::to_vec_pretty(&Contents { machine })?)?;
-    file.sync_all()?;
-    fs::rename(unfinished, dir.join(FILE))?;
-    File::open(dir)?.sync_all()
+    let bytes = serde_json::to_vec_pretty(&Contents { machine }).expect("a string serialises");
+    write_atomic(files, FILE, &[&bytes]).map(drop)
 }
 
-fn read(dir: &Path) -> Result<Option<String>, StorageError> {
-    let path = dir.join(FILE);
-    match fs::read(&path) {
+fn parse(dir: &Path, contents: io::Result<Vec<u8>>) -> Result<Option<String>, StorageError> {
+    match contents {
         // Treat a damaged file as missing, so that it blocks neither a start nor a backup. The log and
         // snapshot still identify the machine.
         Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok().map(|Contents { machine }| machine)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StorageError::io("reading", path)(error)),
+        Err(error) => Err(StorageError::io("reading", dir.join(FILE))(error)),
     }
 }
 

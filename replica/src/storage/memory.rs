@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
 
-use super::disk;
+use super::disk::{self, Owner};
 use super::files::Files;
 use super::state_file::{StateFile, host_entropy};
 use super::{IfEmpty, Opened, Persisted, Progress, Storage, StorageError, ballast, meta_file};
 use crate::core::ReplicaMeta;
+use crate::core::identity::Entropy;
 use crate::core::log::LogEntry;
 use crate::core::snapshot::Staging;
 use crate::storage::Durability;
@@ -24,9 +25,9 @@ pub struct MemoryStorage {
 impl MemoryStorage {
     pub(super) fn open(
         files: Arc<dyn Files>,
-        id: ReplicaId,
-        config_hash: u64,
+        Owner { id, config_hash }: Owner,
         if_empty: IfEmpty,
+        entropy: Entropy,
     ) -> Result<Opened, StorageError> {
         let mode = Durability::Memory;
         let found = StateFile::find(&*files, mode, id, config_hash, if_empty)?;
@@ -35,7 +36,6 @@ impl MemoryStorage {
             return Err(StorageError::OrphanLog { path: files.path("") });
         }
         let last_incarnation = found.as_ref().map_or(0, |found| found.persisted().incarnation);
-        let entropy = host_entropy();
         let start = || {
             StateFile::begin_incarnation(
                 &*files,

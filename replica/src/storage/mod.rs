@@ -40,6 +40,8 @@ pub use disk::{HistoryRecord, ShortWrite};
 pub use error::StorageError;
 pub use machine_file::check_machine;
 pub use memory::MemoryStorage;
+#[cfg(feature = "simulation")]
+pub(crate) use process::PinnedLog;
 pub use process::{KernelLog, open as open_with_kernel_log};
 pub(crate) use reader::read_start_state;
 pub use reader::{Contents, read};
@@ -271,25 +273,62 @@ pub fn open(
     open_files(Arc::new(RealFiles::open(dir)?), mode, id, config_hash, if_empty)
 }
 
-/// Like [`open`], but only verifies the snapshot. Its bytes come from [`Storage::open_snapshot`], not from [`Opened::snapshot`].
-pub(crate) fn open_streaming(
-    dir: &Path,
-    kernel_logs: &Path,
-    mode: Durability,
-    id: ReplicaId,
-    config_hash: u64,
-    if_empty: IfEmpty,
-    (loss_window, acks_after_sync): (Duration, bool),
-) -> Result<Opened, StorageError> {
-    let (files, owner) = (Arc::new(RealFiles::open(dir)?), Owner { id, config_hash });
-    let options = Options { streams_snapshot: true, ..Options::new(mode) };
-    match mode {
-        Durability::Memory => MemoryStorage::open(files, id, config_hash, if_empty),
-        Durability::Disk => Ok(disk::open(files, owner, if_empty, options)?.0),
-        Durability::Process => {
-            let options = Options { loss_window, acks_after_sync, ..options };
-            Ok(process::open_files(files, process::pin_path(dir, kernel_logs), owner, if_empty, options)?.0)
+/// How a node opens its data directory.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct Settings {
+    pub mode: Durability,
+    pub id: ReplicaId,
+    pub config_hash: u64,
+    pub if_empty: IfEmpty,
+    pub loss_window: Duration,
+    pub acks_after_sync: bool,
+}
+
+impl Settings {
+    /// With these options, the storage only verifies the snapshot. Its bytes come from
+    /// [`Storage::open_snapshot`], not from [`Opened::snapshot`].
+    fn options(self) -> Options {
+        let options = Options { streams_snapshot: true, ..Options::new(self.mode) };
+        match self.mode {
+            Durability::Process => {
+                Options { loss_window: self.loss_window, acks_after_sync: self.acks_after_sync, ..options }
+            }
+            _ => options,
         }
+    }
+
+    fn open_with(
+        self,
+        files: Arc<dyn Files>,
+        pinned_log: &dyn process::PinnedLog,
+        options: Options,
+    ) -> Result<(Opened, Option<disk::Stepper>), StorageError> {
+        let Self { mode, id, config_hash, if_empty, .. } = self;
+        let owner = Owner { id, config_hash };
+        match mode {
+            Durability::Memory => Ok((MemoryStorage::open(files, owner, if_empty, options.entropy)?, None)),
+            Durability::Disk => disk::open(files, owner, if_empty, options),
+            Durability::Process => process::open_files(files, pinned_log, owner, if_empty, options),
+        }
+    }
+
+    /// Opens the storage, whose pinned log is in the directory `kernel_logs`.
+    pub fn open(self, files: Arc<dyn Files>, kernel_logs: &Path) -> Result<Opened, StorageError> {
+        let pinned_log = process::pin_path(&files.path(""), kernel_logs);
+        Ok(self.open_with(files, &pinned_log, self.options())?.0)
+    }
+
+    /// Like [`Self::open`], but with small segments, and with a stepper instead of background threads.
+    #[cfg(feature = "simulation")]
+    pub fn open_simulated(
+        self,
+        files: Arc<dyn Files>,
+        pinned_log: &dyn PinnedLog,
+        entropy: crate::core::identity::Entropy,
+        plants: crate::core::plant::PlantedBugs,
+    ) -> Result<(Opened, Option<disk::Stepper>), StorageError> {
+        let options = Options { stepped: true, segment_bytes_max: 2048, entropy, plants, ..self.options() };
+        self.open_with(files, pinned_log, options)
     }
 }
 
@@ -316,7 +355,9 @@ pub fn open_files(
     if_empty: impl Into<IfEmpty>,
 ) -> Result<Opened, StorageError> {
     match mode {
-        Durability::Memory => MemoryStorage::open(files, id, config_hash, if_empty.into()),
+        Durability::Memory => {
+            MemoryStorage::open(files, Owner { id, config_hash }, if_empty.into(), state_file::host_entropy())
+        }
         Durability::Disk => disk::open(files, Owner { id, config_hash }, if_empty.into(), Options::new(mode))
             .map(|(opened, _)| opened),
         Durability::Process => Err(StorageError::Unsupported(mode)),
@@ -335,33 +376,6 @@ pub fn open_stepped(
     let options = Options { stepped: true, segment_bytes_max, ..Options::new(Durability::Disk) };
     disk::open(files, Owner { id, config_hash }, if_empty.into(), options)
         .map(|(opened, stepper)| (opened, stepper.expect("the storage is stepped")))
-}
-
-/// Like [`open_stepped`], but for durability `disk` or `process`. `entropy` supplies a simulated wall-clock
-/// time and random number.
-#[cfg(feature = "simulation")]
-pub(crate) fn open_simulated(
-    files: files::SimFiles,
-    mode: Durability,
-    config: &ReplicaConfig,
-    if_empty: IfEmpty,
-    entropy: crate::core::identity::Entropy,
-) -> Result<(Opened, disk::Stepper), StorageError> {
-    let (files, owner) = (Arc::new(files), Owner { id: config.me, config_hash: config.config_hash });
-    // Disable the loss window, because it is measured in real time and would make the simulation nondeterministic.
-    let options = Options {
-        stepped: true,
-        segment_bytes_max: 2048,
-        loss_window: Duration::MAX,
-        acks_after_sync: true,
-        entropy,
-        ..Options::new(mode)
-    };
-    let (opened, stepper) = match mode {
-        Durability::Process => process::open_files(files, "/dev/null/log".into(), owner, if_empty, options)?,
-        _ => disk::open(files, owner, if_empty, options)?,
-    };
-    Ok((opened, stepper.expect("the storage is stepped")))
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@
 //! A power loss destroys the unsynced end of the log. The replica keeps the rest and recovers from the others
 //! (D10), unless it was acknowledging only synced ops (D19). A clean shutdown syncs everything, so a reboot after it loses nothing.
 
-use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -102,8 +101,7 @@ impl KernelLog {
     /// drain its log and stop the storage.
     pub(crate) fn close(mut self) -> Result<(), StorageError> {
         for name in self.files.list().map_err(StorageError::io("listing", self.dir.clone()))? {
-            let path = self.dir.join(name);
-            File::open(&path).and_then(|file| file.sync_all()).map_err(StorageError::io("syncing", path))?;
+            self.files.sync_file(&name).map_err(StorageError::io("syncing", self.dir.join(name)))?;
         }
         self.files.sync_dir().map_err(StorageError::io("syncing", self.dir.clone()))?;
         (self.shutdown.in_kernel, self.shutdown.synced) = (false, true);
@@ -111,6 +109,32 @@ impl KernelLog {
         // This can fail after privileges were dropped. The next start then removes the pin.
         let _ = remove(&self.path);
         Ok(())
+    }
+}
+
+/// The kernel log that the previous process has left.
+pub(crate) trait PinnedLog {
+    fn path(&self) -> &Path;
+
+    /// Returns the entries of `view` after `end`, or `None` if some may be lost.
+    fn entries_after(&self, end: OpNumber, view: View) -> Result<Option<Vec<LogEntry>>, StorageError>;
+}
+
+impl PinnedLog for PathBuf {
+    fn path(&self) -> &Path {
+        self
+    }
+
+    fn entries_after(&self, end: OpNumber, view: View) -> Result<Option<Vec<LogEntry>>, StorageError> {
+        let mut logged = Vec::new();
+        let mut collect = |event: Event<'_>| {
+            if let Event::Logged { view, first, last, payload } = event {
+                logged.push(LogEntry { view, first, last, payload: Bytes::copy_from_slice(payload) });
+            }
+        };
+        let is_complete =
+            pinned_log::take(self, end, view, &mut collect).map_err(|e| pinned_log_error(self, e))?;
+        Ok(is_complete.then_some(logged))
     }
 }
 
@@ -138,14 +162,13 @@ pub fn open(
     if_empty: impl Into<IfEmpty>,
 ) -> Result<Opened, StorageError> {
     let (files, options) = (Arc::new(RealFiles::open(dir)?), Options::new(Durability::Process));
-    open_files(files, pin_path(dir, logs), Owner { id, config_hash }, if_empty.into(), options)
+    open_files(files, &pin_path(dir, logs), Owner { id, config_hash }, if_empty.into(), options)
         .map(|(opened, _)| opened)
 }
 
-/// Opens a directory whose pinned log is at `path`.
 pub(super) fn open_files(
     files: Arc<dyn Files>,
-    path: PathBuf,
+    pinned_log: &dyn PinnedLog,
     owner: Owner,
     if_empty: IfEmpty,
     options: Options,
@@ -158,7 +181,7 @@ pub(super) fn open_files(
     let (mut opened, stepper) =
         disk::open(Arc::clone(&files), owner, if_empty, Options { lost_power, ..options })?;
     let end = last_op(opened.snapshot.as_ref(), &opened.log);
-    match read_tail(&*files, &path, end, opened.persisted.last_normal_view)? {
+    match read_tail(&*files, pinned_log, end, opened.persisted.last_normal_view)? {
         // The metadata (`past`) marks the WAL as damaged. Ignore the pinned log, because its entries may
         // belong to a later view than the end of that WAL.
         Some(_) if opened.past.needs_recovery() => {}
@@ -190,31 +213,25 @@ pub(super) fn open_files(
     let shutdown = ShutdownRecord { boot: mount.boot, in_kernel: false, synced: false };
     shutdown.write(&*files)?;
     // The old pin is drained. If it cannot be removed, creating the new one reports the error.
+    let path = pinned_log.path().to_owned();
     let _ = remove(&path);
     opened.kernel_log = Some(KernelLog { files, dir, path, shutdown });
     Ok((opened, stepper))
 }
 
-/// Returns the acknowledged entries after `end` that only the pinned log at `path` holds, or `None` if they may be lost.
+/// Returns the acknowledged entries after `end` that only the pinned log holds, or `None` if they may be lost.
 pub(super) fn read_tail(
     files: &dyn Files,
-    path: &Path,
+    pinned_log: &dyn PinnedLog,
     end: OpNumber,
     view: View,
 ) -> Result<Option<Vec<LogEntry>>, StorageError> {
-    let shutdown = match checked::read::<ShutdownRecord>(files, FILE, SCHEMA)? {
-        Some(shutdown) if !shutdown.lost_page_cache(files)? => shutdown,
-        _ => return Ok(None),
-    };
-    let mut logged = Vec::new();
-    let mut collect = |event: Event<'_>| {
-        if let Event::Logged { view, first, last, payload } = event {
-            logged.push(LogEntry { view, first, last, payload: Bytes::copy_from_slice(payload) });
-        }
-    };
-    let is_complete = !shutdown.in_kernel
-        || pinned_log::take(path, end, view, &mut collect).map_err(|e| pinned_log_error(path, e))?;
-    Ok(is_complete.then_some(logged))
+    match checked::read::<ShutdownRecord>(files, FILE, SCHEMA)? {
+        Some(shutdown) if shutdown.lost_page_cache(files)? => Ok(None),
+        Some(shutdown) if shutdown.in_kernel => pinned_log.entries_after(end, view),
+        Some(_) => Ok(Some(Vec::new())),
+        None => Ok(None),
+    }
 }
 
 pub(super) fn last_op(snapshot: Option<&(OpNumber, Bytes)>, log: &[LogEntry]) -> OpNumber {

@@ -27,13 +27,6 @@ pub fn leader_of(view: View, members: usize) -> ReplicaId {
     ReplicaId((view.0 % rotation as u64) as u8)
 }
 
-/// Returns whether `view` is at most `ahead_max` views after `own`. It allows for the jump to version 2,
-/// which a new member in view 0 has missed.
-pub(super) fn is_reachable(view: View, own: View, ahead_max: u64) -> bool {
-    let base = if version_of(view) > version_of(own) { RECONFIGURABLE } else { own };
-    view.0 <= base.0.saturating_add(ahead_max)
-}
-
 /// Builds a vote. Release 0.1.0 knows only the form without the set of voters.
 pub(crate) fn vote_message(view: View, vote: Vote, voters: Voters) -> PeerMessage {
     match version_of(view) {

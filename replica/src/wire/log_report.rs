@@ -93,6 +93,13 @@ impl LogReports {
             || self.configurations().all(intersects_quorums)
     }
 
+    /// Whether `voting` can elect a leader: they are a quorum according to their best log, which holds `committed`.
+    pub(crate) fn can_elect(&self, voting: ReplicaSet, committed: Position) -> bool {
+        let logs = self.reports().filter_map(|(member, log)| voting.contains(member).then_some(log));
+        logs.max_by_key(LogReport::position)
+            .is_some_and(|best| best.position().covers(committed) && best.voters.is_quorum(voting))
+    }
+
     pub(crate) fn is_quorum(&self, members: ReplicaSet) -> bool {
         self.configurations().all(|configuration| configuration.is_quorum(members))
     }

@@ -321,6 +321,7 @@ impl Remote {
                                 continue;
                             }
                         }
+                        _ if !group.may_send_to(session.target()) => {}
                         _ => {
                             let target = group.members()[session.target()];
                             for packet in session.packets() {

@@ -1,5 +1,6 @@
 //! The lifecycle of the pods in `deploy/kubernetes.yaml`.
 
+mod copies;
 mod manifest;
 mod nat;
 mod pods;

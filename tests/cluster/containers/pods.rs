@@ -14,16 +14,16 @@ use tempfile::TempDir;
 use super::manifest;
 use crate::harness::*;
 
-/// A minimal container runtime. Its arguments are the host name and the command.
+/// A minimal container runtime. Its arguments are the host name, the volume and the command.
 const RUNTIME: &str = r#"
 echo "$1" > /proc/sys/kernel/hostname
 mount --bind -o ro root root
 for dir in usr lib lib64; do [ ! -e /$dir ] || mount --bind -o ro /$dir root/$dir; done
 mount -t proc proc root/proc
 mount -t sysfs -o ro sysfs root/sys
-mount --bind "$1" root/var/lib/electrode
-[ ! -e "$1.hosts" ] || mount --bind "$1.hosts" root/etc/hosts
-shift
+mount --bind "$2" root/var/lib/electrode
+[ ! -e "$2.hosts" ] || mount --bind "$2.hosts" root/etc/hosts
+shift 2
 exec unshare --root=root --wd=/etc/electrode "$@"
 "#;
 
@@ -111,9 +111,10 @@ impl Testbed {
         fs::rename(self.path("hosts"), self.path("root/etc/hosts")).unwrap();
     }
 
-    /// Gives a pod these DNS records from its next start on, whatever [`Self::set_dns_records`] has set.
-    pub fn set_cached_dns_records(&self, id: usize, records: &[(usize, usize)]) {
-        self.write(&format!("electrode-{id}.hosts"), &self.hosts_file(records));
+    /// Gives the pod with this volume its own DNS records, whatever [`Self::set_dns_records`] has set. The first call must
+    /// precede the pod's start.
+    pub fn set_own_dns_records(&self, volume: &str, records: &[(usize, usize)]) {
+        self.write(&format!("{volume}.hosts"), &self.hosts_file(records));
     }
 
     /// Sends all lookups to a name server that never responds, for as long as the result exists.
@@ -158,14 +159,18 @@ impl Testbed {
     }
 
     pub fn start(&self, id: usize, host: usize) -> Pod<'_> {
+        self.start_with_volume(id, host, &format!("electrode-{id}"))
+    }
+
+    pub fn start_with_volume(&self, id: usize, host: usize, volume: &str) -> Pod<'_> {
         let (name, host) = (format!("electrode-{id}"), self.fabric.host(host));
-        fs::create_dir_all(self.path(&name).join("lost+found")).unwrap();
-        chown_to_fs_group(&self.path(&name), 0o2775);
-        let log = self.path(&format!("{name}.{}.log", self.next_serial()));
+        fs::create_dir_all(self.path(volume).join("lost+found")).unwrap();
+        chown_to_fs_group(&self.path(volume), 0o2775);
+        let log = self.path(&format!("{volume}.{}.log", self.next_serial()));
         let mut command = host.netns().command("unshare");
         // File capabilities clear the parent-death signal. An outer PID namespace ends the pod if the test is killed.
         command.args(["--pid", "--kill-child", "unshare", "--pid", "--fork", "--mount", "--uts"]);
-        self.add_program(command.args(["sh", "-ec", RUNTIME, "sh", &name]));
+        self.add_program(command.args(["sh", "-ec", RUNTIME, "sh", &name, volume]));
         let file = File::create(&log).unwrap();
         command
             .args(manifest::args())
@@ -175,6 +180,12 @@ impl Testbed {
         let runtime = KillOnDrop(command.spawn().unwrap());
         let pid = wait_for("the container", || children(children(runtime.0.id()).pop()?).pop());
         Pod { testbed: self, host, runtime, pid, log }
+    }
+
+    /// Adds or deletes (`action`) a route that drops the packets from one host to another.
+    pub fn blackhole(&self, action: &str, from: usize, to: usize) {
+        let to = self.fabric.host(to).addr().to_string();
+        succeed(self.fabric.host(from).netns().command("ip").args(["route", action, "blackhole", &to]));
     }
 
     /// Starts a new group on the first three hosts, and writes to it.
@@ -227,6 +238,10 @@ impl Pod<'_> {
         let metrics = self.get(("/metrics", manifest::port("metrics")));
         let lines = metrics.lines().filter(|line| line.contains(&format!("\"{label}\"")));
         lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64).sum()
+    }
+
+    pub fn safe_to_stop(&self) -> String {
+        self.get(("/safe-to-stop", manifest::port("metrics")))
     }
 
     pub fn await_ready(&self) {

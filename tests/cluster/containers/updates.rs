@@ -1,29 +1,29 @@
 //! Rolling updates and administration while DNS is outdated or silent, or a path is broken.
 
-use super::manifest;
 use super::pods::{Pod, Testbed};
 use crate::harness::*;
 
 #[test]
-fn rolling_update_needs_no_current_dns_record_of_a_peer() {
+fn rolling_update_waits_for_dns_and_keeps_the_quorum() {
     require_root!();
     let testbed = Testbed::without_capabilities();
+    let mut records = [(0, 0), (1, 1), (2, 2)];
+    let publish = |id: usize, records: &[_]| testbed.set_own_dns_records(&format!("electrode-{id}"), records);
+    (0..3).for_each(|id| publish(id, &records));
     let mut pods = testbed.bootstrap().map(Some);
     for id in [2, 1, 0] {
+        let [early, late] = [1, 2].map(|offset| (id + offset) % 3);
+        wait_until("permission to stop", || pods[id].as_ref().unwrap().safe_to_stop().contains(" 200 "));
         pods[id].take().unwrap().terminate();
-        // Each pod learns its own new address from DNS, and never that of another.
-        testbed.set_cached_dns_records(
-            id,
-            &[0, 1, 2].map(|other| (other, if other == id { id + 3 } else { other })),
-        );
-        pods[id].insert(testbed.start(id, id + 3)).await_ready();
-        // Both others must be able to go on with the new pod alone.
-        for pod in pods.iter().flatten() {
-            pod.assert_serves();
-            wait_until("permission to stop", || {
-                pod.get(("/safe-to-stop", manifest::port("metrics"))).contains(" 200 ")
-            });
-        }
+        records[id].1 += 3;
+        [id, early].into_iter().for_each(|id| publish(id, &records));
+        pods[id] = Some(testbed.start(id, id + 3));
+        let pod = |id: usize| pods[id].as_ref().unwrap();
+        pod(id).await_not_ready(&format!("no contact with replica {late}"));
+        assert!(!pod(early).safe_to_stop().contains(" 200 "), "the other two do not reach each other");
+        assert_eq!(pod(early).redis().call(&["GET", "key"]), "value");
+        publish(late, &records);
+        [id, early, late].into_iter().for_each(|id| pod(id).assert_serves());
     }
     let [first, second, third] = pods.map(Option::unwrap);
     assert!(first.exec("client status").contains(&testbed.fabric.host(5).addr().to_string()));
@@ -59,19 +59,13 @@ fn voters_without_a_path_between_them_are_not_ready() {
     let testbed = Testbed::without_capabilities();
     let pods = testbed.bootstrap();
     pods[0].exec("transfer-leader 0");
-    let route = |action| {
-        let other = testbed.fabric.host(2).addr().to_string();
-        succeed(testbed.fabric.host(1).netns().command("ip").args(["route", action, "blackhole", &other]));
-    };
-    route("add");
+    testbed.blackhole("add", 1, 2);
     pods[1].await_not_ready("no contact with replica 2");
     pods[2].await_not_ready("no contact with replica 1");
     wait_until("the reason against stopping the leader", || {
-        pods[0]
-            .get(("/safe-to-stop", manifest::port("metrics")))
-            .contains("replica 1 has no contact with replica 2")
+        pods[0].safe_to_stop().contains("replica 1 has no contact with replica 2")
     });
     pods[0].assert_serves();
-    route("del");
+    testbed.blackhole("del", 1, 2);
     pods.iter().for_each(Pod::await_ready);
 }

@@ -48,6 +48,29 @@ fn minority_survives_kill_power_loss_and_disk_loss() {
 }
 
 #[test]
+fn replacement_joins_after_thousands_of_others() {
+    for mut testbed in testbeds(&[Disk]) {
+        testbed.kill(ALL);
+        for id in ALL {
+            let path = testbed.data(*id).join("replica.json");
+            let text: String = fs::read_to_string(&path).unwrap().split_whitespace().collect();
+            let file: serde_json::Value = serde_json::from_str(&text).unwrap();
+            let view = file["state"]["view"].as_u64().unwrap();
+            // Each replacement skips 2^20 views. The checksum depends on the order of the fields.
+            let later = view.max(1 << 40) + (10_000 << 20);
+            let state = text.split_once(r#""state":"#).unwrap().1.split_once(r#","crc32c""#).unwrap().0;
+            let state = state.replace(&format!(r#""view":{view},"#), &format!(r#""view":{later},"#));
+            let (schema, checksum) = (&file["schema"], crc32c::crc32c(state.as_bytes()));
+            fs::write(path, format!(r#"{{"schema":{schema},"state":{state},"crc32c":{checksum}}}"#)).unwrap();
+        }
+        testbed.start(ALL, &[]);
+        testbed.write(5);
+        testbed.wipe_and_replace(&[2]);
+        testbed.assert_no_data_loss();
+    }
+}
+
+#[test]
 fn memory_mode_stops_after_losing_majority() {
     for (fault, mut testbed) in testbeds(&[Memory; 3]).enumerate() {
         [Testbed::kill, Testbed::power_cycle, Testbed::wipe_and_replace][fault](&mut testbed, &[0, 1]);

@@ -128,6 +128,12 @@ fn cut_of_idle_group_loses_nothing(backend: BackendChoice) {
     let (mut testbed, caller) = start_group(backend);
     caller.write_during(|| caller.await_early_acks(&testbed));
     testbed.await_acks(ALL, AckMode::AfterSync);
+    // Each of these reads finds the lease expired, and so needs an op. That is no load.
+    let mut reader = testbed.client(TIMEOUT);
+    for _ in 0..4 {
+        std::thread::sleep(Duration::from_millis(400));
+        reader.get(b"key").unwrap();
+    }
     testbed.power_cycle(ALL);
     testbed.start(ALL, &[]);
     caller.assert_nothing_lost(&mut testbed);
@@ -193,24 +199,74 @@ fn cut_under_load_keeps_synced_writes_and_recovers_automatically(backend: Backen
     all_at_once(backend, true);
 }
 
-fn rolling_restart_keeps_early_acks(backend: BackendChoice) {
+fn clean_stop_is_no_worse_than_a_crash(backend: BackendChoice) {
     let (mut testbed, caller) = start_group(backend);
-    // A follower stops first, and then the leader.
-    for position in [1, 0] {
-        let (id, others) = caller.write_during(|| {
-            let mut members = caller.await_early_acks(&testbed).to_vec();
-            let id = members.remove(position);
-            testbed.stop_gracefully(id);
-            caller.await_writes(20);
-            (id, members)
-        });
-        // Early acks also continue briefly after a crash. Only after a clean stop do they resume after a pause.
-        testbed.await_acks(&others, AckMode::AfterSync);
-        caller.write_during(|| testbed.await_acks(&others, AckMode::Early));
-        testbed.start(&[id], &[]);
-        testbed.succeed(id, &["client", "status", "--wait", "safe"]);
-    }
+    caller.write_during(|| {
+        let [leader, follower, absent] = caller.await_early_acks(&testbed);
+        testbed.stop_gracefully(absent);
+        testbed.await_acks(&[leader, follower], AckMode::AfterSync);
+        caller.await_writes(50);
+        testbed.power_cycle(&[follower]);
+        testbed.start(&[follower], &[]);
+        caller.await_writes(5);
+    });
     caller.assert_nothing_lost(&mut testbed);
+}
+
+#[test]
+fn automatic_recovery_survives_the_kill_of_its_coordinator() {
+    require_root!();
+    let mut testbed =
+        Testbed::on_virtual_hosts(Process, BackendChoice::Udp, |group| group.set_auto_recover(true));
+    let caller = Caller::new(&testbed);
+    caller.write_during(|| {
+        caller.await_early_acks(&testbed);
+        testbed.power_cycle(ALL);
+    });
+    testbed.start(ALL, &[]);
+    let coordinator = wait_for("the report", || {
+        (0..3).find(|id| testbed.has_logged(*id, "recovers the group automatically"))
+    });
+    testbed.kill(&[coordinator]);
+    testbed.start(&[coordinator], &[]);
+    testbed.write(5);
+    testbed.assert_no_data_loss();
+}
+
+#[test]
+fn learner_that_missed_a_recovery_does_not_keep_voters_from_restarting() {
+    require_root!();
+    let mut testbed =
+        Testbed::on_virtual_hosts(Process, BackendChoice::Udp, |group| group.set_auto_recover(true));
+    let (voters, learner) = (&[0, 1], &[2]);
+    wait_until("the demotion", || testbed.run(0, &["member", "remove", "2"]).status.success());
+    // The voters' disks stop before the last writes, which only the learner keeps.
+    let caller = Caller::new(&testbed);
+    caller.write_during(|| {
+        testbed.await_acks(voters, AckMode::Early);
+        testbed.copy_data_dirs(voters);
+        voters
+            .iter()
+            .for_each(|id| rustix::fs::syncfs(std::fs::File::open(testbed.data(*id)).unwrap()).unwrap());
+        caller.await_writes(50);
+        testbed.stop_gracefully(2);
+        testbed.power_cycle(voters);
+    });
+    testbed.restore_data_dirs(voters);
+    testbed.start(voters, &[]);
+    testbed.write(5);
+    testbed.start(learner, &[]);
+    testbed.await_log(2, "conflicting histories");
+    testbed.kill(learner);
+
+    voters.iter().for_each(|id| testbed.stop_gracefully(*id));
+    testbed.start(learner, &[]);
+    testbed.start(&[0], &[]);
+    testbed.await_log(0, "conflicting histories");
+    testbed.start(&[1], &[]);
+    testbed.write(5);
+    testbed.kill(learner);
+    testbed.assert_no_data_loss();
 }
 
 over_both_backends!(cuts_starting_with_leader_lose_nothing);
@@ -219,4 +275,4 @@ over_both_backends!(cut_of_idle_group_loses_nothing);
 over_both_backends!(cut_of_all_followers_loses_nothing);
 over_both_backends!(cut_under_load_keeps_synced_writes_and_awaits_operator);
 over_both_backends!(cut_under_load_keeps_synced_writes_and_recovers_automatically);
-over_both_backends!(rolling_restart_keeps_early_acks, ignore = "release tier");
+over_both_backends!(clean_stop_is_no_worse_than_a_crash);

@@ -148,10 +148,17 @@ impl Testbed {
 
     /// Takes a snapshot of a data directory, whether or not its replica is running.
     pub fn copy_data_dir(&self, id: usize) {
-        let pid = self.replicas.get(&id).map(ReplicaProcess::pid);
-        pid.into_iter().for_each(pause);
-        succeed(Command::new("cp").arg("-a").args([self.data(id), self.data(id).with_extension("copy")]));
-        pid.into_iter().for_each(|pid| signal(pid, libc::SIGCONT));
+        self.copy_data_dirs(&[id]);
+    }
+
+    /// Takes snapshots of the same moment.
+    pub fn copy_data_dirs(&self, ids: &[usize]) {
+        let pids = || ids.iter().filter_map(|id| self.replicas.get(id)).map(ReplicaProcess::pid);
+        pids().for_each(pause);
+        for data in ids.iter().map(|id| self.data(*id)) {
+            succeed(Command::new("cp").arg("-a").args([&data, &data.with_extension("copy")]));
+        }
+        pids().for_each(|pid| signal(pid, libc::SIGCONT));
     }
 
     pub fn restore_data_dirs(&self, ids: &[usize]) {

@@ -1,13 +1,12 @@
 //! Disaster recovery: exchanges the messages of a [`Coordinator`] with the members.
 
 use std::io;
-use std::time::Instant;
 
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::{Membership, POLL_INTERVAL, RESPONSE_TIMEOUT};
+use crate::ambient;
 use crate::client::session::random_id;
-use crate::client::socket::{ignore_transient, receive};
 use crate::core::identity::{Coordinator, Recovery, RecoveryError};
 
 impl Membership {
@@ -22,11 +21,21 @@ impl Membership {
     /// Nothing has changed, except after [`RecoveryError::TimedOut`] and [`RecoveryError::Io`]. The call can be repeated.
     #[doc(alias = "disaster recovery")]
     pub fn recover(&mut self, without_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
+        let mut coordinator = self.collect_logs()?;
+        let recovery = coordinator.plan(without_missing)?;
+        if recovery.is_some() && !self.dry_run {
+            self.resume_group(&mut coordinator)?;
+        }
+        Ok(recovery)
+    }
+
+    /// Returns a coordinator that has the reports of all running members.
+    pub(crate) fn collect_logs(&mut self) -> Result<Coordinator, RecoveryError> {
         let members = self.list()?;
         let mut coordinator = Coordinator::new(members.len(), random_id());
-        let start = Instant::now();
+        let start = ambient::now();
         while !self.group.active().difference(coordinator.responders()).is_empty()
-            && start.elapsed() < RESPONSE_TIMEOUT
+            && ambient::elapsed(start) < RESPONSE_TIMEOUT
         {
             self.exchange(&mut coordinator)?;
         }
@@ -37,17 +46,19 @@ impl Membership {
             .iter()
             .filter(|id| members.get(id.index()).is_some_and(|member| member.answers));
         let outdated = running.collect::<ReplicaSet>().difference(coordinator.responders());
-        if !outdated.is_empty() {
-            return Err(RecoveryError::Outdated(outdated));
-        }
-        let (recovery, start) = (coordinator.plan(without_missing)?, Instant::now());
-        while recovery.is_some() && !self.dry_run && !coordinator.is_done() {
-            if start.elapsed() >= self.timeout {
+        if outdated.is_empty() { Ok(coordinator) } else { Err(RecoveryError::Outdated(outdated)) }
+    }
+
+    /// Carries out the coordinator's plan.
+    pub(crate) fn resume_group(&self, coordinator: &mut Coordinator) -> Result<(), RecoveryError> {
+        let start = ambient::now();
+        while !coordinator.is_done() {
+            if ambient::elapsed(start) >= self.timeout {
                 return Err(RecoveryError::TimedOut);
             }
-            self.exchange(&mut coordinator)?;
+            self.exchange(coordinator)?;
         }
-        Ok(recovery)
+        Ok(())
     }
 
     /// Sends one request to each member and collects responses for one poll interval.
@@ -56,11 +67,11 @@ impl Membership {
         for (member, address) in (0..).map(ReplicaId).zip(self.group.members()) {
             self.group.encode_payload(&coordinator.request(member), &mut packet);
             // Send to removed members too, because the chosen log may not contain their removal.
-            ignore_transient(self.socket.send_to(&packet, address))?;
+            self.socket.send_datagram(&packet, *address)?;
         }
-        let end = Instant::now() + POLL_INTERVAL;
-        while Instant::now() < end {
-            let Some(length) = receive(&self.socket, &mut buffer, end)? else { continue };
+        let end = ambient::now() + POLL_INTERVAL;
+        while ambient::now() < end {
+            let Some((length, _)) = self.socket.receive_from(&mut buffer, end)? else { continue };
             if let Ok((_, payload)) = electrode::wire::parse(self.group.decrypt(&mut buffer[..length])) {
                 coordinator.on_response(payload);
             }

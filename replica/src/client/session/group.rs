@@ -48,6 +48,8 @@ pub struct Group {
     paths: Arc<Mutex<Paths>>,
     /// The mask of the members that are known to be removed for good.
     removed: Arc<AtomicU32>,
+    /// The mask of the members that must get no request.
+    barred: Arc<AtomicU32>,
 }
 
 /// The error for a command that exceeds the group's size limit.
@@ -87,6 +89,7 @@ impl Group {
             sweeps: Arc::default(),
             paths: Arc::default(),
             removed: Arc::default(),
+            barred: Arc::default(),
         }
     }
 
@@ -177,6 +180,17 @@ impl Group {
 
     pub(crate) fn mark_removed(&self, members: ReplicaSet) {
         self.removed.fetch_or(members.mask(), Ordering::Relaxed);
+    }
+
+    /// Returns whether a request may be sent to `member`. A client that runs inside a replica's process may send
+    /// only to the members that have admitted that replica, which keeps a copy of a replica from writing into the
+    /// original group. Treat any other request as lost.
+    pub fn may_send_to(&self, member: usize) -> bool {
+        self.barred.load(Ordering::Relaxed).checked_shr(member as u32).is_none_or(|barred| barred & 1 == 0)
+    }
+
+    pub(crate) fn restrict_requests(&self, allowed: ReplicaSet) {
+        self.barred.store(!allowed.mask(), Ordering::Relaxed);
     }
 
     /// Returns the number of initial voters, which have the lowest indexes.

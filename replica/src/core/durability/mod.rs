@@ -90,7 +90,7 @@ impl Syncs {
         switch_at.unwrap_or(NEVER).min(self.poll_at.unwrap_or(NEVER)).min(recovery_at.unwrap_or(NEVER))
     }
 
-    /// Records that the leader has sent a batch on behalf of clients.
+    /// Records that the leader has sent a batch of writes.
     pub fn on_load(&mut self, ctx: &Context) {
         if self.is_adaptive {
             self.batches = if ctx.now < self.idle_at { BUSY_BATCHES.min(self.batches + 1) } else { 1 };
@@ -138,9 +138,9 @@ impl Syncs {
         if !self.is_busy(ctx) || self.early_until > 0 && pause.contains(&ctx.now) {
             return;
         }
-        let intact_until = |voter| match peers[voter].sync_report() {
-            report if report.has_stopped || voter == ctx.config.me => NEVER,
-            report => report.received_at.map_or(0, |at| at + timeout),
+        let intact_until = |voter| match voter == ctx.config.me {
+            true => NEVER,
+            false => peers[voter].sync_report().received_at.map_or(0, |at| at + timeout),
         };
         let mut deadlines: Vec<_> = voters.voters().iter().map(intact_until).collect();
         deadlines.sort_unstable();
@@ -216,11 +216,6 @@ impl<M: StateMachine> Replica<M> {
             syncs.poll_followers(ctx, state, peers);
         }
         self.commit_as_leader();
-    }
-
-    /// Returns the message that keeps the other members from treating a clean shutdown as a failure.
-    pub(crate) fn stop_announcement(&self) -> Option<PeerMessage> {
-        (self.adapts_syncs() && !self.state.meta().needs_recovery()).then_some(PeerMessage::Stopped)
     }
 
     /// Whether the log holds everything that this member has synced, and another power loss would take no

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::VIEW_JUMP_AFTER_LOSS;
-use crate::core::{LogReport, LogState};
+use crate::core::{LogReport, LogReports, LogState};
 use crate::wire::compat::RECONFIGURABLE;
 use crate::wire::history::Timeline;
 use crate::wire::identity::{Identity, Phase};
@@ -285,8 +285,7 @@ fn can_elect(statuses: &[&RecoveryStatus]) -> bool {
             && log.state == LogState::Intact
             && (log.voters.has(*member) || *view >= RECONFIGURABLE)
     });
-    voting.clone().map(|identity| identity.log).max_by_key(LogReport::position).is_some_and(|best| {
-        best.position().covers(newest.history.committed)
-            && best.voters.is_quorum(voting.map(|identity| identity.member).collect())
-    })
+    let mut logs = LogReports::default();
+    voting.for_each(|identity| logs.add(identity.member, identity.log));
+    logs.can_elect(logs.reported(), newest.history.committed)
 }

@@ -18,10 +18,10 @@ use electrode::abi::MEMBERS_MAX;
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::verdict::{self, Verdict};
+use super::vote::Report;
 use crate::core::plant::PlantedBug;
 use crate::core::{
-    Context, Fatal, Intent, LogState, NEVER, Replica, ReplicaEvent, Role, ViewChangeReason, Warning,
-    is_replacement,
+    Context, Fatal, LogState, NEVER, Replica, ReplicaEvent, Role, ViewChangeReason, Warning, is_replacement,
 };
 use crate::machine::StateMachine;
 use crate::wire::compat::RECONFIGURABLE;
@@ -37,7 +37,7 @@ const BEST_LOG_WAIT: u64 = 6;
 #[derive(Debug)]
 pub struct Exchange {
     /// Whether the log was known to be incomplete at any time during this incarnation.
-    was_incomplete: bool,
+    pub(super) was_incomplete: bool,
     /// The ID of the last timeline in which the operator's `recover` allowed this incarnation to vote. Each
     /// `recover` starts a new timeline, which is a branch of the log's history.
     pub(super) resumed_timeline: u64,
@@ -277,11 +277,15 @@ impl<M: StateMachine> Replica<M> {
                         now: incarnation,
                     },
                 );
-                self.on_conflict(&own, theirs);
+                // A peer without a cluster ID may have caught up from a member of this group that has lost its own
+                // directory. If it belongs to another group, its ID will soon show that.
+                if own.phase < Phase::Serving || own.cluster_id == 0 || theirs.cluster_id != 0 {
+                    self.on_conflict(&own, theirs);
+                }
             }
             (Verdict::Fenced, _) => state.stop(ctx, Fatal::TurnedAway { by: from, reason: Refusal::FENCED }),
             (Verdict::Conflict, _) | (_, Verdict::Conflict) => {
-                self.withhold_vote(&own, theirs);
+                self.review_vote(Report::Conflict(theirs));
                 self.report_conflict(from);
                 self.on_conflict(&own, theirs);
             }
@@ -301,7 +305,7 @@ impl<M: StateMachine> Replica<M> {
         // Planted bug P15: a rolled-back data directory is accepted as current.
         let bug = if is_replacement(self.ctx.config.born) { PlantedBug::P17 } else { PlantedBug::P15 };
         if let Some(expectation) = expectation.filter(|_| !self.ctx.planted(bug)) {
-            self.check_rollback(expectation);
+            self.review_vote(Report::Memory(expectation, theirs.timeline.number));
         }
         self.state.history_mut().merge(&theirs.history);
         let will_vote = theirs.log.state == LogState::Intact
@@ -315,41 +319,6 @@ impl<M: StateMachine> Replica<M> {
         }
         if self.state.is_normal() && view > self.state.view() {
             self.change_view_to(view, ViewChangeReason::Others);
-        }
-    }
-
-    /// Starts recovery if this replica's data directory is older than a peer remembers it (D7).
-    pub(in crate::core) fn check_rollback(&mut self, expectation: Expectation) {
-        let Self { ctx, state, exchange, .. } = self;
-        let Some(view) = verdict::rollback_view(ctx, state, expectation, exchange.was_incomplete) else {
-            return;
-        };
-        let last = ctx.config.incarnation.max(expectation.start.incarnation);
-        // The rollback is persisted before any peer admits this replica.
-        state.update_meta(ctx, |meta| meta.mark_rolled_back(last, view));
-        if !std::mem::replace(&mut exchange.was_incomplete, true) {
-            // Warn of the rollback. `life` is the incarnation that the peer remembers.
-            ctx.warn(Warning::Forgot { life: expectation.start.incarnation });
-            if state.is_normal() {
-                ctx.warn(Warning::ServedFromCopy);
-            }
-        }
-        self.freeze_for(Intent::Recover { view });
-    }
-
-    /// Keeps this replica from voting if it finds a conflicting history during startup. Its data directory
-    /// may be a restored copy, which must not win an election against the peer.
-    fn withhold_vote(&mut self, own: &Identity, theirs: &Identity) {
-        let is_decided = own.timeline.fences(theirs.member) && own.timeline.number > theirs.timeline.number;
-        if self.ctx.awaits_peers_until.is_none() || is_decided || theirs.log.last_op.0 == 0 {
-            return;
-        }
-        if theirs.phase == Phase::Serving {
-            // This replica will probably stop because of the conflict, so it only waits and leaves its data directory unchanged.
-            self.ctx.awaits_peers_until = Some(self.ctx.now + 3 * self.ctx.config.hello_max_ns);
-        } else if own.log.state != LogState::Incomplete || self.state.meta().lost_only_unsynced() {
-            self.state.update_meta(&mut self.ctx, |meta| meta.mark_log_incomplete());
-            self.freeze_for(Intent::Recover { view: own.view });
         }
     }
 

@@ -5,6 +5,7 @@
 //! | `bootstrap_probe` | decides whether an empty data directory means a new group or lost data |
 //! | `starts` | assigns and records the incarnation and start ID of each process |
 //! | `verdict` | decides whether two data directories are compatible, as pure functions |
+//! | `vote` | decides whether this member's log may vote |
 //! | `exchange` | runs the handshake between two members, and acts on its verdicts |
 //! | `coordinator`, `timeline` | the operator's and the member's side of `recover` |
 
@@ -14,11 +15,13 @@ mod exchange;
 mod starts;
 mod timeline;
 mod verdict;
+mod vote;
 
 pub use bootstrap_probe::{BootstrapProbe, BootstrapProbeResult};
 pub use coordinator::{Coordinator, Recovery, RecoveryError};
 pub(super) use exchange::Exchange;
 pub use starts::{Entropy, Starts};
+pub(super) use vote::Report;
 
 /// How far the view number jumps after data loss, in order to skip any view in which the lost data directory
 /// may have voted. It is more views than a group can start in days of failed elections.

@@ -1,9 +1,10 @@
 //! A member's side of the operator's `recover` command, which restarts the group from its best log (D13).
 //! Each such recovery begins a new timeline, as in PostgreSQL.
 
-use electrode::types::{OpNumber, View};
+use electrode::types::View;
 
-use crate::core::{Action, Replica, ReplicaEvent, Role, ViewChangeReason};
+use super::vote::Report;
+use crate::core::{Action, Replica, Role, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::batch;
 use crate::wire::history::Timeline;
@@ -22,7 +23,7 @@ impl<M: StateMachine> Replica<M> {
             && self.ctx.config.durable
             && start_id == self.ctx.start_id
         {
-            self.resume_in(timeline);
+            self.review_vote(Report::Recovery(timeline));
         }
         let time_ms = |op| {
             let batch = self.state.log().get(op).and_then(|entry| batch::open(&entry.payload).ok());
@@ -41,32 +42,6 @@ impl<M: StateMachine> Replica<M> {
             committed_time_ms: time_ms(committed),
             removed: self.addresses().removed_by(self.state.last_op()).mask(),
             identity: self.identity(),
-        }
-    }
-
-    /// Resumes voting in a new timeline, even if the local log is incomplete. This is safe because no view of
-    /// that timeline starts without the log that the coordinator chose.
-    fn resume_in(&mut self, timeline: Timeline) {
-        let (current, log) = (*self.state.meta().timeline, self.log_report());
-        // The group may have resumed on its own since the coordinator made its plan.
-        let is_outdated = log.last_op > OpNumber(0) && log.view > timeline.start.view
-            || self.state.commit() > timeline.start.op;
-        if is_outdated
-            || timeline != current && timeline.number <= current.number
-            || !timeline.is_plausible(self.state.view())
-// Wait for the lease grant to expire: after a restart it is derived from the last normal view, which may change below (L12).
-|| !self.grant.has_expired(&self.ctx)
-|| matches!(self.state.role(), Role::Stopped | Role::Freezing)
-            || std::mem::replace(&mut self.exchange.resumed_timeline, timeline.id) == timeline.id
-        {
-            return;
-        }
-        if timeline != current {
-            self.enter_timeline(timeline);
-        }
-        self.ctx.report(ReplicaEvent::LossAccepted { last_op: timeline.start.op });
-        if !self.state.has_log() {
-            self.resume_voting(log);
         }
     }
 

@@ -1,9 +1,6 @@
 //! Decides whether two data directories are compatible (D18). Both members of a handshake evaluate this, each
 //! for itself and for the other.
 
-use electrode::types::View;
-
-use super::VIEW_JUMP_AFTER_LOSS;
 use crate::core::plant::PlantedBug;
 use crate::core::{Context, State};
 use crate::wire::identity::{Expectation, Identity};
@@ -105,43 +102,4 @@ pub fn has_legacy_fence(state: &State, peer: &Identity, known_storage_id: u32) -
 /// A group that has changed its voters outranks one that its initial voters have bootstrapped again.
 pub fn precedence(identity: &Identity) -> impl Ord + use<> {
     (identity.timeline.number, identity.log.voters.since, identity.history.committed, identity.start_id)
-}
-
-/// Detects a rollback: if this replica's data directory lacks state that a peer remembers, returns the view
-/// in which the replica has to recover (D7, D9).
-/// `was_incomplete` is true if this incarnation already knew that its log lacked ops.
-pub fn rollback_view(
-    ctx: &Context,
-    state: &State,
-    expectation: Expectation,
-    was_incomplete: bool,
-) -> Option<View> {
-    let (meta, start) = (state.meta(), expectation.start);
-    let knows_start = match meta.starts.contains(start.id) {
-        _ if start.id != 0 && start.view < meta.starts.recovered_view.max(meta.timeline.view) => true,
-        Some(true) if start.id == meta.starts.current() => return None,
-        Some(is_known) => is_known && start.view <= state.view(),
-        // A peer that never met this replica has no evidence of a rollback. A recovering replacement, which
-        // is recognised by its storage ID (`born`), still needs that peer's view.
-        None if start.incarnation == 0
-            && !(meta.needs_recovery() && crate::core::is_replacement(ctx.config.born)) =>
-        {
-            return None;
-        }
-        None => meta.has_incarnation(start.incarnation),
-    };
-    // A shorter log proves nothing if this replica has entered a later view, which may have truncated ops.
-    let must_hold_acked_ops =
-        ctx.config.durable && !was_incomplete && state.last_normal_view() <= expectation.view;
-    // The recovery view may be too low, if it came from a peer that was far behind.
-    let recovery_view = meta.recovery_view(View(0));
-    let is_outdated = recovery_view > View(0) && expectation.view > recovery_view;
-    // A power loss cannot take synced ops, so such a log is a copy from the same incarnation (D20).
-    let lacks_synced_ops = meta.lost_only_unsynced()
-        && (state.last_normal_view(), state.last_op()) < (expectation.synced.view, expectation.synced.op);
-    (!knows_start
-        || lacks_synced_ops
-        || must_hold_acked_ops && state.last_op() < expectation.held
-        || is_outdated)
-        .then(|| View(state.view().max(expectation.view).max(start.view).0 + VIEW_JUMP_AFTER_LOSS))
 }

@@ -120,7 +120,8 @@ impl<M: StateMachine> Replica<M> {
     /// Sends the queued ops, as far as the pipeline has room.
     pub(in crate::core) fn prepare_queued(&mut self, time_ms: u64) {
         self.pipeline.admit_backlog(&self.ctx, &self.state);
-        let serves_clients = self.pipeline.has_queued() || self.has_reads();
+        // The no-ops that reads need are no load, because a group that only reads must survive a power cut (D19).
+        let has_writes = self.pipeline.has_queued();
         if (self.reads.needs_op(self.ctx.now, &self.state) || self.sync_needs_op())
             && !self.pipeline.is_full(&self.ctx)
             && !self.pipeline.has_queued()
@@ -135,7 +136,7 @@ impl<M: StateMachine> Replica<M> {
         }
         while let Some(batch) = self.pipeline.take(&self.ctx, &self.state, &self.peers, time_ms) {
             self.prepare(batch.ops, batch.since, batch.payload);
-            if serves_clients {
+            if has_writes {
                 self.syncs.on_load(&self.ctx);
             }
         }

@@ -62,7 +62,11 @@ impl<M: StateMachine> Replica<M> {
 
     /// Accepts the encoded snapshot of the state after `op`.
     pub fn on_snapshot(&mut self, now: u64, op: OpNumber, bytes: Bytes) {
-        self.on_snapshot_stream(now, op, SnapshotStream::whole(&bytes));
+        self.ctx.advance(now);
+        // The checkpoint of a state machine on disk holds no state, so it is of no use to a receiver.
+        if !self.executor.waits_for_storage() {
+            self.donor.on_stream(now, op, SnapshotStream::whole(&bytes));
+        }
         if self.snapshot_trigger.pending.is_some_and(|(pending, _)| op >= pending) {
             self.ctx.push(Action::StoreSnapshot { op, bytes });
             self.on_snapshot_stored(op);

@@ -63,8 +63,6 @@ pub struct SyncReport {
     /// The member's view, and its last synced op.
     pub synced: Position,
     pub received_at: Option<u64>,
-    /// The member has synced its whole log and shut down.
-    pub has_stopped: bool,
 }
 
 /// What a peer has done since this replica took its current role.

@@ -18,7 +18,7 @@ pub(super) struct LogCopy {
 
 impl<M: StateMachine> Replica<M> {
     /// Takes the next step to copy the `log` that `donor` has just reported in `view`. Returns whether it is installed.
-    pub(super) fn copy_log(&mut self, donor: ReplicaId, view: View, log: LogReport) -> bool {
+    pub(in crate::core) fn copy_log(&mut self, donor: ReplicaId, view: View, log: LogReport) -> bool {
         let Self { ctx, state, recovery, .. } = self;
         let source = (donor, view, log.view);
         let Some(copy) = recovery.copy.as_mut().filter(|copy| copy.source == source) else {

@@ -77,19 +77,14 @@ fn acks_are_early_only_while_the_group_is_busy() {
 
 #[test]
 fn acks_are_early_only_with_a_spare_voter() {
-    for (voters, down, is_clean, expected) in [
-        (3, ids(&[2]), false, ids(&[])),
-        (3, ids(&[2]), true, ids(&[0, 1])),
-        (5, ids(&[4]), false, ids(&[0, 1, 2, 3])),
-        (5, ids(&[3, 4]), false, ids(&[])),
-    ] {
+    for (voters, down, expected) in
+        [(3, ids(&[2]), ids(&[])), (5, ids(&[4]), ids(&[0, 1, 2, 3])), (5, ids(&[3, 4]), ids(&[]))]
+    {
         let mut group = group(voters, &[], PlantedBugs::NONE);
         write_for(&mut group, 200);
         group.down = down;
-        if is_clean {
-            let message = group.replicas[2].stop_announcement().unwrap();
-            receive(group.leader(), 0, 2, message);
-        }
+        // A clean stop counts as a failure too.
+        down.iter().for_each(|member| receive(group.leader(), 0, member.0, PeerMessage::Stopped));
         assert_eq!(write_for(&mut group, 340), expected, "{voters} voters without {down:?}");
         group.down = ReplicaSet::EMPTY;
         assert_eq!(

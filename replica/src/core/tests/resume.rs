@@ -265,11 +265,12 @@ fn log_without_synced_ops_is_a_rollback() {
         let replica = &mut group.replicas[0];
         replica.state.update_meta(&mut replica.ctx, |meta| meta.record_incarnation(0, 1));
         let start = KnownStart { incarnation: 1, ..KnownStart::default() };
-        replica.check_rollback(Expectation {
+        let expectation = Expectation {
             start,
             synced: Position { view: View(4), op: op(synced) },
             ..Expectation::default()
-        });
+        };
+        replica.review_vote(crate::core::identity::Report::Memory(expectation, 0));
         assert_eq!(replica.has_synced_log(), is_power_loss);
     }
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::directories::{self, Directories, Directory, INITIAL_ID, Lifetime};
+use super::file_system::{RealFileSystem, copy_tree};
 use super::record::{self, Replay};
 use super::{Batch, DiskStateMachine, MachineError};
 use crate::machine::state_digest::StateDigest;
@@ -27,12 +28,13 @@ const DELETED_PER_OP: u64 = 16;
 const NOT_OPEN: &str = "the state machine is not open";
 
 type Open = dyn Fn(&Path) -> Result<Box<dyn DiskStateMachine>, MachineError> + Send + Sync;
+type Restore = dyn Fn(&Path, u32, &mut dyn Read) -> Result<(), MachineError> + Send + Sync;
 
 /// The state that all machines of one member share.
 struct Shared {
     name: &'static str,
     open: Box<Open>,
-    restore: fn(&Path, u32, &mut dyn Read) -> Result<(), MachineError>,
+    restore: Box<Restore>,
     directories: Arc<Directories>,
 }
 
@@ -84,12 +86,21 @@ impl OnDisk {
         lifetime: Lifetime,
         open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
     ) -> Factory<Self> {
-        let shared = Arc::new(Shared {
-            name: M::name(),
-            open: Box::new(move |dir| Ok(Box::new(open(dir)?))),
-            restore: M::restore,
-            directories: Directories::new(data_dir, lifetime),
-        });
+        Self::factory_in(
+            Directories::new(Arc::new(RealFileSystem), data_dir, lifetime),
+            open,
+            Box::new(M::restore),
+        )
+    }
+
+    /// Like [`Self::factory`], on any file system. `restore` takes the place of [`DiskStateMachine::restore`].
+    pub(crate) fn factory_in<M: DiskStateMachine>(
+        directories: Arc<Directories>,
+        open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
+        restore: Box<Restore>,
+    ) -> Factory<Self> {
+        let open = Box::new(move |dir: &Path| Ok(Box::new(open(dir)?) as _));
+        let shared = Arc::new(Shared { name: M::name(), open, restore, directories });
         Factory::new(move || Self {
             shared: Arc::clone(&shared),
             opened: None,
@@ -145,7 +156,7 @@ impl OnDisk {
         }
         let source = data_dir.join(directories::name(self.checkpoint_id));
         let failed = |error| format!("cannot copy {}: {error}", source.display()).into();
-        self.resume(self.directories().create(|copy| directories::copy_tree(&source, copy).map_err(failed))?)
+        self.resume(self.directories().create(|copy| copy_tree(&source, copy).map_err(failed))?)
     }
 
     fn open_directory(&mut self, directory: Arc<Directory>) -> Result<(), MachineError> {

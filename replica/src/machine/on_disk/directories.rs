@@ -5,16 +5,13 @@
 //! effect once the log records its checkpoint. A directory is deleted when no machine, snapshot or checkpoint
 //! refers to it.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use electrode::sys::files;
-
-use super::MachineError;
+use super::{FileSystem, MachineError};
 use crate::util::{lock, random_id};
 
 /// The directory that a member uses until it restores a snapshot.
@@ -33,13 +30,14 @@ pub(super) struct Directory {
     pub id: u64,
     pub path: PathBuf,
     is_retained: AtomicBool,
+    file_system: Arc<dyn FileSystem>,
 }
 
 impl Drop for Directory {
     fn drop(&mut self) {
         if !*self.is_retained.get_mut() {
             // If this fails, garbage collection handles the directory after the next start.
-            let _ = fs::remove_dir_all(&self.path);
+            let _ = self.file_system.remove_dir(&self.path);
         }
     }
 }
@@ -56,6 +54,7 @@ pub(crate) enum Lifetime {
 }
 
 pub(crate) struct Directories {
+    file_system: Arc<dyn FileSystem>,
     root: PathBuf,
     pub(crate) lifetime: Lifetime,
     /// The op of the stored checkpoint.
@@ -72,8 +71,9 @@ impl Drop for Directories {
 }
 
 impl Directories {
-    pub(super) fn new(root: PathBuf, lifetime: Lifetime) -> Arc<Self> {
+    pub(crate) fn new(file_system: Arc<dyn FileSystem>, root: PathBuf, lifetime: Lifetime) -> Arc<Self> {
         Arc::new(Self {
+            file_system,
             root,
             lifetime,
             deletions: Mutex::default(),
@@ -83,7 +83,12 @@ impl Directories {
     }
 
     fn directory(&self, id: u64) -> Directory {
-        Directory { id, path: self.root.join(name(id)), is_retained: AtomicBool::new(false) }
+        Directory {
+            id,
+            path: self.root.join(name(id)),
+            is_retained: AtomicBool::new(false),
+            file_system: Arc::clone(&self.file_system),
+        }
     }
 
     /// Creates a directory with the files that `fill` writes.
@@ -94,9 +99,9 @@ impl Directories {
         let mut directory = self.directory(random_id());
         let finished = directory.path.clone();
         directory.path.as_mut_os_string().push(UNFINISHED_SUFFIX);
-        files::create_dir_all(&directory.path)?;
+        self.file_system.create_dir(&directory.path)?;
         fill(&directory.path)?;
-        fs::rename(&directory.path, &finished)?;
+        self.file_system.rename(&directory.path, &finished)?;
         directory.path = finished;
         self.sync(&directory)?;
         Ok(Arc::new(directory))
@@ -106,11 +111,11 @@ impl Directories {
     pub(super) fn open(&self, id: u64, op: u64) -> Result<Arc<Directory>, MachineError> {
         let directory = Arc::new(self.directory(id));
         self.keep(&directory, op);
-        if !directory.path.is_dir() {
+        if !self.file_system.is_dir(&directory.path) {
             if op > 0 {
                 return Err(format!("{} is missing: put it back, or replace this member", name(id)).into());
             }
-            files::create_dir_all(&directory.path)?;
+            self.file_system.create_dir(&directory.path)?;
             self.sync(&directory)?;
         }
         Ok(directory)
@@ -118,8 +123,7 @@ impl Directories {
 
     fn sync(&self, directory: &Directory) -> io::Result<()> {
         if self.lifetime == Lifetime::Durable {
-            sync_tree(&directory.path)?;
-            File::open(&self.root)?.sync_all()?;
+            self.file_system.sync_dir(&self.root, &directory.path)?;
         }
         Ok(())
     }
@@ -127,15 +131,13 @@ impl Directories {
     /// Deletes the directories of earlier runs, except `current`. A complete directory stays until the member
     /// has stored a checkpoint after `op`, because a damaged log may have lost the reference to it.
     pub(super) fn collect_garbage(&self, current: u64, op: u64) -> io::Result<()> {
-        for entry in fs::read_dir(&self.root)? {
-            let file_name = entry?.file_name();
-            let text = file_name.to_string_lossy();
+        for text in self.file_system.list(&self.root)? {
             let unfinished = text.strip_suffix(UNFINISHED_SUFFIX);
             match parse_name(unfinished.unwrap_or(&text)).filter(|id| *id != current) {
                 Some(id) if unfinished.is_none() => {
                     self.keep_until(op + 1, Arc::new(self.directory(id)));
                 }
-                Some(_) => fs::remove_dir_all(self.root.join(&file_name))?,
+                Some(_) => self.file_system.remove_dir(&self.root.join(&text))?,
                 None => {}
             }
         }
@@ -173,29 +175,10 @@ impl Directories {
             directory.is_retained.store(false, Ordering::Relaxed);
             // Delete in the background, because deleting gigabytes would delay heartbeats. If the thread
             // cannot be spawned, the directory is deleted here.
-            let thread =
-                std::thread::Builder::new().name("delete-state".into()).spawn(move || drop(directory));
+            let thread = self.file_system.spawn(Box::new(move || drop(directory)));
             let mut deletions = lock(&self.deletions);
             deletions.retain(|thread| !thread.is_finished());
             deletions.extend(thread);
         }
     }
-}
-
-/// Syncs `path` recursively. No machine may have these files open, because closing a file releases the
-/// process's POSIX locks on it.
-fn sync_tree(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        fs::read_dir(path)?.try_for_each(|entry| sync_tree(&entry?.path()))?;
-    }
-    File::open(path)?.sync_all()
-}
-
-pub(super) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    if !from.is_dir() {
-        return fs::copy(from, to).map(drop);
-    }
-    files::create_dir_all(to)?;
-    fs::read_dir(from)?
-        .try_for_each(|entry| entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name()))))
 }

@@ -9,6 +9,7 @@ mod adapter;
 mod directories;
 #[cfg(test)]
 pub(crate) mod file_counter;
+mod file_system;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use std::path::Path;
 
 pub use self::adapter::OnDisk;
 pub(crate) use self::directories::{Directories, Lifetime};
+pub(crate) use self::file_system::FileSystem;
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{At, Image, RESPONSE_BYTES_MAX, RequestKind};
 

@@ -60,7 +60,11 @@ impl Probes {
 
     #[doc(hidden)]
     pub fn new(monitor: Monitor, group: Group, id: usize) -> io::Result<Self> {
-        Ok(Self { monitor, client: Arc::new(StatusClient::open(group)?), id })
+        Ok(Self::with_client(monitor, StatusClient::open(group)?, id))
+    }
+
+    pub(crate) fn with_client(monitor: Monitor, client: StatusClient, id: usize) -> Self {
+        Self { monitor, client: Arc::new(client), id }
     }
 
     /// Checks liveness and readiness. Unlike [`Node::status`](crate::Node::status), this detects a node that hangs.

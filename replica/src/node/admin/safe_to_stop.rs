@@ -4,11 +4,12 @@ mod progress;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use self::progress::ProgressCheck;
+use crate::ambient;
 use crate::client::node_status::{Leaving, NodeStatus};
 use crate::client::session::random_id;
 use crate::client::status_client::{RESPONSE_TIMEOUT, StatusClient, leader, voters};
@@ -68,9 +69,13 @@ pub struct StopCheck {
     stalled: Vec<usize>,
 }
 
-/// The status field with the mask of the voters that a member does not reach, although its peers do.
-#[derive(serde::Deserialize)]
-struct Unreached {
+/// The status fields about a member's paths to the others, as masks.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Paths {
+    /// The members that it reaches. Releases before 0.1.3 do not report this.
+    reached: Option<u32>,
+    /// The voters that it does not reach, although its peers do.
     unreached: u32,
 }
 
@@ -82,7 +87,7 @@ impl StopCheck {
     /// Confirming that a stop is safe takes at least two rounds.
     pub fn round(&mut self, client: &StatusClient, leaving: Option<usize>) -> io::Result<Round> {
         let (query, mut reports) = (self.progress.query(), BTreeMap::new());
-        let mut unreached = BTreeMap::new();
+        let mut paths = BTreeMap::new();
         let initial_voters = client.group.voters();
         // Wait only for the voters and the stopping member. Removed members stay in the configuration, and
         // may never respond again.
@@ -93,9 +98,7 @@ impl StopCheck {
         let statuses =
             client.statuses_with(RESPONSE_TIMEOUT, query.mark(random_id()), sufficient, |status, json| {
                 reports.insert(status.replica.id, ProgressReport::parse(json));
-                if let Ok(Unreached { unreached: mask }) = serde_json::from_slice(json) {
-                    unreached.insert(status.replica.id, ReplicaSet::from_mask(mask));
-                }
+                paths.insert(status.replica.id, serde_json::from_slice(json).unwrap_or_default());
             })?;
         let stalled = match leader(&statuses).and_then(|leader| Some((leader, reports.remove(&leader.id)??)))
         {
@@ -109,7 +112,7 @@ impl StopCheck {
             Some(leaving) if !voters.contains(&leaving) => None,
             _ => {
                 // Of two voters without a path between them, only one counts.
-                let cut = disconnected(&unreached, &voters, leaving);
+                let cut = disconnected(&paths, &voters, leaving);
                 let excluded: Option<Vec<_>> = stalled
                     .as_ref()
                     .map(|stalled| stalled.iter().copied().chain(cut.keys().map(|id| id.index())).collect());
@@ -146,28 +149,33 @@ impl StopCheck {
         leaving: Option<usize>,
         timeout: Duration,
     ) -> io::Result<Round> {
-        let started = Instant::now();
+        let started = ambient::now();
         let mut is_first = self.committed.is_none();
         loop {
             let round = self.round(client, leaving)?;
-            if round.1.is_none() || !std::mem::take(&mut is_first) && started.elapsed() >= timeout {
+            if round.1.is_none() || !std::mem::take(&mut is_first) && ambient::elapsed(started) >= timeout {
                 return Ok(round);
             }
-            std::thread::sleep(ROUND_INTERVAL);
+            ambient::sleep(ROUND_INTERVAL);
         }
     }
 }
 
 /// Returns voters without which the remaining ones all reach each other, each with a voter that it does not reach.
 fn disconnected(
-    unreached: &BTreeMap<ReplicaId, ReplicaSet>,
+    paths: &BTreeMap<ReplicaId, Paths>,
     voters: &[usize],
     leaving: Option<usize>,
 ) -> BTreeMap<ReplicaId, ReplicaId> {
     let mut remaining: ReplicaSet =
         voters.iter().filter(|id| Some(**id) != leaving).map(|id| ReplicaId(*id as u8)).collect();
     let mut excluded = BTreeMap::new();
-    for (member, others) in unreached {
+    let reporting: ReplicaSet =
+        paths.iter().filter(|(_, paths)| paths.reached.is_some()).map(|(id, _)| *id).collect();
+    for (member, Paths { reached, unreached }) in paths {
+        // Peers report a member only after a while, so `unreached` can miss one that has just started.
+        let unconfirmed = reached.map_or(0, |reached| reporting.without(*member).mask() & !reached);
+        let others = ReplicaSet::from_mask(unreached | unconfirmed);
         if let Some(other) =
             others.intersection(remaining).iter().next().filter(|_| remaining.contains(*member))
         {
@@ -385,10 +393,14 @@ mod tests {
 
     #[test]
     fn one_of_two_disconnected_voters_counts() {
-        let unreached =
-            [(1, 0b100), (2, 0b010)].map(|(id, mask)| (ReplicaId(id), ReplicaSet::from_mask(mask))).into();
-        assert_eq!(disconnected(&unreached, &[0, 1, 2], Some(0)), [(ReplicaId(1), ReplicaId(2))].into());
-        assert!(disconnected(&unreached, &[0, 1, 2], Some(2)).is_empty(), "either of them may stop");
+        let older = [(1, 0b100), (2, 0b010)]
+            .map(|(id, unreached)| (ReplicaId(id), Paths { reached: None, unreached }));
+        let newer = [(0, 0b110), (1, 0b001), (2, 0b001)]
+            .map(|(id, mask)| (ReplicaId(id), Paths { reached: Some(mask), unreached: 0 }));
+        for paths in [BTreeMap::from(older), BTreeMap::from(newer)] {
+            assert_eq!(disconnected(&paths, &[0, 1, 2], Some(0)), [(ReplicaId(1), ReplicaId(2))].into());
+            assert!(disconnected(&paths, &[0, 1, 2], Some(2)).is_empty(), "either of them may stop");
+        }
     }
 
     #[test]

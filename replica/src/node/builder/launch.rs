@@ -8,18 +8,20 @@ use electrode::types::ReplicaId;
 
 use crate::client::calls::Calls;
 use crate::client::session;
+use crate::client::status_client::StatusClient;
 use crate::machine::{Factory, StateMachine, catch_app_panic};
 use crate::node::admin::Admin;
 use crate::node::admin::probes::Probes;
+use crate::node::app_thread::AppThread;
 use crate::node::clock::{Clock, SystemClock};
-use crate::node::driver::watch::StatusPublisher;
-use crate::node::driver::{Hints, Notice, NoticeCallback};
+use crate::node::driver::watch::{Status, StatusPublisher, Watch};
+use crate::node::driver::{Driver, Hints, Notice, NoticeCallback};
 use crate::node::handle::RawNode;
+use crate::node::local::LocalTransport;
 use crate::node::metrics::Monitor;
-use crate::node::names;
-use crate::node::runtime;
 use crate::node::runtime::notices::forward_notices;
 use crate::node::runtime::watchdog::{Timers, Watchdog};
+use crate::node::runtime::{self, Command};
 use crate::node::settings::{ReloadHook, SettingsSource};
 use crate::node::startup::open::{OpenError, Opened};
 
@@ -36,6 +38,20 @@ pub(crate) struct NodeOptions {
     pub clock: Option<Arc<dyn Clock>>,
 }
 
+/// A node whose threads have not started.
+pub(crate) struct Assembled {
+    pub driver: Driver<Box<dyn StateMachine>>,
+    pub commands: mpsc::Receiver<Command>,
+    pub admin: Admin,
+    /// What the clients in this process use, such as a Redis front end.
+    pub clients: session::Group,
+    transport: LocalTransport,
+    status: Arc<tokio::sync::watch::Sender<Status>>,
+    watch: Watch,
+    watchdog: Watchdog,
+    notice_thread: Option<AppThread<()>>,
+}
+
 /// Starts a node. The state machine is boxed and this function is not generic, so the replica is compiled once, with
 /// this crate, and not again whenever an application changes.
 pub(super) fn start(
@@ -44,12 +60,30 @@ pub(super) fn start(
     options: NodeOptions,
     clients: session::Group,
 ) -> Result<RawNode, OpenError> {
+    let (id, choice) = (opened.options.id, opened.choice().clone());
+    let Assembled { mut driver, commands, admin, clients, transport, status, watch, watchdog, notice_thread } =
+        assemble(factory, opened, options, clients)?;
+    driver.watch_memory();
+    let thread = std::thread::Builder::new().name(format!("standby-{id}"));
+    let thread = thread
+        .spawn(move || runtime::run(driver, commands, &status, watchdog, notice_thread))
+        .map_err(OpenError::Thread)?;
+    Ok(RawNode::new(admin, watch, choice, (transport, clients), thread))
+}
+
+pub(crate) fn assemble(
+    factory: Factory<Box<dyn StateMachine>>,
+    opened: Opened,
+    options: NodeOptions,
+    clients: session::Group,
+) -> Result<Assembled, OpenError> {
     let (group, id, choice) =
         (opened.options.group.clone(), ReplicaId(opened.options.id), opened.choice().clone());
     let mut warnings = opened.warnings().to_vec();
-    let data_dir = opened.options.data_dir.clone();
-    let last_addresses = names::last_addresses(&group, data_dir.as_deref());
-    if let Some(Err(error)) = data_dir.as_deref().map(|dir| names::remember(&group, dir)) {
+    let (environment, data_dir) = (Arc::clone(&opened.options.environment), opened.options.data_dir.clone());
+    let mut settings =
+        SettingsSource::with_path(Arc::clone(&environment), options.config_file, group.clone());
+    if let Some(Err(error)) = data_dir.clone().map(|dir| settings.cache_addresses_in(dir)) {
         warnings.push(format!("cannot save the resolved member addresses: {error}"));
     }
     if data_dir.is_some() {
@@ -104,20 +138,24 @@ pub(super) fn start(
     let clients = clients.with_local_member(id.index());
 
     let (monitor, (commands, command_receiver)) = (Monitor::default(), mpsc::channel());
-    let probes = Probes::new(monitor.clone(), clients.clone(), id.index()).map_err(OpenError::Thread)?;
+    let socket = environment.open_client_socket(&clients).map_err(OpenError::Thread)?;
+    let probes =
+        Probes::with_client(monitor.clone(), StatusClient::with_socket(socket, clients.clone()), id.index());
     let admin = Admin { commands, queue, probes, timers, leaving: Arc::default() };
     driver.set_monitor(monitor);
     driver.set_leaving(Arc::clone(&admin.leaving));
-    let mut settings = SettingsSource::with_path(options.config_file, group);
-    settings.data_dir = data_dir;
     driver.set_settings_source(settings);
-    driver.start_beacons(&last_addresses);
-    driver.watch_memory();
+    driver.start_beacons();
     driver.reloader.set_hook(options.on_reload);
-
-    let thread = std::thread::Builder::new().name(format!("standby-{id}"));
-    let thread = thread
-        .spawn(move || runtime::run(driver, command_receiver, &status, watchdog, notice_thread))
-        .map_err(OpenError::Thread)?;
-    Ok(RawNode::new(admin, watch, choice, (transport, clients), thread))
+    Ok(Assembled {
+        driver,
+        commands: command_receiver,
+        admin,
+        clients,
+        transport,
+        status,
+        watch,
+        watchdog,
+        notice_thread,
+    })
 }

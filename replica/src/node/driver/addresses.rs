@@ -1,14 +1,15 @@
-//! Tracks the members' addresses. They come from cluster.toml, unless the log has newer ones (M7), or a member was
-//! reached at another.
+//! Tracks the members' addresses. They come from cluster.toml, unless the log has newer ones (M7), and from
+//! nowhere else (M11).
 
 use std::net::SocketAddr;
 
 use electrode::Endpoint;
-use electrode::types::ReplicaId;
+use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::events::Events;
 use super::{Driver, Remedy};
 use crate::client::session;
+use crate::core::plant::PlantedBug;
 use crate::core::{ChangeProgress, Replica};
 use crate::machine::StateMachine;
 use crate::node::addresses;
@@ -17,8 +18,6 @@ use crate::node::addresses;
 pub(super) struct Addresses {
     /// The addresses according to cluster.toml.
     configured: Vec<SocketAddr>,
-    /// The addresses at which members with host names are reached.
-    confirmed: Vec<(ReplicaId, SocketAddr)>,
     /// The current addresses as other hosts know them. Those of unresolved members are unspecified.
     advertised: Vec<SocketAddr>,
     /// Whether this member runs with `--join`. If it restarts with an empty directory, it then asks the
@@ -26,11 +25,21 @@ pub(super) struct Addresses {
     joins: bool,
     /// The clients in this process, which follow address changes.
     clients: Vec<session::Group>,
+    /// The members to which those clients may send requests.
+    admitted: Option<ReplicaSet>,
+    /// The address at which each member was last heard, and the members that now have another.
+    heard_at: Vec<SocketAddr>,
+    moved: ReplicaSet,
 }
 
 impl Addresses {
     pub fn new(members: Vec<SocketAddr>) -> Self {
-        Self { configured: members.clone(), advertised: members, ..Self::default() }
+        Self {
+            configured: members.clone(),
+            heard_at: members.clone(),
+            advertised: members,
+            ..Self::default()
+        }
     }
 
     pub fn advertised(&self) -> &[SocketAddr] {
@@ -48,13 +57,6 @@ impl Addresses {
         let mut members = replica.addresses().resolve(&configured);
         let recorded_address = std::mem::replace(&mut members[me], before[me]);
         addresses::drop_reassigned(&mut members, &configured, replica.addresses());
-        for (member, address) in &self.confirmed {
-            // DNS may still give this address to the member that had it before.
-            let former_owners =
-                members.iter_mut().enumerate().filter(|(other, at)| *other != me && *at == address);
-            former_owners.for_each(|(_, at)| at.set_ip(addresses::unspecified_like(*address)));
-            members.get_mut(member.index()).into_iter().for_each(|at| *at = *address);
-        }
         let bound = endpoint.members()[me];
         let mut targets = addresses::for_endpoint(&members, me, bound);
         // The log keeps the address of a removed member, which DNS may since have assigned to another member.
@@ -67,6 +69,9 @@ impl Addresses {
         }
         endpoint.move_members(&targets)?;
         self.advertised.clone_from(&members);
+        self.heard_at.extend_from_slice(members.get(self.heard_at.len()..).unwrap_or_default());
+        let has_moved = |member: &ReplicaId| members[member.index()] != self.heard_at[member.index()];
+        self.moved = ReplicaSet::all(members.len()).iter().filter(has_moved).collect();
         if recorded_address != before[me] {
             events.warn_with_hint(
                 Remedy::MoveMember,
@@ -113,20 +118,56 @@ impl<M: StateMachine> Driver<M> {
     /// describes the changes. An error changes nothing.
     pub fn set_addresses(&mut self, configured: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
         let Self { addresses, endpoint, replica, inbox, .. } = self;
-        addresses.update(configured, endpoint, replica, &mut inbox.events).inspect(|_| self.update_peers())
+        let changes = addresses.update(configured, endpoint, replica, &mut inbox.events)?;
+        self.reachability.iter_mut().for_each(|it| it.set_addresses(self.addresses.advertised()));
+        self.update_peers();
+        Ok(changes)
     }
 
-    /// Prefers these addresses to those from DNS.
-    pub(super) fn set_confirmed_addresses(&mut self, confirmed: Vec<(ReplicaId, SocketAddr)>) {
-        if confirmed == self.addresses.confirmed {
-            return;
+    #[cfg(feature = "simulation")]
+    pub(crate) fn member_addresses(&self) -> &[SocketAddr] {
+        self.addresses.advertised()
+    }
+
+    /// Returns the members to which this process may forward a client's request. A copy of a member knows the
+    /// addresses of the group, but completes no handshake with it (M12).
+    pub(super) fn forwarding_targets(&self) -> ReplicaSet {
+        // Planted bug O12: a member forwards requests to members that have not admitted it.
+        match self.replica.config().plants.has(PlantedBug::O12) {
+            true => self.replica.config().others(),
+            false => self.replica.admitted().difference(self.addresses.moved),
         }
-        confirmed.iter().for_each(|(member, address)| self.reloader.remember_address(*member, *address));
-        self.addresses.confirmed = confirmed;
-        match self.set_addresses(self.addresses.configured.clone()) {
-            Ok(moved) if moved.is_empty() => {}
-            Ok(moved) => self.inbox.events.info(&moved.join(", ")),
-            Err(error) => self.warn(&format!("cannot use the address at which a member responds: {error}")),
+    }
+
+    /// Returns the members' addresses for a client in another process. An address that this member only remembers
+    /// is left out until the member there has admitted it, for the same reason.
+    pub(super) fn addresses_for_clients(&self) -> Vec<SocketAddr> {
+        let mut addresses = self.addresses.advertised.clone();
+        let doubtful = self.reloader.unresolved_members().difference(self.forwarding_targets());
+        for member in doubtful.without(self.replica.config().me).iter() {
+            addresses
+                .get_mut(member.index())
+                .into_iter()
+                .for_each(|at| at.set_ip(addresses::unspecified_like(*at)));
+        }
+        addresses
+    }
+
+    /// Tells the clients in this process where they may send requests.
+    pub(super) fn poll_admissions(&mut self) {
+        let Addresses { advertised, heard_at, moved, .. } = &mut self.addresses;
+        for member in std::mem::take(&mut self.inbox.heard).intersection(*moved).iter() {
+            (heard_at[member.index()], *moved) = (advertised[member.index()], moved.without(member));
+        }
+        let targets = self.forwarding_targets().with(self.replica.config().me);
+        if self.addresses.admitted.replace(targets) != Some(targets) {
+            self.addresses.clients.iter().for_each(|clients| clients.restrict_requests(targets));
+        }
+        // Planted bug O11: a member moves a peer to the address from which a key holder sends in its name.
+        if let Some((member, address)) = self.inbox.claimed_address.take() {
+            let mut configured = self.addresses.configured.clone();
+            configured.get_mut(member.index()).into_iter().for_each(|at| *at = address);
+            _ = self.set_addresses(configured);
         }
     }
 
@@ -178,5 +219,7 @@ impl<M: StateMachine> Driver<M> {
     pub fn register_clients(&mut self, clients: session::Group) {
         clients.update_addresses(self.endpoint.members(), self.replica.addresses());
         self.addresses.clients.push(clients);
+        self.addresses.admitted = None;
+        self.poll_admissions();
     }
 }

@@ -1,12 +1,13 @@
 //! Watches the network and the disk, and reports each change once.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use electrode::Endpoint;
 use electrode::diagnostics::FaultWatch;
 use electrode::types::OpNumber;
 
 use super::events::{Events, Remedy};
+use crate::ambient;
 use crate::core::status::Transfer;
 use crate::core::{EventFields, Replica, Warning};
 use crate::machine::StateMachine;
@@ -77,8 +78,7 @@ impl Diagnostics {
     /// Returns whether the log's writes have stalled, or its background sync is overdue.
     pub fn is_disk_stalled(&self, sync: Option<SyncStatus>) -> bool {
         let overdue = self.loss_window + Duration::from_nanos(SLOW_NS);
-        self.disk.is_slow
-            || sync.and_then(|sync| sync.unsynced_since).as_ref().map(Instant::elapsed) > Some(overdue)
+        self.disk.is_slow || sync.and_then(|sync| sync.unsynced_since).map(ambient::elapsed) > Some(overdue)
     }
 
     /// Reports the progress of a long state transfer.
@@ -199,6 +199,8 @@ pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events)
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
 
     #[test]

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use tracing::field::display;
 
+use crate::ambient;
 use crate::core::{EventFields, ReplicaEvent};
 
 /// The minimum time between identical warnings.
@@ -81,7 +82,7 @@ impl Events {
     }
 
     pub fn warn_about(&mut self, fields: EventFields, text: &str) {
-        match self.is_due(text, Instant::now()) {
+        match self.is_due(text, ambient::now()) {
             Some(0) => self.warn_always(fields, text),
             Some(1) => self.warn_always(fields, &format!("{text} (repeated once)")),
             Some(times) => self.warn_always(fields, &format!("{text} (repeated {times} times)")),

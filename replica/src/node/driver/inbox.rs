@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use electrode::Event;
 use electrode::abi::MEMBERS_MAX;
 use electrode::diagnostics::{PathProber, Probe};
-use electrode::types::{OpNumber, ReplicaId};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
-use super::beacons;
 use super::events::{Events, Remedy};
 use super::local::Local;
 use super::membership::AdminRequest;
+use crate::core::plant::PlantedBug;
 use crate::core::{Action, EventFields, Replica};
 use crate::machine::StateMachine;
 use crate::wire::beacon::Beacon;
@@ -51,7 +51,12 @@ pub(super) struct Inbox {
     pub status_requests: VecDeque<StatusRequest>,
     /// Operators' requests, with their source addresses.
     pub admin_requests: VecDeque<(SocketAddr, AdminRequest)>,
-    pub beacons: Vec<beacons::Received>,
+    /// A beacon has no sender if it came from an address that no member has.
+    pub beacons: Vec<(Option<ReplicaId>, Beacon)>,
+    /// The member that a message from an unknown address claimed to be from. Only planted bug O11 sets it.
+    pub claimed_address: Option<(ReplicaId, SocketAddr)>,
+    /// The members from which a message has arrived.
+    pub heard: ReplicaSet,
     pub path_mtu: PathProber,
     warned_at: u64,
     pub observer: Option<Box<dyn Observer>>,
@@ -67,15 +72,20 @@ impl Inbox {
         }
     }
 
-    fn queue_beacon(&mut self, sender: (ReplicaId, SocketAddr), is_expected: bool, payload: &[u8]) {
+    fn queue_beacon(&mut self, sender: Option<ReplicaId>, payload: &[u8]) {
         if self.beacons.len() < 2 * MEMBERS_MAX {
-            self.beacons.extend(Beacon::parse(payload).map(|beacon| (sender, is_expected, beacon)));
+            self.beacons.extend(Beacon::parse(payload).map(|beacon| (sender, beacon)));
         }
     }
 
     pub fn dispatch<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64, event: &Event<'_>) {
         if let Some(observer) = &mut self.observer {
             observer.event(event);
+        }
+        if let Event::Message { sender: Some(sender), .. } = *event
+            && sender.index() < MEMBERS_MAX
+        {
+            self.heard = self.heard.with(sender);
         }
         match *event {
             Event::Logged { view, first, last, payload } => {
@@ -89,8 +99,8 @@ impl Inbox {
             Event::NewerView { view, .. } => replica.on_newer_view(now, view),
             // Port 0 is reserved for local clients, and cannot receive a reply.
             Event::Message { from, .. } if from.port() == 0 => {}
-            Event::Misaddressed { from, sender, payload } => {
-                self.queue_beacon((sender, from), false, payload)
+            Event::Misaddressed { from, sender, .. } if replica.config().plants.has(PlantedBug::O11) => {
+                self.claimed_address = Some((sender, from));
             }
             // `fresh` is false if the message may be a replay.
             Event::Message { from, sender, incarnation, fresh, payload } => match Packet::parse(payload) {
@@ -143,7 +153,7 @@ impl Inbox {
                 Err(_) if replica.on_conditional(now, from, payload) => {}
                 Err(_) => {
                     // A restarted member's incarnation may be lower, so `fresh` cannot be required. The echo proves freshness.
-                    sender.into_iter().for_each(|sender| self.queue_beacon((sender, from), true, payload));
+                    self.queue_beacon(sender, payload);
                     let request = recovery::Request::parse(payload)
                         .map(AdminRequest::Step)
                         .or_else(|| recovery::RecoveryRequest::parse(payload).map(AdminRequest::Recovery));

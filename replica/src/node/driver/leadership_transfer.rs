@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use electrode::types::{ReplicaId, View};
 
 use super::Driver;
+use crate::ambient;
 use crate::core::{ChangeProgress, WaitReason};
 use crate::machine::StateMachine;
 
@@ -50,7 +51,7 @@ impl Transfer {
         let voter = |id| replica.voters().voters().iter().find(|voter| voter.0 == id);
         let to = to.map(|id| voter(id).ok_or(TransferError::NotVoter(id))).transpose()?;
         // The deadline allows time to commit the ops in flight, for the lease grants to expire, and for a view change.
-        Ok(Self { to, view: replica.view(), deadline: Instant::now() + 4 * driver.leader_timeout() })
+        Ok(Self { to, view: replica.view(), deadline: ambient::now() + 4 * driver.leader_timeout() })
     }
 
     /// Advances the transfer. Once it has ended, returns the new leader.
@@ -65,7 +66,7 @@ impl Transfer {
                 .transfer_leadership_to(endpoint.now_ns(), self.to)
                 .then_some(Err(TransferError::NoSuccessor))
         } else {
-            (replica.is_normal() || Instant::now() >= self.deadline)
+            (replica.is_normal() || ambient::now() >= self.deadline)
                 .then_some(Err(TransferError::Interrupted))
         }
     }
@@ -86,17 +87,17 @@ pub(crate) struct Shutdown {
 
 impl Shutdown {
     pub fn new<M: StateMachine>(driver: &Driver<M>) -> Self {
-        Self { deadline: Instant::now() + driver.leader_timeout(), was_leader: false }
+        Self { deadline: ambient::now() + driver.leader_timeout(), was_leader: false }
     }
 
     /// Advances the transfer. Returns whether the driver may stop.
     pub fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> bool {
         if driver.transfer_leadership() {
-            self.deadline = self.deadline.min(Instant::now() + LINGER);
+            self.deadline = self.deadline.min(ambient::now() + LINGER);
         } else {
             self.was_leader = true;
         }
-        !self.was_leader || Instant::now() >= self.deadline
+        !self.was_leader || ambient::now() >= self.deadline
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Instant;
 use electrode::types::View;
 
 use super::watch::StatusPublisher;
+use crate::ambient;
 use crate::client::calls::Calls;
 use crate::client::completions::{Outcome, complete_all};
 use crate::client::packets::Packets;
@@ -71,13 +72,13 @@ impl Local {
             polls: Arc::default(),
             replies,
             view: None,
-            now: Instant::now(),
+            now: ambient::now(),
         })
     }
 
     pub fn begin_step(&mut self) {
         if self.deadline().is_some() {
-            self.now = Instant::now();
+            self.now = ambient::now();
         }
     }
 
@@ -95,7 +96,7 @@ impl Local {
         let counts = (requests.len(), packets.count());
         if let Some(mut calls) = calls {
             if requests.len() > 0 && calls.deadline().is_none() {
-                self.now = Instant::now();
+                self.now = ambient::now();
             }
             requests.for_each(|request| calls.submit(request, self.now));
             let view = replica.is_normal().then(|| replica.view());

@@ -134,7 +134,7 @@ impl<M: StateMachine> Driver<M> {
     fn send_member_list(&mut self, to: SocketAddr, nonce: u64) -> Result<(), DriverError> {
         let (replica, mut response) = (&self.replica, Vec::new());
         let (from, applied, voters) = (replica.config().me, replica.applied().0, replica.voters().voters());
-        MemberList { nonce, from, applied, voters, packed: &MemberList::pack(self.addresses.advertised()) }
+        MemberList { nonce, from, applied, voters, packed: &MemberList::pack(&self.addresses_for_clients()) }
             .encode(&mut response);
         Ok(self.endpoint.send_message(to, &response)?)
     }

@@ -9,13 +9,12 @@ use electrode::{Endpoint, Event, PersistRequest};
 
 use super::events::Events;
 use super::inbox::Inbox;
-use super::{Driver, DriverError, send_to};
+use super::{Driver, DriverError};
 use crate::core::plant::PlantedBug;
 use crate::core::{Action, Replica};
 use crate::machine::StateMachine;
 use crate::machine::on_disk::Directories;
 use crate::storage::{HistoryRecord, KernelLog, ShortWrite, Storage, StorageError, SyncPolicy, SyncStatus};
-use crate::wire::codec;
 
 /// The minimum time between two writes of the commit number.
 const HISTORY_INTERVAL_NS: u64 = 10_000_000;
@@ -312,11 +311,6 @@ impl<M: StateMachine> Driver<M> {
         self.persistence.storage.end();
         self.persistence.storage.poll()?;
         log.close()?;
-        if let Some(message) = self.replica.stop_announcement() {
-            for to in self.peers.iter() {
-                send_to(&mut self.endpoint, &mut self.inbox.events, to, &codec::encode(&message))?;
-            }
-        }
         Ok(self.endpoint.flush()?)
     }
 }

@@ -1,11 +1,10 @@
 //! Applies a changed key file, cluster.toml or DNS address to a running replica. A rejected file changes nothing.
 
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use electrode::Endpoint;
-use electrode::types::{ReplicaId, ReplicaSet};
+use electrode::types::ReplicaSet;
 use tokio::sync::oneshot;
 
 use super::Driver;
@@ -61,16 +60,12 @@ impl Reloader {
         self.keys.as_ref().map(|keys| keys.key_ids().clone())
     }
 
-    pub fn has_keys(&self) -> bool {
-        self.keys.is_some()
+    pub fn unresolved_members(&self) -> ReplicaSet {
+        self.settings.as_ref().map_or(ReplicaSet::EMPTY, |settings| settings.unresolved_members())
     }
 
-    pub fn named_members(&self) -> ReplicaSet {
-        self.settings.as_ref().map_or(ReplicaSet::EMPTY, |settings| settings.named_members())
-    }
-
-    pub fn remember_address(&self, member: ReplicaId, address: SocketAddr) {
-        self.settings.iter().for_each(|settings| settings.remember_address(member, address));
+    pub fn request_lookups(&mut self) {
+        self.settings.iter_mut().for_each(|settings| settings.request_lookups());
     }
 
     pub fn status(&self, now: u64) -> Option<Reloads> {
@@ -148,18 +143,20 @@ impl<M: StateMachine> Driver<M> {
 
     /// Sets the source from which the settings are reloaded, and starts to track its host names.
     pub fn set_settings_source(&mut self, settings: SettingsSource) {
-        if let Err(error) = settings.start_resolver() {
-            self.warn(&format!("cannot watch the host names in cluster.toml for address changes: {error}"));
-        }
         self.reloader.settings = Some(Box::new(settings));
     }
 
-    pub(super) fn poll_reload(&mut self) {
+    pub(crate) fn poll_reload(&mut self) {
+        if let Some(settings) = &mut self.reloader.settings {
+            let now = self.timer.start_ns;
+            let responding = || self.reachability.as_ref().map_or(ReplicaSet::EMPTY, |it| it.responding(now));
+            settings.poll_names(now, self.replica.config(), responding);
+        }
         let is_hook_idle = !self.reloader.poll_hook(&mut self.inbox.events, &self.endpoint);
         // One signal may request a reload of both files. Checking the settings request before the key request
         // ensures that both are reported as one reload.
         let is_requested =
-            is_hook_idle && self.reloader.settings.as_ref().is_some_and(|settings| settings.take_request());
+            is_hook_idle && self.reloader.settings.as_mut().is_some_and(|settings| settings.take_request());
         if let Some((result, report)) = self
             .reloader
             .keys
@@ -181,17 +178,21 @@ impl<M: StateMachine> Driver<M> {
                 Err(error) => self.warn(&error.to_string()),
             }
         } else if let Some(result) = settings.reload(me, set_addresses).transpose() {
-            self.apply_settings(&settings.current, result);
+            self.apply_settings(&settings, result);
         }
         self.reloader.settings = Some(settings);
     }
 
-    fn apply_settings(&mut self, group: &Group, result: Result<Vec<String>, ReloadError>) {
+    fn apply_settings(&mut self, settings: &SettingsSource, result: Result<Vec<String>, ReloadError>) {
+        let group = &settings.current;
         if result.is_ok() {
             let busy_poll = Duration::from_micros(group.timeouts.busy_poll_us);
             self.endpoint.set_busy_poll(busy_poll);
             self.inbox.local.iter().for_each(|local| local.transport.set_busy_poll(busy_poll));
-            self.replica.update_config(|config| apply_timing(config, group));
+            self.replica.update_config(|config| {
+                apply_timing(config, group);
+                settings.environment.adjust_replica(config);
+            });
             group.state_bytes_max.into_iter().for_each(|bytes| self.configure_state_limit(bytes));
         }
         self.reloader.start_hook(group, result, &mut self.inbox.events, &self.endpoint);

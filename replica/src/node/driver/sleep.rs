@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use electrode::{Endpoint, WakePolicy};
 
+use crate::ambient;
 use crate::core::Replica;
 use crate::machine::StateMachine;
 
@@ -83,7 +84,7 @@ impl SleepPlanner {
             (until_deadline, WakePolicy::Eager)
         };
         let timeout =
-            retry_at.map_or(timeout, |at| timeout.min(at.saturating_duration_since(Instant::now())));
+            retry_at.map_or(timeout, |at| timeout.min(at.saturating_duration_since(ambient::now())));
         (!timeout.is_zero()).then_some((timeout, wake_policy))
     }
 }

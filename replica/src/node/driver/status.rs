@@ -1,11 +1,10 @@
 //! Responds to status requests from the network and from the local monitor.
 
-use std::time::Instant;
-
 use electrode::types::ReplicaId;
 
 use super::inbox::StatusRequest;
 use super::{Driver, DriverError};
+use crate::ambient;
 use crate::client::node_status::{AckStatus, Node, NodeStatus};
 use crate::core::stages::Stages;
 use crate::machine::StateMachine;
@@ -20,6 +19,9 @@ impl<M: StateMachine> Driver<M> {
             let (mut report, removed) = (self.progress_report(nonce), self.replica.addresses().removed());
             if !removed.is_empty() {
                 report += &format!(",\"removed\":{}", removed.mask());
+            }
+            if let Some(reachability) = &self.reachability {
+                report += &format!(",\"reached\":{}", reachability.reached(self.timer.start_ns).mask());
             }
             if !self.unreached_voters().is_empty() {
                 report += &format!(",\"unreached\":{}", self.unreached_voters().mask());
@@ -54,7 +56,7 @@ impl<M: StateMachine> Driver<M> {
 
     fn ack_status(&self) -> Option<AckStatus> {
         let sync = self.persistence.storage.sync_status();
-        self.replica.config().durable.then(|| AckStatus::new(sync, Instant::now()))
+        self.replica.config().durable.then(|| AckStatus::new(sync, ambient::now()))
     }
 
     fn status(&self) -> Result<NodeStatus, DriverError> {

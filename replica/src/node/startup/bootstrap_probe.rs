@@ -1,85 +1,83 @@
 //! The network side of a [`BootstrapProbe`], in which a member with an empty directory asks whether its group has ever run (D16).
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use electrode::types::ReplicaId;
 
+use crate::ambient;
 use crate::client::session::{Group, random_id};
-use crate::client::socket::ignore_transient;
+use crate::client::socket::Socket;
 use crate::core::ReplicaConfig;
 use crate::core::identity::{BootstrapProbe, BootstrapProbeResult};
+use crate::node::environment::Environment;
 
-const RESEND_INTERVAL: Duration = Duration::from_millis(100);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const REQUESTS_PER_SECOND: u64 = 10;
+/// The limit on the datagrams of one poll and socket, so that a flood cannot prevent a result.
+const DATAGRAMS_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct BootstrapProbeDriver {
     /// The socket that answers other members' queries, bound to this member's own address.
-    server: UdpSocket,
+    server: Arc<dyn Socket>,
     /// The socket that sends queries. It uses another port, because replies to a member's address would be
     /// encrypted with the members' key.
-    client: UdpSocket,
+    client: Arc<dyn Socket>,
     me: ReplicaId,
     probe: BootstrapProbe,
     started_at: Instant,
+    send_at: Instant,
+    resend_interval: Duration,
 }
 
 impl BootstrapProbeDriver {
-    pub fn open(mut own: SocketAddr, config: &ReplicaConfig) -> io::Result<Self> {
-        let server = UdpSocket::bind(own)?;
-        server.set_read_timeout(Some(POLL_INTERVAL))?;
+    pub fn open(
+        environment: &dyn Environment,
+        mut own: SocketAddr,
+        config: &ReplicaConfig,
+    ) -> io::Result<Self> {
+        let server = environment.bind(own)?;
         own.set_port(0);
-        let client = UdpSocket::bind(own)?;
-        client.set_nonblocking(true)?;
+        let now = ambient::now();
         Ok(Self {
             server,
-            client,
+            client: environment.bind(own)?,
             me: config.me,
-            started_at: Instant::now(),
             probe: BootstrapProbe::new(config, random_id()),
+            started_at: now,
+            send_at: now,
+            resend_interval: Duration::from_nanos(config.second_ns() / REQUESTS_PER_SECOND),
         })
     }
 
-    /// Exchanges requests and responses until the member can start or `deadline` has passed.
-    pub fn run(
-        &mut self,
-        group: &Group,
-        may_bootstrap: bool,
-        deadline: Instant,
-    ) -> io::Result<BootstrapProbeResult> {
-        let (mut out, mut buffer, mut send_at) = (Vec::new(), [0; 2048], Instant::now());
-        let members = group.members().len();
-        loop {
-            if Instant::now() >= send_at {
-                group.encode_short_status_request(self.probe.nonce(), &mut out);
-                for (member, address) in group.members().iter().enumerate() {
-                    if member != self.me.index() && !address.ip().is_unspecified() {
-                        ignore_transient(self.client.send_to(&out, address))?;
-                    }
+    /// Sends the requests that are due, handles the datagrams that have arrived, and returns the result so far.
+    pub fn poll(&mut self, group: &Group) -> io::Result<BootstrapProbeResult> {
+        let (mut out, mut buffer, now) = (Vec::new(), [0; 2048], ambient::now());
+        let (members, elapsed_ns) = (group.members().len(), (now - self.started_at).as_nanos() as u64);
+        if now >= self.send_at {
+            group.encode_short_status_request(self.probe.nonce(), &mut out);
+            for (member, address) in group.members().iter().enumerate() {
+                if member != self.me.index() && !address.ip().is_unspecified() {
+                    self.client.send_datagram(&out, *address)?;
                 }
-                send_at = Instant::now() + RESEND_INTERVAL;
             }
-            let received = self.client.recv_from(&mut buffer).or_else(|_| self.server.recv_from(&mut buffer));
-            let now = self.started_at.elapsed().as_nanos() as u64;
-            if let Some((length, from)) = ignore_transient(received)? {
+            self.send_at = now + self.resend_interval;
+        }
+        for socket in [&self.client, &self.server] {
+            for _ in 0..DATAGRAMS_MAX {
+                let Some((length, from)) = socket.receive_from(&mut buffer, now)? else { break };
                 if let Some(sender) = group.claimed_sender(&buffer[..length]) {
-                    self.probe.on_contact(now, sender, members);
+                    self.probe.on_contact(elapsed_ns, sender, members);
                 }
                 let packet = group.parse(group.decrypt_any(&mut buffer[..length]));
                 if let Some(reply) = packet.and_then(|packet| self.probe.on_packet(packet, members)) {
                     group.encode_payload(&reply, &mut out);
-                    ignore_transient(self.server.send_to(&out, from))?;
+                    self.server.send_datagram(&out, from)?;
                 }
             }
-            let result = self.probe.result(now, members);
-            if result == BootstrapProbeResult::ExistingGroup
-                || result == BootstrapProbeResult::NewGroup && may_bootstrap
-                || Instant::now() >= deadline
-            {
-                return Ok(result);
-            }
         }
+        Ok(self.probe.result(elapsed_ns, members))
     }
 }

@@ -12,19 +12,22 @@ use electrode::types::{OpNumber, ReplicaId};
 use electrode::{Choice, Endpoint};
 
 use crate::backup::{BackupError, Restore};
+use crate::client::session;
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
 use crate::config::{ClusterConfig, ConfigError, Durability};
 use crate::core::service::Service;
 use crate::core::snapshot::encoded::ReadChunks;
-use crate::core::{CLIENT_SESSIONS_MAX, ReplicaConfig, StartError};
+use crate::core::{ReplicaConfig, StartError};
 use crate::machine::on_disk::{CHECKPOINT_BYTES, Lifetime, MachineError};
 use crate::machine::{Factory, StateMachine};
 use crate::node::addresses;
 use crate::node::driver::{Driver, DriverError};
+use crate::node::environment::{self, Environment};
 use crate::node::key_source::KeySource;
 use crate::node::memory;
 use crate::node::settings::apply_timing;
+use crate::storage::files::Files;
 use crate::storage::{self, IfEmpty, MemoryStorage, StorageError};
 
 /// Why a member cannot start.
@@ -106,6 +109,7 @@ type ChangeEndpoint = dyn FnOnce(&mut EndpointConfig) + Send;
 
 /// The options that determine how a member is opened. [`Builder`](crate::Builder) documents them.
 pub(crate) struct OpenOptions {
+    pub environment: Arc<dyn Environment>,
     pub group: Group,
     pub id: u8,
     pub data_dir: Option<PathBuf>,
@@ -129,6 +133,7 @@ impl OpenOptions {
 
     pub fn new(group: Group, id: u8) -> Self {
         Self {
+            environment: environment::system(),
             group,
             id,
             data_dir: None,
@@ -145,6 +150,18 @@ impl OpenOptions {
             keys: None,
             endpoint: None,
         }
+    }
+
+    /// Sets the source of the keys, and returns the group of this member's clients, which follows those keys.
+    pub fn attach_clients(&mut self) -> session::Group {
+        let reads_at = self.group.follower_reads.then_some(self.id.into());
+        let clients = session::Group::new(&self.group).reading_at(reads_at);
+        // Clients get the key even if this member requires none, because others may require it already.
+        let source = |file| {
+            KeySource::in_environment(Arc::clone(&self.environment), file).with_clients(clients.clone())
+        };
+        self.keys = self.group.key_file.clone().map(source);
+        clients
     }
 
     /// Opens the directory and the endpoint, in this thread's network namespace. Nothing after this needs privileges.
@@ -169,16 +186,19 @@ impl OpenOptions {
         };
         // D4: the directory's lock proves that the previous process has exited, and so that its eBPF programs have stopped.
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
-        let mut stored = match &self.data_dir {
-            Some(dir) => storage::open_streaming(
-                dir,
-                &self.kernel_logs,
-                durability,
-                id,
-                config_hash,
-                self.if_empty,
-                (self.loss_window(), self.group.adaptive_sync),
-            )?,
+        let files = self.data_dir.as_deref().map(|dir| self.environment.open_directory(dir)).transpose()?;
+        let mut stored = match &files {
+            Some(files) => {
+                let settings = storage::Settings {
+                    mode: durability,
+                    id,
+                    config_hash,
+                    if_empty: self.if_empty,
+                    loss_window: self.loss_window(),
+                    acks_after_sync: self.group.adaptive_sync,
+                };
+                self.environment.open_storage(Arc::clone(files), &self.kernel_logs, settings)?
+            }
             None if durability == Durability::Memory => MemoryStorage::without_directory(id, config_hash),
             None => return Err(OpenError::NoDirectory(durability)),
         };
@@ -205,10 +225,8 @@ impl OpenOptions {
         }
         config.keys = key_file.map(|file| file.keys());
         config.client_keys = config.keys.as_ref().filter(|_| needs_key).map(Keys::for_clients);
-        let mut endpoint = match &stored.kernel_log {
-            Some(log) => Endpoint::open_with_pinned_log(config, log.path())?,
-            None => Endpoint::open(config)?,
-        };
+        let mut endpoint =
+            self.environment.open_endpoint(config, stored.kernel_log.as_ref().map(|log| log.path()))?;
         endpoint.send_on_two_threads(self.group.leader_threads > 1)?;
         if let Some(log) = &mut stored.kernel_log
             && endpoint.logs_in_kernel()
@@ -221,14 +239,15 @@ impl OpenOptions {
         self.state_bytes_max = self
             .state_bytes_max
             .or(self.group.state_bytes_max)
-            .or_else(|| memory::state_bytes_max(colocated));
-        Ok(Opened { options: self, stored, restore, endpoint })
+            .or_else(|| self.environment.state_bytes_max(colocated));
+        Ok(Opened { options: self, files, stored, restore, endpoint })
     }
 }
 
 /// A member whose directory is locked and whose endpoint is open. It needs no more privileges.
 pub struct Opened {
     pub(crate) options: OpenOptions,
+    files: Option<Arc<dyn Files>>,
     stored: storage::Opened,
     restore: Option<Restore>,
     endpoint: Endpoint,
@@ -257,19 +276,36 @@ impl Opened {
 
     /// Loads the stored state, and creates the driver.
     pub fn into_driver<M: StateMachine>(self, factory: Factory<M>) -> Result<Driver<M>, OpenError> {
-        let Self { options, mut stored, restore, mut endpoint } = self;
+        let Self { options, files, mut stored, restore, mut endpoint } = self;
         let loss_window = options.loss_window();
-        let OpenOptions { group, id, waits_for_all, state_bytes_max, keys, data_dir, .. } = options;
+        let OpenOptions { environment, group, id, waits_for_all, state_bytes_max, keys, data_dir, .. } =
+            options;
+        let mut config = replica_config(&group, ReplicaId(id), stored.persisted.incarnation);
+        config.begins_with_all = waits_for_all;
+        config.payload_bytes_max = group.payload_bytes_max as usize;
+        config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
+        // Tell the core whether the endpoint has a kernel read cache (`kernel_answers`) and supports GSO (`takes_trains`).
+        config.kernel_answers = endpoint.read_cache().is_some();
+        config.takes_trains = endpoint.supports_gso();
+        config.follower_reads = group.follower_reads;
+        config.recover_at_ns = endpoint.previous_incarnation_expiry_ns();
+        environment.adjust_replica(&mut config);
+
         let mut machine = factory.make();
-        if let Some(dir) = data_dir.as_ref().filter(|_| !stored.first_life) {
-            storage::check_machine(dir, &machine, &stored.log)?;
+        if let Some(files) = files.as_ref().filter(|_| !stored.first_life) {
+            storage::machine_file::check(&**files, &machine, &stored.log)?;
         }
         let durable = group.durability != Durability::Memory;
         // If an earlier attempt already restored an on-disk machine, reuse its files instead of restoring the backup again.
         let has_files = stored.snapshot.is_some() && machine.as_on_disk().is_some();
         let mut loaded = match restore.filter(|_| !has_files) {
             Some(restore) => Some(restore.install(factory.make(), &mut stored, durable)?),
-            None => load_snapshot(&mut stored, &factory, data_dir.clone().unwrap_or_default())?,
+            None => load_snapshot(
+                &mut stored,
+                &factory,
+                config.client_sessions_max,
+                data_dir.clone().unwrap_or_default(),
+            )?,
         };
         let mut state_dirs = None;
         if let Some(machine) = loaded.as_mut().map_or(machine.as_on_disk(), |(service, _)| service.on_disk())
@@ -282,18 +318,9 @@ impl Opened {
 
         let machine_id = machine.machine_id();
         let factory = factory.starting_with(machine);
-        let mut config = replica_config(&group, ReplicaId(id), stored.persisted.incarnation);
         if state_dirs.is_some() {
-            config.snapshot_bytes = CHECKPOINT_BYTES;
+            config.snapshot_bytes = config.snapshot_bytes.min(CHECKPOINT_BYTES);
         }
-        config.begins_with_all = waits_for_all;
-        config.payload_bytes_max = group.payload_bytes_max as usize;
-        config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
-        // Tell the core whether the endpoint has a kernel read cache (`kernel_answers`) and supports GSO (`takes_trains`).
-        config.kernel_answers = endpoint.read_cache().is_some();
-        config.takes_trains = endpoint.supports_gso();
-        config.follower_reads = group.follower_reads;
-        config.recover_at_ns = endpoint.previous_incarnation_expiry_ns();
         // The snapshot is already decoded.
         stored.snapshot = None;
         let stored_state = stored.load_into(&mut config);
@@ -307,7 +334,7 @@ impl Opened {
             replica.set_state_bytes_max(bytes);
         }
         let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
-        if let Some(Err(error)) = data_dir.map(|dir| storage::machine_file::record(&dir, machine_id)) {
+        if let Some(Err(error)) = files.map(|files| storage::machine_file::record(&*files, machine_id)) {
             // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
@@ -332,19 +359,20 @@ impl fmt::Debug for Opened {
 fn load_snapshot<M: StateMachine>(
     stored: &mut storage::Opened,
     factory: &Factory<M>,
+    client_sessions_max: usize,
     dir: PathBuf,
 ) -> Result<Option<(Service<M>, OpNumber)>, OpenError> {
     let Some((expected, _)) = stored.snapshot.take() else { return Ok(None) };
     let reader = stored.storage.open_snapshot()?.expect("the storage was opened with a snapshot");
     let total_bytes = reader.limit();
     let mut chunks = ReadChunks::new(reader, total_bytes);
-    let restored = Service::restore_chunks(factory.make(), &mut chunks, total_bytes, CLIENT_SESSIONS_MAX);
+    let restored = Service::restore_chunks(factory.make(), &mut chunks, total_bytes, client_sessions_max);
     chunks.finish().map_err(StorageError::io("reading the snapshot in", dir))?;
     let (service, op) = restored.map_err(StartError::from)?;
     if op == expected { Ok(Some((service, op))) } else { Err(StartError::Misnamed(op).into()) }
 }
 
-pub(crate) fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> EndpointConfig {
+fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> EndpointConfig {
     let mut endpoint = EndpointConfig::new(group.replicas.clone(), id);
     endpoint.group = group.group;
     endpoint.config_hash = group.config_hash();

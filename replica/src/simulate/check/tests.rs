@@ -6,7 +6,7 @@
 use electrode::types::{OpNumber, View};
 use electrode::words::GateState;
 
-use super::super::disk::Disk;
+use super::super::volume::Confirmed;
 use super::{Ack, Checked, Checker};
 use crate::config::Durability;
 use crate::wire::batch::{self, BatchEntry};
@@ -27,14 +27,10 @@ fn payload(request: u64) -> Vec<u8> {
 /// Returns three replicas in view 0. Leader 0 has prepared one op, which replica 2 has acknowledged.
 fn one_op() -> Checker {
     let mut checker = Checker::new(3, 3, Durability::Memory);
-    let blank = Disk::default();
-    let disk = {
-        let mut disk = blank.clone();
-        disk.state = Some((View(0), View(0)));
-        disk
-    };
+    let blank = Confirmed { incarnation: 1, ..Confirmed::default() };
+    let disk = Confirmed { views: Some((View(0), View(0))), ..blank.clone() };
     for node in 0..3 {
-        checker.on_start(node, 1, &blank, false).expect("the first start");
+        checker.on_start(node, &blank, (OpNumber(0), &[]), false).expect("the first start");
         // Opening the gate enables the kernel programs, and marks the start of normal operation in a view.
         checker.on_open_gate(node, node == 0, View(0), OpNumber(0), &disk).expect("the group forms");
     }

@@ -2,11 +2,12 @@
 
 use electrode::types::{OpNumber, View};
 
-use super::super::disk::Disk;
+use super::super::volume::Confirmed;
 use super::observed::{ObservedReplica, batch_ops};
 use super::{Checked, Checker, LeaderLog};
 use crate::config::Durability;
 use crate::core::LogState;
+use crate::core::log::LogEntry;
 use crate::wire::peer::{PeerMessage, Vote};
 
 impl Checker {
@@ -16,30 +17,28 @@ impl Checker {
     pub(in super::super) fn on_start(
         &mut self,
         node: usize,
-        incarnation: u32,
-        disk: &Disk,
+        disk: &Confirmed,
+        (snapshot, log): (OpNumber, &[LogEntry]),
         restored: bool,
     ) -> Checked {
-        // `lives` counts process starts.
-        self.coverage.lives += 1;
+        let incarnation = disk.incarnation;
         let before = std::mem::take(&mut self.replicas[node]);
         let replica = &mut self.replicas[node];
-        let is_rolled_back = (restored || before.is_rolled_back) && !disk.identity.needs_recovery();
-        let is_new = disk.state.is_none() && !is_rolled_back && !disk.identity.needs_recovery();
+        let is_rolled_back = (restored || before.is_rolled_back) && !disk.meta.needs_recovery();
+        let is_new = disk.views.is_none() && !is_rolled_back && !disk.meta.needs_recovery();
         *replica =
             ObservedReplica { incarnation, is_intact: is_new, is_rolled_back, ..ObservedReplica::default() };
-        let Some((_, last_normal_view)) = disk.state else { return Ok(()) };
+        let Some((_, last_normal_view)) = disk.views else { return Ok(()) };
         replica.last_normal_view = last_normal_view;
         if self.durability == Durability::Memory {
             return Ok(());
         }
-        replica.is_intact = !is_rolled_back && !disk.identity.needs_recovery();
+        replica.is_intact = !is_rolled_back && !disk.meta.needs_recovery();
         if replica.is_intact {
             replica.acked = before.acked;
         }
-        let snapshot = disk.snapshot.as_ref().map_or(0, |(op, _)| op.0 as usize);
-        replica.log = self.committed[..snapshot].iter().map(|op| op.value).collect();
-        for entry in &disk.log {
+        replica.log = self.committed[..snapshot.0 as usize].iter().map(|op| op.value).collect();
+        for entry in log {
             for (op, value) in (entry.first.0..).zip(batch_ops(&entry.payload)) {
                 if op == replica.log.len() as u64 + 1 {
                     replica.log.push(value.value);
@@ -47,7 +46,7 @@ impl Checker {
             }
         }
         // A replica that knows its log to be incomplete does not vote with it.
-        if disk.identity.needs_recovery() {
+        if disk.meta.needs_recovery() {
             Ok(())
         } else {
             self.check_leader_prefix(node, "C11", last_normal_view)
@@ -56,9 +55,14 @@ impl Checker {
 
     /// D10: checks a replica that resumes voting without a recovery. Its log must not be known to be
     /// incomplete, and must be a prefix of the leader's log in `view`.
-    pub(in super::super) fn on_resume_voting(&mut self, node: usize, view: View, disk: &Disk) -> Checked {
+    pub(in super::super) fn on_resume_voting(
+        &mut self,
+        node: usize,
+        view: View,
+        disk: &Confirmed,
+    ) -> Checked {
         // After an operator's `recover`, which starts a new timeline, any log may vote.
-        if disk.identity.log_state() != LogState::Uncertain && disk.identity.timeline.is_first() {
+        if disk.meta.log_state() != LogState::Uncertain && disk.meta.timeline.is_first() {
             fail!("C3", node, "resumes voting with an incomplete log");
         }
         (self.replicas[node].is_intact, self.replicas[node].last_normal_view) = (true, view);
@@ -93,8 +97,13 @@ impl Checker {
     }
 
     /// Checks a message to another replica.
-    pub(in super::super) fn on_send(&mut self, node: usize, message: &PeerMessage, disk: &Disk) -> Checked {
-        let next_view_is_unsaved = disk.state.is_some_and(|(saved, _)| saved == self.replicas[node].view);
+    pub(in super::super) fn on_send(
+        &mut self,
+        node: usize,
+        message: &PeerMessage,
+        disk: &Confirmed,
+    ) -> Checked {
+        let next_view_is_unsaved = disk.views.is_some_and(|(saved, _)| saved == self.replicas[node].view);
         match message {
             // D3: the leader may announce that it leaves its view before persisting the next one.
             PeerMessage::StartViewChange { .. } if self.replicas[node].leads && next_view_is_unsaved => {
@@ -111,7 +120,7 @@ impl Checker {
     }
 
     /// D3, U5: a replica announces a view only after persisting it, and not while it recovers.
-    fn check_view_change(&mut self, node: usize, view: View, disk: &Disk) -> Checked {
+    fn check_view_change(&mut self, node: usize, view: View, disk: &Confirmed) -> Checked {
         let replica = &mut self.replicas[node];
         if replica.is_rolled_back {
             return Ok(());
@@ -119,8 +128,8 @@ impl Checker {
         if !replica.is_intact {
             fail!("C3", node, "announces view {view} while it recovers");
         }
-        if disk.state.is_none_or(|(saved, _)| saved < view) {
-            fail!("C11", node, "announces view {view}, but has persisted {:?}", disk.state);
+        if disk.views.is_none_or(|(saved, _)| saved < view) {
+            fail!("C11", node, "announces view {view}, but has persisted {:?}", disk.views);
         }
         if replica.voted.is_none_or(|(voted, _)| voted < view) {
             replica.voted = Some((view, OpNumber(replica.log.len() as u64)));
@@ -160,7 +169,7 @@ impl Checker {
         leads: bool,
         view: View,
         last: OpNumber,
-        disk: &Disk,
+        disk: &Confirmed,
     ) -> Checked {
         let replica = &mut self.replicas[node];
         if replica.log.len() as u64 != last.0 {
@@ -169,8 +178,8 @@ impl Checker {
             fail!(checker, node, "opens at op {last}, its log ends at op {}", replica.log.len());
         }
         let keeps_log = self.durability != Durability::Memory;
-        if disk.state.is_none_or(|(saved, normal)| saved != view || keeps_log && normal != view) {
-            fail!("C11", node, "opens in view {view}, but has persisted {:?}", disk.state);
+        if disk.views.is_none_or(|(saved, normal)| saved != view || keeps_log && normal != view) {
+            fail!("C11", node, "opens in view {view}, but has persisted {:?}", disk.views);
         }
         if replica.acked.0 == view && replica.acked.1 > last {
             fail!(

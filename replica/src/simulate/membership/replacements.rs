@@ -1,15 +1,13 @@
 //! Tests a long series of voter replacements under random faults. Each new voter has a fresh index, and each
 //! demoted voter is shut down. Every second demoted voter is also removed permanently.
 
-use std::sync::{Arc, Mutex};
-
 use electrode::types::ReplicaId;
 use electrode_testkit::by_tier;
 use fastrand::Rng;
 
 use crate::core::plant::PlantedBugs;
 use crate::simulate::bytecode::Programs;
-use crate::simulate::event_loop::run_until;
+use crate::simulate::event_loop::{Simulator, run_until};
 use crate::simulate::fault_profile::{FaultProfile, MS, US};
 use crate::simulate::machine::{Process, RestartMode};
 use crate::simulate::panics::capture_panics;
@@ -42,6 +40,7 @@ fn request(rng: &mut Rng) -> Request<Vec<u8>, Vec<u8>> {
 struct Series {
     shared: Shared,
     faults: FaultProfile,
+    _simulator: Simulator,
 }
 
 impl Series {
@@ -80,7 +79,8 @@ impl Series {
         world.profile.disable_faults();
         (0..VOTERS).for_each(|node| world.schedule(0, SimEvent::Start { node }));
         world.schedule(MS, SimEvent::ClientTimer { client: 0 });
-        Self { shared: Arc::new(Mutex::new(world)), faults }
+        let simulator = Simulator::new(world);
+        Self { shared: simulator.shared.clone(), faults, _simulator: simulator }
     }
 
     fn run_until(
@@ -204,9 +204,6 @@ fn failover_stays_fast_through_a_long_series_of_replacements() {
         let replacements = if seed % 10 == 9 { electrode::abi::MEMBERS_MAX - VOTERS } else { 6 };
         let series = Series::new(seed, replacements);
         let result = capture_panics(|| series.run());
-        // Dropping a process takes the lock.
-        let processes = lock(&series.shared).take_processes();
-        drop(processes);
         assert_eq!(result, Ok(()), "seed {seed}");
     }
 }

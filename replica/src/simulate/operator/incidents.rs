@@ -1,10 +1,14 @@
 //! Generates the incidents of a seed. It first grows the group, and then runs random series of faults and
 //! operator actions, each followed by a repair.
 
-use super::host::{RECOVER, Volume};
-use super::site::Site;
+use super::procedures::TIMEOUT_MS;
+use super::site::{Site, Stray};
+use super::{Operator, SECOND_MS};
 use crate::simulate::Checked;
-use crate::simulate::fault_profile::MS;
+use crate::simulate::fault_profile::{MS, Odds};
+use crate::simulate::processes::RECOVER;
+use crate::simulate::volume::Volume;
+use crate::simulate::world::World;
 use crate::storage::files::Fault;
 use crate::storage::{Durability, IfEmpty};
 
@@ -14,6 +18,7 @@ const YEAR_MS: u64 = 365 * 86_400_000;
 #[derive(Copy, Clone, Debug)]
 enum Action {
     Kill,
+    Stop,
     Restart,
     CrashInWrite,
     PowerLoss,
@@ -26,6 +31,11 @@ enum Action {
     CopyStopped,
     CopyRunning,
     Restore,
+    /// Runs snapshots of the volumes on test hosts.
+    RunCopies,
+    /// Replaces a host that has lost its link, which returns later.
+    ReplaceHost,
+    DnsFailure,
     Pause,
     Cut,
     Isolate,
@@ -38,6 +48,7 @@ enum Action {
     Move,
     /// Removes a member permanently.
     Forget,
+    TransferLeadership,
 }
 
 /// An action is listed several times to make it more likely.
@@ -47,16 +58,26 @@ const ACTIONS: &[Action] = {
     &[
         Kill, Kill, Restart, Restart, CrashInWrite, PowerLoss, VolumeFailure, LateVolume, Mount, Wipe, Wipe, CopyStopped, CopyRunning,
         Restore, Restore, Restore, Pause, Cut, Cut, Isolate, Isolate, Isolate, Heal, SetDate, Recover, Add, ChangeVote, Move, Forget,
+        Stop, RunCopies, RunCopies, ReplaceHost, DnsFailure, TransferLeadership,
     ]
 };
 
-impl Site {
-    pub fn run_incidents(&mut self) -> Checked {
-        self.build_history()?;
-        self.network.fault_percent = [0, 0, 1, 3][self.rng.usize(..4)];
-        if self.config.durability == Durability::Process && self.rng.bool() {
-            return self.run_outages();
+impl Operator {
+    pub(super) fn run_history(&mut self) -> Checked {
+        self.grow_group()?;
+        let network_faults = Odds([0, 0, 100, 33][self.rng.usize(..4)]);
+        let durability = self.with(|_, world| {
+            world.set_network_faults(network_faults);
+            world.profile.durability
+        });
+        match self.rng.u8(..8) {
+            0 => self.run_maintenance(),
+            1..5 if durability == Durability::Process => self.run_outages(),
+            _ => self.run_incidents(),
         }
+    }
+
+    fn run_incidents(&mut self) -> Checked {
         // Each seed omits some actions, so that the others are combined more often.
         let mut actions = ACTIONS.to_vec();
         self.rng.shuffle(&mut actions);
@@ -64,38 +85,43 @@ impl Site {
         // An impatient operator runs `recover` without waiting for missing members.
         let is_impatient = self.rng.bool();
         for _ in 0..self.rng.usize(1..=3) {
+            let kills = self.rng.u32(..3);
+            self.with(|_, world| world.kills_in_recovery = kills);
             for _ in 0..self.rng.usize(2..10) {
                 let (action, members) = (actions[self.rng.usize(..actions.len())], self.draw_members());
                 self.act(action, &members)?;
-                self.is_writing = self.rng.u8(..8) > 0;
-                let pause = self.rng.u64(..300) >> self.rng.u8(..3).pow(2);
+                let (is_writing, pause) =
+                    (self.rng.u8(..8) > 0, self.rng.u64(..300) >> self.rng.u8(..3).pow(2));
+                self.with(|site, _| site.is_writing = is_writing);
                 self.run(pause)?;
-                if let Some(admin_host) =
-                    self.hosts.iter().position(|host| is_impatient && host.has_logged(RECOVER))
-                {
-                    self.recover(admin_host, true, 100)?;
+                let advised =
+                    self.with(|site, _| site.seats.iter().position(|seat| seat.has_logged(RECOVER)));
+                if let Some(member) = advised.filter(|_| is_impatient) {
+                    self.recover(member, true, 3 * SECOND_MS)?;
                     self.run(pause)?;
                 }
             }
             self.repair()?;
+            if self.rng.bool() {
+                self.with(|site, world| {
+                    [Stray::Copy, Stray::Replaced].map(|kind| site.switch_off_strays(world, kind))
+                });
+            }
         }
         Ok(())
     }
 
     /// Grows the group, replaces members, and backs up their volumes along the way.
-    fn build_history(&mut self) -> Checked {
-        trace!(
-            self,
-            "{} initial voters, {}, --join: {}",
-            self.hosts.len(),
-            self.config.durability,
-            self.uses_join
-        );
-        self.act(Action::SetDate, &self.members())?;
-        self.members().into_iter().for_each(|member| self.start(member, IfEmpty::New));
+    fn grow_group(&mut self) -> Checked {
+        let initial = self.members();
+        self.act(Action::SetDate, &initial)?;
+        self.with(|site, world| {
+            trace!(world, "{} initial voters, --join: {}", initial.len(), site.uses_join);
+            initial.iter().for_each(|member| site.start(world, *member, IfEmpty::New));
+        });
         self.repair()?;
         let size = [2, 3, 3, 3, 4, 5][self.rng.usize(..6)];
-        for member in self.hosts.len()..size {
+        for member in initial.len()..size {
             if self.rng.u8(..8) == 0 {
                 self.act(Action::CopyRunning, &self.members())?;
             }
@@ -105,17 +131,16 @@ impl Site {
             }
         }
         if self.rng.bool() {
-            self.update_config_files();
+            self.with(Site::update_config_files);
         }
         self.repair()?;
-        let replacements = self.rng.usize(usize::from(size <= self.config.voters())..3);
-        for _ in 0..replacements {
-            let member = self.rng.usize(..self.hosts.len());
-            self.replace(member);
+        for _ in 0..self.rng.usize(usize::from(size <= initial.len())..3) {
+            let member = self.shuffled_members()[0];
+            self.with(|site, world| site.replace(world, member));
             self.repair()?;
         }
         for member in self.members() {
-            if self.hosts[member].backup.is_none() {
+            if self.with(|site, _| site.seats[member].backup.is_none()) {
                 let action = if self.rng.bool() { Action::CopyRunning } else { Action::CopyStopped };
                 self.act(action, &[member])?;
                 self.repair()?;
@@ -126,93 +151,123 @@ impl Site {
 
     /// Picks the members that an action affects: usually one, sometimes several.
     fn draw_members(&mut self) -> Vec<usize> {
-        let mut members = self.members();
-        self.rng.shuffle(&mut members);
+        let mut members = self.shuffled_members();
         members.truncate(if self.rng.u8(..5) < 3 { 1 } else { self.rng.usize(1..=members.len()) + 1 });
         members
     }
 
     fn act(&mut self, action: Action, members: &[usize]) -> Checked {
         let (first, coin_flip) = (members[0], self.rng.bool());
-        trace!(self, "> {action:?} {members:?}");
+        self.log(format_args!("{action:?} {members:?}"));
+        let (seats, strays, voters) =
+            self.with(|site, world| (site.seats.len(), site.strays.len(), site.voters(world).len()));
         match action {
-            Action::Mount => self.mount_volumes()?,
+            Action::Stop => self.stop(members),
+            Action::Mount => self.mount_volumes(),
             Action::Restore => {
-                let mut volumes = Vec::new();
-                for &member in members {
-                    let host = &mut self.hosts[member];
-                    let Some((volume, file)) = host.backup.clone().filter(|_| host.unmounted.is_none())
-                    else {
-                        continue;
-                    };
-                    if coin_flip {
-                        host.configured = file;
-                    }
-                    volumes.push((member, volume));
-                }
-                if !volumes.is_empty() {
-                    self.restore(volumes)?;
-                }
+                let volumes = self.with(|site, world| site.take_out_backups(world, members, coin_flip));
+                if volumes.is_empty() { Ok(()) } else { self.restore(volumes) }
             }
-            Action::Cut => {
-                let other = self.rng.usize(..self.hosts.len());
-                trace!(self, "> cut r{first} from r{other}");
-                self.network.cut(first, other);
-            }
-            Action::Isolate => {
-                self.network.heal(self.now);
-                for other in (0..MEMBERS_MAX.max(self.hosts.len())).filter(|other| !members.contains(other)) {
-                    members.iter().for_each(|member| self.network.cut(*member, other));
-                }
-            }
-            Action::Heal => self.network.heal(self.now),
-            Action::SetDate => {
-                let epoch_ms =
-                    self.rng.u64(if coin_flip { 0..130 * YEAR_MS } else { 56 * YEAR_MS..59 * YEAR_MS });
-                members.iter().for_each(|member| self.hosts[*member].epoch_ms = epoch_ms);
-            }
+            // Several replaced hosts, or one of few voters, could go on as a group of their own.
+            Action::ReplaceHost if strays == 0 && voters >= 3 => self.replace_host(first),
             Action::Recover => {
-                let rounds = [1, 4, 100, 100][self.rng.usize(..4)];
-                self.recover(first, coin_flip, rounds)?;
+                let timeout_ms = [1, 12, TIMEOUT_MS, TIMEOUT_MS][self.rng.usize(..4)];
+                self.recover(first, coin_flip, timeout_ms).map(drop)
             }
-            Action::Add if self.hosts.len() < MEMBERS_MAX => self.add_learner()?,
-            Action::Add | Action::ChangeVote => self.set_voter(first, coin_flip)?,
-            Action::Move => self.move_member(first)?,
-            Action::Forget => self.remove_member(first)?,
-            _ => members.iter().for_each(|member| self.act_on_host(action, *member)),
+            Action::Add if seats < MEMBERS_MAX => self.add_learner(),
+            Action::Add | Action::ChangeVote => self.set_voter(first, coin_flip),
+            Action::Move => self.move_member(first),
+            Action::Forget => self.remove_member(first),
+            Action::TransferLeadership => self
+                .command(TIMEOUT_MS, |group| group.transfer_leadership(coin_flip.then_some(first)))
+                .map(drop),
+            _ => {
+                self.with(|site, world| site.act(world, action, members));
+                Ok(())
+            }
         }
-        Ok(())
+    }
+}
+
+impl Site {
+    /// Returns the members' backups. With `restores_config`, it also puts back their cluster.toml.
+    fn take_out_backups(
+        &self,
+        world: &mut World,
+        members: &[usize],
+        restores_config: bool,
+    ) -> Vec<(usize, Volume)> {
+        let take_out = |member: &usize| {
+            let seat = &self.seats[*member];
+            let (volume, config) = seat.backup.as_ref().filter(|_| seat.unmounted.is_none())?;
+            if restores_config {
+                world.nodes[seat.host].config.clone_from(config);
+            }
+            Some((*member, volume.snapshot()))
+        };
+        members.iter().filter_map(take_out).collect()
     }
 
-    fn act_on_host(&mut self, action: Action, member: usize) {
-        let (host, rng) = (&mut self.hosts[member], &mut self.rng);
-        if !matches!(action, Action::Pause | Action::CrashInWrite | Action::CopyRunning) {
-            host.kill();
+    fn act(&mut self, world: &mut World, action: Action, members: &[usize]) {
+        let hosts: Vec<_> = members.iter().map(|member| self.seats[*member].host).collect();
+        match action {
+            Action::Cut => {
+                let other = world.rng.usize(..self.seats.len());
+                trace!(world, "> cut r{} from r{other}", members[0]);
+                world.cut(hosts[0], self.seats[other].host);
+            }
+            Action::Isolate => {
+                self.heal(world);
+                let mut side = hosts;
+                side.extend(self.strays.keys().filter(|_| world.rng.bool()));
+                trace!(world, "> isolate hosts {side:?}");
+                let others = self.seats.iter().map(|seat| seat.host).chain(self.strays.keys().copied());
+                for other in others.filter(|other| !side.contains(other)) {
+                    side.iter().for_each(|host| world.cut(*host, other));
+                }
+            }
+            Action::Heal => self.heal(world),
+            Action::SetDate => {
+                let range = if world.rng.bool() { 0..130 * YEAR_MS } else { 56 * YEAR_MS..59 * YEAR_MS };
+                let epoch_ms = world.rng.u64(range);
+                hosts.iter().for_each(|host| world.nodes[*host].epoch_ms = epoch_ms);
+            }
+            Action::RunCopies if self.strays.len() < MEMBERS_MAX => self.run_copies(world, members),
+            Action::RunCopies | Action::ReplaceHost => {}
+            _ => members.iter().for_each(|member| self.act_on_host(world, action, *member)),
         }
-        let files = &host.volume.files;
+    }
+
+    fn act_on_host(&mut self, world: &mut World, action: Action, member: usize) {
+        match action {
+            Action::Pause | Action::CrashInWrite | Action::CopyRunning | Action::DnsFailure => {}
+            Action::PowerLoss => self.cut_power(world, member),
+            _ => self.kill(world, member),
+        }
+        let seat = &mut self.seats[member];
+        let (machine, rng) = (&mut world.nodes[seat.host], &mut world.rng);
+        let files = &machine.volume.files;
         match action {
             Action::Kill => return,
-            Action::Wipe => return self.replace(member),
-            Action::Pause => host.paused_until = self.now + rng.u64(..250) * MS,
+            Action::Wipe => return self.replace(world, member),
+            Action::Pause => machine.paused_until = world.now + rng.u64(..250) * MS,
+            Action::DnsFailure => machine.dns.fails_until = world.now + rng.u64(..20 * SECOND_MS) * MS,
             Action::CrashInWrite => files.fault_at(files.operations() + rng.u64(..60), Fault::Stops),
-            Action::PowerLoss => files.lose_power(rng),
             Action::VolumeFailure => files.remount(rng),
-            Action::LateVolume if host.unmounted.is_none() => {
-                host.unmounted = Some(std::mem::take(&mut host.volume))
+            Action::LateVolume if seat.unmounted.is_none() => {
+                seat.unmounted = Some(machine.mount(Volume::default()))
             }
-            Action::CopyStopped | Action::CopyRunning if host.volume.has_state() => {
-                let files = files.fork();
+            Action::CopyStopped | Action::CopyRunning if machine.volume.has_state() => {
+                let volume = machine.volume.snapshot();
                 // The snapshot of a virtual machine's disk lacks the page cache.
-                if !host.is_down() && rng.bool() {
-                    files.lose_power(rng)
-                } else {
-                    files.kill()
+                if !machine.is_dead() && rng.bool() {
+                    volume.files.lose_power(rng);
                 }
-                host.backup = Some((Volume { files, ..host.volume.clone() }, host.configured.clone()));
+                seat.backup = Some((volume, machine.config.clone()));
             }
             _ => {}
         }
         // A normal restart, for which an empty data directory is an error.
-        self.start(member, IfEmpty::Wrong);
+        self.start(world, member, IfEmpty::Wrong);
     }
 }

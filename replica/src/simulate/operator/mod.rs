@@ -1,50 +1,167 @@
 //! Simulates an operator, who grows a group, damages it and repairs it as the error messages advise.
 //!
-//! Members run the production driver, storage, bootstrap probe and recovery coordinator, over UDP and
-//! simulated files. Only end-to-end properties are checked. The invariants C1 to C14 do not apply, because a
-//! recovery or a restore may legitimately discard committed ops.
+//! The operator's commands are the production clients, which block while the world runs. Only end-to-end
+//! properties are checked. The invariants C1 to C14 do not apply, because a recovery or a restore may
+//! legitimately discard committed ops.
 //!
 //! | module | job |
 //! |---|---|
-//! | `network`, `host` | datagrams; one member's process, volume and cluster.toml |
 //! | `oracle` | which writes must survive (C15, C16, C19) |
-//! | `site` | moves the hosts and a client forward in time |
+//! | `on_disk` | the state machine as one on disk |
+//! | `callers` | the applications on the hosts, and a remote client |
+//! | `site` | which host holds each member's seat, and the checks after every step (C11, C22) |
+//! | `hosts` | starts, stops, moves and copies members |
 //! | `procedures` | the manual's procedures, and the repair that follows the messages (C17, C18) |
 //! | `incidents` | draws the history and the faults of a seed |
-//! | `outages` | the power cuts that a `process` group must survive (C21) |
+//! | `outages` | the power cuts and stops that a `process` group must survive (C21) |
+//! | `maintenance` | planned stops and rolling updates (C23) |
 
-mod host;
+mod callers;
+mod hosts;
 mod incidents;
-mod network;
+mod maintenance;
+mod on_disk;
 mod oracle;
 mod outages;
 mod procedures;
 mod site;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex};
 
+use fastrand::Rng;
+
+use super::event_loop::{Simulator, run_until};
+use super::fault_profile::{FaultProfile, LinkModel, MS, Odds, Timeouts, US};
 use super::panics::{capture_panics, panic_message};
-use super::{Outcome, Setting, Violation};
+use super::trace::Trace;
+use super::world::{Shared, SimEvent, World, lock};
+use super::{Checked, Outcome, Programs, Setting, Violation};
+use crate::config::Durability;
+pub(super) use on_disk::machines_on_disk;
+use oracle::WritesWorkload;
 use site::Site;
+
+/// A second, on timers that run ten times as fast.
+const SECOND_MS: u64 = 100;
+
+/// The script of a run. It holds no lock while the world runs.
+struct Operator {
+    shared: Shared,
+    site: Arc<Mutex<Site>>,
+    rng: Rng,
+}
+
+impl Operator {
+    /// Acts on the world between two of its events.
+    fn with<T>(&self, act: impl FnOnce(&mut Site, &mut World) -> T) -> T {
+        act(&mut crate::util::lock(&self.site), &mut lock(&self.shared))
+    }
+
+    fn now(&self) -> u64 {
+        lock(&self.shared).now
+    }
+
+    fn log(&self, text: std::fmt::Arguments<'_>) {
+        let mut world = lock(&self.shared);
+        trace!(world, "> {text}");
+    }
+
+    /// Lets time pass. Fails if a check has failed, now or earlier.
+    fn run(&self, ms: u64) -> Checked {
+        run_until(&self.shared, self.now() + ms * MS);
+        lock(&self.shared).violation.clone().map_or(Ok(()), Err)
+    }
+
+    /// Runs for a random time, which is often much shorter than `ms`.
+    fn run_up_to(&mut self, ms: u64) -> Checked {
+        let ms = self.rng.u64(..ms) >> self.rng.u8(..3).pow(2);
+        self.run(ms)
+    }
+
+    /// Runs for at most `ms`, and returns whether `condition` has come true.
+    fn wait_until(&self, ms: u64, condition: impl Fn(&Site, &World) -> bool) -> Result<bool, Violation> {
+        let deadline = self.now() + ms * MS;
+        while !self.with(|site, world| condition(site, world)) {
+            if self.now() >= deadline {
+                return Ok(false);
+            }
+            self.run(1)?;
+        }
+        Ok(true)
+    }
+
+    /// Returns the members that are not retired.
+    fn members(&self) -> Vec<usize> {
+        self.with(|site, _| site.members())
+    }
+
+    fn shuffled_members(&mut self) -> Vec<usize> {
+        let mut members = self.members();
+        self.rng.shuffle(&mut members);
+        members
+    }
+}
+
+fn draw_profile(rng: &mut Rng, setting: &Setting) -> FaultProfile {
+    let far_apart = LinkModel {
+        latency_ns: 800 * US,
+        bytes_per_second: 1 << 30,
+        queue_bytes: 1 << 20,
+        reorder: Odds::NEVER,
+        alternate_latency_ns: None,
+    };
+    FaultProfile {
+        times: Timeouts {
+            heartbeat_ns: 8 * MS,
+            resend_ns: 8 * MS,
+            leader_timeout_ns: 30 * MS,
+            view_change_timeout_ns: 30 * MS,
+        },
+        members: setting.replicas.unwrap_or([1, 2, 3, 3][rng.usize(..4)]),
+        durability: setting.durability.unwrap_or(if rng.u8(..3) == 0 {
+            Durability::Process
+        } else {
+            Durability::Disk
+        }),
+        authenticated: rng.bool(),
+        udp_only: rng.u8(..6) > 0,
+        has_names: rng.bool(),
+        has_operator: true,
+        is_on_disk: rng.u8(..4) == 0,
+        log_slots: 64,
+        quorum_window: 64,
+        log_bytes_max: [400, 2000, 1 << 20][rng.usize(..3)],
+        patience_ms: 2 * SECOND_MS,
+        link: rng.bool().then_some(far_apart),
+        overtake_ns_max: procedures::DELAY_MS_MAX * MS,
+        away_ns_max: [0, 20 * MS, SECOND_MS * MS][rng.usize(..3)],
+        socket_room: 128,
+        fsync_ns_max: [100 * US, MS, 3 * MS][rng.usize(..3)],
+        ..FaultProfile::default()
+    }
+}
 
 /// Runs one seed. [`Setting::replicas`] is the number of initial voters, and the durability must keep a log.
 pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
-    // Storage salts its checksums from this generator.
-    fastrand::seed(seed);
-    let mut site = Site::new(seed, setting);
-    let result = capture_panics(|| catch_unwind(AssertUnwindSafe(|| site.run_incidents())));
+    let mut rng = Rng::with_seed(seed);
+    let (profile, mut trace) = (draw_profile(&mut rng, setting), Trace::new(setting.trace));
+    trace.line(0, || format!("seed {seed}: {profile:?}"));
+    let workload = Box::new(WritesWorkload);
+    let mut world =
+        World::new(rng.fork(), profile, setting.plants, Programs::Stepped, workload, trace, run_until);
+    world.seed = seed;
+    world.schedule(MS, SimEvent::Tick);
+    let simulator = Simulator::new(world);
+    let site = Arc::new(Mutex::new(Site::new(&simulator.shared, rng.bool())));
+    lock(&simulator.shared).watcher = Some(site.clone());
+
+    let mut operator = Operator { shared: simulator.shared.clone(), site, rng };
+    let result = capture_panics(|| catch_unwind(AssertUnwindSafe(|| operator.run_history())));
     let result = result.unwrap_or_else(|panic| Err(Violation::new("panic", 0, panic_message(&*panic))));
-    Outcome {
-        seed,
-        violation: result.err(),
-        trace_hash: site.trace.hash(),
-        events: site.trace.events(),
-        ops: site.hosts.iter().filter_map(|host| Some(host.replica()?.commit().0)).max().unwrap_or(0),
-        verdicts: Default::default(),
-        coverage: site.coverage,
-        // The number of responses that the client received.
-        answers: site.oracle.acknowledged,
-        virtual_ns: site.now,
-        lines: site.trace.take_lines(),
-    }
+    operator.with(|site, world| {
+        world.report(result);
+        let ops = world.nodes.iter().filter_map(|machine| Some(machine.replica()?.commit().0)).max();
+        world.take_outcome(ops.unwrap_or(0), site.oracle.acknowledged())
+    })
 }

@@ -4,14 +4,19 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
-use crate::client::sync::UnsyncedWrites;
-use crate::machine::{At, Halt, Image, RestoreError, StateMachine};
+use crate::client::session::RequestError;
+use crate::machine::on_disk::OnDisk;
+use crate::machine::{At, Factory, Halt, Image, RequestKind, RestoreError, StateMachine};
 use crate::simulate::machine::Replica;
-use crate::simulate::{Checked, Violation};
-use crate::wire::sync::TimelineTag;
+use crate::simulate::workload::{Context, Response, Workload};
+use crate::simulate::{Checked, Committed, Violation};
+use crate::wire::batch;
 
 /// A write, identified by the time at which the client sent it.
 pub type Write = u64;
+
+/// Marks the writes of an application that runs beside a copy of a member.
+pub const FROM_COPY: Write = 1 << 62;
 
 /// The applied writes, in order.
 #[derive(Clone, Debug, Default)]
@@ -19,15 +24,36 @@ pub struct Writes(pub Vec<Write>);
 
 impl Writes {
     pub fn applied_by(replica: &Replica) -> &Vec<Write> {
-        let machine: &dyn Any = &**replica.service().machine();
+        let machine = &**replica.service().machine();
+        let machine = machine.app_state().unwrap_or(machine as &dyn Any);
         &machine.downcast_ref::<Self>().expect("every member has this machine").0
+    }
+
+    pub fn is_replaying(replica: &Replica) -> bool {
+        let machine: &dyn Any = &**replica.service().machine();
+        machine.downcast_ref().is_some_and(OnDisk::is_replaying)
+    }
+
+    /// Returns the writes in a replica's state and its log.
+    pub fn stored_by(replica: &Replica) -> impl Iterator<Item = Write> {
+        let batches = replica.log().entries_from(replica.applied().next());
+        let ops =
+            batches.flat_map(|batch| batch::open(&batch.payload).expect("a leader wrote it").1.flatten());
+        let logged = ops.filter_map(|op| Some(Write::from_le_bytes(op.command.try_into().ok()?)));
+        logged.chain(Self::applied_by(replica).iter().copied())
+    }
+
+    /// Returns the write and the op in the result of a write.
+    pub fn parse_result(result: &[u8]) -> Option<(Write, u64)> {
+        let ([write, op], []) = result.strip_prefix(b"w")?.as_chunks() else { return None };
+        Some((Write::from_le_bytes(*write), u64::from_le_bytes(*op)))
     }
 }
 
 impl StateMachine for Writes {
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
         self.0.push(Write::from_le_bytes(command.try_into().map_err(|_| Halt("not a write".into()))?));
-        response.extend(at.op().to_le_bytes());
+        response.extend([b"w", command, &at.op().to_le_bytes()].concat());
         Ok(())
     }
 
@@ -46,6 +72,31 @@ impl StateMachine for Writes {
     }
 }
 
+/// Supplies the state machine. The requests come from the callers, so the world has no clients of its own.
+pub struct WritesWorkload;
+
+impl Workload for WritesWorkload {
+    fn machines(&self) -> Factory<Box<dyn StateMachine>> {
+        Factory::boxed(Writes::default)
+    }
+
+    fn next_request(&mut self, _: Context<'_>, _: usize) -> Result<(RequestKind, Vec<u8>), Violation> {
+        unreachable!("there are no clients")
+    }
+
+    fn answered(&mut self, _: Context<'_>, _: usize, _: Response) -> Result<usize, Violation> {
+        unreachable!("there are no clients")
+    }
+
+    fn failed(&mut self, _: Context<'_>, _: usize, _: &RequestError) -> Checked {
+        unreachable!("there are no clients")
+    }
+
+    fn finish(&mut self, _: &[Committed]) -> Checked {
+        Ok(())
+    }
+}
+
 #[derive(Default)]
 pub struct Oracle {
     /// The writes that must survive, with the time of their acknowledgement and their op.
@@ -54,27 +105,31 @@ pub struct Oracle {
     /// The operator has made a mistake that, according to the manual, members cannot detect. Until the next
     /// repair, their logs may diverge.
     pub may_fork: bool,
-    pub acknowledged: u64,
-    /// The client's record of its writes, and the writes that no sync has covered, each with its number in that record.
-    pub client: UnsyncedWrites,
-    unsynced: Vec<(u64, Write, (u64, u64))>,
+    /// The time and the op of every acknowledged write.
+    acks: BTreeMap<Write, (u64, u64)>,
+    pub last_ack_at: u64,
     /// The writes that must survive a recovery too, because the client has waited for them and no disk was lost since.
     pub synced: BTreeSet<Write>,
 }
 
 impl Oracle {
+    pub fn acknowledged(&self) -> u64 {
+        self.acks.len() as u64
+    }
+
+    /// Records that a leader has acknowledged a write. Returns false if this is the reply to a retry.
+    pub fn on_acknowledged(&mut self, now: u64, write: Write, op: u64) -> bool {
+        let is_first = !self.acks.contains_key(&write);
+        if is_first {
+            self.acks.insert(write, (now, op));
+            self.required.insert(write, (now, op));
+            self.last_ack_at = now;
+        }
+        is_first
+    }
+
     /// C15, C16: a leader that acknowledges a write holds every write that was acknowledged before this one was sent.
-    pub fn on_acknowledged(
-        &mut self,
-        now: u64,
-        leader: usize,
-        (write, op, timeline): (Write, u64, TimelineTag),
-        state: &[Write],
-    ) -> Checked {
-        self.acknowledged += 1;
-        self.client.on_write(timeline);
-        self.unsynced.push((self.client.count(), write, (now, op)));
-        self.required.entry(write).or_insert((now, op));
+    pub fn check_leader(&self, leader: usize, write: Write, state: &[Write]) -> Checked {
         let mut held = state.to_vec();
         held.sort_unstable();
         let mut earlier = self.required.iter().filter(|(_, (at, _))| *at < write && !self.may_fork);
@@ -99,20 +154,10 @@ impl Oracle {
         });
     }
 
-    /// Handles the response to a sync request that the client sent after `count` writes.
-    pub fn on_synced(&mut self, count: u64, timeline: TimelineTag) {
-        if self.client.on_synced(count, timeline).is_err() {
-            return self.reset_client();
-        }
-        for (_, write, ack) in self.unsynced.extract_if(.., |(number, ..)| *number <= count) {
-            self.required.insert(write, ack);
-            self.synced.insert(write);
-        }
-    }
-
-    pub fn reset_client(&mut self) {
-        self.client.reset();
-        self.unsynced.clear();
+    /// Records that a caller's `sync` has covered this write.
+    pub fn on_synced(&mut self, write: Write) {
+        self.required.extend(self.acks.get(&write).map(|ack| (write, *ack)));
+        self.synced.insert(write);
     }
 
     /// Stops requiring any write that is not in `writes`.

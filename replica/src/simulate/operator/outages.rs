@@ -1,173 +1,203 @@
-//! The power cuts of a `process` group, each with the recovery that it may need (C21).
+//! The power cuts and stops of a `process` group, each with the recovery that it may need (C21).
 
-use std::collections::BTreeSet;
-
-use super::host::id;
-use super::site::Site;
+use super::site::{Allowed, Site};
+use super::{Operator, SECOND_MS};
 use crate::simulate::fault_profile::MS;
 use crate::simulate::{Checked, Violation};
-use crate::storage::IfEmpty;
 
-/// A second, on timers that run ten times as fast.
-const SECOND_MS: u64 = 100;
-
-/// The strongest kind of recovery that may give up writes.
-#[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Allowed {
-    Nothing,
-    Automatic,
-    Operator,
-}
+/// How long a group may take to resume without an operator.
+const RESUME_MS: u64 = 30 * SECOND_MS;
 
 #[derive(Copy, Clone, Debug)]
 enum Outage {
     OneAfterAnother,
+    /// Nobody writes, but clients may read.
     WhileIdle,
     AllFollowers,
+    /// Some learners keep their power, but return only after the voters have resumed.
     UnderLoad,
+    /// One follower loses power under load, while another stays away after a kill or a clean stop.
+    WithoutOneFollower,
+    /// All voters stop cleanly.
+    CleanStop,
     /// Power cuts in quick succession, mixed with restarts, pauses of the load, membership changes and lost disks.
     Random,
 }
 
-impl Site {
-    pub fn run_outages(&mut self) -> Checked {
+impl Operator {
+    pub(super) fn run_outages(&mut self) -> Checked {
         use Outage::*;
-        self.update_config_files();
-        let (auto_recovers, sync_ms) = (self.rng.bool(), self.rng.u8(..7));
-        for member in self.members() {
-            let host = &mut self.hosts[member];
-            (host.auto_recovers, host.sync_ms) = (auto_recovers, sync_ms);
-            host.kill();
-        }
+        let auto_recovers = self.rng.bool();
+        self.with(|site, world| {
+            site.members().into_iter().for_each(|member| site.kill(world, member));
+            world.config.auto_recover = auto_recovers;
+            world.profile.away_ns_max = world.profile.away_ns_max.max(20 * MS);
+            site.update_config_files(world);
+        });
         self.repair()?;
-        self.oracle.reset_client();
+        self.with(|site, _| site.reset_callers());
         for _ in 0..self.rng.usize(2..6) {
-            let outage = self
-                .rng
-                .choice([OneAfterAnother, WhileIdle, AllFollowers, UnderLoad, Random, Random])
-                .expect("there are some");
-            self.sync_every_ms = self.rng.bool().then(|| self.rng.u64(7..90));
+            let outages = [
+                OneAfterAnother,
+                WhileIdle,
+                AllFollowers,
+                UnderLoad,
+                UnderLoad,
+                WithoutOneFollower,
+                CleanStop,
+                Random,
+                Random,
+            ];
+            let outage = outages[self.rng.usize(..outages.len())];
+            let (sync_every_ms, is_reading) = (self.rng.bool().then(|| self.rng.u64(7..90)), self.rng.bool());
+            self.with(|site, _| (site.sync_every_ms, site.is_reading) = (sync_every_ms, is_reading));
             self.run_up_to(2 * SECOND_MS)?;
-            trace!(self, "> outage: {outage:?}");
-            self.allowed = match outage {
+            let allowed = match outage {
                 UnderLoad if auto_recovers => Allowed::Automatic,
                 UnderLoad | Random => Allowed::Operator,
                 _ => Allowed::Nothing,
             };
-            self.cause(outage)?;
-            for member in self.shuffled_members() {
-                self.run_up_to(SECOND_MS)?;
-                self.start(member, IfEmpty::Wrong);
-            }
-            self.repair()?;
+            self.log(format_args!("outage: {outage:?}"));
+            self.survive(outage, allowed)?;
         }
-        Ok(())
+        self.repair()
     }
 
-    fn cause(&mut self, outage: Outage) -> Checked {
-        let mut members = self.shuffled_members();
+    fn survive(&mut self, outage: Outage, allowed: Allowed) -> Checked {
+        let voters = self.with(|site, world| {
+            site.allowed = allowed;
+            site.voters(world)
+        });
+        let absent = self.cause(outage, &voters)?;
+        let kills = self.rng.u32(..3);
+        self.with(|_, world| world.kills_in_recovery = kills);
+        for member in self.shuffled_members().into_iter().filter(|member| !absent.contains(member)) {
+            self.run_up_to(SECOND_MS)?;
+            self.start(member);
+        }
+        self.with(|site, _| site.is_writing = true);
+        if allowed < Allowed::Operator {
+            let present: Vec<_> = voters.iter().copied().filter(|voter| !absent.contains(voter)).collect();
+            self.resume_unattended(&present)?;
+            absent.into_iter().for_each(|member| self.start(member));
+            self.resume_unattended(&voters)?;
+        }
+        // A learner that holds ops which the recovery gave up keeps exiting until somebody attends to it.
+        if allowed == Allowed::Operator || self.rng.u8(..3) == 0 {
+            self.repair()?;
+        }
+        if self.with(|site, _| site.is_client_finished) {
+            self.run(3 * SECOND_MS)?;
+            self.with(|site, _| site.is_client_finished = false);
+        }
+        // The next outage must find a healthy group.
+        self.with(|_, world| {
+            world.kills_in_recovery = 0;
+            world.nodes.iter_mut().for_each(|machine| machine.kill_countdown = None);
+        });
+        self.resume_unattended(&self.with(|site, world| site.voters(world)))
+    }
+
+    fn resume_unattended(&self, members: &[usize]) -> Checked {
+        match self.await_service(members, RESUME_MS)? {
+            true => Ok(()),
+            false => Err(Violation::new(
+                "C21",
+                0,
+                format!("the group does not resume unattended: {}", self.describe()),
+            )),
+        }
+    }
+
+    /// Returns the members that stay away until the others have resumed.
+    fn cause(&mut self, outage: Outage, voters: &[usize]) -> Result<Vec<usize>, Violation> {
+        let (mut members, mut absent) = (self.shuffled_members(), Vec::new());
+        let leader = self.with(|site, world| site.leader(world));
+        let is_follower = |member: &usize| leader.is_some_and(|leader| leader != *member);
         match outage {
-            Outage::Random => return (0..self.rng.usize(4..24)).try_for_each(|_| self.random_fault()),
+            Outage::Random => {
+                (0..self.rng.usize(4..24)).try_for_each(|_| self.random_fault())?;
+                members.clear();
+            }
             Outage::OneAfterAnother => {
                 // The only voter has no earlier failure to react to.
-                let voters = self.hosts[members[0]].voters.map_or(0, |voters| voters.size());
-                self.is_writing = voters > 1;
-                self.run(if self.is_writing { 0 } else { 2 * SECOND_MS })?;
-                return members.into_iter().try_for_each(|member| {
-                    self.cut_power(member);
-                    self.run(SECOND_MS)
-                });
-            }
-            Outage::WhileIdle => {
-                self.is_writing = false;
-                self.run(2 * SECOND_MS)?;
-            }
-            Outage::AllFollowers => {
-                let view = |member: &usize| {
-                    self.hosts[*member].replica().filter(|it| it.is_leading()).map(|it| it.view())
-                };
-                let leader = members.iter().copied().max_by_key(view).filter(|member| view(member).is_some());
-                members.retain(|member| leader.is_some_and(|leader| leader != *member));
-            }
-            Outage::UnderLoad => {
-                // The worst moment is just after a client's sync has completed.
-                let synced = self.oracle.synced.len();
-                for _ in 0..self.sync_every_ms.unwrap_or(0) {
-                    self.run((self.oracle.synced.len() == synced).into())?;
+                if voters.len() == 1 {
+                    self.pause_writes()?;
+                }
+                for member in members.drain(..) {
+                    self.with(|site, world| site.cut_power(world, member));
+                    self.run(SECOND_MS)?;
                 }
             }
+            Outage::WhileIdle => self.pause_writes()?,
+            Outage::AllFollowers => members.retain(is_follower),
+            Outage::UnderLoad => {
+                // The worst moment is just after a client's sync has completed.
+                let (synced, interval) = self.with(|site, _| (site.oracle.synced.len(), site.sync_every_ms));
+                self.wait_until(interval.unwrap_or(0), |site, _| site.oracle.synced.len() > synced)?;
+                // Or just after a client's last write, so that only its sync can tell it about the loss.
+                if self.with(|site, _| site.allowed == Allowed::Operator)
+                    && interval.is_some()
+                    && self.rng.bool()
+                {
+                    self.wait_until(SECOND_MS, |site, _| site.client.caller.has_unsynced_writes())?;
+                    self.with(|site, _| site.is_client_finished = true);
+                }
+                absent =
+                    members.extract_if(.., |member| !voters.contains(member) && self.rng.bool()).collect();
+                self.with(|site, world| absent.iter().for_each(|learner| site.kill(world, *learner)));
+            }
+            Outage::WithoutOneFollower => {
+                members.retain(|member| is_follower(member) && voters.contains(member) && voters.len() >= 3);
+                absent.extend(members.pop());
+                members.truncate(1);
+                if self.rng.bool() {
+                    self.stop(&absent)?;
+                }
+                self.with(|site, world| absent.iter().for_each(|member| site.kill(world, *member)));
+                self.run(3 * SECOND_MS)?;
+            }
+            Outage::CleanStop => {
+                self.stop(voters)?;
+                members.clear();
+            }
         }
-        members.into_iter().for_each(|member| self.cut_power(member));
-        Ok(())
+        self.with(|site, world| members.into_iter().for_each(|member| site.cut_power(world, member)));
+        Ok(absent)
+    }
+
+    fn pause_writes(&self) -> Checked {
+        self.with(|site, _| site.is_writing = false);
+        self.run(3 * SECOND_MS)
     }
 
     fn random_fault(&mut self) -> Checked {
         let members = self.shuffled_members();
-        let (member, is_voter) = (members[0], self.rng.bool());
-        match self.rng.u8(..16) {
-            0..3 => self.cut_power(member),
-            3 => members.into_iter().for_each(|member| self.cut_power(member)),
-            4 => self.hosts[member].kill(),
-            5 => self.start(member, IfEmpty::Wrong),
-            6..10 => members.into_iter().for_each(|member| self.start(member, IfEmpty::Wrong)),
-            10 => self.is_writing = !self.is_writing,
-            11 if self.hosts.len() > 2 && self.hosts.iter().all(|host| host.volume.has_promised) => {
-                self.replace(member)
+        let (member, is_voter, choice) = (members[0], self.rng.bool(), self.rng.u8(..16));
+        let may_lose_disk = self.with(|site: &mut Site, world| {
+            site.seats.len() > 2 && site.seats.iter().all(|seat| world.nodes[seat.host].volume.has_promised)
+        });
+        match choice {
+            0..3 => self.with(|site, world| site.cut_power(world, member)),
+            3 => {
+                self.with(|site, world| members.into_iter().for_each(|member| site.cut_power(world, member)))
             }
+            4 => self.with(|site, world| site.kill(world, member)),
+            5 => self.start(member),
+            6..10 => members.into_iter().for_each(|member| self.start(member)),
+            10 => self.with(|site, _| site.is_writing = !site.is_writing),
+            11 if may_lose_disk => self.with(|site, world| site.replace(world, member)),
             _ => {
-                trace!(self, "> start to set the vote of r{member} to {is_voter}");
-                for _ in 0..self.rng.u8(..40) {
-                    for host in &mut self.hosts {
-                        host.driver().map(|driver| driver.change_vote(id(member), is_voter, false));
-                        host.wake_at = 0;
-                    }
-                    self.run(1)?;
-                }
-                return Ok(());
+                self.log(format_args!("start to set the vote of r{member} to {is_voter}"));
+                let timeout_ms = self.rng.u64(..60);
+                return self
+                    .command(
+                        timeout_ms,
+                        |group| if is_voter { group.promote(member) } else { group.demote(member) },
+                    )
+                    .map(drop);
             }
         }
         self.run_up_to(SECOND_MS)
-    }
-
-    /// Checks that an automatic recovery is justified, and then requires only the writes that a voter still holds.
-    pub fn on_auto_recovery(&mut self, coordinator: usize) -> Checked {
-        let logs = self.hosts.iter().filter_map(|host| Some(host.replica()?.log_report()));
-        let voters = logs.max_by_key(|log| log.position()).expect("the coordinator runs").voters.voters();
-        let hosts = || voters.iter().map(|voter| &self.hosts[voter.index()]);
-        // A disk can be lost after its member has responded to the coordinator, which waits for up to a leader timeout.
-        let responded_at = self.now - 2 * self.config.timeouts.leader_timeout_ms * MS;
-        if self.allowed < Allowed::Automatic
-            || hosts().any(|host| !host.volume.has_promised && host.started_at < responded_at)
-        {
-            return Err(Violation::new(
-                "C21",
-                coordinator,
-                "starts an automatic recovery that is not allowed".to_owned(),
-            ));
-        }
-        let held: BTreeSet<_> = hosts().flat_map(|host| host.stored_writes()).collect();
-        self.oracle.on_recovery(self.now, 0, &held);
-        self.hosts
-            .iter_mut()
-            .for_each(|host| host.volume.known_committed.retain(|write| held.contains(write)));
-        Ok(())
-    }
-
-    fn cut_power(&mut self, member: usize) {
-        trace!(self, "> r{member} loses power");
-        self.hosts[member].kill();
-        self.hosts[member].volume.files.lose_power(&mut self.rng);
-    }
-
-    fn shuffled_members(&mut self) -> Vec<usize> {
-        let mut members = self.members();
-        self.rng.shuffle(&mut members);
-        members
-    }
-
-    /// Runs for a random time, which is often much shorter than `ms`.
-    fn run_up_to(&mut self, ms: u64) -> Checked {
-        let ms = self.rng.u64(..ms) >> self.rng.u8(..3).pow(2);
-        self.run(ms)
     }
 }

@@ -1,345 +1,419 @@
 //! The manual's operating procedures, and a repair loop that takes only the actions that the members' log messages recommend.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use electrode::simulation::Clock;
 
-use super::host::{Host, RECOVER, UPDATE_CONFIG, Volume, id};
-use super::network::DELAY_MS_MAX;
-use super::outages::Allowed;
-use super::site::{OPERATOR_ADDRESS, Site, address};
-use crate::core::ChangeProgress;
-use crate::core::identity::{Coordinator, RecoveryError};
-use crate::simulate::fault_profile::MS;
-use crate::simulate::machine::Driver;
+use super::hosts::DNS_LAG_MS_MAX;
+use super::site::{Allowed, Site, Stray, id};
+use super::{Operator, SECOND_MS};
+use crate::client::membership::{Change, Membership, MembershipError};
+use crate::client::session;
+use crate::core::identity::{Coordinator, Recovery, RecoveryError};
+use crate::simulate::dns::Record;
+use crate::simulate::fault_profile::{MS, Odds};
+use crate::simulate::machine::Process;
+use crate::simulate::processes::{RECOVER, UPDATE_CONFIG};
+use crate::simulate::transport::SimSocket;
+use crate::simulate::volume::Volume;
+use crate::simulate::world::World;
 use crate::simulate::{Checked, Violation};
 use crate::storage::IfEmpty;
 
+/// The longest time by which the network delays a datagram.
+pub const DELAY_MS_MAX: u64 = 8;
 /// How long the operator repeats a request, and waits between the steps of a repair.
-const TIMEOUT_MS: u64 = 400;
+pub const TIMEOUT_MS: u64 = 400;
 const REPAIR_STEPS_MAX: usize = 16;
-/// A restored member completes its handshakes within this time.
+/// A restored member opens its directory within the first time, and completes its handshakes within the second.
+const START_MS: u64 = 20;
 const HANDSHAKE_MS: u64 = 100;
 
-impl Site {
-    /// Returns the members that are not retired.
-    pub fn members(&self) -> Vec<usize> {
-        (0..self.hosts.len()).filter(|member| !self.hosts[*member].is_retired).collect()
-    }
-
-    /// Repeats a membership request. Returns whether it was completed.
-    pub fn request_change(
-        &mut self,
-        request: impl Fn(&mut Driver) -> ChangeProgress,
-    ) -> Result<bool, Violation> {
-        for _ in 0..TIMEOUT_MS / 2 {
-            for host in self.hosts.iter_mut().filter(|host| host.paused_until <= self.now) {
-                match host.driver().map(&request) {
-                    Some(ChangeProgress::Done) => {
-                        // `elections` counts membership changes.
-                        self.coverage.elections += 1;
-                        return Ok(true);
-                    }
-                    Some(ChangeProgress::Refused(_)) => return Ok(false),
-                    Some(ChangeProgress::UnderWay(_)) => host.wake_at = 0,
-                    _ => {}
-                }
+impl Operator {
+    /// Opens a client on a member's host, with that host's cluster.toml.
+    pub(super) fn connect(&self, member: usize, timeout_ms: u64) -> Membership {
+        let (host, config) = self.with(|site, world| {
+            let (host, mut config) = (site.seats[member].host, world.config_of(site.seats[member].host));
+            for member in config.host_names.addresses.keys().copied().collect::<Vec<_>>() {
+                config.replicas[member] = world.config.replicas[member];
             }
-            self.run(2)?;
-        }
-        Ok(false)
+            (host, config)
+        });
+        Membership::with_socket(SimSocket::bind(&self.shared, host, 0), session::Group::new(&config))
+            .timeout(Duration::from_millis(timeout_ms))
     }
 
-    pub fn set_voter(&mut self, member: usize, votes: bool) -> Checked {
-        let is_done = self.request_change(|driver| driver.change_vote(id(member), votes, false))?;
-        trace!(self, "> set the vote of r{member} to {votes}; done: {is_done}");
-        Ok(())
+    /// Runs a command on the leader's host, or on any other. Returns whether it has succeeded.
+    pub(super) fn command<T: std::fmt::Debug>(
+        &mut self,
+        timeout_ms: u64,
+        command: impl FnOnce(&mut Membership) -> Result<T, MembershipError>,
+    ) -> Result<Option<T>, Violation> {
+        let leader = self.with(|site, world| site.leader(world)).filter(|_| self.rng.u8(..4) > 0);
+        let member = leader.unwrap_or(self.shuffled_members()[0]);
+        let result = command(&mut self.connect(member, timeout_ms));
+        self.log(format_args!("the command on the host of r{member} ends: {result:?}"));
+        self.run(0).map(|()| result.ok())
+    }
+
+    fn change(
+        &mut self,
+        change: impl FnOnce(&mut Membership) -> Result<Change, MembershipError>,
+    ) -> Result<bool, Violation> {
+        let is_done = self.command(TIMEOUT_MS, change)?.is_some();
+        // `elections` counts membership changes.
+        self.with(|_, world| world.checker.coverage.elections += u64::from(is_done));
+        Ok(is_done)
+    }
+
+    pub(super) fn set_voter(&mut self, member: usize, votes: bool) -> Checked {
+        self.log(format_args!("set the vote of r{member} to {votes}"));
+        self.change(|group| if votes { group.promote(member) } else { group.demote(member) }).map(drop)
     }
 
     /// Adds a learner. The other hosts keep their old cluster.toml, unless the request fails.
-    pub fn add_learner(&mut self) -> Checked {
-        let (member, epoch_ms) = (self.hosts.len(), self.hosts[0].epoch_ms);
-        trace!(self, "> add r{member}");
-        self.addresses.push(address(member, 0));
-        self.hosts.push(Host { configured: self.addresses.clone(), epoch_ms, ..Host::default() });
-        self.announce_address(member, IfEmpty::New)
-    }
-
-    pub fn move_member(&mut self, member: usize) -> Checked {
-        trace!(self, "> move r{member}");
-        self.hosts[member].kill();
-        self.addresses[member].set_port(7000 + (self.now / MS % 50_000) as u16);
-        // `Wrong` is a normal restart, for which an empty data directory is an error.
-        self.announce_address(member, IfEmpty::Wrong)
-    }
-
-    fn announce_address(&mut self, member: usize, if_empty: IfEmpty) -> Checked {
-        let address = self.addresses[member];
-        if !self.request_change(|driver| driver.change_address(id(member), address, false))? {
-            self.update_config_files();
-        }
-        self.start(member, if_empty);
+    pub(super) fn add_learner(&mut self) -> Checked {
+        let member = self.with(Site::add_seat);
+        self.log(format_args!("add r{member}"));
+        self.log_address(member)?;
+        self.with(|site, world| site.start(world, member, IfEmpty::New));
         Ok(())
     }
 
-    pub fn remove_member(&mut self, member: usize) -> Checked {
-        let is_done = self.request_change(|driver| driver.remove_member(id(member), false))?;
-        trace!(self, "> forget r{member}; done: {is_done}");
-        if is_done {
-            self.hosts[member].kill();
-            self.hosts[member].is_retired = true;
+    pub(super) fn move_member(&mut self, member: usize) -> Checked {
+        self.with(|site, world| {
+            site.kill(world, member);
+            site.change_address(world, member);
+        });
+        self.announce_address(member)?;
+        self.start(member);
+        Ok(())
+    }
+
+    /// Replaces a member whose host has lost its link. The link returns once the others use the new address.
+    pub(super) fn replace_host(&mut self, member: usize) -> Checked {
+        let old = self.with(|site, world| site.abandon_host(world, member));
+        self.run(SECOND_MS)?;
+        self.announce_address(member)?;
+        self.with(|site, world| site.start(world, member, IfEmpty::Lost));
+        let is_known = |site: &Site, world: &World| {
+            site.members().into_iter().all(|other| {
+                let machine = site.machine(world, other);
+                let is_cached = matches!(machine.dns.records.get(&member), Some(Record::Stale { until, .. }) if *until + 5 * MS > world.now);
+                let is_outdated = |addresses: &[_]| addresses.get(member) == Some(&world.nodes[old].addr);
+                !is_cached && !matches!(&machine.process, Process::Asleep(driver) if is_outdated(driver.member_addresses()))
+            })
+        };
+        if self.wait_until(2 * DNS_LAG_MS_MAX, is_known)? {
+            self.log(format_args!("the link of host {old}, the former r{member}, returns"));
+            self.with(|_, world| world.nodes[old].is_unplugged = false);
         }
         Ok(())
     }
 
-    /// Gives every host a current cluster.toml, and reloads it.
-    pub fn update_config_files(&mut self) {
-        for (member, host) in
-            self.hosts.iter_mut().enumerate().filter(|(_, host)| host.configured != self.addresses)
+    /// A member with a host name needs only DNS, on the hosts whose cluster.toml has that name.
+    fn announce_address(&mut self, member: usize) -> Checked {
+        if self.with(|site, world| world.profile.has_names.then(|| site.update_config_files(world))).is_some()
         {
-            trace!(self, "> update the cluster.toml of r{member}");
-            host.configured.clone_from(&self.addresses);
-            if let Some(driver) = host.driver() {
-                driver.set_addresses(self.addresses.clone()).expect("the addresses are distinct");
-            }
+            return Ok(());
         }
+        self.log_address(member)
     }
 
-    pub fn replace(&mut self, member: usize) {
-        trace!(self, "> replace r{member}");
-        self.hosts[member].kill();
-        (self.hosts[member].volume, self.hosts[member].unmounted) = Default::default();
-        self.start(member, IfEmpty::Lost);
+    fn log_address(&mut self, member: usize) -> Checked {
+        let address = self.with(|_, world| world.config.replicas[member]);
+        if !self.change(|group| group.move_to(member, address))? {
+            self.with(Site::update_config_files);
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove_member(&mut self, member: usize) -> Checked {
+        self.log(format_args!("forget r{member}"));
+        if self.change(|group| group.forget(member))? {
+            self.with(|site, world| {
+                site.kill(world, member);
+                site.seats[member].is_retired = true;
+            });
+        }
+        Ok(())
     }
 
     /// Restarts members together from older copies of their volumes. Relaxes the oracle to the guarantees
     /// that the manual gives for such a restore.
-    pub fn restore(&mut self, volumes: Vec<(usize, Volume)>) -> Checked {
+    pub(super) fn restore(&mut self, volumes: Vec<(usize, Volume)>) -> Checked {
         let restored: Vec<usize> = volumes.iter().map(|(member, _)| *member).collect();
-        for (member, volume) in volumes {
-            self.hosts[member].kill();
-            self.hosts[member].volume = Volume { files: volume.files.fork(), ..volume };
-        }
+        self.with(|site, world| {
+            for (member, volume) in volumes {
+                site.kill(world, member);
+                world.nodes[site.seats[member].host].mount(volume);
+            }
+        });
         let pause = DELAY_MS_MAX + self.rng.u64(1..150);
         self.run(pause)?;
-        restored.iter().for_each(|member| self.start(*member, IfEmpty::Wrong));
-        let cluster =
-            |member: usize| Some(self.hosts[member].replica()?.identity().cluster_id).filter(|id| *id != 0);
-        let can_detect = |this: usize, other: usize| {
-            self.reaches(this, other)
-                && self.reaches(other, this)
-                && self.hosts[other].unmounted.is_none()
-                && cluster(this).zip(cluster(other)).is_none_or(|(this, other)| this == other)
-        };
-        let is_detectable =
-            restored.iter().all(|this| self.members().iter().all(|other| can_detect(*this, *other)));
-        let running = self.hosts.iter().filter(|host| !host.is_down());
-        self.oracle.keep_only(
-            &running
-                .flat_map(|host| host.applied.iter().chain(&host.volume.known_committed))
-                .copied()
-                .collect(),
-        );
-        self.oracle.may_fork |= !is_detectable;
-        trace!(self, "> restored {restored:?}; detectable: {is_detectable}");
-        let fault_percent = std::mem::take(&mut self.network.fault_percent);
+        restored.iter().for_each(|member| self.start(*member));
+        let (could_fork, faults) = self.with(|site, world| {
+            let faults =
+                (world.set_network_faults(Odds::NEVER), std::mem::take(&mut world.kills_in_recovery));
+            (std::mem::replace(&mut site.oracle.may_fork, true), faults)
+        });
+        self.wait_until(START_MS, |site, world| {
+            restored.iter().all(|member| site.replica(world, *member).is_some())
+        })?;
+        self.with(|site, world| {
+            let is_detectable = site.is_restore_detectable(world, &restored);
+            let running = site.seats.iter().filter(|seat| world.nodes[seat.host].replica().is_some());
+            let known = running
+                .flat_map(|seat| seat.applied.iter().chain(&world.nodes[seat.host].volume.known_committed));
+            site.oracle.keep_only(&known.copied().collect());
+            site.oracle.may_fork = could_fork || !is_detectable;
+            trace!(world, "> restored {restored:?}; detectable: {is_detectable}");
+        });
         self.run(HANDSHAKE_MS)?;
-        self.network.fault_percent = fault_percent;
+        self.with(|_, world| (_, world.kills_in_recovery) = (world.set_network_faults(faults.0), faults.1));
         Ok(())
     }
 
     /// Mounts the volumes that were missing at startup. A volume counts as outdated only if its replica has
     /// voted or acknowledged while running without it.
-    pub fn mount_volumes(&mut self) -> Checked {
+    pub(super) fn mount_volumes(&mut self) -> Checked {
         let mut outdated = Vec::new();
-        for member in self.members() {
-            let host = &mut self.hosts[member];
-            let Some(volume) = host.unmounted.take() else { continue };
-            trace!(self, "> mount the volume of r{member}");
-            host.kill();
-            if host.volume.has_promised {
-                outdated.push((member, volume));
-            } else {
-                host.volume = volume;
-                self.start(member, IfEmpty::Wrong);
+        self.with(|site, world| {
+            for member in site.members() {
+                let Some(volume) = site.seats[member].unmounted.take() else { continue };
+                trace!(world, "> mount the volume of r{member}");
+                site.kill(world, member);
+                let machine = &mut world.nodes[site.seats[member].host];
+                if machine.volume.has_promised {
+                    outdated.push((member, volume));
+                } else {
+                    machine.mount(volume);
+                    site.start(world, member, IfEmpty::Wrong);
+                }
             }
-        }
+        });
         if outdated.is_empty() { Ok(()) } else { self.restore(outdated) }
     }
 
-    fn exchange(&mut self, admin_host: usize, coordinator: &mut Coordinator) -> Checked {
-        for member in (0..self.hosts.len())
-            .filter(|member| self.network.connects(admin_host, *member))
-            .collect::<Vec<_>>()
-        {
-            let mut out = Vec::new();
-            self.group.encode_payload(&coordinator.request(id(member)), &mut out);
-            self.network.send(self.now, &mut self.rng, OPERATOR_ADDRESS, self.addresses[member], out);
-        }
-        self.run(3)?;
-        for datagram in self.operator_inbox.drain(..) {
-            coordinator.on_response(electrode::wire::parse(&datagram).expect("a member sent it").1);
-        }
-        Ok(())
-    }
-
-    /// Runs `recover` on the given host, and interrupts it after `rounds` rounds of requests. With
-    /// `without_missing`, it proceeds without the members that do not respond.
-    pub fn recover(
+    /// Runs `recover` on a member's host, and interrupts it `timeout_ms` after its plan. With `without_missing`,
+    /// it proceeds without the members that do not respond.
+    pub(super) fn recover(
         &mut self,
-        admin_host: usize,
+        member: usize,
         without_missing: bool,
-        rounds: u64,
+        timeout_ms: u64,
     ) -> Result<Option<RecoveryError>, Violation> {
-        // The command finds the members through its host's cluster.toml.
-        let listed = (0..self.hosts.len()).fold(self.hosts[admin_host].configured.len(), |listed, member| {
-            let host = &self.hosts[member];
-            let responds =
-                member < listed && host.replica().is_some() && self.network.connects(admin_host, member);
-            if responds { listed.max(host.members().len()) } else { listed }
-        });
-        let mut coordinator = Coordinator::new(listed, self.rng.u64(..));
-        (0..4).try_for_each(|_| self.exchange(admin_host, &mut coordinator))?;
-        let plan = coordinator.plan(without_missing);
-        trace!(self, "> recover, without missing: {without_missing}: {plan:?}");
-        let Ok(Some(recovery)) = plan else { return Ok(plan.err()) };
-        if self.allowed < Allowed::Operator {
-            return Err(Violation::new("C21", admin_host, "the group needs an operator".to_owned()));
-        }
-        if !recovery.fenced.is_empty() || self.hosts.iter().any(|host| !host.volume.has_promised) {
-            self.oracle.synced.clear();
-        }
-        // `without_missing` skips the check for an outdated cluster.toml, so unlisted members may form a second group.
-        self.oracle.may_fork |= without_missing && listed < self.hosts.len();
-        let participants = coordinator.responders().difference(recovery.fenced);
-        let held: BTreeSet<_> =
-            participants.iter().flat_map(|member| self.hosts[member.index()].stored_writes()).collect();
-        let origin = UNIX_EPOCH + Duration::from_millis(Clock::Virtual(Default::default()).unix_ms());
-        let has_conflict = self
-            .hosts
-            .iter()
-            .any(|host| host.has_logged("conflicting histories") || host.has_logged("different cluster ID"));
-        let complete = recovery
-            .complete_until
-            .filter(|_| !has_conflict)
-            .and_then(|time| time.duration_since(origin).ok());
-        self.oracle.on_recovery(self.now, complete.unwrap_or_default().as_nanos() as u64, &held);
-        for (member, host) in self.hosts.iter_mut().enumerate() {
-            host.volume.has_promised |= participants.contains(id(member));
-            // A power loss can remove applied writes from a log, so require only those that a participant still holds.
-            host.volume
-                .known_committed
-                .retain(|write| held.contains(write) || !participants.contains(id(member)));
-            // The manual requires the operator to ensure that the absent members cannot form a quorum of their own.
-            self.oracle.may_fork |= host.voters.iter().any(|voters| voters.is_quorum(recovery.fenced));
-        }
-        for _ in 0..rounds {
-            if !coordinator.is_done() {
-                self.exchange(admin_host, &mut coordinator)?;
-            }
-        }
-        Ok(None)
+        // The manual requires that the members which take no part cannot serve.
+        self.with(|site, world| site.switch_off_strays(world, Stray::Replaced));
+        let mut group = self.connect(member, timeout_ms);
+        let planned = group
+            .collect_logs()
+            .and_then(|mut coordinator| Ok((coordinator.plan(without_missing)?, coordinator)));
+        self.run(0)?;
+        self.log(format_args!(
+            "recover, without missing: {without_missing}: {:?}",
+            planned.as_ref().map(|(plan, _)| plan)
+        ));
+        let Ok((Some(recovery), mut coordinator)) = planned else { return Ok(planned.err()) };
+        self.with(|site, world| site.on_recovery(world, &coordinator, &recovery, without_missing))?;
+        let resumed = group.resume_group(&mut coordinator);
+        self.log(format_args!("recover ends: {resumed:?}"));
+        self.run(0).map(|()| None)
     }
 
-    /// Returns whether all members follow one leader, and have applied a write that was sent after `since`.
-    fn is_healthy(&self, since: u64) -> bool {
-        let members = self.members();
-        let first = &self.hosts[members[0]].applied;
-        members.iter().map(|member| &self.hosts[*member]).all(|host| {
-            host.replica().is_some_and(|replica| replica.has_quorum())
-                && host.applied == *first
-                && first.last() > Some(&since)
+    /// Waits until these members follow one leader, and have applied a new write.
+    pub(super) fn await_service(&self, members: &[usize], ms: u64) -> Result<bool, Violation> {
+        let since = self.now();
+        self.wait_until(ms, |site, world| {
+            let first = &site.seats[members[0]].applied;
+            first.last() > Some(&since)
+                && members.iter().all(|member| {
+                    site.replica(world, *member).is_some_and(|replica| replica.has_quorum())
+                        && site.seats[*member].applied == *first
+                })
         })
     }
 
     /// Ends all faults, and follows the advice in the log messages until all members are healthy (C18).
-    pub fn repair(&mut self) -> Checked {
-        trace!(self, "> repair");
-        self.network.heal(self.now);
-        self.is_writing = true;
+    pub(super) fn repair(&mut self) -> Checked {
+        self.log(format_args!("repair"));
+        self.with(|site, world| {
+            site.heal(world);
+            site.is_writing = true;
+            for seat in &site.seats {
+                world.nodes[seat.host].dns.records.clear();
+                world.nodes[seat.host].dns.fails_until = 0;
+            }
+        });
         self.mount_volumes()?;
-        self.members().into_iter().for_each(|member| self.start(member, IfEmpty::Wrong));
+        self.members().into_iter().for_each(|member| self.start(member));
         for step in 0..REPAIR_STEPS_MAX {
-            let since = self.now;
-            for ms in 0..TIMEOUT_MS {
-                if ms == TIMEOUT_MS - 100 {
-                    self.serving_leaders.clear();
-                }
-                self.run(1)?;
-                if self.is_healthy(since) {
-                    if std::mem::take(&mut self.oracle.may_fork) {
-                        self.oracle
-                            .keep_only(&self.hosts[self.members()[0]].applied.iter().copied().collect());
+            let members = self.members();
+            let is_healthy = self.await_service(&members, TIMEOUT_MS - SECOND_MS)? || {
+                self.with(|site, _| site.serving_leaders.clear());
+                self.await_service(&members, SECOND_MS)?
+            };
+            if is_healthy {
+                self.with(|site, _| {
+                    if std::mem::take(&mut site.oracle.may_fork) {
+                        site.oracle.keep_only(&site.seats[members[0]].applied.iter().copied().collect());
                     }
-                    return Ok(());
-                }
+                });
+                return Ok(());
             }
             if step > 0 {
-                self.check_no_split_brain()?;
+                self.with(|site, world| site.check_no_split_brain(world))?;
             }
             self.follow_advice()?;
         }
-        let describe = |host: &Host| {
-            host.replica().map(|replica| (replica.role(), replica.view().0, replica.commit().0))
-        };
-        let states: Vec<_> = self.hosts.iter().map(describe).collect();
-        Err(Violation::new("C18", 0, format!("following the messages does not repair the group: {states:?}")))
+        Err(Violation::new(
+            "C18",
+            0,
+            format!("following the messages does not repair the group: {}", self.describe()),
+        ))
     }
 
-    /// C17: checks for split brain. Two leaders must not alternate in acknowledging writes if one can reach the other.
-    fn check_no_split_brain(&self) -> Checked {
-        match self.serving_leaders.windows(3).find(|leaders| {
-            leaders[0] == leaders[2] && leaders[0] != leaders[1] && self.reaches(leaders[0], leaders[1])
-        }) {
-            Some(leaders) => {
-                Err(Violation::new("C17", leaders[0], format!("serves, and so does replica {}", leaders[1])))
-            }
-            None => Ok(()),
-        }
+    /// Returns the role, view and commit number of each member.
+    pub(super) fn describe(&self) -> String {
+        self.with(|site, world| {
+            let describe =
+                |member| site.replica(world, member).map(|it| (it.role(), it.view().0, it.commit().0));
+            format!("{:?}", (0..site.seats.len()).map(describe).collect::<Vec<_>>())
+        })
     }
 
     fn follow_advice(&mut self) -> Checked {
+        if self.with(Site::follow_advice) {
+            return Ok(());
+        }
+        let first = self.members()[0];
+        let error = self.recover(first, false, TIMEOUT_MS)?;
+        if matches!(error, Some(RecoveryError::Missing(_) | RecoveryError::AllEmpty)) {
+            return self.recover(first, true, TIMEOUT_MS).map(drop);
+        }
+        self.with(|site, world| match error {
+            Some(RecoveryError::UnlistedMembers(_) | RecoveryError::Unauthorized) => {
+                _ = site.update_config_files(world)
+            }
+            Some(RecoveryError::NoQuorum(missing)) => {
+                missing.iter().for_each(|member| site.replace(world, member.index()))
+            }
+            Some(RecoveryError::Conflict(member)) => site.replace(world, member.index()),
+            _ => {}
+        });
+        Ok(())
+    }
+}
+
+impl Site {
+    fn is_restore_detectable(&self, world: &World, restored: &[usize]) -> bool {
+        let cluster = |member| Some(self.replica(world, member)?.identity().cluster_id).filter(|id| *id != 0);
+        let can_detect = |this: usize, other: usize| {
+            self.reaches(world, this, other)
+                && self.reaches(world, other, this)
+                && self.seats[other].unmounted.is_none()
+                && cluster(this).zip(cluster(other)).is_none_or(|(this, other)| this == other)
+        };
+        restored.iter().all(|this| self.members().iter().all(|other| can_detect(*this, *other)))
+    }
+
+    /// Relaxes the oracle to what the output of `recover` promises.
+    fn on_recovery(
+        &mut self,
+        world: &mut World,
+        coordinator: &Coordinator,
+        recovery: &Recovery,
+        without_missing: bool,
+    ) -> Checked {
+        if self.allowed < Allowed::Operator {
+            return Err(Violation::new("C21", 0, "the group needs an operator"));
+        }
+        if !recovery.fenced.is_empty()
+            || self.seats.iter().any(|seat| !world.nodes[seat.host].volume.has_promised)
+        {
+            self.oracle.synced.clear();
+        }
+        // `without_missing` skips the check for an outdated cluster.toml, so unlisted members may form a second group.
+        self.oracle.may_fork |= without_missing && recovery.logs.len() < self.seats.len();
+        let participants = coordinator.responders().difference(recovery.fenced);
+        let held = self.stored_writes(world, participants.iter().map(|member| member.index()));
+        let origin = UNIX_EPOCH + Duration::from_millis(Clock::Virtual(Default::default()).unix_ms());
+        let has_conflict = self
+            .seats
+            .iter()
+            .any(|seat| seat.has_logged("conflicting histories") || seat.has_logged("different cluster ID"));
+        let complete = recovery
+            .complete_until
+            .filter(|_| !has_conflict)
+            .and_then(|time| time.duration_since(origin).ok());
+        self.oracle.on_recovery(world.now, complete.unwrap_or_default().as_nanos() as u64, &held);
+        for (member, seat) in self.seats.iter().enumerate() {
+            let (volume, takes_part) =
+                (&mut world.nodes[seat.host].volume, participants.contains(id(member)));
+            volume.has_promised |= takes_part;
+            // A power loss can remove applied writes from a log, so require only those that a participant still holds.
+            volume.known_committed.retain(|write| held.contains(write) || !takes_part);
+            // The manual requires the operator to ensure that the absent members cannot form a quorum of their own.
+            self.oracle.may_fork |= seat.voters.iter().any(|voters| voters.is_quorum(recovery.fenced));
+        }
+        Ok(())
+    }
+
+    /// C17: checks for split brain. Two leaders must not alternate in acknowledging writes if one can reach the other.
+    fn check_no_split_brain(&self, world: &World) -> Checked {
+        let alternate = |leaders: &&[usize]| {
+            leaders[0] == leaders[2]
+                && leaders[0] != leaders[1]
+                && self.reaches(world, leaders[0], leaders[1])
+        };
+        self.serving_leaders.windows(3).find(alternate).map_or(Ok(()), |leaders| {
+            Err(Violation::new("C17", leaders[0], format!("serves, and so does replica {}", leaders[1])))
+        })
+    }
+
+    /// Takes the most urgent action that a log message recommends. Returns false if that is `recover`.
+    fn follow_advice(&mut self, world: &mut World) -> bool {
         let members = self.members();
-        let is_advised = |text: &str| members.iter().any(|member| self.hosts[*member].has_logged(text));
+        let is_advised = |text: &str| members.iter().any(|member| self.seats[*member].has_logged(text));
         let (needs_config_update, needs_recovery) =
             (is_advised(UPDATE_CONFIG) || is_advised("cluster.toml"), is_advised(RECOVER));
-        let lost = (0..self.hosts.len()).find(|member| {
+        let lost = (0..self.seats.len()).find(|member| {
             !members.contains(member) && is_advised(&format!("replica {member} does not respond"))
         });
         let foreign =
-            members.iter().copied().find(|member| self.hosts[*member].has_logged("different cluster ID"));
-        if needs_config_update && self.hosts.iter().any(|host| host.configured != self.addresses) {
-            self.update_config_files();
-        } else if members.iter().any(|member| self.hosts[*member].is_down()) {
-            for member in members {
-                let host = &mut self.hosts[member];
-                if host.is_down() && host.has_logged("removed from the group") {
-                    host.is_retired = true;
-                } else if host.is_down() && host.has_logged("replacement") {
-                    self.replace(member);
-                } else {
-                    self.start(member, IfEmpty::Wrong);
-                }
-            }
-        } else if needs_recovery {
-            match self.recover(members[0], false, TIMEOUT_MS / 3)? {
-                Some(RecoveryError::UnlistedMembers(_)) => self.update_config_files(),
-                Some(RecoveryError::Missing(_) | RecoveryError::AllEmpty) => {
-                    drop(self.recover(members[0], true, TIMEOUT_MS / 3)?)
-                }
-                Some(RecoveryError::NoQuorum(missing)) => {
-                    missing.iter().for_each(|member| self.replace(member.index()))
-                }
-                Some(RecoveryError::Conflict(member)) => self.replace(member.index()),
-                _ => {}
-            }
-        } else if let Some(member) = members.iter().find(|member| self.hosts[**member].replica().is_none()) {
-            // This member's bootstrap probe is waiting for members that are permanently gone. Start it as a replacement.
-            self.launch(*member, IfEmpty::Lost);
-        } else if let Some(member) = foreign.or(lost) {
-            self.replace(member);
+            members.iter().copied().find(|member| self.seats[*member].has_logged("different cluster ID"));
+        let is_down =
+            |member: &usize| self.machine(world, *member).is_dead() || self.seats[*member].error.is_some();
+        let down: Vec<_> = members.iter().copied().filter(is_down).collect();
+        let is_probing = |member: &usize| {
+            let machine = self.machine(world, *member);
+            matches!(machine.process, Process::Starting(_)) && !machine.volume.has_state()
+        };
+        let probing = members.iter().copied().find(is_probing);
+        if needs_config_update && self.update_config_files(world) {
+            return true;
         }
-        Ok(())
+        for &member in &down {
+            let error = self.seats[member].error.take().unwrap_or_default();
+            self.kill(world, member);
+            if error.contains("removed from the group") {
+                self.seats[member].is_retired = true;
+            } else if error.contains("replacement") {
+                self.replace(world, member);
+            } else {
+                self.start(world, member, IfEmpty::Wrong);
+            }
+        }
+        if !down.is_empty() || needs_recovery {
+            return !down.is_empty();
+        }
+        if let Some(member) = probing {
+            // Its bootstrap probe is waiting for members that are permanently gone. Start it as a replacement.
+            self.kill(world, member);
+            self.start_with(world, member, IfEmpty::Lost, false);
+        } else if let Some(member) = foreign.or(lost) {
+            self.replace(world, member);
+        }
+        true
     }
 }

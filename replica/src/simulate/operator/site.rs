@@ -1,368 +1,431 @@
-//! The simulated deployment: advances the hosts and a client, one millisecond at a time.
+//! The deployment as the operator intends it, and the checks that follow every step of a process.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
-use electrode::abi::Kind;
-use electrode::simulation::{Clock, Transport};
-use electrode::types::OpNumber;
-use fastrand::Rng;
+use electrode::types::{OpNumber, ReplicaId};
 
-use super::host::{Host, Process, UPDATE_CONFIG, id};
-use super::network::Network;
-use super::oracle::{Oracle, Writes, check_retained};
-use super::outages::Allowed;
-use crate::client::session::Group;
-use crate::config::{ClusterConfig, Durability};
-use crate::core::ReplicaConfig;
-use crate::core::identity::{BootstrapProbe, BootstrapProbeResult, Entropy};
-use crate::core::plant::PlantedBugs;
+use super::callers::{Caller, RemoteClient};
+use super::oracle::{FROM_COPY, Oracle, Write, Writes, check_retained};
+use crate::client::session;
+use crate::config::group::Group;
 use crate::core::status::RoleName;
-use crate::node::startup::open::replica_config;
+use crate::core::{Action, LogState, Voters};
+use crate::node::StartMode;
 use crate::simulate::fault_profile::MS;
-use crate::simulate::trace::Trace;
-use crate::simulate::{Checked, Coverage, Setting};
-use crate::storage::IfEmpty;
-use crate::util::lock;
+use crate::simulate::machine::{Machine, Output, Process, Replica};
+use crate::simulate::transport::SimSocket;
+use crate::simulate::volume::Volume;
+use crate::simulate::world::{PORT, Shared, Watcher, World, lock};
+use crate::simulate::{Checked, Violation};
 use crate::wire::history::Position;
-use crate::wire::message::{ClientRequest, READ, ReplyStatus};
-use crate::wire::sync::{SYNC, SyncRequest, SyncResponse, TimelineTag};
+use crate::wire::message::{Packet, ReplyStatus};
 
-const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 1, 0, 1)), 9000);
-/// The source address of the operator's requests. It is loopback, which members trust.
-pub const OPERATOR_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9000);
-const WRITE_INTERVAL_NS: u64 = 15 * MS;
-const SYNC_INTERVAL_NS: u64 = 40 * MS;
+/// How often the application beside a leader writes. The other callers write less often.
+const WRITE_INTERVAL_MS: u64 = 15;
+const READ_INTERVAL_MS: u64 = 40;
+/// How often every storage syncs, whatever its own schedule is.
+const SYNC_INTERVAL_MS: u64 = 40;
+
+/// The strongest kind of recovery that may give up writes.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Allowed {
+    Nothing,
+    Automatic,
+    Operator,
+}
+
+/// A member, on the host where the operator wants it to run.
+#[derive(Default)]
+pub struct Seat {
+    pub host: usize,
+    /// The real volume while it is not mounted. The replica then runs on the empty mount point.
+    pub unmounted: Option<Volume>,
+    /// A copy of the volume and of cluster.toml.
+    pub backup: Option<(Volume, Option<Group>)>,
+    /// The operator has switched it off for good.
+    pub is_retired: bool,
+    /// The voters according to the replica's log, as of its last run with an intact log.
+    pub voters: Option<Voters>,
+    /// The host's count of starts, and the time of the last one.
+    started: (u32, u64),
+    /// The writes that the process had applied at its last step, and at the last background sync.
+    pub applied: Vec<Write>,
+    applied_at_sync: Vec<Write>,
+    /// The log messages since the process started, except those that a later view has made obsolete.
+    messages: Vec<String>,
+    /// The error with which a process has exited, unless a later one has served or the operator has acted.
+    pub error: Option<String>,
+    /// A reload has failed, for example because DNS did.
+    pub needs_reload: bool,
+}
+
+impl Seat {
+    pub fn on(host: usize) -> Self {
+        Self { host, ..Self::default() }
+    }
+
+    pub fn has_logged(&self, text: &str) -> bool {
+        self.messages.iter().chain(&self.error).any(|message| message.contains(text))
+    }
+
+    pub fn forget_process(&mut self) {
+        (self.applied, self.applied_at_sync, self.messages) = Default::default();
+    }
+}
+
+/// A host that runs a member without holding its seat.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum Stray {
+    /// It runs a copy of the member's volume, for a test.
+    Copy,
+    /// It has lost its seat to a replacement.
+    Replaced,
+}
 
 pub struct Site {
-    pub now: u64,
-    clock: Arc<AtomicU64>,
-    pub rng: Rng,
-    pub trace: Trace,
-    pub coverage: Coverage,
-    bugs: PlantedBugs,
-    /// The first cluster.toml.
-    pub config: ClusterConfig,
-    pub group: Group,
-    log_bytes_max: usize,
+    /// By member.
+    pub seats: Vec<Seat>,
+    /// By host.
+    pub strays: BTreeMap<usize, Stray>,
     /// The members start with `--join`.
     pub uses_join: bool,
-    pub hosts: Vec<Host>,
-    /// The hosts' actual addresses.
-    pub addresses: Vec<SocketAddr>,
-    pub network: Network,
+    /// The number of addresses that have been given out, and those that are free again.
+    addresses_used: u16,
+    pub free_addresses: Vec<SocketAddr>,
+    /// The application of each host, and the start that it belongs to.
+    callers: BTreeMap<usize, (u32, Caller)>,
+    pub client: RemoteClient,
     pub oracle: Oracle,
     pub is_writing: bool,
-    /// The client waits for durability at this interval, if at all.
+    /// The remote client writes no more, but still waits for its last writes to be synced.
+    pub is_client_finished: bool,
+    pub is_reading: bool,
+    /// The callers wait for durability at this interval, if at all.
     pub sync_every_ms: Option<u64>,
     /// The recovery that the current faults justify.
     pub allowed: Allowed,
+    /// The longest time for which the group may acknowledge no write, during maintenance.
+    pub downtime_ms_max: Option<u64>,
     /// The member that acknowledged each write, in order, since the list was last cleared.
     pub serving_leaders: Vec<usize>,
-    /// Datagrams for [`OPERATOR_ADDRESS`].
-    pub operator_inbox: Vec<Vec<u8>>,
+    pub healed_at: u64,
 }
 
-pub fn address(member: usize, subnet: u8) -> SocketAddr {
-    ([10, 0, subnet, member as u8 + 1], 7000).into()
+pub fn id(member: usize) -> ReplicaId {
+    ReplicaId(member as u8)
 }
 
 impl Site {
-    pub fn new(seed: u64, setting: &Setting) -> Self {
-        let mut rng = Rng::with_seed(seed);
-        let initial_voters = setting.replicas.unwrap_or([1, 2, 3, 3][rng.usize(..4)]);
-        let mut config =
-            ClusterConfig::new(1, (0..initial_voters).map(|member| address(member, 0)).collect());
-        config.durability = setting.durability.unwrap_or(if rng.u8(..4) == 0 {
-            Durability::Process
-        } else {
-            Durability::Disk
-        });
-        (config.log_slots, config.quorum_window) = (64, 64);
-        let timeouts = &mut config.timeouts;
-        (timeouts.heartbeat_interval_ms, timeouts.leader_timeout_ms, timeouts.resend_timeout_ms) = (8, 30, 8);
+    pub fn new(shared: &Shared, uses_join: bool) -> Self {
+        let mut world = lock(shared);
+        let config = world.config.clone();
+        world.nodes.iter_mut().for_each(|machine| machine.config = Some(config.clone()));
+        let client_host = world.add_host(0, ([10, 1, 0, 1], PORT).into());
+        drop(world);
         Self {
-            now: 0,
-            clock: Arc::default(),
-            trace: Trace::new(setting.trace),
-            coverage: Coverage::default(),
-            bugs: setting.plants,
-            group: Group::new(&config),
-            log_bytes_max: [400, 2000, 1 << 20][rng.usize(..3)],
-            uses_join: rng.bool(),
-            hosts: (0..initial_voters)
-                .map(|_| Host { configured: config.replicas.clone(), ..Host::default() })
-                .collect(),
-            addresses: config.replicas.clone(),
-            network: Network::default(),
+            seats: (0..config.replicas.len()).map(Seat::on).collect(),
+            strays: BTreeMap::new(),
+            uses_join,
+            addresses_used: config.replicas.len() as u16,
+            free_addresses: Vec::new(),
+            callers: BTreeMap::new(),
+            client: RemoteClient::new(
+                client_host,
+                SimSocket::bind(shared, client_host, 0),
+                session::Group::new(&config),
+            ),
             oracle: Oracle::default(),
             is_writing: true,
+            is_client_finished: false,
+            is_reading: false,
             sync_every_ms: None,
             allowed: Allowed::Operator,
+            downtime_ms_max: None,
             serving_leaders: Vec::new(),
-            operator_inbox: Vec::new(),
-            config,
-            rng,
+            healed_at: 0,
         }
     }
 
-    /// Returns the production settings, with timers about ten times as fast.
-    fn replica_config(&self, member: usize) -> ReplicaConfig {
-        ReplicaConfig {
-            // The number of learners.
-            observers: self.hosts[member].configured.len() - self.config.voters(),
-            // The longest lease grant.
-            vow_ns_max: 30 * MS,
-            resend_max_ns: 100 * MS,
-            hello_ns: 2 * MS,
-            hello_max_ns: 100 * MS,
-            formation_wait_ns: 20 * MS,
-            formation_timeout_ns: 300 * MS,
-            lost_after_ns: 100 * MS,
-            clock_step_ns: 0,
-            log_bytes_max: self.log_bytes_max,
-            snapshot_bytes: self.log_bytes_max as u64,
-            // The planted bugs.
-            plants: self.bugs,
-            ..replica_config(&self.config, id(member), 0)
-        }
+    pub fn members(&self) -> Vec<usize> {
+        (0..self.seats.len()).filter(|member| !self.seats[*member].is_retired).collect()
     }
 
-    /// Starts a member that is down. `if_empty` decides how an empty data directory is treated, unless the members use `--join`.
-    pub fn start(&mut self, member: usize, if_empty: IfEmpty) {
-        let host = &mut self.hosts[member];
-        if !host.is_down() {
-            return;
-        }
-        host.messages.clear();
-        (host.configured[member], host.started_at, host.is_retired) =
-            (self.addresses[member], self.now, false);
-        if self.uses_join && !host.volume.has_state() {
-            trace!(self, "r{member} probes for an existing group");
-            let probe = BootstrapProbe::new(&self.replica_config(member), self.rng.u64(..));
-            self.hosts[member].process = Process::Joining(probe);
-        } else {
-            self.launch(member, if_empty);
-        }
+    pub fn machine<'a>(&self, world: &'a World, member: usize) -> &'a Machine {
+        &world.nodes[self.seats[member].host]
     }
 
-    pub fn launch(&mut self, member: usize, empty: IfEmpty) {
-        // `lives` counts process starts.
-        self.coverage.lives += 1;
-        let (config, host) = (self.replica_config(member), &mut self.hosts[member]);
-        let entropy = Entropy { unix_ms: host.epoch_ms + self.now / MS, random: self.rng.u64(..) };
-        let clock = Clock::Virtual(Arc::clone(&self.clock));
-        host.messages.clear();
-        if let Err(error) = host.launch(&self.config, config, empty, entropy, clock) {
-            return self.exit(member, &error);
-        }
-        let replica = host.replica().expect("it runs");
-        let ReplicaConfig { incarnation, born: storage_id, .. } = replica.config();
-        trace!(
-            self,
-            "r{member} starts as incarnation {incarnation} of storage {storage_id}: {:?}",
-            replica.log_report()
-        );
+    pub fn replica<'a>(&self, world: &'a World, member: usize) -> Option<&'a Replica> {
+        self.machine(world, member).replica()
     }
 
-    fn exit(&mut self, member: usize, error: &dyn std::fmt::Display) {
-        self.read_output(member);
-        trace!(self, "r{member} exits: {error}");
-        self.hosts[member].kill();
-        self.hosts[member].messages = vec![error.to_string()];
+    pub fn leader(&self, world: &World) -> Option<usize> {
+        let view =
+            |member| self.replica(world, member).filter(|it| it.is_leading()).map(|it| (it.view(), member));
+        self.members().into_iter().filter_map(view).max().map(|(_, member)| member)
     }
 
-    fn read_output(&mut self, member: usize) {
-        let host = &mut self.hosts[member];
-        for message in lock(&host.output).drain(..) {
-            trace!(self, "r{member}: {message}");
-            self.coverage.views += u64::from(message.starts_with("leads view"));
-            if message.starts_with("leads view") || message.starts_with("follows") {
-                host.messages.retain(|earlier| earlier.contains("does not respond"));
-            }
-            host.messages.push(message);
-        }
+    /// Returns the voters according to the most advanced log.
+    pub fn voters(&self, world: &World) -> Vec<usize> {
+        let logs =
+            self.members().into_iter().filter_map(|member| Some(self.replica(world, member)?.log_report()));
+        let best = logs.max_by_key(|log| log.position());
+        best.map_or(Vec::new(), |log| log.voters.voters().iter().map(ReplicaId::index).collect())
+    }
+
+    /// Returns the writes that these members have in their states and logs.
+    pub fn stored_writes(&self, world: &World, members: impl Iterator<Item = usize>) -> BTreeSet<Write> {
+        members.filter_map(|member| self.replica(world, member)).flat_map(Writes::stored_by).collect()
+    }
+
+    pub fn new_address(&mut self) -> SocketAddr {
+        self.addresses_used += 1;
+        let [high, low] = self.addresses_used.to_be_bytes();
+        ([10, 0, high, low], PORT).into()
     }
 
     /// Returns whether both members run and are connected, and `from` knows the address of `to`.
-    pub fn reaches(&self, from: usize, to: usize) -> bool {
-        let runs =
-            |member: usize| !self.hosts[member].is_down() && self.hosts[member].paused_until <= self.now;
-        runs(from)
-            && runs(to)
-            && self.network.connects(from, to)
-            && self.hosts[from].members().get(to) == Some(&self.addresses[to])
+    pub fn reaches(&self, world: &World, from: usize, to: usize) -> bool {
+        let runs = |machine: &Machine| !machine.is_dead() && machine.paused_until <= world.now;
+        let (source, target) = (self.machine(world, from), self.machine(world, to));
+        let knows_address = matches!(&source.process, Process::Asleep(driver) if driver.member_addresses().get(to) == Some(&target.addr));
+        runs(source)
+            && runs(target)
+            && knows_address
+            && !world.links[self.seats[from].host][self.seats[to].host].blocked
     }
 
-    pub fn run(&mut self, ms: u64) -> Checked {
-        (0..ms).try_for_each(|_| self.tick())
+    pub fn reset_callers(&mut self) {
+        self.callers.values_mut().for_each(|(_, caller)| caller.reset_sync());
+        self.client.caller.reset_sync();
     }
 
-    fn tick(&mut self) -> Checked {
-        self.now += MS;
-        self.clock.store(self.now, Ordering::Relaxed);
-        for (to, (from, bytes)) in self.network.take_arrivals(self.now) {
-            let member_at = |address| self.addresses.iter().position(|other| *other == address);
-            if let Some(to) = member_at(to)
-                && !self.hosts[to].is_down()
-                && member_at(from).is_none_or(|from| self.network.connects(from, to))
-            {
-                self.hosts[to].socket.deliver(from, bytes);
+    fn check_step(&mut self, world: &mut World, member: usize, output: Output) -> Checked {
+        let seat = &mut self.seats[member];
+        let machine = &world.nodes[seat.host];
+        if seat.started.0 != machine.starts {
+            seat.started = (machine.starts, world.now);
+            seat.forget_process();
+        }
+        if output.start_mode == Some(StartMode::Bootstrap) {
+            self.on_bootstrap(world, member);
+        }
+        for message in output.messages {
+            if message.contains("recovers the group automatically") {
+                self.on_auto_recovery(world, member)?;
+            }
+            self.seats[member].needs_reload |= message.ends_with("All settings are unchanged");
+            world.checker.coverage.views += u64::from(message.starts_with("leads view"));
+            if message.starts_with("leads view") || message.starts_with("follows") {
+                self.seats[member].messages.retain(|earlier| earlier.contains("does not respond"));
+            }
+            self.seats[member].messages.push(message);
+        }
+        for action in output.actions {
+            match action {
+                Action::Reply { bytes, .. } => self.on_reply(world, member, &bytes)?,
+                Action::ExpectIncarnation { peer, incarnation } => {
+                    self.check_admission(world, member, peer, incarnation)?
+                }
+                _ => {}
             }
         }
-        for member in 0..self.hosts.len() {
-            if self.hosts[member].paused_until <= self.now {
-                self.step_bootstrap_probe(member);
-                self.step_replica(member)?;
-            }
+        let seat = &mut self.seats[member];
+        seat.error = output.error.or(seat.error.take());
+        if world.nodes[seat.host].is_dead() {
+            seat.forget_process();
         }
-        Ok(())
+        // Kernel programs acknowledge ops before their process has them.
+        self.check_state(world, member, world.profile.udp_only || output.start_mode.is_some())
     }
 
-    fn step_bootstrap_probe(&mut self, member: usize) {
-        let Host {
-            process: Process::Joining(probe),
-            socket,
-            configured: addresses,
-            messages,
-            started_at,
-            ..
-        } = &mut self.hosts[member]
-        else {
-            return;
-        };
-        let mut out = Vec::new();
-        if self.now.is_multiple_of(10 * MS) {
-            self.group.encode_short_status_request(probe.nonce(), &mut out);
-            addresses.iter().filter(|to| **to != addresses[member]).for_each(|to| socket.send(*to, &out));
-        }
-        while let Some((from, bytes)) = socket.read() {
-            if let Some(sender) = self.group.claimed_sender(&bytes) {
-                probe.on_contact(self.now - *started_at, sender, addresses.len());
-            }
-            if let Some(reply) =
-                self.group.parse(&bytes).and_then(|packet| probe.on_packet(packet, addresses.len()))
-            {
-                self.group.encode_payload(&reply, &mut out);
-                socket.send(from, &out);
-            }
-        }
-        for (to, bytes) in socket.take_sent() {
-            self.network.send(self.now, &mut self.rng, addresses[member], to, bytes);
-        }
-        match probe.result(self.now - *started_at, addresses.len()) {
-            BootstrapProbeResult::ExistingGroup => self.launch(member, IfEmpty::Lost),
-            BootstrapProbeResult::NewGroup => {
-                // The member cannot detect an existing group that is unable to contact it.
-                let since = self.hosts[member].started_at;
-                let is_contacted = (0..self.hosts.len()).any(|other| {
-                    let host = &self.hosts[other];
-                    self.reaches(other, member)
-                        && host.started_at.max(host.paused_until).max(self.network.healed_at) <= since
-                        && host.replica().is_some_and(|replica| {
-                            replica.is_leading() && replica.peers().contains(id(member))
-                        })
-                });
-                self.oracle.may_fork |= !is_contacted && self.oracle.acknowledged > 0;
-                trace!(self, "r{member} bootstraps; detectable: {is_contacted}");
-                self.launch(member, IfEmpty::New);
-            }
-            _ if messages.is_empty() => messages.push(UPDATE_CONFIG.into()),
-            _ => {}
-        }
-    }
-
-    fn step_replica(&mut self, member: usize) -> Checked {
-        let (now, host) = (self.now, &mut self.hosts[member]);
-        let Process::Running(driver, stepper) = &mut host.process else { return Ok(()) };
-        // The client reaches every member, on both sides of a partition.
-        let is_due = |interval| (now + member as u64 * MS).is_multiple_of(interval);
-        if self.is_writing && driver.replica().is_leading() && is_due(WRITE_INTERVAL_NS) {
-            let (command, mut out) = (&now.to_le_bytes(), Vec::new());
-            self.group
-                .encode_request(&ClientRequest { client: now, request: 1, attempt: 1, command }, &mut out);
-            host.socket.deliver(CLIENT, out);
-        }
-        if driver.replica().is_leading() && self.sync_every_ms.is_some_and(|ms| is_due(ms * MS)) {
-            let (request, command, mut out) =
-                (READ | SYNC | self.oracle.client.count(), &SyncRequest::SYNCED.encode(), Vec::new());
-            self.group.encode_request(&ClientRequest { client: now, request, attempt: 1, command }, &mut out);
-            host.socket.deliver(CLIENT, out);
-        }
-        let has_written = match self.config.durability {
-            Durability::Process => self.rng.u8(..=host.sync_ms) == 0 && stepper.sync_if_urgent(),
-            _ => self.rng.bool() && stepper.write(),
-        };
-        let syncs = is_due(SYNC_INTERVAL_NS);
-        if syncs {
-            stepper.write();
-            stepper.sync_background();
-            stepper.run_housekeeping();
-        }
-        if !(syncs || has_written || host.wake_at <= now || host.socket.is_readable()) {
+    /// Checks a member's log and state. `is_drained` is true if the log must have every acknowledged op.
+    fn check_state(&mut self, world: &mut World, member: usize, is_drained: bool) -> Checked {
+        let seat = &mut self.seats[member];
+        let Machine { process: Process::Asleep(driver), volume, .. } = &mut world.nodes[seat.host] else {
             return Ok(());
+        };
+        let (replica, log) = (driver.replica(), driver.replica().log_report());
+        // C11: a log holds the ops that its replica acknowledged, unless the replica knows that it is incomplete.
+        if log.state == LogState::Incomplete {
+            volume.acked = Position::default();
         }
-        host.volume.check_acked(member, driver.replica().log_report())?;
-        let stepped = driver.step();
-        let (replica, state) = (driver.replica(), Writes::applied_by(driver.replica()));
-        for (to, bytes) in host.socket.take_sent() {
-            self.trace.mix(&[now, member as u64, bytes.len() as u64]);
-            if to == OPERATOR_ADDRESS {
-                self.operator_inbox.push(bytes);
-            } else if to != CLIENT {
-                if let Ok((ack, _)) = electrode::wire::parse(&bytes)
-                    && ack.kind() == Some(Kind::PrepareOk)
-                {
-                    host.volume.acked = Position { view: ack.view(), op: ack.last() };
-                }
-                self.network.send(now, &mut self.rng, host.configured[member], to, bytes);
-            } else if let Some(reply) =
-                self.group.parse_reply(&bytes).filter(|reply| reply.status == ReplyStatus::Ok)
-            {
-                if let Some(response) = SyncResponse::parse(reply.result) {
-                    self.oracle.on_synced(reply.request & !(READ | SYNC), response.timeline);
-                    continue;
-                }
-                let op = u64::from_le_bytes(reply.result.try_into().expect("the response is an op"));
-                self.oracle.on_acknowledged(
-                    now,
-                    member,
-                    (reply.client, op, TimelineTag::of_reply(&reply)),
-                    state,
-                )?;
-                host.volume.acked = Position { view: reply.view, op: OpNumber(op) };
-                self.serving_leaders.push(member);
-            }
+        if is_drained && log.view == volume.acked.view && log.last_op < volume.acked.op {
+            return Err(Violation::new(
+                "C11",
+                member,
+                format!("acknowledged op {}, but has {log:?}", volume.acked.op),
+            ));
         }
         if replica.is_normal() || replica.role() == RoleName::ViewChange {
-            (host.volume.has_promised, host.voters) = (true, Some(replica.voters()));
+            (volume.has_promised, seat.voters) = (true, Some(replica.voters()));
         }
-        match stepped {
-            Ok(sleep) => host.wake_at = now + sleep.map_or(0, |(timeout, _)| timeout.as_nanos() as u64),
-            Err(error) => {
-                self.exit(member, &error);
-                return Ok(());
-            }
+        seat.error.take_if(|_| replica.has_quorum());
+        let state = Writes::applied_by(replica);
+        // The files of a machine on disk are ahead of its replica until that has replayed the log.
+        if *state == seat.applied || Writes::is_replaying(replica) {
+            return Ok(());
         }
-        replica.check_invariants();
-        if *state != host.applied {
-            check_retained(member, &host.applied, state)?;
-            host.applied.clone_from(state);
-            if replica.is_normal() && state.last() > Some(&host.started_at) {
-                check_retained(member, &host.volume.known_committed, state)?;
-            }
+        check_retained(member, &seat.applied, state)?;
+        let new = &state[seat.applied.len()..];
+        if new.iter().any(|write| write & FROM_COPY != 0) {
+            return Err(Violation::new("C22", member, "applies a write that was sent to a copy"));
         }
-        if syncs {
-            let synced = std::mem::replace(&mut host.applied_at_sync, state.clone());
-            if synced.len() > host.volume.known_committed.len() {
-                host.volume.known_committed = synced;
-            }
+        let serves = replica.is_normal() && new.iter().any(|write| *write > seat.started.1);
+        seat.applied.clone_from(state);
+        if serves { check_retained(member, &volume.known_committed, state) } else { Ok(()) }
+    }
+
+    fn on_reply(&mut self, world: &mut World, member: usize, bytes: &[u8]) -> Checked {
+        let Ok(Packet::Reply(reply)) = Packet::parse(bytes) else { return Ok(()) };
+        let Some((write, op)) =
+            Writes::parse_result(reply.result).filter(|_| reply.status == ReplyStatus::Ok)
+        else {
+            return Ok(());
+        };
+        if !self.oracle.on_acknowledged(world.now, write, op) {
+            return Ok(());
         }
-        if lock(&host.output).iter().any(|message| message.contains("recovers the group automatically")) {
-            self.on_auto_recovery(member)?;
+        self.serving_leaders.push(member);
+        let machine = &mut world.nodes[self.seats[member].host];
+        machine.volume.acked = Position { view: reply.view, op: OpNumber(op) }.max(machine.volume.acked);
+        machine
+            .replica()
+            .map_or(Ok(()), |replica| self.oracle.check_leader(member, write, Writes::applied_by(replica)))
+    }
+
+    /// C22: a member admits no process to which its configuration does not lead.
+    fn check_admission(&self, world: &World, member: usize, peer: ReplicaId, incarnation: u32) -> Checked {
+        // An outdated cluster.toml, or an address that is cached while DNS fails, still leads to a replaced host.
+        let machine = self.machine(world, member);
+        let has_name = machine
+            .config
+            .as_ref()
+            .is_some_and(|config| config.host_names.addresses.contains_key(&peer.index()));
+        let knows_new_host = has_name && !machine.dns.has_failed;
+        let is_admitted = |(host, stray): &(&usize, &Stray)| {
+            let machine = &world.nodes[**host];
+            (machine.member, machine.incarnation) == (peer, incarnation)
+                && incarnation != 0
+                && !machine.is_unplugged
+                && self
+                    .seats
+                    .get(peer.index())
+                    .is_some_and(|seat| world.nodes[seat.host].incarnation != incarnation)
+                && (**stray == Stray::Copy || knows_new_host)
+        };
+        self.strays.iter().find(is_admitted).map_or(Ok(()), |(host, stray)| {
+            Err(Violation::new("C22", member, format!("admits host {host} ({stray:?}) as replica {peer}")))
+        })
+    }
+
+    /// A member with `--join` cannot detect an existing group that is unable to contact it.
+    fn on_bootstrap(&mut self, world: &mut World, member: usize) {
+        let since = self.seats[member].started.1;
+        let is_contacted = self.members().into_iter().any(|other| {
+            self.reaches(world, other, member)
+                && self.seats[other]
+                    .started
+                    .1
+                    .max(self.machine(world, other).paused_until)
+                    .max(self.healed_at)
+                    <= since
+                && self
+                    .replica(world, other)
+                    .is_some_and(|replica| replica.is_leading() && replica.peers().contains(id(member)))
+        });
+        self.oracle.may_fork |= !is_contacted && self.oracle.acknowledged() > 0;
+        trace!(world, "r{member} bootstraps; detectable: {is_contacted}");
+    }
+
+    /// Checks that an automatic recovery is justified, and then requires only the writes that a voter still holds.
+    fn on_auto_recovery(&mut self, world: &mut World, coordinator: usize) -> Checked {
+        let voters = self.voters(world);
+        // A disk can be lost after its member has responded to the coordinator, which waits for up to a leader timeout.
+        let responded_at = world.now - 2 * world.profile.times.leader_timeout_ns;
+        let has_lost_disk = |voter: &usize| {
+            !self.machine(world, *voter).volume.has_promised && self.seats[*voter].started.1 < responded_at
+        };
+        if self.allowed < Allowed::Automatic || voters.iter().any(has_lost_disk) {
+            return Err(Violation::new(
+                "C21",
+                coordinator,
+                "starts an automatic recovery that is not allowed",
+            ));
         }
-        self.read_output(member);
+        let held = self.stored_writes(world, voters.into_iter());
+        self.oracle.on_recovery(world.now, 0, &held);
+        world
+            .nodes
+            .iter_mut()
+            .for_each(|machine| machine.volume.known_committed.retain(|write| held.contains(write)));
         Ok(())
+    }
+
+    /// Syncs a member's files. It then knows for good about the writes that it had applied at the previous sync.
+    fn sync_files(&mut self, world: &mut World, member: usize) {
+        let seat = &mut self.seats[member];
+        let machine = &mut world.nodes[seat.host];
+        let runs = machine.replica().is_some() && machine.paused_until <= world.now;
+        let Some(stepper) = machine.stepper.as_ref().filter(|_| runs) else { return };
+        stepper.write();
+        stepper.sync_background();
+        let synced = std::mem::replace(&mut seat.applied_at_sync, seat.applied.clone());
+        if synced.len() > machine.volume.known_committed.len() && !machine.volume.files.has_stopped() {
+            machine.volume.known_committed = synced;
+        }
+        world.wake(seat.host, world.now);
+    }
+}
+
+impl Watcher for Site {
+    fn after_step(&mut self, world: &mut World, node: usize) {
+        let output = std::mem::take(&mut world.nodes[node].output);
+        if let Some(member) = self.seats.iter().position(|seat| seat.host == node) {
+            let checked = self.check_step(world, member, output);
+            world.report(checked);
+        }
+    }
+
+    fn on_tick(&mut self, world: &mut World) {
+        let (now, ms) = (world.now, world.now / MS);
+        let (is_writing, is_reading, sync_every_ms) = (self.is_writing, self.is_reading, self.sync_every_ms);
+        // Returns whether it has made a call.
+        let call = |caller: &mut Caller, host: usize, write_interval_ms: u64, mark: Write| {
+            let is_due = |interval| (ms + host as u64).is_multiple_of(interval);
+            let writes = is_writing && is_due(write_interval_ms);
+            let (reads, syncs) = (is_reading && is_due(READ_INTERVAL_MS), sync_every_ms.is_some_and(is_due));
+            writes.then(|| caller.write((now + host as u64) | mark));
+            reads.then(|| caller.read());
+            syncs.then(|| caller.sync());
+            writes || reads || syncs
+        };
+        for host in 0..world.nodes.len() {
+            let machine = &world.nodes[host];
+            let (Some(admin), Some(replica)) = (&machine.admin, machine.replica()) else { continue };
+            let new_caller = || (machine.starts, Caller::new(admin.queue.clone()));
+            let (start, caller) = self.callers.entry(host).or_insert_with(new_caller);
+            if *start != machine.starts {
+                (*start, *caller) = new_caller();
+            }
+            caller.poll(&mut self.oracle);
+            let mark = if self.strays.get(&host) == Some(&Stray::Copy) { FROM_COPY } else { 0 };
+            let interval = if replica.is_leading() { WRITE_INTERVAL_MS } else { 7 * WRITE_INTERVAL_MS };
+            if machine.paused_until <= now && call(caller, host, interval, mark) {
+                world.wake(host, now);
+            }
+        }
+        self.client.caller.poll(&mut self.oracle);
+        let interval = if self.is_client_finished { u64::MAX } else { 3 * WRITE_INTERVAL_MS };
+        call(&mut self.client.caller, world.nodes.len(), interval, 0);
+        self.client.step(world);
+        for member in
+            (0..self.seats.len()).filter(|member| (ms + *member as u64).is_multiple_of(SYNC_INTERVAL_MS))
+        {
+            self.sync_files(world, member);
+        }
+        if self.downtime_ms_max.is_some_and(|max| now > self.oracle.last_ack_at + max * MS) {
+            world.report(Err(Violation::new("C23", 0, "a planned stop has cost the group its quorum")));
+        }
     }
 }

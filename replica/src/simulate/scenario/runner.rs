@@ -1,7 +1,5 @@
 //! Executes a scenario, line by line.
 
-use std::sync::{Arc, Mutex};
-
 use fastrand::Rng;
 
 use super::script::{Command, Expect, Line};
@@ -11,14 +9,15 @@ use crate::core::plant::PlantedBugs;
 use crate::core::status::{RoleName, Status};
 use crate::simulate::bytecode::Programs;
 use crate::simulate::check::Checker;
-use crate::simulate::disk::Disk;
-use crate::simulate::event_loop::run_until;
+use crate::simulate::event_loop::{Simulator, run_until};
 use crate::simulate::fault_profile::{FaultProfile, MS, Odds, Timeouts, US};
-use crate::simulate::machine::{DiskBackup, Machine, Process, RestartMode};
+use crate::simulate::machine::{Machine, Process, RestartMode, VolumeBackup};
 use crate::simulate::panics::capture_panics;
 use crate::simulate::scenario_state::{Application, PacketFilter, ScenarioState};
 use crate::simulate::trace::Trace;
+use crate::simulate::volume::Volume;
 use crate::simulate::world::{Shared, SimEvent, World, lock};
+use crate::storage::IfEmpty;
 
 /// How long a group may take to form.
 const FORM_NS: u64 = 500 * MS;
@@ -47,6 +46,9 @@ fn fault_free_profile(rng: &mut Rng, scenario: &Scenario) -> FaultProfile {
         encode_ns_max: 0,
         fast_clocks: None,
         jumbo: false,
+        udp_only: false,
+        has_names: false,
+        grows: false,
         ..profile
     }
 }
@@ -73,12 +75,10 @@ pub(super) fn run(
     for node in 0..world.nodes.len() {
         world.schedule(0, SimEvent::Start { node });
     }
-    let shared: Shared = Arc::new(Mutex::new(world));
-    let failure = capture_panics(|| Runner { shared: shared.clone(), line: 0 }.run(&scenario.lines)).err();
-    let mut world = lock(&shared);
-    let (trace, processes) = (world.trace.take_lines(), world.take_processes());
-    drop(world);
-    drop(processes);
+    let simulator = Simulator::new(world);
+    let failure =
+        capture_panics(|| Runner { shared: simulator.shared.clone(), line: 0 }.run(&scenario.lines)).err();
+    let trace = lock(&simulator.shared).trace.take_lines();
     // `spoiled` holds the failure, if any.
     ScenarioResult { spoiled: failure, trace }
 }
@@ -166,18 +166,17 @@ impl Runner {
             Command::Stall { node, filter, step } => world.stall(*node, filter, step),
             Command::Resume { node, filter } => return world.resume(*node, filter),
             Command::Crash(node) => {
-                let process = world.crash(*node);
-                drop(guard);
-                // Dropping a driver locks the world.
-                drop(process?);
+                world.status(*node)?;
+                world.kill(*node);
             }
             Command::Restart(node) => {
                 let (node, now) = (*node, world.now);
                 world.schedule(now, SimEvent::Start { node });
             }
             Command::BackUp(node) => {
-                let disk = world.stopped_host(*node)?.disk.clone();
-                world.nodes[*node].backup = Some(DiskBackup { disk, is_due: false });
+                let volume = world.stopped_host(*node)?.volume.snapshot();
+                world.nodes[*node].backup =
+                    Some(VolumeBackup { volume, if_empty: IfEmpty::New, is_due: false });
             }
             Command::Restore(node) => {
                 let backup =
@@ -185,14 +184,11 @@ impl Runner {
                 backup.is_due = true;
             }
             Command::Replace(node) => {
-                let disk = Disk::replacement(world.nodes[*node].incarnation);
-                world.stopped_host(*node)?.backup = Some(DiskBackup { disk, is_due: true });
+                let empty = VolumeBackup { volume: Volume::default(), if_empty: IfEmpty::Lost, is_due: true };
+                world.stopped_host(*node)?.backup = Some(empty);
             }
-            Command::CorruptSynced(node) => {
-                let bugs = world.bugs;
-                world.stopped_host(*node)?.disk.damage(bugs);
-            }
-            Command::TearLastBatch(node) => world.stopped_host(*node)?.disk.tear(),
+            Command::CorruptSynced(node) => return world.damage(*node, World::corrupt_last_batch),
+            Command::TearLastBatch(node) => return world.damage(*node, World::tear_last_batch),
             Command::SlowDisk { node, ms } => world.nodes[*node].sync_delay_ns = ms * MS,
             Command::BootstrapAgain(nodes) => return world.bootstrap_again(nodes),
             Command::Demote(node) => world.request_removal(*node, false),
@@ -201,7 +197,7 @@ impl Runner {
                 world.request_removal(*node, true);
             }
             Command::Stop(node) => {
-                world.nodes[*node].shutdown_deadline = Some(world.now + TIMEOUTS.leader_timeout_ns);
+                world.request_stop(*node);
                 world.unpause(*node);
             }
             Command::Expect(expect) => return world.expect(expect),
@@ -259,12 +255,9 @@ impl World {
         self.wake(node, now);
     }
 
-    /// Kills the process between two steps.
-    fn crash(&mut self, node: usize) -> Result<Process, String> {
-        self.status(node)?;
-        let process = std::mem::replace(&mut self.nodes[node].process, Process::Dead);
-        self.on_death(node);
-        Ok(process)
+    fn damage(&mut self, node: usize, damage: fn(&mut Self, usize) -> bool) -> Result<(), String> {
+        self.stopped_host(node)?;
+        if damage(self, node) { Ok(()) } else { Err("its log does not end with two batches".into()) }
     }
 
     /// Returns a host whose disk can be modified, because its process is not running.
@@ -283,7 +276,7 @@ impl World {
         (0..self.nodes.len()).try_for_each(|node| self.stopped_host(node).map(drop))?;
         for (node, machine) in self.nodes.iter_mut().enumerate() {
             if members.contains(&node) {
-                machine.disk = Disk::default();
+                machine.mount(Volume::default());
             } else {
                 machine.restart = RestartMode::OldCluster { replaced: true };
             }

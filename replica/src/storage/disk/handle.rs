@@ -20,6 +20,7 @@ use super::syncer::{Backlog, Syncer};
 use super::watermark::Watermark;
 use super::worker::{Housekeeper, Writer};
 use super::{FileNumbers, Options, Owner};
+use crate::ambient;
 use crate::core::ReplicaMeta;
 use crate::core::log::LogEntry;
 use crate::core::snapshot::{Snapshot, Staging};
@@ -99,7 +100,7 @@ impl Stepper {
     }
 
     /// Runs a background sync that the replica is waiting for. Returns whether there was one.
-    #[cfg(any(test, feature = "simulation"))]
+    #[cfg(test)]
     pub(crate) fn sync_if_urgent(&self) -> bool {
         let mut syncer = lock(&self.syncer);
         let is_urgent = syncer.shared.lock().backlog.is_urgent();
@@ -107,6 +108,30 @@ impl Stepper {
             syncer.step(false);
         }
         is_urgent
+    }
+
+    /// Returns the time until the next background sync is due, or `None` if there is nothing to sync.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn sync_due_in(&self) -> Option<Duration> {
+        let syncer = lock(&self.syncer);
+        let queue = syncer.shared.lock();
+        queue.backlog.due_in().filter(|_| queue.failed.is_none())
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn sync_if_due(&self) {
+        if self.sync_due_in() == Some(Duration::ZERO) {
+            lock(&self.syncer).step(false);
+        }
+    }
+
+    /// Returns whether [`Self::write`] and [`Self::run_housekeeping`] have work.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn has_work(&self) -> (bool, bool) {
+        let syncer = lock(&self.syncer);
+        let queue = syncer.shared.lock();
+        let is_running = queue.failed.is_none();
+        (is_running && !queue.commands.is_empty(), is_running && Housekeeper::has_work(&queue))
     }
 
     /// Writes the pending snapshot and deletes obsolete files. Returns whether there was any work.
@@ -372,7 +397,7 @@ impl Storage for DiskStorage {
         // D12: report only synced ops while the oldest unsynced write is older than the loss window, so that
         // a leader commits nothing more.
         let is_overdue =
-            || self.status.unsynced_since.is_some_and(|since| since.elapsed() > self.loss_window);
+            || self.status.unsynced_since.is_some_and(|since| ambient::elapsed(since) > self.loss_window);
         if progress.durable != self.reported {
             let needs_sync = self.workers.writes_on_poll && (!self.status.acks_early || is_overdue());
             self.reported = if needs_sync { self.reported.max(self.status.synced) } else { progress.durable };

@@ -14,6 +14,7 @@ use super::sync_mark::{self, SyncMark, SyncMarkFile};
 use super::watermark::{self, Watermark};
 use super::{FileNumbers, Options, Owner, segment, snapshot_file, syncer};
 use crate::core::LogState;
+use crate::core::plant::PlantedBug;
 use crate::storage::files::{Files, UNFINISHED, remove_in_order, write_atomic};
 use crate::storage::state_file::{self, StateFile};
 use crate::storage::{Durability, IfEmpty, Opened, Persisted, Salvaged, StorageError, meta_file};
@@ -122,6 +123,8 @@ pub(in crate::storage) fn open(
     let mark = SyncMark::read(&*files, last_incarnation)?;
     let (log_state, lost_only_unsynced) = match options.lost_power {
         true => classify_after_power_loss(&*files, replayed.as_ref(), mark)?,
+        // Planted bug S3: a damaged log tail is treated as a torn write.
+        false if options.plants.has(PlantedBug::S3) => (LogState::Intact, false),
         false => (log_state, false),
     };
     if options.lost_power && log_state == LogState::Intact {

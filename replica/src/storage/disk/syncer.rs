@@ -8,6 +8,7 @@ use super::queue::Shared;
 use super::sync_mark::SyncMarkFile;
 use super::watermark::{self, Position};
 use super::{history, segment};
+use crate::ambient;
 use crate::storage::files::Files;
 use crate::storage::{Progress, StorageError, SyncPolicy, SyncStatus};
 
@@ -55,21 +56,21 @@ impl Backlog {
     pub(super) fn add(&mut self, end: Position, obsolete: Vec<String>) -> bool {
         let before = (self.waiting_since, self.metadata_since);
         if std::mem::replace(&mut self.end, end) != end {
-            self.waiting_since.get_or_insert_with(Instant::now);
+            self.waiting_since.get_or_insert_with(ambient::now);
         }
-        self.metadata_since.get_or_insert_with(Instant::now);
+        self.metadata_since.get_or_insert_with(ambient::now);
         self.obsolete.extend(obsolete);
         before != (self.waiting_since, self.metadata_since)
     }
 
     /// Returns the time until the next sync is due, or `None` if there is nothing to sync.
     pub(super) fn due_in(&self) -> Option<Duration> {
-        let log = self.waiting_since.map(|since| self.policy.delay.saturating_sub(since.elapsed()));
+        let log = self.waiting_since.map(|since| self.policy.delay.saturating_sub(ambient::elapsed(since)));
         log.into_iter().chain(self.metadata_due_in()).min()
     }
 
     /// Whether a sync is due, regardless of the clock.
-    #[cfg(any(test, feature = "simulation"))]
+    #[cfg(test)]
     pub(super) fn is_urgent(&self) -> bool {
         self.stored_flag != Some(self.policy.acks_after_sync)
             || self.policy.delay.is_zero() && self.waiting_since.is_some()
@@ -79,7 +80,7 @@ impl Backlog {
         if self.stored_flag != Some(self.policy.acks_after_sync) {
             return Some(Duration::ZERO);
         }
-        self.metadata_since.map(|since| self.interval.saturating_sub(since.elapsed()))
+        self.metadata_since.map(|since| self.interval.saturating_sub(ambient::elapsed(since)))
     }
 
     pub(super) fn status(&self) -> SyncStatus {

@@ -123,6 +123,28 @@ impl SimFiles {
         disk.full = false;
     }
 
+    /// Returns the directory as the next process finds it, and makes every operation on this one fail. Unlike
+    /// [`Self::kill`], this also stops the destructors of the old process from changing files.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn after_crash(&self) -> Self {
+        let next = self.fork();
+        self.disk().stopped = true;
+        next.kill();
+        next.disk().drop_unlinked();
+        next
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn set_full(&self, is_full: bool) {
+        self.disk().full = is_full;
+    }
+
+    /// Returns whether [`Fault::Stops`] has occurred.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.disk().stopped
+    }
+
     /// Simulates a power loss, which keeps a random part of the unsynced data.
     pub fn lose_power(&self, rng: &mut Rng) {
         self.disk().boot += 1;
@@ -273,6 +295,19 @@ impl Disk {
                 Ok(())
             }
             Outcome::Fails(e) => Err(e),
+        }
+    }
+
+    /// Frees the inodes that no name can refer to again. No file may be open.
+    #[cfg(feature = "simulation")]
+    fn drop_unlinked(&mut self) {
+        let (mut old, mut moved) = (std::mem::take(&mut self.inodes), BTreeMap::new());
+        let pending = self.changes.iter_mut().filter_map(|change| Some(&mut change.link.as_mut()?.1));
+        for inode in self.names.values_mut().chain(self.synced_names.values_mut()).chain(pending) {
+            *inode = *moved.entry(*inode).or_insert_with(|| {
+                self.inodes.push(std::mem::take(&mut old[*inode]));
+                self.inodes.len() - 1
+            });
         }
     }
 

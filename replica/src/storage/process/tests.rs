@@ -132,7 +132,7 @@ fn open_simulated(files: &SimFiles) -> Result<(Opened, Stepper), StorageError> {
         ..Options::new(Durability::Process)
     };
     let owner = Owner { id: ID, config_hash: HASH };
-    super::open_files(Arc::new(files.clone()), "/dev/null/log".into(), owner, IfEmpty::New, options)
+    super::open_files(Arc::new(files.clone()), &PathBuf::from("/dev/null/log"), owner, IfEmpty::New, options)
         .map(|(opened, stepper)| (opened, stepper.unwrap()))
 }
 

@@ -4,26 +4,27 @@
 //! leave no room for progress.
 
 use super::{Identity, PeerMessage, ViewStart};
-use crate::wire::compat;
 use crate::wire::history::{Position, Timeline, VIEWS_MAX};
 use electrode::types::{OpNumber, View};
 
-/// More views than a group will ever go through.
-const VIEWS_AHEAD_MAX: u64 = 1 << 32;
+/// More views than a group will ever go through. Each replacement skips 2^20 views, so this allows for 2^32 of them.
+const VIEWS_AHEAD_MAX: u64 = 1 << 52;
 /// The kernel programs store an op number in 48 bits.
 const OP_MAX: u64 = (1 << 48) - 1;
 
+fn is_view_plausible(view: View, own: View) -> bool {
+    view.0 <= own.0.saturating_add(VIEWS_AHEAD_MAX)
+}
+
 impl Position {
     fn is_plausible(self, own: View) -> bool {
-        compat::is_reachable(self.view, own, VIEWS_AHEAD_MAX) && self.op.0 <= OP_MAX
+        is_view_plausible(self.view, own) && self.op.0 <= OP_MAX
     }
 }
 
 impl Timeline {
     pub(crate) fn is_plausible(&self, own: View) -> bool {
-        self.start.is_plausible(own)
-            && compat::is_reachable(self.view, own, VIEWS_AHEAD_MAX)
-            && self.number < u32::MAX
+        self.start.is_plausible(own) && is_view_plausible(self.view, own) && self.number < u32::MAX
     }
 }
 
@@ -72,7 +73,7 @@ impl PeerMessage {
 
     /// Returns whether a correct member can have sent this to a replica in view `own`.
     pub fn is_plausible(&self, own: View) -> bool {
-        let view_ok = |view: &View| compat::is_reachable(*view, own, VIEWS_AHEAD_MAX);
+        let view_ok = |view: &View| is_view_plausible(*view, own);
         let op_ok = |op: &OpNumber| op.0 <= OP_MAX;
         // `origin` is the view whose log the new view started with.
         let start_ok = |start: &ViewStart| {
@@ -198,8 +199,10 @@ mod tests {
         let own = View(5);
         let all = |view: u64, op: u64| op_messages(view, op).into_iter().chain(view_messages(view));
         assert!(all(5, 1).all(|message| message.is_plausible(own)));
-        assert!(all(5 + (1 << 32), OP_MAX).all(|message| message.is_plausible(own)));
-        assert!(!all(6 + (1 << 32), 1).any(|message| message.is_plausible(own)));
+        assert!(all(5 + VIEWS_AHEAD_MAX, OP_MAX).all(|message| message.is_plausible(own)));
+        let after_replacements = (1 << 40) + (1_000_000 << 20);
+        assert!(all(after_replacements, 1).all(|message| message.is_plausible(View(0))));
+        assert!(!all(6 + VIEWS_AHEAD_MAX, 1).any(|message| message.is_plausible(own)));
         assert!(!all(u64::MAX, 1).any(|message| message.is_plausible(own)));
         for op in [OP_MAX + 1, u64::MAX] {
             assert!(!op_messages(5, op).iter().any(|message| message.is_plausible(own)));

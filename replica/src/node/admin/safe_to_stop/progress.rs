@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use electrode::types::{OpNumber, View};
 
+use crate::ambient;
 use crate::wire::progress::{ProgressQuery, ProgressReport};
 
 /// The target stays fixed for this long, so that a slow voter can reach it while the log grows.
@@ -29,7 +30,7 @@ impl ProgressCheck {
     /// Returns the next round's query for the leader.
     pub fn query(&self) -> ProgressQuery {
         match self.target {
-            Some(target) if target.set_at.elapsed() < TARGET_LIFETIME => ProgressQuery::Report,
+            Some(target) if ambient::elapsed(target.set_at) < TARGET_LIFETIME => ProgressQuery::Report,
             _ => ProgressQuery::Probe,
         }
     }
@@ -45,7 +46,7 @@ impl ProgressCheck {
     ) -> Option<Vec<usize>> {
         let target = self.target.filter(|target| target.view == view);
         self.target = match query {
-            ProgressQuery::Probe => Some(Target { view, op: last_op, set_at: Instant::now() }),
+            ProgressQuery::Probe => Some(Target { view, op: last_op, set_at: ambient::now() }),
             _ => target,
         };
         Some(report.behind(target?.op).map(|voter| voter.index()).collect())

@@ -26,7 +26,7 @@ fn open_process(files: Arc<dyn Files>, loss_window: Duration) -> Result<(Opened,
     };
     let owner = Owner { id: ID, config_hash: HASH };
     let (mut opened, stepper) =
-        process::open_files(files, "no-pinned-log".into(), owner, IfEmpty::New, options)?;
+        process::open_files(files, &std::path::PathBuf::from("no-pinned-log"), owner, IfEmpty::New, options)?;
     opened.storage.save_state(View(0), View(0))?;
     Ok((opened, stepper.unwrap()))
 }

@@ -49,7 +49,13 @@ fn open(
     };
     let (mut opened, stepper) = match mode {
         Durability::Disk => disk::open(Arc::new(files), OWNER, IfEmpty::New, options)?,
-        _ => process::open_files(Arc::new(files), "no-pinned-log".into(), OWNER, IfEmpty::New, options)?,
+        _ => process::open_files(
+            Arc::new(files),
+            &std::path::PathBuf::from("no-pinned-log"),
+            OWNER,
+            IfEmpty::New,
+            options,
+        )?,
     };
     opened.storage.save_state(View(0), View(0))?;
     Ok((opened, stepper))

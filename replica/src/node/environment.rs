@@ -1,0 +1,179 @@
+//! What a node needs from its host: files, sockets, DNS and threads. The simulator has an implementation too, so
+//! nothing here may make a decision. Time and random numbers come from [`crate::ambient`].
+
+use std::fmt::Debug;
+use std::io::{self, ErrorKind, Write};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use electrode::Endpoint;
+use electrode::config::EndpointConfig;
+
+use crate::client::session;
+use crate::client::socket::{Socket, open_socket};
+use crate::config::ConfigError;
+use crate::config::group::Group;
+use crate::config::hosts::{self, Resolver};
+use crate::config::key_file::{KeyFile, KeyFileError};
+use crate::core::ReplicaConfig;
+use crate::node::memory;
+use crate::storage::files::{Files, RealFiles};
+use crate::storage::{self, StorageError};
+use crate::util::lock;
+
+/// The results of finished lookups, by host name.
+pub(crate) type Lookups = Arc<Mutex<Vec<(String, io::Result<Vec<IpAddr>>)>>>;
+
+pub(crate) trait Environment: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
+    fn read_config(&self, path: &Path) -> Result<Vec<u8>, ConfigError>;
+
+    fn read_keys(&self, path: &Path, clients_need_key: bool) -> Result<KeyFile, KeyFileError>;
+
+    /// This and the next two methods access a data directory without its lock.
+    fn has_file(&self, dir: &Path, name: &str) -> io::Result<bool>;
+
+    fn read_file(&self, dir: &Path, name: &str) -> io::Result<Vec<u8>>;
+
+    /// Replaces a file, neither atomically nor durably.
+    fn write_file(&self, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()>;
+
+    /// Creates a data directory if necessary, and locks it.
+    fn open_directory(&self, dir: &Path) -> Result<Arc<dyn Files>, StorageError>;
+
+    fn open_storage(
+        &self,
+        files: Arc<dyn Files>,
+        kernel_logs: &Path,
+        settings: storage::Settings,
+    ) -> Result<storage::Opened, StorageError>;
+
+    fn open_endpoint(&self, config: EndpointConfig, pinned_log: Option<&Path>)
+    -> electrode::Result<Endpoint>;
+
+    /// Opens a socket that never blocks.
+    fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn Socket>>;
+
+    fn open_client_socket(&self, group: &session::Group) -> io::Result<Arc<dyn Socket>>;
+
+    /// Returns whether the IP address belongs to this host.
+    fn has_address(&self, address: SocketAddr) -> bool;
+
+    /// Starts a lookup of each host. A slow one delays no other.
+    fn look_up(&self, hosts: Vec<String>, results: &Lookups);
+
+    /// Runs work that may block, without holding up the caller.
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> io::Result<()>;
+
+    /// Returns the default limit on the state of each of the `members` that share this host's memory.
+    fn state_bytes_max(&self, members: usize) -> Option<u64>;
+
+    /// Lets a simulation choose smaller limits than cluster.toml allows.
+    fn adjust_group(&self, _group: &mut Group) {}
+
+    /// Lets a simulation choose shorter timers and smaller limits.
+    fn adjust_replica(&self, _config: &mut ReplicaConfig) {}
+
+    fn parse_config(
+        &self,
+        path: &Path,
+        text: &[u8],
+        resolver: &mut Resolver<'_>,
+    ) -> Result<Group, ConfigError> {
+        let mut group = Group::parse_file(path, text, resolver)?;
+        self.adjust_group(&mut group);
+        Ok(group)
+    }
+}
+
+/// Returns the environment of a real process.
+pub(crate) fn system() -> Arc<dyn Environment> {
+    Arc::new(System)
+}
+
+#[derive(Debug)]
+struct System;
+
+impl Environment for System {
+    fn read_config(&self, path: &Path) -> Result<Vec<u8>, ConfigError> {
+        Group::read(path)
+    }
+
+    fn read_keys(&self, path: &Path, clients_need_key: bool) -> Result<KeyFile, KeyFileError> {
+        KeyFile::load_for_member(path, clients_need_key)
+    }
+
+    fn has_file(&self, dir: &Path, name: &str) -> io::Result<bool> {
+        dir.join(name).try_exists()
+    }
+
+    fn read_file(&self, dir: &Path, name: &str) -> io::Result<Vec<u8>> {
+        std::fs::read(dir.join(name))
+    }
+
+    fn write_file(&self, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+        electrode::sys::files::create(dir.join(name))?.write_all(bytes)
+    }
+
+    fn open_directory(&self, dir: &Path) -> Result<Arc<dyn Files>, StorageError> {
+        Ok(Arc::new(RealFiles::open(dir)?))
+    }
+
+    fn open_storage(
+        &self,
+        files: Arc<dyn Files>,
+        kernel_logs: &Path,
+        settings: storage::Settings,
+    ) -> Result<storage::Opened, StorageError> {
+        settings.open(files, kernel_logs)
+    }
+
+    fn open_endpoint(
+        &self,
+        config: EndpointConfig,
+        pinned_log: Option<&Path>,
+    ) -> electrode::Result<Endpoint> {
+        match pinned_log {
+            Some(path) => Endpoint::open_with_pinned_log(config, path),
+            None => Endpoint::open(config),
+        }
+    }
+
+    fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn Socket>> {
+        let socket = UdpSocket::bind(address)?;
+        socket.set_nonblocking(true)?;
+        Ok(Arc::new(socket))
+    }
+
+    fn open_client_socket(&self, group: &session::Group) -> io::Result<Arc<dyn Socket>> {
+        Ok(Arc::new(open_socket(group)?))
+    }
+
+    fn has_address(&self, mut address: SocketAddr) -> bool {
+        address.set_port(0);
+        !UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+    }
+
+    fn look_up(&self, hosts: Vec<String>, results: &Lookups) {
+        let (names, sink) = (hosts.clone(), Arc::clone(results));
+        // One thread starts the others, so that the driver pays for a single one.
+        let start = move || {
+            for name in names {
+                let sink = Arc::clone(&sink);
+                hosts::spawn_lookup(name, move |host, result| lock(&sink).push((host, result)));
+            }
+        };
+        if let Err(error) = self.spawn(Box::new(start)) {
+            lock(results).extend(hosts.into_iter().map(|host| (host, Err(error.kind().into()))));
+        }
+    }
+
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        std::thread::Builder::new().name("electrode-names".into()).spawn(work).map(drop)
+    }
+
+    fn state_bytes_max(&self, members: usize) -> Option<u64> {
+        memory::state_bytes_max(members)
+    }
+}
