@@ -38,8 +38,12 @@ fn copy_takes_no_seat_in_a_partition_or_a_restart() {
     let (copy, _pending_write) = run_copy(&testbed, &third);
 
     // Member 1 and the copy would be a quorum.
-    let set_partition =
-        |action| [(1, 0), (1, 2), (5, 0), (5, 2)].map(|(from, to)| testbed.blackhole(action, from, to));
+    let set_partition = |action| {
+        for (a, b) in [(1, 0), (1, 2), (5, 0), (5, 2)] {
+            testbed.blackhole(action, a, b);
+            testbed.blackhole(action, b, a);
+        }
+    };
     set_partition("add");
     first.await_log("replica 1 does not respond");
     second.await_not_ready("no contact with the leader");
