@@ -1,4 +1,4 @@
-//! The time and the random numbers of the code around the core. A simulation replaces both on its own thread.
+//! The time, the random numbers and the background threads of the code around the core. A simulation replaces them on its own thread.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
@@ -23,6 +23,24 @@ pub(crate) fn sleep(duration: Duration) {
         return sources.sleep(duration);
     }
     std::thread::sleep(duration);
+}
+
+/// Runs `work` on a new thread, after `prepare`. A simulation runs only `work`, and at once.
+pub(crate) fn spawn(
+    thread: std::thread::Builder,
+    prepare: fn(),
+    work: impl FnOnce() + Send + 'static,
+) -> std::io::Result<()> {
+    #[cfg(feature = "simulation")]
+    if simulated::is_installed() {
+        work();
+        return Ok(());
+    }
+    let run = move || {
+        prepare();
+        work()
+    };
+    thread.spawn(run).map(drop)
 }
 
 pub(crate) fn random() -> u64 {

@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::expiry::is_expiry_seed;
 use super::workload::StoreWorkload;
-use electrode_replica::simulate::fault_profile::FaultProfile;
+use electrode_replica::simulate::fault_profile::{FaultProfile, MS};
 use electrode_replica::simulate::{self, Outcome, Programs, Setting, Violation};
 
 /// Runs one seed.
@@ -21,7 +21,9 @@ pub(super) fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outco
     let mut rng = Rng::with_seed(seed);
     let faults = FaultProfile::draw(&mut rng, setting.replicas, setting.durability);
     let rng = Rng::with_seed(rng.get_seed() ^ schedule);
-    run_with_faults(FaultProfile { expiry: is_expiry_seed(seed), ..faults }, rng, seed, setting)
+    // In some seeds, requests and view changes arrive while the state machine is busy.
+    let job_ns_max = (seed % 16 == 2).then_some(20 * MS);
+    run_with_faults(FaultProfile { expiry: is_expiry_seed(seed), job_ns_max, ..faults }, rng, seed, setting)
 }
 
 /// Runs a seed with the caller's fault profile.

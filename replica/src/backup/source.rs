@@ -3,8 +3,8 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
-use std::net::UdpSocket;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use electrode::types::{OpNumber, ReplicaId};
@@ -16,7 +16,7 @@ use crate::client::copy::{CopyError, stream_state};
 use crate::client::membership::Membership;
 use crate::client::node_status::NodeStatus;
 use crate::client::session::Group;
-use crate::client::socket::open_socket;
+use crate::client::socket::{Socket, open_socket};
 use crate::client::status_client::{RESPONSE_TIMEOUT, StatusClient, backup_donor, backup_donors};
 use crate::config::{self, ClusterConfig, Durability};
 use crate::core::snapshot::encoded::Summary;
@@ -52,7 +52,7 @@ pub struct BackupSource {
 
 enum State {
     /// A running member. The backup must include the op `min_op`.
-    Remote { socket: UdpSocket, group: Group, min_op: OpNumber },
+    Remote { socket: Arc<dyn Socket>, group: Group, min_op: OpNumber },
     /// A state rebuilt from a data directory. The machine is kept alive because the snapshot may refer to its files.
     Replayed { snapshot: Box<Snapshot>, _machine: Box<dyn Send> },
 }
@@ -69,13 +69,15 @@ impl BackupSource {
     }
 
     pub(crate) fn from_group(group: Group) -> Result<Self, BackupError> {
-        let statuses = statuses(&group)?;
+        Self::with_socket(open(&group)?, group)
+    }
+
+    pub(crate) fn with_socket(socket: Arc<dyn Socket>, group: Group) -> Result<Self, BackupError> {
+        let statuses = statuses(&socket, &group)?;
         let (member, min_op) = backup_donor(&statuses, group.voters()).ok_or(BackupError::NoLeader)?;
         let fallbacks = backup_donors(&statuses).into_iter().filter(|other| *other != member).collect();
-        Ok(Self {
-            fallbacks,
-            ..Self::remote(group, member.0, min_op, divergence_warning(&statuses).into_iter().collect())?
-        })
+        let warnings = divergence_warning(&statuses).into_iter().collect();
+        Ok(Self { fallbacks, ..Self::remote(socket, group, member.0, min_op, warnings)? })
     }
 
     /// Selects the applied state of the running member `id`, even if the group has no quorum. **Acknowledged
@@ -86,7 +88,8 @@ impl BackupSource {
     /// Fails if the member does not exist, does not respond or has applied nothing.
     pub fn member(config: &config::group::Group, id: u8) -> Result<Self, BackupError> {
         let group = discover(config)?;
-        let statuses = statuses(&group)?;
+        let socket = open(&group)?;
+        let statuses = statuses(&socket, &group)?;
         let divergence = divergence_warning(&statuses);
         let status = statuses.into_iter().nth(id.into()).ok_or(BackupError::NoSuchMember(id))?;
         let status = status.ok_or(BackupError::Unreachable(id))?.replica;
@@ -99,7 +102,7 @@ impl BackupSource {
              may have missed others",
             last_op.0.saturating_sub(applied.0)
         );
-        Self::remote(group, id, applied, [warning].into_iter().chain(divergence).collect())
+        Self::remote(socket, group, id, applied, [warning].into_iter().chain(divergence).collect())
     }
 
     /// Replays the data directory of the stopped member `id` into a new `machine`, up to the first damage. The directory is only read.
@@ -121,20 +124,29 @@ impl BackupSource {
     ) -> Result<Self, BackupError> {
         // A `memory` directory has no log to back up. Reading it as `disk` makes it fail with a durability mismatch.
         let mode = if config.durability == Durability::Memory { Durability::Disk } else { config.durability };
-        let storage::Contents { snapshot, log, warnings } =
-            storage::read(dir.as_ref(), kernel_logs, mode, ReplicaId(id), config.config_hash())?;
-        catch_app_panic(|| storage::check_machine(dir.as_ref(), &machine, &log))
+        let contents = storage::read(dir.as_ref(), kernel_logs, mode, ReplicaId(id), config.config_hash())?;
+        catch_app_panic(|| storage::check_machine(dir.as_ref(), &machine, &contents.log))
             .map_err(BackupError::Panicked)??;
+        Self::from_contents(id, dir.as_ref(), contents, machine)
+    }
+
+    pub(crate) fn from_contents(
+        id: u8,
+        dir: &Path,
+        storage::Contents { snapshot, log, warnings }: storage::Contents,
+        machine: impl StateMachine,
+    ) -> Result<Self, BackupError> {
         if snapshot.is_none() && log.is_empty() && !warnings.is_empty() {
             return Err(BackupError::Replay { op: 1, reason: warnings.join("; ") });
         }
-        let (service, op) = catch_app_panic(|| replay(machine, dir.as_ref(), (snapshot, log)))
-            .map_err(BackupError::Panicked)??;
+        let (service, op) =
+            catch_app_panic(|| replay(machine, dir, (snapshot, log))).map_err(BackupError::Panicked)??;
         let snapshot = Box::new(service.snapshot(op));
         Ok(Self::new(id, State::Replayed { snapshot, _machine: Box::new(service.into_machine()) }, warnings))
     }
 
     fn remote(
+        socket: Arc<dyn Socket>,
         group: Group,
         member: u8,
         min_op: OpNumber,
@@ -143,7 +155,6 @@ impl BackupSource {
         if min_op == OpNumber(0) {
             return Err(BackupError::Empty);
         }
-        let socket = open_socket(&group).map_err(BackupError::io("open a socket"))?;
         Ok(Self::new(member, State::Remote { socket, group, min_op }, warnings))
     }
 
@@ -224,7 +235,7 @@ impl BackupSource {
         match &self.state {
             State::Remote { socket, group, min_op } => loop {
                 let mut has_started = false;
-                let result = stream_state(socket, group, self.member.into(), *min_op, out, |copied| {
+                let result = stream_state(&**socket, group, self.member.into(), *min_op, out, |copied| {
                     has_started = true;
                     progress(copied.bytes, copied.total_bytes)
                 });
@@ -269,8 +280,12 @@ fn divergence_warning(statuses: &[Option<NodeStatus>]) -> Option<String> {
     })
 }
 
-fn statuses(group: &Group) -> Result<Vec<Option<NodeStatus>>, BackupError> {
-    let statuses = StatusClient::open(group.clone()).and_then(|client| client.statuses(RESPONSE_TIMEOUT));
+fn open(group: &Group) -> Result<Arc<dyn Socket>, BackupError> {
+    Ok(Arc::new(open_socket(group).map_err(BackupError::io("open a socket"))?))
+}
+
+fn statuses(socket: &Arc<dyn Socket>, group: &Group) -> Result<Vec<Option<NodeStatus>>, BackupError> {
+    let statuses = StatusClient::with_socket(Arc::clone(socket), group.clone()).statuses(RESPONSE_TIMEOUT);
     statuses.map_err(BackupError::io("query the replicas"))
 }
 

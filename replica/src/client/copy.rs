@@ -11,7 +11,8 @@ use electrode::flow::{Limits, Requester};
 use electrode::types::OpNumber;
 
 use super::session::{Group, random_id};
-use super::socket::{ignore_transient, receive};
+use super::socket::Socket;
+use crate::ambient;
 use crate::core::snapshot::encoded::{Checker, Summary};
 use crate::core::snapshot::{CHUNK_BYTES, RETAINED_BYTES, SnapshotError};
 use crate::wire::message::{CHUNK_HEADER_BYTES, Packet, SnapshotChunk, SnapshotRequest};
@@ -83,7 +84,7 @@ pub fn copy_state(
 /// Writes the state to `out` in order, and verifies its checksum. Returns `None` if the member has switched
 /// to a later snapshot. Call again with the same socket to fetch that one.
 pub(crate) fn stream_state(
-    socket: &UdpSocket,
+    socket: &dyn Socket,
     group: &Group,
     member: usize,
     oldest: OpNumber,
@@ -92,19 +93,19 @@ pub(crate) fn stream_state(
 ) -> Result<Option<Summary>, CopyError> {
     let mut transfer = Transfer::new(socket, group, member, oldest);
     let (mut buffer, mut last_response_at, mut last_progress_at) =
-        ([0; 2048], Instant::now(), Instant::now());
+        ([0; 2048], ambient::now(), ambient::now());
     while !transfer.is_done() {
-        if last_response_at.elapsed() > RESPONSE_TIMEOUT {
+        if ambient::elapsed(last_response_at) > RESPONSE_TIMEOUT {
             return Err(CopyError::Silent(member));
         }
-        if last_progress_at.elapsed() > ENCODING_TIMEOUT {
+        if ambient::elapsed(last_progress_at) > ENCODING_TIMEOUT {
             return Err(CopyError::NotWritten(member));
         }
-        if last_response_at.elapsed() > BLACK_HOLE_TIMEOUT {
+        if ambient::elapsed(last_response_at) > BLACK_HOLE_TIMEOUT {
             transfer.use_min_mtu();
         }
         transfer.send_requests()?;
-        let Some(length) = receive(socket, &mut buffer, transfer.deadline())? else { continue };
+        let Some((length, _)) = socket.receive_from(&mut buffer, transfer.deadline())? else { continue };
         if let Some(Packet::Copy(chunk)) = group.parse(group.decrypt(&mut buffer[..length]))
             && chunk.nonce == transfer.nonce
         {
@@ -117,9 +118,9 @@ pub(crate) fn stream_state(
             if transfer.on_chunk(&chunk) {
                 transfer.deliver(out)?;
                 on_progress(transfer.progress);
-                last_progress_at = Instant::now();
+                last_progress_at = ambient::now();
             }
-            last_response_at = Instant::now();
+            last_response_at = ambient::now();
         }
     }
     Ok(Some(transfer.checker.finish()?))
@@ -127,7 +128,7 @@ pub(crate) fn stream_state(
 
 /// A download in progress.
 struct Transfer<'a> {
-    socket: &'a UdpSocket,
+    socket: &'a dyn Socket,
     group: &'a Group,
     member: usize,
     oldest: OpNumber,
@@ -149,7 +150,7 @@ struct Transfer<'a> {
 }
 
 impl<'a> Transfer<'a> {
-    fn new(socket: &'a UdpSocket, group: &'a Group, member: usize, oldest: OpNumber) -> Self {
+    fn new(socket: &'a dyn Socket, group: &'a Group, member: usize, oldest: OpNumber) -> Self {
         Self {
             socket,
             group,
@@ -159,7 +160,7 @@ impl<'a> Transfer<'a> {
             progress: Progress { op: OpNumber(0), bytes: 0, total_bytes: 0 },
             request_bytes: group.payload_bytes(false),
             chunk_bytes: 1,
-            started: Instant::now(),
+            started: ambient::now(),
             requester: Self::requester(group, 0),
             packet: Vec::new(),
             out_of_order: BTreeMap::new(),
@@ -186,7 +187,7 @@ impl<'a> Transfer<'a> {
     }
 
     fn now(&self) -> u64 {
-        self.started.elapsed().as_nanos() as u64
+        ambient::elapsed(self.started).as_nanos() as u64
     }
 
     fn deadline(&self) -> Instant {
@@ -210,7 +211,7 @@ impl<'a> Transfer<'a> {
             let request =
                 SnapshotRequest { nonce, op, oldest, offset: range.start, bytes: self.request_bytes };
             self.group.encode_snapshot_request(request, &mut self.packet);
-            ignore_transient(self.socket.send_to(&self.packet, self.group.members()[self.member]))?;
+            self.socket.send_datagram(&self.packet, self.group.members()[self.member])?;
         }
         Ok(())
     }

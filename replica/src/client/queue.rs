@@ -101,6 +101,11 @@ impl Queue {
         self.doorbell.ring();
     }
 
+    #[cfg(feature = "simulation")]
+    pub fn has_requests(&self) -> bool {
+        !self.pending().requests.is_empty()
+    }
+
     pub fn stop_reason(&self) -> Reason {
         Reason::Stopped(self.pending().closed.as_deref().unwrap_or(THREAD_ENDED).to_owned())
     }
@@ -123,7 +128,7 @@ impl Queue {
         if Arc::strong_count(&self.counter) <= self.requests_max {
             return Ok(None);
         }
-        let since = Instant::now();
+        let since = crate::ambient::now();
         // Ignore a timeout or shutdown here. The request that the caller submits next reports it.
         let _ = self.enqueue(RequestKind::Write, Vec::new(), Mode::Placeholder, None)?.await;
         Ok(Some(since))

@@ -97,8 +97,8 @@ plants! {
     V3, "M9", "scenario only: a voter is removed for good without being demoted first";
     J1, "L18", "unit test only: the leader announces commits that it has not applied";
     J2, "L18", "unit test only: a lease starts before the inherited ops are applied";
-    W1, "W1", "unit test only: an ordered write is admitted before its predecessor";
-    W2, "W2", "unit test only: a fenced write is admitted in any view";
+    W1, "W1", "with --operator: an ordered write is admitted before its predecessor";
+    W2, "W2", "with --operator: a fenced write is admitted in any view";
     W3, "W2", "unit test only: a write is reported as fenced before the new view has applied an op";
     W4, "W3", "a leader admits a duplicate of a cancelled write";
     W5, "W3", "unit test only: a new leader overlooks the cancellations that it has not applied";
@@ -134,15 +134,12 @@ impl PlantedBug {
         matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3)
     }
 
-    /// Returns whether only a unit test can expose the bug. Random simulations do not cover ordered writes,
-    /// backups or slow state machines, and they plant no bugs in the storage.
+    /// Returns whether only a unit test can expose the bug. Random runs do not reach it, or too rarely for a recorded seed.
     pub fn needs_unit_test(self) -> bool {
         matches!(
             self,
             Self::J1
                 | Self::J2
-                | Self::W1
-                | Self::W2
                 | Self::W3
                 | Self::W5
                 | Self::W6
@@ -160,7 +157,7 @@ impl PlantedBug {
 
     /// Returns whether the bug is exposed only by simulated operator actions (`--operator`).
     pub fn needs_operator(self) -> bool {
-        self.name().starts_with('O')
+        self.name().starts_with('O') || matches!(self, Self::W1 | Self::W2)
     }
 
     /// Returns whether the bug exists only in the model of the kernel programs and their lifetime, and not in the real bytecode.

@@ -13,6 +13,6 @@ pub(crate) struct SystemClock;
 
 impl Clock for SystemClock {
     fn now(&self) -> Instant {
-        Instant::now()
+        crate::ambient::now()
     }
 }

@@ -35,7 +35,7 @@ fn usable_limit(configured: u64, state_bytes: u64, free_bytes: i64) -> u64 {
 
 /// Samples the free memory on a thread of its own, because reading a cgroup's statistics can take milliseconds.
 #[derive(Debug)]
-pub(super) struct MemoryWatch {
+pub(crate) struct MemoryWatch {
     /// The state limit while memory suffices.
     pub configured: u64,
     sample: Arc<AtomicI64>,
@@ -52,6 +52,13 @@ impl MemoryWatch {
             }
         })?;
         Ok(Self { configured, sample, _shutdown })
+    }
+
+    /// Takes the samples that a simulation stores in `sample`.
+    #[cfg(feature = "simulation")]
+    pub fn simulated(configured: u64, sample: Arc<AtomicI64>) -> Self {
+        sample.store(NO_SAMPLE, Ordering::Relaxed);
+        Self { configured, sample, _shutdown: channel().0 }
     }
 
     /// Returns the state limit after each new sample.

@@ -23,7 +23,7 @@ pub(crate) mod environment;
 mod handle;
 pub(crate) mod key_source;
 pub mod local;
-mod memory;
+pub(crate) mod memory;
 pub mod metrics;
 pub mod names;
 mod reachability;

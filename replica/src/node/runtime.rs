@@ -4,7 +4,7 @@ pub(super) mod notices;
 mod snapshot_probe;
 #[cfg(test)]
 mod tests;
-pub(super) mod watchdog;
+pub(crate) mod watchdog;
 
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, TryLockError};

@@ -54,7 +54,7 @@ impl fmt::Debug for SimEnvironment {
 }
 
 /// The kernel log that a dead process has pinned. Planted bug P14 ignores its entries.
-struct PinnedKernel(Kernel, PlantedBugs);
+pub(super) struct PinnedKernel(pub Kernel, pub PlantedBugs);
 
 impl PinnedLog for PinnedKernel {
     fn path(&self) -> &Path {
@@ -205,6 +205,7 @@ impl Environment for SimEnvironment {
             // The production timers, about ten times as fast.
             (config.hello_ns, config.hello_max_ns, config.resend_max_ns) = (2 * MS, 100 * MS, 100 * MS);
             (config.formation_timeout_ns, config.lost_after_ns) = (300 * MS, 100 * MS);
+            config.client_sessions_max = profile.client_sessions_max.unwrap_or(config.client_sessions_max);
             return;
         }
         (config.hello_ns, config.hello_max_ns, config.resend_max_ns) = (5 * MS, 40 * MS, 40 * MS);

@@ -74,10 +74,14 @@ pub struct FaultProfile {
     pub has_names: bool,
     /// The operator's state machine keeps its state on disk.
     pub is_on_disk: bool,
+    /// The operator's applications also use ordered writes and tickets, and their state machines can misbehave.
+    pub tests_applications: bool,
     /// An operator acts on the group. A recovery or a restore may then discard committed ops, so the operator's
     /// checks take the place of the invariants C1 to C14.
     pub has_operator: bool,
     pub clients: usize,
+    /// A client table so small that the operator's callers lose their sessions.
+    pub client_sessions_max: Option<usize>,
     pub log_slots: u32,
     pub quorum_window: u32,
     /// Whether each batch holds a single request.
@@ -93,8 +97,7 @@ pub struct FaultProfile {
     pub patience_ms: u64,
     /// How long faults are injected.
     pub storm_ns: u64,
-    /// The maximum duration of a state machine job while faults are injected. Only tests set it. With `None`,
-    /// commits are applied at once.
+    /// The maximum duration of a state machine job while faults are injected. With `None`, commits are applied at once.
     pub job_ns_max: Option<u64>,
 
     // Network faults.

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicI64;
+use std::sync::{Arc, Mutex};
 
 use electrode::auth;
 use electrode::config::{Acks, EndpointConfig};
@@ -20,6 +22,7 @@ use crate::core::Action;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::machine::StateMachine;
 use crate::node::runtime::Control;
+use crate::node::runtime::watchdog::Watchdog;
 use crate::node::{Admin, StartMode, Startup};
 use crate::storage::IfEmpty;
 use crate::storage::disk::Stepper;
@@ -101,9 +104,18 @@ pub(super) enum Background {
 pub(super) struct Output {
     pub start_mode: Option<StartMode>,
     pub messages: Vec<String>,
-    /// Its replies to clients, and its admissions of peers.
+    /// The actions that the operator's checks need.
     pub actions: Vec<Action>,
     pub error: Option<String>,
+}
+
+/// How a host, or the operator's state machine on it, misbehaves.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub(super) enum Defect {
+    DifferentResponses,
+    DifferentDigests,
+    FailingReads,
+    NoFreeMemory,
 }
 
 /// The state of a member's cluster.toml.
@@ -170,6 +182,10 @@ pub(super) struct Machine {
     pub process: Process,
     pub control: Option<Control>,
     pub admin: Option<Admin>,
+    pub watchdog: Option<Watchdog>,
+    /// The latest sample of the free memory, in bytes.
+    pub free_memory: Arc<AtomicI64>,
+    pub defect: Arc<Mutex<Option<Defect>>>,
     pub output: Output,
     pub restart: RestartMode,
     /// The host lost power since the process last ran, which loses the kernel log and possibly unsynced files.
@@ -227,6 +243,9 @@ impl Machine {
             joins: false,
             control: None,
             admin: None,
+            watchdog: None,
+            free_memory: Arc::default(),
+            defect: Arc::default(),
             output: Output::default(),
             starts: 0,
             backup: None,

@@ -38,7 +38,11 @@ impl Observer for CheckerObserver {
     fn action(&mut self, action: &Action) {
         let mut world = lock(&self.shared);
         if world.profile.has_operator {
-            let is_watched = matches!(action, Action::Reply { .. } | Action::ExpectIncarnation { .. });
+            let is_watched = match action {
+                Action::Reply { .. } | Action::ExpectIncarnation { .. } => true,
+                Action::Prepare { .. } | Action::OpenGate { .. } => world.profile.tests_applications,
+                _ => false,
+            };
             return world.nodes[self.node].output.actions.extend(is_watched.then(|| action.clone()));
         }
         // A leader extrapolates clock reports with its own clock, which may run fast.

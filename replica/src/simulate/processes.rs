@@ -11,7 +11,7 @@ use super::fault_profile::{MS, US};
 use super::machine::{ConfigFile, Driver, Process, RestartMode};
 use super::membership;
 use super::observer::CheckerObserver;
-use super::operator::machines_on_disk;
+use super::operator::machines_on;
 use super::panics::panic_message;
 use super::volume::Volume;
 use super::world::{Shared, SimEvent, World, lock};
@@ -20,6 +20,7 @@ use crate::core::Fatal;
 use crate::core::plant::PlantedBug;
 use crate::node::builder::launch::{Assembled, NodeOptions, assemble};
 use crate::node::driver::{DriverError, Remedy};
+use crate::node::memory::MemoryWatch;
 use crate::node::runtime::Control;
 use crate::node::startup::open::{OpenError, OpenOptions};
 use crate::node::startup::{POLL_INTERVAL, Progress, StartMode, Startup};
@@ -74,7 +75,8 @@ impl World {
             machine.leaked_programs.push(machine.kernel.clone());
             machine.attached = false;
         }
-        (machine.process, machine.control, machine.admin) = (Process::Dead, None, None);
+        (machine.process, machine.control, machine.admin, machine.watchdog) =
+            (Process::Dead, None, None, None);
         (machine.kill_pending, machine.kill_countdown, machine.is_stopping) = (false, None, false);
         (machine.doorbell_armed, machine.wake_at) = (false, u64::MAX);
         machine.inbox.clear();
@@ -197,8 +199,8 @@ fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Res
         };
         options.waits_for_all = !world.nodes.iter().any(|machine| machine.restart.is_old_cluster());
         options.is_on_disk = world.profile.is_on_disk;
-        let factory = match options.is_on_disk {
-            true => machines_on_disk(&world.nodes[node].volume.files),
+        let factory = match world.profile.has_operator {
+            true => machines_on(&world.nodes[node], &world.profile),
             false => world.clients.workload.machines(),
         };
         (factory, world.restores_inline())
@@ -209,7 +211,8 @@ fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Res
     opened.warnings().iter().for_each(|warning| lock(shared).on_output(node, format!("warning: {warning}")));
     let node_options =
         NodeOptions { hints: Some(hint), config_file: Some(CONFIG_FILE.into()), ..NodeOptions::default() };
-    let Assembled { mut driver, commands, admin, .. } = assemble(factory, opened, node_options, clients)?;
+    let Assembled { mut driver, commands, admin, watchdog, .. } =
+        assemble(factory, opened, node_options, clients)?;
 
     driver.replica_mut().seed_address_validation(crate::ambient::random());
     if restores_inline {
@@ -219,7 +222,15 @@ fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Res
     driver.observe(Box::new(CheckerObserver { shared: shared.clone(), node }));
     let world = shared.clone();
     driver.set_notice_callback(move |notice| lock(&world).on_output(node, notice.to_string()));
-    let machine = &mut lock(shared).nodes[node];
+    let World { nodes, profile, .. } = &mut *lock(shared);
+    let machine = &mut nodes[node];
+    if profile.job_ns_max.is_some() {
+        driver.replica_mut().enable_external_jobs(profile.tests_applications);
+    }
+    if profile.tests_applications {
+        driver.watch_memory(|limit| Ok(MemoryWatch::simulated(limit, machine.free_memory.clone())));
+        machine.watchdog = Some(watchdog);
+    }
     (machine.control, machine.admin) = (Some(Control::simulated(commands)), Some(admin));
     machine.key_step = machine.key_step_read;
     Ok(Box::new(driver))
@@ -290,6 +301,7 @@ fn step_driver(shared: &Shared, node: usize, mut driver: Box<Driver>) {
                 stepper.sync_background();
             }
             trace!(world, "r{node} has shut down");
+            world.nodes[node].watchdog.iter().for_each(|watchdog| watchdog.close("shutdown was requested"));
             world.on_death(node);
         }
         Ok(Err(error)) => {

@@ -43,6 +43,8 @@ pub use memory::MemoryStorage;
 #[cfg(feature = "simulation")]
 pub(crate) use process::PinnedLog;
 pub use process::{KernelLog, open as open_with_kernel_log};
+#[cfg(feature = "simulation")]
+pub(crate) use reader::read_files;
 pub(crate) use reader::read_start_state;
 pub use reader::{Contents, read};
 pub use state_file::FILE as STATE_FILE;

@@ -1,13 +1,13 @@
 //! Reads the data directory of a stopped replica without changing it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use electrode::pinned_log;
 use electrode::types::{OpNumber, ReplicaId};
 
 use super::disk::{FoundLog, Owner};
-use super::files::RealFiles;
+use super::files::{Files, RealFiles};
 use super::state_file::StateFile;
 use super::{Durability, IfEmpty, StorageError, meta_file, process};
 use crate::core::log::LogEntry;
@@ -37,32 +37,42 @@ pub fn read(
     id: ReplicaId,
     config_hash: u64,
 ) -> Result<Contents, StorageError> {
-    let files = RealFiles::open_read_only(dir)?;
+    let pinned_log = process::pin_path(dir, kernel_logs.unwrap_or(Path::new(pinned_log::DIR)));
+    read_files(&RealFiles::open_read_only(dir)?, &pinned_log, mode, id, config_hash)
+}
+
+pub(crate) fn read_files(
+    files: &dyn Files,
+    pinned_log: &dyn process::PinnedLog,
+    mode: Durability,
+    id: ReplicaId,
+    config_hash: u64,
+) -> Result<Contents, StorageError> {
+    let dir: PathBuf = files.path("").components().collect();
     let mut warnings = Vec::new();
     // `IfEmpty::Wrong` makes a missing state file an error.
     let state =
-        warn_if_damaged(StateFile::find(&files, mode, id, config_hash, IfEmpty::Wrong), &mut warnings)?
+        warn_if_damaged(StateFile::find(files, mode, id, config_hash, IfEmpty::Wrong), &mut warnings)?
             .flatten();
     let state = state.as_ref().map(StateFile::persisted);
     let mut found =
-        FoundLog::read(&files, Owner { id, config_hash }, state.map_or(0, |state| state.incarnation), true)?;
+        FoundLog::read(files, Owner { id, config_hash }, state.map_or(0, |state| state.incarnation), true)?;
     warnings.append(&mut found.warnings);
     let is_intact = found.state == LogState::Intact;
-    let (snapshot, mut log) = found.into_log(&files, Owner { id, config_hash })?;
+    let (snapshot, mut log) = found.into_log(files, Owner { id, config_hash })?;
     if let Some(state) = state.filter(|_| mode == Durability::Process && is_intact) {
-        let pinned = process::pin_path(dir, kernel_logs.unwrap_or(Path::new(pinned_log::DIR)));
         let tail = process::read_tail(
-            &files,
-            &pinned,
+            files,
+            pinned_log,
             process::last_op(snapshot.as_ref(), &log),
             state.last_normal_view,
         );
         match warn_if_damaged(tail, &mut warnings)?.flatten() {
             Some(tail) => log.extend(tail),
-            None => warnings.push(process::lost_tail_warning(dir)),
+            None => warnings.push(process::lost_tail_warning(&dir)),
         }
     }
-    if warn_if_damaged(meta_file::read(&files), &mut warnings)?.is_some_and(|meta| meta.needs_recovery()) {
+    if warn_if_damaged(meta_file::read(files), &mut warnings)?.is_some_and(|meta| meta.needs_recovery()) {
         warnings.push(format!(
             "{}: the replica was recovering, so acknowledged writes may be missing",
             dir.display()

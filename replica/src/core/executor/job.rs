@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Instant;
 
 use bytes::Bytes;
 use electrode::types::OpNumber;
 
+use crate::ambient;
 use crate::core::action::{BatchFlaw, Fatal};
 use crate::core::events::MachineCall;
 use crate::core::log::LogEntry;
@@ -167,10 +167,10 @@ impl<M: StateMachine> Job<M> {
         if self.service.on_disk().is_some_and(|machine| machine.is_replaying()) {
             return;
         }
-        let (start, op, history) = (Instant::now(), self.applied, self.service.digest().history);
+        let (start, op, history) = (ambient::now(), self.applied, self.service.digest().history);
         let digest = catch_app_panic(|| self.service.machine().state_digest())
             .unwrap_or_else(|cause| Some(StateDigest::failed(cause)));
-        let pin_ns = start.elapsed().as_nanos() as u64;
+        let pin_ns = ambient::elapsed(start).as_nanos() as u64;
         self.results.pinned = Some(digest.map(|digest| PinnedState { op, history, digest, pin_ns }));
     }
 

@@ -18,6 +18,7 @@ use crate::node::driver::watch::{Status, StatusPublisher, Watch};
 use crate::node::driver::{Driver, Hints, Notice, NoticeCallback};
 use crate::node::handle::RawNode;
 use crate::node::local::LocalTransport;
+use crate::node::memory::MemoryWatch;
 use crate::node::metrics::Monitor;
 use crate::node::runtime::notices::forward_notices;
 use crate::node::runtime::watchdog::{Timers, Watchdog};
@@ -48,7 +49,7 @@ pub(crate) struct Assembled {
     transport: LocalTransport,
     status: Arc<tokio::sync::watch::Sender<Status>>,
     watch: Watch,
-    watchdog: Watchdog,
+    pub watchdog: Watchdog,
     notice_thread: Option<AppThread<()>>,
 }
 
@@ -63,7 +64,7 @@ pub(super) fn start(
     let (id, choice) = (opened.options.id, opened.choice().clone());
     let Assembled { mut driver, commands, admin, clients, transport, status, watch, watchdog, notice_thread } =
         assemble(factory, opened, options, clients)?;
-    driver.watch_memory();
+    driver.watch_memory(MemoryWatch::start);
     let thread = std::thread::Builder::new().name(format!("standby-{id}"));
     let thread = thread
         .spawn(move || runtime::run(driver, commands, &status, watchdog, notice_thread))

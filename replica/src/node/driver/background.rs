@@ -6,13 +6,15 @@
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::sync::mpsc::{Receiver, channel};
+use std::thread;
+use std::time::Duration;
 
 use electrode::types::OpNumber;
 
 use super::Driver;
 use super::events::Events;
+use crate::ambient;
 use crate::core::{PinnedState, Replica, hang_timeout_ns};
 use crate::machine::{Image, StateMachine, catch_app_panic};
 use crate::platform::lower_thread_priority;
@@ -110,7 +112,7 @@ impl Entry {
 pub(crate) struct Background {
     images: Vec<Entry>,
     abandoned_snapshots: u32,
-    hashing: Option<JoinHandle<(Result<StateReport, String>, Duration)>>,
+    hashing: Option<Receiver<(Result<StateReport, String>, Duration)>>,
 }
 
 impl Background {
@@ -133,8 +135,8 @@ impl Background {
         if let Some(failure) = replica.take_failure() {
             events.warn(&failure);
         }
-        if let Some(thread) = self.hashing.take_if(|thread| thread.is_finished()) {
-            let (report, time) = thread.join().expect("the thread catches panics");
+        if let Some((report, time)) = self.hashing.as_ref().and_then(|result| result.try_recv().ok()) {
+            self.hashing = None;
             finish_hashing(replica, events, now, report, time);
         }
         if self.hashing.is_none()
@@ -151,19 +153,19 @@ impl Background {
     #[cold]
     fn start_hashing(&mut self, PinnedState { op, history, mut digest, .. }: PinnedState) -> io::Result<()> {
         self.supervise(&mut digest.0, None);
+        let (sender, result) = channel();
         let hash = move || {
-            lower_thread_priority();
-            let (start, version) = (Instant::now(), digest.0.version);
+            let (start, version) = (ambient::now(), digest.0.version);
             let digest = catch_app_panic(|| digest.compute())
                 .and_then(|result| result.map_err(|error| error.to_string()));
-            (
-                digest.map(|digest| StateReport { op, version, digest, history, has_alarm: false }),
-                start.elapsed(),
-            )
+            let report = digest.map(|digest| StateReport { op, version, digest, history, has_alarm: false });
+            // The node may have stopped.
+            let _ = sender.send((report, ambient::elapsed(start)));
         };
         let thread =
             thread::Builder::new().name("state-digest".into()).stack_size(crate::machine::STACK_BYTES);
-        self.hashing = Some(thread.spawn(hash)?);
+        ambient::spawn(thread, lower_thread_priority, hash)?;
+        self.hashing = Some(result);
         Ok(())
     }
 

@@ -6,8 +6,8 @@ use crate::node::memory::{self, MemoryWatch};
 
 impl<M: StateMachine> Driver<M> {
     /// Starts to watch the memory, if the state has a limit.
-    pub(in crate::node) fn watch_memory(&mut self) {
-        match self.replica.own_state_bytes_max().map(MemoryWatch::start).transpose() {
+    pub(crate) fn watch_memory(&mut self, start: impl FnOnce(u64) -> std::io::Result<MemoryWatch>) {
+        match self.replica.own_state_bytes_max().map(start).transpose() {
             Ok(watch) => self.memory = watch,
             Err(error) => self.warn(&format!("cannot watch the memory in use: {error}")),
         }

@@ -36,13 +36,13 @@ impl<M: StateMachine> Host<M> for SlowHost<'_, M> {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Like [`Self::step`], but a job that starts now makes at most `calls` calls and takes `job_ns`.
+    /// Like [`Self::step`], but a job that starts now makes at most `calls` calls and takes `job_ns`. The replica must
+    /// leave its jobs to the driver.
     pub fn step_slowly(
         &mut self,
         calls: u32,
         job_ns: u64,
     ) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
-        self.replica.enable_external_jobs(false);
         let now = self.endpoint.now_ns();
         if let Some((work, _)) = self.running_job.take_if(|(_, end)| now >= *end) {
             self.finish_work(work);

@@ -1,13 +1,14 @@
 //! Runs application code in time slices, between the other parts of a driver step.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use electrode::cpu_yield::CpuYield;
 use electrode::types::OpNumber;
 
 use super::tasks::{LocalState, Task};
 use super::{Driver, DriverError};
+use crate::ambient;
 use crate::core::{Job, MachineCall};
 use crate::machine::StateMachine;
 
@@ -84,11 +85,11 @@ impl<M: StateMachine> Work<M> {
     #[inline(never)]
     pub fn run_slice(&mut self, is_overdue: &dyn Fn() -> bool) {
         let Self { job, tasks, is_loaded, cpu_yield, slice, .. } = self;
-        let (mut calls, mut is_expired, start) = (0u32, false, Instant::now());
+        let (mut calls, mut is_expired, start) = (0u32, false, ambient::now());
         let mut may_continue = || {
             if calls == 1 || (calls > 0 && calls.is_multiple_of(CALLS_PER_CHECK)) {
                 cpu_yield.iter_mut().for_each(CpuYield::after_step);
-                is_expired = start.elapsed() >= *slice;
+                is_expired = ambient::elapsed(start) >= *slice;
             }
             calls += 1;
             calls == 1 || !(is_expired || is_overdue())

@@ -5,12 +5,16 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 
-use super::oracle::{Oracle, Write};
+use super::oracle::Oracle;
+use super::outcomes::Outcomes;
+use super::writes::Write;
+use crate::client::WriteError;
 use crate::client::calls::Calls;
 use crate::client::completions::Completion;
 use crate::client::queue::{Consumer, Mode, Queue};
 use crate::client::session::Group;
 use crate::machine::RequestKind;
+use crate::simulate::Checked;
 use crate::simulate::frame::build;
 use crate::simulate::transport::SimSocket;
 use crate::simulate::world::World;
@@ -28,7 +32,7 @@ enum Call {
 }
 
 pub struct Caller {
-    queue: Arc<Queue>,
+    pub queue: Arc<Queue>,
     pending: Vec<(Call, Receiver<Completion>)>,
     unsynced: Vec<Write>,
 }
@@ -69,12 +73,13 @@ impl Caller {
     }
 
     /// Collects the results of completed calls.
-    pub fn poll(&mut self, oracle: &mut Oracle) {
-        let mut has_failed_sync = false;
+    pub fn poll(&mut self, oracle: &mut Oracle, outcomes: &mut Outcomes) -> Checked {
+        let (mut has_failed_sync, mut not_applied) = (false, Vec::new());
         self.pending.retain_mut(|(call, receiver)| {
             match (call, receiver.try_recv()) {
                 (_, Err(TryRecvError::Empty)) => return true,
                 (Call::Write(write), Ok((Ok(_), _))) => self.unsynced.push(*write),
+                (Call::Write(write), Ok((Err(WriteError::NotApplied(_)), _))) => not_applied.push(*write),
                 (Call::Sync(writes), Ok((Ok(_), _))) => {
                     self.unsynced
                         .extract_if(.., |write| writes.contains(write))
@@ -90,13 +95,14 @@ impl Caller {
         if has_failed_sync {
             self.reset_sync();
         }
+        not_applied.into_iter().try_for_each(|write| outcomes.on_not_applied(write))
     }
 }
 
 /// A client outside the group. It outlives the members, and always has the operator's current addresses.
 pub struct RemoteClient {
     pub caller: Caller,
-    host: usize,
+    pub host: usize,
     socket: Arc<SimSocket>,
     group: Group,
     consumer: Consumer,

@@ -6,6 +6,7 @@ use super::site::{Site, Stray};
 use super::{Operator, SECOND_MS};
 use crate::simulate::Checked;
 use crate::simulate::fault_profile::{MS, Odds};
+use crate::simulate::machine::Defect;
 use crate::simulate::processes::RECOVER;
 use crate::simulate::volume::Volume;
 use crate::simulate::world::World;
@@ -49,6 +50,12 @@ enum Action {
     /// Removes a member permanently.
     Forget,
     TransferLeadership,
+    Break(Defect),
+    /// The event loop is blocked for so long that the watchdog takes over its timeouts.
+    Hang,
+    Backup,
+    /// Takes a backup from the directory of a stopped member.
+    BackupDirectory,
 }
 
 /// An action is listed several times to make it more likely.
@@ -59,6 +66,16 @@ const ACTIONS: &[Action] = {
         Kill, Kill, Restart, Restart, CrashInWrite, PowerLoss, VolumeFailure, LateVolume, Mount, Wipe, Wipe, CopyStopped, CopyRunning,
         Restore, Restore, Restore, Pause, Cut, Cut, Isolate, Isolate, Isolate, Heal, SetDate, Recover, Add, ChangeVote, Move, Forget,
         Stop, RunCopies, RunCopies, ReplaceHost, DnsFailure, TransferLeadership,
+    ]
+};
+
+/// The further actions of the seeds that test applications.
+#[rustfmt::skip]
+const APPLICATION_ACTIONS: &[Action] = {
+    use {Action::*, Defect::*};
+    &[
+        Break(DifferentResponses), Break(DifferentDigests), Break(FailingReads), Break(NoFreeMemory), Hang, Hang, Backup, Backup,
+        Backup, BackupDirectory, BackupDirectory,
     ]
 };
 
@@ -80,8 +97,10 @@ impl Operator {
     fn run_incidents(&mut self) -> Checked {
         // Each seed omits some actions, so that the others are combined more often.
         let mut actions = ACTIONS.to_vec();
+        let tests_applications = self.with(|_, world| world.profile.tests_applications);
+        actions.extend(APPLICATION_ACTIONS.iter().filter(|_| tests_applications));
         self.rng.shuffle(&mut actions);
-        actions.truncate(self.rng.usize(4..=ACTIONS.len()));
+        actions.truncate(self.rng.usize(4..=actions.len()));
         // An impatient operator runs `recover` without waiting for missing members.
         let is_impatient = self.rng.bool();
         for _ in 0..self.rng.usize(1..=3) {
@@ -108,7 +127,7 @@ impl Operator {
                 });
             }
         }
-        Ok(())
+        if tests_applications { self.check_divergence_alarm() } else { Ok(()) }
     }
 
     /// Grows the group, replaces members, and backs up their volumes along the way.
@@ -164,6 +183,8 @@ impl Operator {
         match action {
             Action::Stop => self.stop(members),
             Action::Mount => self.mount_volumes(),
+            Action::Backup => self.back_up_group(first),
+            Action::BackupDirectory => self.back_up_directory(first, coin_flip),
             Action::Restore => {
                 let volumes = self.with(|site, world| site.take_out_backups(world, members, coin_flip));
                 if volumes.is_empty() { Ok(()) } else { self.restore(volumes) }
@@ -241,6 +262,7 @@ impl Site {
     fn act_on_host(&mut self, world: &mut World, action: Action, member: usize) {
         match action {
             Action::Pause | Action::CrashInWrite | Action::CopyRunning | Action::DnsFailure => {}
+            Action::Break(_) | Action::Hang => {}
             Action::PowerLoss => self.cut_power(world, member),
             _ => self.kill(world, member),
         }
@@ -251,6 +273,8 @@ impl Site {
             Action::Kill => return,
             Action::Wipe => return self.replace(world, member),
             Action::Pause => machine.paused_until = world.now + rng.u64(..250) * MS,
+            Action::Hang => machine.paused_until = world.now + rng.u64(200..600) * MS,
+            Action::Break(defect) => *crate::util::lock(&machine.defect) = Some(defect),
             Action::DnsFailure => machine.dns.fails_until = world.now + rng.u64(..20 * SECOND_MS) * MS,
             Action::CrashInWrite => files.fault_at(files.operations() + rng.u64(..60), Fault::Stops),
             Action::VolumeFailure => files.remount(rng),

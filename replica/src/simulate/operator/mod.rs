@@ -6,25 +6,33 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `writes`, `on_disk` | the state machine, in memory and on disk |
 //! | `oracle` | which writes must survive (C15, C16, C19) |
-//! | `on_disk` | the state machine as one on disk |
-//! | `callers` | the applications on the hosts, and a remote client |
+//! | `outcomes` | what the results of calls promise (C24) |
+//! | `callers`, `typed_calls` | the applications on the hosts, and a remote client |
 //! | `site` | which host holds each member's seat, and the checks after every step (C11, C22) |
 //! | `hosts` | starts, stops, moves and copies members |
 //! | `procedures` | the manual's procedures, and the repair that follows the messages (C17, C18) |
+//! | `backups` | backups of a group and of a directory (C25) |
+//! | `divergence` | the alarm about a member whose state machine differs (C26) |
 //! | `incidents` | draws the history and the faults of a seed |
 //! | `outages` | the power cuts and stops that a `process` group must survive (C21) |
 //! | `maintenance` | planned stops and rolling updates (C23) |
 
+mod backups;
 mod callers;
+mod divergence;
 mod hosts;
 mod incidents;
 mod maintenance;
 mod on_disk;
 mod oracle;
 mod outages;
+mod outcomes;
 mod procedures;
 mod site;
+mod typed_calls;
+mod writes;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
@@ -33,14 +41,15 @@ use fastrand::Rng;
 
 use super::event_loop::{Simulator, run_until};
 use super::fault_profile::{FaultProfile, LinkModel, MS, Odds, Timeouts, US};
+use super::machine::Machine;
 use super::panics::{capture_panics, panic_message};
 use super::trace::Trace;
 use super::world::{Shared, SimEvent, World, lock};
 use super::{Checked, Outcome, Programs, Setting, Violation};
 use crate::config::Durability;
-pub(super) use on_disk::machines_on_disk;
-use oracle::WritesWorkload;
+use crate::machine::{Factory, StateMachine};
 use site::Site;
+use writes::{Writes, WritesWorkload};
 
 /// A second, on timers that run ten times as fast.
 const SECOND_MS: u64 = 100;
@@ -103,7 +112,18 @@ impl Operator {
     }
 }
 
-fn draw_profile(rng: &mut Rng, setting: &Setting) -> FaultProfile {
+/// Returns the factory for the state machines of a host.
+pub(super) fn machines_on(host: &Machine, profile: &FaultProfile) -> Factory<Box<dyn StateMachine>> {
+    let empty =
+        Writes { applied: Vec::new(), defect: profile.tests_applications.then(|| host.defect.clone()) };
+    match profile.is_on_disk {
+        true => on_disk::machines_on_disk(&host.volume.files, empty),
+        false => Factory::boxed(move || empty.clone()),
+    }
+}
+
+fn draw_profile(seed: u64, rng: &mut Rng, setting: &Setting) -> FaultProfile {
+    let tests_applications = seed % 4 < 2;
     let far_apart = LinkModel {
         latency_ns: 800 * US,
         bytes_per_second: 1 << 30,
@@ -128,6 +148,10 @@ fn draw_profile(rng: &mut Rng, setting: &Setting) -> FaultProfile {
         udp_only: rng.u8(..6) > 0,
         has_names: rng.bool(),
         has_operator: true,
+        tests_applications,
+        // The checks read the state between steps, so no job may outlast one.
+        job_ns_max: tests_applications.then_some(0),
+        client_sessions_max: seed.is_multiple_of(12).then_some(24),
         is_on_disk: rng.u8(..4) == 0,
         log_slots: 64,
         quorum_window: 64,
@@ -145,9 +169,9 @@ fn draw_profile(rng: &mut Rng, setting: &Setting) -> FaultProfile {
 /// Runs one seed. [`Setting::replicas`] is the number of initial voters, and the durability must keep a log.
 pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
-    let (profile, mut trace) = (draw_profile(&mut rng, setting), Trace::new(setting.trace));
+    let (profile, mut trace) = (draw_profile(seed, &mut rng, setting), Trace::new(setting.trace));
     trace.line(0, || format!("seed {seed}: {profile:?}"));
-    let workload = Box::new(WritesWorkload);
+    let workload = Box::new(WritesWorkload { has_limit: profile.tests_applications });
     let mut world =
         World::new(rng.fork(), profile, setting.plants, Programs::Stepped, workload, trace, run_until);
     world.seed = seed;

@@ -10,24 +10,28 @@ use std::thread::JoinHandle;
 
 use bincode::config::legacy;
 
-use super::oracle::{Write, Writes};
+use super::writes::{Write, Writes};
 use crate::machine::on_disk::{
     Batch, Directories, DiskStateMachine, FileSystem, Lifetime, MachineError, OnDisk,
 };
+use crate::machine::state_digest::StateDigest;
 use crate::machine::{At, Factory, Image, StateMachine};
 use crate::storage::files::{FileWriter, Files, SimFiles};
 
-/// Returns a factory for machines that keep their state in `files`.
-pub(in crate::simulate) fn machines_on_disk(files: &SimFiles) -> Factory<Box<dyn StateMachine>> {
+/// Returns a factory for machines that keep their state in `files`, and behave like `empty`.
+pub fn machines_on_disk(files: &SimFiles, empty: Writes) -> Factory<Box<dyn StateMachine>> {
     let (for_open, for_restore) = (files.clone(), files.clone());
     let restore = move |dir: &Path, version, snapshot: &mut dyn Read| {
         let mut state = Writes::default();
         state.restore(version, snapshot)?;
-        Ok(for_restore.create(name_of(dir))?.write(&encode(&state.0, &BTreeMap::new(), 0))?)
+        Ok(for_restore.create(name_of(dir))?.write(&encode(&state.applied, &BTreeMap::new(), 0))?)
     };
     let directories = Directories::new(Arc::new(files.clone()), "".into(), Lifetime::Durable);
-    let factory =
-        OnDisk::factory_in(directories, move |dir| Journal::open(&for_open, name_of(dir)), Box::new(restore));
+    let factory = OnDisk::factory_in(
+        directories,
+        move |dir| Journal::open(&for_open, name_of(dir), &empty),
+        Box::new(restore),
+    );
     Factory::boxed(move || factory.make())
 }
 
@@ -94,7 +98,7 @@ struct Journal {
 }
 
 impl Journal {
-    fn open(files: &SimFiles, name: &str) -> Result<Self, MachineError> {
+    fn open(files: &SimFiles, name: &str, empty: &Writes) -> Result<Self, MachineError> {
         let (bytes, mut writes, mut records) = (files.read(name)?, Vec::new(), Records::new());
         let mut rest = &bytes[..];
         while let Some((new_writes, new_records, oldest_needed)) = decode(&mut rest) {
@@ -109,7 +113,12 @@ impl Journal {
         file.sync()?;
         Files::rename(files, temporary, name)?;
         Files::sync_dir(files)?;
-        Ok(Self { committed: writes.len(), state: Writes(writes), records, file })
+        Ok(Self {
+            committed: writes.len(),
+            state: Writes { applied: writes, ..empty.clone() },
+            records,
+            file,
+        })
     }
 }
 
@@ -124,9 +133,10 @@ impl DiskStateMachine for Journal {
 
     fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError> {
         let record = Records::from([(batch.op, batch.record.to_vec())]);
-        self.file.write(&encode(&self.state.0[self.committed..], &record, batch.oldest_needed))?;
+        self.file.write(&encode(&self.state.applied[self.committed..], &record, batch.oldest_needed))?;
         self.records.extend(record);
-        (self.committed, self.records) = (self.state.0.len(), self.records.split_off(&batch.oldest_needed));
+        (self.committed, self.records) =
+            (self.state.applied.len(), self.records.split_off(&batch.oldest_needed));
         Ok(())
     }
 
@@ -138,7 +148,17 @@ impl DiskStateMachine for Journal {
         Ok(self.file.sync()?)
     }
 
-    fn read(&self, _: &[u8], _: &mut Vec<u8>) {}
+    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
+        self.state.read(query, response);
+    }
+
+    fn try_read(&self, query: &[u8], response: &mut Vec<u8>) -> Result<(), MachineError> {
+        self.state.run_query(query, None, response)
+    }
+
+    fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
+        Ok(self.state.state_digest())
+    }
 
     fn inner(&self) -> Option<&dyn Any> {
         Some(&self.state)

@@ -1,101 +1,9 @@
-//! The state machine of the operator simulation, and the test oracle that tracks which writes must survive.
+//! The test oracle that tracks which writes must survive.
 
-use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 
-use crate::client::session::RequestError;
-use crate::machine::on_disk::OnDisk;
-use crate::machine::{At, Factory, Halt, Image, RequestKind, RestoreError, StateMachine};
-use crate::simulate::machine::Replica;
-use crate::simulate::workload::{Context, Response, Workload};
-use crate::simulate::{Checked, Committed, Violation};
-use crate::wire::batch;
-
-/// A write, identified by the time at which the client sent it.
-pub type Write = u64;
-
-/// Marks the writes of an application that runs beside a copy of a member.
-pub const FROM_COPY: Write = 1 << 62;
-
-/// The applied writes, in order.
-#[derive(Clone, Debug, Default)]
-pub struct Writes(pub Vec<Write>);
-
-impl Writes {
-    pub fn applied_by(replica: &Replica) -> &Vec<Write> {
-        let machine = &**replica.service().machine();
-        let machine = machine.app_state().unwrap_or(machine as &dyn Any);
-        &machine.downcast_ref::<Self>().expect("every member has this machine").0
-    }
-
-    pub fn is_replaying(replica: &Replica) -> bool {
-        let machine: &dyn Any = &**replica.service().machine();
-        machine.downcast_ref().is_some_and(OnDisk::is_replaying)
-    }
-
-    /// Returns the writes in a replica's state and its log.
-    pub fn stored_by(replica: &Replica) -> impl Iterator<Item = Write> {
-        let batches = replica.log().entries_from(replica.applied().next());
-        let ops =
-            batches.flat_map(|batch| batch::open(&batch.payload).expect("a leader wrote it").1.flatten());
-        let logged = ops.filter_map(|op| Some(Write::from_le_bytes(op.command.try_into().ok()?)));
-        logged.chain(Self::applied_by(replica).iter().copied())
-    }
-
-    /// Returns the write and the op in the result of a write.
-    pub fn parse_result(result: &[u8]) -> Option<(Write, u64)> {
-        let ([write, op], []) = result.strip_prefix(b"w")?.as_chunks() else { return None };
-        Some((Write::from_le_bytes(*write), u64::from_le_bytes(*op)))
-    }
-}
-
-impl StateMachine for Writes {
-    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
-        self.0.push(Write::from_le_bytes(command.try_into().map_err(|_| Halt("not a write".into()))?));
-        response.extend([b"w", command, &at.op().to_le_bytes()].concat());
-        Ok(())
-    }
-
-    fn read(&self, _: &[u8], _: &mut Vec<u8>) {}
-
-    fn image(&self) -> Image {
-        let bytes: Vec<u8> = self.0.iter().flat_map(|write| write.to_le_bytes()).collect();
-        Image::new(1, move |out| out.write_all(&bytes))
-    }
-
-    fn restore(&mut self, _: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
-        let mut bytes = Vec::new();
-        image.read_to_end(&mut bytes)?;
-        self.0 = bytes.as_chunks().0.iter().copied().map(Write::from_le_bytes).collect();
-        Ok(())
-    }
-}
-
-/// Supplies the state machine. The requests come from the callers, so the world has no clients of its own.
-pub struct WritesWorkload;
-
-impl Workload for WritesWorkload {
-    fn machines(&self) -> Factory<Box<dyn StateMachine>> {
-        Factory::boxed(Writes::default)
-    }
-
-    fn next_request(&mut self, _: Context<'_>, _: usize) -> Result<(RequestKind, Vec<u8>), Violation> {
-        unreachable!("there are no clients")
-    }
-
-    fn answered(&mut self, _: Context<'_>, _: usize, _: Response) -> Result<usize, Violation> {
-        unreachable!("there are no clients")
-    }
-
-    fn failed(&mut self, _: Context<'_>, _: usize, _: &RequestError) -> Checked {
-        unreachable!("there are no clients")
-    }
-
-    fn finish(&mut self, _: &[Committed]) -> Checked {
-        Ok(())
-    }
-}
+use super::writes::Write;
+use crate::simulate::{Checked, Violation};
 
 #[derive(Default)]
 pub struct Oracle {
@@ -117,6 +25,11 @@ impl Oracle {
         self.acks.len() as u64
     }
 
+    /// Returns the last time at which the group may have given up or revived ops.
+    pub fn uncertain_until(&self, now: u64) -> u64 {
+        if self.may_fork { now } else { self.recovered_at.unwrap_or(0) }
+    }
+
     /// Records that a leader has acknowledged a write. Returns false if this is the reply to a retry.
     pub fn on_acknowledged(&mut self, now: u64, write: Write, op: u64) -> bool {
         let is_first = !self.acks.contains_key(&write);
@@ -128,18 +41,21 @@ impl Oracle {
         is_first
     }
 
-    /// C15, C16: a leader that acknowledges a write holds every write that was acknowledged before this one was sent.
-    pub fn check_leader(&self, leader: usize, write: Write, state: &[Write]) -> Checked {
+    /// Returns a write that was acknowledged before the time `before`, and is not in `state`, with that time and its op.
+    pub fn missing(&self, before: u64, state: &[Write]) -> Option<(&Write, &(u64, u64))> {
         let mut held = state.to_vec();
         held.sort_unstable();
-        let mut earlier = self.required.iter().filter(|(_, (at, _))| *at < write && !self.may_fork);
-        let Some((lost, (at, op))) = earlier.rfind(|(other, _)| held.binary_search(other).is_err()) else {
-            return Ok(());
-        };
+        let mut earlier = self.required.iter().filter(|(_, (at, _))| *at < before && !self.may_fork);
+        earlier.rfind(|(write, _)| held.binary_search(write).is_err())
+    }
+
+    /// C15, C16: a leader that acknowledges a write holds every write that was acknowledged before this one was sent.
+    pub fn check_leader(&self, leader: usize, write: Write, state: &[Write]) -> Checked {
+        let Some((lost, (at, op))) = self.missing(write, state) else { return Ok(()) };
         let checker = if self.recovered_at.is_some_and(|since| *lost > since) { "C16" } else { "C15" };
         let detail = format!(
             "serves {} writes, without op {op}, which was acknowledged at {} ms",
-            held.len(),
+            state.len(),
             at / 1_000_000
         );
         Err(Violation::new(checker, leader, detail))

@@ -2,7 +2,9 @@
 
 use super::site::{Allowed, Site};
 use super::{Operator, SECOND_MS};
+use crate::core::LogState;
 use crate::simulate::fault_profile::MS;
+use crate::simulate::world::World;
 use crate::simulate::{Checked, Violation};
 
 /// How long a group may take to resume without an operator.
@@ -22,6 +24,13 @@ enum Outage {
     CleanStop,
     /// Power cuts in quick succession, mixed with restarts, pauses of the load, membership changes and lost disks.
     Random,
+}
+
+impl Site {
+    fn has_torn_log(&self, world: &World, members: &[usize]) -> bool {
+        let mut replicas = members.iter().filter_map(|member| self.replica(world, *member));
+        replicas.any(|replica| replica.log_report().state == LogState::Uncertain)
+    }
 }
 
 impl Operator {
@@ -78,7 +87,11 @@ impl Operator {
         self.with(|site, _| site.is_writing = true);
         if allowed < Allowed::Operator {
             let present: Vec<_> = voters.iter().copied().filter(|voter| !absent.contains(voter)).collect();
-            self.resume_unattended(&present)?;
+            let resumed = self.resume_unattended(&present);
+            // A member whose tail is torn waits for the absent voters (D10).
+            if present == voters || !self.with(|site, world| site.has_torn_log(world, &present)) {
+                resumed?;
+            }
             absent.into_iter().for_each(|member| self.start(member));
             self.resume_unattended(&voters)?;
         }

@@ -1,5 +1,6 @@
 //! The manual's operating procedures, and a repair loop that takes only the actions that the members' log messages recommend.
 
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use electrode::simulation::Clock;
@@ -30,8 +31,8 @@ const START_MS: u64 = 20;
 const HANDSHAKE_MS: u64 = 100;
 
 impl Operator {
-    /// Opens a client on a member's host, with that host's cluster.toml.
-    pub(super) fn connect(&self, member: usize, timeout_ms: u64) -> Membership {
+    /// Opens a socket on a member's host, and reads that host's cluster.toml.
+    pub(super) fn open_socket(&self, member: usize) -> (Arc<SimSocket>, session::Group) {
         let (host, config) = self.with(|site, world| {
             let (host, mut config) = (site.seats[member].host, world.config_of(site.seats[member].host));
             for member in config.host_names.addresses.keys().copied().collect::<Vec<_>>() {
@@ -39,8 +40,12 @@ impl Operator {
             }
             (host, config)
         });
-        Membership::with_socket(SimSocket::bind(&self.shared, host, 0), session::Group::new(&config))
-            .timeout(Duration::from_millis(timeout_ms))
+        (SimSocket::bind(&self.shared, host, 0), session::Group::new(&config))
+    }
+
+    fn connect(&self, member: usize, timeout_ms: u64) -> Membership {
+        let (socket, group) = self.open_socket(member);
+        Membership::with_socket(socket, group).timeout(Duration::from_millis(timeout_ms))
     }
 
     /// Runs a command on the leader's host, or on any other. Returns whether it has succeeded.
@@ -167,6 +172,7 @@ impl Operator {
                 .flat_map(|seat| seat.applied.iter().chain(&world.nodes[seat.host].volume.known_committed));
             site.oracle.keep_only(&known.copied().collect());
             site.oracle.may_fork = could_fork || !is_detectable;
+            site.outcomes.valid_since = world.now;
             trace!(world, "> restored {restored:?}; detectable: {is_detectable}");
         });
         self.run(HANDSHAKE_MS)?;
@@ -243,6 +249,7 @@ impl Operator {
             for seat in &site.seats {
                 world.nodes[seat.host].dns.records.clear();
                 world.nodes[seat.host].dns.fails_until = 0;
+                *crate::util::lock(&world.nodes[seat.host].defect) = None;
             }
         });
         self.mount_volumes()?;

@@ -2,18 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use electrode::types::{OpNumber, ReplicaId};
+use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::callers::{Caller, RemoteClient};
-use super::oracle::{FROM_COPY, Oracle, Write, Writes, check_retained};
+use super::oracle::{Oracle, check_retained};
+use super::outcomes::Outcomes;
+use super::typed_calls::TypedCaller;
+use super::writes::{FROM_COPY, Write, Writes};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::core::status::RoleName;
 use crate::core::{Action, LogState, Voters};
 use crate::node::StartMode;
 use crate::simulate::fault_profile::MS;
-use crate::simulate::machine::{Machine, Output, Process, Replica};
+use crate::simulate::machine::{Defect, Machine, Output, Process, Replica};
 use crate::simulate::transport::SimSocket;
 use crate::simulate::volume::Volume;
 use crate::simulate::world::{PORT, Shared, Watcher, World, lock};
@@ -24,6 +29,10 @@ use crate::wire::message::{Packet, ReplyStatus};
 /// How often the application beside a leader writes. The other callers write less often.
 const WRITE_INTERVAL_MS: u64 = 15;
 const READ_INTERVAL_MS: u64 = 40;
+/// How often each application starts a writer, and a write with a ticket.
+const WRITER_INTERVAL_MS: u64 = 130;
+const TICKET_INTERVAL_MS: u64 = 70;
+const MEMORY_INTERVAL_MS: u64 = 25;
 /// How often every storage syncs, whatever its own schedule is.
 const SYNC_INTERVAL_MS: u64 = 40;
 
@@ -56,6 +65,8 @@ pub struct Seat {
     messages: Vec<String>,
     /// The error with which a process has exited, unless a later one has served or the operator has acted.
     pub error: Option<String>,
+    /// The view in which the process has last enabled its endpoint.
+    view: View,
     /// A reload has failed, for example because DNS did.
     pub needs_reload: bool,
 }
@@ -95,8 +106,10 @@ pub struct Site {
     pub free_addresses: Vec<SocketAddr>,
     /// The application of each host, and the start that it belongs to.
     callers: BTreeMap<usize, (u32, Caller)>,
+    typed_callers: BTreeMap<usize, TypedCaller>,
     pub client: RemoteClient,
     pub oracle: Oracle,
+    pub outcomes: Outcomes,
     pub is_writing: bool,
     /// The remote client writes no more, but still waits for its last writes to be synced.
     pub is_client_finished: bool,
@@ -122,6 +135,7 @@ impl Site {
         let config = world.config.clone();
         world.nodes.iter_mut().for_each(|machine| machine.config = Some(config.clone()));
         let client_host = world.add_host(0, ([10, 1, 0, 1], PORT).into());
+        let outcomes = Outcomes::new(world.profile.client_sessions_max.is_some());
         drop(world);
         Self {
             seats: (0..config.replicas.len()).map(Seat::on).collect(),
@@ -130,12 +144,14 @@ impl Site {
             addresses_used: config.replicas.len() as u16,
             free_addresses: Vec::new(),
             callers: BTreeMap::new(),
+            typed_callers: BTreeMap::new(),
             client: RemoteClient::new(
                 client_host,
                 SimSocket::bind(shared, client_host, 0),
                 session::Group::new(&config),
             ),
             oracle: Oracle::default(),
+            outcomes,
             is_writing: true,
             is_client_finished: false,
             is_reading: false,
@@ -227,9 +243,13 @@ impl Site {
                 Action::ExpectIncarnation { peer, incarnation } => {
                     self.check_admission(world, member, peer, incarnation)?
                 }
+                Action::OpenGate { view, .. } => self.seats[member].view = view,
+                Action::Prepare { payload, .. } => Writes::in_batch(&payload)
+                    .try_for_each(|write| self.outcomes.on_logged(member, self.seats[member].view, write))?,
                 _ => {}
             }
         }
+        self.outcomes.valid_since = self.outcomes.valid_since.max(self.oracle.uncertain_until(world.now));
         let seat = &mut self.seats[member];
         seat.error = output.error.or(seat.error.take());
         if world.nodes[seat.host].is_dead() {
@@ -271,6 +291,7 @@ impl Site {
         if new.iter().any(|write| write & FROM_COPY != 0) {
             return Err(Violation::new("C22", member, "applies a write that was sent to a copy"));
         }
+        self.outcomes.on_applied(member, state, seat.applied.len())?;
         let serves = replica.is_normal() && new.iter().any(|write| *write > seat.started.1);
         seat.applied.clone_from(state);
         if serves { check_retained(member, &volume.known_committed, state) } else { Ok(()) }
@@ -278,7 +299,7 @@ impl Site {
 
     fn on_reply(&mut self, world: &mut World, member: usize, bytes: &[u8]) -> Checked {
         let Ok(Packet::Reply(reply)) = Packet::parse(bytes) else { return Ok(()) };
-        let Some((write, op)) =
+        let Some((write, op, is_typed)) =
             Writes::parse_result(reply.result).filter(|_| reply.status == ReplyStatus::Ok)
         else {
             return Ok(());
@@ -288,7 +309,10 @@ impl Site {
         }
         self.serving_leaders.push(member);
         let machine = &mut world.nodes[self.seats[member].host];
-        machine.volume.acked = Position { view: reply.view, op: OpNumber(op) }.max(machine.volume.acked);
+        // The reply to an ordered write has no view.
+        if !is_typed {
+            machine.volume.acked = Position { view: reply.view, op: OpNumber(op) }.max(machine.volume.acked);
+        }
         machine
             .replica()
             .map_or(Ok(()), |replica| self.oracle.check_leader(member, write, Writes::applied_by(replica)))
@@ -376,6 +400,40 @@ impl Site {
         }
         world.wake(seat.host, world.now);
     }
+
+    /// Does the work of the threads beside a node's event loop, which go on while that is blocked.
+    fn run_other_threads(&mut self, world: &mut World, host: usize) -> Checked {
+        let (now, machine) = (world.now, &mut world.nodes[host]);
+        let is_due = |interval| (now / MS + 7 * host as u64).is_multiple_of(interval);
+        let view = machine.replica().map(|replica| replica.view());
+        if let Some(watchdog) = machine.watchdog.as_mut().filter(|_| view.is_some()) {
+            watchdog.check(Duration::from_nanos(10 * world.profile.times.leader_timeout_ns));
+        }
+        if is_due(MEMORY_INTERVAL_MS) {
+            let is_full = *crate::util::lock(&machine.defect) == Some(Defect::NoFreeMemory);
+            machine.free_memory.store(if is_full { 0 } else { 1 << 30 }, Ordering::Relaxed);
+        }
+        let node_queue = machine.admin.as_ref().filter(|_| view.is_some()).map(|admin| &admin.queue);
+        let is_remote = host == self.client.host && !self.is_client_finished;
+        let queue = if is_remote { Some(&self.client.caller.queue) } else { node_queue };
+        let caller = self.typed_callers.entry(host).or_default();
+        if let Some(queue) = queue.filter(|_| self.is_writing) {
+            let mark = if self.strays.get(&host) == Some(&Stray::Copy) { FROM_COPY } else { 0 };
+            let id = (now + host as u64) | mark;
+            if is_due(WRITER_INTERVAL_MS) {
+                let fence = view.filter(|_| is_due(2 * WRITER_INTERVAL_MS));
+                caller.write_in_order(queue, id, fence, self.sync_every_ms.is_some(), &mut self.outcomes);
+            }
+            if is_due(TICKET_INTERVAL_MS) {
+                caller.write_with_ticket(queue, id, &mut self.outcomes);
+            }
+        }
+        caller.poll(&mut self.oracle, &mut self.outcomes)?;
+        if node_queue.is_some_and(|queue| queue.has_requests()) {
+            world.wake(host, now);
+        }
+        Ok(())
+    }
 }
 
 impl Watcher for Site {
@@ -400,7 +458,12 @@ impl Watcher for Site {
             syncs.then(|| caller.sync());
             writes || reads || syncs
         };
+        self.outcomes.valid_since = self.outcomes.valid_since.max(self.oracle.uncertain_until(now));
         for host in 0..world.nodes.len() {
+            if world.profile.tests_applications {
+                let checked = self.run_other_threads(world, host);
+                world.report(checked);
+            }
             let machine = &world.nodes[host];
             let (Some(admin), Some(replica)) = (&machine.admin, machine.replica()) else { continue };
             let new_caller = || (machine.starts, Caller::new(admin.queue.clone()));
@@ -408,14 +471,15 @@ impl Watcher for Site {
             if *start != machine.starts {
                 (*start, *caller) = new_caller();
             }
-            caller.poll(&mut self.oracle);
+            let checked = caller.poll(&mut self.oracle, &mut self.outcomes);
             let mark = if self.strays.get(&host) == Some(&Stray::Copy) { FROM_COPY } else { 0 };
             let interval = if replica.is_leading() { WRITE_INTERVAL_MS } else { 7 * WRITE_INTERVAL_MS };
             if machine.paused_until <= now && call(caller, host, interval, mark) {
                 world.wake(host, now);
             }
+            world.report(checked);
         }
-        self.client.caller.poll(&mut self.oracle);
+        world.report(self.client.caller.poll(&mut self.oracle, &mut self.outcomes));
         let interval = if self.is_client_finished { u64::MAX } else { 3 * WRITE_INTERVAL_MS };
         call(&mut self.client.caller, world.nodes.len(), interval, 0);
         self.client.step(world);

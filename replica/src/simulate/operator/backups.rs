@@ -1,0 +1,105 @@
+//! Takes backups, and checks that they hold the writes that the manual promises (C25).
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::site::id;
+use super::writes::{Write, Writes};
+use super::{Operator, SECOND_MS};
+use crate::ambient;
+use crate::backup::{BackupError, BackupSource};
+use crate::client::copy::CopyError;
+use crate::client::socket::Socket;
+use crate::core::CLIENT_SESSIONS_MAX;
+use crate::core::service::Service;
+use crate::simulate::environment::PinnedKernel;
+use crate::simulate::transport::SimSocket;
+use crate::simulate::volume::NoPinnedLog;
+use crate::simulate::{Checked, Violation};
+use crate::storage::{self, PinnedLog};
+
+/// How long the operator lets a backup run.
+const PATIENCE: Duration = Duration::from_millis(30 * SECOND_MS);
+
+/// A socket that fails when the operator interrupts its command.
+#[derive(Debug)]
+struct Interruptible(Arc<SimSocket>, Instant);
+
+impl Socket for Interruptible {
+    fn send_datagram(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+        self.0.send_datagram(datagram, to)
+    }
+
+    fn receive_from(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<Option<(usize, SocketAddr)>> {
+        if ambient::now() >= self.1 {
+            return Err(io::Error::other("the operator has interrupted the command"));
+        }
+        self.0.receive_from(buffer, deadline.max(ambient::now() + Duration::from_millis(1)))
+    }
+}
+
+/// Returns the writes in a backup.
+fn load(source: BackupSource) -> Result<Vec<Write>, BackupError> {
+    let mut bytes = Vec::new();
+    source.write_to(&mut bytes)?;
+    let restored = Service::restore_into(Writes::default(), &bytes, CLIENT_SESSIONS_MAX);
+    Ok(restored.map_err(BackupError::Undecodable)?.0.into_machine().applied)
+}
+
+impl Operator {
+    /// Runs the command on a member's host. It may fail, but must not deliver a damaged or outdated state.
+    pub(super) fn back_up_group(&mut self, member: usize) -> Checked {
+        let (started_at, (socket, group)) = (self.now(), self.open_socket(member));
+        let socket = Arc::new(Interruptible(socket, ambient::now() + PATIENCE));
+        let backup = BackupSource::with_socket(socket, group).and_then(load);
+        self.log(format_args!("the backup ends: {:?}", backup.as_ref().map(Vec::len)));
+        self.run(0)?;
+        let flaw = match backup {
+            Ok(state) => self.with(|site, _| {
+                let missing = site.oracle.missing(started_at, &state);
+                missing.map(|(_, (_, op))| format!("a backup lacks op {op}, which was acknowledged before"))
+            }),
+            Err(error @ (BackupError::Undecodable(_) | BackupError::Transfer(CopyError::Damaged(_)))) => {
+                Some(error.to_string())
+            }
+            Err(_) => None,
+        };
+        flaw.map_or(Ok(()), |flaw| Err(Violation::new("C25", member, flaw)))
+    }
+
+    /// Unless it warns, a backup of a directory holds every write that its member knew to be committed.
+    pub(super) fn back_up_directory(&mut self, member: usize, cuts_power: bool) -> Checked {
+        self.with(
+            |site, world| if cuts_power { site.cut_power(world, member) } else { site.kill(world, member) },
+        );
+        self.run(SECOND_MS / 10)?;
+        let checked = self.with(|site, world| {
+            let machine = site.machine(world, member);
+            // The state of a machine on disk is in files of its own.
+            if world.profile.is_on_disk {
+                return Ok(());
+            }
+            let pinned = machine.pins_log.then_some(&machine.kernel).or(machine.pinned_log.as_ref());
+            let pinned = pinned.map(|kernel| PinnedKernel(kernel.clone(), world.bugs));
+            let pinned = pinned.as_ref().map_or(&NoPinnedLog as &dyn PinnedLog, |pinned| pinned);
+            let (files, mode) = (&machine.volume.files, world.profile.durability);
+            let hash = world.config_of(site.seats[member].host).config_hash();
+            let contents = storage::read_files(files, pinned, mode, id(member), hash);
+            let Some(contents) = contents.ok().filter(|contents| contents.warnings.is_empty()) else {
+                return Ok(());
+            };
+            let source = BackupSource::from_contents(member as u8, "".as_ref(), contents, Writes::default());
+            let flaw = match source.and_then(load) {
+                Ok(state) if state.starts_with(&machine.volume.known_committed) => return Ok(()),
+                Err(BackupError::Empty) if machine.volume.known_committed.is_empty() => return Ok(()),
+                Ok(_) => "the backup of its directory lacks committed writes".into(),
+                Err(error) => error.to_string(),
+            };
+            Err(Violation::new("C25", member, flaw))
+        });
+        self.start(member);
+        checked
+    }
+}

@@ -1,0 +1,178 @@
+//! The state machine of the operator simulation: a list of writes.
+
+use std::any::Any;
+use std::io::Read;
+use std::sync::{Arc, Mutex};
+
+use crate::app::api::{Api, Encoding};
+use crate::client::session::RequestError;
+use crate::machine::on_disk::{MachineError, OnDisk};
+use crate::machine::state_digest::StateDigest;
+use crate::machine::{At, Factory, Halt, Image, RequestKind, RestoreError, StateMachine, Stats};
+use crate::simulate::machine::{Defect, Replica};
+use crate::simulate::workload::{Context, Response, Workload};
+use crate::simulate::{Checked, Committed, Violation};
+use crate::util::lock;
+use crate::wire::batch;
+
+/// A write, identified by the time at which the client sent it.
+pub type Write = u64;
+
+/// Marks the writes of an application that runs beside a copy of a member.
+pub const FROM_COPY: Write = 1 << 62;
+
+/// The applied writes, in order. A command is a write's eight bytes, or has the format of the [`Api`].
+#[derive(Clone, Debug, Default)]
+pub struct Writes {
+    pub applied: Vec<Write>,
+    /// The defect of its host. Only a machine that can have one reports its size and digest.
+    pub defect: Option<Arc<Mutex<Option<Defect>>>>,
+}
+
+impl Api for Writes {
+    /// The brackets make it longer than eight bytes.
+    type Command = [[Write; 1]; 1];
+    type Query = Write;
+    /// The write and its op. For a query, the write if it is applied, and no op.
+    type Response = (Option<Write>, Option<u64>);
+    const ENCODING: Encoding = Encoding::Json;
+}
+
+impl Writes {
+    pub fn applied_by(replica: &Replica) -> &Vec<Write> {
+        let machine = &**replica.service().machine();
+        let machine = machine.app_state().unwrap_or(machine as &dyn Any);
+        &machine.downcast_ref::<Self>().expect("every member has this machine").applied
+    }
+
+    pub fn is_replaying(replica: &Replica) -> bool {
+        let machine: &dyn Any = &**replica.service().machine();
+        machine.downcast_ref().is_some_and(OnDisk::is_replaying)
+    }
+
+    /// Returns the writes in a replica's state and its log.
+    pub fn stored_by(replica: &Replica) -> impl Iterator<Item = Write> {
+        let batches = replica.log().entries_from(replica.applied().next());
+        let logged = batches.flat_map(|batch| Self::in_batch(&batch.payload));
+        logged.chain(Self::applied_by(replica).iter().copied())
+    }
+
+    pub fn in_batch(payload: &[u8]) -> impl Iterator<Item = Write> {
+        let ops = batch::open(payload).expect("a leader wrote it").1.flatten();
+        ops.filter_map(|op| Self::parse_command(op.command))
+    }
+
+    fn parse_command(command: &[u8]) -> Option<Write> {
+        match command.try_into() {
+            Ok(bytes) => Some(Write::from_le_bytes(bytes)),
+            Err(_) => serde_json::from_slice(command).ok().map(|[[write]]: <Self as Api>::Command| write),
+        }
+    }
+
+    /// Returns the write and the op in the result of a write, and whether that has the format of the [`Api`].
+    pub fn parse_result(result: &[u8]) -> Option<(Write, u64, bool)> {
+        if let Some((b'w' | b'W', rest)) = result.split_first()
+            && let ([write, op], []) = rest.as_chunks()
+        {
+            return Some((Write::from_le_bytes(*write), u64::from_le_bytes(*op), false));
+        }
+        let (write, op): <Self as Api>::Response = serde_json::from_slice(result).ok()?;
+        Some((write?, op?, true))
+    }
+
+    fn has(&self, defect: Defect) -> bool {
+        self.defect.as_ref().is_some_and(|current| *lock(current) == Some(defect))
+    }
+}
+
+fn respond(response: <Writes as Api>::Response, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, &response).expect("numbers serialise");
+}
+
+impl StateMachine for Writes {
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
+        // An empty command opens a session.
+        if command.is_empty() {
+            return Ok(());
+        }
+        let write = Self::parse_command(command).ok_or_else(|| Halt("not a write".into()))?;
+        self.applied.push(write);
+        if command.len() == size_of::<Write>() {
+            let tag = if self.has(Defect::DifferentResponses) { b"W" } else { b"w" };
+            response.extend([tag, command, &at.op().to_le_bytes()].concat());
+        } else {
+            respond((Some(write), Some(at.op())), response);
+        }
+        Ok(())
+    }
+
+    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
+        if let Ok(write) = serde_json::from_slice::<Write>(query) {
+            respond((self.applied.iter().copied().rfind(|other| *other == write), None), response);
+        }
+    }
+
+    fn run_query(&self, query: &[u8], _: Option<u64>, response: &mut Vec<u8>) -> Result<(), MachineError> {
+        if self.has(Defect::FailingReads) {
+            return Err("the disk is broken".into());
+        }
+        self.read(query, response);
+        Ok(())
+    }
+
+    fn state_digest(&self) -> Option<StateDigest> {
+        self.defect.as_ref()?;
+        let state = (self.applied.clone(), self.has(Defect::DifferentDigests));
+        Some(StateDigest::new(1, move |hasher| hasher.add(&state)))
+    }
+
+    fn stats(&self) -> Stats {
+        Stats {
+            bytes: self.defect.as_ref().map(|_| size_of_val(&self.applied[..]) as u64),
+            ..Stats::default()
+        }
+    }
+
+    fn image(&self) -> Image {
+        let bytes: Vec<u8> = self.applied.iter().flat_map(|write| write.to_le_bytes()).collect();
+        Image::new(1, move |out| out.write_all(&bytes))
+    }
+
+    fn restore(&mut self, _: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
+        let mut bytes = Vec::new();
+        image.read_to_end(&mut bytes)?;
+        self.applied = bytes.as_chunks().0.iter().copied().map(Write::from_le_bytes).collect();
+        Ok(())
+    }
+}
+
+/// The requests come from the callers, and each host has its own machines, so this supplies only the state limit.
+pub struct WritesWorkload {
+    pub has_limit: bool,
+}
+
+impl Workload for WritesWorkload {
+    fn machines(&self) -> Factory<Box<dyn StateMachine>> {
+        unreachable!("each host has its own")
+    }
+
+    fn next_request(&mut self, _: Context<'_>, _: usize) -> Result<(RequestKind, Vec<u8>), Violation> {
+        unreachable!("there are no clients")
+    }
+
+    fn answered(&mut self, _: Context<'_>, _: usize, _: Response) -> Result<usize, Violation> {
+        unreachable!("there are no clients")
+    }
+
+    fn failed(&mut self, _: Context<'_>, _: usize, _: &RequestError) -> Checked {
+        unreachable!("there are no clients")
+    }
+
+    fn finish(&mut self, _: &[Committed]) -> Checked {
+        Ok(())
+    }
+
+    fn state_bytes_max(&self) -> Option<u64> {
+        self.has_limit.then_some(16 << 20)
+    }
+}
