@@ -286,7 +286,13 @@ fn open(group: &Group) -> Result<Arc<dyn Socket>, BackupError> {
 
 fn statuses(socket: &Arc<dyn Socket>, group: &Group) -> Result<Vec<Option<NodeStatus>>, BackupError> {
     let statuses = StatusClient::with_socket(Arc::clone(socket), group.clone()).statuses(RESPONSE_TIMEOUT);
-    statuses.map_err(BackupError::io("query the replicas"))
+    let statuses = statuses.map_err(BackupError::io("query the replicas"))?;
+    // The backup of a copy must not hold the state of the original group (M12).
+    Ok(statuses
+        .into_iter()
+        .enumerate()
+        .map(|(member, status)| status.filter(|_| group.may_send_to(member)))
+        .collect())
 }
 
 fn encode(

@@ -15,9 +15,9 @@ use self::probes::Probes;
 use self::safe_to_stop::{NotSafe, StopCheck, could_keep_quorum};
 use crate::ambient;
 use crate::backup::{BackupError, BackupSource};
-use crate::client::Call;
 use crate::client::node_status::Leaving;
 use crate::client::queue::Queue;
+use crate::client::{Call, session};
 use crate::config::Durability;
 use crate::node::driver::leadership_transfer::TransferError;
 use crate::node::runtime::Command;
@@ -105,9 +105,13 @@ impl Admin {
     /// # Errors
     /// As for [`BackupSource::group`].
     pub fn backup(&self) -> Result<BackupSource, BackupError> {
-        let source = BackupSource::from_group(self.probes.client.group.clone())?;
+        let source = BackupSource::from_group(self.clients())?;
         source.warnings().iter().for_each(|warning| self.send(Command::Warn(warning.clone())));
         Ok(source)
+    }
+
+    pub(crate) fn clients(&self) -> session::Group {
+        self.probes.client.group.clone()
     }
 
     /// Starts a [graceful stop](crate::RawNode::stop) without waiting for it.

@@ -215,13 +215,13 @@ impl NameCache {
             return;
         }
         for (host, result) in self.take_results() {
-            if let Ok(ips) = &result {
-                let since = self.disputed.remove(&host).unwrap_or(now);
-                if displaces(&host, ips) && now < since + DISPUTE_SECONDS * second_ns {
-                    self.disputed.insert(host, since);
-                    self.is_in_doubt = true;
-                    continue;
-                }
+            let since = self.disputed.remove(&host).unwrap_or(now);
+            if result.as_ref().is_ok_and(|ips| displaces(&host, ips))
+                && now < since + DISPUTE_SECONDS * second_ns
+            {
+                self.disputed.insert(host, since);
+                self.is_in_doubt = true;
+                continue;
             }
             self.record(host, result);
         }

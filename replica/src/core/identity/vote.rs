@@ -136,12 +136,15 @@ impl<M: StateMachine> Replica<M> {
             Report::Conflict(theirs) => {
                 let is_superseded = is_superseded(theirs.timeline.number);
                 let is_fenced = is_superseded && meta.timeline.fences(theirs.member);
+                // The group may have resumed on its own, so that only this member has followed the recovery.
+                let has_lost_race = self.state.history().committed.view < meta.timeline.view
+                    && theirs.history.committed.view > meta.timeline.start.view;
                 if self.ctx.awaits_peers_until.is_none() || is_fenced || theirs.log.last_op == OpNumber(0) {
                     None
                 } else if theirs.phase == Phase::Serving {
                     // This member will probably stop because of the conflict.
                     Some(Decision::Postpone)
-                } else if is_superseded && !self.ctx.planted(PlantedBug::O13) {
+                } else if is_superseded && !has_lost_race && !self.ctx.planted(PlantedBug::O13) {
                     // Planted bug O13: a peer on a superseded timeline makes a log incomplete.
                     None
                 } else {

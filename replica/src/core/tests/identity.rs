@@ -2,8 +2,8 @@
 //! committed ops (D17), and outdated membership requests (M10).
 
 use super::*;
-use crate::core::identity::Entropy;
-use crate::wire::history::{History, Position, StartedView, VIEWS_MAX};
+use crate::core::identity::{Entropy, Report};
+use crate::wire::history::{History, Position, StartedView, Timeline, VIEWS_MAX};
 use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus, Step};
 
 fn log_position(view: u64, last: u64) -> Position {
@@ -41,6 +41,24 @@ fn copied_directory_is_detected_at_any_incarnation() {
         // `Forgot` is the rollback warning, and `life` the incarnation that the copy lacks.
         assert!(handshake(&mut peer, &mut copy).contains(&Action::Warn(Warning::Forgot { life: 500 })));
         assert_eq!((copy.role(), peer.peers[id(2)].incarnation()), (RoleName::Recovering, Some(incarnation)));
+    }
+}
+
+/// D24: a peer that has committed in a later view shows that the group resumed without the recovery.
+#[test]
+fn recovery_without_a_commit_supersedes_only_what_it_knew_of() {
+    for (own_view, their_view, state) in
+        [(0, 0, LogState::Intact), (0, 1, LogState::Incomplete), (100, 1, LogState::Intact)]
+    {
+        let mut meta = ReplicaMeta::default();
+        *meta.timeline =
+            Timeline { id: 1, number: 1, view: View(100), start: log_position(0, 3), ..Timeline::default() };
+        let (mut replica, mut theirs) =
+            (start(1, meta, 7, 1), start(2, ReplicaMeta::default(), 7, 2).identity());
+        replica.state.history_mut().committed = log_position(own_view, 3);
+        theirs.history.committed = log_position(their_view, 9);
+        replica.review_vote(Report::Conflict(&theirs));
+        assert_eq!(replica.log_report().state, state, "{own_view}, {their_view}");
     }
 }
 

@@ -95,9 +95,12 @@ impl Addresses {
         for _ in before.len()..members.len() {
             replica.add_member(endpoint.now_ns());
         }
-        self.clients
-            .iter()
-            .for_each(|clients| clients.update_addresses(endpoint.members(), replica.addresses()));
+        // The clients run on other threads, so a new address must be barred before they learn it (M12).
+        self.admitted = self.admitted.map(|admitted| admitted.difference(self.moved));
+        for clients in &self.clients {
+            self.admitted.into_iter().for_each(|admitted| clients.restrict_requests(admitted));
+            clients.update_addresses(endpoint.members(), replica.addresses());
+        }
         let moved =
             members.iter().enumerate().filter(|(member, current)| before.get(*member) != Some(current));
         let describe = |(member, current): (usize, &SocketAddr)| match current.ip().is_unspecified() {

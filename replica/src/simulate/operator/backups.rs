@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::site::id;
+use super::site::{Site, Stray, id};
 use super::writes::{Write, Writes};
 use super::{Operator, SECOND_MS};
 use crate::ambient;
@@ -49,8 +49,36 @@ fn load(source: BackupSource) -> Result<Vec<Write>, BackupError> {
 }
 
 impl Operator {
+    /// Requires that a healthy group can be backed up in both ways, and that a copy of a member cannot back it up.
+    pub(super) fn check_backups(&mut self) -> Checked {
+        // Several copies may form a group of their own.
+        let copy = self.with(|site, world| {
+            let (host, stray) = site.strays.first_key_value().filter(|_| site.strays.len() == 1)?;
+            let is_lone_copy = *stray == Stray::Copy && world.nodes[*host].replica()?.voters().size() > 1;
+            world.nodes[*host].admin.clone().filter(|_| is_lone_copy).map(|admin| (*host, admin))
+        });
+        if let Some((host, admin)) = copy {
+            let source = BackupSource::with_socket(SimSocket::bind(&self.shared, host, 0), admin.clients());
+            if source.is_ok() {
+                return Err(Violation::new("C25", host, "a copy takes a backup of the original group"));
+            }
+        }
+        self.with(Site::update_config_files);
+        let member = self.shuffled_members()[0];
+        let mut has_succeeded = false;
+        // An election can come between.
+        for _ in 0..3 {
+            has_succeeded = has_succeeded || self.run(SECOND_MS).and_then(|()| self.back_up_group(member))?;
+        }
+        if !has_succeeded || !self.back_up_directory(member, false)? {
+            return Err(Violation::new("C25", member, "a healthy group cannot be backed up"));
+        }
+        Ok(())
+    }
+
     /// Runs the command on a member's host. It may fail, but must not deliver a damaged or outdated state.
-    pub(super) fn back_up_group(&mut self, member: usize) -> Checked {
+    /// Returns whether it has succeeded.
+    pub(super) fn back_up_group(&mut self, member: usize) -> Result<bool, Violation> {
         let (started_at, (socket, group)) = (self.now(), self.open_socket(member));
         let socket = Arc::new(Interruptible(socket, ambient::now() + PATIENCE));
         let backup = BackupSource::with_socket(socket, group).and_then(load);
@@ -64,13 +92,14 @@ impl Operator {
             Err(error @ (BackupError::Undecodable(_) | BackupError::Transfer(CopyError::Damaged(_)))) => {
                 Some(error.to_string())
             }
-            Err(_) => None,
+            Err(_) => return Ok(false),
         };
-        flaw.map_or(Ok(()), |flaw| Err(Violation::new("C25", member, flaw)))
+        flaw.map_or(Ok(true), |flaw| Err(Violation::new("C25", member, flaw)))
     }
 
     /// Unless it warns, a backup of a directory holds every write that its member knew to be committed.
-    pub(super) fn back_up_directory(&mut self, member: usize, cuts_power: bool) -> Checked {
+    /// Returns false after a warning.
+    pub(super) fn back_up_directory(&mut self, member: usize, cuts_power: bool) -> Result<bool, Violation> {
         self.with(
             |site, world| if cuts_power { site.cut_power(world, member) } else { site.kill(world, member) },
         );
@@ -79,7 +108,7 @@ impl Operator {
             let machine = site.machine(world, member);
             // The state of a machine on disk is in files of its own.
             if world.profile.is_on_disk {
-                return Ok(());
+                return Ok(true);
             }
             let pinned = machine.pins_log.then_some(&machine.kernel).or(machine.pinned_log.as_ref());
             let pinned = pinned.map(|kernel| PinnedKernel(kernel.clone(), world.bugs));
@@ -88,12 +117,12 @@ impl Operator {
             let hash = world.config_of(site.seats[member].host).config_hash();
             let contents = storage::read_files(files, pinned, mode, id(member), hash);
             let Some(contents) = contents.ok().filter(|contents| contents.warnings.is_empty()) else {
-                return Ok(());
+                return Ok(false);
             };
             let source = BackupSource::from_contents(member as u8, "".as_ref(), contents, Writes::default());
             let flaw = match source.and_then(load) {
-                Ok(state) if state.starts_with(&machine.volume.known_committed) => return Ok(()),
-                Err(BackupError::Empty) if machine.volume.known_committed.is_empty() => return Ok(()),
+                Ok(state) if state.starts_with(&machine.volume.known_committed) => return Ok(true),
+                Err(BackupError::Empty) if machine.volume.known_committed.is_empty() => return Ok(true),
                 Ok(_) => "the backup of its directory lacks committed writes".into(),
                 Err(error) => error.to_string(),
             };

@@ -10,9 +10,13 @@ use crate::util::lock;
 /// How long the alarm may take to be raised or cleared.
 const ALARM_MS: u64 = 40 * SECOND_MS;
 
-fn has_alarm(site: &Site, world: &World) -> bool {
-    let mut replicas = site.members().into_iter().filter_map(|member| site.replica(world, member));
-    replicas.any(|replica| replica.status().diverged.is_some())
+/// How long the members must stay without an alarm, which is more than one comparison of their states takes.
+const QUIET_MS: u64 = 2 * SECOND_MS;
+
+/// Returns whether any member has raised the alarm, or `None` if one does not run.
+fn has_alarm(site: &Site, world: &World) -> Option<bool> {
+    let has_alarm = |member| Some(site.replica(world, member)?.status().diverged.is_some());
+    site.members().into_iter().try_fold(false, |any, member| Some(any | has_alarm(member)?))
 }
 
 impl Operator {
@@ -29,11 +33,17 @@ impl Operator {
             self.with(|site, world| *lock(&site.machine(world, members[0]).defect) = defect);
             self.await_alarm(defect.is_some())?;
         }
+        // A comparison that began before the end of the defect can still raise the alarm.
+        self.run(QUIET_MS)?;
+        self.await_alarm(false)?;
+        if self.wait_until(QUIET_MS, |site, world| has_alarm(site, world) == Some(true))? {
+            return Err(Violation::new("C26", 0, "equal states are reported as different"));
+        }
         Ok(())
     }
 
     fn await_alarm(&self, is_expected: bool) -> Checked {
-        if self.wait_until(ALARM_MS, |site, world| has_alarm(site, world) == is_expected)? {
+        if self.wait_until(ALARM_MS, |site, world| has_alarm(site, world) == Some(is_expected))? {
             return Ok(());
         }
         let what =

@@ -4,12 +4,12 @@
 use super::procedures::TIMEOUT_MS;
 use super::site::{Site, Stray};
 use super::{Operator, SECOND_MS};
-use crate::simulate::Checked;
 use crate::simulate::fault_profile::{MS, Odds};
 use crate::simulate::machine::Defect;
 use crate::simulate::processes::RECOVER;
 use crate::simulate::volume::Volume;
 use crate::simulate::world::World;
+use crate::simulate::{Checked, Violation};
 use crate::storage::files::Fault;
 use crate::storage::{Durability, IfEmpty};
 
@@ -127,7 +127,24 @@ impl Operator {
                 });
             }
         }
-        if tests_applications { self.check_divergence_alarm() } else { Ok(()) }
+        if tests_applications { self.check_applications() } else { Ok(()) }
+    }
+
+    /// Requires that everything which may fail during an incident works after the repair.
+    fn check_applications(&mut self) -> Checked {
+        self.with(|_, world| {
+            world.kills_in_recovery = 0;
+            world.nodes.iter_mut().for_each(|machine| machine.kill_countdown = None);
+        });
+        let completed = |site: &Site| site.outcomes.completed;
+        let before = self.with(|site, _| completed(site));
+        let has_progress =
+            |site: &Site, _: &World| completed(site).iter().zip(before).all(|(now, before)| *now > before);
+        if !self.wait_until(40 * SECOND_MS, has_progress)? {
+            return Err(Violation::new("C24", 0, "no read or no write with a ticket completes"));
+        }
+        self.check_divergence_alarm()?;
+        self.check_backups()
     }
 
     /// Grows the group, replaces members, and backs up their volumes along the way.
@@ -183,8 +200,8 @@ impl Operator {
         match action {
             Action::Stop => self.stop(members),
             Action::Mount => self.mount_volumes(),
-            Action::Backup => self.back_up_group(first),
-            Action::BackupDirectory => self.back_up_directory(first, coin_flip),
+            Action::Backup => self.back_up_group(first).map(drop),
+            Action::BackupDirectory => self.back_up_directory(first, coin_flip).map(drop),
             Action::Restore => {
                 let volumes = self.with(|site, world| site.take_out_backups(world, members, coin_flip));
                 if volumes.is_empty() { Ok(()) } else { self.restore(volumes) }

@@ -21,6 +21,8 @@ pub struct Outcomes {
     /// The only view in which a leader may log a write.
     pub fences: BTreeMap<Write, View>,
     pub with_ticket: BTreeSet<Write>,
+    /// The numbers of successful reads after ordered writes, and of successful writes with a ticket.
+    pub completed: [u64; 2],
 }
 
 fn violation(member: usize, write: Write, what: &str) -> Checked {
@@ -45,7 +47,8 @@ impl Outcomes {
     }
 
     /// Checks a read of a write that had succeeded before.
-    pub fn on_read(&self, write: Write, is_found: bool) -> Checked {
+    pub fn on_read(&mut self, write: Write, is_found: bool) -> Checked {
+        self.completed[0] += 1;
         if !is_found && self.is_binding(write) {
             return violation(0, write, "has succeeded, but a later read misses it");
         }

@@ -79,6 +79,7 @@ impl TypedCaller {
         match poll(&mut self.ticket_call) {
             Some(Ok((next, response))) => {
                 check_response(write, response)?;
+                outcomes.completed[1] += u64::from(write.is_some());
                 self.stored = Some((serde_json::to_string(&next).expect("numbers serialise"), None));
             }
             Some(Err(WriteError::NotApplied(_))) => write.map_or(Ok(()), |it| outcomes.on_not_applied(it))?,
