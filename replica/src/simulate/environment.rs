@@ -224,7 +224,7 @@ fn copy_limits(from: &ClusterConfig, to: &mut ClusterConfig) {
 
 impl World {
     /// In every fifth seed, the members move from the legacy handshake to the current one as they restart.
-    fn mixes_handshakes(&self) -> bool {
+    pub(super) fn mixes_handshakes(&self) -> bool {
         self.seed % 5 == 4 && !self.has_bad_disk() && !self.profile.has_operator
     }
 

@@ -25,6 +25,8 @@ use crate::node::runtime::Control;
 use crate::node::startup::open::{OpenError, OpenOptions};
 use crate::node::startup::{POLL_INTERVAL, Progress, StartMode, Startup};
 use crate::storage::{IfEmpty, StorageError};
+use crate::wire::compat::REPLACEMENT_BIT;
+use crate::wire::peer::Refusal;
 
 const CONFIG_FILE: &str = "cluster.toml";
 const DATA_DIR: &str = "data";
@@ -340,6 +342,13 @@ impl World {
     /// Returns whether a wiped disk (D6), an old cluster's disk (D8) or a full disk explains a driver error.
     fn is_expected_exit(&self, node: usize, error: &DriverError) -> bool {
         match error {
+            // The legacy handshake admits only a higher incarnation, which the replacement of a replacement
+            // may lack. The member has stored a higher one, and its message tells the operator to start it again.
+            DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::Restarted { known }, .. })
+                if self.mixes_handshakes() && known & REPLACEMENT_BIT != 0 =>
+            {
+                true
+            }
             // A peer has rejected this member.
             DriverError::Fatal(Fatal::TurnedAway { .. }) => self.nodes[node].restart != RestartMode::Normal,
             // The cluster IDs differ. That is also expected of a wiped member, which may have joined the old cluster.
