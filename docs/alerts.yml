@@ -45,6 +45,28 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} uses 80 % of its memory, and will soon refuse writes that grow the state"
+      - alert: ElectrodeVolumeUnwritable
+        expr: electrode_volume_writable == 0
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its data directory, so it cannot vote; its log has the cause"
+      - alert: ElectrodeVolumeNearlyFull
+        expr: electrode_volume_space_low == 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: The volume of {{ $labels.instance }} is nearly full. The group refuses new data once no quorum has room
+      - alert: ElectrodeVolumeSlow
+        expr: min_over_time(electrode_volume_sync_seconds[5m]) > 0.05
+        labels: { severity: ticket }
+        annotations:
+          summary: Syncs on {{ $labels.instance }} take {{ $value }} s or more
+      - alert: ElectrodeVolumeNotPersistent
+        expr: electrode_volume_persistent == 0
+        labels: { severity: ticket }
+        annotations:
+          summary: The log of {{ $labels.instance }} is in memory or in a container's own layer, and can be lost with it
       - alert: ElectrodeDiverged
         expr: electrode_diverged == 1
         labels: { severity: page }

@@ -30,17 +30,17 @@ pub(crate) fn spawn(
     thread: std::thread::Builder,
     prepare: fn(),
     work: impl FnOnce() + Send + 'static,
-) -> std::io::Result<()> {
+) -> std::io::Result<Option<std::thread::JoinHandle<()>>> {
     #[cfg(feature = "simulation")]
     if simulated::is_installed() {
         work();
-        return Ok(());
+        return Ok(None);
     }
     let run = move || {
         prepare();
         work()
     };
-    thread.spawn(run).map(drop)
+    thread.spawn(run).map(Some)
 }
 
 pub(crate) fn random() -> u64 {

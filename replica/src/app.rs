@@ -151,8 +151,8 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     }
 
     /// Returns whether a command could grow the state. Such commands are refused once [`Self::state_bytes`]
-    /// reaches a member's limit ([`Builder::state_bytes_max`](crate::Builder::state_bytes_max)). Return
-    /// `false` for deletions.
+    /// reaches a member's limit ([`Builder::state_bytes_max`](crate::Builder::state_bytes_max)), or no
+    /// quorum has room on its volumes. Return `false` for deletions.
     fn grows(_command: &Self::Command) -> bool {
         true
     }

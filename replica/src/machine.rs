@@ -170,7 +170,7 @@ pub trait StateMachine: Any + Send {
     }
 
     /// Returns whether a write could grow the state. The leader refuses such writes once [`Stats::bytes`]
-    /// reaches a member's limit. Return `false` for deletions.
+    /// reaches a member's limit, or no quorum has room on its volumes. Return `false` for deletions.
     fn grows(&self, _command: &[u8]) -> bool {
         true
     }

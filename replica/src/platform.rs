@@ -5,7 +5,7 @@ mod loopback;
 
 pub(crate) use event_fd::EventFd;
 pub(crate) use loopback::loopback_ports;
-pub(crate) use os::{lower_thread_priority, set_direct_io, sync_file_system};
+pub(crate) use os::{lower_thread_priority, set_direct_io, sync_file_system, volatile_file_system};
 
 /// The host's memory in bytes.
 pub(crate) fn physical_memory() -> Option<u64> {
@@ -24,6 +24,18 @@ mod os {
     pub fn lower_thread_priority() {
         const NICE: i32 = 10;
         let _ = rustix::process::setpriority_process(None, NICE);
+    }
+
+    /// Returns the name of the file system of `dir`, if that is in memory or is a container's own layer.
+    pub fn volatile_file_system(dir: &std::path::Path) -> Option<&'static str> {
+        const RAMFS_MAGIC: u32 = 0x8584_58f6;
+        let known = [
+            (libc::TMPFS_MAGIC as u32, "tmpfs"),
+            (RAMFS_MAGIC, "ramfs"),
+            (libc::OVERLAYFS_SUPER_MAGIC as u32, "overlay"),
+        ];
+        let found = rustix::fs::statfs(dir).ok()?.f_type as u32;
+        known.into_iter().find_map(|(magic, name)| (magic == found).then_some(name))
     }
 
     /// Enables or disables direct I/O. Fails with `InvalidInput` if the file does not support it.
@@ -48,6 +60,10 @@ mod os {
     pub fn lower_thread_priority() {
         // SAFETY: the call takes no pointers.
         unsafe { libc::pthread_set_qos_class_self_np(libc::qos_class_t::QOS_CLASS_UTILITY, 0) };
+    }
+
+    pub fn volatile_file_system(_: &std::path::Path) -> Option<&'static str> {
+        None
     }
 
     pub fn set_direct_io(_: &File, _: bool) -> io::Result<()> {

@@ -72,6 +72,7 @@ pub fn run(program: clap::Command, execute: impl FnOnce(&ArgMatches) -> u8) -> u
     let mut program = ExtraCommand::augment_subcommands(program)
         .mut_subcommand("member", member::ExtraRequest::augment_subcommands)
         .mut_subcommand("replica", |command| command.arg(join_flag()))
+        .mut_subcommand("check", |command| command.arg(check::volume::option()))
         .mut_subcommand("key", key::augment);
     let matches = program.get_matches_mut();
     if let Some(member) = matches.subcommand_matches("member")
@@ -79,6 +80,13 @@ pub fn run(program: clap::Command, execute: impl FnOnce(&ArgMatches) -> u8) -> u
     {
         let config = member.get_one::<PathBuf>("config").expect("it has a default");
         return commands::client_exit_code(request.run(member).map(|()| EXIT_DONE), config);
+    }
+    if let Some(dir) =
+        matches.subcommand_matches("check").and_then(|it| it.get_one::<PathBuf>(check::volume::OPTION))
+        && let Err(reason) = check::volume::check(dir)
+    {
+        eprintln!("error: {reason}");
+        return EXIT_FAILED;
     }
     if !matches.subcommand_name().is_some_and(ExtraCommand::has_subcommand) {
         return execute(&matches);

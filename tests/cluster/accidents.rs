@@ -213,7 +213,7 @@ fn child_fills_one_disk() {
     std::fs::remove_file(full.join("spare")).unwrap();
     fill();
     cluster.kill(1).unwrap();
-    wait_until("the logged reason", || cluster.log_tail(2).unwrap().contains("is the disk full?"));
+    wait_until("the logged reason", || cluster.log_tail(2).unwrap().contains("No space left on device"));
     assert!(value(&cluster).is_err());
     assert!(!cluster.has_ended(2), "the replica keeps its in-memory state");
     std::fs::remove_file(full.join("others")).unwrap();

@@ -66,12 +66,14 @@ fn replica_serves_probes_and_metrics() {
     let metrics = format!("127.0.0.1:{}", port + 1);
     let mut command =
         cli(&format!("replica --id 0 --backend udp --bootstrap --metrics {metrics} --log json"));
+    command.arg("--data-dir").arg(dir.path().join("data"));
     let mut replica =
         KillOnDrop(command.arg("--config").arg(&config).stdout(Stdio::piped()).spawn().unwrap());
     let http_get = |path: &str| Some(http_get(std::net::TcpStream::connect(&metrics).ok()?, path));
     wait_for("a replica that serves", || {
         http_get("/ready").filter(|response| response.contains("\r\n\r\nleader"))
     });
+    wait_for("a probe", || http_get("/metrics").filter(|page| page.contains("volume_free_bytes")));
     succeed(cli("client put key value --config").arg(&config));
     succeed(cli("client get key --config").arg(&config));
     assert!(http_get("/safe-to-stop").unwrap().contains("there is no other"), "no other replica has the key");

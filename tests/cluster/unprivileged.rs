@@ -23,11 +23,12 @@ fn nobody() -> u32 {
 fn thread_status_fields(pid: u32, field: &str) -> Vec<String> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let value = |task: std::fs::DirEntry| {
-        let status = std::fs::read_to_string(task.path().join("status")).unwrap();
+        // A short-lived thread may have ended meanwhile.
+        let status = std::fs::read_to_string(task.path().join("status")).ok()?;
         let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        line.expect("the field exists").trim().to_owned()
+        Some(line.expect("the field exists").trim().to_owned())
     };
-    tasks.map(|task| value(task.unwrap())).collect()
+    tasks.filter_map(|task| value(task.unwrap())).collect()
 }
 
 /// Asserts that every thread runs as `nobody` without capabilities.

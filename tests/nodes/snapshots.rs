@@ -50,24 +50,28 @@ fn log_is_kept(durability: Durability, members: u8) {
     const WRITES: u64 = 68;
     let mut testbed = TestGroup::new(members, durability);
     testbed.group.timeouts.leader_timeout_ms = 10_000;
-    let start = |bootstrap| -> Vec<_> {
-        (0..members)
-            .map(|id| start_with_notices(testbed.builder::<Undecodable>(id).bootstrap(bootstrap)))
-            .collect()
-    };
-    let nodes = start(true);
+    let bootstrap = |id| start_with_notices(testbed.builder::<Undecodable>(id).bootstrap(true));
+    let nodes: Vec<_> = (0..members).map(bootstrap).collect();
     for write in 1..=WRITES {
         assert_eq!(nodes[0].0.write("x".repeat(1_000_000)).wait(), Ok(write));
     }
-    // The first leader always attempts a snapshot, and then hands over. A slow follower may get the last ops from
-    // that view change, which starts no snapshot.
-    nodes[0].1.expect("cannot create a snapshot: the snapshot cannot be decoded");
+    // A slow follower may get the last ops from a view change, and attempts its snapshot with the next op.
+    let mut writes = WRITES;
+    for (node, notices) in &nodes {
+        writes += 1;
+        assert_eq!(node.write(String::new()).wait(), Ok(writes));
+        notices.expect("cannot create a snapshot: the snapshot cannot be decoded");
+    }
     for (node, _) in &nodes {
-        assert_eq!(node.read(()).wait(), Ok(WRITES));
+        assert_eq!(node.read(()).wait(), Ok(writes));
     }
     drop(nodes);
-    for (node, _) in &start(false) {
-        assert_eq!(node.read(()).wait(), Ok(WRITES));
+    // The last member returns after a quorum has replayed its logs. It must need no snapshot.
+    let restart = |id| start_with_notices(testbed.builder::<Undecodable>(id)).0;
+    let quorum: Vec<_> = (0..=members / 2).map(restart).collect();
+    quorum.iter().for_each(|node| assert_eq!(node.read(()).wait(), Ok(writes)));
+    for node in (members / 2 + 1..members).map(restart) {
+        assert_eq!(node.read(()).wait(), Ok(writes));
     }
 }
 

@@ -26,6 +26,11 @@ pub fn boot_id() -> io::Result<String> {
     }
 }
 
+/// Returns a constant, so a new mount goes unnoticed.
+pub fn mount_id(_: &std::fs::File) -> io::Result<String> {
+    Ok(String::new())
+}
+
 pub fn ebpf_unavailable() -> Option<crate::Error> {
     Some(crate::Error::Unavailable { reason: "eBPF needs Linux".into(), hint: "use backend udp".into() })
 }

@@ -2,12 +2,18 @@
 //! of this workspace, and are not a stable API.
 
 pub mod files;
+#[cfg(target_os = "linux")]
+mod mount;
 #[cfg_attr(target_os = "linux", path = "linux.rs")]
 #[cfg_attr(target_os = "macos", path = "macos.rs")]
 mod os;
 pub mod socket;
 
+#[cfg(target_os = "linux")]
+pub use mount::mount_id;
 pub use os::boot_id;
+#[cfg(target_os = "macos")]
+pub use os::mount_id;
 #[cfg(all(test, target_os = "linux", target_arch = "x86_64"))]
 pub(crate) use os::tests::forbid_system_call;
 pub(crate) use os::{CLOCK_AWAKE, CLOCK_WITH_SLEEP, ebpf_unavailable};

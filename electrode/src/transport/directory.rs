@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 
 use super::journal::Journal;
 use super::wire::Assembler;
@@ -20,6 +21,8 @@ use crate::{Error, Event, Result, pinned_log};
 
 const STATE_FILE: &str = "transport.toml";
 const SCHEMA: u32 = 1;
+/// The start of the state file's first line. It is a comment, which releases before 0.1.3 ignore and do not write.
+const CHECKSUM_PREFIX: &str = "# checksum ";
 
 /// The location of the records that this member has acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,8 +32,9 @@ enum AckedRecords {
     Persisted,
     /// The unpersisted records are in the journal, which is synced and ends at this op.
     Journaled { op: u64 },
-    /// The unpersisted records are in the journal and, with eBPF, the pinned log. A reboot loses them.
-    Volatile { boot_id: String, is_pinned: bool },
+    /// The unpersisted records are in the journal and, with eBPF, the pinned log. A reboot loses them, and so
+    /// can a new mount of the volume. Releases before 0.1.3 do not store the mount.
+    Volatile { boot_id: String, mount_id: Option<String>, is_pinned: bool },
     /// Some acknowledged records may have been lost.
     Incomplete,
 }
@@ -41,6 +45,26 @@ struct State {
     incarnation: u32,
     pinned_log: Option<PathBuf>,
     acknowledged: AckedRecords,
+}
+
+impl State {
+    fn checksum_line(text: &str) -> String {
+        format!("{CHECKSUM_PREFIX}{:016x}", SipHasher13::new().hash(text.as_bytes()))
+    }
+
+    fn encode(&self) -> io::Result<String> {
+        let text = toml::to_string(self).map_err(io::Error::other)?;
+        Ok(format!("{}\n{text}", Self::checksum_line(&text)))
+    }
+
+    fn parse(bytes: &[u8]) -> io::Result<Self> {
+        let damaged = |reason: &str| io::Error::other(format!("{STATE_FILE} is damaged: {reason}"));
+        let text = str::from_utf8(bytes).map_err(|_| damaged("it is not text"))?;
+        match text.split_once('\n').filter(|(first, _)| first.starts_with(CHECKSUM_PREFIX)) {
+            Some((first, rest)) if first != Self::checksum_line(rest) => Err(damaged("checksum mismatch")),
+            _ => toml::from_str(text).map_err(|error| damaged(error.message())),
+        }
+    }
 }
 
 pub(super) struct Directory {
@@ -90,8 +114,7 @@ impl Directory {
                 let acknowledged = if is_lost { AckedRecords::Incomplete } else { AckedRecords::Persisted };
                 State { schema: SCHEMA, incarnation: 0, pinned_log: None, acknowledged }
             }
-            bytes => toml::from_slice(&bytes?)
-                .map_err(|error| io::Error::other(format!("{STATE_FILE} is damaged: {}", error.message())))?,
+            bytes => State::parse(&bytes?)?,
         };
         if state.schema != SCHEMA {
             return Err(io::Error::other(format!("{STATE_FILE} has the unknown schema {}", state.schema)));
@@ -102,11 +125,16 @@ impl Directory {
     /// Collects the records in the journal and the pinned log, copies the pinned log into the journal, and
     /// syncs the journal. Returns the new location of the acknowledged records.
     fn recover(&mut self, records: &mut Vec<Record>) -> Result<AckedRecords> {
+        let mount = self.mount_id()?;
         let (journal, to_error) = (&mut self.journal, directory_error(&self.path));
         let (is_pinned, op_min) = match &self.state.acknowledged {
             AckedRecords::Persisted => return Ok(AckedRecords::Persisted),
             AckedRecords::Journaled { op } => (false, *op),
-            AckedRecords::Volatile { boot_id: stored, is_pinned } if *stored == boot_id()? => (*is_pinned, 0),
+            AckedRecords::Volatile { boot_id: stored, mount_id, is_pinned }
+                if *stored == boot_id()? && mount_id.as_ref().is_none_or(|stored| *stored == mount) =>
+            {
+                (*is_pinned, 0)
+            }
             _ => return Ok(AckedRecords::Incomplete),
         };
         let mut assembler = Assembler::default();
@@ -141,11 +169,15 @@ impl Directory {
     fn write_state(&mut self) -> io::Result<()> {
         let temporary = self.path.join(STATE_FILE).with_extension("tmp");
         let mut file = files::create(&temporary)?;
-        file.write_all(toml::to_string(&self.state).map_err(io::Error::other)?.as_bytes())?;
+        file.write_all(self.state.encode()?.as_bytes())?;
         file.sync_all()?;
         fs::rename(temporary, self.path.join(STATE_FILE))?;
         self.lock.handle.sync_all()?;
         if self.needs_journal() { Ok(()) } else { self.journal.clear() }
+    }
+
+    fn mount_id(&self) -> Result<String> {
+        crate::sys::mount_id(&self.lock.handle).map_err(directory_error(&self.path))
     }
 
     fn needs_journal(&self) -> bool {
@@ -176,7 +208,11 @@ impl Directory {
             return self.end_recovery();
         }
         self.journal.start_segment(view, op).map_err(directory_error(&self.path))?;
-        self.store(AckedRecords::Volatile { boot_id: boot_id()?, is_pinned })
+        self.store(AckedRecords::Volatile {
+            boot_id: boot_id()?,
+            mount_id: Some(self.mount_id()?),
+            is_pinned,
+        })
     }
 
     /// Buffers a Prepare, which carries one fragment of a record, for the journal. If it is the last
@@ -218,4 +254,48 @@ impl Directory {
 
 fn boot_id() -> Result<String> {
     crate::sys::boot_id().map_err(Error::io("reading the boot ID"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::EndpointConfig;
+    use crate::types::ReplicaId;
+
+    /// Returns the directory of a member that has acknowledged a record without syncing it.
+    fn acknowledging(dir: &Path) -> (Config, Directory) {
+        let mut config =
+            Config::new(EndpointConfig::new(vec![([127, 0, 0, 1], 1).into()], ReplicaId(0)), dir);
+        config.durability = Durability::Process;
+        let (mut directory, _) = Directory::open(&config).unwrap();
+        directory.prepare_join(View(1), 0, false).unwrap();
+        (config, directory)
+    }
+
+    /// X5
+    #[test]
+    fn unsynced_journal_is_incomplete_after_a_new_mount() {
+        for (stored, is_incomplete) in [(None, false), (Some("another".to_owned()), true)] {
+            let dir = tempfile::tempdir().unwrap();
+            let (config, mut directory) = acknowledging(dir.path());
+            let AckedRecords::Volatile { mount_id, .. } = &mut directory.state.acknowledged else {
+                panic!("the journal is not in use");
+            };
+            assert!(std::mem::replace(mount_id, stored).is_some());
+            directory.write_state().unwrap();
+            drop(directory);
+            assert_eq!(Directory::open(&config).unwrap().0.is_incomplete(), is_incomplete);
+        }
+    }
+
+    #[test]
+    fn no_changed_bit_changes_the_state() {
+        let dir = tempfile::tempdir().unwrap();
+        let good = acknowledging(dir.path()).1.state.encode().unwrap();
+        for bit in 0..8 * good.len() {
+            let mut bad = good.clone().into_bytes();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            assert!(State::parse(&bad).ok().is_none_or(|state| state.encode().unwrap() == good), "bit {bit}");
+        }
+    }
 }

@@ -173,7 +173,7 @@ pub fn close(
     findings.extend(wrong.map(|equation| format!("packet counters do not balance: {equation}")));
 
     let final_usage =
-        or_finding(current_usage(&cluster), "cannot sample the final resource usage", &mut findings)?;
+        or_finding(settled_usage(&cluster), "cannot sample the final resource usage", &mut findings)?;
     let final_usage = final_usage.unwrap_or_default();
     for (id, (series, end)) in series.iter().zip(&final_usage).enumerate() {
         findings.extend(find_leaks(id, series, end));
@@ -303,6 +303,19 @@ fn sample(
             return Ok(());
         }
     }
+}
+
+/// Returns each replica's lowest usage in several samples, because a probe of its volume briefly adds a thread and a file.
+fn settled_usage(cluster: &Cluster) -> Result<Vec<Usage>, BenchError> {
+    let mut lowest = current_usage(cluster)?;
+    for _ in 0..8 {
+        std::thread::sleep(Duration::from_millis(70));
+        for (lowest, now) in lowest.iter_mut().zip(current_usage(cluster)?) {
+            lowest.threads = lowest.threads.min(now.threads);
+            lowest.descriptors = lowest.descriptors.min(now.descriptors);
+        }
+    }
+    Ok(lowest)
 }
 
 /// Returns the current resource usage of each replica.

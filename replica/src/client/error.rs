@@ -64,7 +64,10 @@ pub enum Reason {
     )]
     Refused,
     /// The state has reached a member's size limit, and the command could grow it.
-    #[error("the group's memory is full: delete data, or raise state_bytes_max or the memory of the members")]
+    #[error(
+        "the group's memory is full, or its volumes are: delete data, or raise state_bytes_max, the memory or \
+         the disk space of the members"
+    )]
     Full,
     /// No leader accepted the request in time.
     #[error(

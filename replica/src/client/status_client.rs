@@ -30,11 +30,18 @@ struct Removals {
     removed: u32,
 }
 
+/// The status field with the most serious fault of a member's volume. It is absent if there is none.
+#[derive(serde::Deserialize)]
+struct VolumeFault {
+    volume: String,
+}
+
 /// Sends status requests, one round at a time.
 #[derive(Debug)]
 pub struct StatusClient {
     socket: Mutex<Arc<dyn Socket>>,
     acks: Mutex<Vec<Option<AckStatus>>>,
+    volume_faults: Mutex<Vec<Option<String>>>,
     pub(crate) group: Group,
 }
 
@@ -50,7 +57,7 @@ impl StatusClient {
     }
 
     pub(crate) fn with_socket(socket: Arc<dyn Socket>, group: Group) -> Self {
-        Self { socket: Mutex::new(socket), acks: Mutex::default(), group }
+        Self { socket: Mutex::new(socket), acks: Mutex::default(), volume_faults: Mutex::default(), group }
     }
 
     /// Returns the status of each member, or `None` for one that does not respond within `timeout`.
@@ -62,6 +69,11 @@ impl StatusClient {
     /// did not respond, runs an older release or has durability `memory`.
     pub fn last_acks(&self) -> Vec<Option<AckStatus>> {
         lock(&self.acks).clone()
+    }
+
+    /// Returns the most serious fault of each member's volume, according to the last round.
+    pub fn last_volume_faults(&self) -> Vec<Option<String>> {
+        lock(&self.volume_faults).clone()
     }
 
     /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
@@ -77,7 +89,7 @@ impl StatusClient {
         // The nonce identifies the round and the member, because NAT can rewrite source addresses.
         let base = nonce & !0xff;
         let mut found: Vec<Option<NodeStatus>> = vec![None; members.len()];
-        let mut acks = vec![None; members.len()];
+        let (mut acks, mut volume_faults) = (vec![None; members.len()], vec![None; members.len()]);
         let (socket, mut packet, mut buffer) = (lock(&self.socket), Vec::new(), [0; 2048]);
         let deadline = ambient::now() + timeout;
         let (mut send_at, mut attempts) = (ambient::now(), 0);
@@ -129,11 +141,13 @@ impl StatusClient {
                         self.group.mark_removed(ReplicaSet::from_mask(removed));
                     }
                     acks[status.replica.id.index()] = serde_json::from_slice(json).ok();
+                    volume_faults[status.replica.id.index()] =
+                        serde_json::from_slice(json).ok().map(|VolumeFault { volume }| volume);
                     *slot = Some(status);
                 }
             }
         }
-        *lock(&self.acks) = acks;
+        (*lock(&self.acks), *lock(&self.volume_faults)) = (acks, volume_faults);
         Ok(found)
     }
 }

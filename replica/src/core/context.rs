@@ -1,5 +1,6 @@
 //! The context shared by all components: configuration, time and the output queue.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
@@ -9,10 +10,12 @@ use super::action::{Action, Warning};
 use super::arena::Arena;
 use super::config::ReplicaConfig;
 use super::events::ReplicaEvent;
+use super::log::LogEntry;
 use super::output::Output;
 use super::plant::PlantedBug;
 use super::reply_counters::ReplyCounters;
 use super::status::Counters;
+use super::stored_batches::StoredBatches;
 use crate::machine::catch_app_panic;
 use crate::wire::peer::PeerMessage;
 
@@ -46,6 +49,7 @@ pub struct Context {
     pub responses: ReplyCounters,
     /// The allocator for log entries and queued reads.
     pub payloads: Arena,
+    pub stored_batches: StoredBatches,
     pub output: Output,
 }
 
@@ -68,6 +72,7 @@ impl Context {
             counters,
             responses,
             payloads,
+            stored_batches: StoredBatches::default(),
             output,
         }
     }
@@ -94,6 +99,12 @@ impl Context {
 
     pub fn push(&mut self, action: Action) {
         self.output.push(action);
+    }
+
+    /// Returns a batch of the log with its real payload. If that is unreadable, the driver stops before any later action.
+    pub fn load(&mut self, entry: &LogEntry) -> Option<LogEntry> {
+        let loaded = self.stored_batches.load(entry).map(Cow::into_owned);
+        loaded.map_err(|fatal| self.push(Action::Fatal(fatal))).ok()
     }
 
     /// Queues an event for the operator's log.

@@ -232,6 +232,7 @@ impl<M: StateMachine> Replica<M> {
                 self.on_missing(from, view, last_op, Missing::Gap { after, upto })
             }
             PeerMessage::Backlog { view, limit, delay_ns } => self.on_backlog(from, view, limit, delay_ns),
+            PeerMessage::Room { bytes } => self.space.on_report(ctx, from, bytes),
             PeerMessage::Stable { op, .. } if from_leader => self.on_stable(op),
             PeerMessage::Fingerprint { op, fingerprint, oldest } if from_leader => {
                 self.on_fingerprint(from, op, fingerprint, oldest)

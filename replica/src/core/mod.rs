@@ -26,6 +26,7 @@ pub mod service;
 pub mod snapshot;
 pub mod stages;
 pub mod status;
+pub mod stored_batches;
 
 mod action;
 mod admin;
@@ -120,6 +121,9 @@ pub struct Replica<M> {
     donor: transfer::Donor,
     snapshot_trigger: normal::SnapshotTrigger,
     quota: normal::Quota,
+    space: normal::Space,
+    /// How often this process has given up leadership because of its disk.
+    slow_disk_handovers: u32,
     latencies: stages::Stages,
     divergence: normal::Divergence,
     state_check: normal::StateCheck,

@@ -126,6 +126,13 @@ plants! {
     O12, "M12", "with --operator: a member forwards requests to members that have not admitted it";
     O13, "D24", "with --operator: a peer on a superseded timeline makes a log incomplete";
     O14, "D24", "with --operator: an interrupted automatic recovery is not repeated";
+    O15, "D25", "with --operator: a batch that is read from disk again is not verified";
+    O16, "D5", "with --operator: after a failed sync, a start rewrites only the last log segment";
+    O17, "D26", "with --operator: a view change restarts the count of log bytes since the last snapshot";
+    O18, "D27", "with --operator: a voter that cannot write counts for safe-to-stop";
+    O19, "D27", "with --operator: deleted files are not stored again";
+    O20, "D28", "with --operator: the leader logs new data although no quorum has room";
+    O21, "D29", "with --operator: a slow leader hands over to a voter that is no faster";
 }
 
 impl PlantedBug {
@@ -227,7 +234,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 86);
+        assert_eq!(PlantedBug::ALL.len(), 93);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -170,6 +170,10 @@ impl<M: StateMachine> Replica<M> {
 
     /// Starts to fetch once enough voters have responded, including the leader of the highest view.
     pub(super) fn on_recovery_response(&mut self, from: ReplicaId, view: View, start: Option<ViewStart>) {
+        // The views of a restored copy may have been used again, so its log cannot be matched with the history.
+        let is_copy = self.state.meta().recovery_view(View(0)) > View(0);
+        let committed =
+            if is_copy { OpNumber(0) } else { self.state.known_commit(self.log_report().position()) };
         let Self { ctx, state, peers, recovery, .. } = self;
         if recovery.has_donor() {
             return ctx.ignore();
@@ -192,7 +196,7 @@ impl<M: StateMachine> Replica<M> {
                 ctx,
                 leader,
                 view,
-                state.commit(),
+                committed.min(start.last_op).max(state.commit()),
                 start.last_op,
                 recovery.previous_fetch.take(),
             ));

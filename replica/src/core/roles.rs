@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaSet, View};
 
+use super::log::LogEntry;
 use super::normal::{Follower, Leader};
 use super::pipeline::Pipeline;
 use super::plant::PlantedBug;
@@ -228,8 +229,7 @@ impl<M: StateMachine> Replica<M> {
         if self.ctx.planted(PlantedBug::P6) {
             self.state.save_views(&mut self.ctx);
         }
-        self.ctx.push(install);
-        self.on_log_stored();
+        self.store_installed_log(install);
         if !is_saved {
             self.state.save_views(&mut self.ctx);
         }
@@ -247,9 +247,9 @@ impl<M: StateMachine> Replica<M> {
             Some(_) => Ok(()),
             None => {
                 let mut new = entries.iter().map(|entry| &entry.payload);
-                if let Some(lost) =
-                    self.state.log().entries_from(keep.next()).find(|old| new.next() != Some(&old.payload))
-                {
+                let is_replaced =
+                    |old: &&LogEntry| new.next() != self.ctx.load(old).map(|old| old.payload).as_ref();
+                if let Some(lost) = self.state.log().entries_from(keep.next()).find(is_replaced) {
                     // Report the first op that is truncated.
                     self.ctx.report(ReplicaEvent::GivesUp { first: lost.first });
                 }
@@ -286,6 +286,16 @@ impl<M: StateMachine> Replica<M> {
     /// Streams incoming snapshots to a storage, so that [`Action::InstallLog`] need not carry their bytes.
     pub(crate) fn set_snapshot_staging(&mut self, staging: Staging) {
         self.restorer.staging = staging;
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn stored_batches(&self) -> super::stored_batches::StoredBatches {
+        self.ctx.stored_batches.clone()
+    }
+
+    /// Lets the storage close the files of the batches that have left the log.
+    pub(crate) fn release_stored_batches(&mut self) {
+        self.ctx.stored_batches.release_before(self.state.log().first_op());
     }
 
     /// Like [`Self::restore`] for a fetched snapshot. Returns what the storage has to install, or `None` if the snapshot is unusable.

@@ -14,6 +14,7 @@ use super::plant::PlantedBug;
 use super::read::LeaseGrant;
 use super::service::Service;
 use super::snapshot::SnapshotError;
+use super::stored_batches::StoredBatches;
 use super::transfer::Restorer;
 use super::{
     Action, Context, NEVER, Peers, Replica, ReplicaConfig, ReplicaConfigError, ReplicaEvent, Role, State,
@@ -99,18 +100,19 @@ impl<M: StateMachine> Replica<M> {
         stored: StoredState,
         factory: Factory<M>,
     ) -> Result<Self, StartError> {
-        Self::start_loaded(now, config, stored, factory, None)
+        Self::start_loaded(now, config, stored, factory, None, StoredBatches::default())
     }
 
     /// Like [`Self::start_with`], but takes an already decoded state and its last op in `loaded`. That state
     /// comes from the stored snapshot or, with [`StoredState::Nothing`], from the backup that a new group
-    /// starts from (D14).
+    /// starts from (D14). `batches` reads the payloads that the storage has left on disk, which a lone voter applies at once.
     pub(crate) fn start_loaded(
         now: u64,
         config: ReplicaConfig,
         stored: StoredState,
         factory: Factory<M>,
         loaded: Option<(Service<M>, OpNumber)>,
+        batches: StoredBatches,
     ) -> Result<Self, StartError> {
         config.validate()?;
         // Planted bug A17: a restarted process starts at op 0, as if it were new.
@@ -132,6 +134,7 @@ impl<M: StateMachine> Replica<M> {
             }),
         );
         let mut ctx = Context::new(now, config);
+        ctx.stored_batches = batches;
         let machine = factory.make();
         let restorer = Restorer::new(factory, &machine);
         let service = Service::of(machine, ctx.config.client_sessions_max);
@@ -157,6 +160,8 @@ impl<M: StateMachine> Replica<M> {
             grant: Default::default(),
             donor: Default::default(),
             snapshot_trigger: Default::default(),
+            space: Default::default(),
+            slow_disk_handovers: 0,
             quota: Default::default(),
             latencies: Default::default(),
 

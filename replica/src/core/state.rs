@@ -381,6 +381,19 @@ impl State {
         next.map_or(self.applied, |batch| OpNumber(batch.first.0 - 1))
     }
 
+    /// Returns the last op that is known to be committed, if the log ends at `log`. After a restart, only the
+    /// commit history knows more than the snapshot.
+    pub fn known_commit(&self, log: Position) -> OpNumber {
+        let timeline = &self.meta.timeline;
+        if timeline.start.view < log.view && log.view < timeline.view {
+            // A recovery has given up the view of this log.
+            return self.commit;
+        }
+        let known = self.history.committed_in(log);
+        let whole_batches = self.log.get(known.next()).map_or(known, |batch| OpNumber(batch.first.0 - 1));
+        whole_batches.max(self.commit)
+    }
+
     pub fn applied(&self) -> OpNumber {
         self.applied
     }

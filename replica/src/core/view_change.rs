@@ -101,7 +101,7 @@ fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
 
 /// Returns the last local op that is certainly part of the new view's log, which comes from view
 /// `start.origin`. Logs from the same view agree with each other, because they are prefixes of one leader's
-/// log. A log from any other view is known to agree only up to its commit number.
+/// log. A log from any other view is known to agree only as far as it is committed.
 fn common_prefix(ctx: &Context, state: &State, start: ViewStart) -> OpNumber {
     let limit = match state.last_normal_view() {
         // Planted bug B2: state transfer keeps an uncommitted tail and acknowledges it in a later view.
@@ -114,7 +114,7 @@ fn common_prefix(ctx: &Context, state: &State, start: ViewStart) -> OpNumber {
         // The replica was in this view before a restart, and the leader's message may be old.
         view if view == state.view() => state.last_op(),
         view if view == start.origin => start.length,
-        _ => state.commit(),
+        view => state.known_commit(Position { view, op: state.last_op() }).min(start.length),
     };
     limit.min(state.last_op()).max(state.commit())
 }

@@ -28,6 +28,7 @@ pub(super) mod standby;
 mod status;
 mod tasks;
 mod timer;
+pub(crate) mod volume;
 pub(super) mod watch;
 mod work;
 
@@ -102,9 +103,10 @@ pub struct Driver<M> {
     bugs: PlantedBugs,
     peers: ReplicaSet,
     addresses: Addresses,
-    /// Like `memory`, it exists only in a node.
+    /// Like `memory` and `volume`, it exists only in a node.
     reachability: Option<Box<Reachability>>,
     memory: Option<MemoryWatch>,
+    volume: Option<Box<volume::VolumeWatch>>,
     remote_transfer: Option<RemoteTransfer>,
     pacer: SnapshotPacer,
     sleep: SleepPlanner,
@@ -155,6 +157,7 @@ impl<M: StateMachine> Driver<M> {
             addresses: Addresses::new(endpoint.members().to_vec()),
             reachability: None,
             memory: None,
+            volume: None,
             remote_transfer: None,
             pacer: SnapshotPacer::default(),
             endpoint,
@@ -254,6 +257,7 @@ impl<M: StateMachine> Driver<M> {
         self.poll_beacons()?;
         self.poll_admissions();
         self.poll_memory();
+        self.poll_volume();
         self.poll_path_mtu()?;
         self.pacer.poll(&mut self.endpoint, &mut self.replica, &mut self.inbox.events);
         Ok(Some(events))

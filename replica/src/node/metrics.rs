@@ -45,6 +45,15 @@ pub(super) struct Details {
     pub acks: Option<AckStatus>,
     /// Why the group cannot rely on this member, although it may be in contact with its leader.
     pub unready_reason: Option<String>,
+    /// `None` without a data directory.
+    pub volume: Option<VolumeDetails>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct VolumeDetails {
+    pub is_writable: bool,
+    pub is_low: bool,
+    pub report: crate::storage::VolumeReport,
 }
 
 #[derive(Debug, Default)]

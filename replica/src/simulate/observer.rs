@@ -6,6 +6,7 @@ use electrode::types::{OpNumber, View};
 
 use super::check::{Violation, times};
 use super::machine::Process;
+use super::volume::loaded_log;
 use super::world::{Shared, World, lock};
 use crate::core::{Action, GateRole, ReplicaEvent, Warning};
 use crate::node::driver::Observer;
@@ -111,8 +112,12 @@ impl World {
         let is_old_cluster = machine.restart.is_old_cluster();
         let is_restored = std::mem::take(&mut machine.is_restored) || is_old_cluster;
         let snapshot = opened.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
-        let checked =
-            self.checker.on_start(node, &machine.volume.confirmed, (snapshot, &opened.log), is_restored);
+        let checked = self.checker.on_start(
+            node,
+            &machine.volume.confirmed,
+            (snapshot, &loaded_log(opened)),
+            is_restored,
+        );
         if !is_old_cluster {
             self.report(checked);
         }

@@ -368,7 +368,11 @@ impl World {
         trace!(self, "r{node} stops: {error}");
         self.nodes[node].volume.has_failed_write = true;
         if self.profile.has_operator {
-            self.nodes[node].output.error = Some(error.to_string());
+            let message = error.to_string();
+            if message.contains("own log cannot be read") && !message.contains("is damaged at byte") {
+                self.report(Err(Violation::new("C27", node, message.clone())));
+            }
+            self.nodes[node].output.error = Some(message);
         } else if let Some(kind) = violation {
             self.report(Err(Violation::new(kind, node, error.to_string())));
         }

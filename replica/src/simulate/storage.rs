@@ -12,6 +12,7 @@ use super::machine::Background;
 use super::volume::Confirmed;
 use super::world::{Shared, SimEvent, World, lock};
 use crate::core::snapshot::{Snapshot, Staging};
+use crate::core::stored_batches::StoredBatches;
 use crate::core::{ReplicaMeta, log::LogEntry};
 use crate::storage::files::Fault;
 use crate::storage::{Durability, HistoryRecord, Progress, Storage, StorageError, SyncPolicy, SyncStatus};
@@ -219,6 +220,10 @@ impl Storage for WatchedStorage {
         self.inner.open_snapshot()
     }
 
+    fn stored_batches(&self) -> StoredBatches {
+        self.inner.stored_batches()
+    }
+
     fn snapshot_staging(&self) -> Staging {
         if self.stages_snapshots { self.inner.snapshot_staging() } else { Staging::default() }
     }
@@ -239,6 +244,10 @@ impl Storage for WatchedStorage {
 
     fn snapshot_failure(&mut self) -> Option<String> {
         self.inner.snapshot_failure()
+    }
+
+    fn set_space_low(&mut self, is_low: bool) {
+        self.inner.set_space_low(is_low);
     }
 
     fn is_snapshot_premature(&self) -> bool {

@@ -59,6 +59,12 @@ pub(super) struct Volume {
     pub known_committed: Vec<u64>,
 }
 
+/// Returns the log of a storage that has just been opened, with all its payloads.
+pub(super) fn loaded_log(opened: &Opened) -> Vec<LogEntry> {
+    let mut batches = opened.storage.stored_batches();
+    opened.log.iter().map(|entry| batches.load(entry).expect("it was just verified").into_owned()).collect()
+}
+
 /// The pinned log of a host that has none.
 pub(super) struct NoPinnedLog;
 
@@ -90,7 +96,9 @@ impl Volume {
     /// Opens the directory for the simulator's own use.
     pub(super) fn open(files: &SimFiles, settings: storage::Settings) -> Result<Opened, StorageError> {
         let entropy = Entropy { unix_ms: 10, random: 0 };
-        Ok(settings.open_simulated(Arc::new(files.clone()), &NoPinnedLog, entropy, PlantedBugs::NONE)?.0)
+        let (opened, _) =
+            settings.open_simulated(Arc::new(files.clone()), &NoPinnedLog, entropy, PlantedBugs::NONE)?;
+        Ok(Opened { log: loaded_log(&opened), ..opened })
     }
 
     /// Returns a volume from an earlier bootstrap of the same group, with a different cluster ID, log and storage IDs.

@@ -3,7 +3,7 @@
 use super::StorageError;
 use super::files::{Files, UNFINISHED, write_atomic};
 
-const FILE: &str = "spare";
+pub(super) const FILE: &str = "spare";
 const BYTES: usize = 64 << 10;
 
 /// Creates the ballast file. Errors are ignored, because a later call tries again.

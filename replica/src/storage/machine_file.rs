@@ -16,9 +16,9 @@ use crate::machine::StateMachine;
 use crate::machine_id;
 use crate::wire::batch;
 
-const FILE: &str = "machine.json";
+pub(super) const FILE: &str = "machine.json";
 /// The number of commands that are sampled to decide whether a log belongs to a state machine.
-const SAMPLE_COMMANDS: usize = 1000;
+pub(crate) const SAMPLE_COMMANDS: usize = 1000;
 
 /// The contents of `machine.json`. It has no checksum, so that an operator can correct the name.
 #[derive(Serialize, Deserialize)]

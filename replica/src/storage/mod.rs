@@ -21,7 +21,9 @@ mod memory;
 mod meta_file;
 mod process;
 mod reader;
+mod restoring;
 mod state_file;
+mod volume;
 
 use std::io::{Read, Take};
 use std::mem::take;
@@ -47,10 +49,13 @@ pub use process::{KernelLog, open as open_with_kernel_log};
 pub(crate) use reader::read_files;
 pub(crate) use reader::read_start_state;
 pub use reader::{Contents, read};
+pub(crate) use restoring::RestoringFiles;
 pub use state_file::FILE as STATE_FILE;
+pub use volume::VolumeReport;
 
 use crate::core::log::LogEntry;
 use crate::core::snapshot::{Snapshot, Staging};
+use crate::core::stored_batches::StoredBatches;
 use crate::core::{LogState, ReplicaConfig, ReplicaMeta, StoredState};
 use disk::{FoundLog, Options, Owner};
 use files::{Files, RealFiles};
@@ -142,6 +147,14 @@ pub trait Storage: Send {
     fn open_snapshot(&mut self) -> Result<Option<Take<Box<dyn Read>>>, StorageError> {
         Ok(None)
     }
+
+    /// Returns the reader for the batches in [`Opened::log`] whose payloads were left on disk. Only a node's storage leaves any.
+    fn stored_batches(&self) -> StoredBatches {
+        StoredBatches::default()
+    }
+
+    /// Tells the storage whether its volume is so full that it should keep no files for reuse.
+    fn set_space_low(&mut self, _is_low: bool) {}
 
     /// Returns the staging area that stores incoming snapshots as they arrive. By default, they are collected
     /// in memory for [`Storage::install`].
@@ -287,10 +300,10 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// With these options, the storage only verifies the snapshot. Its bytes come from
-    /// [`Storage::open_snapshot`], not from [`Opened::snapshot`].
+    /// With these options, the storage only verifies the snapshot and the full segments. Their bytes come
+    /// from [`Storage::open_snapshot`] and [`Storage::stored_batches`].
     fn options(self) -> Options {
-        let options = Options { streams_snapshot: true, ..Options::new(self.mode) };
+        let options = Options { leaves_data_on_disk: true, ..Options::new(self.mode) };
         match self.mode {
             Durability::Process => {
                 Options { loss_window: self.loss_window, acks_after_sync: self.acks_after_sync, ..options }
@@ -340,7 +353,7 @@ pub type Salvaged = (Option<(OpNumber, Bytes)>, Vec<LogEntry>);
 /// Reads a damaged log up to the damage, and changes nothing. Acknowledged ops may be missing.
 pub fn salvage(dir: &Path, id: ReplicaId, config_hash: u64) -> Result<Salvaged, StorageError> {
     let (files, owner) = (RealFiles::open_read_only(dir)?, Owner { id, config_hash });
-    let found = FoundLog::read(&files, owner, 0, true)?;
+    let found = FoundLog::read(&files, owner, 0, true, false)?;
     let is_damaged = found.state == LogState::Incomplete;
     match found.into_log(&files, owner)? {
         (None, log) if log.is_empty() && is_damaged => Err(StorageError::NoLog { path: dir.to_owned() }),

@@ -23,8 +23,8 @@ use super::state_file::StateFile;
 use super::{Durability, IfEmpty, Opened, StorageError, SyncPolicy, checked, meta_file};
 use crate::core::log::LogEntry;
 
-const FILE: &str = "process.json";
-const MOUNT_FILE: &str = "mount.json";
+pub(super) const FILE: &str = "process.json";
+pub(super) const MOUNT_FILE: &str = "mount.json";
 const SCHEMA: u32 = 1;
 
 /// The mount on which the log was written.

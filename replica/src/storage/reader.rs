@@ -55,8 +55,13 @@ pub(crate) fn read_files(
         warn_if_damaged(StateFile::find(files, mode, id, config_hash, IfEmpty::Wrong), &mut warnings)?
             .flatten();
     let state = state.as_ref().map(StateFile::persisted);
-    let mut found =
-        FoundLog::read(files, Owner { id, config_hash }, state.map_or(0, |state| state.incarnation), true)?;
+    let mut found = FoundLog::read(
+        files,
+        Owner { id, config_hash },
+        state.map_or(0, |state| state.incarnation),
+        true,
+        false,
+    )?;
     warnings.append(&mut found.warnings);
     let is_intact = found.state == LogState::Intact;
     let (snapshot, mut log) = found.into_log(files, Owner { id, config_hash })?;

@@ -85,10 +85,19 @@ impl History {
 
     /// Returns the last op of a log that is known to be committed.
     pub fn committed_in(&self, log: Position) -> OpNumber {
-        let ancestor = self.views.iter().rfold(self.committed, |end, start| {
-            if end.view > log.view && start.view == end.view { start.origin } else { end }
-        });
-        if ancestor.view <= log.view { ancestor.op.min(log.op) } else { OpNumber(0) }
+        if log.view >= self.committed.view {
+            return self.committed.op.min(log.op);
+        }
+        // The log may be on a branch that a later view has abandoned. Follow both back to the view that they share.
+        let mut ends = [self.committed, log];
+        for start in self.views.iter().rev() {
+            ends.sort();
+            let [earlier, later] = &mut ends;
+            if later.view > earlier.view && later.view == start.view {
+                *later = Position { view: start.origin.view, op: start.origin.op.min(later.op) };
+            }
+        }
+        if ends[0].view == ends[1].view { ends[0].op.min(ends[1].op) } else { OpNumber(0) }
     }
 
     /// Discards the commits and view starts after `end`.

@@ -337,6 +337,11 @@ pub enum PeerMessage {
         /// The end of the wanted bytes.
         end: u64,
     },
+    /// The sender's volume is nearly full (D28). It is repeated while that lasts.
+    Room {
+        /// How many bytes of commands it can still store.
+        bytes: u64,
+    },
 }
 
 /// The digest of a member's whole state after one op.

@@ -1,5 +1,7 @@
 //! The `check` command: validates a cluster.toml against this host, without starting or sending anything.
 
+pub(crate) mod volume;
+
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::MetadataExt;

@@ -44,7 +44,7 @@ pub(super) fn status(
     let (deadline, mut check) =
         (Instant::now() + timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT), StopCheck::default());
     let mut display = None;
-    let (config, members, statuses, acks, blocker) = loop {
+    let (config, members, statuses, acks, volume_faults, blocker) = loop {
         let (config, members, mut client) = locate()?;
         if wait.is_some() && display.is_none() {
             display = Some(CatchUpDisplay::start(Group::with_key_of(&config)?));
@@ -66,7 +66,7 @@ pub(super) fn status(
                     .any(|(status, member)| status.is_some() && member.protocol_version.is_none());
             let fresh = is_stale.then(&mut locate).and_then(Result::ok).map(|(_, fresh, _)| fresh);
             let members = fresh.filter(|fresh| fresh.len() == members.len()).unwrap_or(members);
-            break (config, members, statuses, client.last_acks(), blocker);
+            break (config, members, statuses, client.last_acks(), client.last_volume_faults(), blocker);
         }
     };
     drop(display);
@@ -75,6 +75,7 @@ pub(super) fn status(
             Some(MemberStatus {
                 status: status.as_ref()?,
                 acks: acks[id],
+                volume: volume_faults[id].as_deref(),
                 protocol_version: members.get(id).and_then(|member| member.protocol_version),
             })
         });
@@ -83,7 +84,7 @@ pub(super) fn status(
             serde_json::to_string(&versioned.collect::<Vec<_>>()).expect("numbers and strings serialise")
         );
     } else {
-        print(&statuses, &acks, &config, &members);
+        print(&statuses, &acks, &volume_faults, &config, &members);
     }
     if let Some(blocker) = &blocker {
         eprintln!("error: it is not safe to stop a replica now: {blocker}");
@@ -107,12 +108,15 @@ struct MemberStatus<'a> {
     status: &'a NodeStatus,
     #[serde(flatten)]
     acks: Option<AckStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    volume: Option<&'a str>,
     protocol_version: Option<u8>,
 }
 
 fn print(
     statuses: &[Option<NodeStatus>],
     acks: &[Option<AckStatus>],
+    volume_faults: &[Option<String>],
     config: &ClusterConfig,
     members: &[Member],
 ) {
@@ -126,7 +130,7 @@ fn print(
         };
         println!(
             "replica {id} {address}: {:?}{} in view {}{}{}, last op {}, committed {}, applied {}, {} keys in {}, digest {}, backend {} \
-             {}{}{}{}{}",
+             {}{}{}{}{}{}",
             replica.role,
             if replica.observes { " (learner)" } else { "" },
             replica.view,
@@ -158,6 +162,7 @@ fn print(
                 .and_then(|member| member.protocol_version)
                 .map_or_else(String::new, |version| format!(", protocol version {version}")),
             acks[id].map_or_else(String::new, format_acks),
+            volume_faults[id].as_ref().map_or_else(String::new, |fault| format!(", {fault}")),
         );
     }
     // The summary goes to stderr, because scripts expect one line per replica on stdout.

@@ -30,7 +30,11 @@ impl Host {
         fs::create_dir_all(dir.join("disk")).unwrap();
         fs::create_dir(dir.join("bpf")).unwrap();
         File::create(dir.join("image")).unwrap().set_len(1 << 30).unwrap();
-        succeed(Command::new("mkfs.ext4").args(["-q", "-E", "lazy_journal_init=1"]).arg(dir.join("image")));
+        succeed(
+            Command::new("mkfs.ext4")
+                .args(["-q", "-E", "lazy_journal_init=1", "-m", "0"])
+                .arg(dir.join("image")),
+        );
         let host = Self { dir };
         host.boot();
         host
@@ -89,6 +93,36 @@ impl Host {
         self.mount();
     }
 
+    /// Moves the image into a pool that allocates free blocks only when they are written. No replica may be running.
+    pub fn move_to_thin_pool(&self) {
+        let (image, pool) = (self.dir.join("image"), self.dir.join("pool"));
+        succeed(Command::new("umount").arg(self.disk()));
+        fs::create_dir(&pool).unwrap();
+        succeed(Command::new("mount").args(["-t", "tmpfs", "-o", "size=2g", "pool"]).arg(&pool));
+        succeed(Command::new("cp").arg("--sparse=never").args([&image, &pool]));
+        fs::remove_file(&image).and_then(|()| std::os::unix::fs::symlink(pool.join("image"), image)).unwrap();
+        self.mount();
+        succeed(Command::new("fstrim").arg(self.disk()));
+    }
+
+    /// Runs `action` while the thin pool is full, so that only writes to allocated blocks succeed.
+    pub fn with_full_pool(&self, action: impl FnOnce()) {
+        let pool = self.dir.join("pool");
+        let resize =
+            |bytes: u64| succeed(Command::new("mount").arg(format!("-oremount,size={bytes}")).arg(&pool));
+        resize(fs::metadata(pool.join("image")).unwrap().blocks() * 512);
+        action();
+        resize(2 << 30);
+    }
+
+    /// Fills the volume with a file until only `bytes` are free, also for root.
+    pub fn leave_free(&self, bytes: u64) {
+        let stat = rustix::fs::statvfs(self.disk()).unwrap();
+        let (filler, length) =
+            (File::create(self.disk().join("filler")).unwrap(), stat.f_bavail * stat.f_frsize - bytes);
+        rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
+    }
+
     pub fn remount(&self, option: &str) {
         succeed(Command::new("mount").args(["-o", &format!("remount,bind,{option}")]).arg(self.disk()));
     }
@@ -111,6 +145,9 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("--lazy").args([self.disk(), self.dir.join("bpf")]).status();
+        let _ = Command::new("umount")
+            .args(["--lazy", "--quiet"])
+            .args(["disk", "bpf", "pool"].map(|name| self.dir.join(name)))
+            .output();
     }
 }

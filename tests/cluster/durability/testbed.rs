@@ -107,6 +107,10 @@ impl Testbed {
         });
     }
 
+    pub fn config(&self) -> &ClusterConfig {
+        &self.config
+    }
+
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.config.replicas
     }

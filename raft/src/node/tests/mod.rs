@@ -238,11 +238,9 @@ impl Group {
     /// Simulates a host reboot by changing the boot ID that a stopped member has recorded.
     fn reboot(&self, id: u64) {
         let path = self.config(id).dir.join("transport.toml");
-        std::fs::write(
-            &path,
-            std::fs::read_to_string(&path).unwrap().replace("boot_id = \"", "boot_id = \"x"),
-        )
-        .unwrap();
+        let text = std::fs::read_to_string(&path).unwrap();
+        let (_checksum, state) = text.split_once('\n').unwrap();
+        std::fs::write(path, state.replace("boot_id = \"", "boot_id = \"x")).unwrap();
     }
 
     /// Steps these members until the condition holds. Leaders send heartbeats, and no election timer runs.

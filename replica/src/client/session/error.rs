@@ -28,10 +28,10 @@ pub enum RequestError {
         "a later request of the same session superseded this one, which may or may not have been applied"
     )]
     Superseded,
-    /// The state is as large as a member can hold, and the write could make it larger.
+    /// The state is as large as a member can hold, or no quorum has room on its volumes, and the write could make it larger.
     #[error(
-        "the group's memory is full and nothing was applied: delete data, or raise state_bytes_max or the \
-         memory of the members"
+        "the group's memory is full, or its volumes are, and nothing was applied: delete data, or raise \
+         state_bytes_max, the memory or the disk space of the members"
     )]
     Full,
     /// The leader rejected the command as malformed.

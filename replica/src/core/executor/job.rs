@@ -16,6 +16,7 @@ use crate::core::log::LogEntry;
 use crate::core::service::Service;
 use crate::core::sessions::Caller;
 use crate::core::snapshot::Snapshot;
+use crate::core::stored_batches::StoredBatches;
 use crate::digest::HashChain;
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{StateMachine, catch_app_panic, expiry_ms};
@@ -105,6 +106,7 @@ pub struct Job<M> {
     pub(super) commit: OpNumber,
     /// The batches to apply. The first contains the op after `applied`.
     pub(super) batches: VecDeque<LogEntry>,
+    pub(super) stored_batches: StoredBatches,
     pub(super) reads: VecDeque<Read>,
     pub(super) snapshots: Vec<SnapshotRequest>,
     /// An old state that a snapshot has replaced. The job drops it, because freeing a large state is slow.
@@ -120,7 +122,7 @@ pub struct Job<M> {
 }
 
 impl<M: StateMachine> Job<M> {
-    pub(super) fn new(service: Service<M>) -> Self {
+    pub(super) fn new(service: Service<M>, stored_batches: StoredBatches) -> Self {
         Self {
             service,
             applied: OpNumber(0),
@@ -128,6 +130,7 @@ impl<M: StateMachine> Job<M> {
             results: Results::default(),
             commit: OpNumber(0),
             batches: VecDeque::new(),
+            stored_batches,
             reads: VecDeque::new(),
             snapshots: Vec::new(),
             retired: None,
@@ -230,6 +233,7 @@ impl<M: StateMachine> Job<M> {
         batch: &LogEntry,
         may_continue: &mut impl FnMut() -> bool,
     ) -> Result<(), Fatal> {
+        let batch = self.stored_batches.load(batch)?;
         let LogEntry { view, first, last, .. } = *batch;
         let malformed = |flaw| Fatal::MalformedBatch { view, first, last, flaw };
         let (time_ms, entries) = batch::open(&batch.payload).map_err(|error| malformed(error.into()))?;

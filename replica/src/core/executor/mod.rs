@@ -73,7 +73,7 @@ impl<M: StateMachine> Executor<M> {
         ctx.external_jobs |= is_on_disk;
         // Planted bug J3: a state machine on disk applies ops that its member has not stored.
         let waits_for_storage = is_on_disk && !ctx.planted(PlantedBug::J3);
-        let job = Box::new(Job::new(service));
+        let job = Box::new(Job::new(service, ctx.stored_batches.clone()));
         let (summary, snapshots, replacement) = Default::default();
         Self {
             call: job.call.clone(),

@@ -25,12 +25,14 @@ impl<M: StateMachine> Replica<M> {
         {
             self.review_vote(Report::Recovery(timeline));
         }
-        let time_ms = |op| {
-            let batch = self.state.log().get(op).and_then(|entry| batch::open(&entry.payload).ok());
-            batch.map_or(self.executor.clock_ms(), |(time_ms, _)| time_ms)
-        };
         let committed =
             self.state.history().committed_in(self.log_report().position()).max(self.state.commit());
+        let [last_op_time_ms, committed_time_ms] = [self.state.last_op(), committed].map(|op| {
+            let batch = self.state.log().get(op).and_then(|entry| self.ctx.load(entry));
+            batch
+                .and_then(|batch| Some(batch::open(&batch.payload).ok()?.0))
+                .unwrap_or(self.executor.clock_ms())
+        });
         RecoveryStatus {
             nonce: request.nonce,
             authorized,
@@ -38,8 +40,8 @@ impl<M: StateMachine> Replica<M> {
             was_rolled_back: self.state.meta().recovery_view(View(0)) > View(0),
             lacks_members: self.exchange.has_unlisted_members(&self.ctx),
             commit: self.state.commit(),
-            last_op_time_ms: time_ms(self.state.last_op()),
-            committed_time_ms: time_ms(committed),
+            last_op_time_ms,
+            committed_time_ms,
             removed: self.addresses().removed_by(self.state.last_op()).mask(),
             identity: self.identity(),
         }

@@ -178,10 +178,10 @@ impl<M: StateMachine> Replica<M> {
         false
     }
 
-    /// Returns whether the state has room for the write. If not, sends the client a rejection.
+    /// Returns whether the state and the volumes have room for the write. If not, sends the client a rejection.
     fn is_within_quota(&mut self, caller: Caller, command: &[u8]) -> bool {
         let (max, member) = self.peers.state_bytes_max(self.state.voters().voters());
-        let service = self.executor.idle_service();
+        let (service, has_space) = (self.executor.idle_service(), self.quorum_has_room(command));
         let (machine, log) = (service.machine(), self.state.log());
         let (state_bytes, max) = machine.stats().bytes.map_or((0, UNBOUNDED), |bytes| (bytes, max));
         let queued = self.pipeline.queued_bytes() + self.sessions.fragment_bytes() + service.partial_bytes();
@@ -194,7 +194,7 @@ impl<M: StateMachine> Replica<M> {
         let decide = || {
             let surely_fits = fits(log.payload_bytes());
             let unapplied = if surely_fits { 0 } else { scan() };
-            (unapplied, surely_fits || fits(unapplied) || !machine.grows(command))
+            (unapplied, has_space && (surely_fits || fits(unapplied)) || !machine.grows(command))
         };
         let Some((unapplied, is_allowed)) = self.ctx.catch_panic(decide) else {
             self.reply_bad_request(caller);
@@ -210,6 +210,9 @@ impl<M: StateMachine> Replica<M> {
             return false;
         }
         self.quota.refused_writes += 1;
+        if !has_space {
+            self.warn_of_full_volumes();
+        }
         if needed(unapplied) > max && !std::mem::replace(&mut self.quota.is_reported, true) {
             self.ctx.warn(Warning::Full { state_bytes, max, member });
         }

@@ -5,6 +5,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::check_quorum::CheckQuorum;
 use super::divergence::{FingerprintBroadcaster, fingerprint};
+use super::slow_disk::SyncRace;
 use crate::core::log::LogEntry;
 use crate::core::peers::{Missing, resend};
 use crate::core::plant::PlantedBug;
@@ -31,7 +32,7 @@ pub struct Leader {
     /// The last op of the log when this replica became leader.
     inherited_op: OpNumber,
     /// The last op that has a quorum. It commits once the leader has stored it too (L4).
-    quorum_op: OpNumber,
+    pub(super) quorum_op: OpNumber,
     /// When a voter was last seen catching up. The leader does not count as stalled meanwhile, because its
     /// quorum may depend on that voter.
     catching_up_at: u64,
@@ -46,6 +47,7 @@ pub struct Leader {
     /// When to next check for expired state. It needs no timer of its own, because heartbeats wake the leader.
     reclaim_at: u64,
     fingerprints: FingerprintBroadcaster,
+    pub(super) sync_race: SyncRace,
 }
 
 impl Leader {
@@ -64,6 +66,7 @@ impl Leader {
             compact_at: NEVER,
             reclaim_at: ctx.now,
             fingerprints: FingerprintBroadcaster::default(),
+            sync_race: SyncRace::default(),
         }
     }
 
@@ -198,6 +201,7 @@ impl<M: StateMachine> Replica<M> {
         state.append(entry).expect("the batch is numbered to continue the log");
         self.pipeline.on_sent(ctx.now, last);
         self.reads.lease.on_sent(ctx.now, last);
+        leader.sync_race.on_sent(ctx.now, last);
         self.latencies.queued.record(ctx.now.saturating_sub(queued_at));
         leader.piggybacked_notices =
             leader.piggybacked_notices.saturating_add((leader.notice_at != NEVER).into());
@@ -245,6 +249,9 @@ impl<M: StateMachine> Replica<M> {
     /// preferably after every poll, because acks open the peer's congestion window.
     pub fn on_acked(&mut self, peer: ReplicaId, op: OpNumber) {
         let (now, last_op) = (self.ctx.now, self.state.last_op());
+        if self.ctx.config.durable && peer != self.ctx.config.me && self.state.voters().has(peer) {
+            self.leader.sync_race.on_acked(now, peer, op);
+        }
         if self.state.is_leader()
             && self.peers.on_acked(now, peer, op.min(last_op), last_op)
             && !self.peers[peer].activity.progress.was_sent(last_op)
@@ -357,7 +364,7 @@ impl<M: StateMachine> Replica<M> {
             && (load.is_hung || load.is_failing)
         {
             self.try_step_down();
-        } else {
+        } else if !self.leave_slow_disk() {
             self.state_check_tick();
         }
     }

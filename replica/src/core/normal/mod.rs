@@ -9,6 +9,8 @@ mod faults;
 mod follower;
 mod leader;
 mod requests;
+mod slow_disk;
+mod space;
 mod state_check;
 mod store;
 
@@ -17,5 +19,6 @@ pub use deferred::Deferred;
 pub use divergence::Divergence;
 pub use follower::Follower;
 pub use leader::Leader;
+pub use space::Space;
 pub use state_check::StateCheck;
 pub use store::SnapshotTrigger;

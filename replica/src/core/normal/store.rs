@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use electrode::types::OpNumber;
 
+use crate::core::plant::PlantedBug;
 use crate::core::snapshot::SnapshotStream;
 use crate::core::{Action, Replica, Role};
 use crate::machine::StateMachine;
@@ -28,22 +29,43 @@ impl<M: StateMachine> Replica<M> {
         }
         let entry = state.log().get(state.last_op()).expect("a batch was just appended").clone();
         trigger.bytes += entry.payload.len() as u64;
+        self.space.on_logged(entry.payload.len());
         ctx.push(Action::LogAppend(entry));
-        if trigger.bytes >= ctx.config.snapshot_bytes
-            && trigger.pending.is_none()
-            && self.donor.may_encode(ctx, state)
-        {
+        if trigger.bytes >= ctx.config.snapshot_bytes {
+            self.store_snapshot();
+        }
+    }
+
+    /// Starts a snapshot that replaces the stored log, unless that is empty or a snapshot is being written.
+    pub(crate) fn store_snapshot(&mut self) {
+        let Self { ctx, state, snapshot_trigger: trigger, .. } = self;
+        if trigger.bytes > 0 && trigger.pending.is_none() && self.donor.may_encode(ctx, state) {
             trigger.pending = Some((state.applied(), trigger.bytes));
+            state.compact(ctx.stored_batches.closed_end, 0);
             self.executor.request_snapshot(ctx, state, false);
         }
     }
 
-    /// Records that the whole log is in storage. Its size counts towards the next snapshot; otherwise
-    /// frequent restarts would let the log grow without bound.
+    /// Records that the whole log is in storage, and that storage holds nothing else after its snapshot.
     pub(in crate::core) fn on_log_stored(&mut self) {
         self.state.mark_log_stored();
         self.snapshot_trigger =
             SnapshotTrigger { bytes: self.state.log().payload_bytes() as u64, pending: None };
+    }
+
+    /// Stores a log that has replaced the previous one. Unless it starts with a snapshot, the stored log keeps its older
+    /// batches, which may have left memory long ago, so they still count towards the next snapshot (D26).
+    pub(in crate::core) fn store_installed_log(&mut self, install: Action) {
+        match &install {
+            // Planted bug O17: a view change restarts the count.
+            Action::InstallLog { snapshot: None, entries, .. } if !self.ctx.planted(PlantedBug::O17) => {
+                self.state.mark_log_stored();
+                self.snapshot_trigger.bytes +=
+                    entries.iter().map(|entry| entry.payload.len() as u64).sum::<u64>();
+            }
+            _ => self.on_log_stored(),
+        }
+        self.ctx.push(install);
     }
 
     /// Handles the completed sync of all ops up to `op`.
@@ -54,7 +76,10 @@ impl<M: StateMachine> Replica<M> {
             self.state.mark_durable(op);
             match self.state.role() {
                 Role::Follower => self.ctx.push(Action::Acknowledge { op }),
-                Role::Leader => self.commit_as_leader(),
+                Role::Leader => {
+                    self.leader.sync_race.on_synced(&self.ctx, op, self.leader.quorum_op);
+                    self.commit_as_leader();
+                }
                 _ => {}
             }
         }

@@ -287,7 +287,7 @@ pub enum Missing {
 }
 
 pub fn resend(ctx: &mut Context, state: &State, entry: &LogEntry, targets: ReplicaSet) {
-    let LogEntry { first, last, payload, .. } = entry.clone();
+    let Some(LogEntry { first, last, payload, .. }) = ctx.load(entry) else { return };
     ctx.push(Action::Resend { first, last, commit: state.announced_commit(ctx), payload, targets });
 }
 

@@ -33,8 +33,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(install) = self.adopt_fetched(fetched, log.view) else { return false };
         self.advance_view(self.state.view().max(log.view));
         self.state.set_last_normal_view(log.view);
-        self.ctx.push(install);
-        self.on_log_stored();
+        self.store_installed_log(install);
         true
     }
 

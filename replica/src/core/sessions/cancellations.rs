@@ -17,16 +17,18 @@ pub struct Cancellations(BTreeMap<(u64, u64), Option<Caller>>);
 impl Cancellations {
     /// Collects the unapplied cancellations in a new leader's log. The leader needs them because it admits
     /// writes before it has applied that log.
-    pub fn inherited(ctx: &Context, state: &State) -> Self {
+    pub fn inherited(ctx: &mut Context, state: &State) -> Self {
         // Planted bug W5: a new leader overlooks the cancellations that it has not applied.
         if !state.is_leader() || ctx.planted(PlantedBug::W5) {
             return Self::default();
         }
-        let batches = state.log().entries_from(state.applied().next());
-        let entries =
-            batches.filter_map(|batch| batch::open(&batch.payload).ok()).flat_map(|(_, entries)| entries);
-        let found = entries.filter_map(|entry| Cancellation::parse(&entry.ok()?));
-        Self(found.map(|cancellation| ((cancellation.client, cancellation.request), None)).collect())
+        let mut inherited = Self::default();
+        for batch in state.log().entries_from(state.applied().next()).map_while(|batch| ctx.load(batch)) {
+            let entries = batch::open(&batch.payload).into_iter().flat_map(|(_, entries)| entries);
+            let found = entries.filter_map(|entry| Cancellation::parse(&entry.ok()?));
+            inherited.0.extend(found.map(|cancellation| ((cancellation.client, cancellation.request), None)));
+        }
+        inherited
     }
 
     pub fn insert(&mut self, caller: Caller) {

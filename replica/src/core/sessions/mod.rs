@@ -56,7 +56,7 @@ pub struct Sessions {
 
 impl Sessions {
     /// Discards the session state after a role change.
-    pub fn reset(&mut self, ctx: &Context, state: &State) {
+    pub fn reset(&mut self, ctx: &mut Context, state: &State) {
         self.cancellations = Cancellations::inherited(ctx, state);
         (self.in_flight, self.conditional, self.reorder_buffer, self.reassembly, self.results) =
             Default::default();

@@ -120,8 +120,18 @@ pub(crate) fn copy_without_membership<R: Read>(
 ) -> io::Result<()> {
     let length =
         total_bytes - (voters.map_or(0, |_| size_of::<VotersRecord>()) + addresses.bytes().len()) as u64;
-    let mut checker = Checker::new(length);
-    ReadChunks::new(open(), length).drain(|chunk| checker.add(chunk))?;
+    let (mut checker, mut whole, mut unread) =
+        (Checker::new(length), Checker::new(total_bytes), length as usize);
+    ReadChunks::new(open(), total_bytes).drain(|chunk| {
+        let kept = &chunk[..unread.min(chunk.len())];
+        unread -= kept.len();
+        whole.add(chunk);
+        if !kept.is_empty() {
+            checker.add(kept);
+        }
+    })?;
+    // The new checksum must not cover bytes that have changed since the snapshot was verified (D25).
+    whole.finish().map_err(io::Error::other)?;
     let (mut reader, mut header) = (open(), Header::new_zeroed());
     reader.read_exact(header.as_mut_bytes())?;
     header.format = (header.format.get() & !(HAS_VOTERS | HAS_ADDRESSES)).into();

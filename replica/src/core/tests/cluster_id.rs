@@ -213,7 +213,15 @@ fn restored_member_rejects_leader_without_backup() {
             config.past.mark_restored();
             config.past.set_cluster_id(77);
             let loaded = Some((service::Service::new(8), op(9)));
-            Replica::start_loaded(0, config, StoredState::Nothing, Default::default(), loaded).unwrap()
+            Replica::start_loaded(
+                0,
+                config,
+                StoredState::Nothing,
+                Default::default(),
+                loaded,
+                Default::default(),
+            )
+            .unwrap()
         };
         let mut group = [Replica::new(0, config(0, 3)).unwrap(), restored(1), restored(2)];
         exchange(&mut group);

@@ -119,6 +119,16 @@ fn histories_conflict_if_a_view_started_twice_or_without_a_commit() {
 }
 
 #[test]
+fn log_of_an_abandoned_view_is_committed_only_up_to_the_branch() {
+    let start = |view, origin| StartedView { view: View(view), origin, id: 0 };
+    let views = vec![start(2, log_position(1, 69)), start(3, log_position(1, 70))];
+    let mut history = History { committed: log_position(3, 72), stable: op(0), views };
+    assert_eq!(history.committed_in(log_position(2, 71)), op(69));
+    history.views.remove(0);
+    assert_eq!(history.committed_in(log_position(2, 71)), op(0));
+}
+
+#[test]
 fn longest_history_fits_recovery_status() {
     let mut replica = start(1, ReplicaMeta::default(), 7, 1);
     (0..99).for_each(|view| {

@@ -223,12 +223,11 @@ impl Donor {
     /// Sends the batches that hold the ops after `after`, up to `upto` or the limit of one response.
     pub fn send_log(ctx: &mut Context, state: &State, to: ReplicaId, after: OpNumber, upto: OpNumber) {
         let mut ops = 0;
-        for LogEntry { view: ordered_in, first, last, payload } in
-            state.log().entries_from(after.next()).cloned()
-        {
-            if first > upto || ops >= ctx.config.repair_ops {
+        for entry in state.log().entries_from(after.next()) {
+            if entry.first > upto || ops >= ctx.config.repair_ops {
                 break;
             }
+            let Some(LogEntry { view: ordered_in, first, last, payload }) = ctx.load(entry) else { return };
             ops += last.0 - first.0 + 1;
             ctx.send(to, PeerMessage::NewState { view: state.view(), ordered_in, first, last, payload });
         }

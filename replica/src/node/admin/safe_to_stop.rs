@@ -56,6 +56,9 @@ pub enum NotSafe {
     /// The socket failed.
     #[error("cannot query the group: {0}")]
     Io(io::ErrorKind),
+    /// A needed voter cannot write its data directory, so it could not vote.
+    #[error("replica {0} cannot write its data directory")]
+    Unwritable(u8),
 }
 
 /// The state of a safe-to-stop check, which queries the members' statuses in rounds and compares successive rounds.
@@ -69,14 +72,15 @@ pub struct StopCheck {
     stalled: Vec<usize>,
 }
 
-/// The status fields about a member's paths to the others, as masks.
+/// The status fields about what a member needs for an election: its paths to the others, as masks, and its disk.
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
-struct Paths {
+struct Fitness {
     /// The members that it reaches. Releases before 0.1.3 do not report this.
     reached: Option<u32>,
     /// The voters that it does not reach, although its peers do.
     unreached: u32,
+    unwritable: bool,
 }
 
 /// The statuses collected in a round, and the reason if a stop is unsafe.
@@ -87,7 +91,7 @@ impl StopCheck {
     /// Confirming that a stop is safe takes at least two rounds.
     pub fn round(&mut self, client: &StatusClient, leaving: Option<usize>) -> io::Result<Round> {
         let (query, mut reports) = (self.progress.query(), BTreeMap::new());
-        let mut paths = BTreeMap::new();
+        let mut fitness = BTreeMap::new();
         let initial_voters = client.group.voters();
         // Wait only for the voters and the stopping member. Removed members stay in the configuration, and
         // may never respond again.
@@ -98,7 +102,7 @@ impl StopCheck {
         let statuses =
             client.statuses_with(RESPONSE_TIMEOUT, query.mark(random_id()), sufficient, |status, json| {
                 reports.insert(status.replica.id, ProgressReport::parse(json));
-                paths.insert(status.replica.id, serde_json::from_slice(json).unwrap_or_default());
+                fitness.insert(status.replica.id, serde_json::from_slice(json).unwrap_or_default());
             })?;
         let stalled = match leader(&statuses).and_then(|leader| Some((leader, reports.remove(&leader.id)??)))
         {
@@ -112,12 +116,18 @@ impl StopCheck {
             Some(leaving) if !voters.contains(&leaving) => None,
             _ => {
                 // Of two voters without a path between them, only one counts.
-                let cut = disconnected(&paths, &voters, leaving);
-                let excluded: Option<Vec<_>> = stalled
-                    .as_ref()
-                    .map(|stalled| stalled.iter().copied().chain(cut.keys().map(|id| id.index())).collect());
+                let cut = disconnected(&fitness, &voters, leaving);
+                let is_unwritable =
+                    |id: &ReplicaId| fitness.get(id).is_some_and(|it: &Fitness| it.unwritable);
+                let unfit = fitness
+                    .keys()
+                    .filter(|id| is_unwritable(id) || cut.contains_key(id))
+                    .map(|id| id.index());
+                let excluded: Option<Vec<_>> =
+                    stalled.as_ref().map(|stalled| stalled.iter().copied().chain(unfit).collect());
                 unsafe_reason(&statuses, &voters, self.committed, excluded.as_deref(), leaving).map(
                     |reason| match reason {
+                        NotSafe::Stalled(id) if is_unwritable(&ReplicaId(id)) => NotSafe::Unwritable(id),
                         NotSafe::Stalled(id) => {
                             cut.get(&ReplicaId(id)).map_or(reason, |other| NotSafe::Disconnected(id, other.0))
                         }
@@ -163,7 +173,7 @@ impl StopCheck {
 
 /// Returns voters without which the remaining ones all reach each other, each with a voter that it does not reach.
 fn disconnected(
-    paths: &BTreeMap<ReplicaId, Paths>,
+    fitness: &BTreeMap<ReplicaId, Fitness>,
     voters: &[usize],
     leaving: Option<usize>,
 ) -> BTreeMap<ReplicaId, ReplicaId> {
@@ -171,8 +181,8 @@ fn disconnected(
         voters.iter().filter(|id| Some(**id) != leaving).map(|id| ReplicaId(*id as u8)).collect();
     let mut excluded = BTreeMap::new();
     let reporting: ReplicaSet =
-        paths.iter().filter(|(_, paths)| paths.reached.is_some()).map(|(id, _)| *id).collect();
-    for (member, Paths { reached, unreached }) in paths {
+        fitness.iter().filter(|(_, fitness)| fitness.reached.is_some()).map(|(id, _)| *id).collect();
+    for (member, Fitness { reached, unreached, .. }) in fitness {
         // Peers report a member only after a while, so `unreached` can miss one that has just started.
         let unconfirmed = reached.map_or(0, |reached| reporting.without(*member).mask() & !reached);
         let others = ReplicaSet::from_mask(unreached | unconfirmed);
@@ -394,12 +404,12 @@ mod tests {
     #[test]
     fn one_of_two_disconnected_voters_counts() {
         let older = [(1, 0b100), (2, 0b010)]
-            .map(|(id, unreached)| (ReplicaId(id), Paths { reached: None, unreached }));
+            .map(|(id, unreached)| (ReplicaId(id), Fitness { reached: None, unreached, unwritable: false }));
         let newer = [(0, 0b110), (1, 0b001), (2, 0b001)]
-            .map(|(id, mask)| (ReplicaId(id), Paths { reached: Some(mask), unreached: 0 }));
-        for paths in [BTreeMap::from(older), BTreeMap::from(newer)] {
-            assert_eq!(disconnected(&paths, &[0, 1, 2], Some(0)), [(ReplicaId(1), ReplicaId(2))].into());
-            assert!(disconnected(&paths, &[0, 1, 2], Some(2)).is_empty(), "either of them may stop");
+            .map(|(id, mask)| (ReplicaId(id), Fitness { reached: Some(mask), ..Fitness::default() }));
+        for fitness in [BTreeMap::from(older), BTreeMap::from(newer)] {
+            assert_eq!(disconnected(&fitness, &[0, 1, 2], Some(0)), [(ReplicaId(1), ReplicaId(2))].into());
+            assert!(disconnected(&fitness, &[0, 1, 2], Some(2)).is_empty(), "either of them may stop");
         }
     }
 

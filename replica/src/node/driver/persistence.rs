@@ -22,6 +22,8 @@ const HISTORY_INTERVAL_NS: u64 = 10_000_000;
 const READ_PRIORITY_NS: u64 = 10_000_000;
 /// The storage's thread also does all writes after a job of the state machine that took longer than this.
 const QUICK_JOB_NS: u64 = 100_000;
+/// On a nearly full volume, a snapshot comes after this fraction of the usual log.
+const EARLY_SNAPSHOT_DIVISOR: u64 = 8;
 
 /// Receives the endpoint's events, and stores drained log entries. A storage error stops the replica.
 pub(super) struct EventSink<'a, M> {
@@ -66,6 +68,8 @@ pub(super) struct Persistence {
     /// The minimum number of log bytes between two snapshots. It is `None` if the snapshot interval is fixed,
     /// instead of growing with the state.
     snapshot_bytes_min: Option<u64>,
+    /// Whether the volume is so full that snapshots must come early, to free the space of the log.
+    pub needs_space: bool,
     /// The last op of the log that was stored at startup.
     replay_end: OpNumber,
     /// Whether the endpoint acknowledges on receipt. Otherwise the driver does, after the sync.
@@ -89,6 +93,7 @@ impl Persistence {
             history: HistoryRecord::default(),
             next_history_write_at: 0,
             snapshot_bytes_min: None,
+            needs_space: false,
             replay_end: OpNumber(0),
             acks_early,
             defers_short_write: false,
@@ -98,6 +103,14 @@ impl Persistence {
             pinned_log: None,
             state_dirs: None,
         }
+    }
+
+    pub fn is_replaying(&self, replica: &Replica<impl StateMachine>) -> bool {
+        replica.applied() < self.replay_end
+    }
+
+    pub fn has_state_on_disk(&self) -> bool {
+        self.state_dirs.is_some()
     }
 
     fn sync_progress(&self) -> Option<SyncStatus> {
@@ -137,8 +150,7 @@ impl Persistence {
             Err(StorageError::Io { what, path, source }) if !replica.config().durable => {
                 if !std::mem::replace(&mut self.has_warned, true) {
                     events.warn(&format!(
-                        "{what} {}: {source}. This replica keeps its state and waits until the write \
-                         succeeds: is the disk full?",
+                        "{what} {}: {source}. This replica keeps its state and waits until the write succeeds",
                         path.display()
                     ));
                 }
@@ -168,15 +180,19 @@ impl Persistence {
         self.update_snapshot_interval(replica);
     }
 
-    /// Suspends snapshots while the log is smaller than the last snapshot. The storage compares the sizes,
-    /// because the replica's own count restarts at each view change.
+    /// Suspends snapshots while the log is smaller than the last snapshot, unless the volume needs the space.
     ///
     /// They also wait for the replay after a restart. An earlier snapshot would replace little of the log, and
     /// would hold an old copy of the state in memory while the replay changes it at full speed.
     fn update_snapshot_interval(&mut self, replica: &mut Replica<impl StateMachine>) {
         let Some(min) = self.snapshot_bytes_min else { return };
-        let is_premature = replica.applied() < self.replay_end || self.storage.is_snapshot_premature();
-        let bytes = if is_premature { u64::MAX } else { min };
+        let is_premature =
+            self.is_replaying(replica) || !self.needs_space && self.storage.is_snapshot_premature();
+        let bytes = match is_premature {
+            true => u64::MAX,
+            false if self.needs_space => min / EARLY_SNAPSHOT_DIVISOR,
+            false => min,
+        };
         if bytes != replica.config().snapshot_bytes {
             replica.update_config(|config| config.snapshot_bytes = bytes);
         }
@@ -192,6 +208,7 @@ impl Persistence {
             let progress = self.storage.poll()?;
             replica.on_durable(now, progress.durable);
             replica.on_snapshot_stored(progress.snapshot);
+            replica.release_stored_batches();
             let status = self.storage.sync_status().inspect(|status| replica.on_sync_status(*status));
             let checkpoint = status.map_or(progress.snapshot, |status| status.snapshot);
             self.state_dirs.iter().for_each(|dirs| dirs.on_checkpoint_stored(checkpoint.0));

@@ -8,7 +8,8 @@ use crate::ambient;
 use crate::client::node_status::{AckStatus, Node, NodeStatus};
 use crate::core::stages::Stages;
 use crate::machine::StateMachine;
-use crate::node::metrics::{Details, Metrics};
+use crate::node::metrics::{Details, Metrics, VolumeDetails};
+use crate::storage::VolumeReport;
 use crate::util::lock;
 use crate::wire::progress::{ProgressQuery, ProgressReport};
 
@@ -26,6 +27,9 @@ impl<M: StateMachine> Driver<M> {
             if !self.unreached_voters().is_empty() {
                 report += &format!(",\"unreached\":{}", self.unreached_voters().mask());
             }
+            if self.volume_failure().is_some() {
+                report += ",\"unwritable\":true";
+            }
             let status = self.status()?;
             let encode = |fields: &str| {
                 let mut reply = status.clone().into_reply(nonce, bytes_max.saturating_sub(fields.len()))?;
@@ -33,9 +37,12 @@ impl<M: StateMachine> Driver<M> {
                 reply.splice(closing_brace..closing_brace, fields.bytes());
                 Some(reply)
             };
-            // A reply without the ack status is better than none.
-            let with_acks = self.ack_status().and_then(|acks| encode(&(acks.json_members() + &report)));
-            if let Some(reply) = with_acks.or_else(|| encode(&report)) {
+            let mut details = self.ack_status().map(|acks| acks.json_members()).unwrap_or_default();
+            if let Some(fault) = self.volume.as_ref().and_then(|watch| watch.faults.summary()) {
+                details += &format!(",\"volume\":{}", serde_json::Value::from(fault));
+            }
+            // A reply without the details is better than none.
+            if let Some(reply) = encode(&(details + &report)).or_else(|| encode(&report)) {
                 self.endpoint.send_message(from, &reply)?;
             }
         }
@@ -77,6 +84,9 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn unready_reason(&self) -> Option<String> {
+        if let failure @ Some(_) = self.volume_failure() {
+            return failure;
+        }
         if self.diagnostics.is_disk_stalled(self.persistence.storage.sync_status()) {
             return Some("the disk has stalled".into());
         }
@@ -113,8 +123,13 @@ impl<M: StateMachine> Driver<M> {
                     .map(|member| self.replica.is_unreachable(member) && is_reported(member))
                     .collect(),
             };
-            self.monitor
-                .publish(metrics, Details { acks: self.ack_status(), unready_reason: self.unready_reason() });
+            let volume = self.volume.as_ref().map(|watch| VolumeDetails {
+                is_writable: watch.faults.failure.is_none(),
+                is_low: watch.faults.is_low,
+                report: VolumeReport { volatile: watch.faults.volatile, ..watch.report.clone() },
+            });
+            let details = Details { acks: self.ack_status(), unready_reason: self.unready_reason(), volume };
+            self.monitor.publish(metrics, details);
         }
         Ok(())
     }

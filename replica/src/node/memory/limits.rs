@@ -73,10 +73,11 @@ fn read_bytes(file: &Path, field: &str) -> Option<u64> {
 /// Returns the limits of a cgroup and its ancestors. In a container, the path may exist only on the
 /// host, and the container's limit is at the root.
 fn cgroup_limits(root: &Path, controllers: &str, path: &str) -> Vec<Limit> {
-    let (mounts, file, field): (&[&str], _, _) = if controllers.is_empty() {
-        (&["sys/fs/cgroup", "sys/fs/cgroup/unified"], "memory.max", "anon")
+    let (mounts, files, field): (&[&str], &[&str], _) = if controllers.is_empty() {
+        // Beyond `memory.high`, the kernel throttles the process.
+        (&["sys/fs/cgroup", "sys/fs/cgroup/unified"], &["memory.max", "memory.high"], "anon")
     } else if controllers.split(',').any(|name| name == "memory") {
-        (&["sys/fs/cgroup/memory"], "memory.limit_in_bytes", "total_rss")
+        (&["sys/fs/cgroup/memory"], &["memory.limit_in_bytes"], "total_rss")
     } else {
         return Vec::new();
     };
@@ -84,7 +85,8 @@ fn cgroup_limits(root: &Path, controllers: &str, path: &str) -> Vec<Limit> {
     let directories = cgroups.flat_map(|group| mounts.iter().map(move |mount| root.join(mount).join(group)));
     let limit = |directory: PathBuf| {
         // An unlimited cgroup has "max", which does not parse.
-        let bytes = read_to_string(directory.join(file)).ok()?.trim().parse().ok()?;
+        let read = |file| read_to_string(directory.join(file)).ok()?.trim().parse().ok();
+        let bytes = files.iter().filter_map(read).min()?;
         Some(Limit { bytes, usage: (directory.join("memory.stat"), field) })
     };
     directories.filter_map(limit).collect()
@@ -129,6 +131,14 @@ mod tests {
         assert_eq!(v2("1073741824\n", "max\n", "max\n"), Some(GIB));
         assert_eq!(v2("max\n", "2147483648\n", "max\n"), Some(2 * GIB), "the parent's limit");
         assert_eq!(v2("99999999999\n", "max\n", "max\n"), Some(8 * GIB), "above physical memory");
+
+        let high = [
+            meminfo,
+            ("proc/self/cgroup", "0::/\n"),
+            ("sys/fs/cgroup/memory.max", "2147483648\n"),
+            ("sys/fs/cgroup/memory.high", "1073741824\n"),
+        ];
+        assert_eq!(limit_with(&high), Some(GIB));
 
         let v1 = ("proc/self/cgroup", "5:cpu,cpuacct:/x\n4:memory:/docker/1\n1:name=systemd:/\n0::/\n");
         let unlimited = ("sys/fs/cgroup/memory/docker/1/memory.limit_in_bytes", "9223372036854771712\n");

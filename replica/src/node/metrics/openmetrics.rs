@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::{Details, Metrics};
+use super::{Details, Metrics, VolumeDetails};
 use crate::client::node_status::{AckMode, AckStatus};
 use crate::core::MachineCall;
 use crate::core::reply_counters::Outcome;
@@ -110,6 +110,28 @@ impl Metrics {
                 "Age of the oldest write that waits for the background sync",
             )
             .seconds(unsynced_ms * 1_000_000);
+        }
+        if let Some(VolumeDetails { is_writable, is_low, report }) = &details.volume {
+            page.gauge(
+                "volume_writable",
+                "1 if the replica can write and sync its data directory",
+                *is_writable,
+            );
+            page.gauge(
+                "volume_persistent",
+                "0 if the log files are in memory or in a container's layer",
+                report.volatile.is_none(),
+            );
+            page.gauge(
+                "volume_space_low",
+                "1 if the volume may lack room for the log and the next snapshot",
+                *is_low,
+            );
+            if let Some(bytes) = report.free_bytes {
+                page.gauge("volume_free_bytes", "Free space on the volume of the data directory", bytes);
+            }
+            page.family("gauge", "volume_sync_seconds", "Duration of the last trial write and its sync")
+                .seconds(report.sync_time.as_nanos() as u64);
         }
         if let Some(Transfer { bytes, of_bytes: total_bytes }) = replica.transfer {
             page.gauge("transfer_bytes", "Bytes received in the current state transfer", bytes);

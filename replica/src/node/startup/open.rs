@@ -28,7 +28,7 @@ use crate::node::key_source::KeySource;
 use crate::node::memory;
 use crate::node::settings::apply_timing;
 use crate::storage::files::Files;
-use crate::storage::{self, IfEmpty, MemoryStorage, StorageError};
+use crate::storage::{self, IfEmpty, MemoryStorage, RestoringFiles, StorageError};
 
 /// Why a member cannot start.
 #[derive(thiserror::Error)]
@@ -186,7 +186,9 @@ impl OpenOptions {
         };
         // D4: the directory's lock proves that the previous process has exited, and so that its eBPF programs have stopped.
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
-        let files = self.data_dir.as_deref().map(|dir| self.environment.open_directory(dir)).transpose()?;
+        let open = |dir| self.environment.open_directory(dir).and_then(RestoringFiles::new);
+        let files =
+            self.data_dir.as_deref().map(open).transpose()?.map(|files| Arc::new(files) as Arc<dyn Files>);
         let mut stored = match &files {
             Some(files) => {
                 let settings = storage::Settings {
@@ -293,7 +295,11 @@ impl Opened {
 
         let mut machine = factory.make();
         if let Some(files) = files.as_ref().filter(|_| !stored.first_life) {
-            storage::machine_file::check(&**files, &machine, &stored.log)?;
+            let mut batches = stored.storage.stored_batches();
+            let sample = stored.log.iter().take(storage::machine_file::SAMPLE_COMMANDS);
+            let sample: Result<Vec<_>, _> =
+                sample.map(|entry| Ok(batches.load(entry)?.into_owned())).collect();
+            storage::machine_file::check(&**files, &machine, &sample.map_err(DriverError::Fatal)?)?;
         }
         let durable = group.durability != Durability::Memory;
         // If an earlier attempt already restored an on-disk machine, reuse its files instead of restoring the backup again.
@@ -324,8 +330,14 @@ impl Opened {
         // The snapshot is already decoded.
         stored.snapshot = None;
         let stored_state = stored.load_into(&mut config);
-        let mut replica =
-            crate::core::Replica::start_loaded(endpoint.now_ns(), config, stored_state, factory, loaded)?;
+        let mut replica = crate::core::Replica::start_loaded(
+            endpoint.now_ns(),
+            config,
+            stored_state,
+            factory,
+            loaded,
+            stored.storage.stored_batches(),
+        )?;
         if group.durability == Durability::Process {
             replica.require_version(crate::wire::info::Version::RECONFIGURATION);
             replica.configure_syncs(group.adaptive_sync, group.auto_recover);
@@ -334,11 +346,14 @@ impl Opened {
             replica.set_state_bytes_max(bytes);
         }
         let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
-        if let Some(Err(error)) = files.map(|files| storage::machine_file::record(&*files, machine_id)) {
+        if let Some(Err(error)) =
+            files.as_ref().map(|files| storage::machine_file::record(&**files, machine_id))
+        {
             // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
         driver.init_addresses(group.replicas.clone(), group.joins);
+        files.into_iter().for_each(|files| driver.watch_volume(files));
         driver.set_loss_window(loss_window);
         driver.set_key_source(keys);
         driver.manage_files(stored.kernel_log, state_dirs);

@@ -70,7 +70,10 @@ impl Operator {
         for _ in 0..3 {
             has_succeeded = has_succeeded || self.run(SECOND_MS).and_then(|()| self.back_up_group(member))?;
         }
-        if !has_succeeded || !self.back_up_directory(member, false)? {
+        // A changed bit may still be on the member's disk, and then the backup rightly warns.
+        if !has_succeeded
+            || !self.back_up_directory(member, false)? && !self.with(|site, _| site.has_changed_bit)
+        {
             return Err(Violation::new("C25", member, "a healthy group cannot be backed up"));
         }
         Ok(())

@@ -50,6 +50,10 @@ enum Action {
     /// Removes a member permanently.
     Forget,
     TransferLeadership,
+    FlipBit,
+    /// Every sync fails until the process ends.
+    FailSyncs,
+    DeleteFiles,
     Break(Defect),
     /// The event loop is blocked for so long that the watchdog takes over its timeouts.
     Hang,
@@ -65,7 +69,7 @@ const ACTIONS: &[Action] = {
     &[
         Kill, Kill, Restart, Restart, CrashInWrite, PowerLoss, VolumeFailure, LateVolume, Mount, Wipe, Wipe, CopyStopped, CopyRunning,
         Restore, Restore, Restore, Pause, Cut, Cut, Isolate, Isolate, Isolate, Heal, SetDate, Recover, Add, ChangeVote, Move, Forget,
-        Stop, RunCopies, RunCopies, ReplaceHost, DnsFailure, TransferLeadership,
+        Stop, RunCopies, RunCopies, ReplaceHost, DnsFailure, TransferLeadership, FlipBit, FlipBit, FailSyncs, FailSyncs, DeleteFiles,
     ]
 };
 
@@ -134,8 +138,14 @@ impl Operator {
     fn check_applications(&mut self) -> Checked {
         self.with(|_, world| {
             world.kills_in_recovery = 0;
-            world.nodes.iter_mut().for_each(|machine| machine.kill_countdown = None);
+            for machine in &mut world.nodes {
+                machine.kill_countdown = None;
+                machine.volume.files.fault_at(u64::MAX, Fault::Stops);
+            }
         });
+        // A disk that has already failed may stop its member only now.
+        self.run(SECOND_MS)?;
+        self.repair()?;
         let completed = |site: &Site| site.outcomes.completed;
         let before = self.with(|site, _| completed(site));
         let has_progress =
@@ -200,6 +210,8 @@ impl Operator {
         match action {
             Action::Stop => self.stop(members),
             Action::Mount => self.mount_volumes(),
+            Action::FlipBit => self.flip_bit(first, coin_flip),
+            Action::DeleteFiles => self.delete_files(first, coin_flip),
             Action::Backup => self.back_up_group(first).map(drop),
             Action::BackupDirectory => self.back_up_directory(first, coin_flip).map(drop),
             Action::Restore => {
@@ -279,7 +291,7 @@ impl Site {
     fn act_on_host(&mut self, world: &mut World, action: Action, member: usize) {
         match action {
             Action::Pause | Action::CrashInWrite | Action::CopyRunning | Action::DnsFailure => {}
-            Action::Break(_) | Action::Hang => {}
+            Action::Break(_) | Action::Hang | Action::FailSyncs => {}
             Action::PowerLoss => self.cut_power(world, member),
             _ => self.kill(world, member),
         }
@@ -294,6 +306,7 @@ impl Site {
             Action::Break(defect) => *crate::util::lock(&machine.defect) = Some(defect),
             Action::DnsFailure => machine.dns.fails_until = world.now + rng.u64(..20 * SECOND_MS) * MS,
             Action::CrashInWrite => files.fault_at(files.operations() + rng.u64(..60), Fault::Stops),
+            Action::FailSyncs => files.fail_syncs(),
             Action::VolumeFailure => files.remount(rng),
             Action::LateVolume if seat.unmounted.is_none() => {
                 seat.unmounted = Some(machine.mount(Volume::default()))

@@ -8,6 +8,7 @@ use super::{Operator, SECOND_MS};
 use crate::node::{Admin, Health};
 use crate::simulate::fault_profile::{MS, Odds};
 use crate::simulate::{Checked, Violation};
+use crate::storage::files::Files;
 
 /// The longest pause in the service that a planned stop may cause. It allows for some elections.
 const DOWNTIME_MS_MAX: u64 = 2 * SECOND_MS;
@@ -29,7 +30,13 @@ impl Operator {
             }
             self.with(|site, _| site.downtime_ms_max = None);
         }
-        self.repair()
+        self.repair()?;
+        match self.rng.u8(..3) {
+            0 => self.check_disk_use()?,
+            1 => self.check_full_volumes()?,
+            _ => self.check_slow_disks()?,
+        }
+        self.check_read_only_voters()
     }
 
     fn admin(&self, member: usize) -> Option<Admin> {
@@ -57,7 +64,13 @@ impl Operator {
             });
         }
         self.run(3 * SECOND_MS)?;
-        let member = self.shuffled_members()[0];
+        let members = self.shuffled_members();
+        let (member, other) = (members[0], members[members.len() - 1]);
+        if self.rng.bool() && other != member {
+            self.log(format_args!("the directory of r{other} becomes read-only"));
+            self.with(|site, world| site.machine(world, other).volume.files.set_read_only(true));
+            self.run(SECOND_MS / 10)?;
+        }
         let is_voter = self.with(|site, world| site.voters(world).contains(&member));
         let answer =
             self.admin(member).map(|admin| admin.probes.safe_to_stop(Duration::from_millis(SECOND_MS)));
@@ -67,6 +80,30 @@ impl Operator {
             self.stop(&[member])?;
         }
         self.run(3 * DOWNTIME_MS_MAX)
+    }
+
+    /// Makes the directories of as many followers read-only as the group can spare. The leader must then stay.
+    /// The group is idle, because a write would soon stop those followers.
+    fn check_read_only_voters(&mut self) -> Checked {
+        self.with(|site, _| site.is_writing = false);
+        self.run(3 * SECOND_MS)?;
+        let Some(voters) = self.voters_and_leader() else { return Ok(()) };
+        let (followers, leader) = (&voters[..(voters.len() - 1) / 2], voters[voters.len() - 1]);
+        self.log(format_args!("the directories of {followers:?} become read-only"));
+        self.with(|site, world| {
+            followers.iter().for_each(|voter| site.machine(world, *voter).volume.files.set_read_only(true));
+        });
+        self.run(2 * SECOND_MS)?;
+        let patience = Duration::from_millis(SECOND_MS);
+        let answer = self.admin(leader).map(|admin| admin.probes.safe_to_stop(patience));
+        // A restart ends the fault.
+        let has_lasted = self.with(|site, world| {
+            followers.iter().all(|voter| site.machine(world, *voter).volume.files.probe().failure.is_some())
+        });
+        if answer == Some(Ok(())) && has_lasted && !followers.is_empty() {
+            return Err(Violation::new("C23", leader, "may stop although a needed voter cannot write"));
+        }
+        Ok(())
     }
 
     /// Restarts each member as Kubernetes does: it runs the pre-stop hook, gives the new process another address if

@@ -15,12 +15,14 @@
 //! | `procedures` | the manual's procedures, and the repair that follows the messages (C17, C18) |
 //! | `backups` | backups of a group and of a directory (C25) |
 //! | `divergence` | the alarm about a member whose state machine differs (C26) |
+//! | `disks` | changed bits, deleted files, the size of the log (C27), and full and slow volumes (C28) |
 //! | `incidents` | draws the history and the faults of a seed |
 //! | `outages` | the power cuts and stops that a `process` group must survive (C21) |
 //! | `maintenance` | planned stops and rolling updates (C23) |
 
 mod backups;
 mod callers;
+mod disks;
 mod divergence;
 mod hosts;
 mod incidents;

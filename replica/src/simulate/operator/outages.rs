@@ -20,6 +20,8 @@ enum Outage {
     UnderLoad,
     /// One follower loses power under load, while another stays away after a kill or a clean stop.
     WithoutOneFollower,
+    /// The load begins while syncs are slow, so that members are switching to early acks, or a client's last write is lost.
+    AsLoadBegins,
     /// All voters stop cleanly.
     CleanStop,
     /// Power cuts in quick succession, mixed with restarts, pauses of the load, membership changes and lost disks.
@@ -69,6 +71,9 @@ impl Operator {
             self.log(format_args!("outage: {outage:?}"));
             self.survive(outage, allowed)?;
         }
+        self.repair()?;
+        self.log(format_args!("outage: {AsLoadBegins:?}"));
+        self.survive(AsLoadBegins, Allowed::Operator)?;
         self.repair()
     }
 
@@ -169,6 +174,22 @@ impl Operator {
                 }
                 self.with(|site, world| absent.iter().for_each(|member| site.kill(world, *member)));
                 self.run(3 * SECOND_MS)?;
+            }
+            Outage::AsLoadBegins => {
+                self.pause_writes()?;
+                let set_sync_delay = |world: &mut World, ms| {
+                    world.nodes.iter_mut().for_each(|machine| machine.sync_delay_ns = ms * MS);
+                };
+                self.with(|site, world| {
+                    set_sync_delay(world, 15);
+                    (site.is_writing, site.sync_every_ms) = (true, Some(SECOND_MS / 2));
+                });
+                let load_ms = self.rng.u64(..2 * SECOND_MS);
+                self.run(load_ms)?;
+                self.with(|site, world| {
+                    set_sync_delay(world, 0);
+                    site.is_client_finished = true;
+                });
             }
             Outage::CleanStop => {
                 self.stop(voters)?;

@@ -249,6 +249,7 @@ impl Operator {
             for seat in &site.seats {
                 world.nodes[seat.host].dns.records.clear();
                 world.nodes[seat.host].dns.fails_until = 0;
+                world.nodes[seat.host].volume.files.set_read_only(false);
                 *crate::util::lock(&world.nodes[seat.host].defect) = None;
             }
         });

@@ -8,6 +8,7 @@ use std::time::Duration;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::callers::{Caller, RemoteClient};
+use super::disks;
 use super::oracle::{Oracle, check_retained};
 use super::outcomes::Outcomes;
 use super::typed_calls::TypedCaller;
@@ -120,6 +121,8 @@ pub struct Site {
     pub allowed: Allowed,
     /// The longest time for which the group may acknowledge no write, during maintenance.
     pub downtime_ms_max: Option<u64>,
+    /// Whether a bit has changed on some disk.
+    pub has_changed_bit: bool,
     /// The member that acknowledged each write, in order, since the list was last cleared.
     pub serving_leaders: Vec<usize>,
     pub healed_at: u64,
@@ -158,6 +161,7 @@ impl Site {
             sync_every_ms: None,
             allowed: Allowed::Operator,
             downtime_ms_max: None,
+            has_changed_bit: false,
             serving_leaders: Vec::new(),
             healed_at: 0,
         }
@@ -222,6 +226,9 @@ impl Site {
         if seat.started.0 != machine.starts {
             seat.started = (machine.starts, world.now);
             seat.forget_process();
+        }
+        if output.start_mode.is_some() {
+            disks::check_opened(member, machine)?;
         }
         if output.start_mode == Some(StartMode::Bootstrap) {
             self.on_bootstrap(world, member);

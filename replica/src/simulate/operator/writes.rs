@@ -53,7 +53,9 @@ impl Writes {
     /// Returns the writes in a replica's state and its log.
     pub fn stored_by(replica: &Replica) -> impl Iterator<Item = Write> {
         let batches = replica.log().entries_from(replica.applied().next());
-        let logged = batches.flat_map(|batch| Self::in_batch(&batch.payload));
+        let mut stored = replica.stored_batches();
+        let readable = batches.map_while(move |batch| stored.load(batch).ok());
+        let logged = readable.flat_map(|batch| Self::in_batch(&batch.payload).collect::<Vec<_>>());
         logged.chain(Self::applied_by(replica).iter().copied())
     }
 

@@ -19,7 +19,7 @@ const SEGMENTS_MIN: u64 = 8;
 #[derive(Clone)]
 pub(super) struct FreeSegments {
     pool: Arc<Mutex<Pool>>,
-    /// The first segment that this process has written. Log entries may refer to mappings of the earlier ones.
+    /// The first segment that this process has written. Batches may still be read from the earlier ones (D25).
     first_recyclable: u64,
 }
 
@@ -33,6 +33,8 @@ struct Pool {
     names: Vec<String>,
     /// How many segments the log needs until the next snapshot.
     needed: u64,
+    /// Whether the volume needs the space for other files.
+    is_closed: bool,
 }
 
 impl FreeSegments {
@@ -45,12 +47,24 @@ impl FreeSegments {
         lock(&self.pool).needed = segments;
     }
 
+    /// Stops or resumes recycling. Returns the files that the caller must remove.
+    pub(super) fn set_closed(&self, is_closed: bool) -> Vec<String> {
+        let mut pool = lock(&self.pool);
+        pool.is_closed = is_closed;
+        if is_closed { std::mem::take(&mut pool.names) } else { Vec::new() }
+    }
+
     /// Adds obsolete segments to the pool while it has room, and removes all other files. A crash leaves a suffix of
     /// `names`. Each rename is durable before the file can be overwritten.
     pub(super) fn retire(&self, files: &dyn Files, names: &[String]) -> Result<(), StorageError> {
         for name in names {
             if segment::number(name) < Some(self.first_recyclable) || self.is_full() {
-                remove_in_order(files, std::slice::from_ref(name))?;
+                match remove_in_order(files, std::slice::from_ref(name)) {
+                    // The operator may delete free segments.
+                    Err(StorageError::Io { source, .. })
+                        if source.kind() == io::ErrorKind::NotFound && name.ends_with(UNFINISHED) => {}
+                    removed => removed?,
+                }
                 continue;
             }
             let free_name = format!("{name}{UNFINISHED}");
@@ -64,7 +78,7 @@ impl FreeSegments {
     fn is_full(&self) -> bool {
         let pool = lock(&self.pool);
         // The log also grows while a snapshot is being written.
-        pool.names.len() as u64 >= SEGMENTS_MIN.max(pool.needed.saturating_mul(2))
+        pool.is_closed || pool.names.len() as u64 >= SEGMENTS_MIN.max(pool.needed.saturating_mul(2))
     }
 
     /// Opens a free segment. Returns `None` if the caller must create a file instead.

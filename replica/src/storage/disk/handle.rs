@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
 
+use super::free_segments::FreeSegments;
 use super::history::{HistoryFile, HistoryRecord};
 use super::journal::Journal;
 use super::queue::{Command, InstallRequest, QUEUED_BYTES_MAX, Queue, Shared};
@@ -24,6 +25,7 @@ use crate::ambient;
 use crate::core::ReplicaMeta;
 use crate::core::log::LogEntry;
 use crate::core::snapshot::{Snapshot, Staging};
+use crate::core::stored_batches::StoredBatches;
 use crate::platform::lower_thread_priority;
 use crate::storage::files::Files;
 use crate::storage::state_file::StateFile;
@@ -41,9 +43,11 @@ pub(super) struct DiskStorage {
     shared: Arc<Shared>,
     workers: Workers,
     staging: StagingArea,
+    free_segments: FreeSegments,
     owner: Owner,
     /// The snapshot with which the storage was opened.
     initial_snapshot: Option<SnapshotRef>,
+    pub(super) stored_batches: StoredBatches,
     /// Last op that was queued.
     end: OpNumber,
     /// Whether commands were queued without waking the writer, so that `start_writing` must wake it.
@@ -184,7 +188,7 @@ impl DiskStorage {
             files: Arc::clone(&files),
             owner,
             numbers,
-            free_segments,
+            free_segments: free_segments.clone(),
         };
         let thread = |name: &str, worker: Box<dyn FnOnce() + Send>| {
             thread::Builder::new().name(name.into()).spawn(worker).map_err(io_error("starting a thread for"))
@@ -218,8 +222,10 @@ impl DiskStorage {
                 shared,
                 workers,
                 staging,
+                free_segments,
                 owner,
                 initial_snapshot,
+                stored_batches: StoredBatches::default(),
                 end,
                 must_wake: false,
                 reported: end,
@@ -368,6 +374,10 @@ impl Storage for DiskStorage {
         Ok(Some(snapshot_file::open(&*self.files, self.owner, snapshot)?.take(snapshot.bytes)))
     }
 
+    fn stored_batches(&self) -> StoredBatches {
+        self.stored_batches.clone()
+    }
+
     fn snapshot_staging(&self) -> Staging {
         self.staging.staging(&self.files, &self.shared)
     }
@@ -384,6 +394,11 @@ impl Storage for DiskStorage {
         self.shared.lock().snapshot_error.take()
     }
 
+    fn set_space_low(&mut self, is_low: bool) {
+        let unused = self.free_segments.set_closed(is_low);
+        self.shared.delete(&mut self.shared.lock(), unused);
+    }
+
     fn is_snapshot_premature(&self) -> bool {
         self.shared.lock().is_snapshot_premature
     }
@@ -398,7 +413,8 @@ impl Storage for DiskStorage {
         // a leader commits nothing more.
         let is_overdue =
             || self.status.unsynced_since.is_some_and(|since| ambient::elapsed(since) > self.loss_window);
-        if progress.durable != self.reported {
+        // D27: what was written to a deleted file is not durable.
+        if progress.durable != self.reported && !self.files.has_unlinked_files() {
             let needs_sync = self.workers.writes_on_poll && (!self.status.acks_early || is_overdue());
             self.reported = if needs_sync { self.reported.max(self.status.synced) } else { progress.durable };
         }

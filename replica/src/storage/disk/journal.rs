@@ -8,7 +8,7 @@ use electrode::types::{OpNumber, View};
 use super::appender::Appender;
 use super::free_segments::{FreeSegment, FreeSegments};
 use super::record::{self, Install};
-use super::replay::Replayed;
+use super::replay::{Replayed, ReplayedBatch};
 use super::segment;
 use super::snapshot_file::{self, SnapshotRef};
 use super::staging::Incoming;
@@ -61,7 +61,7 @@ impl Journal {
         let file = write_atomic(&*files, &segment::name(current), &[&last.bytes[..last.valid_bytes]])?;
         let mut locations = WalIndex::after_snapshot(index.base());
         let mut log = Vec::new();
-        for (entry, location) in index.into_spans() {
+        for ReplayedBatch { entry, location, .. } in index.into_spans() {
             locations.stage(location).expect("replay checked the order");
             log.push(entry);
         }

@@ -38,7 +38,7 @@
 //!
 //! After a failed write or fsync, the contents of the disk are unknown, and a second fsync may succeed
 //! without writing anything. The storage therefore keeps returning the error, and the replica stops. For the
-//! same reason, the next start rewrites the last segment, because reads may return data that is not on disk.
+//! same reason, the next start rewrites every segment that is not known to be synced, because reads may return data that is not on disk.
 
 mod appender;
 mod free_segments;
@@ -52,6 +52,7 @@ mod replay;
 mod segment;
 mod snapshot_file;
 mod staging;
+mod stored_batches;
 mod sync_mark;
 mod syncer;
 mod wal_index;
@@ -70,6 +71,7 @@ use electrode::types::{OpNumber, ReplicaId};
 pub use handle::{ShortWrite, Stepper};
 pub use history::HistoryRecord;
 pub(super) use open::{FoundLog, open};
+pub(super) use snapshot_file::number as snapshot_number;
 pub(super) use sync_mark::SyncMark;
 
 use super::files::Files;
@@ -134,8 +136,8 @@ pub(super) struct Options {
     pub(super) lost_power: bool,
     /// Whether, in `process` mode, the replica starts by acknowledging after its sync (D19).
     pub(super) acks_after_sync: bool,
-    /// Whether the caller streams the snapshot through [`super::Storage::open_snapshot`], instead of getting it in memory.
-    pub(super) streams_snapshot: bool,
+    /// Whether the caller reads the snapshot and the payloads in full segments when it needs them, instead of getting them in memory.
+    pub(super) leaves_data_on_disk: bool,
     pub(super) entropy: Entropy,
     pub(super) plants: PlantedBugs,
 }
@@ -149,7 +151,7 @@ impl Options {
             loss_window: LOSS_WINDOW_DEFAULT,
             lost_power: false,
             acks_after_sync: false,
-            streams_snapshot: false,
+            leaves_data_on_disk: false,
             entropy: super::state_file::host_entropy(),
             plants: PlantedBugs::NONE,
         }
@@ -159,5 +161,23 @@ impl Options {
 /// Returns whether the directory has a WAL segment.
 pub(super) fn has_log(files: &dyn Files) -> Result<bool, StorageError> {
     let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
-    Ok(names.iter().any(|name| segment::number(name).is_some()))
+    Ok(names.iter().any(|name| is_segment(name)))
+}
+
+/// The name, before its suffix, under which a deleted file is stored again.
+pub(super) const RESTORED_FILE: &str = "restored";
+
+pub(super) fn is_segment(name: &str) -> bool {
+    segment::number(name).is_some()
+}
+
+/// Returns whether opening a log reads this file.
+pub(super) fn is_state_file(name: &str) -> bool {
+    use super::{meta_file, state_file};
+    let metadata =
+        [state_file::FILE, meta_file::FILE, meta_file::STARTS_FILE, history::FILE, sync_mark::FILE];
+    metadata.contains(&name)
+        || [watermark::FILE, watermark::LEGACY_FILE].contains(&name)
+        || is_segment(name)
+        || snapshot_file::number(name).is_some()
 }

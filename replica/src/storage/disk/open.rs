@@ -6,17 +6,19 @@ use bytes::Bytes;
 use electrode::types::OpNumber;
 
 use super::handle::{DiskStorage, Stepper};
-use super::history::{self, HistoryFile};
+use super::history::HistoryFile;
 use super::journal::Journal;
 use super::replay::{self, Replayed};
 use super::staging::Incoming;
-use super::sync_mark::{self, SyncMark, SyncMarkFile};
+use super::sync_mark::{SyncMark, SyncMarkFile};
 use super::watermark::{self, Watermark};
-use super::{FileNumbers, Options, Owner, segment, snapshot_file, syncer};
+use super::{
+    FileNumbers, Options, Owner, RESTORED_FILE, is_state_file, segment, snapshot_file, stored_batches, syncer,
+};
 use crate::core::LogState;
 use crate::core::plant::PlantedBug;
 use crate::storage::files::{Files, UNFINISHED, remove_in_order, write_atomic};
-use crate::storage::state_file::{self, StateFile};
+use crate::storage::state_file::StateFile;
 use crate::storage::{Durability, IfEmpty, Opened, Persisted, Salvaged, StorageError, meta_file};
 
 /// The readable part of a log.
@@ -36,18 +38,27 @@ impl FoundLog {
         owner: Owner,
         incarnation: u32,
         salvage: bool,
+        leaves_payloads: bool,
     ) -> Result<Self, StorageError> {
         let no_log = || StorageError::NoLog { path: files.path("") };
-        let replayed = match replay::replay(files, owner).and_then(|replayed| replayed.ok_or_else(no_log)) {
+        let replayed = match replay::replay(files, owner, leaves_payloads)
+            .and_then(|replayed| replayed.ok_or_else(no_log))
+        {
             Err(StorageError::Damaged { path, offset, reason }) if salvage => {
                 return Self::salvage(
                     files,
                     owner,
+                    leaves_payloads,
                     &format!("{} at byte {offset}: {reason}", path.display()),
                 );
             }
             Err(StorageError::NoLog { path }) if salvage => {
-                return Self::salvage(files, owner, &format!("{} holds no log segment", path.display()));
+                return Self::salvage(
+                    files,
+                    owner,
+                    leaves_payloads,
+                    &format!("{} holds no log segment", path.display()),
+                );
             }
             replayed => replayed?,
         };
@@ -75,8 +86,13 @@ impl FoundLog {
         })
     }
 
-    fn salvage(files: &dyn Files, owner: Owner, damage: &str) -> Result<Self, StorageError> {
-        let prefix = replay::valid_prefix(files, owner)?;
+    fn salvage(
+        files: &dyn Files,
+        owner: Owner,
+        leaves_payloads: bool,
+        damage: &str,
+    ) -> Result<Self, StorageError> {
+        let prefix = replay::valid_prefix(files, owner, leaves_payloads)?;
         let end = prefix.as_ref().map_or(OpNumber(0), |prefix| prefix.index.end());
         let newer_snapshot = snapshot_file::newest(files, owner)?.filter(|(op, _)| *op > end);
         let end = newer_snapshot.as_ref().map_or(end, |(op, _)| *op);
@@ -93,7 +109,7 @@ impl FoundLog {
             return Ok((self.newer_snapshot, Vec::new()));
         };
         let snapshot = replayed.read_snapshot(files, owner)?;
-        Ok((snapshot, replayed.index.into_spans().into_iter().map(|(entry, _)| entry).collect()))
+        Ok((snapshot, replayed.index.into_spans().into_iter().map(|batch| batch.entry).collect()))
     }
 }
 
@@ -109,10 +125,10 @@ pub(in crate::storage) fn open(
     let mut meta = meta_file::read(&*files)?;
     let last_incarnation = stored.as_ref().map_or(0, |stored| stored.persisted().incarnation);
     let FoundLog { replayed, newer_snapshot, state: log_state, mut warnings } = if stored.is_some() {
-        FoundLog::read(&*files, owner, last_incarnation, options.lost_power)?
+        FoundLog::read(&*files, owner, last_incarnation, options.lost_power, options.leaves_data_on_disk)?
     } else {
         // An interrupted first start may have left an empty log.
-        let replayed = replay::replay(&*files, owner)?;
+        let replayed = replay::replay(&*files, owner, false)?;
         if replayed.as_ref().is_some_and(|replayed| !replayed.is_empty()) {
             return Err(StorageError::OrphanLog { path: files.path("") });
         }
@@ -153,10 +169,15 @@ pub(in crate::storage) fn open(
     }
     let replayed = replayed.map_or_else(|| create_log(&*files, owner), Ok)?;
     if mode == Durability::Process {
+        // Planted bug O16: after a failed sync, a start rewrites only the last segment.
+        if !options.plants.has(PlantedBug::O16) {
+            rewrite_unsynced_segments(&*files, owner, &replayed, mark)?;
+        }
         syncer::sync_segments(&*files, replayed.segments[0], replayed.end().segment)?;
     }
+    let stored_batches = stored_batches::open(&files, &replayed, options.plants)?;
     let installed_view = replayed.installed_view;
-    let mut snapshot = match options.streams_snapshot {
+    let mut snapshot = match options.leaves_data_on_disk {
         true => replayed.snapshot.map(|(snapshot, _)| (snapshot.op, Bytes::new())),
         false => replayed.read_snapshot(&*files, owner)?,
     };
@@ -212,10 +233,26 @@ pub(in crate::storage) fn open(
     *meta.history = history;
     let watermark = Watermark::create(&*files, incarnation, journal.end())?;
     let mark = (mode == Durability::Process).then(|| create_mark([incarnation; 2])).transpose()?;
-    let (storage, stepper) =
+    let (mut storage, stepper) =
         DiskStorage::start(files, owner, numbers, journal, (watermark, mark, history_file), state, options)?;
+    storage.stored_batches = stored_batches;
     let opened = Opened::new(Box::new(storage), is_first_start, persisted, meta);
     Ok((Opened { log, snapshot, warnings, ..opened }, stepper))
+}
+
+/// Rewrites the full segments that a failed sync may have left only in the page cache (D5). Linux marks such pages as
+/// clean, so another sync would succeed without writing them. [`Journal::resume`] rewrites the last segment.
+fn rewrite_unsynced_segments(
+    files: &dyn Files,
+    owner: Owner,
+    log: &Replayed,
+    mark: Option<SyncMark>,
+) -> Result<(), StorageError> {
+    for number in mark.map_or(0, |mark| mark.synced.segment).max(log.segments[0])..log.end().segment {
+        let verified = segment::scan(files, owner, number, segment::Tolerance::Strict)?;
+        write_atomic(files, &segment::name(number), &[&verified.bytes])?;
+    }
+    Ok(())
 }
 
 /// Classifies a `process` log whose page cache was lost, and returns whether it lacks only unsynced ops (D19).
@@ -240,7 +277,7 @@ fn classify_after_power_loss(
 
 fn create_log(files: &dyn Files, owner: Owner) -> Result<Replayed, StorageError> {
     Journal::create(files, owner)?;
-    replay::replay(files, owner)?.ok_or_else(|| StorageError::NoLog { path: files.path("") })
+    replay::replay(files, owner, false)?.ok_or_else(|| StorageError::NoLog { path: files.path("") })
 }
 
 /// Preserves every segment and snapshot that `usable_log` does not use in full, as `NAME.damaged-N`. Returns the new names.
@@ -274,20 +311,7 @@ fn set_aside(files: &dyn Files, usable_log: Option<&Replayed>) -> Result<Vec<Str
 }
 
 fn is_unfinished(name: &str) -> bool {
-    name.strip_suffix(UNFINISHED).is_some_and(|base| {
-        [
-            state_file::FILE,
-            meta_file::FILE,
-            meta_file::STARTS_FILE,
-            history::FILE,
-            sync_mark::FILE,
-            watermark::FILE,
-            watermark::LEGACY_FILE,
-        ]
-        .contains(&base)
-            || segment::number(base).is_some()
-            || snapshot_file::number(base).is_some()
-    })
+    name.strip_suffix(UNFINISHED).is_some_and(|base| is_state_file(base) || base == RESTORED_FILE)
 }
 
 fn remove_matching(files: &dyn Files, matches: impl Fn(&str) -> bool) -> Result<(), StorageError> {

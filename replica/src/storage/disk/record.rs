@@ -122,14 +122,25 @@ fn put(out: &mut Vec<u8>, salt: u32, synced: u64, kind: u8, ops: (u64, u64, u64)
 
 /// Decodes the record at `at`, and returns it with the offset of the next.
 pub(super) fn get(segment: &Bytes, at: usize, salt: u32) -> Result<(Record, usize), &'static str> {
-    let header = Header::read(segment, at, salt)?;
+    get_in_part(segment, 0, at, salt, true)
+}
+
+/// Like [`get`], for the part of a segment that begins at `offset`. Only a planted bug turns off `verifies_body`.
+pub(super) fn get_in_part(
+    segment: &Bytes,
+    offset: u64,
+    at: usize,
+    salt: u32,
+    verifies_body: bool,
+) -> Result<(Record, usize), &'static str> {
+    let header = Header::read(&segment[at..], offset + at as u64, salt)?;
     let start = at + HEADER_BYTES;
     let end = start + header.body_bytes.get() as usize;
     if end > segment.len() {
         return Err("truncated record");
     }
     let body = segment.slice(start..end);
-    if crc32c::crc32c_append(salt, &body) != header.body_crc.get() {
+    if verifies_body && crc32c::crc32c_append(salt, &body) != header.body_crc.get() {
         return Err("record checksum mismatch");
     }
     let record = match header.kind {
@@ -158,17 +169,19 @@ pub(super) fn proves_synced_beyond(segment: &[u8], from: usize, end: usize, salt
     let magic = MAGIC.to_le_bytes();
     (from..segment.len().saturating_sub(HEADER_BYTES - 1)).any(|at| {
         segment[at..].starts_with(&magic)
-            && Header::read(segment, at, salt).is_ok_and(|header| header.synced.get() > end as u64)
+            && Header::read(&segment[at..], at as u64, salt)
+                .is_ok_and(|header| header.synced.get() > end as u64)
     })
 }
 
 impl Header {
-    fn read(segment: &[u8], at: usize, salt: u32) -> Result<Self, &'static str> {
-        let (header, _) = Self::read_from_prefix(&segment[at..]).map_err(|_| "truncated record")?;
+    /// Reads the header at the start of `bytes`, which begin at the offset `at` of their segment.
+    fn read(bytes: &[u8], at: u64, salt: u32) -> Result<Self, &'static str> {
+        let (header, _) = Self::read_from_prefix(bytes).map_err(|_| "truncated record")?;
         if header.magic.get() != MAGIC || header.crc.get() != header.checksum(salt) {
             return Err("no record");
         }
-        if header.synced.get() > at as u64 {
+        if header.synced.get() > at {
             return Err("record belongs to a different log position");
         }
         Ok(header)

@@ -12,6 +12,7 @@ use super::wal_index::{Span, WalIndex};
 use super::watermark::Position;
 use super::{BatchLocation, Owner};
 use crate::core::log::LogEntry;
+use crate::core::stored_batches::placeholder;
 use crate::storage::StorageError;
 use crate::storage::files::Files;
 
@@ -19,9 +20,11 @@ use crate::storage::files::Files;
 pub(super) struct Replayed {
     /// The consecutive numbers of all segments.
     pub(super) segments: VecDeque<u64>,
+    /// The salt of each segment.
+    pub(super) salts: Vec<u32>,
     /// The last segment.
     pub(super) last: Scan,
-    pub(super) index: WalIndex<(LogEntry, BatchLocation)>,
+    pub(super) index: WalIndex<ReplayedBatch>,
     /// The snapshot, and the segment whose record refers to it.
     pub(super) snapshot: Option<(SnapshotRef, u64)>,
     /// The view in which the log's suffix was last replaced, which is a lower bound on the last normal view.
@@ -53,23 +56,39 @@ impl Replayed {
     }
 }
 
-impl Span for (LogEntry, BatchLocation) {
+pub(super) struct ReplayedBatch {
+    pub(super) entry: LogEntry,
+    pub(super) location: BatchLocation,
+    /// The offset of its record.
+    pub(super) offset: u64,
+}
+
+impl Span for ReplayedBatch {
     fn ops(&self) -> (OpNumber, OpNumber) {
-        self.0.ops()
+        self.entry.ops()
     }
 }
 
-/// Reads the segments and verifies the snapshot; `None` if there is no segment. Changes nothing.
-pub(super) fn replay(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>, StorageError> {
-    replay_until(files, owner, None, &mut Position::default())
+/// Reads the segments and verifies the snapshot; `None` if there is no segment. Changes nothing. With
+/// `leaves_payloads`, the batches of full segments get placeholders.
+pub(super) fn replay(
+    files: &dyn Files,
+    owner: Owner,
+    leaves_payloads: bool,
+) -> Result<Option<Replayed>, StorageError> {
+    replay_until(files, owner, leaves_payloads, None, &mut Position::default())
 }
 
 /// Replays the longest valid prefix of a damaged log, if there is one. Changes nothing.
-pub(super) fn valid_prefix(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>, StorageError> {
+pub(super) fn valid_prefix(
+    files: &dyn Files,
+    owner: Owner,
+    leaves_payloads: bool,
+) -> Result<Option<Replayed>, StorageError> {
     let mut limit = Position { segment: u64::MAX, bytes: 0 };
     loop {
         let mut damage = Position::default();
-        match replay_until(files, owner, Some(limit), &mut damage) {
+        match replay_until(files, owner, leaves_payloads, Some(limit), &mut damage) {
             Err(StorageError::Damaged { .. }) if damage < limit => limit = damage,
             Err(StorageError::Damaged { .. }) => return Ok(None),
             replayed => return replayed,
@@ -81,6 +100,7 @@ pub(super) fn valid_prefix(files: &dyn Files, owner: Owner) -> Result<Option<Rep
 fn replay_until(
     files: &dyn Files,
     owner: Owner,
+    leaves_payloads: bool,
     limit: Option<Position>,
     damage: &mut Position,
 ) -> Result<Option<Replayed>, StorageError> {
@@ -98,7 +118,7 @@ fn replay_until(
             reason: "the segment is missing".into(),
         });
     }
-    let mut state: Option<State> = None;
+    let (mut state, mut salts): (Option<State>, _) = (None, Vec::new());
     let mut read = |number| {
         let tolerance = match limit {
             _ if number < last => Tolerance::Strict,
@@ -117,7 +137,8 @@ fn replay_until(
                 (files.path(&segment::name(number)), "the segment does not continue the previous one");
             return Err(StorageError::Damaged { path, offset: 0, reason: reason.into() });
         }
-        state.apply_all(files, number, &scan)?;
+        state.apply_all(files, number, &scan, leaves_payloads && number < last)?;
+        salts.push(scan.salt);
         Ok(scan)
     };
     let mut read = |segment| {
@@ -145,11 +166,11 @@ fn replay_until(
         snapshot_file::scan(files, owner, snapshot, |_| ())?;
     }
     let snapshot = snapshot.map(|(snapshot, record)| (snapshot, record.segment));
-    Ok(Some(Replayed { segments: numbers.into(), last: scan, index, snapshot, installed_view }))
+    Ok(Some(Replayed { segments: numbers.into(), salts, last: scan, index, snapshot, installed_view }))
 }
 
 struct State {
-    index: WalIndex<(LogEntry, BatchLocation)>,
+    index: WalIndex<ReplayedBatch>,
     snapshot: Option<(SnapshotRef, Position)>,
     /// The number of `Staged` batches still expected after an `Install` record. Together they replace the log's suffix.
     staged_remaining: u64,
@@ -166,20 +187,38 @@ impl State {
         }
     }
 
-    fn apply_all(&mut self, files: &dyn Files, number: u64, scan: &Scan) -> Result<(), StorageError> {
+    fn apply_all(
+        &mut self,
+        files: &dyn Files,
+        number: u64,
+        scan: &Scan,
+        leaves_payloads: bool,
+    ) -> Result<(), StorageError> {
         for (at, record) in &scan.records {
-            self.apply(Position { segment: number, bytes: *at as u64 }, record).map_err(|reason| {
-                StorageError::Damaged { path: files.path(&segment::name(number)), offset: *at as u64, reason }
-            })?;
+            self.apply(Position { segment: number, bytes: *at as u64 }, record, leaves_payloads).map_err(
+                |reason| StorageError::Damaged {
+                    path: files.path(&segment::name(number)),
+                    offset: *at as u64,
+                    reason,
+                },
+            )?;
         }
         Ok(())
     }
 
-    fn apply(&mut self, at: Position, record: &Record) -> Result<(), String> {
+    fn apply(&mut self, at: Position, record: &Record, leaves_payloads: bool) -> Result<(), String> {
         if (self.staged_remaining > 0) != matches!(record, Record::Staged(_)) {
             return Err("log installation records are out of order".into());
         }
-        let with_location = |entry: &LogEntry| (entry.clone(), BatchLocation::new(entry, at.segment));
+        let with_location = |entry: &LogEntry| {
+            let payload = match leaves_payloads {
+                // A slice would keep the whole segment in memory.
+                true => placeholder(&entry.payload).unwrap_or_else(|| Bytes::copy_from_slice(&entry.payload)),
+                false => entry.payload.clone(),
+            };
+            let location = BatchLocation::new(entry, at.segment);
+            ReplayedBatch { entry: LogEntry { payload, ..*entry }, location, offset: at.bytes }
+        };
         match record {
             Record::Entry(entry) => self.index.append(with_location(entry)).map_err(|e| e.to_string()),
             Record::Staged(entry) => {

@@ -119,7 +119,7 @@ pub(super) enum Tolerance {
     AnyDamage,
 }
 
-/// Reads segment `number`. A full segment is mapped, so that a long log needs no memory beside the state (D23).
+/// Reads and verifies segment `number`.
 pub(super) fn scan(
     files: &dyn Files,
     owner: Owner,
@@ -132,11 +132,7 @@ pub(super) fn scan(
         offset: offset as u64,
         reason,
     };
-    let bytes = match tolerance {
-        Tolerance::Strict => files.map(&name),
-        _ => files.read(&name).map(Bytes::from),
-    };
-    let bytes = bytes.map_err(StorageError::io("reading", files.path(&name)))?;
+    let bytes = Bytes::from(files.read(&name).map_err(StorageError::io("reading", files.path(&name)))?);
     let header = check_header(files, owner, number, &bytes)?;
     let (salt, end) = (header.salt.get(), OpNumber(header.end.get()));
 

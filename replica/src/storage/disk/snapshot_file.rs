@@ -47,7 +47,7 @@ pub(super) fn name(number: u64) -> String {
 }
 
 /// Parses the number from a snapshot file's name.
-pub(super) fn number(file: &str) -> Option<u64> {
+pub fn number(file: &str) -> Option<u64> {
     let number = file.strip_prefix("snapshot-")?.parse().ok()?;
     (name(number) == file && number < 1_000_000_000_000).then_some(number)
 }

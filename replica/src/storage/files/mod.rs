@@ -1,7 +1,5 @@
 //! An abstraction of one flat directory. Tests and simulations substitute `SimFiles`, which loses, tears and fails writes.
 
-#[cfg(target_os = "linux")]
-mod mount;
 mod real;
 #[cfg(any(test, feature = "simulation"))]
 mod sim;
@@ -15,10 +13,11 @@ pub(crate) use unsynced::Unsynced;
 use std::io;
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::storage::StorageError;
+use crate::storage::{StorageError, VolumeReport};
 
 /// Suffix of a file that is not finished. Such files are removed at start.
 pub const UNFINISHED: &str = ".new";
@@ -45,10 +44,14 @@ pub trait Files: Send + Sync {
     fn list(&self) -> io::Result<Vec<String>>;
     /// Reads a whole file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
-    /// Like [`Self::read`], but the result may be a memory mapping, whose pages the kernel can reclaim. The
-    /// caller must never modify the file again, but may remove or replace it.
+    /// Does the same as [`Self::read`]. The storage does not call it.
+    #[doc(hidden)]
     fn map(&self, name: &str) -> io::Result<Bytes> {
         self.read(name).map(Bytes::from)
+    }
+    /// Opens a file for reads at any offset. The default holds its current contents in memory.
+    fn open_reader(&self, name: &str) -> io::Result<Arc<dyn FileReader>> {
+        Ok(Arc::new(self.read(name)?))
     }
     /// Opens a file that may be too large to hold in memory.
     fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
@@ -83,6 +86,41 @@ pub trait Files: Send + Sync {
     fn mount_id(&self) -> io::Result<String> {
         Ok(String::new())
     }
+    /// Fails if the path no longer leads to the directory that was opened, and with `NotFound` if that was deleted.
+    fn check_path(&self) -> io::Result<()> {
+        Ok(())
+    }
+    /// Tries out the volume, which may block. The default finds no fault.
+    fn probe(&self) -> VolumeReport {
+        VolumeReport::default()
+    }
+    /// Whether somebody has deleted files that are in use, and they have not been stored again (D27).
+    fn has_unlinked_files(&self) -> bool {
+        false
+    }
+}
+
+/// A file that is open for reading. The handle stays valid when the file is renamed or removed.
+pub trait FileReader: Send + Sync {
+    /// Reads into `buffer`, and returns the number of bytes. That is 0 at the end of the file.
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
+}
+
+impl FileReader for Vec<u8> {
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        io::Read::read(&mut self.get(offset as usize..).unwrap_or_default(), buffer)
+    }
+}
+
+/// Reads a file sequentially from an offset.
+pub(crate) fn read_from(file: &dyn FileReader, offset: u64) -> impl io::Read {
+    struct Cursor<'a>(&'a dyn FileReader, u64);
+    impl io::Read for Cursor<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.0.read_at(self.1, buffer).inspect(|bytes| self.1 += *bytes as u64)
+        }
+    }
+    Cursor(file, offset)
 }
 
 /// A file that is open for writing. The handle stays valid when the file is renamed.

@@ -4,11 +4,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use electrode::sys::files::{self, LockedDirectory};
 
-use super::{Access, BLOCK_BYTES, FileWriter, Files};
-use crate::storage::StorageError;
+use super::{Access, BLOCK_BYTES, FileReader, FileWriter, Files};
+use crate::storage::{StorageError, VolumeReport};
 
 #[cfg(feature = "simulation")]
 static SYNC_DELAY: std::sync::OnceLock<std::time::Duration> = std::sync::OnceLock::new();
@@ -96,16 +97,8 @@ impl Files for RealFiles {
         fs::read(self.path.join(name))
     }
 
-    #[cfg(target_os = "linux")]
-    fn map(&self, name: &str) -> io::Result<bytes::Bytes> {
-        let file = File::open(self.path.join(name))?;
-        // SAFETY: the directory's lock excludes other replicas, and the caller never modifies the file.
-        let mapping = unsafe { memmap2::Mmap::map(&file) };
-        // Populating the pages reports an I/O error, which would otherwise raise SIGBUS. The read then names it.
-        match mapping.and_then(|mapping| mapping.advise(memmap2::Advice::PopulateRead).map(|()| mapping)) {
-            Ok(mapping) => Ok(bytes::Bytes::from_owner(mapping)),
-            Err(_) => self.read(name).map(Into::into),
-        }
+    fn open_reader(&self, name: &str) -> io::Result<Arc<dyn FileReader>> {
+        Ok(Arc::new(File::open(self.path.join(name))?))
     }
 
     fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
@@ -151,13 +144,36 @@ impl Files for RealFiles {
         electrode::sys::boot_id()
     }
 
-    #[cfg(target_os = "linux")]
     fn mount_id(&self) -> io::Result<String> {
-        super::mount::id(&self.dir.handle)
+        electrode::sys::mount_id(&self.dir.handle)
+    }
+
+    fn check_path(&self) -> io::Result<()> {
+        let (locked, found) = (self.dir.handle.metadata()?, fs::metadata(&self.path));
+        if found.is_ok_and(|found| (found.dev(), found.ino()) == (locked.dev(), locked.ino())) {
+            return Ok(());
+        }
+        Err(match locked.nlink() {
+            0 => io::Error::new(
+                io::ErrorKind::NotFound,
+                "it was deleted. Unless this replica has the last copy of the data, stop it and replace it",
+            ),
+            _ => io::Error::other("it was moved or unmounted. Put it back, or stop this replica"),
+        })
+    }
+
+    fn probe(&self) -> VolumeReport {
+        VolumeReport::probe(&self.path)
     }
 
     fn path(&self, name: &str) -> PathBuf {
         if name.is_empty() { self.path.clone() } else { self.path.join(name) }
+    }
+}
+
+impl FileReader for File {
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        FileExt::read_at(self, buffer, offset)
     }
 }
 

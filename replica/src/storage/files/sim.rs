@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fastrand::Rng;
 
-use super::{Access, FileWriter, Files};
+use super::{Access, FileReader, FileWriter, Files};
+use crate::storage::VolumeReport;
 
 /// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
@@ -49,6 +50,11 @@ struct Disk {
     fault: Option<(u64, Fault)>,
     stopped: bool,
     full: bool,
+    /// Files that are open can still be written.
+    is_read_only: bool,
+    fails_syncs: bool,
+    /// The size of the volume, if it is small. Only the probe respects it.
+    capacity: Option<u64>,
     is_append_only: bool,
 }
 
@@ -120,7 +126,7 @@ impl SimFiles {
         disk.generation += 1;
         disk.fault = None;
         disk.stopped = false;
-        disk.full = false;
+        (disk.full, disk.is_read_only, disk.fails_syncs) = Default::default();
     }
 
     /// Returns the directory as the next process finds it, and makes every operation on this one fail. Unlike
@@ -137,6 +143,43 @@ impl SimFiles {
     #[cfg(feature = "simulation")]
     pub(crate) fn set_full(&self, is_full: bool) {
         self.disk().full = is_full;
+    }
+
+    /// Refuses every change of the directory until the process ends.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn set_read_only(&self, is_read_only: bool) {
+        self.disk().is_read_only = is_read_only;
+    }
+
+    /// Shrinks the volume so that `bytes` are free, or makes it unlimited.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn set_free_bytes(&self, bytes: Option<u64>) {
+        let disk = &mut *self.disk();
+        let used = disk.names.values().map(|at| disk.inodes[*at].bytes.len() as u64).sum::<u64>();
+        disk.capacity = bytes.map(|bytes| used + bytes);
+    }
+
+    /// Fails every sync of a file until the process ends, as a full thin pool does.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn fail_syncs(&self) {
+        self.disk().fails_syncs = true;
+    }
+
+    /// Returns whether reads of a file return data that a failed sync has kept from the device.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn has_unwritten_data(&self, name: &str) -> bool {
+        let disk = self.disk();
+        let inode = &disk.inodes[disk.names[name]];
+        !inode.stale.is_empty() || inode.holes.iter().any(|hole| !hole.is_empty())
+    }
+
+    /// Changes a bit on the device, which open files then read too.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn flip_bit(&self, name: &str, rng: &mut Rng) {
+        let disk = &mut *self.disk();
+        let bytes = &mut disk.inodes[disk.names[name]].bytes;
+        let at = rng.usize(..bytes.len());
+        bytes[at] ^= 1 << rng.u8(..8);
     }
 
     /// Returns whether [`Fault::Stops`] has occurred.
@@ -288,6 +331,9 @@ impl Disk {
     }
 
     fn change(&mut self, needs_space: bool, change: Change) -> io::Result<()> {
+        if self.is_read_only {
+            return Err(io::ErrorKind::ReadOnlyFilesystem.into());
+        }
         match self.operation(needs_space) {
             Outcome::Succeeds => {
                 change.clone().apply(&mut self.names);
@@ -324,6 +370,24 @@ impl Files for SimFiles {
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         let disk = self.disk();
         Ok(disk.inodes[disk.inode(name)?].bytes.clone())
+    }
+
+    fn open_reader(&self, name: &str) -> io::Result<Arc<dyn FileReader>> {
+        Ok(Arc::new(SimReader { files: self.clone(), inode: self.disk().inode(name)? }))
+    }
+
+    fn probe(&self) -> VolumeReport {
+        let disk = self.disk();
+        let failure = match *disk {
+            Disk { is_read_only: true, .. } => Some(io::ErrorKind::ReadOnlyFilesystem),
+            Disk { fails_syncs: true, .. } => Some(io::ErrorKind::Other),
+            _ => None,
+        };
+        let sizes =
+            || disk.names.iter().map(|(name, at)| (name.clone(), disk.inodes[*at].bytes.len() as u64));
+        let free = |capacity: u64| capacity.saturating_sub(sizes().map(|(_, bytes)| bytes).sum());
+        let (failure, free_bytes) = (failure.map(|kind| kind.to_string()), disk.capacity.map(free));
+        VolumeReport { failure, free_bytes, ..VolumeReport::default() }.with_files(sizes())
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
@@ -384,6 +448,17 @@ impl Files for SimFiles {
 
     fn path(&self, name: &str) -> PathBuf {
         PathBuf::from("sim").join(name)
+    }
+}
+
+struct SimReader {
+    files: SimFiles,
+    inode: usize,
+}
+
+impl FileReader for SimReader {
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.files.disk().inodes[self.inode].bytes.read_at(offset, buffer)
     }
 }
 
@@ -451,6 +526,10 @@ impl FileWriter for SimWriter {
             return Err(io::Error::other("the process has died"));
         }
         match disk.operation(false) {
+            Outcome::Succeeds if disk.fails_syncs => {
+                disk.inodes[self.inode].fail_to_sync();
+                Err(io::Error::from_raw_os_error(libc::EIO))
+            }
             Outcome::Succeeds => {
                 disk.inodes[self.inode].sync();
                 Ok(())

@@ -93,6 +93,7 @@ impl PeerMessage {
             | Self::Vow { .. }
             | Self::Trains
             | Self::Stopped
+            | Self::Room { .. }
             | Self::AutoRecovery(_)
             | Self::Challenge { .. }
             | Self::Places { .. }

@@ -28,6 +28,7 @@ impl PeerMessage {
             | Self::AutoRecovery(_)
             | Self::NeedPrepares { .. }
             | Self::Backlog { .. }
+            | Self::Room { .. }
             | Self::Nack { .. }
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }

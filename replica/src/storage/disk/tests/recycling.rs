@@ -294,19 +294,38 @@ fn a_deleted_or_hard_linked_segment_is_not_recycled() {
 }
 
 #[test]
-fn replayed_entries_are_mapped_and_outlive_their_segments() {
-    for mode in MODES {
-        let dir = tempfile::tempdir().unwrap();
-        let open = || Wal::open(RealFiles::open(dir.path()).unwrap(), mode, PlantedBugs::NONE).unwrap();
-        open().fill(5);
-        let mut wal = open();
-        if let Ok(maps) = std::fs::read_to_string("/proc/self/maps") {
-            assert!(maps.contains(dir.path().join(segment::name(2)).to_str().unwrap()), "{mode}");
-        }
-        for _ in 0..3 {
-            wal.compact().unwrap();
-            wal.fill(5);
-        }
-        assert!((1..).zip(&wal.opened.log).all(|(op, found)| *found == entry(op, UNIFORM_PAYLOAD_BYTES)));
+fn batches_left_on_disk_outlive_their_segments() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = || RealFiles::open(dir.path()).unwrap();
+    Wal::open(files(), Durability::Disk, PlantedBugs::NONE).unwrap().fill(5);
+    let options = Options {
+        stepped: true,
+        segment_bytes_max: SEGMENT_BYTES,
+        leaves_data_on_disk: true,
+        ..Options::new(Durability::Disk)
+    };
+    let (opened, stepper) = disk::open(Arc::new(files()), OWNER, IfEmpty::New, options).unwrap();
+    let mut wal = Wal { last_op: opened.log.len() as u64, opened, stepper: stepper.unwrap() };
+    assert!(crate::core::stored_batches::is_placeholder(&wal.opened.log[0]));
+    for _ in 0..3 {
+        wal.compact().unwrap();
+        wal.fill(5);
     }
+    assert!(!dir.path().join(segment::name(1)).exists());
+    let mut stored = wal.opened.storage.stored_batches();
+    for (op, found) in (1..).zip(&wal.opened.log) {
+        assert_eq!(*stored.load(found).unwrap(), entry(op, UNIFORM_PAYLOAD_BYTES));
+    }
+}
+
+#[test]
+fn full_volume_keeps_no_free_segments() {
+    let (files, mut wal) = recycled(Durability::Disk, PlantedBugs::NONE);
+    wal.compact().unwrap();
+    assert!(free_segments(&files) > 1);
+    files.remove(files.list().unwrap().iter().find(|name| name.ends_with(UNFINISHED)).unwrap()).unwrap();
+    wal.opened.storage.set_space_low(true);
+    wal.fill(2);
+    wal.compact().unwrap();
+    assert_eq!(free_segments(&files), 0);
 }

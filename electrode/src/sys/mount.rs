@@ -10,8 +10,8 @@ use rustix::fs::{AtFlags, StatxFlags, fstatfs, major, minor, statx};
 /// `STATX_MNT_ID_UNIQUE`, from Linux 6.8. Older kernels return an ID that they may reuse.
 const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
-/// A value that changes when the file system of `dir` is mounted again.
-pub(super) fn id(dir: &File) -> io::Result<String> {
+/// Returns a value that changes when the file system of `dir` is mounted again.
+pub fn mount_id(dir: &File) -> io::Result<String> {
     // tmpfs has no device that could fail, and an overlay hides its device.
     if [libc::TMPFS_MAGIC, libc::OVERLAYFS_SUPER_MAGIC].contains(&(fstatfs(dir)?.f_type as _)) {
         return Ok(String::new());
@@ -19,8 +19,8 @@ pub(super) fn id(dir: &File) -> io::Result<String> {
     let device = dir.metadata()?.dev();
     // Fall back on the kernel's mount ID. That also changes with each bind mount, so a replica in a killed
     // container then recovers as it would after a power loss.
-    let mount_id = || Some(statx(dir, "", AtFlags::EMPTY_PATH, UNIQUE_MOUNT_ID).ok()?.stx_mnt_id);
-    Ok(format!("{device:x}-{:x}", sysfs_inode(device).or_else(mount_id).unwrap_or(0)))
+    let kernel_id = || Some(statx(dir, "", AtFlags::EMPTY_PATH, UNIQUE_MOUNT_ID).ok()?.stx_mnt_id);
+    Ok(format!("{device:x}-{:x}", sysfs_inode(device).or_else(kernel_id).unwrap_or(0)))
 }
 
 /// Identifies a mounted ext4, XFS or F2FS file system by the inode of its sysfs directory. That directory

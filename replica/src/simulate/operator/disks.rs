@@ -1,0 +1,191 @@
+//! The faults of a disk, and the checks of what a member keeps on it (C27) and of how the group copes with it (C28).
+
+use super::site::Site;
+use super::{Operator, SECOND_MS};
+use crate::config::Durability;
+use crate::node::driver::volume::RESERVE_BYTES;
+use crate::simulate::fault_profile::MS;
+use crate::simulate::machine::{Machine, RestartMode};
+use crate::simulate::{Checked, Violation};
+use crate::storage::files::{Files, SimFiles};
+
+/// The number of leader changes after which the log's size is checked.
+const LEADER_CHANGES: usize = 60;
+/// The segment size of the simulated storage.
+const SEGMENT_BYTES: usize = 2048;
+/// The delay of a slow leader's syncs, at which it does not time out yet. Slow followers have three quarters of it.
+const SLOW_SYNC_MS: u64 = 25;
+
+/// Returns the files whose names start with `prefix`, in order, except unfinished and damaged ones.
+fn files_in_use(files: &SimFiles, prefix: &str) -> Vec<String> {
+    let mut names = files.list().expect("listing cannot fail");
+    names.retain(|name| name.starts_with(prefix) && !name.contains('.'));
+    names
+}
+
+/// Whatever a new process has found counts as synced, so it must be on the device.
+pub fn check_opened(member: usize, machine: &Machine) -> Checked {
+    let files = &machine.volume.files;
+    let mut names = [files_in_use(files, "wal-"), files_in_use(files, "snapshot-")].concat();
+    names.retain(|name| machine.replica().is_some() && files.has_unwritten_data(name));
+    names
+        .first()
+        .map_or(Ok(()), |name| Err(Violation::new("C27", member, format!("{name} is not on the device"))))
+}
+
+impl Operator {
+    /// Changes a bit of a full segment or of a snapshot. Just after a restart, the member has verified
+    /// that segment, but has neither applied nor sent its batches.
+    pub(super) fn flip_bit(&mut self, member: usize, restarts: bool) -> Checked {
+        if restarts {
+            self.with(|site, world| site.kill(world, member));
+            self.start(member);
+            self.wait_until(SECOND_MS, |site, world| site.replica(world, member).is_some())?;
+        }
+        self.with(|site, world| {
+            let files = site.machine(world, member).volume.files.clone();
+            let mut names = files_in_use(&files, "wal-");
+            names.pop();
+            names.extend(files_in_use(&files, "snapshot-"));
+            if let Some(name) = world.rng.choice(names) {
+                trace!(world, "> a bit of {name} of r{member} changes");
+                files.flip_bit(&name, &mut world.rng);
+                site.has_changed_bit = true;
+            }
+        });
+        Ok(())
+    }
+
+    /// Deletes the log, or all files, of a running member. It must store them again.
+    pub(super) fn delete_files(&mut self, member: usize, only_log: bool) -> Checked {
+        let deleted = self.with(|site, world| {
+            let machine = &mut world.nodes[site.seats[member].host];
+            let is_healthy = machine.replica().is_some() && machine.paused_until <= world.now;
+            if !is_healthy
+                || machine.volume.files.probe().failure.is_some()
+                || machine.volume.files.has_stopped()
+            {
+                return None;
+            }
+            let mut names = machine.volume.files.list().expect("listing cannot fail");
+            names.retain(|name| {
+                name.starts_with("wal-") || !only_log && !name.starts_with("state") && !name.ends_with(".new")
+            });
+            names.iter().for_each(|name| machine.volume.files.take(name));
+            Some(std::mem::replace(&mut machine.restart, RestartMode::Never))
+        });
+        let Some(restart) = deleted else { return Ok(()) };
+        self.run(2 * SECOND_MS)?;
+        self.with(|site, world| {
+            let machine = &mut world.nodes[site.seats[member].host];
+            if machine.is_dead() || machine.volume.files.has_stopped() {
+                // Another fault has ended it, possibly with half of its files.
+                site.replace(world, member);
+                return Ok(());
+            }
+            machine.restart = restart;
+            if machine.volume.has_state() && !files_in_use(&machine.volume.files, "wal-").is_empty() {
+                return Ok(());
+            }
+            Err(Violation::new("C27", member, "goes on with deleted files"))
+        })
+    }
+
+    /// Returns the voters in random order, with the leader last.
+    pub(super) fn voters_and_leader(&mut self) -> Option<Vec<usize>> {
+        let (mut voters, leader) = self.with(|site, world| (site.voters(world), site.leader(world)));
+        self.rng.shuffle(&mut voters);
+        voters.sort_by_key(|voter| Some(*voter) == leader);
+        leader.map(|_| voters)
+    }
+
+    fn require(member: usize, holds: bool, flaw: &str) -> Checked {
+        if holds { Ok(()) } else { Err(Violation::new("C28", member, flaw)) }
+    }
+
+    fn acknowledges_within(&self, ms: u64) -> Result<bool, Violation> {
+        let before = self.with(|site, _| site.oracle.acknowledged());
+        self.wait_until(ms, |site, _| site.oracle.acknowledged() > before)
+    }
+
+    /// Fills the voters' volumes up to their reserves, one after another. Writes must go on exactly while a quorum has room.
+    pub(super) fn check_full_volumes(&mut self) -> Checked {
+        let Some(mut voters) = self.voters_and_leader() else { return Ok(()) };
+        self.rng.shuffle(&mut voters);
+        let set_free = |operator: &Self, voter, bytes| {
+            operator.log(format_args!("the free space of r{voter} becomes {bytes:?}"));
+            operator.with(|site, world| site.machine(world, voter).volume.files.set_free_bytes(bytes));
+        };
+        for (index, &voter) in voters.iter().enumerate() {
+            set_free(self, voter, Some(RESERVE_BYTES / 2));
+            self.run(3 * SECOND_MS)?;
+            let has_room = 2 * (voters.len() - index - 1) > voters.len();
+            let flaw =
+                if has_room { "refuses writes although a quorum has room" } else { "fills the reserve" };
+            Self::require(voter, self.acknowledges_within(5 * SECOND_MS)? == has_room, flaw)?;
+        }
+        voters.iter().for_each(|voter| set_free(self, *voter, None));
+        Self::require(
+            voters[0],
+            self.acknowledges_within(10 * SECOND_MS)?,
+            "does not resume when there is room",
+        )
+    }
+
+    /// Slows down the disks of all voters, and then only the leader's. Only the latter may move the leadership, and it must.
+    pub(super) fn check_slow_disks(&mut self) -> Checked {
+        let is_comparable = self.with(|_, world| world.profile.durability == Durability::Disk);
+        let Some(voters) = self.voters_and_leader().filter(|voters| is_comparable && voters.len() > 2) else {
+            return Ok(());
+        };
+        let leader = voters[voters.len() - 1];
+        let set_delay = |slow: &[usize]| {
+            self.log(format_args!("the disks of {slow:?} are slow"));
+            self.with(|site, world| {
+                for voter in &voters {
+                    let delay_ms = if *voter == leader { SLOW_SYNC_MS } else { SLOW_SYNC_MS * 3 / 4 };
+                    let delay_ns = if slow.contains(voter) { delay_ms * MS } else { 0 };
+                    world.nodes[site.seats[*voter].host].sync_delay_ns = delay_ns;
+                }
+            });
+        };
+        let handovers =
+            |site: &Site, world: &_| site.replica(world, leader).map(|it| it.slow_disk_handovers());
+        let before = self.with(|site, world| handovers(site, world));
+        set_delay(&voters);
+        let has_left = self.wait_until(20 * SECOND_MS, |site, world| handovers(site, world) > before)?;
+        Self::require(leader, !has_left, "hands over although all disks are slow")?;
+        set_delay(&[leader]);
+        let has_left = self.wait_until(60 * SECOND_MS, |site, world| site.leader(world) != Some(leader))?;
+        set_delay(&[]);
+        Self::require(leader, has_left, "leads on the only slow disk")
+    }
+
+    /// Changes the leader more often than snapshots are due. The stored logs must not grow with the number of changes.
+    pub(super) fn check_disk_use(&mut self) -> Checked {
+        for _ in 0..LEADER_CHANGES {
+            self.command(SECOND_MS, |group| group.transfer_leadership(None))?;
+            self.run(SECOND_MS / 5)?;
+        }
+        self.with(|site: &mut Site, world| {
+            site.members().into_iter().try_for_each(|member| {
+                let files = &site.machine(world, member).volume.files;
+                let sizes = |prefix| {
+                    files_in_use(files, prefix)
+                        .into_iter()
+                        .map(|name| files.read(&name).map_or(0, |it| it.len()))
+                };
+                let (log, snapshot) = (sizes("wal-").sum::<usize>(), sizes("snapshot-").max().unwrap_or(0));
+                // Record headers take more space than these small payloads.
+                if log <= 4 * world.profile.log_bytes_max.max(snapshot) + 4 * SEGMENT_BYTES {
+                    return Ok(());
+                }
+                Err(Violation::new(
+                    "C27",
+                    member,
+                    format!("has {log} bytes of log, and a snapshot of {snapshot}"),
+                ))
+            })
+        })
+    }
+}

@@ -1,0 +1,262 @@
+//! A data directory that stores its files again when somebody deletes them (D27).
+//!
+//! Writes to a deleted file succeed, but nothing of it outlasts the process. This wrapper keeps each file of the
+//! storage open, so that it can copy a deleted one back to its name and redirect its writer to the copy.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use super::files::{Access, FileReader, FileWriter, Files, UNFINISHED, read_from};
+use super::{STATE_FILE, StorageError, VolumeReport, disk, machine_file, process};
+use crate::util::lock;
+
+/// Only the newest log segments stay open, because each takes a descriptor. They hold 2 GiB.
+const OPEN_SEGMENTS_MAX: usize = 128;
+const COPY_BYTES: usize = 1 << 20;
+
+type Writer = Mutex<Box<dyn FileWriter>>;
+
+#[derive(Default)]
+struct OpenFile {
+    reader: Option<Arc<dyn FileReader>>,
+    writer: Weak<Writer>,
+}
+
+type OpenFiles = BTreeMap<String, OpenFile>;
+
+pub(crate) struct RestoringFiles {
+    inner: Arc<dyn Files>,
+    /// The files that must exist, and the unfinished ones that will replace them. Names change only under this lock.
+    open: Mutex<OpenFiles>,
+    has_unlinked_files: AtomicBool,
+    restored: Mutex<Vec<String>>,
+}
+
+/// Returns whether a restart reads this file. The directory may also hold files of the operator.
+fn is_state_file(name: &str) -> bool {
+    disk::is_state_file(name) || [process::FILE, process::MOUNT_FILE, machine_file::FILE].contains(&name)
+}
+
+impl RestoringFiles {
+    pub fn new(inner: Arc<dyn Files>) -> Result<Self, StorageError> {
+        let names = inner.list().map_err(StorageError::io("listing", inner.path("")))?;
+        let files = Self {
+            inner,
+            open: Mutex::default(),
+            has_unlinked_files: false.into(),
+            restored: Mutex::default(),
+        };
+        for name in names.iter().filter(|name| is_state_file(name)) {
+            let kept = files.keep_open(&mut lock(&files.open), name, Weak::new());
+            kept.map_err(StorageError::io("opening", files.path(name)))?;
+        }
+        Ok(files)
+    }
+
+    fn keep_open(&self, open: &mut OpenFiles, name: &str, writer: Weak<Writer>) -> io::Result<()> {
+        open.insert(name.into(), OpenFile { reader: Some(self.inner.open_reader(name)?), writer });
+        let segments = open.iter_mut().rev().filter(|(name, _)| disk::is_segment(name));
+        segments.skip(OPEN_SEGMENTS_MAX).for_each(|(_, file)| file.reader = None);
+        Ok(())
+    }
+
+    fn open_writer(
+        &self,
+        name: &str,
+        open_file: impl FnOnce() -> io::Result<Box<dyn FileWriter>>,
+    ) -> io::Result<Box<dyn FileWriter>> {
+        if !is_state_file(name.trim_end_matches(UNFINISHED)) {
+            return open_file();
+        }
+        let mut open = lock(&self.open);
+        let writer = Arc::new(Mutex::new(open_file()?));
+        self.keep_open(&mut open, name, Arc::downgrade(&writer))?;
+        Ok(Box::new(SharedWriter(writer)))
+    }
+
+    /// Stores all deleted files again. A start refuses a directory that a crash leaves half restored, because the
+    /// newest segments come first and the state file comes last.
+    fn restore_all(&self, open: &mut OpenFiles) -> io::Result<()> {
+        // Another directory at this path is not locked, and may belong to another process.
+        if let Err(error) = self.inner.check_path() {
+            self.has_unlinked_files.fetch_or(error.kind() == ErrorKind::NotFound, Ordering::Relaxed);
+            return Err(error);
+        }
+        let mut linked = self.inner.list()?;
+        linked.sort_unstable();
+        let is_missing =
+            |name: &str| is_state_file(name) && linked.binary_search_by(|it| (**it).cmp(name)).is_err();
+        // A listing leaves out symbolic links.
+        let is_deleted =
+            |name: &str| self.inner.open_reader(name).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        let mut deleted: Vec<_> =
+            open.iter_mut().filter(|(name, _)| is_missing(name) && is_deleted(name)).collect();
+        deleted.sort_by_key(|(name, _)| (*name == STATE_FILE, Reverse(name.to_owned())));
+        self.has_unlinked_files.fetch_or(!deleted.is_empty(), Ordering::Relaxed);
+        let mut result = Ok(());
+        for (name, file) in deleted {
+            let restored = self.restore(name, file).map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!("{name} was deleted, and cannot be stored again: {error}"),
+                )
+            });
+            result = result.and(restored);
+        }
+        self.has_unlinked_files.store(result.is_err(), Ordering::Relaxed);
+        result
+    }
+
+    fn restore(&self, name: &str, file: &mut OpenFile) -> io::Result<()> {
+        let reader = file.reader.as_deref().ok_or_else(|| io::Error::other("it was no longer open"))?;
+        // Writes wait until they can go to the copy.
+        let shared = file.writer.upgrade();
+        let writer = shared.as_deref().map(lock);
+        // A file with the usual suffix may be in use for this name.
+        let temporary = format!("{}{UNFINISHED}", disk::RESTORED_FILE);
+        let (mut copy, mut contents, mut buffer) =
+            (self.inner.create(&temporary)?, read_from(reader, 0), vec![0; COPY_BYTES]);
+        let mut write_copy = || loop {
+            match contents.read(&mut buffer)? {
+                0 => return copy.sync(),
+                bytes => copy.write(&buffer[..bytes])?,
+            }
+        };
+        let copied = write_copy().and_then(|()| self.inner.open_reader(&temporary));
+        drop(contents);
+        let reader = copied.inspect_err(|_| _ = self.inner.remove(&temporary))?;
+        self.inner.rename(&temporary, name)?;
+        file.reader = Some(reader);
+        writer.into_iter().zip([copy]).for_each(|(mut writer, copy)| *writer = copy);
+        lock(&self.restored).push(name.into());
+        self.inner.sync_dir()
+    }
+}
+
+impl Files for RestoringFiles {
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.inner.list()
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.inner.read(name)
+    }
+
+    fn open_reader(&self, name: &str) -> io::Result<Arc<dyn FileReader>> {
+        let reader = lock(&self.open).get(name).and_then(|file| file.reader.clone());
+        reader.map_or_else(|| self.inner.open_reader(name), Ok)
+    }
+
+    fn reader(&self, name: &str) -> io::Result<Box<dyn Read>> {
+        self.inner.reader(name)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
+        self.open_writer(name, || self.inner.create(name))
+    }
+
+    fn reopen(&self, name: &str, access: Access) -> io::Result<Box<dyn FileWriter>> {
+        self.open_writer(name, || self.inner.reopen(name, access))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut open = lock(&self.open);
+        let renamed = self.inner.rename(from, to);
+        let is_deleted = open.contains_key(from)
+            && renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        if !is_deleted {
+            renamed?;
+        }
+        let Some(mut file) = open.remove(from).filter(|_| is_state_file(to)) else { return Ok(()) };
+        if is_deleted {
+            open.remove(to);
+            self.restore_all(&mut open)?;
+            self.restore(to, &mut file)?;
+        }
+        open.insert(to.into(), file);
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let mut open = lock(&self.open);
+        match self.inner.remove(name) {
+            Err(error) if error.kind() != ErrorKind::NotFound || !open.contains_key(name) => Err(error),
+            _ => {
+                // Closing the file frees its blocks, which can be slow.
+                let file = open.remove(name);
+                drop(open);
+                drop(file);
+                Ok(())
+            }
+        }
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        self.inner.sync_dir()
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.inner.path(name)
+    }
+
+    fn sync_file(&self, name: &str) -> io::Result<()> {
+        match self.inner.sync_file(name) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.restore_all(&mut lock(&self.open)).and_then(|()| self.inner.sync_file(name))
+            }
+            synced => synced,
+        }
+    }
+
+    fn boot_id(&self) -> io::Result<String> {
+        self.inner.boot_id()
+    }
+
+    fn mount_id(&self) -> io::Result<String> {
+        self.inner.mount_id()
+    }
+
+    fn probe(&self) -> VolumeReport {
+        let restoring = self.restore_all(&mut lock(&self.open));
+        let report =
+            if self.inner.check_path().is_ok() { self.inner.probe() } else { VolumeReport::default() };
+        let failure = restoring.err().map(|error| error.to_string()).or(report.failure);
+        VolumeReport { failure, restored: std::mem::take(&mut lock(&self.restored)), ..report }
+    }
+
+    fn has_unlinked_files(&self) -> bool {
+        self.has_unlinked_files.load(Ordering::Relaxed)
+    }
+}
+
+struct SharedWriter(Arc<Writer>);
+
+impl FileWriter for SharedWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        lock(&self.0).write(bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        lock(&self.0).sync()
+    }
+
+    fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()> {
+        lock(&self.0).overwrite(bytes)
+    }
+
+    fn supports_write_at(&self) -> bool {
+        lock(&self.0).supports_write_at()
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        lock(&self.0).write_at(offset, bytes)
+    }
+
+    fn truncate(&mut self, length: u64) -> io::Result<()> {
+        lock(&self.0).truncate(length)
+    }
+}

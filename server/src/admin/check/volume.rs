@@ -1,0 +1,36 @@
+//! `check --data-dir`: tries out the volume that a replica would use.
+
+use std::path::{Path, PathBuf};
+
+use electrode_replica::storage::VolumeReport;
+
+/// The ID of the option.
+pub(crate) const OPTION: &str = "data-dir";
+
+/// Returns the option. A new field in [`CheckArgs`](super::CheckArgs) would break the public API.
+pub(crate) fn option() -> clap::Arg {
+    clap::Arg::new(OPTION).long(OPTION).value_name("DIR").value_parser(clap::value_parser!(PathBuf)).help(
+        "Also write and sync a temporary file in this data directory, and show the volume's free space. \
+         The directory may be in use",
+    )
+}
+
+/// Prints the findings about a data directory's volume, or returns why no replica could use it.
+pub(crate) fn check(dir: &Path) -> Result<(), String> {
+    // A replica creates its directory at the first start.
+    let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    let (report, dir) = (VolumeReport::probe(existing), dir.display());
+    match (report.failure, report.free_bytes) {
+        (Some(cause), _) => return Err(format!("the data directory {dir} cannot be written: {cause}")),
+        (None, Some(0)) => return Err(format!("the volume of the data directory {dir} is full")),
+        (None, free) => println!(
+            "data directory {dir}: a write and its sync took {:.1} ms{}",
+            report.sync_time.as_secs_f64() * 1e3,
+            free.map_or_else(String::new, |bytes| format!(", {} MiB are free", bytes >> 20))
+        ),
+    }
+    if let Some(name) = report.volatile {
+        println!("warning: the data directory {dir} is on {name}, which does not keep files for good");
+    }
+    Ok(())
+}
