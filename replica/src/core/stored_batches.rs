@@ -1,6 +1,6 @@
 //! Batches whose payloads stay on disk after a restart, so that a long log needs no memory beside the state.
 //!
-//! The log holds a placeholder of the right length for each of them. Whoever needs the bytes calls
+//! The log holds a placeholder of the right length for each of them. Code that needs the bytes calls
 //! `StoredBatches::load`, which verifies them, because a device can return other bytes than it did at startup (D25).
 
 use std::borrow::Cow;
