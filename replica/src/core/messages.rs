@@ -196,7 +196,9 @@ impl<M: StateMachine> Replica<M> {
         // Planted bug P11: a restarted leader resumes its view.
         // Planted bug A17: a restarted process starts at op 0, as if it were new.
         let resumes = self.ctx.planted(PlantedBug::P11) || self.ctx.planted(PlantedBug::A17);
-        if has_restarted && !resumes && self.state.follows(from, self.state.view()) {
+        // A learner outside elections waits for the next StartView, because no voter would follow it to a later view.
+        let may_leave = self.state.takes_part_in_elections() && !resumes;
+        if has_restarted && may_leave && self.state.follows(from, self.state.view()) {
             // A restarted leader never resumes its view (L11).
             self.change_view_to(self.state.next_view(), ViewChangeReason::Restart);
         }

@@ -55,6 +55,15 @@ fn learner_follows_without_joining_elections() {
     assert_eq!((learner.view(), learner.role()), (view, RoleName::Follower));
 }
 
+/// A leader that restarts before it has stored view 0 bootstraps again, and no voter leaves that view.
+#[test]
+fn learner_stays_in_the_view_of_a_restarted_leader() {
+    let mut learner = following_learner();
+    learner.on_admitted(id(0), true);
+    learner.on_frozen(0, 0);
+    assert_eq!((learner.view(), learner.role()), (View(0), RoleName::Follower));
+}
+
 #[test]
 fn learner_cannot_start_view_change() {
     let mut follower = connected(with_learner(1));
