@@ -147,7 +147,7 @@ impl ReplicaMeta {
 
     /// Records that the ops after the last sync may be missing, although they were acknowledged.
     pub(crate) fn mark_unsynced_lost(&mut self) {
-        let has_other_loss = self.log_state() == LogState::Incomplete && !self.lost_only_unsynced();
+        let has_other_loss = self.may_lack_synced_ops();
         self.mark_log_incomplete();
         self.starts.lost_only_unsynced = !has_other_loss;
     }
@@ -157,6 +157,11 @@ impl ReplicaMeta {
         self.starts.lost_only_unsynced
             && self.log_state() == LogState::Incomplete
             && self.recovery_view == View(0)
+    }
+
+    /// Whether the log is incomplete for another reason than a power loss, such as a replacement or a rollback.
+    pub(crate) fn may_lack_synced_ops(&self) -> bool {
+        self.log_state() == LogState::Incomplete && !self.lost_only_unsynced()
     }
 
     /// Whether the log holds everything that the replica acknowledged.

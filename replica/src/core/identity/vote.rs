@@ -148,8 +148,7 @@ impl<M: StateMachine> Replica<M> {
                     // Planted bug O13: a peer on a superseded timeline makes a log incomplete.
                     None
                 } else {
-                    (meta.log_state() != LogState::Incomplete || meta.lost_only_unsynced())
-                        .then_some(Decision::Distrust)
+                    (!meta.may_lack_synced_ops()).then_some(Decision::Distrust)
                 }
             }
 
@@ -182,9 +181,11 @@ impl<M: StateMachine> Replica<M> {
             _ if start.id != 0 && start.view < meta.starts.recovered_view.max(meta.timeline.view) => true,
             Some(true) if start.id == meta.starts.current() => return None,
             Some(is_known) => is_known && start.view <= state.view(),
-            // A peer that never met this replica has no evidence of a rollback. A recovering replacement, which
-            // is recognised by its storage ID (`born`), still needs that peer's view.
-            None if start.incarnation == 0 && !(meta.needs_recovery() && is_replacement(ctx.config.born)) => {
+            // A peer that never met this replica has no evidence of a rollback. A replacement, which is recognised
+            // by its storage ID (`born`), still needs that peer's view until it has a log of its own.
+            None if start.incarnation == 0
+                && !(meta.may_lack_synced_ops() && is_replacement(ctx.config.born)) =>
+            {
                 return None;
             }
             None => meta.has_incarnation(start.incarnation),

@@ -62,6 +62,26 @@ fn recovery_without_a_commit_supersedes_only_what_it_knew_of() {
     }
 }
 
+/// A peer that has just entered a timeline remembers no member. Only a replacement without its own log needs its view.
+#[test]
+fn replacement_that_only_lost_power_is_not_rolled_back() {
+    for has_own_log in [true, false] {
+        let mut meta = ReplicaMeta::default();
+        if has_own_log {
+            meta.mark_unsynced_lost()
+        } else {
+            meta.mark_log_incomplete()
+        }
+        let mut replica = start(1, meta, 7, 1);
+        replica.ctx.config.born |= crate::wire::compat::REPLACEMENT_BIT;
+        replica.review_vote(Report::Memory(Default::default(), 0));
+        assert_eq!(
+            (replica.state.meta().lost_only_unsynced(), replica.view() == View(0)),
+            (has_own_log, has_own_log)
+        );
+    }
+}
+
 #[test]
 fn repeated_incarnation_is_rejected() {
     let mut peer = start(1, ReplicaMeta::default(), 7, 1);
