@@ -59,6 +59,11 @@ impl<M: StateMachine> Replica<M> {
         if !ctx.polls_restores || elapsed < check.pause_ns.max(HEARTBEATS * ctx.config.heartbeat_ns) {
             return;
         }
+        if self.divergence.since().is_some() && self.peers.others().is_empty() {
+            // The members that this one differed from have been removed.
+            self.divergence.on_responses_agree(ctx, op);
+            self.divergence.on_states_agree(ctx);
+        }
         let targets = self.peers.matching(|peer| peer.start_id() != 0).without(ctx.config.me);
         let start_id_sum = targets.iter().fold(0, |sum, id| self.peers[id].start_id().wrapping_add(sum));
         let is_settled =

@@ -70,6 +70,16 @@ fn first_divergent_op_is_reported_once() {
 }
 
 #[test]
+fn only_member_has_no_alarm() {
+    let mut leader = leading(1);
+    leader.ctx.polls_restores = true;
+    leader.divergence.on_responses_differ(&mut leader.ctx, id(1), op(0), op(0));
+    leader.divergence.on_states_differ(&mut leader.ctx, id(1), op(0));
+    leader.on_tick(10_000 * MS);
+    assert_eq!(leader.status().diverged, None);
+}
+
+#[test]
 fn differing_state_is_reported_until_the_digests_agree() {
     let mut follower = following(3);
     let mut compare = |own, leaders| {
