@@ -25,15 +25,15 @@ pub(crate) fn sleep(duration: Duration) {
     std::thread::sleep(duration);
 }
 
-/// Runs `work` on a new thread, after `prepare`. A simulation runs only `work`, and at once.
+/// Runs `work` on a new thread, after `prepare`. A simulation runs only `work`, and on its own thread.
 pub(crate) fn spawn(
     thread: std::thread::Builder,
     prepare: fn(),
     work: impl FnOnce() + Send + 'static,
 ) -> std::io::Result<Option<std::thread::JoinHandle<()>>> {
     #[cfg(feature = "simulation")]
-    if simulated::is_installed() {
-        work();
+    if let Some(sources) = simulated::current() {
+        sources.spawn(Box::new(work));
         return Ok(None);
     }
     let run = move || {
@@ -58,10 +58,13 @@ pub(crate) mod simulated {
     use std::rc::Rc;
     use std::time::{Duration, Instant};
 
+    pub(crate) type Work = Box<dyn FnOnce() + Send>;
+
     pub(crate) trait Sources {
         fn now(&self) -> Instant;
         fn sleep(&self, duration: Duration);
         fn random(&self) -> u64;
+        fn spawn(&self, work: Work);
     }
 
     thread_local! {

@@ -122,7 +122,13 @@ impl Environment for SimEnvironment {
         world.check_start(node, &opened);
         let stages_snapshots = world.restores_inline();
         drop(world);
-        let storage = Box::new(WatchedStorage { shared, node, inner: opened.storage, stages_snapshots });
+        let storage = Box::new(WatchedStorage {
+            shared,
+            node,
+            inner: opened.storage,
+            stages_snapshots,
+            completions: [].into(),
+        });
         Ok(storage::Opened { storage, ..opened })
     }
 

@@ -9,7 +9,7 @@ use super::fault_profile::MS;
 use super::machine::{Cpu, Process};
 use super::processes::{start, step};
 use super::world::{Shared, SimEvent, World, lock};
-use crate::ambient::simulated::{Installed, Sources, install};
+use crate::ambient::simulated::{Installed, Sources, Work, install};
 
 /// A world that runs on this thread, which has its time and random numbers until this is dropped.
 pub(super) struct Simulator {
@@ -56,6 +56,13 @@ impl Sources for VirtualSources {
 
     fn random(&self) -> u64 {
         self.rng.borrow_mut().u64(..)
+    }
+
+    fn spawn(&self, work: Work) {
+        if let Some(hung) = &mut lock(&self.shared).hung_work {
+            return hung.push(work);
+        }
+        work();
     }
 }
 

@@ -168,6 +168,9 @@ pub(super) struct Machine {
     pub full_until: u64,
     /// The delay that a scenario adds to each log sync or, in `memory` mode, to each save of the view.
     pub sync_delay_ns: u64,
+    /// How much later the process learns that its log is durable. Unlike `sync_delay_ns`, it also holds for a
+    /// batch that arrives during a sync.
+    pub completion_delay_ns: u64,
     pub is_saving: bool,
     pub backup: Option<VolumeBackup>,
     /// The key rotation step that the process uses, and the one that it has last read.
@@ -257,6 +260,7 @@ impl Machine {
             awaits_operator: false,
             full_until: 0,
             sync_delay_ns: 0,
+            completion_delay_ns: 0,
             is_saving: false,
             incarnation: 0,
             kill_countdown: None,

@@ -1,6 +1,7 @@
 //! Runs the production storage over simulated files: its calls take time and can be interrupted, and events do
 //! the work of its background threads.
 
+use std::collections::VecDeque;
 use std::io::{Read, Take};
 use std::os::fd::BorrowedFd;
 
@@ -111,6 +112,8 @@ pub(super) struct WatchedStorage {
     pub inner: Box<dyn Storage>,
     /// Whether incoming snapshots go to a file as they arrive. A restore thread must not write files, because no seed controls it.
     pub stages_snapshots: bool,
+    /// The durable ops of a slow disk, each with the time from which the process sees it.
+    pub completions: VecDeque<(u64, OpNumber)>,
 }
 
 impl WatchedStorage {
@@ -135,6 +138,23 @@ impl WatchedStorage {
         if memory_only && machine.sync_delay_ns > 0 && !std::mem::replace(&mut machine.is_saving, true) {
             machine.full_until = now + machine.sync_delay_ns;
         }
+    }
+
+    /// Returns the last op whose completion has reached the process.
+    fn delay_completion(&mut self, durable: OpNumber) -> OpNumber {
+        let mut world = lock(&self.shared);
+        let (now, delay_ns) = (world.now, world.nodes[self.node].completion_delay_ns);
+        if self.completions.back().is_none_or(|(_, op)| *op != durable) {
+            self.completions.push_back((now + delay_ns, durable));
+        }
+        while let Some(&(at, _)) = self.completions.get(1) {
+            if at > now && delay_ns > 0 {
+                world.wake(self.node, at);
+                break;
+            }
+            self.completions.pop_front();
+        }
+        self.completions[0].1
     }
 
     fn begin_snapshot(&self, op: OpNumber) {
@@ -205,6 +225,7 @@ impl Storage for WatchedStorage {
         snapshot: Option<(OpNumber, Bytes)>,
         entries: &[LogEntry],
     ) -> Result<(), StorageError> {
+        self.completions.clear();
         if lock(&self.shared).memory_only() {
             return self.inner.install(view, keep, snapshot, entries);
         }
@@ -257,7 +278,7 @@ impl Storage for WatchedStorage {
     fn poll(&mut self) -> Result<Progress, StorageError> {
         let progress = access_files(&self.shared, self.node, || self.inner.poll())?;
         self.confirm_progress(Some(progress));
-        Ok(progress)
+        Ok(Progress { durable: self.delay_completion(progress.durable), ..progress })
     }
 
     fn set_sync_policy(&mut self, policy: SyncPolicy) -> Result<(), StorageError> {

@@ -145,6 +145,8 @@ pub(super) struct World {
     pub watcher: Option<Arc<Mutex<dyn Watcher>>>,
     /// How many more processes are killed just after they have logged a step of a recovery.
     pub kills_in_recovery: u32,
+    /// While background threads hang, the work that they were given.
+    pub hung_work: Option<Vec<crate::ambient::simulated::Work>>,
     /// Recent frames, for replay and forgery.
     pub recent_frames: VecDeque<(usize, Frame)>,
     pub clients: Clients,
@@ -201,6 +203,7 @@ impl World {
             sockets_opened: 0,
             watcher: None,
             kills_in_recovery: 0,
+            hung_work: None,
             recent_frames: VecDeque::new(),
             scenario: None,
             clients,

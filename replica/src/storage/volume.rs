@@ -1,9 +1,9 @@
-//! Tries out whether a volume can keep the storage's promises (D27).
+//! Describes whether a volume can keep the storage's promises (D27).
 
-use std::fs;
-use std::io::{self, ErrorKind, Write};
-use std::path::Path;
-use std::time::{Duration, Instant};
+mod probe;
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
 
 use super::files::UNFINISHED;
 use super::{ballast, disk};
@@ -29,37 +29,15 @@ pub struct VolumeReport {
 }
 
 impl VolumeReport {
-    /// Writes and syncs a temporary file in `dir`. The directory may be in use.
-    pub fn probe(dir: &Path) -> Self {
-        let (started, written) = (Instant::now(), write_and_sync(dir));
-        let is_full =
-            |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-        let sync_time = started.elapsed();
-        // Some file systems report no size.
-        let size = rustix::fs::statvfs(dir).ok();
-        let has_ballast = || dir.join(ballast::FILE).exists();
-        Self {
-            sync_time,
-            free_bytes: match &written {
-                Err(error) if is_full(error) => Some(0),
-                _ => size
-                    .filter(|stat| stat.f_blocks > 0)
-                    .map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize)),
-            },
-            failure: written
-                .err()
-                .filter(|error| !(is_full(error) && has_ballast()))
-                .map(|error| error.to_string()),
-            volatile: crate::platform::volatile_file_system(dir),
-            ..Self::default()
-        }
-        .with_files(file_sizes(dir))
-    }
-
-    /// Adds the findings about the directory's files, given their names and sizes.
-    pub(crate) fn with_files(self, files: impl Iterator<Item = (String, u64)>) -> Self {
-        let (mut newest, mut total) = ((None, 0), 0);
+    /// Interprets the result of a trial write, given the free space and the names and sizes of the directory's files.
+    pub(crate) fn new(
+        written: io::Result<()>,
+        free_bytes: Option<u64>,
+        files: impl Iterator<Item = (String, u64)>,
+    ) -> Self {
+        let (mut newest, mut total, mut has_ballast) = ((None, 0), 0, false);
         for (name, bytes) in files {
+            has_ballast |= name == ballast::FILE;
             if let Some(number) = disk::snapshot_number(&name) {
                 newest = newest.max((Some(number), bytes));
             } else if !name.strip_suffix(UNFINISHED).is_some_and(disk::is_state_file) {
@@ -67,21 +45,33 @@ impl VolumeReport {
             }
             total += bytes;
         }
-        Self { snapshot_bytes: newest.1, transient_bytes: total - newest.1, ..self }
+        let error = written.err();
+        let is_full = matches!(
+            error.as_ref().map(io::Error::kind),
+            Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+        );
+        Self {
+            failure: error.filter(|_| !(is_full && has_ballast)).map(|error| error.to_string()),
+            free_bytes: if is_full { Some(0) } else { free_bytes },
+            snapshot_bytes: newest.1,
+            transient_bytes: total - newest.1,
+            ..Self::default()
+        }
     }
 }
 
-fn file_sizes(dir: &Path) -> impl Iterator<Item = (String, u64)> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.len())))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn write_and_sync(dir: &Path) -> io::Result<()> {
-    let path = dir.join(format!("probe-{}", std::process::id()));
-    let mut file = electrode::sys::files::create(&path)?;
-    // The file loses its name at once, so that neither a crash nor a copy of the directory is likely to find it.
-    fs::remove_file(&path)
-        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
-    file.write_all(&[0])?;
-    file.sync_data()
+    #[test]
+    fn ballast_makes_up_only_for_a_lack_of_space() {
+        let report = |kind: ErrorKind, name: &str| {
+            let report = VolumeReport::new(Err(kind.into()), Some(9), [(name.to_owned(), 1)].into_iter());
+            (report.failure.is_some(), report.free_bytes)
+        };
+        assert_eq!(report(ErrorKind::QuotaExceeded, ballast::FILE), (false, Some(0)));
+        assert_eq!(report(ErrorKind::StorageFull, "other"), (true, Some(0)));
+        assert_eq!(report(ErrorKind::ReadOnlyFilesystem, ballast::FILE), (true, Some(9)));
+    }
 }

@@ -167,7 +167,10 @@ fn print(
     }
     // The summary goes to stderr, because scripts expect one line per replica on stdout.
     let removed = members.iter().filter(|member| member.removed).count();
-    eprintln!("{}", summarize(statuses, &voters(statuses, config.voters()), removed));
+    let faults = volume_faults.iter().enumerate();
+    let faults: String =
+        faults.filter_map(|(id, fault)| Some(format!("; replica {id}: {}", fault.as_ref()?))).collect();
+    eprintln!("{}{faults}", summarize(statuses, &voters(statuses, config.voters()), removed));
 }
 
 /// Summarises the state of the whole group in one line.

@@ -174,10 +174,15 @@ impl<M: StateMachine> Replica<M> {
         self.syncs.is_adaptive && self.peers.report_syncs(&self.ctx, &self.state)
     }
 
+    /// Whether a member in `process` mode has fallen back to acknowledging only synced ops.
+    pub(super) fn has_fallen_back(&self) -> bool {
+        self.ctx.now >= self.syncs.early_until && self.adapts_syncs()
+    }
+
     /// Returns the policy that the driver should apply now.
     pub(crate) fn sync_policy(&self) -> SyncPolicy {
-        let Self { ctx, state, syncs, .. } = self;
-        let acks_after_sync = ctx.now >= syncs.early_until && self.adapts_syncs();
+        let Self { state, syncs, .. } = self;
+        let acks_after_sync = self.has_fallen_back();
         // A state machine on disk applies only synced ops (D15).
         let is_on_disk = self.executor.waits_for_storage();
         let delays_clients = is_on_disk && (state.is_leader() || self.awaits_commit());
@@ -221,11 +226,8 @@ impl<M: StateMachine> Replica<M> {
     /// Whether the log holds everything that this member has synced, and another power loss would take no
     /// acknowledged op (D20).
     pub(super) fn has_synced_log(&self) -> bool {
-        let meta = self.state.meta();
         // Planted bug O9: a replaced or rolled-back log counts as one that only lost power.
-        let is_own = meta.log_state() != super::LogState::Incomplete
-            || meta.lost_only_unsynced()
-            || self.ctx.planted(PlantedBug::O9);
+        let is_own = !self.state.meta().may_lack_synced_ops() || self.ctx.planted(PlantedBug::O9);
         is_own && self.syncs.is_power_safe && self.adapts_syncs()
     }
 

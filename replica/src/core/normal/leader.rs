@@ -193,6 +193,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Assigns op numbers to a batch, appends it to the log and broadcasts it.
     pub(in crate::core) fn prepare(&mut self, ops: u64, queued_at: u64, payload: Bytes) {
+        let acks_after_sync = !self.state.syncs_in_background() || self.has_fallen_back();
         let Self { ctx, state, leader, .. } = self;
         assert!(state.is_leader(), "only the leader orders ops");
         let (first, last) = (state.last_op().next(), OpNumber(state.last_op().0 + ops));
@@ -201,7 +202,9 @@ impl<M: StateMachine> Replica<M> {
         state.append(entry).expect("the batch is numbered to continue the log");
         self.pipeline.on_sent(ctx.now, last);
         self.reads.lease.on_sent(ctx.now, last);
-        leader.sync_race.on_sent(ctx.now, last);
+        if acks_after_sync {
+            leader.sync_race.on_sent(ctx.now, last);
+        }
         self.latencies.queued.record(ctx.now.saturating_sub(queued_at));
         leader.piggybacked_notices =
             leader.piggybacked_notices.saturating_add((leader.notice_at != NEVER).into());

@@ -1,6 +1,6 @@
 //! Moves leadership away from a disk that holds the group back (D29).
 //!
-//! In `disk` mode, every member syncs the same batches before it acknowledges them, so the members' loads are
+//! While every member syncs the same batches before it acknowledges them, the members' loads are
 //! comparable. The leader times one batch after another: until a voter acknowledges it, and until its own sync ends.
 
 use electrode::types::{OpNumber, ReplicaId};
@@ -75,7 +75,7 @@ impl<M: StateMachine> Replica<M> {
         let race = &self.leader.sync_race;
         let patience_ns =
             (PATIENCE_SECONDS * self.ctx.config.second_ns()) << self.slow_disk_handovers.min(DOUBLINGS_MAX);
-        let voter = race.faster.filter(|_| race.lost_ns >= patience_ns && !self.state.syncs_in_background());
+        let voter = race.faster.filter(|_| race.lost_ns >= patience_ns);
         let voter = voter.filter(|voter| !self.peers[*voter].is_backlogged(&self.ctx));
         let Some((voter, view)) = voter.and_then(|voter| Some((voter, self.successor_view(Some(voter))?)))
         else {

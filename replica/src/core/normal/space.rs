@@ -70,7 +70,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns whether a quorum could store `command` after the queued ops, or whether none is there to store anything.
     #[inline]
-    pub(super) fn quorum_has_room(&self, command: &[u8]) -> bool {
+    pub(crate) fn quorum_has_room(&self, command: &[u8]) -> bool {
         let Self { ctx, space, peers, .. } = self;
         // Planted bug O20: the leader logs new data although no quorum has room.
         if ctx.now >= space.last_expiry || ctx.planted(PlantedBug::O20) {

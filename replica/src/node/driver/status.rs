@@ -38,7 +38,7 @@ impl<M: StateMachine> Driver<M> {
                 Some(reply)
             };
             let mut details = self.ack_status().map(|acks| acks.json_members()).unwrap_or_default();
-            if let Some(fault) = self.volume.as_ref().and_then(|watch| watch.faults.summary()) {
+            if let Some(fault) = self.volume_fault() {
                 details += &format!(",\"volume\":{}", serde_json::Value::from(fault));
             }
             // A reply without the details is better than none.

@@ -62,6 +62,8 @@ pub(super) struct VolumeWatch {
     /// The room for commands that the last probe found.
     room: u64,
     probes_without_room: u64,
+    /// The free space below which the volume counts as low.
+    needed_bytes: u64,
     pub report: VolumeReport,
     pub faults: VolumeFaults,
 }
@@ -107,12 +109,11 @@ impl VolumeWatch {
     }
 
     fn on_report(&mut self, report: VolumeReport, needed_bytes: u64, keeps_log: bool, events: &mut Events) {
-        if !report.restored.is_empty() {
+        if let [first, others @ ..] = &report.restored[..] {
             events.warn(&format!(
-                "{} files in {} were deleted while in use, among them {}. This replica has stored them again",
-                report.restored.len(),
-                self.files.path("").display(),
-                report.restored[0]
+                "files were deleted while in use: {} and {} more. This replica has stored them again",
+                self.files.path(first).display(),
+                others.len()
             ));
         }
         self.slow_probes = if report.sync_time >= SLOW_SYNC { self.slow_probes.saturating_add(1) } else { 0 };
@@ -122,16 +123,19 @@ impl VolumeWatch {
             is_slow: self.slow_probes >= SLOW_PROBES,
             volatile: report.volatile.filter(|_| keeps_log),
         };
-        self.report = report;
+        (self.report, self.needed_bytes) = (report, needed_bytes);
         self.set_faults(faults, events);
     }
 
     fn set_faults(&mut self, faults: VolumeFaults, events: &mut Events) {
         let dir = self.files.path("");
-        let free_mib = self.report.free_bytes.unwrap_or(0) >> 20;
+        let (free_mib, needed_mib) =
+            (self.report.free_bytes.unwrap_or(0) >> 20, self.needed_bytes.div_ceil(1 << 20));
         let consequences = [
             "This replica is not ready, because it cannot vote or store writes".into(),
-            format!("Only {free_mib} MiB are free: delete data, or enlarge the volume"),
+            format!(
+                "Only {free_mib} MiB are free, and {needed_mib} MiB should be: delete data, or enlarge the volume"
+            ),
             "That delays writes and elections".into(),
             "Acknowledged writes can be lost with it: use a persistent volume".into(),
         ];
@@ -145,6 +149,9 @@ impl VolumeWatch {
         if self.faults.failure.is_some() && faults.failure.is_none() {
             events.info(&format!("the data directory {} can be written again", dir.display()));
         }
+        if self.faults.is_low && !faults.is_low {
+            events.info(&format!("the data directory {} has enough space again", dir.display()));
+        }
         self.faults = faults;
     }
 }
@@ -152,8 +159,9 @@ impl VolumeWatch {
 impl Drop for VolumeWatch {
     /// Waits for the probe, because that keeps the directory locked. A probe that hangs must not hold up a stop.
     fn drop(&mut self) {
-        let has_hung = |(result, _): &(Receiver<_>, _)| {
-            result.recv_timeout(Duration::from_secs(HUNG_SECONDS)) == Err(RecvTimeoutError::Timeout)
+        let has_hung = |(result, thread): &(Receiver<_>, Option<_>)| {
+            thread.is_some()
+                && result.recv_timeout(Duration::from_secs(HUNG_SECONDS)) == Err(RecvTimeoutError::Timeout)
         };
         if !self.running.as_ref().is_some_and(has_hung) {
             self.join_probe();
@@ -172,6 +180,7 @@ impl<M: StateMachine> Driver<M> {
             slow_probes,
             room,
             probes_without_room,
+            needed_bytes: 0,
             report,
             faults,
         }));
@@ -215,6 +224,13 @@ impl<M: StateMachine> Driver<M> {
                 &mut inbox.events,
             );
         }
+    }
+
+    /// Describes the most serious fault of the volume for the status.
+    pub(super) fn volume_fault(&self) -> Option<String> {
+        let refusal = (self.replica.is_leading() && !self.replica.quorum_has_room(&[0]))
+            .then(|| "new data is refused, because no quorum of voters has room on its volumes".into());
+        self.volume_failure().or(refusal).or_else(|| self.volume.as_ref()?.faults.summary())
     }
 
     /// Returns why this member can neither vote nor store writes.

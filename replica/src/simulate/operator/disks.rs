@@ -17,7 +17,7 @@ const SEGMENT_BYTES: usize = 2048;
 const SLOW_SYNC_MS: u64 = 25;
 
 /// Returns the files whose names start with `prefix`, in order, except unfinished and damaged ones.
-fn files_in_use(files: &SimFiles, prefix: &str) -> Vec<String> {
+pub(super) fn files_in_use(files: &SimFiles, prefix: &str) -> Vec<String> {
     let mut names = files.list().expect("listing cannot fail");
     names.retain(|name| name.starts_with(prefix) && !name.contains('.'));
     names
@@ -99,11 +99,11 @@ impl Operator {
         leader.map(|_| voters)
     }
 
-    fn require(member: usize, holds: bool, flaw: &str) -> Checked {
+    pub(super) fn require(member: usize, holds: bool, flaw: &str) -> Checked {
         if holds { Ok(()) } else { Err(Violation::new("C28", member, flaw)) }
     }
 
-    fn acknowledges_within(&self, ms: u64) -> Result<bool, Violation> {
+    pub(super) fn acknowledges_within(&self, ms: u64) -> Result<bool, Violation> {
         let before = self.with(|site, _| site.oracle.acknowledged());
         self.wait_until(ms, |site, _| site.oracle.acknowledged() > before)
     }
@@ -134,18 +134,19 @@ impl Operator {
 
     /// Slows down the disks of all voters, and then only the leader's. Only the latter may move the leadership, and it must.
     pub(super) fn check_slow_disks(&mut self) -> Checked {
-        let is_comparable = self.with(|_, world| world.profile.durability == Durability::Disk);
-        let Some(voters) = self.voters_and_leader().filter(|voters| is_comparable && voters.len() > 2) else {
-            return Ok(());
-        };
+        let Some(voters) = self.voters_and_leader().filter(|voters| voters.len() > 2) else { return Ok(()) };
         let leader = voters[voters.len() - 1];
+        if self.with(|_, world| world.profile.durability == Durability::Process) {
+            // Commits wait for syncs only while the group could not outlast one more failure.
+            self.stop(&voters[..(voters.len() - 1) / 2])?;
+        }
         let set_delay = |slow: &[usize]| {
             self.log(format_args!("the disks of {slow:?} are slow"));
             self.with(|site, world| {
                 for voter in &voters {
                     let delay_ms = if *voter == leader { SLOW_SYNC_MS } else { SLOW_SYNC_MS * 3 / 4 };
                     let delay_ns = if slow.contains(voter) { delay_ms * MS } else { 0 };
-                    world.nodes[site.seats[*voter].host].sync_delay_ns = delay_ns;
+                    world.nodes[site.seats[*voter].host].completion_delay_ns = delay_ns;
                 }
             });
         };
@@ -158,7 +159,8 @@ impl Operator {
         set_delay(&[leader]);
         let has_left = self.wait_until(60 * SECOND_MS, |site, world| site.leader(world) != Some(leader))?;
         set_delay(&[]);
-        Self::require(leader, has_left, "leads on the only slow disk")
+        Self::require(leader, has_left, "leads on the only slow disk")?;
+        self.repair()
     }
 
     /// Changes the leader more often than snapshots are due. The stored logs must not grow with the number of changes.

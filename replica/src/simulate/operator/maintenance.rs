@@ -36,6 +36,7 @@ impl Operator {
             1 => self.check_full_volumes()?,
             _ => self.check_slow_disks()?,
         }
+        self.check_probe()?;
         self.check_read_only_voters()
     }
 
@@ -132,11 +133,15 @@ impl Operator {
         Ok(())
     }
 
-    fn await_ready(&mut self, member: usize) -> Checked {
+    pub(super) fn health(&self, member: usize) -> Option<(Health, String)> {
+        self.admin(member).map(|admin| admin.probes.health_with_reason(PROBE_TIMEOUT))
+    }
+
+    pub(super) fn await_ready(&mut self, member: usize) -> Checked {
         let deadline = self.now() + PATIENCE_MS * MS;
         loop {
             self.run(1)?;
-            let health = self.admin(member).map(|admin| admin.probes.health_with_reason(PROBE_TIMEOUT));
+            let health = self.health(member);
             match health {
                 Some((Health::Ready(_), _)) => return Ok(()),
                 _ if self.now() < deadline => {}

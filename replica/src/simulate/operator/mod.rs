@@ -31,6 +31,7 @@ mod on_disk;
 mod oracle;
 mod outages;
 mod outcomes;
+mod probes;
 mod procedures;
 mod site;
 mod typed_calls;

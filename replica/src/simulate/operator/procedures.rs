@@ -406,7 +406,7 @@ impl Site {
             self.kill(world, member);
             if error.contains("removed from the group") {
                 self.seats[member].is_retired = true;
-            } else if error.contains("replacement") {
+            } else if error.contains("replacement") || error.contains("replace this member") {
                 self.replace(world, member);
             } else {
                 self.start(world, member, IfEmpty::Wrong);

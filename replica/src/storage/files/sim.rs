@@ -53,8 +53,10 @@ struct Disk {
     /// Files that are open can still be written.
     is_read_only: bool,
     fails_syncs: bool,
-    /// The size of the volume, if it is small. Only the probe respects it.
+    /// The size of the volume, if it is small. Once it is reached, every write fails.
     capacity: Option<u64>,
+    /// Why the directory is no longer found at its path.
+    path_error: Option<io::ErrorKind>,
     is_append_only: bool,
 }
 
@@ -155,8 +157,13 @@ impl SimFiles {
     #[cfg(feature = "simulation")]
     pub(crate) fn set_free_bytes(&self, bytes: Option<u64>) {
         let disk = &mut *self.disk();
-        let used = disk.names.values().map(|at| disk.inodes[*at].bytes.len() as u64).sum::<u64>();
-        disk.capacity = bytes.map(|bytes| used + bytes);
+        disk.capacity = bytes.map(|bytes| disk.used_bytes() + bytes);
+    }
+
+    /// Moves the directory or, with `NotFound`, deletes it. `None` puts it back.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn set_path_error(&self, error: Option<io::ErrorKind>) {
+        self.disk().path_error = error;
     }
 
     /// Fails every sync of a file until the process ends, as a full thin pool does.
@@ -324,10 +331,18 @@ impl Disk {
             }
             _ => {}
         }
-        if self.full && needs_space {
+        if needs_space && (self.full || self.free_bytes() == Some(0)) {
             return Outcome::Fails(io::ErrorKind::StorageFull.into());
         }
         Outcome::Succeeds
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.names.values().map(|at| self.inodes[*at].bytes.len() as u64).sum()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.capacity.map(|capacity| capacity.saturating_sub(self.used_bytes()))
     }
 
     fn change(&mut self, needs_space: bool, change: Change) -> io::Result<()> {
@@ -378,16 +393,18 @@ impl Files for SimFiles {
 
     fn probe(&self) -> VolumeReport {
         let disk = self.disk();
-        let failure = match *disk {
-            Disk { is_read_only: true, .. } => Some(io::ErrorKind::ReadOnlyFilesystem),
-            Disk { fails_syncs: true, .. } => Some(io::ErrorKind::Other),
-            _ => None,
+        let written = match *disk {
+            Disk { is_read_only: true, .. } => Err(io::ErrorKind::ReadOnlyFilesystem.into()),
+            Disk { fails_syncs: true, .. } => Err(io::ErrorKind::Other.into()),
+            _ if disk.free_bytes() == Some(0) => Err(io::ErrorKind::StorageFull.into()),
+            _ => Ok(()),
         };
-        let sizes =
-            || disk.names.iter().map(|(name, at)| (name.clone(), disk.inodes[*at].bytes.len() as u64));
-        let free = |capacity: u64| capacity.saturating_sub(sizes().map(|(_, bytes)| bytes).sum());
-        let (failure, free_bytes) = (failure.map(|kind| kind.to_string()), disk.capacity.map(free));
-        VolumeReport { failure, free_bytes, ..VolumeReport::default() }.with_files(sizes())
+        let sizes = disk.names.iter().map(|(name, at)| (name.clone(), disk.inodes[*at].bytes.len() as u64));
+        VolumeReport::new(written, disk.free_bytes(), sizes)
+    }
+
+    fn check_path(&self) -> io::Result<()> {
+        self.disk().path_error.map_or(Ok(()), |kind| Err(kind.into()))
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {

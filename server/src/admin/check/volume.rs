@@ -19,6 +19,9 @@ pub(crate) fn option() -> clap::Arg {
 pub(crate) fn check(dir: &Path) -> Result<(), String> {
     // A replica creates its directory at the first start.
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    if existing != dir {
+        println!("{} does not exist yet, so {} is tried out instead", dir.display(), existing.display());
+    }
     let (report, dir) = (VolumeReport::probe(existing), dir.display());
     match (report.failure, report.free_bytes) {
         (Some(cause), _) => return Err(format!("the data directory {dir} cannot be written: {cause}")),

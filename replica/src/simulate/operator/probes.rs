@@ -1,0 +1,92 @@
+//! Checks that a member notices an unusable data directory, and that the group goes on without it (C27).
+
+use std::io::ErrorKind;
+
+use super::disks::files_in_use;
+use super::{Operator, SECOND_MS};
+use crate::node::Health;
+use crate::simulate::{Checked, Violation};
+
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+enum Fault {
+    Moved,
+    Deleted,
+    /// Another program fills the volume.
+    Full,
+    /// The log is deleted, and cannot be stored again.
+    LostLog,
+}
+
+impl Operator {
+    pub(super) fn check_probe(&mut self) -> Checked {
+        let Some(voters) = self.voters_and_leader().filter(|voters| voters.len() > 2) else { return Ok(()) };
+        let member = voters[self.rng.usize(..voters.len())];
+        match [Fault::Moved, Fault::Deleted, Fault::Full, Fault::LostLog].get(self.rng.usize(..5)) {
+            Some(fault) => self.check_unusable_directory(member, *fault),
+            None => self.check_hung_probes(member),
+        }
+    }
+
+    fn require_unready(&self, member: usize) -> Checked {
+        match self.health(member) {
+            Some((Health::Ready(_), _)) => {
+                Err(Violation::new("C27", member, "is ready on an unusable volume"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_unusable_directory(&mut self, member: usize, fault: Fault) -> Checked {
+        self.log(format_args!("the directory of r{member} is {fault:?}"));
+        let files =
+            |operator: &Self| operator.with(|site, world| site.machine(world, member).volume.files.clone());
+        let directory = files(self);
+        match fault {
+            Fault::Moved => directory.set_path_error(Some(ErrorKind::Other)),
+            Fault::Deleted => directory.set_path_error(Some(ErrorKind::NotFound)),
+            Fault::Full => directory.set_free_bytes(Some(0)),
+            Fault::LostLog => {
+                files_in_use(&directory, "wal-").iter().for_each(|name| directory.take(name));
+                directory.set_read_only(true);
+            }
+        }
+        self.run(2 * SECOND_MS)?;
+        let is_lost = matches!(fault, Fault::Deleted | Fault::LostLog);
+        // A restart ends the read-only fault, and a snapshot can free space.
+        if matches!(fault, Fault::Moved | Fault::Deleted) {
+            self.require_unready(member)?;
+        }
+        let durable = |operator: &Self| {
+            operator.with(|site, world| {
+                let machine = site.machine(world, member);
+                (machine.starts, machine.volume.confirmed.durable)
+            })
+        };
+        let before = durable(self);
+        Self::require(member, self.acknowledges_within(20 * SECOND_MS)?, "stops the group with its disk")?;
+        self.run(SECOND_MS)?;
+        let after = durable(self);
+        if is_lost && after.0 == before.0 && after.1 > before.1 {
+            return Err(Violation::new("C27", member, "takes writes to deleted files for durable"));
+        }
+        if is_lost {
+            self.with(|site, world| site.replace(world, member));
+        } else {
+            files(self).set_path_error(None);
+            files(self).set_free_bytes(None);
+        }
+        self.repair()?;
+        self.await_ready(member)
+    }
+
+    /// A probe that hangs must cost readiness, but neither the process nor the service.
+    fn check_hung_probes(&mut self, member: usize) -> Checked {
+        self.log(format_args!("all probes hang"));
+        self.with(|_, world| world.hung_work = Some(Vec::new()));
+        self.run(12 * SECOND_MS)?;
+        self.require_unready(member)?;
+        Self::require(member, self.acknowledges_within(5 * SECOND_MS)?, "stops because a probe hangs")?;
+        self.with(|_, world| world.hung_work.take()).into_iter().flatten().for_each(|work| work());
+        self.await_ready(member)
+    }
+}

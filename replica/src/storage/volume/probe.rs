@@ -1,0 +1,36 @@
+//! The system calls that try out a real volume.
+
+use std::fs;
+use std::io::{self, ErrorKind, Write};
+use std::path::Path;
+use std::time::Instant;
+
+use super::VolumeReport;
+
+impl VolumeReport {
+    /// Writes and syncs a temporary file in `dir`. The directory may be in use.
+    pub fn probe(dir: &Path) -> Self {
+        let (started, written) = (Instant::now(), write_and_sync(dir));
+        let sync_time = started.elapsed();
+        // Some file systems report no size.
+        let size = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0);
+        let free_bytes = size.map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize));
+        let volatile = crate::platform::volatile_file_system(dir);
+        Self { sync_time, volatile, ..Self::new(written, free_bytes, file_sizes(dir)) }
+    }
+}
+
+fn file_sizes(dir: &Path) -> impl Iterator<Item = (String, u64)> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.len())))
+}
+
+fn write_and_sync(dir: &Path) -> io::Result<()> {
+    let path = dir.join(format!("probe-{}", std::process::id()));
+    let mut file = electrode::sys::files::create(&path)?;
+    // The file loses its name at once, so that neither a crash nor a copy of the directory is likely to find it.
+    fs::remove_file(&path)
+        .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+    file.write_all(&[0])?;
+    file.sync_data()
+}
