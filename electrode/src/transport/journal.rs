@@ -21,6 +21,17 @@ const SEGMENT_BYTES: usize = 1 << 20;
 const NAME_PREFIX: &str = "journal-";
 const AFTER_ALL_RECORDS: (View, u64) = (View(u64::MAX), u64::MAX);
 
+/// Returns whether a frame that seems to be cut short is complete with another length. `frame` starts after the
+/// checksum, and is shorter than a jumbo frame and its header.
+fn has_damaged_length(frame: &[u8], checksum: u64) -> bool {
+    const HEADER_BYTES: usize = 3 * size_of::<u64>();
+    let mut frame = frame.to_vec();
+    (HEADER_BYTES..=frame.len()).any(|end| {
+        frame[..size_of::<u64>()].copy_from_slice(&((end - HEADER_BYTES) as u64).to_le_bytes());
+        SipHasher13::new().hash(&frame[..end]) == checksum
+    })
+}
+
 pub(super) struct Journal {
     dir: PathBuf,
     /// The number of each segment and, once it is full, the view and index of its last record.
@@ -58,8 +69,13 @@ impl Journal {
                 if length > JUMBO_BYTES_MAX as u64 {
                     return Ok(None);
                 }
-                // A crash can cut a write short. The pinned log still has those Prepares.
-                let Some(payload) = rest.split_off(..length as usize) else { break };
+                let Some(payload) = rest.split_off(..length as usize) else {
+                    if has_damaged_length(frame, checksum) {
+                        return Ok(None);
+                    }
+                    // A crash can cut a write short. The pinned log still has those Prepares.
+                    break;
+                };
                 let is_next = payload.is_empty() || end == Some((View(view), op.wrapping_sub(1)));
                 if !is_next || SipHasher13::new().hash(&frame[..frame.len() - rest.len()]) != checksum {
                     return Ok(None);
@@ -126,5 +142,30 @@ impl Journal {
     pub fn clear(&mut self) -> io::Result<()> {
         self.file = None;
         self.release(AFTER_ALL_RECORDS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changed_bit_is_never_taken_for_a_torn_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut journal = Journal::open(dir.path()).unwrap();
+        journal.start_segment(View(1), 0).unwrap();
+        (1..=2).for_each(|op| journal.buffer(View(1), op, b"payload"));
+        journal.flush().unwrap();
+        let intact = fs::read(journal.path(0)).unwrap();
+        let read = |bytes: &[u8]| {
+            fs::write(journal.path(0), bytes).unwrap();
+            journal.read(&mut |_, _| ()).unwrap()
+        };
+        assert_eq!(read(&intact[..intact.len() - 1]), Some((View(1), 1)));
+        for bit in 0..8 * intact.len() {
+            let mut damaged = intact.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(read(&damaged), None, "bit {bit}");
+        }
     }
 }
