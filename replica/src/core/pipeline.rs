@@ -75,6 +75,11 @@ impl Pipeline {
         self.batcher.queued_bytes() + self.backlog_bytes
     }
 
+    /// Returns the number of unapplied ops that a new write would follow.
+    pub fn ops_ahead(&self, state: &State) -> u64 {
+        state.last_op().0 - state.applied().0 + self.batcher.queued_ops() + self.backlog_ops
+    }
+
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && !self.has_queued()
     }

@@ -117,6 +117,7 @@ plants! {
     O8, "D20", "with --operator: members that lost unsynced ops resume although no log is known to hold every commit";
     O9, "D20", "with --operator: a replaced or rolled-back log counts as one that only lost power";
     W6, "D21", "unit test only: a sync request completes when its op commits";
+    W7, "W4", "unit test only: a new leader logs a retry so late that its session is evicted in between";
     O10, "D21", "with --operator: the response to a sync request hides a recovery";
     R4, "D20", "unit test only: a member that lost unsynced ops resumes with its own log";
     V5, "D22", "unit test only: a membership change commits before it is synced";
@@ -150,6 +151,7 @@ impl PlantedBug {
                 | Self::W3
                 | Self::W5
                 | Self::W6
+                | Self::W7
                 | Self::R1
                 | Self::R2
                 | Self::J3

@@ -166,6 +166,7 @@ impl<M: StateMachine> Replica<M> {
     /// Returns whether the write is new. If not, the client gets its reply now or when the original commits.
     pub(super) fn is_new_write(&mut self, caller: Caller, is_conditional: bool) -> bool {
         match self.deduplicate(caller, is_conditional) {
+            Dedup::New if self.may_outlive_session() => self.reply_try_again(caller),
             Dedup::New => return true,
             Dedup::Duplicate => {}
             // The session's first write may be among the unapplied ops from earlier views.
@@ -218,6 +219,14 @@ impl<M: StateMachine> Replica<M> {
         }
         caller.reply(&mut self.ctx, &self.state, ReplyStatus::BadRequest, ClientReply::FULL);
         false
+    }
+
+    /// Returns whether a new write could be the retry of an inherited op, with enough ops between the two to evict its session (W4).
+    fn may_outlive_session(&self) -> bool {
+        self.has_unapplied_inherited_ops()
+            && self.pipeline.ops_ahead(&self.state) > self.ctx.config.client_sessions_max as u64
+            // Planted bug W7: a new leader logs a retry so late that its session is evicted in between.
+            && !self.ctx.planted(PlantedBug::W7)
     }
 
     fn has_unapplied_inherited_ops(&self) -> bool {

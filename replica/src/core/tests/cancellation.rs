@@ -98,3 +98,21 @@ fn new_leader_respects_unapplied_cancellations() {
         assert_eq!(replica.status().counters.requests_accepted, accepted);
     }
 }
+
+#[test]
+fn retry_of_an_inherited_write_is_not_applied_again_after_an_eviction() {
+    // Planted bug W7: a new leader logs a retry so late that its session is evicted in between.
+    for (plants, sessions, accepted) in
+        [(PlantedBugs::NONE, 2, 0), (PlantedBugs::NONE, 4, 1), (PlantedBug::W7.into(), 2, 1)]
+    {
+        let mut replica = connected(ReplicaConfig { plants, client_sessions_max: sessions, ..config(1, 3) });
+        for (at, (client, request)) in (1..).zip([(7, 1), (7, 2), (8, 1), (9, 1)]) {
+            replica.on_logged(0, View(0), op(at), op(at), op(1), &payload(&[(client, request, &set("v"))]));
+        }
+        leave_view(&mut replica, 2, 1);
+        deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 0, 0)));
+        let ahead = replica.log().last_op().0 - replica.status().applied.0;
+        submit(&mut replica, 0, 7, 2, &set("v"));
+        assert_eq!(replica.status().counters.requests_accepted, accepted, "{ahead} ops, {sessions} sessions");
+    }
+}
