@@ -174,7 +174,9 @@ impl Files for RestoringFiles {
         let Some(mut file) = open.remove(from).filter(|_| is_state_file(to)) else { return Ok(()) };
         if is_deleted {
             open.remove(to);
-            self.restore_all(&mut open)?;
+            self.inner.check_path()?;
+            // The probe reports the other files that cannot be stored again, and keeps trying.
+            let _ = self.restore_all(&mut open);
             self.restore(to, &mut file)?;
         }
         open.insert(to.into(), file);
@@ -204,12 +206,20 @@ impl Files for RestoringFiles {
     }
 
     fn sync_file(&self, name: &str) -> io::Result<()> {
-        match self.inner.sync_file(name) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.restore_all(&mut lock(&self.open)).and_then(|()| self.inner.sync_file(name))
-            }
-            synced => synced,
+        let is_missing =
+            |result: &io::Result<()>| result.as_ref().is_err_and(|it| it.kind() == ErrorKind::NotFound);
+        let synced = self.inner.sync_file(name);
+        if !is_missing(&synced) {
+            return synced;
         }
+        let mut open = lock(&self.open);
+        if !self.has_unlinked_files() {
+            let _ = self.restore_all(&mut open);
+        }
+        // An error would end the process, which may hold the last copy. Nothing counts as durable until a probe
+        // has stored the file again, and that syncs it.
+        let synced = self.inner.sync_file(name);
+        if is_missing(&synced) && self.has_unlinked_files() { Ok(()) } else { synced }
     }
 
     fn boot_id(&self) -> io::Result<String> {
@@ -258,5 +268,25 @@ impl FileWriter for SharedWriter {
 
     fn truncate(&mut self, length: u64) -> io::Result<()> {
         lock(&self.0).truncate(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::files::{Fault, SimFiles};
+
+    #[test]
+    fn failed_restore_fails_no_sync_and_is_repeated() {
+        let directory = SimFiles::new();
+        directory.put(STATE_FILE, b"state".into());
+        let files = RestoringFiles::new(Arc::new(directory.clone())).unwrap();
+        directory.take(STATE_FILE);
+        directory.fault_at(directory.operations(), Fault::Fails);
+        files.sync_file(STATE_FILE).unwrap();
+        assert!(files.has_unlinked_files());
+        assert_eq!(files.probe().restored, [STATE_FILE]);
+        assert!(!files.has_unlinked_files());
+        assert_eq!(directory.read(STATE_FILE).unwrap(), b"state");
     }
 }

@@ -157,6 +157,7 @@ fn volume_without_room_for_a_snapshot_stops_no_replica() {
         wait_until("a refusal", || {
             matches!(client.put(b"new", b"data"), Err(ClientError::Request(RequestError::Full)))
         });
+        assert!(testbed.succeed(0, &["client", "status"]).contains("new data is refused"));
         assert!((0..40).all(|key| client.delete(&[key]).unwrap()));
         wait_until("room", || client.put(b"new", b"data").is_ok());
         testbed.assert_no_data_loss();
@@ -218,13 +219,18 @@ fn leader_leaves_a_throttled_volume() {
     if !Path::new(Throttle::ROOT).exists() {
         return electrode_testkit::skip("a throttled volume", "there is no blkio cgroup");
     }
-    for mut testbed in testbeds(&[Disk]) {
+    for (mut testbed, durability) in testbeds(&[Disk, Process]).zip([Disk, Process]) {
         let slow = testbed.leader();
+        if durability == Process {
+            // Commits then wait for syncs.
+            testbed.kill(&[(slow + 1) % ALL.len()]);
+        }
         let _throttle = Throttle::new(testbed.pid(slow), &testbed.data(slow));
         wait_until("the handover", || {
             testbed.write(1);
             testbed.leader() != slow
         });
+        assert!(testbed.has_logged(slow, "syncs much more slowly"));
         testbed.assert_no_data_loss();
     }
 }

@@ -56,7 +56,7 @@ impl Replay {
         let last = records.last().map_or(0, |(op, _)| *op);
         if last < checkpoint {
             return Err(format!(
-                "its files end at op {last}, although they were synced up to op {checkpoint}"
+                "its files end at op {last}, although they were synced up to op {checkpoint}: replace this member"
             )
             .into());
         }
@@ -64,10 +64,13 @@ impl Replay {
         for (op, record) in records.into_iter().filter(|(op, _)| *op > checkpoint) {
             let mut rest = &record[..];
             if rest.try_get_u32_le().ok() != Some(crc(op, rest)) {
-                return Err(format!("its record of op {op} is damaged").into());
+                return Err(format!("its record of op {op} is damaged: replace this member").into());
             }
             if rest.try_get_u64_le()? > loaded_upto {
-                return Err(format!("its records between ops {loaded_upto} and {op} are missing").into());
+                return Err(format!(
+                    "its records between ops {loaded_upto} and {op} are missing: replace this member"
+                )
+                .into());
             }
             entries.extend_from_slice(rest);
             loaded_upto = op;

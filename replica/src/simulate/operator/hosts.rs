@@ -96,11 +96,14 @@ impl Site {
         let mut has_changed = false;
         for (member, Seat { host, needs_reload, .. }) in self.seats.iter_mut().enumerate() {
             let config = world.nodes[*host].config.replace(world.config.clone());
-            if std::mem::take(needs_reload)
+            let can_reload = world.nodes[*host].admin.is_some();
+            if *needs_reload && can_reload
                 || config.is_none_or(|config| config.to_toml() != world.config.to_toml())
             {
                 trace!(world, "> update the cluster.toml of r{member}");
                 world.request_reload(*host);
+                // A process that is starting may already have read the old file.
+                *needs_reload = !can_reload && !world.nodes[*host].is_dead();
                 has_changed = true;
             }
         }

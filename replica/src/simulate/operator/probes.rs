@@ -59,7 +59,7 @@ impl Operator {
         let durable = |operator: &Self| {
             operator.with(|site, world| {
                 let machine = site.machine(world, member);
-                (machine.starts, machine.volume.confirmed.durable)
+                (machine.starts, machine.volume.confirmed.durable.max(machine.volume.acked.op))
             })
         };
         let before = durable(self);
@@ -67,7 +67,7 @@ impl Operator {
         self.run(SECOND_MS)?;
         let after = durable(self);
         if is_lost && after.0 == before.0 && after.1 > before.1 {
-            return Err(Violation::new("C27", member, "takes writes to deleted files for durable"));
+            return Err(Violation::new("C27", member, "acknowledges writes to deleted files"));
         }
         if is_lost {
             self.with(|site, world| site.replace(world, member));

@@ -145,6 +145,14 @@ impl Stepper {
 }
 
 impl DiskStorage {
+    /// While files are deleted, the replica must neither acknowledge early nor report further ops as synced (D27).
+    fn set_status(&mut self, mut status: SyncStatus) {
+        if self.files.has_unlinked_files() {
+            (status.synced, status.acks_early) = (status.synced.min(self.status.synced), false);
+        }
+        self.status = status;
+    }
+
     pub(super) fn start(
         files: Arc<dyn Files>,
         owner: Owner,
@@ -407,8 +415,8 @@ impl Storage for DiskStorage {
         if self.workers.writes_on_poll {
             step(&self.workers.writer);
         }
-        let progress;
-        (progress, self.status) = self.shared.poll()?;
+        let (progress, status) = self.shared.poll()?;
+        self.set_status(status);
         // D12: report only synced ops while the oldest unsynced write is older than the loss window, so that
         // a leader commits nothing more.
         let is_overdue =
@@ -423,9 +431,11 @@ impl Storage for DiskStorage {
 
     fn set_sync_policy(&mut self, policy: SyncPolicy) -> Result<(), StorageError> {
         self.flush()?;
-        let backlog = &mut self.shared.lock().backlog;
-        (backlog.policy, self.syncs_at_once) = (policy, policy.delay.is_zero());
-        self.status = backlog.status();
+        let mut queue = self.shared.lock();
+        (queue.backlog.policy, self.syncs_at_once) = (policy, policy.delay.is_zero());
+        let status = queue.backlog.status();
+        drop(queue);
+        self.set_status(status);
         self.shared.syncer_wakeup.notify_one();
         Ok(())
     }
