@@ -349,6 +349,12 @@ impl World {
             {
                 true
             }
+            // A restored copy can draw an incarnation again (D7). Its next start draws another.
+            DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::REPEATED, .. })
+                if self.profile.restore_every_ns > 0 =>
+            {
+                true
+            }
             // A peer has rejected this member.
             DriverError::Fatal(Fatal::TurnedAway { .. }) => self.nodes[node].restart != RestartMode::Normal,
             // The cluster IDs differ. That is also expected of a wiped member, which may have joined the old cluster.
