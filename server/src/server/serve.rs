@@ -75,7 +75,7 @@ pub enum ServeError {
     /// The replica's user cannot access the data directory.
     #[error(
         "{source}. The replica runs as {user}, without root's permission override: make that user the owner \
-         of the directory (chown -R {user} {})", dir.display()
+         of the directory (chown -R {user} {}), and let the owner write to it", dir.display()
     )]
     Forbidden { dir: PathBuf, user: String, source: StorageError },
     #[error("{0}{hint}", hint = super::hints::storage(.0))]

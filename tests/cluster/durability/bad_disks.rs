@@ -107,6 +107,9 @@ fn unwritable_voter_does_not_count_for_a_stop() {
         let data = testbed.data((leader + 1) % ALL.len());
         let check = || testbed.run(0, &["check", "cluster.toml", "--data-dir", data.to_str().unwrap()]);
         assert!(stdout(&check()).contains("MiB are free"));
+        succeed(Command::new("chmod").arg("a-w").arg(&data));
+        assert_exit(&check(), 1, "its mode forbids");
+        succeed(Command::new("chmod").arg("u+w").arg(&data));
         // A remount as read-only would fail while a probe has its file open.
         succeed(Command::new("chattr").arg("+i").arg(&data));
         let status = || testbed.succeed(0, &["client", "status"]);
@@ -127,7 +130,7 @@ fn deleted_logs_are_stored_again() {
             .flat_map(|id| files_of(&testbed, *id, "wal-"))
             .for_each(|path| fs::remove_file(path).unwrap());
         testbed.write(20);
-        ALL.iter().for_each(|id| testbed.await_log(*id, "has stored them again"));
+        ALL.iter().for_each(|id| testbed.await_log(*id, "has stored these again"));
         testbed.write(20);
         testbed.kill(ALL);
         testbed.start(ALL, &[]);

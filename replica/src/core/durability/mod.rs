@@ -57,6 +57,8 @@ pub struct SyncStatus {
     pub is_power_safe: bool,
     /// When the oldest unsynced op was written.
     pub unsynced_since: Option<Instant>,
+    /// Whether files in use were deleted, so that the replica acknowledges nothing (D27).
+    pub(crate) has_unlinked_files: bool,
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +67,7 @@ pub struct Syncs {
     is_adaptive: bool,
     auto_recovers: bool,
     is_power_safe: bool,
+    has_unlinked_files: bool,
     /// This member acknowledges early until then. The deadline outlasts a view, so a leadership transfer needs no switch.
     early_until: u64,
     /// The batches with requests since the group was last idle, and when it becomes idle.
@@ -156,7 +159,10 @@ impl Syncs {
         if early_ns > 0 {
             self.early_until = self.early_until.max(ctx.now + early_ns.min(IDLE_NS_MAX));
         }
-        report(ctx, state);
+        // The leader takes a report as a sign that this member holds the log.
+        if !self.has_unlinked_files {
+            report(ctx, state);
+        }
     }
 }
 
@@ -200,7 +206,8 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn on_sync_status(&mut self, status: SyncStatus) {
         let before = self.state.synced_op();
         self.state.mark_synced(status.synced);
-        self.syncs.is_power_safe = status.is_power_safe;
+        (self.syncs.is_power_safe, self.syncs.has_unlinked_files) =
+            (status.is_power_safe, status.has_unlinked_files);
         if before < self.state.synced_op().min(self.syncs.wanted) {
             if self.state.is_follower() {
                 report(&mut self.ctx, &self.state);

@@ -70,7 +70,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns whether a quorum could store `command` after the queued ops, or whether none is there to store anything.
     #[inline]
-    pub(crate) fn quorum_has_room(&self, command: &[u8]) -> bool {
+    pub(super) fn quorum_has_room(&self, command: &[u8]) -> bool {
         let Self { ctx, space, peers, .. } = self;
         // Planted bug O20: the leader logs new data although no quorum has room.
         if ctx.now >= space.last_expiry || ctx.planted(PlantedBug::O20) {
@@ -81,6 +81,11 @@ impl<M: StateMachine> Replica<M> {
         let has_room = |member: &ReplicaId| space.room(ctx, *member).is_none_or(|room| room >= needed);
         let voters = self.state.voters();
         voters.is_quorum(running.iter().filter(has_room).collect()) || !voters.is_quorum(running)
+    }
+
+    /// Returns whether this member leads, and lacks the room for even the shortest command.
+    pub(crate) fn refuses_new_data(&self) -> bool {
+        self.state.is_leader() && !self.quorum_has_room(&[0])
     }
 
     /// Tells the operator, at most once a minute, why writes are refused.

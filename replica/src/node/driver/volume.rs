@@ -61,6 +61,10 @@ pub(super) struct VolumeWatch {
     slow_probes: u32,
     /// The room for commands that the last probe found.
     room: u64,
+    /// How much more space the last probe would have needed for any room.
+    shortfall: u64,
+    /// Whether this member refused new data at the last probe.
+    is_refusing: bool,
     probes_without_room: u64,
     /// The free space below which the volume counts as low.
     needed_bytes: u64,
@@ -94,6 +98,7 @@ impl VolumeWatch {
         let available = free.saturating_add(report.transient_bytes);
         // New data needs space twice: in the log, and in the next snapshot.
         self.room = available.saturating_sub(reserve) / 2;
+        self.shortfall = reserve.saturating_sub(available);
         replica.set_room(self.room);
         persistence.storage.set_space_low(free < reserve + RESERVE_BYTES);
         // A snapshot that does not fit would stop the replica.
@@ -109,11 +114,11 @@ impl VolumeWatch {
     }
 
     fn on_report(&mut self, report: VolumeReport, needed_bytes: u64, keeps_log: bool, events: &mut Events) {
-        if let [first, others @ ..] = &report.restored[..] {
+        if !report.restored.is_empty() {
             events.warn(&format!(
-                "files were deleted while in use: {} and {} more. This replica has stored them again",
-                self.files.path(first).display(),
-                others.len()
+                "files in {} were deleted while in use. This replica has stored these again: {}",
+                self.files.path("").display(),
+                report.restored.join(", ")
             ));
         }
         self.slow_probes = if report.sync_time >= SLOW_SYNC { self.slow_probes.saturating_add(1) } else { 0 };
@@ -181,6 +186,8 @@ impl<M: StateMachine> Driver<M> {
             room,
             probes_without_room,
             needed_bytes: 0,
+            shortfall: 0,
+            is_refusing: false,
             report,
             faults,
         }));
@@ -209,6 +216,10 @@ impl<M: StateMachine> Driver<M> {
             };
             if keeps_log {
                 watch.manage_space(&report, next_snapshot, replica, persistence);
+                let was_refusing = std::mem::replace(&mut watch.is_refusing, replica.refuses_new_data());
+                if was_refusing && !watch.is_refusing && replica.is_leading() {
+                    inbox.events.info("a quorum of voters has room again, so new data is accepted");
+                }
             }
             let needed = if keeps_log { 2 * next_snapshot + LOG_BYTES } else { METADATA_BYTES };
             watch.on_report(report, needed, keeps_log, &mut inbox.events);
@@ -226,11 +237,17 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Describes the most serious fault of the volume for the status.
+    /// Describes the most serious fault of the volume, and any lack of room, for the status.
     pub(super) fn volume_fault(&self) -> Option<String> {
-        let refusal = (self.replica.is_leading() && !self.replica.quorum_has_room(&[0]))
-            .then(|| "new data is refused, because no quorum of voters has room on its volumes".into());
-        self.volume_failure().or(refusal).or_else(|| self.volume.as_ref()?.faults.summary())
+        let watch = self.volume.as_ref()?;
+        let mut faults = Vec::from_iter(watch.faults.summary());
+        if watch.shortfall > 0 {
+            faults.push(format!("it lacks {} MiB for its reserve", watch.shortfall.div_ceil(1 << 20)));
+        }
+        if self.replica.refuses_new_data() {
+            faults.push("new data is refused until a quorum of voters has room".into());
+        }
+        (!faults.is_empty()).then(|| faults.join(", "))
     }
 
     /// Returns why this member can neither vote nor store writes.

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 
 use super::disks::files_in_use;
 use super::{Operator, SECOND_MS};
+use crate::config::Durability;
 use crate::node::Health;
 use crate::simulate::{Checked, Violation};
 
@@ -68,6 +69,15 @@ impl Operator {
         let after = durable(self);
         if is_lost && after.0 == before.0 && after.1 > before.1 {
             return Err(Violation::new("C27", member, "acknowledges writes to deleted files"));
+        }
+        let ignores_failure = self.with(|site, world| {
+            let is_early = |leader| Some(!site.replica(world, leader)?.sync_policy().acks_after_sync);
+            world.profile.durability == Durability::Process
+                && site.voters(world).len() <= 4
+                && site.leader(world).and_then(is_early) == Some(true)
+        });
+        if fault == Fault::Deleted && ignores_failure {
+            return Err(Violation::new("C27", member, "counts as intact, so the leader acknowledges early"));
         }
         if is_lost {
             self.with(|site, world| site.replace(world, member));

@@ -147,7 +147,8 @@ impl Stepper {
 impl DiskStorage {
     /// While files are deleted, the replica must neither acknowledge early nor report further ops as synced (D27).
     fn set_status(&mut self, mut status: SyncStatus) {
-        if self.files.has_unlinked_files() {
+        status.has_unlinked_files = self.files.has_unlinked_files();
+        if status.has_unlinked_files {
             (status.synced, status.acks_early) = (status.synced.min(self.status.synced), false);
         }
         self.status = status;
@@ -422,7 +423,7 @@ impl Storage for DiskStorage {
         let is_overdue =
             || self.status.unsynced_since.is_some_and(|since| ambient::elapsed(since) > self.loss_window);
         // D27: what was written to a deleted file is not durable.
-        if progress.durable != self.reported && !self.files.has_unlinked_files() {
+        if progress.durable != self.reported && !self.status.has_unlinked_files {
             let needs_sync = self.workers.writes_on_poll && (!self.status.acks_early || is_overdue());
             self.reported = if needs_sync { self.reported.max(self.status.synced) } else { progress.durable };
         }

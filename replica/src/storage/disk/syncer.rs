@@ -86,6 +86,7 @@ impl Backlog {
     pub(super) fn status(&self) -> SyncStatus {
         let is_settled = self.stored_flag == Some(self.policy.acks_after_sync);
         SyncStatus {
+            has_unlinked_files: false,
             synced: self.synced.durable,
             snapshot: self.synced.snapshot,
             acks_early: is_settled && !self.policy.acks_after_sync,

@@ -22,6 +22,10 @@ pub(crate) fn check(dir: &Path) -> Result<(), String> {
     if existing != dir {
         println!("{} does not exist yet, so {} is tried out instead", dir.display(), existing.display());
     }
+    // A replica drops root's permission override, so the trial write alone would not show this.
+    if existing.metadata().is_ok_and(|metadata| metadata.permissions().readonly()) {
+        return Err(format!("{} cannot be written: its mode forbids that", existing.display()));
+    }
     let (report, dir) = (VolumeReport::probe(existing), dir.display());
     match (report.failure, report.free_bytes) {
         (Some(cause), _) => return Err(format!("the data directory {dir} cannot be written: {cause}")),
