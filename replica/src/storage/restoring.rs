@@ -213,8 +213,12 @@ impl Files for RestoringFiles {
             return synced;
         }
         let mut open = lock(&self.open);
-        if !self.has_unlinked_files() {
-            let _ = self.restore_all(&mut open);
+        if !self.has_unlinked_files()
+            && let Err(error) = self.restore_all(&mut open)
+            && !self.has_unlinked_files()
+        {
+            // The directory was moved.
+            return Err(error);
         }
         // An error would end the process, which may hold the last copy. Nothing counts as durable until a probe
         // has stored the file again, and that syncs it.
