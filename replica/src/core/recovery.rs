@@ -24,6 +24,7 @@ use super::{
     Fatal, LogReport, LogReports, LogState, NEVER, Replica, ReplicaEvent, ReplicaMeta, Role, ViewChangeReason,
 };
 use crate::machine::StateMachine;
+use crate::wire::history::Position;
 use crate::wire::peer::{PeerMessage, ViewStart};
 
 /// How long a member expects an automatic recovery before it asks for the operator, in multiples of `lost_after_ns`.
@@ -299,6 +300,11 @@ impl<M: StateMachine> Replica<M> {
             _ if self.state.meta().lost_only_unsynced() => self.state.last_normal_view(),
             Some(entry) if state != LogState::Intact => entry.view,
             None if state != LogState::Intact && last_op == OpNumber(0) => View(0),
+            // Only a snapshot is left, which names no view.
+            None if state != LogState::Intact => self
+                .state
+                .history()
+                .view_of_prefix(Position { view: self.state.last_normal_view(), op: last_op }),
             _ => self.state.last_normal_view(),
         };
         LogReport { state, view, last_op, voters: self.state.voters_at(last_op) }

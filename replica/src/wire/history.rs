@@ -100,6 +100,13 @@ impl History {
         if ends[0].view == ends[1].view { ends[0].op.min(ends[1].op) } else { OpNumber(0) }
     }
 
+    /// Returns the latest view whose start is contained in a log that has been cut off at `log.op`.
+    pub fn view_of_prefix(&self, log: Position) -> View {
+        self.views.iter().rev().fold(log.view, |view, start| {
+            if start.view == view && start.origin.op > log.op { start.origin.view } else { view }
+        })
+    }
+
     /// Discards the commits and view starts after `end`.
     pub fn rewind(&mut self, end: Position) {
         self.committed = self.committed.min(end);

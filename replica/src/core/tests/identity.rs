@@ -82,6 +82,20 @@ fn replacement_that_only_lost_power_is_not_rolled_back() {
     }
 }
 
+/// D10: damage has taken all that follows the snapshot, and with it the starts of the later views.
+#[test]
+fn snapshot_of_a_damaged_log_ranks_by_the_view_starts_that_it_contains() {
+    let snapshot = Some((op(1), leader_with_one_op().service().snapshot(op(1)).encode()));
+    let mut meta = ReplicaMeta::default();
+    meta.mark_log_incomplete();
+    for (view, origin) in [(1, log_position(0, 1)), (2, log_position(1, 5)), (3, log_position(2, 5))] {
+        meta.history.add(StartedView { view: View(view), origin, id: 0 });
+    }
+    let stored = StoredState::Log { view: View(3), last_normal_view: View(3), snapshot, log: Vec::new() };
+    let replica = started_with(ReplicaConfig { past: meta, durable: true, ..config(1, 3) }, stored);
+    assert_eq!(replica.log_report().position(), log_position(1, 1));
+}
+
 #[test]
 fn repeated_incarnation_is_rejected() {
     let mut peer = start(1, ReplicaMeta::default(), 7, 1);
