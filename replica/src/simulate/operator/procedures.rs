@@ -106,7 +106,13 @@ impl Operator {
                 let machine = site.machine(world, other);
                 let is_cached = matches!(machine.dns.records.get(&member), Some(Record::Stale { until, .. }) if *until + 5 * MS > world.now);
                 let is_outdated = |addresses: &[_]| addresses.get(member) == Some(&world.nodes[old].addr);
-                !is_cached && !matches!(&machine.process, Process::Asleep(driver) if is_outdated(driver.member_addresses()))
+                match &machine.process {
+                    _ if is_cached => false,
+                    Process::Asleep(driver) => !is_outdated(driver.member_addresses()),
+                    // It may have looked the name up before the change.
+                    Process::Starting(_) => other == member,
+                    _ => true,
+                }
             })
         };
         if self.wait_until(2 * DNS_LAG_MS_MAX, is_known)? {
