@@ -13,8 +13,8 @@ use crate::wire::peer::PeerMessage;
 
 /// A member with more room reports nothing, because no group logs this much between two probes.
 const AMPLE_BYTES: u64 = 4 << 30;
-/// A report is valid for this many seconds.
-const REPORT_SECONDS: u64 = 3;
+/// A report is valid for this many seconds. The next few may be lost or overtaken, or wait for a slow probe.
+const REPORT_SECONDS: u64 = 8;
 /// An upper bound for the space that a batch needs beside its payload.
 const RECORD_BYTES: u64 = 64;
 
