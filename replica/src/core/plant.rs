@@ -236,7 +236,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 93);
+        assert_eq!(PlantedBug::ALL.len(), 94);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }
