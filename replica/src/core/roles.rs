@@ -183,10 +183,8 @@ impl<M: StateMachine> Replica<M> {
             self.request_cluster_id();
         }
         self.end_transfer();
-        if role == Role::Follower && self.ctx.config.durable {
-            // Opening the gate resets the kernel's record of the last durable op, so set it again (F8).
-            self.ctx.push(Action::Acknowledge { op: self.state.stored_op() });
-        }
+        // Opening the gate resets the kernel's record of the last durable op, so set it again (F8).
+        self.repeat_ack();
     }
 
     /// Replaces a follower's log with a newer snapshot. If the snapshot is unusable, the follower still lacks

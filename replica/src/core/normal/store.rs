@@ -68,6 +68,13 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.push(install);
     }
 
+    /// Acknowledges a follower's stored ops again.
+    pub(crate) fn repeat_ack(&mut self) {
+        if self.state.is_follower() && self.ctx.config.durable {
+            self.ctx.push(Action::Acknowledge { op: self.state.stored_op() });
+        }
+    }
+
     /// Handles the completed sync of all ops up to `op`.
     pub fn on_durable(&mut self, now: u64, op: OpNumber) {
         self.ctx.advance(now);

@@ -134,7 +134,7 @@ impl<M: StateMachine> Driver<M> {
                     self.persistence.storage.install(view, keep, snapshot, &entries)?;
                 }
                 Action::StoreSnapshot { op, bytes } => self.persistence.storage.snapshot(op, bytes)?,
-                Action::Acknowledge { op } if !self.persistence.acks_early => {
+                Action::Acknowledge { op } if !self.persistence.acks_early && !self.has_unlinked_files() => {
                     self.endpoint.acknowledge(op)?
                 }
                 Action::Acknowledge { .. } => {}

@@ -222,6 +222,10 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
             let needed = if keeps_log { 2 * next_snapshot + LOG_BYTES } else { METADATA_BYTES };
+            if !report.restored.is_empty() {
+                // An acknowledgement may have been withheld meanwhile.
+                replica.repeat_ack();
+            }
             watch.on_report(report, needed, keeps_log, &mut inbox.events);
         } else if watch.faults.failure.is_none() {
             let has_hung = watch.started_at.is_some_and(|at| now >= at + HUNG_SECONDS * config.second_ns());
@@ -248,6 +252,11 @@ impl<M: StateMachine> Driver<M> {
             faults.push("new data is refused until a quorum of voters has room".into());
         }
         (!faults.is_empty()).then(|| faults.join(", "))
+    }
+
+    /// Returns whether the member must withhold its acknowledgements, also that of a log which it has just installed (D27).
+    pub(super) fn has_unlinked_files(&self) -> bool {
+        self.volume.as_ref().is_some_and(|watch| watch.files.has_unlinked_files())
     }
 
     /// Returns why this member can neither vote nor store writes.

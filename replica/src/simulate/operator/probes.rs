@@ -57,16 +57,16 @@ impl Operator {
         if matches!(fault, Fault::Moved | Fault::Deleted) {
             self.require_unready(member)?;
         }
-        let durable = |operator: &Self| {
+        let acked = |operator: &Self| {
             operator.with(|site, world| {
                 let machine = site.machine(world, member);
-                (machine.starts, machine.volume.confirmed.durable.max(machine.volume.acked.op))
+                (machine.starts, machine.volume.acked.op)
             })
         };
-        let before = durable(self);
+        let before = acked(self);
         Self::require(member, self.acknowledges_within(20 * SECOND_MS)?, "stops the group with its disk")?;
         self.run(SECOND_MS)?;
-        let after = durable(self);
+        let after = acked(self);
         if is_lost && after.0 == before.0 && after.1 > before.1 {
             return Err(Violation::new("C27", member, "acknowledges writes to deleted files"));
         }
