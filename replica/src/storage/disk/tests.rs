@@ -4,6 +4,7 @@
 mod background;
 mod crash;
 mod damage;
+mod deletion;
 mod faults;
 mod model;
 mod power;

@@ -1,0 +1,118 @@
+//! Somebody deletes all files while the storage is in the middle of a change to its directory (D27).
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use electrode::types::{OpNumber, View};
+use fastrand::Rng;
+
+use super::model::{HASH, ID, LogModel, SEGMENT_BYTES, batch, open, state_at};
+use crate::core::LogState;
+use crate::storage::files::{Access, FileReader, FileWriter, Files, SimFiles};
+use crate::storage::{RestoringFiles, StorageError, open_stepped};
+
+/// A directory that loses all its files just before one of its changes.
+struct Emptied {
+    files: SimFiles,
+    changes_left: AtomicI64,
+}
+
+impl Emptied {
+    fn before_change(&self) -> &SimFiles {
+        if self.changes_left.fetch_sub(1, Ordering::Relaxed) == 0 {
+            self.files.list().unwrap().iter().for_each(|name| self.files.take(name));
+        }
+        &self.files
+    }
+}
+
+impl Files for Emptied {
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.files.list()
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.files.read(name)
+    }
+
+    fn open_reader(&self, name: &str) -> io::Result<Arc<dyn FileReader>> {
+        self.files.open_reader(name)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.files.path(name)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
+        self.before_change().create(name)
+    }
+
+    fn reopen(&self, name: &str, access: Access) -> io::Result<Box<dyn FileWriter>> {
+        self.before_change().reopen(name, access)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.before_change().rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.before_change().remove(name)
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        self.before_change().sync_dir()
+    }
+
+    fn sync_file(&self, name: &str) -> io::Result<()> {
+        self.before_change().sync_file(name)
+    }
+}
+
+/// Rotates and recycles segments, takes snapshots and changes views. Deletes all files before the change with this
+/// number, and checks that a power cut after the next probe loses nothing. Returns whether that change was reached.
+fn run_with_deletion(change: i64) -> Result<bool, StorageError> {
+    let directory = Arc::new(Emptied { files: SimFiles::new(), changes_left: i64::MAX.into() });
+    let files = Arc::new(RestoringFiles::new(directory.clone())?);
+    let (mut opened, stepper) = open_stepped(files.clone(), ID, HASH, true, SEGMENT_BYTES)?;
+    directory.changes_left.store(change, Ordering::Relaxed);
+    let (storage, mut model, mut snapshots) = (&mut opened.storage, LogModel::default(), Vec::new());
+    for view in 1..=3 {
+        for op in model.end() + 1..=model.end() + 20 {
+            storage.append(&batch(op, op, op))?;
+            model.append(batch(op, op, op));
+            stepper.write();
+        }
+        let (end, (op, bytes)) = (model.end(), state_at(model.end() - 2, view));
+        snapshots.push((op, bytes.clone()));
+        storage.snapshot(op, bytes)?;
+        while stepper.run_housekeeping() || stepper.write() {}
+        stepper.sync_background();
+        storage.save_state(View(view), View(view - 1))?;
+        let (snapshot, entries) =
+            ((view == 2).then(|| state_at(end - 1, 0)), [batch(end, end + 1, 1000 + view)]);
+        storage.install(View(view), OpNumber(end - 1), snapshot.clone(), &entries)?;
+        model.install(end - 1, snapshot, &entries);
+    }
+    let is_reached = directory.changes_left.swap(i64::MAX, Ordering::Relaxed) < 0;
+    assert_eq!(files.probe().failure, None, "change {change}");
+    assert_eq!(storage.poll()?.durable.0, model.end(), "change {change}");
+
+    let after_power_cut = directory.files.fork();
+    after_power_cut.lose_power(&mut Rng::with_seed(change as u64));
+    let (found, _) = open(&after_power_cut)?;
+    assert!(model.matches(&found, &snapshots), "change {change}");
+    assert_eq!(found.persisted.view, View(3), "change {change}");
+    assert_ne!(found.past.log_state(), LogState::Incomplete, "change {change}");
+    Ok(is_reached)
+}
+
+#[test]
+fn deletion_before_any_change_of_the_directory_loses_nothing() {
+    let mut change = 0;
+    while run_with_deletion(change).unwrap_or_else(|error| panic!("change {change}: {error}")) {
+        change += 1;
+    }
+    assert!(change > 50, "the run has only {change} changes");
+}
