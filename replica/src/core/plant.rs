@@ -134,6 +134,7 @@ plants! {
     O19, "D27", "with --operator: deleted files are not stored again";
     O20, "D28", "with --operator: the leader logs new data although no quorum has room";
     O21, "D29", "with --operator: a slow leader hands over to a voter that is no faster";
+    O22, "D17", "with --operator: a member that another cluster has stopped serves again after each restart";
 }
 
 impl PlantedBug {
@@ -236,7 +237,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 94);
+        assert_eq!(PlantedBug::ALL.len(), 95);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }
