@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use electrode_replica::Durability::{Disk, Memory, Process};
 use electrode_replica::Membership;
@@ -174,8 +175,15 @@ fn full_volumes_refuse_new_data_until_it_is_deleted() {
         testbed.hosts.iter().for_each(|host| host.leave_free(107 << 20));
         ALL.iter().for_each(|id| testbed.await_log(*id, "has little space left"));
         let (mut client, value) = (testbed.client(TIMEOUT), vec![7; MIB]);
+        // The group goes on once a quorum has room, which would fill the volume of a member whose snapshot is slow.
+        let statuses = client.status_client().unwrap();
+        let all_have_room = || {
+            let lacks_room = |fault: &String| fault.contains("for its reserve");
+            statuses.statuses(Duration::from_millis(200)).unwrap().iter().all(Option::is_some)
+                && !statuses.last_volume_faults().iter().flatten().any(lacks_room)
+        };
         for round in 0..3_u8 {
-            wait_until("room", || client.put(b"first", &value).is_ok());
+            wait_until("room", || all_have_room() && client.put(b"first", &value).is_ok());
             let refused =
                 (0..107).find_map(|key| client.put(&[round, key], &value).err().map(|error| (key, error)));
             let (keys, error) = refused.unwrap();
@@ -185,7 +193,7 @@ fn full_volumes_refuse_new_data_until_it_is_deleted() {
         }
         assert!(ALL.iter().any(|id| testbed.has_logged(*id, "no quorum of voters has room")));
         // Early snapshots make room for more overwrites than the volume holds.
-        (0..150).for_each(|_| wait_until("room", || client.put(b"first", &value).is_ok()));
+        (0..150).for_each(|_| wait_until("room", || all_have_room() && client.put(b"first", &value).is_ok()));
         testbed.assert_no_data_loss();
     }
 }

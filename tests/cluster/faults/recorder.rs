@@ -24,6 +24,8 @@ use paxos_demo::store::{Command, Outcome};
 const KEYS: usize = 12;
 /// Number of requests after which a shared key is replaced by a new one.
 const KEY_REQUESTS: u32 = 600;
+/// A request with an unknown outcome counts as this many, because each one can double the checker's work.
+const UNKNOWN_WEIGHT: u32 = KEY_REQUESTS / 3;
 /// One in this many requests writes a write-once key.
 const WRITE_ONCE_EVERY: u32 = 16;
 
@@ -303,6 +305,9 @@ impl Run {
         let client = &mut self.clients[i];
         match client.task.take().expect("a busy session has a task") {
             Task::Shared { key, request } => {
+                if let Some(slot) = self.keys.iter_mut().find(|slot| slot.0 == key && response.is_none()) {
+                    slot.1 += UNKNOWN_WEIGHT;
+                }
                 let operation = NumberOperation {
                     called: client.invoked_at,
                     request,
