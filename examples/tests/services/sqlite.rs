@@ -133,6 +133,8 @@ fn memory_and_restarts_do_not_grow_with_the_state() {
             json!([["REPLACE INTO t VALUES (?, ?, zeroblob(960 << 10))", row, "x".repeat(64 << 10)]]);
         assert_eq!(sql(&cluster, "execute", insert), json!([[]]));
         if row == mib / 8 || row == mib {
+            // A follower that lags would also read for the ops that it has yet to apply.
+            assert_eq!(on_each_member(&cluster, "SELECT max(n) FROM t"), [row; 3]);
             let (follower, start) = ((cluster.leader() + 1) % 3, Instant::now());
             cluster.restart(follower, false);
             let read_mib = proc_stat(&cluster, follower, "io", "rchar:") >> 20;
