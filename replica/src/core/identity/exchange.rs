@@ -332,17 +332,20 @@ impl<M: StateMachine> Replica<M> {
     /// Stops this replica if the peer's conflicting history takes precedence. A replica without a leader
     /// waits before it stops, because its own group may be electing one.
     fn on_conflict(&mut self, own: &Identity, theirs: &Identity) {
-        let is_outranked =
-            theirs.phase == Phase::Serving && verdict::precedence(own) < verdict::precedence(theirs);
+        let peer_serves = theirs.phase == Phase::Serving;
         // After a restart, this replica must not accept writes that are lost when it stops again. Planted bug O22 does.
-        if is_outranked && !self.ctx.planted(PlantedBug::O22) {
+        if peer_serves
+            && verdict::lasting_rank(own) < verdict::lasting_rank(theirs)
+            && !self.ctx.planted(PlantedBug::O22)
+        {
             self.review_vote(Report::Conflict(theirs));
         }
         let since = &mut self.exchange.conflict_since[theirs.member.index()];
-        *since = (theirs.phase == Phase::Serving && own.phase < Phase::Serving)
-            .then(|| since.unwrap_or(self.ctx.now));
+        *since = (peer_serves && own.phase < Phase::Serving).then(|| since.unwrap_or(self.ctx.now));
         if since.is_some_and(|since| self.ctx.now >= since + self.ctx.config.lost_after_ns)
-            || is_outranked && own.phase == Phase::Serving
+            || peer_serves
+                && own.phase == Phase::Serving
+                && verdict::precedence(own) < verdict::precedence(theirs)
         {
             self.stop_on_conflict(theirs.member);
         }

@@ -101,5 +101,10 @@ pub fn has_legacy_fence(state: &State, peer: &Identity, known_storage_id: u32) -
 /// Returns the rank that decides between two conflicting groups that both serve clients: the lower one stops.
 /// A group that has changed its voters outranks one that its initial voters have bootstrapped again.
 pub fn precedence(identity: &Identity) -> impl Ord + use<> {
-    (identity.timeline.number, identity.log.voters.since, identity.history.committed, identity.start_id)
+    (lasting_rank(identity), identity.history.committed, identity.start_id)
+}
+
+/// Returns the part of [`precedence`] that a group cannot raise by electing a leader.
+pub fn lasting_rank(identity: &Identity) -> impl Ord + use<> {
+    (identity.timeline.number, identity.log.voters.since)
 }

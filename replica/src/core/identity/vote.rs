@@ -66,7 +66,8 @@ impl<M: StateMachine> Replica<M> {
         match self.decide_vote(report) {
             Decision::Unchanged => {}
             Decision::Postpone => {
-                self.ctx.awaits_peers_until = Some(self.ctx.now + 3 * self.ctx.config.hello_max_ns)
+                let until = self.ctx.now + 3 * self.ctx.config.hello_max_ns;
+                self.ctx.awaits_peers_until = self.ctx.awaits_peers_until.max(Some(until));
             }
             Decision::RolledBack { view, incarnation } => {
                 let Self { ctx, state, exchange, .. } = self;

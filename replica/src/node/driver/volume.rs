@@ -222,7 +222,7 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
             let needed = if keeps_log { 2 * next_snapshot + LOG_BYTES } else { METADATA_BYTES };
-            if !report.restored.is_empty() {
+            if !report.restored.is_empty() || watch.faults.failure.is_some() && report.failure.is_none() {
                 // An acknowledgement may have been withheld meanwhile.
                 replica.repeat_ack();
             }
