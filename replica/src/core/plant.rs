@@ -134,7 +134,7 @@ plants! {
     O19, "D27", "with --operator: deleted files are not stored again";
     O20, "D28", "with --operator: the leader logs new data although no quorum has room";
     O21, "D29", "with --operator: a slow leader hands over to a voter that is no faster";
-    O22, "D17", "with --operator: a member that another cluster has stopped serves again after each restart";
+    O22, "D17", "with --operator: a member that another group has stopped serves again after its restart";
 }
 
 impl PlantedBug {

@@ -51,12 +51,16 @@ pub(super) struct Volume {
     pub has_lost_synced_data: bool,
     /// A write has failed since the last start, so a power loss may leave a torn record.
     pub has_failed_write: bool,
-    /// Its replica has voted or acknowledged. Only the operator's checks use this and the next two fields.
+    /// Its replica has voted or acknowledged. Only the operator's checks use this and the following fields.
     pub has_promised: bool,
     /// The view and op of its last ack, unless its log is known to be incomplete.
     pub acked: Position,
     /// The writes that its replica had applied some time before the last background sync.
     pub known_committed: Vec<u64>,
+    /// The ID of the timeline in which its replica was the only voter and served, as of that replica's last step.
+    pub serves_alone_in: Option<u64>,
+    /// The ID of the timeline in which a conflicting group has stopped that service.
+    pub outranked_in: Option<u64>,
 }
 
 /// Returns the log of a storage that has just been opened, with all its payloads.

@@ -433,7 +433,7 @@ impl fmt::Display for Refusal {
                  bootstrapped separately. This replica may hold acknowledged writes that the group lacks, and has left its log unchanged. \
                  Back up both sides, and choose. \
                  To keep the group's history, move this directory aside and start as a replacement with an empty one. To keep this \
-                 replica's history, stop all others, replace them in that way, and recover the group",
+                 replica's history, replace the members of the other side in that way, start all of this side, and recover the group",
             ),
             &Self::REPEATED => f.write_str("this process has the same incarnation number as an earlier one: start it again"),
             &Self::FENCED => f.write_str(

@@ -333,21 +333,19 @@ impl<M: StateMachine> Replica<M> {
     /// waits before it stops, because its own group may be electing one.
     fn on_conflict(&mut self, own: &Identity, theirs: &Identity) {
         let peer_serves = theirs.phase == Phase::Serving;
-        // After a restart, this replica must not accept writes that are lost when it stops again. Planted bug O22 does.
-        if peer_serves
-            && verdict::lasting_rank(own) < verdict::lasting_rank(theirs)
-            && !self.ctx.planted(PlantedBug::O22)
-        {
+        // A replica that is starting must not accept writes that are lost when it stops.
+        if peer_serves && verdict::lasting_rank(own) < verdict::lasting_rank(theirs) {
             self.review_vote(Report::Conflict(theirs));
         }
         let since = &mut self.exchange.conflict_since[theirs.member.index()];
         *since = (peer_serves && own.phase < Phase::Serving).then(|| since.unwrap_or(self.ctx.now));
-        if since.is_some_and(|since| self.ctx.now >= since + self.ctx.config.lost_after_ns)
-            || peer_serves
-                && own.phase == Phase::Serving
-                && verdict::precedence(own) < verdict::precedence(theirs)
-        {
+        if since.is_some_and(|since| self.ctx.now >= since + self.ctx.config.lost_after_ns) {
             self.stop_on_conflict(theirs.member);
+        } else if peer_serves
+            && own.phase == Phase::Serving
+            && verdict::precedence(own) < verdict::precedence(theirs)
+        {
+            self.review_vote(Report::Rival(theirs));
         }
     }
 
@@ -401,7 +399,7 @@ impl<M: StateMachine> Replica<M> {
             && theirs.phase == Phase::Serving
             && !self.peers.contains(theirs.member)
         {
-            self.stop_on_conflict(theirs.member);
+            self.review_vote(Report::Rival(theirs));
         }
     }
 

@@ -5,12 +5,14 @@
 //! |---|---|
 //! | what a peer remembers of this member | falls if the directory was rolled back (D7, D9) |
 //! | a peer's conflicting history | falls during startup, because the directory may be a restored copy (D17) |
+//! | a conflicting group to which this member's gives way | falls, so that the member does not serve again after its restart (D17) |
 //! | the logs of the other members | rises if they show that no acknowledged op is lost (D10, D20) |
 //! | the plan of a recovery | rises, because the recovery accepts the loss (D13) |
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::VIEW_JUMP_AFTER_LOSS;
+use super::verdict::precedence;
 use crate::core::plant::PlantedBug;
 use crate::core::recovery::Round;
 use crate::core::{
@@ -27,6 +29,8 @@ pub(in crate::core) enum Report<'a> {
     Memory(Expectation, u32),
     /// The identity of a peer whose history conflicts with this member's.
     Conflict(&'a Identity),
+    /// The identity of a peer that serves in a conflicting group, to which this member's own group must give way.
+    Rival(&'a Identity),
     /// The responses to this member's last Recovery request.
     Logs(&'a Round),
     /// The timeline that a recovery has planned, with this process as a participant.
@@ -44,6 +48,11 @@ enum Decision {
     },
     /// The log may be a restored copy.
     Distrust,
+    /// The member stops because of the peer `by`. If that `is_lasting`, its next process does not vote either.
+    Stop {
+        by: ReplicaId,
+        is_lasting: bool,
+    },
     /// The member cannot vote, for this reason.
     Wait(ReplicaEvent),
     /// These voters need the automatic recovery, which `coordinator` runs.
@@ -86,6 +95,13 @@ impl<M: StateMachine> Replica<M> {
             Decision::Distrust => {
                 self.state.update_meta(&mut self.ctx, ReplicaMeta::mark_log_incomplete);
                 self.freeze_for(Intent::Recover { view: self.state.view() });
+            }
+            Decision::Stop { by, is_lasting } => {
+                // Planted bug O22: the stop is not stored. An in-memory log is incomplete after any restart.
+                if is_lasting && self.ctx.config.durable && !self.ctx.planted(PlantedBug::O22) {
+                    self.state.update_meta(&mut self.ctx, ReplicaMeta::mark_log_incomplete);
+                }
+                self.stop_on_conflict(by);
             }
             Decision::Wait(reason) => return Some(reason),
             Decision::Recover { voters, coordinator } => {
@@ -151,6 +167,15 @@ impl<M: StateMachine> Replica<M> {
                 } else {
                     (!meta.may_lack_synced_ops()).then_some(Decision::Distrust)
                 }
+            }
+
+            Report::Rival(_) if self.state.role() == Role::Stopped => None,
+            Report::Rival(theirs) => {
+                // A group also gives way to a lower one that it does not list. That must not cost several voters their
+                // votes, whereas a lone voter is probably the one that is out of date.
+                let is_alone = self.state.voters().is_quorum(ReplicaSet::EMPTY.with(self.ctx.config.me));
+                let is_lasting = is_alone || precedence(&self.identity()) < precedence(theirs);
+                Some(Decision::Stop { by: theirs.member, is_lasting })
             }
 
             Report::Logs(round) => self

@@ -300,7 +300,6 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn switch_acks(&mut self, acks_early: bool) -> Result<(), DriverError> {
-        let may_acknowledge = !self.has_unlinked_files();
         let Self { endpoint, replica, inbox, persistence, .. } = self;
         persistence.acks_early = acks_early;
         let mut sink = EventSink {
@@ -314,9 +313,9 @@ impl<M: StateMachine> Driver<M> {
         let switched = endpoint.set_acks(acks, &mut |event| sink.dispatch(&event));
         sink.result?;
         switched?;
-        if !acks_early && may_acknowledge && replica.is_normal() && !replica.is_leading() {
+        if !acks_early {
             // The switch resets the endpoint's durable op, and the ack that it has sent may be lost (F8).
-            endpoint.acknowledge(persistence.storage.poll()?.durable)?;
+            replica.repeat_ack();
         }
         Ok(())
     }

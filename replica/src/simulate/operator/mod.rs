@@ -22,6 +22,7 @@
 
 mod backups;
 mod callers;
+mod conflicts;
 mod disks;
 mod divergence;
 mod hosts;

@@ -373,18 +373,6 @@ impl Site {
         Ok(())
     }
 
-    /// C17: checks for split brain. Two leaders must not alternate in acknowledging writes if one can reach the other.
-    fn check_no_split_brain(&self, world: &World) -> Checked {
-        let alternate = |leaders: &&[usize]| {
-            leaders[0] == leaders[2]
-                && leaders[0] != leaders[1]
-                && self.reaches(world, leaders[0], leaders[1])
-        };
-        self.serving_leaders.windows(3).find(alternate).map_or(Ok(()), |leaders| {
-            Err(Violation::new("C17", leaders[0], format!("serves, and so does replica {}", leaders[1])))
-        })
-    }
-
     /// Takes the most urgent action that a log message recommends. Returns false if that is `recover`.
     fn follow_advice(&mut self, world: &mut World) -> bool {
         let members = self.members();

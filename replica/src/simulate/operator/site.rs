@@ -8,11 +8,11 @@ use std::time::Duration;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::callers::{Caller, RemoteClient};
-use super::disks;
 use super::oracle::{Oracle, check_retained};
 use super::outcomes::Outcomes;
 use super::typed_calls::TypedCaller;
 use super::writes::{FROM_COPY, Write, Writes};
+use super::{conflicts, disks};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::core::status::RoleName;
@@ -258,6 +258,7 @@ impl Site {
         }
         self.outcomes.valid_since = self.outcomes.valid_since.max(self.oracle.uncertain_until(world.now));
         let seat = &mut self.seats[member];
+        conflicts::check_stays_stopped(member, &mut world.nodes[seat.host], output.error.as_deref())?;
         seat.error = output.error.or(seat.error.take());
         if world.nodes[seat.host].is_dead() {
             seat.forget_process();
