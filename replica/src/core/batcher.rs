@@ -1,8 +1,8 @@
 //! Batches client requests into Prepare payloads.
 //!
 //! Requests are encoded directly into the payload. The leader takes a batch whenever the pipeline has room:
-//! an idle leader takes a single request at once, and a busy one takes everything that has queued. Batching
-//! thus never delays a request that could have been sent.
+//! an idle leader takes a single request at once, and a busy one takes everything that has queued. Only
+//! a group commit (`core/group_commit.rs`) delays a request that could have been sent.
 //!
 //! A command that does not fit a batch is split into consecutive entries ([`crate::core::large`]).
 

@@ -36,6 +36,7 @@ mod durability;
 mod events;
 mod executor;
 mod fingerprints;
+mod group_commit;
 mod history_hash;
 pub(crate) mod identity;
 mod membership;

@@ -8,6 +8,7 @@ use electrode::types::{OpNumber, ReplicaSet};
 use super::batcher::{Batch, Batcher, Batching};
 use super::context::{Context, NEVER};
 use super::executor::hang_timeout_ns;
+use super::group_commit::GroupCommit;
 use super::peers::Peers;
 use super::sessions::Caller;
 use super::stages::Stages;
@@ -36,8 +37,9 @@ pub struct Pipeline {
     /// The last op of each uncommitted batch, and when it was sent.
     in_flight: VecDeque<(OpNumber, u64)>,
     stalled_since: u64,
-    /// When a pacer that holds back the next batch admits it.
-    paced_until: u64,
+    groups: GroupCommit,
+    /// When a pacer or the group commit stops holding back the next batch.
+    held_until: u64,
     unapplied_max: u64,
 }
 
@@ -52,7 +54,8 @@ impl Pipeline {
             batcher,
             in_flight,
             stalled_since: NEVER,
-            paced_until: NEVER,
+            groups: GroupCommit::default(),
+            held_until: NEVER,
             unapplied_max: u64::MAX,
         }
     }
@@ -64,7 +67,7 @@ impl Pipeline {
 
     /// Returns when [`Self::take`] may have a batch although no ack has arrived.
     pub fn deadline(&self) -> u64 {
-        self.paced_until
+        self.held_until
     }
 
     pub fn has_queued(&self) -> bool {
@@ -177,17 +180,27 @@ impl Pipeline {
         }
     }
 
-    /// Takes the next batch if it may be sent now. Up to `pipeline_batches` may always be in flight. Any
-    /// further batch must be full, and the congestion windows and pacers of a quorum must admit it.
+    /// Takes the next batch if it may be sent now. Up to `pipeline_batches` may be in flight, unless they wait for
+    /// their group. Any further batch must be full or end a group, and the congestion windows and pacers of a quorum
+    /// must admit it.
     pub fn take(&mut self, ctx: &Context, state: &State, peers: &Peers, time_ms: u64) -> Option<Batch> {
-        self.paced_until = NEVER;
-        let may_send =
-            self.has_queued() && (!self.is_full(ctx) || self.quorum_admits_next(ctx, state, peers));
+        self.held_until = NEVER;
+        let (ops, is_syncing) = (self.batcher.queued_ops(), state.stored_op() < state.last_op());
+        if ops == 0 {
+            self.groups.on_sent_all();
+            return None;
+        }
+        if let Some(until) = self.groups.hold_until(ctx.now, is_syncing, ops, self.queued_bytes()) {
+            self.held_until = until;
+            return None;
+        }
+        let may_send = !self.is_full(ctx) || self.quorum_admits_next(ctx, state, peers);
         if may_send { self.batcher.take(time_ms) } else { None }
     }
 
     fn quorum_admits_next(&mut self, ctx: &Context, state: &State, peers: &Peers) -> bool {
-        if ctx.config.batching != Batching::One && !self.batcher.next_is_ready() {
+        if ctx.config.batching != Batching::One && !self.batcher.next_is_ready() && !self.groups.is_sending()
+        {
             return false;
         }
         let (mut ready, mut paced_until) = (ReplicaSet::EMPTY.with(ctx.config.me), NEVER);
@@ -201,7 +214,7 @@ impl Pipeline {
         }
         let admits = state.voters().is_quorum(ready);
         if !admits {
-            self.paced_until = paced_until;
+            self.held_until = paced_until;
         }
         admits
     }
@@ -211,11 +224,24 @@ impl Pipeline {
         self.stalled_since = self.stalled_since.min(now);
     }
 
+    /// Records that this leader has stored the ops `previous + 1 ..= op`. `is_synced` says whether that took a sync.
+    pub fn on_stored(&mut self, now: u64, previous: OpNumber, op: OpNumber, is_synced: bool) {
+        if !is_synced {
+            self.groups = GroupCommit::default();
+        } else if let Some(at) = self.in_flight.partition_point(|(last, _)| *last <= op).checked_sub(1) {
+            // The newest batch has waited least for an earlier sync.
+            let sync_ns = now - self.in_flight[at].1;
+            self.groups.on_synced(now, sync_ns, op.0 - previous.0, self.batcher.queued_ops());
+        }
+    }
+
     pub fn on_commit(&mut self, now: u64, commit: OpNumber, latencies: &mut Stages) {
+        let mut newest_ns = None;
         while let Some((_, sent_at)) = self.in_flight.front().filter(|(last, _)| *last <= commit) {
-            latencies.committed.record(now - sent_at);
+            latencies.committed.record(*newest_ns.insert(now - sent_at));
             self.in_flight.pop_front();
         }
+        newest_ns.into_iter().for_each(|commit_ns| self.groups.on_committed(commit_ns));
         self.stalled_since = if self.in_flight.is_empty() { NEVER } else { now };
     }
 }

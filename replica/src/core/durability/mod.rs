@@ -185,6 +185,11 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.now >= self.syncs.early_until && self.adapts_syncs()
     }
 
+    /// Whether a member with a log on disk acknowledges only synced ops now.
+    pub(super) fn acks_after_sync(&self) -> bool {
+        !self.state.syncs_in_background() || self.has_fallen_back()
+    }
+
     /// Returns the policy that the driver should apply now.
     pub(crate) fn sync_policy(&self) -> SyncPolicy {
         let Self { state, syncs, .. } = self;

@@ -193,7 +193,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Assigns op numbers to a batch, appends it to the log and broadcasts it.
     pub(in crate::core) fn prepare(&mut self, ops: u64, queued_at: u64, payload: Bytes) {
-        let acks_after_sync = !self.state.syncs_in_background() || self.has_fallen_back();
+        let acks_after_sync = self.acks_after_sync();
         let Self { ctx, state, leader, .. } = self;
         assert!(state.is_leader(), "only the leader orders ops");
         let (first, last) = (state.last_op().next(), OpNumber(state.last_op().0 + ops));
@@ -362,6 +362,12 @@ impl<M: StateMachine> Replica<M> {
         // this leader in order to recover.
         if (is_isolated || self.is_stalled()) && voters.size() > 2 {
             self.ctx.counters.steps_down += 1;
+            if !is_isolated && self.state.stored_op() < self.leader.quorum_op {
+                self.ctx.failure = Some(
+                    "this replica's disk syncs much more slowly than those of a quorum, so it steps down"
+                        .into(),
+                );
+            }
             self.change_view_to(self.state.next_view(), ViewChangeReason::Alone);
         } else if let load = self.machine_load()
             && (load.is_hung || load.is_failing)

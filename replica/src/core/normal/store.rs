@@ -78,13 +78,14 @@ impl<M: StateMachine> Replica<M> {
     /// Handles the completed sync of all ops up to `op`.
     pub fn on_durable(&mut self, now: u64, op: OpNumber) {
         self.ctx.advance(now);
-        let op = op.min(self.state.last_op());
-        if op > self.state.stored_op() {
+        let (previous, op) = (self.state.stored_op(), op.min(self.state.last_op()));
+        if op > previous {
             self.state.mark_durable(op);
             match self.state.role() {
                 Role::Follower => self.ctx.push(Action::Acknowledge { op }),
                 Role::Leader => {
                     self.leader.sync_race.on_synced(&self.ctx, op, self.leader.quorum_op);
+                    self.pipeline.on_stored(self.ctx.now, previous, op, self.acks_after_sync());
                     self.commit_as_leader();
                 }
                 _ => {}

@@ -22,6 +22,7 @@ mod durability;
 mod flow;
 mod follower;
 mod gated_writes;
+mod group_commit;
 mod handshake;
 mod handshake_replay;
 mod hostile;

@@ -1,0 +1,113 @@
+//! Forms the leader's writes into groups that every member stores with one sync.
+//!
+//! A member has one sync in flight, and a batch that arrives during it waits for the next. If the leader sent each write
+//! at once, the members' syncs would run out of phase, and a write would wait for the latest of them. So the leader
+//! holds new writes until its own sync ends, which they have to wait for anyway, and then sends them together.
+//!
+//! Clients that wait for each response would still settle into two groups that take turns. The leader therefore also waits,
+//! for a fraction of a sync, until the writes of the last group have been followed by as many new ones. It backs off
+//! if they do not come, as under a load with a fixed rate.
+//!
+//! Nothing is held while a commit takes much longer than a sync, as with distant followers or fast disks, or while the
+//! writes are large. Overlapping the syncs with the network then gains more.
+
+use super::context::NEVER;
+
+/// A group of this size is sent at once. It fits the smallest congestion window.
+const GROUP_BYTES_MAX: usize = 32 << 10;
+/// Writes are held only while a commit takes at most this many syncs.
+const COMMIT_SYNCS_MAX: u64 = 2;
+/// The weight of a new sample in the smoothed times is one in this many.
+const SMOOTHING: u64 = 8;
+/// Each vain wait doubles the number of groups until the next one, up to this many times.
+const MISSES_MAX: u32 = 6;
+
+/// The wait for the successors of the last group's writes.
+#[derive(Copy, Clone, Debug)]
+struct Wait {
+    until: u64,
+    /// The wait ends early with this many queued ops.
+    expected_ops: u64,
+    /// It was in vain if it ends with fewer than this many.
+    worthwhile_ops: u64,
+    has_held: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct GroupCommit {
+    /// The smoothed times from sending a batch until its sync and its commit. `sync_ns` is 0 while acks need no sync.
+    sync_ns: u64,
+    commit_ns: u64,
+    wait: Option<Wait>,
+    /// Whether a group is being sent, which the congestion windows may spread over time.
+    is_sending: bool,
+    /// The vain waits minus the worthwhile ones, and the number of groups until the next wait.
+    misses: u32,
+    groups_without_wait: u32,
+}
+
+fn smooth(average: &mut u64, sample: u64) {
+    *average = if *average == 0 { sample } else { (*average * (SMOOTHING - 1) + sample) / SMOOTHING };
+}
+
+impl GroupCommit {
+    fn is_active(&self) -> bool {
+        self.sync_ns > 0 && self.commit_ns <= COMMIT_SYNCS_MAX * self.sync_ns
+    }
+
+    /// Whether the queued ops are the rest of a group, so that even a batch that is not full must follow at once.
+    pub fn is_sending(&self) -> bool {
+        self.is_sending
+    }
+
+    /// Records that the leader has synced `synced_ops` ops, the last of them `sync_ns` after it was sent.
+    pub fn on_synced(&mut self, now: u64, sync_ns: u64, synced_ops: u64, queued_ops: u64) {
+        smooth(&mut self.sync_ns, sync_ns);
+        // Any wait below one sync beats two groups that take turns.
+        let until = now + sync_ns.min(self.sync_ns) * 3 / 4;
+        let expected_ops = queued_ops + synced_ops;
+        let wait =
+            Wait { until, expected_ops, worthwhile_ops: expected_ops - synced_ops / 4, has_held: false };
+        self.wait = (self.groups_without_wait == 0).then_some(wait);
+        self.groups_without_wait = self.groups_without_wait.saturating_sub(1);
+    }
+
+    /// Records that a batch has committed `commit_ns` after it was sent.
+    pub fn on_committed(&mut self, commit_ns: u64) {
+        if self.sync_ns > 0 {
+            smooth(&mut self.commit_ns, commit_ns);
+        }
+    }
+
+    /// Records that the queue is empty, so that later ops form a new group.
+    pub fn on_sent_all(&mut self) {
+        self.is_sending = false;
+    }
+
+    /// Returns until when the queued ops are held, or `None` if they may be sent.
+    pub fn hold_until(&mut self, now: u64, is_syncing: bool, ops: u64, bytes: usize) -> Option<u64> {
+        if self.is_sending || !self.is_active() {
+            return None;
+        }
+        if bytes < GROUP_BYTES_MAX {
+            if is_syncing {
+                return Some(NEVER);
+            }
+            if let Some(wait) = self.wait.as_mut().filter(|wait| now < wait.until && ops < wait.expected_ops)
+            {
+                wait.has_held = true;
+                return Some(wait.until);
+            }
+        }
+        match self.wait.take().filter(|wait| wait.has_held) {
+            Some(wait) if ops >= wait.worthwhile_ops => self.misses = self.misses.saturating_sub(1),
+            Some(_) => {
+                self.groups_without_wait = (1 << self.misses) - 1;
+                self.misses = (self.misses + 1).min(MISSES_MAX);
+            }
+            None => {}
+        }
+        self.is_sending = true;
+        None
+    }
+}

@@ -1,0 +1,130 @@
+//! The latency of synced writes, in virtual time. The leader is real, and its disk, a follower and the clients are modelled.
+
+use std::collections::VecDeque;
+
+use super::*;
+
+const US: u64 = 1000;
+const STEP_NS: u64 = 10 * US;
+const SYNC_NS: u64 = MS;
+const RUN_NS: u64 = 500 * MS;
+
+/// A disk with one sync in flight, which covers the ops that had arrived when it began.
+#[derive(Default)]
+struct Disk {
+    arrived: OpNumber,
+    syncing: Option<(OpNumber, u64)>,
+    synced: OpNumber,
+    syncs: u64,
+}
+
+impl Disk {
+    fn step(&mut self, now: u64) -> OpNumber {
+        if let Some((op, _)) = self.syncing.take_if(|(_, end)| now >= *end) {
+            (self.synced, self.syncs) = (op, self.syncs + 1);
+        }
+        if self.arrived > self.synced {
+            self.syncing.get_or_insert((self.arrived, now + SYNC_NS));
+        }
+        self.synced
+    }
+}
+
+#[derive(Copy, Clone)]
+enum Load {
+    /// Each of these clients writes again 100 to 300 us after its response.
+    Closed(u64),
+    /// Writes arrive at random, this many per second.
+    Open(u64),
+}
+
+/// Returns the median latency in syncs, and the leader's syncs per write.
+fn measure(load: Load, rtt_ns: u64) -> (f64, f64) {
+    let mut leader = leading_with(ReplicaConfig { durable: true, payload_bytes_max: 1400, ..config(0, 3) });
+    let (mut own_disk, mut follower_disk) = (Disk::default(), Disk::default());
+    let (mut sent, mut rng) = (VecDeque::new(), fastrand::Rng::with_seed(1));
+    let (mut due, rate): (Vec<u64>, _) = match load {
+        Load::Closed(clients) => ((0..clients).map(|_| rng.u64(..SYNC_NS)).collect(), 0),
+        Load::Open(rate) => (Vec::new(), rate),
+    };
+    let (mut started, mut latencies) = (Vec::new(), Vec::new());
+    for now in (0..RUN_NS).step_by(STEP_NS as usize) {
+        due.extend((rng.u64(..1000 * MS) < rate * STEP_NS).then_some(now));
+        for _ in due.extract_if(.., |at| *at <= now) {
+            started.push(now);
+            submit(&mut leader, now, started.len() as u64, 1, &set("v"));
+        }
+        // The whole round trip is spent on the way to the follower.
+        while let Some((last, _)) = sent.front().copied().filter(|(_, at)| now >= *at) {
+            follower_disk.arrived = last;
+            sent.pop_front();
+        }
+        let acked = follower_disk.step(now);
+        leader.on_durable(now, own_disk.step(now));
+        leader.on_acks(now, ids(&[1, 2]), |_| acked);
+        leader.on_quorum(now, acked);
+        let actions = drain(&mut leader);
+        for (_, last) in prepares(&actions) {
+            own_disk.arrived = op(last);
+            sent.push_back((op(last), now + rtt_ns));
+        }
+        for (client, ..) in replies(&actions) {
+            latencies.push(now - started[client as usize - 1]);
+            due.extend((rate == 0).then(|| now + rng.u64(100 * US..300 * US)));
+        }
+    }
+    latencies.sort_unstable();
+    (latencies[latencies.len() / 2] as f64 / SYNC_NS as f64, own_disk.syncs as f64 / latencies.len() as f64)
+}
+
+#[test]
+fn waiting_clients_share_one_sync() {
+    for clients in [1, 2, 16, 64] {
+        let (latency, syncs_per_write) = measure(Load::Closed(clients), 100 * US);
+        assert!(latency <= 1.3, "{clients} clients wait for {latency} syncs");
+        assert!(
+            syncs_per_write <= 1.1 / clients as f64,
+            "{clients} clients: {syncs_per_write} syncs per write"
+        );
+    }
+}
+
+/// A write waits for half a sync on average, and then for its own and the round trip.
+#[test]
+fn fixed_rate_waits_for_no_successors() {
+    for rate in [500, 2000, 5000, 50_000] {
+        let (latency, _) = measure(Load::Open(rate), 100 * US);
+        assert!(latency <= 1.7, "at {rate}/s, a write waits for {latency} syncs");
+    }
+}
+
+#[test]
+fn writes_to_distant_followers_are_not_held() {
+    let mut leader = leading_with(ReplicaConfig { durable: true, ..config(0, 3) });
+    submit(&mut leader, 0, 1, 1, &set("v"));
+    drain(&mut leader);
+    leader.on_durable(SYNC_NS, op(1));
+    leader.on_quorum(30 * MS, op(1));
+    for client in 2..=3 {
+        submit(&mut leader, 30 * MS, client, 1, &set("v"));
+        assert_eq!(prepares(&drain(&mut leader)), [(client, client)]);
+    }
+}
+
+#[test]
+fn timer_ends_the_wait_within_a_sync() {
+    let mut leader = leading_with(ReplicaConfig { durable: true, ..config(0, 3) });
+    submit(&mut leader, 0, 1, 1, &set("v"));
+    drain(&mut leader);
+    leader.on_durable(SYNC_NS, op(1));
+    submit(&mut leader, SYNC_NS, 2, 1, &set("v"));
+    assert_eq!(prepares(&drain(&mut leader)), [(2, 2)]);
+    submit(&mut leader, SYNC_NS, 3, 1, &set("v"));
+    assert_eq!(prepares(&drain(&mut leader)), [], "it waits for the sync in flight");
+    leader.on_durable(2 * SYNC_NS, op(2));
+    assert_eq!(prepares(&drain(&mut leader)), [], "it waits for the successor of the last write");
+    let deadline = leader.next_deadline().unwrap();
+    assert!(deadline < 3 * SYNC_NS, "{deadline}");
+    leader.on_tick(deadline);
+    assert_eq!(prepares(&drain(&mut leader)), [(3, 3)]);
+}
