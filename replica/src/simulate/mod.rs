@@ -68,6 +68,7 @@ mod requests;
 mod run;
 pub mod scenario;
 mod scenario_state;
+mod stepped;
 mod storage;
 mod trace;
 mod transport;
@@ -79,6 +80,7 @@ mod world;
 pub use bytecode::Programs;
 pub use check::{Checked, Committed, Coverage, Violation};
 pub use run::{Outcome, Setting, run_workload};
+pub use stepped::SteppedNode;
 
 #[doc(hidden)]
 pub use crate::compat::simulate::*;

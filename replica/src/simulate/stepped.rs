@@ -1,0 +1,47 @@
+//! A node on real sockets and files that runs only when its owner steps it, so that a measurement repeats exactly.
+
+use std::path::Path;
+
+use electrode::config::Backend;
+
+use crate::machine::{Factory, StateMachine};
+use crate::node::Group;
+use crate::node::builder::launch::{Assembled, NodeOptions, assemble};
+use crate::node::driver::DriverError;
+use crate::node::startup::open::{OpenError, OpenOptions};
+use crate::storage::IfEmpty;
+
+/// A new member without a driver thread.
+#[non_exhaustive]
+pub struct SteppedNode(Assembled);
+
+impl SteppedNode {
+    /// Bootstraps a member in the calling thread's network namespace.
+    pub fn open<M: StateMachine + Default>(
+        group: Group,
+        id: u8,
+        backend: Backend,
+        data_dir: &Path,
+        kernel_logs: &Path,
+    ) -> Result<Self, OpenError> {
+        let mut options = OpenOptions::new(group, id);
+        (options.data_dir, options.kernel_logs) = (Some(data_dir.into()), kernel_logs.into());
+        (options.if_empty, options.read_cache) = (IfEmpty::New, true);
+        options.endpoint = Some(Box::new(move |config| config.backend = backend));
+        let clients = options.attach_clients();
+        let mut node =
+            assemble(Factory::boxed(M::default), options.open()?, NodeOptions::default(), clients)?;
+        node.driver.replica_mut().enable_external_jobs(true);
+        Ok(Self(node))
+    }
+
+    /// Runs one iteration of the event loop, without the sleep.
+    pub fn step(&mut self) -> Result<(), DriverError> {
+        self.0.driver.step().map(drop)
+    }
+
+    /// Returns whether the member leads or follows.
+    pub fn is_normal(&self) -> bool {
+        self.0.driver.replica().is_normal()
+    }
+}
