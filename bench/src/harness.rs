@@ -86,6 +86,15 @@ pub fn main(run: impl FnOnce(Process) -> Result<()>) -> ExitCode {
     crate::exit(Process::start(&args, backend, sync_delay).and_then(run).map(|()| 0))
 }
 
+/// Waits for an emulated disk, exactly as Electrode's replicas do.
+pub(crate) fn delay_sync(delay: Duration) {
+    if !delay.is_zero() {
+        // The default timer slack would add up to 50 us.
+        let _ = rustix::thread::set_current_timer_slack(Some(std::num::NonZeroU64::MIN));
+        std::thread::sleep(delay);
+    }
+}
+
 /// Converts a node ID of OmniPaxos or raft-rs, which start at 1, to a replica ID, which starts at 0.
 pub(crate) fn member_of(id: u64) -> Option<ReplicaId> {
     id.checked_sub(1).and_then(|index| u8::try_from(index).ok()).map(ReplicaId)

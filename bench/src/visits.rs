@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use electrode::fabric::FabricError;
-use electrode_replica::{App, At, OpenError};
+use electrode_replica::{App, At, Durability, OpenError};
 use paxos_demo::lab::stop::Stop;
 use serde::{Deserialize, Serialize};
 
@@ -113,7 +113,7 @@ impl System {
         match self {
             Self::Ebpf | Self::Udp => None,
             Self::Openraft => Some(
-                "openraft: log and state in memory; pipelined replication over TCP; each member on \
+                "openraft: the log is synced with durability `disk`, and otherwise only in memory; pipelined replication over TCP; each member on \
                  its own virtual host, as with ebpf and udp.",
             ),
             Self::OpenraftMemory => Some(
@@ -200,17 +200,24 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts a group, runs the writers, and checks every response and every member.
 pub fn measure(spec: &Spec, stop: &Stop) -> Result<Measured, VisitsError> {
+    measure_with(spec, Durability::Memory, stop)
+}
+
+/// Like [`measure`], with the logs in `$TMPDIR`. openraft syncs its log with `disk`, and otherwise keeps it only in memory.
+pub fn measure_with(spec: &Spec, durability: Durability, stop: &Stop) -> Result<Measured, VisitsError> {
+    let dir = tempfile::TempDir::with_prefix("bench-visits-")
+        .map_err(|source| VisitsError::System { action: "create a temporary directory", source })?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .map_err(|source| VisitsError::System { action: "start the writers' threads", source })?;
     let measured = match spec.system {
-        System::Ebpf | System::Udp => {
-            nodes::start(spec, &runtime).and_then(|group| load::run(&runtime, group, spec, stop))
-        }
+        System::Ebpf | System::Udp => nodes::start(spec, durability, dir.path(), &runtime)
+            .and_then(|group| load::run(&runtime, group, spec, stop)),
         #[cfg(feature = "openraft")]
         System::Openraft | System::OpenraftMemory => {
-            raft::start(spec, &runtime).and_then(|group| load::run(&runtime, group, spec, stop))
+            let logs = (durability == Durability::Disk).then(|| dir.path());
+            raft::start(spec, logs, &runtime).and_then(|group| load::run(&runtime, group, spec, stop))
         }
         #[cfg(not(feature = "openraft"))]
         System::Openraft | System::OpenraftMemory => unreachable!("unavailable systems are skipped"),

@@ -205,7 +205,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
 fn unsupported_reason(system: System, args: &Args) -> Option<String> {
     let is_omnipaxos = system.program() == System::Omnipaxos.program();
     let is_raft_rs = matches!(system, System::RaftEbpf | System::RaftUdp | System::RaftTcp);
-    if args.sync_us.is_some() && matches!(system, System::Etcd | System::Openraft) {
+    if args.sync_us.is_some() && system == System::Etcd {
         return Some("its harness emulates no disks".into());
     }
     if is_omnipaxos && args.durability != Durability::Memory {
@@ -260,7 +260,7 @@ fn measure_server(
                 payload_bytes: params.payload_bytes,
                 tcp_congestion: args.tcp_congestion.clone(),
             };
-            Ok(peers::server::measure(&server, params, &args.links, repeat, stop)?)
+            Ok(peers::server::measure_on_disks(&server, params, &args.links, args.sync_us, repeat, stop)?)
         }
         _ => unreachable!("unavailable systems are skipped"),
     }

@@ -7,6 +7,7 @@ use bench::versus;
 use bench::visits::report::{Report, Run};
 use bench::visits::{self, Spec, System, WriteTarget};
 use clap::Parser;
+use electrode_replica::Durability;
 use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::bench::table::{format_rounded, format_thousands};
 use paxos_demo::lab::report::Host;
@@ -26,6 +27,9 @@ struct Args {
     /// The node to which writers submit commands.
     #[arg(long, value_enum, default_value = "leader")]
     at: WriteTarget,
+    /// Durability of Electrode. With `disk`, openraft syncs its log to the same disk, in $TMPDIR.
+    #[arg(long, value_enum, default_value_t)]
+    durability: Durability,
     /// Measurement duration per run, in seconds.
     #[arg(long, default_value_t = 2.0, value_parser = seconds)]
     seconds: f64,
@@ -69,6 +73,7 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
         None => true,
     });
     notes.extend(systems.iter().filter_map(|system| system.note()).map(str::to_owned));
+    notes.push(format!("The durability is `{}`.", args.durability));
 
     let mut progress = Progress::new(systems.len() * args.writers.len() * usize::from(args.repeat));
     let (mut runs, mut responses): (Vec<Run>, u64) = (Vec::new(), 0);
@@ -78,7 +83,7 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
                 progress.begin(&format!("{}, writers: {writers}", system.as_str()));
                 let (members, writers) = (args.members.into(), (*writers).into());
                 let spec = Spec { system, members, writers, at: args.at, seconds: args.seconds, repeat };
-                let measured = visits::measure(&spec, &stop)?;
+                let measured = visits::measure_with(&spec, args.durability, &stop)?;
                 progress.end(&one_line(&measured.run));
                 let problems = &measured.history.problems;
                 problems.iter().for_each(|problem| progress.note(&format!("    wrong: {problem}")));

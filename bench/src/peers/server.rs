@@ -125,10 +125,22 @@ pub fn measure<S: Server>(
     repeat: usize,
     stop: &Stop,
 ) -> Result<(PeerRun, CheckResult, Traffic), ServerError> {
+    measure_on_disks(server, params, links, None, repeat, stop)
+}
+
+/// Like [`measure`]. With `sync_us`, the data is on tmpfs, and each member gets the option `--sync-us`.
+pub fn measure_on_disks<S: Server>(
+    server: &S,
+    params: &RunParams,
+    links: &LinkArgs,
+    sync_us: Option<u32>,
+    repeat: usize,
+    stop: &Stop,
+) -> Result<(PeerRun, CheckResult, Traffic), ServerError> {
     let fabric = Fabric::new(FabricConfig { hosts: params.replicas + 1, ..FabricConfig::default() })?;
     let _links = links.apply(&fabric, params.replicas)?;
     let hosts: Vec<IpAddr> = (0..params.replicas).map(|id| fabric.host(id).addr()).collect();
-    let mut members = Members::start(server, &fabric, &hosts)?;
+    let mut members = Members::start(server, &fabric, &hosts, sync_us)?;
     let client_host = fabric.host(params.replicas).netns();
     let leader = retry(&mut members, || client_host.run(|| runtime()?.block_on(S::leader(&hosts))), stop)?;
 

@@ -87,7 +87,7 @@ impl Log {
             put_frame(&mut frame, &change.write_to_bytes()?);
             file.write_all(&frame)?;
             if self.sync_writes {
-                std::thread::sleep(self.sync_delay);
+                crate::harness::delay_sync(self.sync_delay);
                 file.sync_data()?;
             }
         }

@@ -1,8 +1,9 @@
-//! The visit counter service on openraft ([`crate::raft`]), with all members in this process and their logs in memory.
+//! The visit counter service on openraft ([`crate::raft`]), with all members in this process.
 
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -45,25 +46,31 @@ impl Service for RaftGroup {
     }
 }
 
-/// Starts the members and waits until member 0 is the leader.
-pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<RaftGroup, VisitsError> {
+/// Starts the members and waits until member 0 is the leader. They sync their logs to the directory `logs`, if there is one.
+pub(super) fn start(spec: &Spec, logs: Option<&Path>, runtime: &Runtime) -> Result<RaftGroup, VisitsError> {
     let fabric = match spec.system {
         System::OpenraftMemory => None,
         _ => Some(Arc::new(Fabric::new(FabricConfig { hosts: spec.members, ..FabricConfig::default() })?)),
     };
-    let group = runtime.block_on(form_group(spec.members, fabric));
+    let group = runtime.block_on(form_group(spec.members, fabric, logs));
     group.map_err(|error| VisitsError::NotReady { system: spec.system, reason: error.to_string() })
 }
 
-async fn form_group(size: usize, fabric: Option<Arc<Fabric>>) -> Result<RaftGroup, Box<dyn Error>> {
+async fn form_group(
+    size: usize,
+    fabric: Option<Arc<Fabric>>,
+    logs: Option<&Path>,
+) -> Result<RaftGroup, Box<dyn Error>> {
     let (config, local) = (Arc::new(config().validate()?), Arc::new(OnceLock::new()));
     let (mut members, mut states) = (Vec::new(), Vec::new());
     for id in 0..size {
         let network =
             fabric.clone().map_or_else(|| Network::InProcess(Arc::clone(&local)), |fabric| tcp(fabric, id));
+        let log = logs.map(|dir| Log::on_disk(&dir.join(id.to_string()), Duration::ZERO)).transpose()?;
         let state = State::default();
         let member =
-            Raft::new(id as u64, Arc::clone(&config), network, Log::default(), state.clone()).await?;
+            Raft::new(id as u64, Arc::clone(&config), network, log.unwrap_or_default(), state.clone())
+                .await?;
         if let Some(fabric) = &fabric {
             let socket = socket(fabric, id)?;
             socket.bind((fabric.host(id).addr(), PORT).into())?;

@@ -9,7 +9,8 @@ use paxos_demo::lab::stop::Stop;
 #[test]
 fn values_are_read_back_and_reach_every_member() {
     require_root!();
-    for (on_disk, payload_bytes) in [(false, 0), (true, 64), (true, 1 << 20)] {
+    for (on_disk, sync_us, payload_bytes) in [(false, None, 0), (true, Some(5000), 64), (true, None, 1 << 20)]
+    {
         let group = Openraft {
             program: env!("CARGO_BIN_EXE_openraft_node").into(),
             on_disk,
@@ -18,9 +19,11 @@ fn values_are_read_back_and_reach_every_member() {
         };
         let params =
             RunParams { replicas: 3, clients: 4, payload_bytes, seconds: 0.2, ..RunParams::default() };
-        let (_, responses, _) =
-            server::measure(&group, &params, &LinkArgs::default(), 0, &Stop::default()).unwrap();
+        let (run, responses, _) =
+            server::measure_on_disks(&group, &params, &LinkArgs::default(), sync_us, 0, &Stop::default())
+                .unwrap();
         assert_eq!(responses.problems, Vec::<String>::new(), "{payload_bytes} bytes");
         assert!(responses.checked > 0);
+        assert!(run.requests == 0 || run.latency_us.max >= sync_us.map_or(0.0, f64::from), "{run:?}");
     }
 }

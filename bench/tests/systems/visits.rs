@@ -1,7 +1,8 @@
 //! Correctness tests for the systems of `scripts/bench --visits`.
 
-use bench::visits::{Spec, System, WriteTarget, measure};
+use bench::visits::{Spec, System, WriteTarget, measure, measure_with};
 use clap::ValueEnum;
+use electrode_replica::Durability;
 use electrode_testkit::require_root;
 use paxos_demo::lab::stop::Stop;
 
@@ -9,13 +10,17 @@ use paxos_demo::lab::stop::Stop;
 fn every_system_counts_visits_exactly_once() {
     require_root!();
     for system in System::value_variants() {
-        for target in [WriteTarget::Leader, WriteTarget::Follower] {
+        for (target, durability) in [
+            (WriteTarget::Leader, Durability::Memory),
+            (WriteTarget::Leader, Durability::Disk),
+            (WriteTarget::Follower, Durability::Process),
+        ] {
             if system.unavailable_reason(target).is_some() {
                 continue;
             }
             let spec = Spec { system: *system, members: 3, writers: 4, at: target, seconds: 0.2, repeat: 0 };
-            let measured =
-                measure(&spec, &Stop::default()).unwrap_or_else(|error| panic!("{system:?}: {error}"));
+            let measured = measure_with(&spec, durability, &Stop::default())
+                .unwrap_or_else(|error| panic!("{system:?}: {error}"));
             assert_eq!(measured.history.problems, Vec::<String>::new(), "{system:?} {target:?}");
             assert_eq!(measured.run.errors, 0);
             assert_ne!(measured.history.len(), 0, "{system:?} {target:?}");

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -34,6 +35,9 @@ pub struct Args {
     /// Sync the log to this new file.
     #[arg(long, value_name = "FILE")]
     wal: Option<PathBuf>,
+    /// Make each sync take this many microseconds longer.
+    #[arg(long, value_name = "US", default_value_t)]
+    sync_us: u64,
     /// The TCP congestion control for replication [default: the host's].
     #[arg(long, value_name = "NAME")]
     tcp_congestion: Option<String>,
@@ -43,7 +47,7 @@ pub struct Args {
 
 /// Serves until the process is terminated.
 pub fn run(
-    Args { id, snapshot_entries, wal, tcp_congestion, hosts }: Args,
+    Args { id, snapshot_entries, wal, sync_us, tcp_congestion, hosts }: Args,
 ) -> Result<Infallible, Box<dyn Error>> {
     let (host, size) =
         (*hosts.get(id).ok_or("--id must be less than the number of hosts")?, hosts.len() as u64);
@@ -52,7 +56,8 @@ pub fn run(
         max_in_snapshot_log_to_keep: snapshot_entries,
         ..raft::config()
     };
-    let log = wal.as_deref().map(Log::on_disk).transpose()?.unwrap_or_default();
+    let log =
+        wal.map(|path| Log::on_disk(&path, Duration::from_micros(sync_us))).transpose()?.unwrap_or_default();
     // Fail now if the kernel lacks the algorithm, because openraft would only keep reconnecting.
     socket(tcp_congestion.as_deref())?;
     let network = Network::<Store>::Tcp(Arc::new(move |target| {

@@ -17,12 +17,19 @@ pub struct Members {
 impl Members {
     /// Starts one member per address in `hosts`, which must be the fabric's first virtual hosts. The
     /// processes are killed if the calling thread exits.
-    pub fn start(server: &impl Server, fabric: &Fabric, hosts: &[IpAddr]) -> Result<Self, ServerError> {
-        let dir = TempDir::with_prefix("bench-peers-")
+    pub fn start(
+        server: &impl Server,
+        fabric: &Fabric,
+        hosts: &[IpAddr],
+        sync_us: Option<u32>,
+    ) -> Result<Self, ServerError> {
+        let parent = if sync_us.is_some() { "/dev/shm".into() } else { std::env::temp_dir() };
+        let dir = TempDir::with_prefix_in("bench-peers-", parent)
             .map_err(ServerError::system("create a temporary directory"))?;
         let mut members = Self { processes: Vec::new(), dir };
         for id in 0..hosts.len() {
             let mut command = server.command(hosts, id, &members.dir.path().join(format!("member-{id}")));
+            command.args(sync_us.map(|us| format!("--sync-us={us}")));
             fabric.host(id).netns().confine(&mut command);
             let log = members.dir.path().join(format!("member-{id}.log"));
             let process =
