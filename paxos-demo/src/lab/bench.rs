@@ -5,6 +5,7 @@
 //! [`crate::lab::report`] compares.
 
 pub mod disk;
+mod leader_host;
 pub(crate) mod plan;
 pub mod plot;
 pub mod progress;
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use self::disk::RawDisk;
+use self::leader_host::HostCost;
 use self::progress::Progress;
 use self::run::{Measured, RunSpec};
 use self::traffic::Traffic;
@@ -34,7 +36,7 @@ use crate::lab::runner::{self, Results};
 use crate::lab::stop::Stop;
 use crate::lab::testbed::{BenchOptions, LinkArgs, Testbed};
 use crate::lab::workload::LoadError;
-use crate::server::choices::BackendChoice;
+use crate::server::choices::{BackendChoice, HookChoice};
 use crate::store::VALUE_BYTES_MAX;
 use electrode_replica::Durability;
 
@@ -93,9 +95,13 @@ pub(crate) fn run_on(args: &BenchArgs, options: &BenchOptions, stop: &Stop) -> R
     }
     let testbed = &options.testbed;
     let mut plan = plan::plan(args);
-    plan.iter_mut().for_each(|spec| spec.program.clone_from(&testbed.program));
+    for spec in &mut plan {
+        spec.program.clone_from(&testbed.program);
+        // Clients on separate hosts cannot share a packet.
+        spec.setting.apart |= options.leader_host;
+    }
     runner::run(plan.len(), args.json.as_deref(), |progress| {
-        let (measured, traffic) = run_all_on(&plan, options, stop, progress)?;
+        let Runs { measured, traffic, host_costs } = run_all_on(&plan, options, stop, progress)?;
         let uses_disk = args.durability.contains(&Durability::Disk) && options.sync_us.is_none();
         let writers = args.replicas.iter().max().filter(|_| uses_disk);
         let disk = writers.map(|writers| RawDisk::measure(*writers, args.seconds)).transpose()?;
@@ -109,10 +115,13 @@ pub(crate) fn run_on(args: &BenchArgs, options: &BenchOptions, stop: &Stop) -> R
             table::comparison(&report).to_string(),
             format_traffic_and_testbed(&titled, &testbed.links, disk),
         ];
+        lines
+            .extend(options.leader_host.then(|| leader_host::summary(&report.runs, &host_costs).to_string()));
         lines.extend(options.conditions());
         let mut fields = Vec::from(json_fields(&traffic, testbed, disk));
         fields
             .extend([("sync_us", json!(options.sync_us)), ("failed_follower", json!(options.fail_follower))]);
+        fields.extend(options.leader_host.then(|| ("leader_host", json!(host_costs))));
         Ok(Results {
             text: lines.join("\n"),
             json: report.to_json_with(&fields),
@@ -195,13 +204,25 @@ fn condition_error(args: &BenchArgs, options: &BenchOptions) -> Option<String> {
     if options.fail_follower && args.replicas.iter().any(|replicas| *replicas < 3) {
         return Some("--fail-follower needs at least 3 replicas".to_owned());
     }
+    if options.leader_host && !matches!(args.fast_path.hook, HookChoice::Auto | HookChoice::Tc) {
+        return Some("--leader-host needs --hook tc, because XDP runs before packets are steered".to_owned());
+    }
     let has_log = args.durability.iter().any(|durability| *durability != Durability::Memory);
     (options.sync_us.is_some() && !has_log).then(|| "--sync-us needs --durability process or disk".to_owned())
 }
 
 /// Executes the runs in order, and stops at the first error.
 pub fn run_all(plan: &[RunSpec], stop: &Stop, progress: &mut Progress) -> Result<Vec<Measured>, BenchError> {
-    Ok(run_all_on(plan, &BenchOptions::default(), stop, progress)?.0)
+    Ok(run_all_on(plan, &BenchOptions::default(), stop, progress)?.measured)
+}
+
+/// The results of a plan, in its order.
+#[derive(Default)]
+struct Runs {
+    measured: Vec<Measured>,
+    traffic: Vec<Traffic>,
+    /// Empty without `--leader-host`.
+    host_costs: Vec<HostCost>,
 }
 
 fn run_all_on(
@@ -209,18 +230,28 @@ fn run_all_on(
     options: &BenchOptions,
     stop: &Stop,
     progress: &mut Progress,
-) -> Result<(Vec<Measured>, Vec<Traffic>), BenchError> {
-    plan.iter()
-        .map(|spec| {
-            progress.begin(&spec.title());
-            let (measured, traffic) = run::measure_with(spec, options, stop, progress)?;
-            progress.end(&table::one_line(&measured.run));
-            for problem in &measured.problems {
-                progress.note(&format!("    wrong: {problem}"));
-            }
-            Ok((measured, traffic))
-        })
-        .collect()
+) -> Result<Runs, BenchError> {
+    let mut runs = Runs::default();
+    for spec in plan {
+        progress.begin(&spec.title());
+        let (mut measured, traffic, host_us) = run::measure_with(spec, options, None, stop, progress)?;
+        let mut with_added_us = None;
+        if options.added_us.is_some() {
+            let repeated;
+            (repeated, _, with_added_us) =
+                run::measure_with(spec, options, options.added_us, stop, progress)?;
+            measured.run.errors += repeated.run.errors;
+            measured.problems.extend(repeated.problems);
+        }
+        progress.end(&table::one_line(&measured.run));
+        for problem in &measured.problems {
+            progress.note(&format!("    wrong: {problem}"));
+        }
+        runs.measured.push(measured);
+        runs.traffic.push(traffic);
+        runs.host_costs.extend(host_us.map(|cpu_us| HostCost { cpu_us, with_added_us }));
+    }
+    Ok(runs)
 }
 
 /// Builds the report of these runs.

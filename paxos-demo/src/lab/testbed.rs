@@ -106,6 +106,15 @@ pub(crate) struct BenchOptions {
     /// Kill one follower with SIGKILL during the warm-up, and measure after the group has reacted.
     #[arg(long, conflicts_with = "plot")]
     pub fail_follower: bool,
+    /// Also measure the CPU time of the leader's host, which limits a group on separate hosts. The leader and its
+    /// packets get one CPU to themselves, nothing busy-polls, and --no-gso applies. Needs root.
+    #[arg(long, conflicts_with_all = ["plot", "at_least"])]
+    pub leader_host: bool,
+    /// Check that measurement: repeat each run while a thread spends this many microseconds per request on the leader's
+    /// CPU, up to 1000.
+    #[arg(long, value_name = "US", requires = "leader_host", allow_negative_numbers = true,
+          value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub added_us: Option<u32>,
     #[command(flatten)]
     pub testbed: Testbed,
 }
@@ -119,7 +128,10 @@ impl BenchOptions {
         let failure = self.fail_follower.then(|| {
             "One follower was killed before each measurement. The checks cover the other replicas.".to_owned()
         });
-        disks.into_iter().chain(failure)
+        let leader_host = self.leader_host.then(|| {
+            "The leader had one CPU to itself, and everything else shared the others, which may limit the rates.".to_owned()
+        });
+        disks.into_iter().chain(failure).chain(leader_host)
     }
 }
 

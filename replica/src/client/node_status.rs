@@ -45,11 +45,14 @@ pub struct AckStatus {
     /// The age of the oldest write that waits for the background sync, rounded up. Zero means that there is none.
     #[serde(default)]
     pub unsynced_ms: u64,
+    /// How often this process has synced its log. Older releases report 0.
+    #[serde(default)]
+    pub log_syncs: u64,
 }
 
 impl AckStatus {
     /// `sync` is `None` with durability `disk`.
-    pub(crate) fn new(sync: Option<SyncStatus>, now: Instant) -> Self {
+    pub(crate) fn new(sync: Option<SyncStatus>, log_syncs: u64, now: Instant) -> Self {
         let since = sync.and_then(|sync| sync.unsynced_since);
         Self {
             acks: if sync.is_none_or(|sync| sync.is_power_safe) {
@@ -58,16 +61,17 @@ impl AckStatus {
                 AckMode::Early
             },
             unsynced_ms: since.map_or(0, |since| now.duration_since(since).as_millis() as u64 + 1),
+            log_syncs,
         }
     }
 
     /// Returns the text to insert before the closing brace of a status.
     pub(crate) fn json_members(self) -> String {
-        let acks = serde_json::json!(self.acks);
-        match self.unsynced_ms {
-            0 => format!(r#","acks":{acks}"#),
-            ms => format!(r#","acks":{acks},"unsynced_ms":{ms}"#),
-        }
+        let numbers = [("unsynced_ms", self.unsynced_ms), ("log_syncs", self.log_syncs)];
+        let numbers = numbers.iter().filter(|(_, number)| *number > 0);
+        numbers.fold(format!(r#","acks":{}"#, serde_json::json!(self.acks)), |json, (name, number)| {
+            format!(r#"{json},"{name}":{number}"#)
+        })
     }
 }
 
@@ -294,9 +298,12 @@ mod tests {
             (Some(SyncStatus { is_power_safe: true, ..SyncStatus::default() }), AckMode::AfterSync, 0),
             (None, AckMode::AfterSync, 0),
         ] {
-            let status = AckStatus::new(sync, since + std::time::Duration::from_micros(7500));
+            let status = AckStatus::new(sync, 7, since + std::time::Duration::from_micros(7500));
             let json = format!(r#"{{"id":0{}}}"#, status.json_members());
-            assert_eq!(serde_json::from_str::<AckStatus>(&json).unwrap(), AckStatus { acks, unsynced_ms });
+            assert_eq!(
+                serde_json::from_str::<AckStatus>(&json).unwrap(),
+                AckStatus { acks, unsynced_ms, log_syncs: 7 }
+            );
         }
     }
 
@@ -351,7 +358,8 @@ mod tests {
             ..Node::default()
         };
         let status = NodeStatus { replica, node };
-        let acks = AckStatus { acks: AckMode::AfterSync, unsynced_ms: 1000 }.json_members();
+        let acks =
+            AckStatus { acks: AckMode::AfterSync, unsynced_ms: 1000, log_syncs: large / 100 }.json_members();
         let reply = status.clone().into_reply(9, 1372 - acks.len()).expect("it fits");
         let Ok(Packet::StatusReply { json, .. }) = Packet::parse(&reply) else { panic!("{reply:?}") };
         assert_eq!(serde_json::from_slice::<NodeStatus>(json).unwrap(), status, "with all counters");

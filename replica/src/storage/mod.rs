@@ -197,6 +197,11 @@ pub trait Storage: Send {
         None
     }
 
+    /// Returns how often the log has been synced since it was opened.
+    fn log_syncs(&self) -> u64 {
+        0
+    }
+
     /// Flushes the queue, and stops writing.
     fn end(&mut self) {}
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::BenchError;
+use super::leader_host::LeaderCpu;
 use super::progress::Progress;
 use super::traffic::{self, Traffic};
 use super::under_load::{LoadMonitor, under_loads};
@@ -88,15 +89,20 @@ pub fn measure_on_disks(
     progress: &mut Progress,
 ) -> Result<(Measured, Traffic), BenchError> {
     let testbed = Testbed { links: *links, ..Testbed::default() };
-    measure_with(spec, &BenchOptions { testbed, sync_us, ..BenchOptions::default() }, stop, progress)
+    let options = BenchOptions { testbed, sync_us, ..BenchOptions::default() };
+    measure_with(spec, &options, None, stop, progress).map(|(measured, traffic, _)| (measured, traffic))
 }
 
+/// Also returns the microseconds per request of the leader's host, if `options` asks for them. They include `added_us`.
 pub(super) fn measure_with(
     spec: &RunSpec,
     options: &BenchOptions,
+    added_us: Option<u32>,
     stop: &Stop,
     progress: &mut Progress,
-) -> Result<(Measured, Traffic), BenchError> {
+) -> Result<(Measured, Traffic, Option<f64>), BenchError> {
+    let host_error = BenchError::system("measure the leader's host");
+    let leader_cpu = options.leader_host.then(LeaderCpu::reserve).transpose().map_err(&host_error)?;
     let mut cluster_spec =
         Spec::new(spec.setting.replicas).map_err(BenchError::system("locate this executable"))?;
     cluster_spec.backend = spec.backend;
@@ -113,13 +119,21 @@ pub(super) fn measure_with(
     if let Some(program) = &spec.program {
         cluster_spec.program.clone_from(program);
     }
+    if leader_cpu.is_some() {
+        cluster_spec.timeouts.busy_poll_us = 0;
+    }
     let mut cluster = Cluster::start_with(cluster_spec, &options.testbed.links, options.sync_us, stop)?;
+    let leader =
+        leader_cpu.as_ref().map(|_| statuses(&cluster)).transpose()?.map(|all| all[0].replica.leader);
+    if let Some((cpu, leader)) = leader_cpu.as_ref().zip(leader) {
+        cpu.assign(&cluster, leader.index()).map_err(&host_error)?;
+    }
 
     let Setting { clients, keys, generators, .. } = spec.setting;
     let duration = Duration::from_secs_f64(spec.seconds);
     // Split the load among the generator threads.
     let loads = spec.setting.load().parts(generators.map_or(1, usize::from));
-    let ((before, after), outcomes, written) =
+    let ((before, after, host_us), outcomes, written) =
         under_loads(std::slice::from_mut(&mut cluster), &loads, stop, progress, |monitor| {
             // Wait until the generators have written every key once.
             monitor.until_answered(
@@ -133,11 +147,22 @@ pub(super) fn measure_with(
             monitor.until(monitor.elapsed() + syncs)?;
             let before = Sample::take(monitor)?;
             monitor.begin(duration);
+            let clock = leader_cpu.as_ref().map(LeaderCpu::start_clock).transpose().map_err(&host_error)?;
+            let answered = monitor.answered();
+            if let Some((cpu, us)) = leader_cpu.as_ref().zip(added_us) {
+                cpu.add_cost(monitor, Duration::from_micros(us.into()), duration)?;
+            }
             monitor.until(duration)?;
-            Ok((before, Sample::take(monitor)?))
+            let busy = clock.map(|clock| clock()).transpose().map_err(&host_error)?;
+            let requests = (monitor.answered() - answered).max(1) as f64;
+            let host_us = busy.map(|busy| round(busy.as_secs_f64() * 1e6 / requests, 2));
+            Ok((before, Sample::take(monitor)?, host_us))
         })?;
     let outcome = outcomes.into_iter().reduce(Outcome::join).expect("there is a generator");
     check_backend(spec.backend, &after.statuses)?;
+    if leader.is_some_and(|leader| after.statuses.iter().any(|status| status.replica.leader != leader)) {
+        return Err(host_error(io::Error::other("the leader changed during the run")));
+    }
 
     let mut problems = outcome.error_samples.clone();
     let mut errors = outcome.errors;
@@ -164,8 +189,13 @@ pub(super) fn measure_with(
         outcome.rate() * spec.setting.payload_bytes as f64,
         bytes_sent(&cluster)?,
         written * (spec.setting.replicas as u64 - 1),
-    );
-    Ok((Measured { run, checked: outcome.checked, problems, fabric: cluster.fabric_name() }, traffic))
+    )
+    .with_syncs(cost.syncs_per_write);
+    Ok((
+        Measured { run, checked: outcome.checked, problems, fabric: cluster.fabric_name() },
+        traffic,
+        host_us,
+    ))
 }
 
 /// Kills the last follower, and keeps up the load while the group reacts.
@@ -190,6 +220,8 @@ struct Sample {
     machine: MachineCpu,
     processes: Vec<ProcessCpu>,
     statuses: Vec<NodeStatus>,
+    /// How often each replica has synced its log, or 0 if it does not say.
+    log_syncs: Vec<u64>,
 }
 
 impl Sample {
@@ -197,7 +229,7 @@ impl Sample {
     fn take(monitor: &LoadMonitor<'_>) -> Result<Self, BenchError> {
         let system = BenchError::system;
         let cluster = &monitor.clusters()[0];
-        let statuses = statuses(cluster)?;
+        let (statuses, log_syncs): (Vec<_>, _) = statuses_and_syncs(cluster)?.into_iter().unzip();
         let processes = statuses
             .iter()
             .map(|status| {
@@ -206,7 +238,7 @@ impl Sample {
             .collect::<io::Result<_>>()
             .map_err(system("read the CPU time of a replica"))?;
         let machine = MachineCpu::now().map_err(system("read the machine's CPU time"))?;
-        Ok(Self { completed: monitor.answered(), machine, processes, statuses })
+        Ok(Self { completed: monitor.answered(), machine, processes, statuses, log_syncs })
     }
 }
 
@@ -219,6 +251,8 @@ struct Cost {
     follower_us: f64,
     leader_syscalls: f64,
     follower_syscalls: f64,
+    /// The mean over the replicas, if they have synced.
+    syncs_per_write: Option<f64>,
 }
 
 impl Cost {
@@ -226,6 +260,14 @@ impl Cost {
         let requests = (after.completed - before.completed).max(1) as f64;
         let machine_us = after.machine.since(before.machine).as_secs_f64() * 1e6 / requests;
         let mut cost = Self { machine_us, ..Self::default() };
+        let total_syncs = |sample: &Sample| sample.log_syncs.iter().sum::<u64>();
+        let total_writes = |sample: &Sample| -> u64 {
+            sample.statuses.iter().map(|status| status.replica.counters.requests_accepted).sum()
+        };
+        let [syncs, writes] = [total_syncs, total_writes]
+            .map(|total: fn(&Sample) -> u64| total(after).saturating_sub(total(before)));
+        cost.syncs_per_write =
+            (syncs > 0 && writes > 0).then(|| syncs as f64 / (writes * after.statuses.len() as u64) as f64);
         let followers = (after.statuses.len() - 1).max(1) as f64;
         for (id, status) in after.statuses.iter().enumerate() {
             let cpu = after.processes[id].since(before.processes[id]);
@@ -260,15 +302,21 @@ pub(crate) fn check_backend(requested: BackendChoice, statuses: &[NodeStatus]) -
     }
 }
 
-/// Returns the ID and the status of every replica that the benchmark has not killed.
-fn query_running(cluster: &Cluster) -> Result<Vec<(usize, Option<NodeStatus>)>, ClusterError> {
+/// A replica's status, and how often it has synced its log.
+type Reply = (NodeStatus, u64);
+
+/// Returns the ID and the reply of every replica that the benchmark has not killed.
+fn query_running(cluster: &Cluster) -> Result<Vec<(usize, Option<Reply>)>, BenchError> {
+    let failed = BenchError::system("query the status");
     let is_running = |id| cluster.pid(id).is_some();
     // A query waits its whole timeout for a killed replica, which would prolong the measurement window.
     let all_run = (0..cluster.config().replicas.len()).all(is_running);
     let mut timeout = if all_run { STATUS_TIMEOUT } else { Duration::from_millis(5) };
     loop {
-        let found: Vec<_> =
-            cluster.statuses(timeout)?.into_iter().enumerate().filter(|(id, _)| is_running(*id)).collect();
+        let client = cluster.client()?.status_client().map_err(&failed)?;
+        let replies = client.statuses(timeout).map_err(&failed)?.into_iter().zip(client.last_acks());
+        let replies = replies.map(|(status, acks)| Some((status?, acks.map_or(0, |acks| acks.log_syncs))));
+        let found: Vec<_> = replies.enumerate().filter(|(id, _)| is_running(*id)).collect();
         if timeout >= STATUS_TIMEOUT || found.iter().all(|(_, status)| status.is_some()) {
             return Ok(found);
         }
@@ -278,6 +326,10 @@ fn query_running(cluster: &Cluster) -> Result<Vec<(usize, Option<NodeStatus>)>, 
 
 /// Returns the status of every running replica. Fails if one does not respond.
 pub(crate) fn statuses(cluster: &Cluster) -> Result<Vec<NodeStatus>, BenchError> {
+    Ok(statuses_and_syncs(cluster)?.into_iter().map(|(status, _)| status).collect())
+}
+
+fn statuses_and_syncs(cluster: &Cluster) -> Result<Vec<Reply>, BenchError> {
     let no_response = |id| {
         let text = format!("replica {id} does not respond");
         let source = io::Error::new(io::ErrorKind::TimedOut, text);
@@ -298,7 +350,7 @@ pub(crate) fn check_counters(statuses: &[NodeStatus]) -> io::Result<()> {
 pub(crate) fn converge(cluster: &Cluster, stop: &Stop) -> Result<Result<(), String>, BenchError> {
     let start = Instant::now();
     loop {
-        let statuses: Vec<_> = query_running(cluster)?.into_iter().map(|(_, status)| status).collect();
+        let statuses: Vec<_> = query_running(cluster)?.into_iter().map(|(_, reply)| Some(reply?.0)).collect();
         if let Some(verdict) = same_state(&statuses) {
             return Ok(verdict);
         }
@@ -370,10 +422,13 @@ mod tests {
                 })
                 .to_vec(),
             statuses: (0..3).map(|id| status(id, 1, 1, calls[usize::from(id)])).collect(),
+            log_syncs: vec![completed / 10; 3],
         };
         let before = sample(1000, [8, 8, 8], [10, 10, 10]);
-        let after = sample(2000, [4008, 1008, 3008], [3010, 10, 30]);
+        let mut after = sample(2000, [4008, 1008, 3008], [3010, 10, 30]);
+        after.statuses[0].replica.counters.requests_accepted += 500;
         let cost = Cost::between(&before, &after);
+        assert_eq!(cost.syncs_per_write, Some(0.2));
         assert_eq!((cost.leader_us, cost.leader_user_us, cost.follower_us), (4.0, 1.0, 2.0));
         assert_eq!((cost.leader_syscalls, cost.follower_syscalls), (3.0, 0.01));
     }

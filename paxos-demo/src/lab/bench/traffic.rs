@@ -1,4 +1,4 @@
-//! Throughput in bytes, and the network traffic that replication takes.
+//! Throughput in bytes, and the network traffic and the syncs that replication takes.
 
 use comfy_table::Table;
 use electrode::fabric::{Fabric, FabricError};
@@ -16,13 +16,20 @@ pub struct Traffic {
     /// Network overhead: the bytes that the replicas sent to each other, divided by the bytes of values to
     /// replicate. `None` on loopback, or if there was nothing to replicate.
     sent_per_needed: Option<f64>,
+    /// How often a replica synced its log, divided by the writes. `None` if the replicas report no sync.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    syncs_per_write: Option<f64>,
 }
 
 impl Traffic {
     /// Computes the figures. `needed` is the size of the replicated values times the number of receivers.
     pub fn new(bytes_per_second: f64, sent: Option<u64>, needed: u64) -> Self {
         let sent_per_needed = sent.filter(|_| needed > 0).map(|sent| round(sent as f64 / needed as f64, 3));
-        Self { mb_per_second: round(bytes_per_second / 1e6, 4), sent_per_needed }
+        Self { mb_per_second: round(bytes_per_second / 1e6, 4), sent_per_needed, syncs_per_write: None }
+    }
+
+    pub(super) fn with_syncs(self, syncs_per_write: Option<f64>) -> Self {
+        Self { syncs_per_write: syncs_per_write.map(|syncs| round(syncs, 5)), ..self }
     }
 }
 
@@ -36,16 +43,17 @@ pub fn between_replicas(fabric: &Fabric) -> Result<u64, FabricError> {
 /// Returns a table of the medians over the runs with the same title.
 pub fn summary(runs: &[(String, Traffic)]) -> Table {
     let row = |title: &String| {
-        let median_cell = |value: fn(&Traffic) -> Option<f64>| {
+        let median_cell = |decimals: usize, value: fn(&Traffic) -> Option<f64>| {
             let values = runs.iter().filter(|run| run.0 == *title).filter_map(|run| value(&run.1));
-            median(&values.collect::<Vec<_>>()).map_or("-".to_owned(), |value| format!("{value:.2}"))
+            median(&values.collect::<Vec<_>>()).map_or("-".to_owned(), |value| format!("{value:.decimals$}"))
         };
         vec![
             title.clone(),
-            median_cell(|run| Some(run.mb_per_second)),
-            median_cell(|run| run.sent_per_needed),
+            median_cell(2, |run| Some(run.mb_per_second)),
+            median_cell(2, |run| run.sent_per_needed),
+            median_cell(3, |run| run.syncs_per_write),
         ]
     };
     let titles = distinct(runs.iter().map(|(title, _)| title));
-    table(["run", "MB/s", "bytes sent / needed"], 1, titles.into_iter().map(row).collect())
+    table(["run", "MB/s", "bytes sent / needed", "syncs / write"], 1, titles.into_iter().map(row).collect())
 }

@@ -62,8 +62,9 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn ack_status(&self) -> Option<AckStatus> {
-        let sync = self.persistence.storage.sync_status();
-        self.replica.config().durable.then(|| AckStatus::new(sync, ambient::now()))
+        let storage = &self.persistence.storage;
+        let status = || AckStatus::new(storage.sync_status(), storage.log_syncs(), ambient::now());
+        self.replica.config().durable.then(status)
     }
 
     fn status(&self) -> Result<NodeStatus, DriverError> {

@@ -101,7 +101,7 @@ impl Metrics {
         page.gauge("diverged", "1 if this replica's state has diverged", replica.diverged.is_some());
         let help = "1 if acknowledgements and quorum counting are offloaded to the kernel";
         page.gauge("fast_path", help, node.has_programs() && node.bypassed.is_none());
-        if let Some(AckStatus { acks, unsynced_ms }) = details.acks {
+        if let Some(AckStatus { acks, unsynced_ms, .. }) = details.acks {
             let help = "1 if this replica acknowledges writes after its sync, 0 if it acknowledges early";
             page.gauge("acks_after_sync", help, acks == AckMode::AfterSync);
             page.family(

@@ -445,6 +445,10 @@ impl Storage for DiskStorage {
         self.workers.writes_on_poll.then_some(self.status)
     }
 
+    fn log_syncs(&self) -> u64 {
+        self.shared.lock().log_syncs
+    }
+
     fn end(&mut self) {
         self.shared.lock().closing = true;
         self.shared.wake_all();

@@ -43,6 +43,8 @@ pub(super) struct Queue {
     pub(super) done: u64,
     /// How long the last group commit of log records took.
     pub(super) commit_time: Duration,
+    /// How often the log has been synced.
+    pub(super) log_syncs: u64,
     /// Whether a thread waits for commands to complete. A notification costs a system call even without waiters.
     pub(super) is_awaited: bool,
     pub(super) progress: Progress,
@@ -96,6 +98,7 @@ impl Shared {
                 queued: 0,
                 done: 0,
                 commit_time: Duration::MAX,
+                log_syncs: 0,
                 is_awaited: false,
                 progress,
                 is_snapshot_premature: false,

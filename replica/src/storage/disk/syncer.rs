@@ -138,6 +138,7 @@ impl Syncer {
         (queue.backlog.syncing_since, queue.backlog.synced) = (None, progress);
         self.shared.delete(&mut queue, obsolete);
         if syncs_log {
+            queue.log_syncs += 1;
             self.shared.signal(&mut queue);
         }
         drop(queue);

@@ -60,6 +60,7 @@ impl Writer {
                 queue.progress = progress;
                 if let Some(started) = started.filter(|_| self.journal.end() != end) {
                     queue.commit_time = started.elapsed();
+                    queue.log_syncs += 1;
                 }
                 queue.is_snapshot_premature = self.journal.is_snapshot_premature();
                 queue.done += count;
