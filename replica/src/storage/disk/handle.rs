@@ -34,7 +34,7 @@ use crate::util::lock;
 
 /// The limits of a [`ShortWrite`]: its payload, and the time that the previous group commit took.
 const SHORT_WRITE_BYTES_MAX: usize = 16 << 10;
-const SHORT_WRITE_TIME_MAX: Duration = Duration::from_micros(500);
+const SHORT_WRITE_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// The storage for durability `disk` and `process`.
 pub(super) struct DiskStorage {
