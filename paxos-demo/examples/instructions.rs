@@ -5,18 +5,19 @@
 
 use std::error::Error;
 use std::net::UdpSocket;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
 use electrode::config::{Backend, UdpSend};
-use electrode::fabric::{BpfFs, Fabric, FabricConfig};
+use electrode::fabric::{Fabric, FabricConfig};
 use electrode_replica::simulate::SteppedNode;
 use electrode_replica::{Batching, Durability};
 use electrode_server::process::Allocator;
 use paxos_demo::lab::report::Batch;
 use paxos_demo::store::client::open_socket;
 use paxos_demo::store::session::{Group, Session, Step};
-use paxos_demo::store::{Command, Store};
+use paxos_demo::store::{Command, KvStore};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -52,6 +53,9 @@ struct Args {
     /// Use durability `process` instead of `memory`.
     #[arg(long)]
     process: bool,
+    /// A BPF file system for the logs of durability `process`. Valgrind lacks the system calls that would create one.
+    #[arg(long)]
+    kernel_logs: PathBuf,
 }
 
 #[inline(never)]
@@ -127,17 +131,17 @@ fn main() -> Result<()> {
     let mut config = electrode_replica::Group::new(1, addresses);
     config.batching = args.batch.0;
     config.durability = if args.process { Durability::Process } else { Durability::Memory };
-    (config.adaptive_sync, config.loss_window) = (false, Some(TIMEOUT));
+    config.set_adaptive_sync(false);
     let timeouts = &mut config.timeouts;
     (timeouts.leader_timeout_ms, timeouts.heartbeat_interval_ms) = (600_000, 60_000);
     (timeouts.resend_timeout_ms, timeouts.commit_notice_delay_ms) = (60_000, 60_000);
 
     let backend = if args.udp { Backend::Udp(UdpSend::Mmsg) } else { Backend::Ebpf };
-    let (dir, kernel_logs) = (tempfile::tempdir()?, BpfFs::new()?);
+    let dir = tempfile::tempdir()?;
     let mut nodes = Vec::new();
     for id in 0..MEMBERS {
         let (config, dir) = (config.clone(), dir.path().join(id.to_string()));
-        let open = || SteppedNode::open::<Store>(config, id as u8, backend, &dir, &kernel_logs.path());
+        let open = || SteppedNode::open::<KvStore>(config, id as u8, backend, &dir, &args.kernel_logs);
         nodes.push(fabric.host(id).netns().run(open)??);
     }
     let group = Group::new(&config);
