@@ -2,7 +2,8 @@
 //!
 //! A member has one sync in flight, and a batch that arrives during it waits for the next. If the leader sent each write
 //! at once, the members' syncs would run out of phase, and a write would wait for the latest of them. So the leader
-//! holds new writes until its own sync ends, which they have to wait for anyway, and then sends them together.
+//! holds new writes until its own sync ends, which they have to wait for anyway, and then sends them together. It gives the
+//! last group a fraction of a sync more to commit, because a quorum is only then ready for the next.
 //!
 //! Clients that wait for each response would still settle into two groups that take turns. The leader therefore also waits,
 //! for a fraction of a sync, until the writes of the last group have been followed by as many new ones. It backs off
@@ -22,10 +23,17 @@ const SMOOTHING: u64 = 8;
 /// Each vain wait doubles the number of groups until the next one, up to this many times.
 const MISSES_MAX: u32 = 6;
 
+/// How far the leader is with the ops that it has sent.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub(super) enum LastGroup {
+    Syncing,
+    Synced,
+    Committed,
+}
+
 /// The wait for the successors of the last group's writes.
 #[derive(Copy, Clone, Debug)]
 struct Wait {
-    until: u64,
     /// The wait ends early with this many queued ops.
     expected_ops: u64,
     /// It was in vain if it ends with fewer than this many.
@@ -38,6 +46,8 @@ pub(super) struct GroupCommit {
     /// The smoothed times from sending a batch until its sync and its commit. `sync_ns` is 0 while acks need no sync.
     sync_ns: u64,
     commit_ns: u64,
+    /// When all waits after the last sync end.
+    waits_until: u64,
     wait: Option<Wait>,
     /// Whether a group is being sent, which the congestion windows may spread over time.
     is_sending: bool,
@@ -64,10 +74,9 @@ impl GroupCommit {
     pub fn on_synced(&mut self, now: u64, sync_ns: u64, synced_ops: u64, queued_ops: u64) {
         smooth(&mut self.sync_ns, sync_ns);
         // Any wait below one sync beats two groups that take turns.
-        let until = now + sync_ns.min(self.sync_ns) * 3 / 4;
+        self.waits_until = now + sync_ns.min(self.sync_ns) * 3 / 4;
         let expected_ops = queued_ops + synced_ops;
-        let wait =
-            Wait { until, expected_ops, worthwhile_ops: expected_ops - synced_ops / 4, has_held: false };
+        let wait = Wait { expected_ops, worthwhile_ops: expected_ops - synced_ops / 4, has_held: false };
         self.wait = (self.groups_without_wait == 0).then_some(wait);
         self.groups_without_wait = self.groups_without_wait.saturating_sub(1);
     }
@@ -85,18 +94,19 @@ impl GroupCommit {
     }
 
     /// Returns until when the queued ops are held, or `None` if they may be sent.
-    pub fn hold_until(&mut self, now: u64, is_syncing: bool, ops: u64, bytes: usize) -> Option<u64> {
+    pub fn hold_until(&mut self, now: u64, last: LastGroup, ops: u64, bytes: usize) -> Option<u64> {
         if self.is_sending || !self.is_active() {
             return None;
         }
         if bytes < GROUP_BYTES_MAX {
-            if is_syncing {
+            if last == LastGroup::Syncing {
                 return Some(NEVER);
             }
-            if let Some(wait) = self.wait.as_mut().filter(|wait| now < wait.until && ops < wait.expected_ops)
-            {
-                wait.has_held = true;
-                return Some(wait.until);
+            if now < self.waits_until {
+                let wait = self.wait.as_mut().filter(|wait| ops < wait.expected_ops);
+                if wait.map(|wait| wait.has_held = true).is_some() || last == LastGroup::Synced {
+                    return Some(self.waits_until);
+                }
             }
         }
         match self.wait.take().filter(|wait| wait.has_held) {

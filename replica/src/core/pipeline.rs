@@ -8,7 +8,7 @@ use electrode::types::{OpNumber, ReplicaSet};
 use super::batcher::{Batch, Batcher, Batching};
 use super::context::{Context, NEVER};
 use super::executor::hang_timeout_ns;
-use super::group_commit::GroupCommit;
+use super::group_commit::{GroupCommit, LastGroup};
 use super::peers::Peers;
 use super::sessions::Caller;
 use super::stages::Stages;
@@ -185,12 +185,17 @@ impl Pipeline {
     /// must admit it.
     pub fn take(&mut self, ctx: &Context, state: &State, peers: &Peers, time_ms: u64) -> Option<Batch> {
         self.held_until = NEVER;
-        let (ops, is_syncing) = (self.batcher.queued_ops(), state.stored_op() < state.last_op());
+        let ops = self.batcher.queued_ops();
         if ops == 0 {
             self.groups.on_sent_all();
             return None;
         }
-        if let Some(until) = self.groups.hold_until(ctx.now, is_syncing, ops, self.queued_bytes()) {
+        let last = match self.in_flight.is_empty() {
+            _ if state.stored_op() < state.last_op() => LastGroup::Syncing,
+            false => LastGroup::Synced,
+            true => LastGroup::Committed,
+        };
+        if let Some(until) = self.groups.hold_until(ctx.now, last, ops, self.queued_bytes()) {
             self.held_until = until;
             return None;
         }

@@ -89,12 +89,12 @@ fn waiting_clients_share_one_sync() {
     }
 }
 
-/// A write waits for half a sync on average, and then for its own and the round trip.
+/// A write waits for half a commit on average, and then for its own.
 #[test]
 fn fixed_rate_waits_for_no_successors() {
     for rate in [500, 2000, 5000, 50_000] {
         let (latency, _) = measure(Load::Open(rate), 100 * US);
-        assert!(latency <= 1.7, "at {rate}/s, a write waits for {latency} syncs");
+        assert!(latency <= 1.75, "at {rate}/s, a write waits for {latency} syncs");
     }
 }
 
@@ -117,6 +117,7 @@ fn timer_ends_the_wait_within_a_sync() {
     submit(&mut leader, 0, 1, 1, &set("v"));
     drain(&mut leader);
     leader.on_durable(SYNC_NS, op(1));
+    leader.on_quorum(SYNC_NS, op(1));
     submit(&mut leader, SYNC_NS, 2, 1, &set("v"));
     assert_eq!(prepares(&drain(&mut leader)), [(2, 2)]);
     submit(&mut leader, SYNC_NS, 3, 1, &set("v"));
