@@ -1,15 +1,38 @@
 //! A node on real sockets and files that runs only when its owner steps it, so that a measurement repeats exactly.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use electrode::config::Backend;
 
+use crate::ambient::simulated::{Sources, Work, install};
 use crate::machine::{Factory, StateMachine};
 use crate::node::Group;
 use crate::node::builder::launch::{Assembled, NodeOptions, assemble};
 use crate::node::driver::DriverError;
 use crate::node::startup::open::{OpenError, OpenOptions};
 use crate::storage::IfEmpty;
+
+/// A clock that stands still, so that the machine's speed does not decide where a time slice ends.
+struct StoppedClock(Instant);
+
+impl Sources for StoppedClock {
+    fn now(&self) -> Instant {
+        self.0
+    }
+
+    fn sleep(&self, duration: Duration) {
+        std::thread::sleep(duration);
+    }
+
+    fn random(&self) -> u64 {
+        fastrand::u64(..)
+    }
+
+    fn spawn(&self, work: Work) {
+        std::thread::spawn(work);
+    }
+}
 
 /// A new member without a driver thread.
 #[non_exhaustive]
@@ -37,6 +60,7 @@ impl SteppedNode {
 
     /// Runs one iteration of the event loop, without the sleep.
     pub fn step(&mut self) -> Result<(), DriverError> {
+        let _clock = install(StoppedClock(Instant::now()));
         self.0.driver.step().map(drop)
     }
 
