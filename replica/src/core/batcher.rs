@@ -32,6 +32,7 @@ struct ClosedBatch {
     since: u64,
     payload: BytesMut,
     has_fragment: bool,
+    continues_command: bool,
 }
 
 /// The queue of requests that have no op number yet.
@@ -44,6 +45,9 @@ pub struct Batcher {
     open_ops: u64,
     open_since: u64,
     open_has_fragment: bool,
+    open_continues_command: bool,
+    /// Whether anything but a no-op was queued since the queue was last empty.
+    has_writes: bool,
     now: u64,
     queued_ops: u64,
     queued_bytes: usize,
@@ -61,6 +65,8 @@ impl Batcher {
             open_since: 0,
             now: 0,
             open_has_fragment: false,
+            open_continues_command: false,
+            has_writes: false,
             queued_ops: 0,
             queued_bytes: 0,
         }
@@ -118,6 +124,16 @@ impl Batcher {
         self.closed.front().map_or(self.open_has_fragment, |batch| batch.has_fragment)
     }
 
+    /// Returns whether the next batch starts with the rest of a command whose first fragments were taken.
+    pub(super) fn next_continues_command(&self) -> bool {
+        self.closed.front().map_or(self.open_continues_command, |batch| batch.continues_command)
+    }
+
+    /// Returns whether the queue holds more than no-ops, or has done so since it was last empty.
+    pub(super) fn has_writes(&self) -> bool {
+        self.has_writes
+    }
+
     /// Returns whether the next batch is closed or contains a fragment, so that it should not wait for more requests.
     pub fn next_is_ready(&self) -> bool {
         !self.closed.is_empty() || self.open_has_fragment
@@ -133,12 +149,13 @@ impl Batcher {
             self.closed.push_back(batch);
         }
         if self.open_ops == 0 {
-            self.open_since = self.now;
+            (self.open_since, self.open_continues_command) = (self.now, entry.part > 0);
             self.open.reserve(if is_unbatched { BATCH_HEADER_BYTES + bytes } else { self.payload_bytes_max });
             batch::encode_header(0, &mut self.open);
         }
         entry.encode(&mut self.open);
         self.open_has_fragment |= entry.parts > 0;
+        self.has_writes |= entry != BatchEntry::NO_OP;
         self.open_ops += 1;
         self.queued_ops += 1;
         self.queued_bytes += bytes;
@@ -152,6 +169,7 @@ impl Batcher {
             None => return None,
         };
         self.queued_ops -= ops;
+        self.has_writes &= self.queued_ops > 0;
         self.queued_bytes -= payload.len() - BATCH_HEADER_BYTES;
         batch::stamp(&mut payload, time_ms);
         Some(Batch { ops, since, payload: payload.freeze() })
@@ -173,6 +191,7 @@ impl Batcher {
             since: self.open_since,
             payload: split_off_written(&mut self.open),
             has_fragment: std::mem::take(&mut self.open_has_fragment),
+            continues_command: std::mem::take(&mut self.open_continues_command),
         }
     }
 }
@@ -196,6 +215,18 @@ mod tests {
         assert_eq!(std::iter::from_fn(|| batcher.take(0)).count(), 6);
     }
 
+    #[test]
+    fn waiting_no_ops_are_no_writes() {
+        let mut batcher = Batcher::new(Batching::Auto, 200);
+        batcher.push(BatchEntry::NO_OP);
+        assert!(!batcher.has_writes());
+        batcher.push_request(1, 1, b"write");
+        assert!(batcher.has_writes());
+        batcher.take(0);
+        batcher.push(BatchEntry::NO_OP);
+        assert!(!batcher.has_writes());
+    }
+
     proptest! {
         #[test]
         fn fragmentation_round_trips(
@@ -214,9 +245,12 @@ mod tests {
             prop_assert_eq!(batcher.queued_ops(), ops);
             prop_assert!(batcher.queued_bytes() >= sizes.iter().sum());
             let (mut partial, mut found, mut has_fragment) = (Partial::default(), Vec::new(), batcher.next_has_fragment());
+            prop_assert!(!batcher.next_continues_command());
             while let Some(batch) = batcher.take(0) {
                 prop_assert!(batch.payload.len() <= MAX);
                 let entries: Vec<_> = open(&batch.payload).unwrap().1.map(Result::unwrap).collect();
+                let is_cut = entries.last().is_some_and(|entry| entry.part + 1 < entry.parts);
+                prop_assert_eq!(batcher.next_continues_command(), is_cut);
                 prop_assert_eq!(has_fragment, entries.iter().any(|entry| entry.parts > 0));
                 has_fragment = batcher.next_has_fragment();
                 for entry in entries {

@@ -391,9 +391,9 @@ impl Planner<'_> {
         )
     }
 
-    /// Waits while a fragmented command is next in the queue, because its fragments must stay adjacent in the log.
+    /// Waits while only a part of a fragmented command has been sent, because its fragments must stay adjacent in the log.
     fn require_command_boundary(&self) -> Plan<()> {
-        wait_if(self.pipeline.batcher.next_has_fragment(), WaitReason::Other)
+        wait_if(self.pipeline.batcher.next_continues_command(), WaitReason::Other)
     }
 
     /// Returns the number of committed ops that a member lacks, not counting those that may be in transit.

@@ -124,7 +124,7 @@ impl<M: StateMachine> Replica<M> {
     pub(in crate::core) fn prepare_queued(&mut self, time_ms: u64) {
         self.pipeline.admit_backlog(&self.ctx, &self.state);
         // The no-ops that reads need are no load, because a group that only reads must survive a power cut (D19).
-        let has_writes = self.pipeline.has_queued();
+        let has_writes = self.pipeline.batcher.has_writes();
         if (self.reads.needs_op(self.ctx.now, &self.state) || self.sync_needs_op())
             && !self.pipeline.is_full(&self.ctx)
             && !self.pipeline.has_queued()
