@@ -125,7 +125,7 @@ plants! {
     S7, "D23", "unit test only: no padding separates a recycled log segment's records from its old contents";
     O11, "M11", "with --operator: a member moves a peer to the address from which a key holder sends in its name";
     O12, "M12", "with --operator: a member forwards requests to members that have not admitted it";
-    O13, "D24", "with --operator: a peer on a superseded timeline makes a log incomplete";
+    O13, "D24", "unit test only: a peer on a superseded timeline makes a log incomplete";
     O14, "D24", "with --operator: an interrupted automatic recovery is not repeated";
     O15, "D25", "with --operator: a batch that is read from disk again is not verified";
     O16, "D5", "with --operator: after a failed sync, a start rewrites only the last log segment";
@@ -149,6 +149,7 @@ impl PlantedBug {
             self,
             Self::J1
                 | Self::J2
+                | Self::O13
                 | Self::W3
                 | Self::W5
                 | Self::W6
@@ -167,7 +168,7 @@ impl PlantedBug {
 
     /// Returns whether the bug is exposed only by simulated operator actions (`--operator`).
     pub fn needs_operator(self) -> bool {
-        self.name().starts_with('O') || matches!(self, Self::W1 | Self::W2)
+        self.name().starts_with('O') && !self.needs_unit_test() || matches!(self, Self::W1 | Self::W2)
     }
 
     /// Returns whether the bug exists only in the model of the kernel programs and their lifetime, and not in the real bytecode.

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::core::identity::{Entropy, Report};
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::wire::history::{History, Position, StartedView, Timeline, VIEWS_MAX};
 use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus, Step};
 
@@ -47,14 +48,18 @@ fn copied_directory_is_detected_at_any_incarnation() {
 /// D24: a peer that has committed in a later view shows that the group resumed without the recovery.
 #[test]
 fn recovery_without_a_commit_supersedes_only_what_it_knew_of() {
-    for (own_view, their_view, state) in
-        [(0, 0, LogState::Intact), (0, 1, LogState::Incomplete), (100, 1, LogState::Intact)]
-    {
+    for (own_view, their_view, plants, state) in [
+        (0, 0, PlantedBugs::NONE, LogState::Intact),
+        (0, 1, PlantedBugs::NONE, LogState::Incomplete),
+        (100, 1, PlantedBugs::NONE, LogState::Intact),
+        (100, 1, PlantedBug::O13.into(), LogState::Incomplete),
+    ] {
         let mut meta = ReplicaMeta::default();
         *meta.timeline =
             Timeline { id: 1, number: 1, view: View(100), start: log_position(0, 3), ..Timeline::default() };
         let (mut replica, mut theirs) =
             (start(1, meta, 7, 1), start(2, ReplicaMeta::default(), 7, 2).identity());
+        replica.ctx.config.plants = plants;
         replica.state.history_mut().committed = log_position(own_view, 3);
         theirs.history.committed = log_position(their_view, 9);
         replica.review_vote(Report::Conflict(&theirs));
