@@ -3,7 +3,7 @@
 
 # copy_licences TARGET DIRECTORY: copies the licences of everything that the programs contain.
 copy_licences() {
-    local name crate_version source package
+    local name crate_version source package std
     mkdir -p "$2" && cp -L LICENSE-MIT LICENSE-APACHE "$2" && cp bpf/LICENSE "$2/LICENSE-BPF" || return
     cargo tree --locked -p electrode-server -p electrode --target "$1" --edges normal,build --prefix none \
         --no-dedupe --format '{p} {l}' | grep -v -e "($tree" -e "^$" | sort -u >"$2/crates.txt" || return
@@ -15,6 +15,9 @@ copy_licences() {
             -exec cp --parents -t "$2/crates/$name-${crate_version#v}" {} +) || return
     done <"$2/crates.txt"
     find "$2/crates" -type d -empty -delete
+    # Not every toolchain installs the notices of its standard library.
+    std=$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html
+    [ ! -e "$std" ] || install -D -m 644 -t "$2/rust" "$std" || return
     for package in libc6 libgcc-s1 libelf1 zlib1g; do
         install -D -m 644 "/usr/share/doc/$package/copyright" "$2/debian/$package" || return
     done
@@ -57,26 +60,45 @@ run_without_libraries() {
     ' bash "$root" "${@:2}"
 }
 
+# pack NAME: packs that directory of the stage.
+pack() {
+    tar -czf "$outside/$1.tar.gz" -C "$outside/stage" --sort=name --owner=0 --group=0 --mtime="@$(git log -1 --format=%ct)" "$1"
+}
+
 # build_archive x86_64|aarch64
 build_archive() (
     local target=$1-unknown-linux-gnu name=electrode-$version-$1-linux emulator=()
-    local stage=$outside/stage/$name
-    rm -f "$dist/$name.tar.gz"
+    local stage=$outside/stage/$name libraries root flags=
+    local documents=$stage/share/doc/electrode
+    rm -f "$dist/$name"{,-source}.tar.gz
+    git diff --quiet HEAD || { echo "error: commit your changes, so that the source archive matches the programs" >&2 && return 1; }
     if [ "$1" = aarch64 ]; then
         use_aarch64 && scripts/setup qemu-user-static:command:qemu-aarch64-static || return
         emulator=(qemu-aarch64-static)
+        # Link the glibc of Debian's arm64 port, because the cross compiler's copy gets no security updates.
+        root=$(debian_arm64_root) && mkdir -p "$cross_dir/static" &&
+            cp -p "$root"/usr/lib/aarch64-linux-gnu/*.[ao] "$cross_dir/static" || return
+        flags="-L native=$cross_dir/static -C link-arg=-B$cross_dir/static"
     fi
-    RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo --remap-path-prefix=$builds=target" \
+    # shellcheck disable=SC2086 # one word per package
+    libraries=$(lgpl_sources "$1") && download_sources "$stage-source/libraries" $libraries || return
+    # Cargo does not link again when a system library changes.
+    if [ "$(cat "$builds/$1/libraries" 2>/dev/null)" != "$libraries" ]; then
+        rm -rf "${builds:?}/$1" && mkdir -p "$builds/$1" && echo "$libraries" >"$builds/$1/libraries" || return
+    fi
+    RUSTFLAGS="-C target-feature=+crt-static $flags --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo --remap-path-prefix=$builds=target" \
         CARGO_PROFILE_RELEASE_STRIP=symbols CARGO_TARGET_DIR=$builds/$1 \
         scripts/build-server --quiet --locked --target "$target" -p electrode --bins || return
     install -D -t "$stage/bin" "$builds/$1/server/$target/release"/{paxos-demo,elecctl} &&
         install -D -m 644 -t "$stage/lib/systemd/system" paxos-demo/systemd/electrode@.service &&
         write_completions "$stage" "${emulator[@]}" &&
-        copy_licences "$target" "$stage/share/doc/electrode" || return
-    git rev-parse HEAD >"$stage/share/doc/electrode/COMMIT"
-    tar -czf "$outside/$name.tar.gz" -C "$outside/stage" --sort=name --owner=0 --group=0 --mtime="@$(git log -1 --format=%ct)" "$name" &&
+        copy_licences "$target" "$documents" || return
+    git rev-parse HEAD >"$documents/COMMIT"
+    sed "s/@NAME@/$name/; s/@TARGET@/$target/" scripts/package.d/NOTICE >"$documents/NOTICE" &&
+        copy_program_sources "$stage-source" "$documents/crates.txt" && cp -r "$documents"/{NOTICE,COMMIT,crates.txt,debian} "$stage-source" || return
+    pack "$name-source" && pack "$name" &&
         tar -xzf "$outside/$name.tar.gz" -C "$outside" && run_without_libraries "$outside/$name" "${emulator[@]}" || return
     # User-mode emulation has no eBPF. scripts/kernels tests that on aarch64.
     [ "$1" = aarch64 ] || scripts/package.d/hosts "$outside/$name/bin" server || return
-    mv "$outside/$name.tar.gz" "$dist"
+    mv "$outside/$name"{-source,}.tar.gz "$dist"
 )
