@@ -68,7 +68,7 @@ metadata:
 spec:
   serviceName: electrode
   replicas: 3
-  # No pod can become ready alone. Updates still replace one pod at a time.
+  # No pod can become ready alone. Updates still replace one pod at a time, but even while another is down: see preStop.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -81,8 +81,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A planned stop can take 30 s.
-      terminationGracePeriodSeconds: 45
+      # A deleted pod keeps running while the quorum needs it, for up to a week.
+      terminationGracePeriodSeconds: 604800
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -125,12 +125,24 @@ spec:
               drop: [ALL]
               # For the kernel fast path. Without this line, the replica uses plain UDP.
               add: [BPF, NET_ADMIN, PERFMON]
+          # After the kubelet's SIGTERM, the replica waits until the group can spare it, but for only 30 s. This loop renews
+          # that wait in the background: SIGURG cancels it, and SIGTERM starts it again. The pause between them lets the
+          # replica notice the first, and the lock prevents a second loop, because two SIGTERMs in a row stop it at once.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - flock -n /dev/shm/pre-stop -c 'while sleep 20; do kill -URG 1; sleep 5; kill -TERM 1; done' >/dev/null 2>&1 &
           # /live succeeds while the replica waits for DNS or loads its data, so no startup probe is needed.
           livenessProbe:
             httpGet: { path: /live, port: metrics }
             periodSeconds: 10
             timeoutSeconds: 6
             failureThreshold: 6
+            # A replica that hangs does not get the pod's grace period.
+            terminationGracePeriodSeconds: 45
           readinessProbe:
             httpGet: { path: /ready, port: metrics }
             periodSeconds: 2

@@ -17,18 +17,23 @@ bootstrap_images() {
 }
 
 build_image() {
-    local options=()
+    local options=() file=deploy/Containerfile context=.
     if ! podman image exists localhost/electrode-base; then
         podman pull --quiet "$(default_image BASE_IMAGE)" >"$work/pull.log" 2>&1 || bootstrap_images
     fi
-    if podman image exists localhost/electrode-base; then
+    ! podman image exists localhost/electrode-base || options=(--build-arg BASE_IMAGE=localhost/electrode-base)
+    if [ -n "$program" ]; then
+        context=$work/context file=$work/context/Containerfile
+        install -D "$program" "$context/paxos-demo"
+        sed -e '/ AS build$/,/^$/d' -e 's/^COPY --from=build [^ ]*/COPY paxos-demo/' deploy/Containerfile >"$file"
+    elif podman image exists localhost/electrode-base; then
         cargo fetch --quiet --locked
         mkdir -p "$store/build"
-        options=(--build-arg BUILD_IMAGE=localhost/electrode-build --build-arg BASE_IMAGE=localhost/electrode-base
+        options+=(--build-arg BUILD_IMAGE=localhost/electrode-build
             --volume "$(rustc --print sysroot):/opt/rust:ro" --volume "$store/build:/opt/build"
             --volume "${CARGO_HOME:-$HOME/.cargo}/registry:/opt/cargo/registry")
     fi
     echo "== building the image; the log is $store/build.log"
-    podman build --network host --cgroup-parent "/$cgroup" --layers "${options[@]}" -f deploy/Containerfile -t "$image" . \
+    podman build --network host --cgroup-parent "/$cgroup" --layers "${options[@]}" -f "$file" -t "$image" "$context" \
         >"$store/build.log" 2>&1 || { tail -n 30 "$store/build.log" >&2 && fail "the image does not build"; }
 }

@@ -4,16 +4,24 @@
 NODE_ADDRESS=10.244.0.1
 # How long an outdated DNS record can last.
 DNS_DELAY_SECONDS=5
+# Longer than a replica's own wait of 30 s, and than the released grace period of 45 s.
+OUTAGE_SECONDS=70
+# The longest pause of writes that does not count as a lost quorum.
+PAUSE_SECONDS_MAX=3
 export PATH=$store/kubernetes/bin:$store/containerd/usr/bin:$PATH KUBECONFIG=$work/kubeconfig
+
+. scripts/lib/releases.sh
 
 kubectl() { command kubectl --cache-dir "$work/kubectl" "$@"; }
 
 install_engine() {
-    install_files containernetworking-plugins:/usr/lib/cni/bridge dnsmasq-base:/usr/sbin/dnsmasq
+    # podman, which builds the image, does not run without netavark.
+    install_files netavark:/usr/lib/podman/netavark containernetworking-plugins:/usr/lib/cni/bridge dnsmasq-base:/usr/sbin/dnsmasq
     if [ ! -d "$store/containerd" ]; then
         # Installing the package would start a service.
         (cd "$store" && apt-get download -qq containerd && dpkg-deb -x containerd_*.deb containerd && rm containerd_*.deb)
     fi
+    git show "$(resolve_commit "${releases[-1]}"):$manifest" >"$store/released.yaml"
     [ ! -x "$store/kubernetes/bin/kubelet" ] || return 0
     command -v micromamba >/dev/null || fail "--kubernetes needs micromamba, to install Kubernetes from conda-forge"
     micromamba create -q -y -p "$store/kubernetes" -c conda-forge 'kubernetes-'{server,node,client}'=1.34' etcd
@@ -142,9 +150,11 @@ stop_engine() {
     kubectl get events >"$work/events.log" 2>&1 || true
 }
 
+# Each volume needs its own label on the node. Without the label, its pod is as unschedulable as if its node were gone.
 add_volume() {
     local directory
     directory=$(mktemp -d "$work/volume-XXXXXX")
+    kubectl label node/node "${directory##*/}=" >/dev/null
     kubectl create --filename - >/dev/null <<END
 apiVersion: v1
 kind: PersistentVolume
@@ -153,18 +163,37 @@ spec:
   capacity: { storage: 10Gi }
   accessModes: [ReadWriteOnce]
   local: { path: "$directory" }
-  nodeAffinity: { required: { nodeSelectorTerms: [{ matchExpressions: [{ key: kubernetes.io/hostname, operator: Exists }] }] } }
+  nodeAffinity: { required: { nodeSelectorTerms: [{ matchExpressions: [{ key: ${directory##*/}, operator: Exists }] }] } }
 END
 }
 
-create_group() {
-    for _ in "${ids[@]}"; do add_volume; done
-    kubectl apply --filename "$manifest" >/dev/null
+volume_label() {
+    local volume
+    volume=$(kubectl get persistentvolumeclaim "data-electrode-$1" --output 'jsonpath={.spec.volumeName}')
+    basename "$(kubectl get persistentvolume "$volume" --output 'jsonpath={.spec.local.path}')"
 }
 
-delete_group() {
+take_down() {
     save_logs
-    kubectl delete --filename "$manifest" --cascade=foreground >/dev/null
+    kubectl label node/node "$(volume_label "$1")-" >/dev/null
+    kubectl delete pod "electrode-$1" --timeout "${WAIT_SECONDS}s" >/dev/null
+}
+
+bring_back() { kubectl label node/node "$(volume_label "$1")=" >/dev/null; }
+
+# The first group starts from the released manifest, and engine_steps upgrades it.
+initial_manifest=$store/released.yaml
+
+create_group() {
+    for _ in "${ids[@]}"; do add_volume; done
+    kubectl apply --filename "$initial_manifest" >/dev/null
+    initial_manifest=$manifest
+}
+
+# With one pod down, each of the other two is needed for the quorum. They must not wait for each other.
+delete_group() {
+    take_down 0
+    kubectl delete --filename "$manifest" --cascade=foreground --timeout 40s >/dev/null || fail "the pods delay the deletion of their group"
     kubectl delete persistentvolumeclaims --all >/dev/null
 }
 
@@ -179,6 +208,58 @@ update_group() {
     save_logs
     kubectl rollout restart statefulset/electrode >/dev/null
     await "the rolling update" is_updated
+}
+
+apply_manifest() {
+    save_logs
+    kubectl apply --filename "$manifest" >/dev/null
+    await "the rolling update" is_updated
+}
+
+# keeps_quorum SECONDS: writes continue for that long, and the containers of pods 1 and 2 keep running.
+keeps_quorum() {
+    local started=$EPOCHREALTIME containers pause
+    local list=(kubectl get pods electrode-{1,2} --ignore-not-found --output 'jsonpath={..containerID} {..state}')
+    containers=$("${list[@]}")
+    sleep "$1"
+    pause=$(longest_pause "$started")
+    [ "${pause%.*}" -lt $PAUSE_SECONDS_MAX ] || fail "writes paused for $pause s while pod 0 was down"
+    [ "$("${list[@]}")" = "$containers" ] || fail "another pod stopped while pod 0 was down"
+    echo "== pod 0 was down for $1 s of an update; the longest pause was $pause s"
+}
+
+# The controller deletes pod 2 at once, although pod 0 is down.
+update_during_outage() {
+    take_down 0
+    kubectl rollout restart statefulset/electrode >/dev/null
+    keeps_quorum $OUTAGE_SECONDS
+    save_logs
+    bring_back 0
+    await "the rolling update" is_updated
+}
+
+patch_group() { kubectl patch statefulset/electrode --type json --patch "$1" >/dev/null; }
+
+# Pod 0 crashes because of an argument, which an update then removes. The steps are those of docs/containers.md.
+update_crashing_pod() {
+    local argument=/spec/template/spec/containers/0/args/1
+    save_logs
+    # With OnDelete, only pod 0 gets the argument.
+    patch_group '[{"op": "replace", "path": "/spec/updateStrategy", "value": {"type": "OnDelete"}},
+        {"op": "add", "path": "'$argument'", "value": "--unknown"}]'
+    kubectl delete pod electrode-0 --timeout "${WAIT_SECONDS}s" >/dev/null
+    await "pod 0 to crash" kubectl wait pod/electrode-0 --for 'jsonpath={.status.containerStatuses[0].lastState.terminated.exitCode}=2' --timeout 1s
+    patch_group '[{"op": "remove", "path": "/spec/updateStrategy"}, {"op": "remove", "path": "'$argument'"},
+        {"op": "add", "path": "/spec/template/metadata/labels/fixed", "value": "true"}]'
+    keeps_quorum 10
+    kubectl delete pod electrode-0 --timeout "${WAIT_SECONDS}s" >/dev/null
+    await "the rolling update" is_updated
+}
+
+engine_steps() {
+    step "upgrade of the released manifest" apply_manifest
+    step "update while a pod is down" update_during_outage
+    step "update of a crashing pod" update_crashing_pod
 }
 
 lose_volume() {

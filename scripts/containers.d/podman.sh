@@ -73,6 +73,8 @@ delete_group() {
     rm -rf "$work"/volume-?
 }
 
+engine_steps() { :; }
+
 update_group() {
     local id before
     for id in 2 1 0; do

@@ -2,6 +2,7 @@
 # The test itself. An engine supplies these functions:
 #   install_engine, start_engine, stop_engine
 #   create_group, delete_group      three replicas with empty volumes, and the secrets in $work/secrets
+#   engine_steps                    runs the steps that only this engine has
 #   update_group                    replaces each container in turn, and waits until it is ready
 #   lose_volume ID                  replaces a container together with its volume
 #   address_of ID                   prints a container's address, or nothing
@@ -123,6 +124,7 @@ run_scenario() {
     create_group
     await_group
     step "first start" start_load
+    engine_steps
     step "rolling update" update_group
     step "lost volume" lose_volume 1
     step "leadership transfer" run_in 0 transfer-leader 1
