@@ -42,8 +42,9 @@ write_load() {
     while [ -e "$work/loading" ]; do
         batch=$((batch + 1)) keys=$(seq -f "$1:$batch:%g" $BATCH_WRITES)
         # The short timeout ends a connection to the address of a container that no longer exists.
-        for key in $keys; do echo "SET $key $key"; done | { redis "$1" 2 2>/dev/null || true; } >"$work/replies-$1"
-        # After an error, the replies may no longer line up with the requests.
+        for key in $keys; do echo "SET $key $key"; done | { redis "$1" 2 2>&1 || true; } >"$work/replies-$1"
+        # After an error, the replies may no longer line up with the requests. That includes a failure to connect, which
+        # redis-cli reports only on standard error before it goes on with the next request.
         paste <(echo "$keys") "$work/replies-$1" | awk -v now="$EPOCHREALTIME" '$2 != "OK" { exit } { print $1, now }' >>"$work/acked-$1"
         sleep 0.05
     done
@@ -60,8 +61,8 @@ longest_pause() {
 # verify FILE: every key in it has its value.
 verify() {
     [ -s "$1" ] || fail "no write was acknowledged"
-    awk '{ printf "%s %s", NR % 500 == 1 ? (NR > 1 ? "\nMGET" : "MGET") : "", $1 } END { print "" }' "$1" | redis 0 20 |
-        cmp - <(cut -d ' ' -f 1 "$1") || fail "an acknowledged write was lost"
+    awk '{ printf "%s %s", NR % 500 == 1 ? (NR > 1 ? "\nMGET" : "MGET") : "", $1 } END { print "" }' "$1" | redis 0 20 >"$work/values"
+    cut -d ' ' -f 1 "$1" | cmp - "$work/values" || fail "an acknowledged write was lost: compare $1 with $work/values"
 }
 
 kernel_packets() {
