@@ -93,7 +93,8 @@ struct elec_control {
 	__u64 ring_at_op; /* ring when an op >= this is logged */
 	__u64 ring_at_commit; /* ring when a commit >= this is seen */
 	__u64 ring_on_quorum; /* non-zero: pass the packet that completes a quorum */
-	__u64 pad2[5];
+	__u64 bypass_cause; /* why packets miss the fast path. User space stores it for the tools; no program reads it. */
+	__u64 pad2[4];
 	/* line 3: stored by the kernel programs */
 	__u64 commit; /* tagged {epoch, op}: highest commit number seen (F10) */
 	__u64 last_leader_ns; /* time of the leader's last packet that was not a duplicate (U9) */

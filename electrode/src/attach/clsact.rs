@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use libbpf_sys::{bpf_tc_hook, bpf_tc_opts};
 
+use super::claim::FilterClaim;
 use super::guard::Guard;
 use crate::libbpf::check;
 use crate::net::{Direction, FilterId, QdiscLock};
@@ -68,6 +69,7 @@ impl Drop for Qdisc {
 pub(crate) struct Filter {
     qdisc: Arc<Qdisc>,
     filter_id: FilterId,
+    _claim: FilterClaim,
 }
 
 impl Filter {
@@ -81,6 +83,7 @@ impl Filter {
             },
             ..Default::default()
         };
+        let claim = FilterClaim::new()?;
         let (mut tries, mut retained_qdisc) = (1, None);
         let (qdisc, filter_id) = loop {
             // The qdisc must not be removed before the filter is attached. The mutex excludes other threads,
@@ -90,7 +93,7 @@ impl Filter {
             let lock = QdiscLock::acquire(ifindex);
             let qdisc =
                 retained_qdisc.take().map_or_else(|| Qdisc::get_or_create(&mut registry, ifindex), Ok)?;
-            let attached = attach(program, &hook)
+            let attached = attach(program, &hook, claim.handle)
                 .map(|(handle, priority, id)| FilterId::new(ifindex, direction, handle, priority, id))
                 // Verify that the filter is attached. If the query fails, assume that it is.
                 .and_then(|filter_id| {
@@ -115,7 +118,7 @@ impl Filter {
                 Err(e) => return Err(e),
             }
         };
-        let filter = Self { qdisc, filter_id };
+        let filter = Self { qdisc, filter_id, _claim: claim };
         // If registration fails, dropping `filter` detaches it.
         filter.qdisc.guard().register(filter_id)?;
         Ok(filter)
@@ -130,11 +133,12 @@ fn not_found() -> io::Error {
     io::Error::from_raw_os_error(libc::ENOENT)
 }
 
-/// Returns the handle and priority that the kernel chose, and the program's ID.
-fn attach(program: BorrowedFd<'_>, hook: &bpf_tc_hook) -> io::Result<(u32, u32, u32)> {
+/// Returns the handle, the priority that the kernel chose, and the program's ID.
+fn attach(program: BorrowedFd<'_>, hook: &bpf_tc_hook, handle: u32) -> io::Result<(u32, u32, u32)> {
     let mut opts = bpf_tc_opts {
         sz: size_of::<bpf_tc_opts>() as libbpf_sys::size_t,
         prog_fd: program.as_raw_fd(),
+        handle,
         ..Default::default()
     };
     // SAFETY: the hook and the options are initialised and contain their sizes.

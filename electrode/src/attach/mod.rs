@@ -3,11 +3,13 @@
 //! A BPF link (tcx, XDP) belongs to a descriptor, so it ends with its process. A clsact filter outlives its
 //! process, so a helper process, the [`guard`], removes it.
 
+mod claim;
 mod clsact;
 mod guard;
 mod link;
 mod stub;
 
+pub(crate) use claim::FilterClaim;
 pub use stub::{PassStub, attach_pass_stub};
 
 use std::os::fd::BorrowedFd;
@@ -63,7 +65,9 @@ pub(crate) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> Resul
         Some(libc::EINVAL | libc::ERANGE | libc::EOPNOTSUPP) if !generic => Error::Kernel {
             what: "attach to native XDP".into(),
             reason: e.to_string(),
-            hint: "the driver does not support this hook, or not with this MTU: use the hook `tc`".into(),
+            hint: "the driver does not support this hook, or not with this MTU or number of queues (see \
+                   `dmesg`): use the hook `tc`"
+                .into(),
         },
         _ => attach_error(if generic { "attach to generic XDP" } else { "attach to native XDP" }, &e),
     })

@@ -255,6 +255,9 @@ pub trait FastPath: Send {
         None
     }
 
+    /// Shows the inspection tools why packets miss the fast path. 0 means that they do not.
+    fn publish_bypass(&self, _cause: u64) {}
+
     /// Returns whether frames of other VLANs could be accepted, because the NIC strips their tags before XDP runs.
     fn mistakes_vlans(&self) -> bool {
         false

@@ -13,7 +13,7 @@ mod encryption;
 mod fragments;
 mod gate;
 pub(crate) mod leader;
-mod monitor;
+pub(crate) mod monitor;
 mod open;
 mod read_cache;
 mod receiver;

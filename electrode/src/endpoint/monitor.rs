@@ -1,9 +1,13 @@
 //! The path monitor: tracks which peers are in use, their path MTU, and whether packets bypass the kernel programs.
 
 mod bypass;
+mod cause;
 mod drops;
+mod misses;
 
 use self::bypass::Bypass;
+#[cfg(ebpf)]
+pub(crate) use self::cause::Cause;
 use super::Endpoint;
 use crate::config::EndpointConfig;
 use crate::error::{Error, Result};

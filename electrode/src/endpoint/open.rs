@@ -13,7 +13,7 @@ use super::encryption::Encryption;
 use super::{CacheIndex, Endpoint, GateControl, Leader, PathMonitor, PlantedBugs, Receiver, Sender};
 use crate::backend::FastPath;
 #[cfg(ebpf)]
-use crate::backend::ebpf::orphaned_filters_expiry_ns;
+use crate::backend::ebpf::remove_orphaned_filters;
 use crate::backend::udp::{Udp, multicast_group};
 use crate::clock::Clock;
 use crate::config::{Backend, EndpointConfig, UdpSend};
@@ -72,6 +72,19 @@ impl Endpoint {
         Ok(endpoint)
     }
 
+    /// Returns the [choice](Endpoint::choice) that [`Endpoint::open`] would make, with this thread's capabilities.
+    ///
+    /// It loads the programs, but binds no port and attaches nothing, so the endpoint may be open already. It
+    /// therefore cannot tell whether a driver refuses native XDP.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Endpoint::open`], except [`Error::Bind`].
+    pub fn predict_choice(config: &EndpointConfig) -> Result<Choice> {
+        config.validate()?;
+        select_backend(config, &Interface::for_endpoint(config)?, None, None).map(|(_, choice)| choice)
+    }
+
     /// Opens an endpoint on the interface that `find` returns. `log` is the pinned log's directory, which is
     /// checked if the kernel will log Prepares.
     fn open_on(
@@ -87,29 +100,12 @@ impl Endpoint {
         };
         let mut socket = bind(addr, syscall_mode)?;
         let interface = find(&config)?;
-        let capacity = config.payload_room(interface.mtu as usize);
-        let payload_bytes_max = config.payload_bytes_max.unwrap_or(capacity);
+        let payload_bytes_max = payload_bytes_max(&config, &interface);
         let monitor = PathMonitor::open(&config)?;
 
         // Look for orphaned filters before attaching our own, which would be mistaken for them.
-        let orphaned_filters_expiry_ns = orphaned_filters_expiry_ns();
-        // An unusable log directory is a configuration error, and no reason to fall back to UDP.
-        let mut may_fall_back = config.backend == Backend::Auto;
-        let check_log = || match log {
-            Some(log) if config.offloads.fast_ack => {
-                crate::pinned_log::check(log).inspect_err(|_| may_fall_back = false)
-            }
-            _ => Ok(()),
-        };
-        let (fast_path, choice): (Box<dyn FastPath>, Choice) = match config.backend {
-            Backend::Udp(send) => udp(&config, send, None)?,
-            Backend::Ebpf | Backend::Auto => {
-                match ebpf(&config, &interface, &socket, payload_bytes_max, check_log) {
-                    Err(e) if may_fall_back => udp(&config, UdpSend::Mmsg, Some(e.to_string()))?,
-                    opened => opened?,
-                }
-            }
-        };
+        let orphaned_filters_expiry_ns = remove_orphaned_filters();
+        let (fast_path, choice) = select_backend(&config, &interface, Some(&socket), log)?;
         let mut group_socket = match config.backend {
             Backend::Udp(UdpSend::Multicast) => Some(join_group(&config, &interface, &socket)?),
             _ => None,
@@ -252,8 +248,36 @@ pub(super) fn may_enable_gro(hook: &str, device_has_gro: bool) -> bool {
 
 /// A build without eBPF cannot detect orphaned filters.
 #[cfg(not(ebpf))]
-fn orphaned_filters_expiry_ns() -> u64 {
+fn remove_orphaned_filters() -> u64 {
     0
+}
+
+fn payload_bytes_max(config: &EndpointConfig, interface: &Interface) -> usize {
+    config.payload_bytes_max.unwrap_or(config.payload_room(interface.mtu as usize))
+}
+
+/// Opens the configured backend, or the best one that is available. Without a `socket`, it attaches nothing.
+fn select_backend(
+    config: &EndpointConfig,
+    interface: &Interface,
+    socket: Option<&BatchSocket>,
+    log: Option<&Path>,
+) -> Result<(Box<dyn FastPath>, Choice)> {
+    // An unusable log directory is a configuration error, and no reason to fall back to UDP.
+    let mut may_fall_back = config.backend == Backend::Auto;
+    let check_log = || match log {
+        Some(log) if config.offloads.fast_ack => {
+            crate::pinned_log::check(log).inspect_err(|_| may_fall_back = false)
+        }
+        _ => Ok(()),
+    };
+    match config.backend {
+        Backend::Udp(send) => udp(config, send, None),
+        Backend::Ebpf | Backend::Auto => match ebpf(config, interface, socket, check_log) {
+            Err(e) if may_fall_back => udp(config, UdpSend::Mmsg, Some(e.to_string())),
+            opened => opened,
+        },
+    }
 }
 
 fn udp(
@@ -271,8 +295,7 @@ fn udp(
 fn ebpf(
     config: &EndpointConfig,
     interface: &Interface,
-    socket: &BatchSocket,
-    payload_bytes_max: usize,
+    socket: Option<&BatchSocket>,
     before_attach: impl FnOnce() -> Result<()>,
 ) -> Result<(Box<dyn FastPath>, Choice)> {
     use crate::backend::ebpf::{Ebpf, template_address};
@@ -298,23 +321,25 @@ fn ebpf(
     if let Some(missing) = crate::sys::ebpf_unavailable() {
         return Err(missing);
     }
-    if crate::clock::is_shifted() {
-        return Err(unavailable(
-            "this process is in a time namespace, so its clock differs from that of the eBPF programs".into(),
-            "start it in the host's time namespace, or use backend udp",
-        ));
+    let mut cookie = 0;
+    if let Some(socket) = socket {
+        cookie = socket.socket().cookie().map_err(Error::io("SO_COOKIE"))?;
+        set_multicast_options(socket, config.addr().ip(), interface)?;
     }
-    let cookie = socket.socket().cookie().map_err(Error::io("SO_COOKIE"))?;
-    set_multicast_options(socket, config.addr().ip(), interface)?;
     debug_assert!(template_address(config.addr()).ip().is_multicast());
     let tc = match config.tc {
         TcMechanism::Auto if kernel_at_least(TCX) => TcMechanism::Tcx,
         TcMechanism::Auto => TcMechanism::Clsact,
         chosen => chosen,
     };
-    let ebpf = Ebpf::open(config, interface, cookie, payload_bytes_max, tc, before_attach)?;
-    let reason = (config.hook == Hook::Auto).then(|| "the default hook".to_owned());
-    let choice = Choice { backend: "ebpf", hook: ebpf.hook().name(), reason };
+    let should_attach = || before_attach().map(|()| socket.is_some());
+    let ebpf =
+        Ebpf::open(config, interface, cookie, payload_bytes_max(config, interface), tc, should_attach)?;
+    let (hook, reason) = match config.hook {
+        Hook::Auto => (Hook::Tc, Some("the default hook".to_owned())),
+        hook => (hook, None),
+    };
+    let choice = Choice { backend: "ebpf", hook: hook.name(), reason };
     Ok((Box::new(ebpf), choice))
 }
 
@@ -322,8 +347,7 @@ fn ebpf(
 fn ebpf(
     _: &EndpointConfig,
     _: &Interface,
-    _: &BatchSocket,
-    _: usize,
+    _: Option<&BatchSocket>,
     _: impl FnOnce() -> Result<()>,
 ) -> Result<(Box<dyn FastPath>, Choice)> {
     Err(crate::sys::ebpf_unavailable().expect("eBPF is unavailable in this build"))

@@ -18,6 +18,9 @@
 //! The congestion controller is [BBR](https://datatracker.ietf.org/doc/draft-ietf-ccwg-bbr/). It paces packets at the
 //! measured bandwidth, and tolerates random loss of up to 2 %. It differs from the draft as follows:
 //!
+//! - On a path without a queue, a round must also lose six datagrams to count as congested. The draft asks for six losses
+//!   only during startup. A round of fewer than 300 datagrams thus tolerates more than 2 %: one of 40 tolerates 15 %.
+//!   Otherwise, one random loss would exceed 2 % of a small window, and keep it small.
 //! - Its model of the RTT is at least 5 ms, because acks wait for the peer's scheduler and disk.
 //! - It probes for bandwidth after every six rounds, as BBRv1 does, and has no short-term limits. Congestion lowers one
 //!   ceiling on the bytes in flight, which rises again at the pace of a Reno flow's recovery.

@@ -14,6 +14,7 @@ use super::{Attachment, attachments};
 use crate::abi::Verdict;
 use crate::clock::monotonic_ns;
 use crate::config::Offloads;
+use crate::endpoint::monitor::Cause;
 use crate::error::{Error, Result};
 use crate::words::{GateState, GateWord};
 
@@ -108,6 +109,15 @@ pub fn attached_endpoints() -> Result<Vec<AttachedEndpoint>> {
         endpoint.owners = holders.owners(&programs, &[*control_id]);
     }
     Ok(found.into_iter().map(|(_, endpoint)| endpoint).collect())
+}
+
+/// Returns the address of the running endpoint that owns a program, and its reason, if its packets miss the fast path.
+pub(super) fn bypassed(program_id: u32) -> Option<(SocketAddr, &'static str)> {
+    let maps = Maps::of(&Program::by_id(program_id).ok()?)?;
+    let (params, control) = (maps.params()?, maps.control()?);
+    let is_orphaned = params.lease_required != 0 && control.lease_ns < monotonic_ns();
+    let cause = Cause::from_code(control.bypass_cause).filter(|_| !is_orphaned)?;
+    Some((identity(&params).addr, cause.text()))
 }
 
 fn describe(maps: &Maps) -> AttachedEndpoint {

@@ -15,6 +15,7 @@ mod sweep;
 mod tcx;
 
 use std::fmt;
+use std::net::SocketAddr;
 
 use serde::Serialize;
 
@@ -83,6 +84,18 @@ pub struct Attachment {
     /// Handle and priority of a clsact filter.
     #[serde(skip)]
     pub(crate) filter: Option<(u32, u32)>,
+}
+
+impl Attachment {
+    /// Returns the endpoint's address and what its [`bypassed`](crate::Endpoint::bypassed) reports, if this is
+    /// the ingress program of an endpoint whose packets miss the fast path. Finds nothing without CAP_SYS_ADMIN.
+    pub fn bypassed(&self) -> Option<(SocketAddr, &'static str)> {
+        #[cfg(ebpf)]
+        if self.electrode && self.direction == Direction::Ingress {
+            return installed::bypassed(self.program_id);
+        }
+        None
+    }
 }
 
 impl fmt::Display for Attachment {

@@ -146,12 +146,20 @@ impl RawTc {
         Ok(found)
     }
 
-    pub(crate) fn has_electrode_filter(&mut self, ifindex: u32) -> Result<bool, i32> {
-        let mut found = false;
+    /// Visits the filters of the interface that run Electrode's programs.
+    pub(crate) fn electrode_filters(
+        &mut self,
+        ifindex: u32,
+        visit: &mut dyn FnMut(FilterId),
+    ) -> Result<(), i32> {
         for direction in [Direction::Ingress, Direction::Egress] {
-            self.filters(ifindex, parent(direction), &mut |_, _, program_id| found |= program_id.is_some())?;
+            self.filters(ifindex, parent(direction), &mut |handle, priority, program_id| {
+                if let Some(program_id) = program_id {
+                    visit(FilterId::new(ifindex, direction, handle, priority, program_id));
+                }
+            })?;
         }
-        Ok(found)
+        Ok(())
     }
 
     /// Removes the filter if it still runs the same program. Returns whether it was removed.

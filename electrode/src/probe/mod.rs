@@ -20,6 +20,7 @@ pub use self::trial::Trial;
 pub use crate::privileges::capabilities::{Capabilities, CapabilityStatus};
 
 use crate::error::{Error, Result};
+use crate::inspect::Attachment;
 use crate::net::{Interface, TEMPLATE_ADDR_V4};
 
 #[doc(hidden)]
@@ -46,8 +47,11 @@ pub struct Report {
 
 /// Inspects the host, with the calling thread's capabilities and network namespace.
 pub fn probe() -> Report {
-    let kernel = Kernel::probe();
+    let mut kernel = Kernel::probe();
     let capabilities = Capabilities::probe();
+    if problems(HAS_EBPF, &kernel, &capabilities).is_empty() {
+        kernel.trial = trial::load_endpoint_programs();
+    }
     let (interfaces, failure) = match Interface::all() {
         Ok(all) => (all.iter().map(InterfaceReport::of).collect(), None),
         Err(e) => (Vec::new(), Some(e.to_string())),
@@ -81,9 +85,9 @@ impl Report {
         Ok(self)
     }
 
-    /// Returns the interfaces that are up and support a hook.
+    /// Returns the interfaces that support a hook. An endpoint also attaches to one that is down.
     fn usable_interfaces(&self) -> impl Iterator<Item = &InterfaceReport> {
-        self.interfaces.iter().filter(|i| i.hook != "none" && i.up)
+        self.interfaces.iter().filter(|i| i.hook != "none")
     }
 
     fn choose_backend(&mut self) {
@@ -92,7 +96,7 @@ impl Report {
         (self.backend, self.reasons) = if !problems.is_empty() {
             ("udp", problems.into_iter().map(|o| format!("{}; {}", o.reason, o.hint)).collect())
         } else if usable_interfaces.is_empty() {
-            ("udp", vec!["no Ethernet interface is up, so no hook is available".into()])
+            ("udp", vec!["there is no Ethernet interface, so no hook is available".into()])
         } else {
             let names: Vec<_> =
                 usable_interfaces.iter().map(|i| format!("{} ({})", i.name, i.hook)).collect();
@@ -101,6 +105,10 @@ impl Report {
                  lo and bypasses the hooks";
             ("ebpf", vec![reason, condition.into()])
         };
+        let programs = self.interfaces.iter().flat_map(|interface| &interface.programs);
+        for (address, reason) in programs.filter_map(Attachment::bypassed) {
+            self.reasons.push(format!("the endpoint at {address} misses the fast path: {reason}"));
+        }
     }
 }
 
@@ -136,7 +144,7 @@ impl fmt::Display for Report {
         }
         // Broadcasts are faster with a multicast route (`carrier_route`). We do not know which interface the
         // replica will use, so suggest the route only if no interface has it.
-        let usable_interfaces: Vec<_> = self.usable_interfaces().collect();
+        let usable_interfaces: Vec<_> = self.usable_interfaces().filter(|i| i.up).collect();
         if self.kernel_programs
             && !usable_interfaces.is_empty()
             && !usable_interfaces.iter().any(|i| i.carrier_route)
@@ -187,6 +195,13 @@ fn problems(has_ebpf: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec
     } else if let Some(error) = &kernel.trial.error {
         // Report the load error only if no capability is missing, because it would otherwise be redundant.
         add(format!("the kernel refuses a BPF program: {error}"), kernel.trial.hint());
+    }
+    #[cfg(ebpf)]
+    if crate::clock::is_shifted() {
+        add(
+            "this process is in a time namespace, so its clock differs from that of the eBPF programs".into(),
+            "start it in the host's time namespace, or use backend udp",
+        );
     }
     found
 }
@@ -289,8 +304,8 @@ mod tests {
             ),
             (
                 report(true, supported_kernel(), &[], vec![interface("eth0", "tc", false)]),
-                "udp",
-                "no Ethernet interface is up",
+                "ebpf",
+                "a hook is available on eth0 (tc)",
             ),
         ];
         for (report, backend, reason) in table {
@@ -343,7 +358,7 @@ mod tests {
         assert!(report.interfaces.iter().any(|i| i.name == "lo" && i.hook == "none"));
         assert_eq!(
             report.backend == "ebpf",
-            unavailable_reason().is_none() && report.interfaces.iter().any(|i| i.hook != "none" && i.up)
+            unavailable_reason().is_none() && report.interfaces.iter().any(|i| i.hook != "none")
         );
     }
 }

@@ -7,7 +7,8 @@ use std::os::fd::{FromRawFd, OwnedFd};
 
 use serde::Serialize;
 
-/// The result of loading `return 0` as a TC program.
+/// The result of loading `return 0` as a TC program. If nothing else is missing, [`probe`](super::probe) then loads an
+/// endpoint's programs too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Trial {
     /// Whether the program loaded.
@@ -113,6 +114,15 @@ pub(super) fn load() -> Trial {
     }
     // SAFETY: the descriptor is new and has no other owner.
     drop(unsafe { OwnedFd::from_raw_fd(fd as i32) });
+    Trial::from_result(Ok(()))
+}
+
+/// Loads and closes the programs of an endpoint with the default settings.
+pub(super) fn load_endpoint_programs() -> Trial {
+    #[cfg(ebpf)]
+    if let Err(error) = crate::backend::ebpf::try_loading() {
+        return Trial { loads: false, error: Some(error.to_string()), errno: None };
+    }
     Trial::from_result(Ok(()))
 }
 

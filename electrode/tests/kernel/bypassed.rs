@@ -182,3 +182,28 @@ fn only_coalesced_prepares_are_reported() {
     };
     netns.run(test).unwrap();
 }
+
+/// With rx-gro-list, only the Prepares that happen to arrive alone take the fast path.
+#[test]
+fn mostly_coalesced_prepares_are_reported_to_the_tools_too() {
+    require!(root);
+    let fabric = fabric(2, Family::V4);
+    let Pair { leader, mut follower, netns, mut seen, .. } = Pair::new(&fabric);
+    let (to, started) = (follower.local_addr(), Instant::now());
+    let test = || {
+        while !follower.bypassed().is_some_and(|report| report.contains("rx-gro-list")) {
+            assert!(started.elapsed() < DEADLINE, "{:?}", follower.bypassed());
+            let prepare = leader.datagram(&Prepare::op(1));
+            set_option(&leader.socket, libc::SOL_UDP, libc::UDP_SEGMENT, prepare.len() as i32);
+            for count in [1, 10] {
+                leader.socket.send_to(&prepare.repeat(count), to).unwrap();
+            }
+            std::thread::sleep(Duration::from_millis(5));
+            seen.poll(&mut follower);
+        }
+        assert!(follower.stats().unwrap().kernel(Verdict::TxAckRepeated) > 0);
+        let report = electrode::probe::probe().to_string();
+        assert!(report.contains(&format!("the endpoint at {to} misses the fast path: packets")), "{report}");
+    };
+    netns.run(test).unwrap();
+}

@@ -292,6 +292,40 @@ fn detach_removes_orphaned_filters() {
 }
 
 #[test]
+fn a_start_removes_the_filters_of_dead_processes_only() {
+    require!(root);
+    let fabric = fabric(2, Family::V4);
+    let filters = || status(&fabric).matches("(Electrode)").count();
+    let open_on = |port| {
+        open(&fabric, 2, 1, &|c| {
+            (c.backend, c.tc) = (Backend::Ebpf, TcMechanism::Clsact);
+            c.members[1].set_port(port);
+        })
+    };
+    // This endpoint is never polled, so its lease has expired like that of a suspended process.
+    let live = open_on(7900);
+    for _ in 0..3 {
+        crash(&fabric, |_| assert_eq!(filters(), 4, "{}", status(&fabric)));
+    }
+    drop(open_on(7901));
+    assert_eq!(filters(), 2, "{}", status(&fabric));
+    drop(live);
+    assert_eq!(filters(), 0, "{}", status(&fabric));
+}
+
+#[test]
+fn doctor_notices_a_time_namespace() {
+    require!(root);
+    if !std::path::Path::new("/proc/self/timens_offsets").exists() {
+        return electrode_testkit::skip_on_this_kernel("this kernel has no time namespaces");
+    }
+    let output =
+        Command::new("unshare").args(["--time", "--monotonic", "100", "--fork", ELECCTL, "doctor"]).output();
+    let report = text(&output.unwrap());
+    assert!(report.contains("backend of `auto` udp") && report.contains("time namespace"), "{report}");
+}
+
+#[test]
 fn detach_keeps_foreign_filters() {
     require!(root);
     let fabric = fabric(2, Family::V4);

@@ -7,8 +7,8 @@
 //! the qdisc if it created it and the qdisc is unused.
 //!
 //! The guard has no other descriptors or shared mappings, so it keeps no program, map or link alive. If it is
-//! killed too, the filters disable themselves at a deadline that only a live owner extends (F2). `elecctl
-//! detach` then removes them.
+//! killed too, the filters disable themselves at a deadline that only a live owner extends (F2). The next
+//! endpoint that opens in the namespace removes them, as does `elecctl detach`.
 
 mod channel;
 mod process;

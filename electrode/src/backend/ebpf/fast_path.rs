@@ -210,6 +210,10 @@ impl FastPath for Ebpf {
         Some(reattached)
     }
 
+    fn publish_bypass(&self, cause: u64) {
+        self.control.bypass_cause().store(cause, Ordering::Relaxed);
+    }
+
     /// Returns whether XDP may mistake a VLAN's frames for untagged ones.
     fn mistakes_vlans(&self) -> bool {
         let is_at_xdp = self.hooks.as_ref().is_some_and(|hooks| hooks.hook != Hook::Tc);

@@ -166,6 +166,7 @@ impl Control {
         ring_at_op;
         ring_at_commit;
         ring_on_quorum;
+        bypass_cause;
         /// The highest commit number seen, tagged with the epoch (F10).
         commit;
         /// Time of the leader's last packet that was not a duplicate (U9).

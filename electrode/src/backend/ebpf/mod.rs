@@ -25,7 +25,7 @@ use self::grace::GracePeriod;
 use self::hooks::Hooks;
 use self::memory::{Config, Control, KeySlots, Rounds, Slots};
 use self::object::{Maps, Object, address_bytes};
-pub(crate) use self::orphans::orphaned_filters_expiry_ns;
+pub(crate) use self::orphans::remove_orphaned_filters;
 use super::shared::{self, Log, Memory, Slot, WordId};
 use super::{FastPath, RoundSlot};
 use crate::abi::Verdict;
@@ -144,15 +144,21 @@ pub(crate) fn params(
     }
 }
 
+/// Loads and closes the programs of an endpoint with the default settings.
+pub(crate) fn try_loading() -> Result<()> {
+    let config = EndpointConfig::new(vec![([192, 0, 2, 1], 1).into()], ReplicaId(0));
+    Object::load(&params(&config, 1, 0, config.payload_room(1500), false)).map(drop)
+}
+
 impl Ebpf {
-    /// Loads the programs, calls `before_attach`, attaches them and starts to follow the neighbour table.
+    /// Loads the programs. If `should_attach` then agrees, attaches them and starts to follow the neighbour table.
     pub(crate) fn open(
         config: &EndpointConfig,
         interface: &Interface,
         socket_cookie: u64,
         payload_bytes_max: usize,
         tc: TcMechanism,
-        before_attach: impl FnOnce() -> Result<()>,
+        should_attach: impl FnOnce() -> Result<bool>,
     ) -> Result<Self> {
         let leased = tc == TcMechanism::Clsact;
         let mut params = params(config, interface.index, socket_cookie, payload_bytes_max, leased);
@@ -167,7 +173,9 @@ impl Ebpf {
         let Object { tx, rx_tc, rx_xdp, maps } = Object::load(&params)?;
         let mut ebpf = Self::with_maps(config, maps, &params, crate::clock::monotonic_ns())?;
         let tx = config.offloads.broadcast.then_some(tx);
-        before_attach()?;
+        if !should_attach()? {
+            return Ok(ebpf);
+        }
         let hooks = Hooks::attach(config.hook, interface, [rx_tc, rx_xdp], tx, tc)?;
         let at_xdp = hooks.hook != Hook::Tc;
         ebpf.hooks = Some(hooks);
@@ -232,11 +240,6 @@ impl Ebpf {
         // The first broadcast needs the member addresses. The view and leader are set when the gate opens.
         ebpf.write_config(View(0), ReplicaId(0));
         Ok(ebpf)
-    }
-
-    /// Returns the ingress hook in use.
-    pub(crate) fn hook(&self) -> Hook {
-        self.hooks.as_ref().map_or(Hook::Tc, |hooks| hooks.hook)
     }
 
     fn gate(&self) -> GateWord {

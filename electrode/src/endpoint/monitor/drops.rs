@@ -1,22 +1,12 @@
 //! Detects that the kernel programs steadily drop members' packets. Retransmission hides such drops, but
 //! throughput falls sharply.
 
+use super::cause::Cause;
 use crate::abi::Verdict;
 
-/// The drop verdicts that never occur on a healthy network, each with a message for the operator.
-const CAUSES: [(Verdict, &str); 2] = [
-    (
-        Verdict::DropChecksum,
-        "packets from members keep arriving with wrong UDP checksums and are dropped (drop_checksum). \
-         Check the links and the sender's offloads (`ethtool -k`): a leader older than 0.1.2 needs TX \
-         checksum offload",
-    ),
-    (
-        Verdict::DropAckFailed,
-        "the kernel program keeps failing to build acknowledgements (drop_ack_failed). Check for memory pressure, and use \
-         the hook `tc` instead of XDP",
-    ),
-];
+/// The drop verdicts that never occur on a healthy network.
+const CAUSES: [(Verdict, Cause); 2] =
+    [(Verdict::DropChecksum, Cause::Checksum), (Verdict::DropAckFailed, Cause::AckFailed)];
 
 /// An interval is lossy if at least one packet in this many is dropped.
 const LOSSY_ONE_IN: u64 = 100;
@@ -30,7 +20,7 @@ pub(super) struct DropMonitor {
     packets: u64,
     dropped: [u64; CAUSES.len()],
     score: u32,
-    report: Option<&'static str>,
+    report: Option<Cause>,
 }
 
 impl DropMonitor {
@@ -52,8 +42,8 @@ impl DropMonitor {
         }
     }
 
-    /// Returns the cause of steady drops, with advice for the operator.
-    pub fn report(&self) -> Option<&'static str> {
+    /// Returns the cause of steady drops.
+    pub fn report(&self) -> Option<Cause> {
         self.report
     }
 }
