@@ -96,6 +96,32 @@ impl<const EAGER: bool, const VERBOSE: bool> App for New<EAGER, VERBOSE> {
 
 type Safe = New<false, false>;
 
+/// Stands for a state that is so large that the members compare it only every few minutes.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(transparent)]
+struct Large<A>(A);
+
+impl<A: Clone> Clone for Large<A> {
+    fn clone(&self) -> Self {
+        std::thread::sleep(WAIT_LIMIT / 100);
+        Self(self.0.clone())
+    }
+}
+
+impl<A: App> App for Large<A> {
+    type Command = A::Command;
+    type Query = A::Query;
+    type Answer = A::Answer;
+
+    fn apply(&mut self, command: A::Command, at: At) -> A::Answer {
+        self.0.apply(command, at)
+    }
+
+    fn read(&self, query: A::Query) -> A::Answer {
+        self.0.read(query)
+    }
+}
+
 /// A release whose state and command layouts are incompatible with those of `Old`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Flat(u64);
@@ -226,6 +252,20 @@ fn a_new_response_field_breaks_no_client_and_its_alarm_clears() {
         cluster.wait_for_divergence_alarm(false);
         assert!(!cluster.notices.contain("states differ"));
     }
+}
+
+#[test]
+fn alarm_of_a_large_state_clears_soon_after_the_upgrade() {
+    let mut cluster = Cluster::new(Durability::Memory);
+    cluster.upgrade::<Large<New<false, true>>>(&[2, 1]);
+    // A member that is still fetching the state takes over the leader's history, so one write may not suffice.
+    eventually(|| {
+        cluster.add();
+        cluster.notices.contain("diverged from its leader").then_some(()).ok_or("no alarm")
+    });
+    cluster.upgrade::<Large<New<false, true>>>(&[0]);
+    cluster.add();
+    cluster.wait_for_divergence_alarm(false);
 }
 
 #[test]

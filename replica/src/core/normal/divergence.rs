@@ -142,6 +142,11 @@ impl Bisection {
         Self { last_matching, first_differing: None }
     }
 
+    /// Whether no fingerprint has been compared yet.
+    pub fn is_new(&self) -> bool {
+        self.last_matching == OpNumber(0) && self.first_differing.is_none()
+    }
+
     /// Records the comparison of the fingerprints after `op`, and returns the next step. `equal` is `None` if
     /// this replica has no fingerprint for `op`. `oldest` is the first op for which both replicas retain one.
     pub fn record(&mut self, op: OpNumber, equal: Option<bool>, oldest: OpNumber) -> Step {

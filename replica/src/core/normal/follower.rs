@@ -238,7 +238,12 @@ impl<M: StateMachine> Replica<M> {
         };
         let equal = service.fingerprint(op).map(|ours| ours == theirs);
         if self.divergence.poll_responses(&mut self.ctx) {
-            self.follower.bisection = Bisection::after(op);
+            let is_first_in_view =
+                std::mem::replace(&mut self.follower.bisection, Bisection::after(op)).is_new();
+            if is_first_in_view && equal != Some(true) {
+                // The query tells a new leader of the alarm.
+                self.ctx.send(leader, PeerMessage::AskFingerprint { op });
+            }
             if equal == Some(true) {
                 self.divergence.on_responses_agree(&mut self.ctx, op);
             }

@@ -328,6 +328,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(in crate::core) fn on_fingerprint_request(&mut self, from: ReplicaId, op: OpNumber) {
+        self.state_check.has_follower_alarm = true;
         match self.executor.service().and_then(|service| fingerprint(service, op)) {
             Some(message) if self.state.is_leader() => self.ctx.send(from, message),
             _ => self.ctx.ignore(),

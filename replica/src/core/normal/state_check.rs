@@ -26,6 +26,9 @@ const PAUSE_PER_PIN: u64 = 200;
 const PAUSE_PER_HASH: u64 = 100;
 /// A follower's pause is divided by this, so that it skips rounds only if it is far slower than its leader.
 const FOLLOWER_PAUSE_DIVISOR: u64 = 10;
+/// How many rounds may skip the pause after a member has restarted. An upgrade can raise the alarm, and with a large
+/// state the next regular round, which would clear it, is minutes away.
+const EARLY_ROUNDS: u32 = 2;
 
 #[derive(Debug, Default)]
 pub struct StateCheck {
@@ -41,6 +44,10 @@ pub struct StateCheck {
     /// sum changes when a follower restarts. Members that run older releases have start ID 0 and are not
     /// checked.
     start_id_sum: u64,
+    /// The remaining [`EARLY_ROUNDS`], and the sum of the start IDs for which they were granted.
+    early_rounds: (u32, u64),
+    /// Whether a follower has found a differing fingerprint since the last round began.
+    pub(super) has_follower_alarm: bool,
 }
 
 impl StateCheck {
@@ -54,9 +61,11 @@ impl StateCheck {
 impl<M: StateMachine> Replica<M> {
     /// Starts a round if one is due. Rounds need a driver with background threads, which `polls_restores` indicates.
     pub(super) fn state_check_tick(&mut self) {
+        let has_alarm = self.state_check.has_follower_alarm || self.divergence.since().is_some();
+        let pause_ns = if has_alarm && self.has_early_round() { 0 } else { self.state_check.pause_ns };
         let Self { ctx, state_check: check, .. } = self;
         let (elapsed, op) = (ctx.now - check.last_at, self.state.last_op());
-        if !ctx.polls_restores || elapsed < check.pause_ns.max(HEARTBEATS * ctx.config.heartbeat_ns) {
+        if !ctx.polls_restores || elapsed < pause_ns.max(HEARTBEATS * ctx.config.heartbeat_ns) {
             return;
         }
         if self.divergence.since().is_some() && self.peers.others().is_empty() {
@@ -75,14 +84,28 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    fn has_early_round(&mut self) -> bool {
+        let start_id_sum = self.peers.iter().fold(0, |sum, (_, peer)| peer.start_id().wrapping_add(sum));
+        let check = &mut self.state_check;
+        if check.early_rounds.1 != start_id_sum {
+            check.early_rounds = (EARLY_ROUNDS, start_id_sum);
+        }
+        check.early_rounds.0 > 0 && check.pause_ns != NEVER
+    }
+
     /// Schedules capturing the state after `op`. Returns false if this replica skips the round.
     pub(in crate::core) fn begin_state_check(&mut self, op: OpNumber) -> bool {
+        let has_early_round = self.has_early_round();
         let Self { ctx, state_check: check, .. } = self;
+        let divisor = if self.state.is_leader() { 1 } else { FOLLOWER_PAUSE_DIVISOR };
+        let is_early = ctx.now - check.last_at < check.pause_ns / divisor;
         let is_ready = ctx.polls_restores
             && !check.is_hashing
             && self.executor.pin_at.is_none()
-            && ctx.now - check.last_at >= check.pause_ns / FOLLOWER_PAUSE_DIVISOR;
+            && (!is_early || has_early_round);
         if is_ready {
+            check.early_rounds.0 -= u32::from(is_early);
+            check.has_follower_alarm = false;
             check.reports.clear();
             (check.op, check.last_at, self.executor.pin_at) = (op, ctx.now, Some(op));
         }
@@ -144,6 +167,8 @@ impl<M: StateMachine> Replica<M> {
         {
             self.pipeline.batcher.set_now(ctx.now);
             self.pipeline.batcher.push(BatchEntry::RESTART_HISTORY);
+            // The followers' alarms end with the next fingerprint, but nobody sends one to the leader.
+            self.divergence.on_responses_agree(ctx, theirs.op);
         }
         check.reports.remove(&from);
     }
