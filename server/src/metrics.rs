@@ -2,7 +2,7 @@
 //!
 //! | path | response |
 //! |---|---|
-//! | `/metrics` | metrics in OpenMetrics format: those of the replica ([`text`]) and of the process |
+//! | `/metrics` | the metrics of the replica ([`text`]) and of the process, in the format that the request accepts |
 //! | `/live` | 200 while the replica is starting or its run loop responds |
 //! | `/ready` | 200 while the group can rely on it; otherwise 503 with the reason |
 //! | `/safe-to-stop` | 200 if it can be stopped now; otherwise 503 with the reason |
@@ -15,7 +15,7 @@ pub mod text {
     use electrode_replica::node::metrics::Metrics;
     use hyper::header::HeaderValue;
 
-    /// The content type of the response.
+    /// The content type of that text.
     pub const CONTENT_TYPE: HeaderValue = HeaderValue::from_static(Probes::METRICS_CONTENT_TYPE);
 
     /// Renders the metrics.
@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue, VARY};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -137,15 +137,16 @@ async fn respond(
         if request.uri().path() == "/safe-to-stop" { Some(stop_check_lock.lock_owned().await) } else { None };
     let response = tokio::task::spawn_blocking(move || {
         let _guard = guard;
-        probe(request.method(), request.uri().path(), &phase)
+        probe(&request, &phase)
     });
     Ok(response
         .await
         .unwrap_or_else(|_| text_response(StatusCode::INTERNAL_SERVER_ERROR, "cannot build the response")))
 }
 
-fn probe(method: &Method, path: &str, phase: &Phase) -> Response<Full<Bytes>> {
-    if !matches!(*method, Method::GET | Method::HEAD) {
+fn probe(request: &Request<Incoming>, phase: &Phase) -> Response<Full<Bytes>> {
+    let path = request.uri().path();
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported");
     }
     let unavailable =
@@ -174,8 +175,13 @@ fn probe(method: &Method, path: &str, phase: &Phase) -> Response<Full<Bytes>> {
             let Some(metrics) = probes.metrics(PROBE_TIMEOUT) else {
                 return unavailable(&Health::Unresponsive);
             };
-            let mut response = text_response(StatusCode::OK, &(process::metrics() + &metrics));
-            response.headers_mut().insert(CONTENT_TYPE, text::CONTENT_TYPE);
+            let accepted: Vec<_> =
+                request.headers().get_all(ACCEPT).iter().flat_map(HeaderValue::to_str).collect();
+            let (content_type, page) =
+                Probes::format_metrics(process::metrics() + &metrics, &accepted.join(","));
+            let mut response = text_response(StatusCode::OK, &page);
+            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+            response.headers_mut().insert(VARY, ACCEPT.into());
             response
         }
         _ => not_found(),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::session::MIN_MTU_PAYLOAD_BYTES;
 use crate::config::key_file::KeyIds;
 use crate::core::SyncStatus;
-use crate::core::status::Status;
+use crate::core::status::{PendingRecovery, Status};
 use crate::wire::message;
 
 /// The JSON of a status reply.
@@ -72,6 +72,39 @@ impl AckStatus {
         numbers.fold(format!(r#","acks":{}"#, serde_json::json!(self.acks)), |json, (name, number)| {
             format!(r#"{json},"{name}":{number}"#)
         })
+    }
+}
+
+/// The fields of a status reply that concern the whole group. A healthy group has none of them, unless it was recovered.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct GroupStatus {
+    /// What the group waits for, if too few logs are intact.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<PendingRecovery>,
+    /// The last op that the group's latest recovery kept. Acknowledged writes after it may have been lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovered_op: Option<u64>,
+    /// The seconds since that recovery, if it was automatic and the member has not restarted since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auto_recovered_s: Option<u64>,
+    /// The members that this one ignores because they have another cluster ID or a conflicting history.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conflicts: Vec<ReplicaId>,
+    /// The voters that this member does not reach, although its peers do.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreached_voters: Vec<ReplicaId>,
+}
+
+impl GroupStatus {
+    /// Returns the text to insert before the closing brace of a status.
+    pub(crate) fn json_members(&self) -> String {
+        let json = serde_json::to_string(self).expect("a status serialises");
+        match &json[1..json.len() - 1] {
+            "" => String::new(),
+            members => format!(",{members}"),
+        }
     }
 }
 
@@ -148,6 +181,7 @@ impl Node {
     pub fn of(endpoint: &Endpoint) -> electrode::Result<Self> {
         let choice = endpoint.choice();
         let stats = endpoint.stats()?;
+        let is_idle = choice.hook != "none" && !endpoint.has_offloads();
         let by_name = |pairs: &[(Verdict, u64)]| {
             let occurred = pairs.iter().filter(|(_, n)| *n > 0);
             occurred.map(|(verdict, n)| (verdict.name().to_owned(), *n)).collect::<BTreeMap<_, _>>()
@@ -194,7 +228,10 @@ impl Node {
             backend: choice.backend.to_owned(),
             hook: choice.hook.to_owned(),
             fallback: choice.reason.clone(),
-            bypassed: endpoint.bypassed().map(str::to_owned),
+            bypassed: endpoint
+                .bypassed()
+                .or(is_idle.then_some("all offloads are switched off"))
+                .map(str::to_owned),
             syscalls: stats.syscalls(),
             verdicts: by_name(&stats.kernel),
             endpoint: counters,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
-use super::node_status::{AckStatus, NodeStatus};
+use super::node_status::{AckStatus, GroupStatus, NodeStatus};
 use crate::ambient;
 use crate::client::session::{Group, random_id};
 use crate::client::socket::{Socket, open_socket};
@@ -36,12 +36,30 @@ struct VolumeFault {
     volume: String,
 }
 
+/// The fields of a status reply that [`NodeStatus`] cannot take without breaking its API.
+#[derive(Clone, Debug, Default)]
+struct Details {
+    acks: Option<AckStatus>,
+    volume_fault: Option<String>,
+    group: GroupStatus,
+}
+
+impl Details {
+    fn parse(json: &[u8]) -> Self {
+        Self {
+            acks: serde_json::from_slice(json).ok(),
+            volume_fault: serde_json::from_slice(json).ok().map(|VolumeFault { volume }| volume),
+            group: serde_json::from_slice(json).unwrap_or_default(),
+        }
+    }
+}
+
 /// Sends status requests, one round at a time.
 #[derive(Debug)]
 pub struct StatusClient {
     socket: Mutex<Arc<dyn Socket>>,
-    acks: Mutex<Vec<Option<AckStatus>>>,
-    volume_faults: Mutex<Vec<Option<String>>>,
+    /// By member, from the last round.
+    details: Mutex<Vec<Details>>,
     pub(crate) group: Group,
 }
 
@@ -57,7 +75,7 @@ impl StatusClient {
     }
 
     pub(crate) fn with_socket(socket: Arc<dyn Socket>, group: Group) -> Self {
-        Self { socket: Mutex::new(socket), acks: Mutex::default(), volume_faults: Mutex::default(), group }
+        Self { socket: Mutex::new(socket), details: Mutex::default(), group }
     }
 
     /// Returns the status of each member, or `None` for one that does not respond within `timeout`.
@@ -68,12 +86,17 @@ impl StatusClient {
     /// Returns how each member acknowledges, according to the last round. The entry is `None` for a member that
     /// did not respond, runs an older release or has durability `memory`.
     pub fn last_acks(&self) -> Vec<Option<AckStatus>> {
-        lock(&self.acks).clone()
+        lock(&self.details).iter().map(|details| details.acks).collect()
     }
 
     /// Returns the most serious fault of each member's volume, according to the last round.
     pub fn last_volume_faults(&self) -> Vec<Option<String>> {
-        lock(&self.volume_faults).clone()
+        lock(&self.details).iter().map(|details| details.volume_fault.clone()).collect()
+    }
+
+    /// Returns what each member has said about the group in the last round. Older releases say nothing.
+    pub fn last_group_statuses(&self) -> Vec<GroupStatus> {
+        lock(&self.details).iter().map(|details| details.group.clone()).collect()
     }
 
     /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
@@ -89,7 +112,7 @@ impl StatusClient {
         // The nonce identifies the round and the member, because NAT can rewrite source addresses.
         let base = nonce & !0xff;
         let mut found: Vec<Option<NodeStatus>> = vec![None; members.len()];
-        let (mut acks, mut volume_faults) = (vec![None; members.len()], vec![None; members.len()]);
+        let mut details = vec![Details::default(); members.len()];
         let (socket, mut packet, mut buffer) = (lock(&self.socket), Vec::new(), [0; 2048]);
         let deadline = ambient::now() + timeout;
         let (mut send_at, mut attempts) = (ambient::now(), 0);
@@ -140,14 +163,12 @@ impl StatusClient {
                     if let Ok(Removals { removed }) = serde_json::from_slice(json) {
                         self.group.mark_removed(ReplicaSet::from_mask(removed));
                     }
-                    acks[status.replica.id.index()] = serde_json::from_slice(json).ok();
-                    volume_faults[status.replica.id.index()] =
-                        serde_json::from_slice(json).ok().map(|VolumeFault { volume }| volume);
+                    details[status.replica.id.index()] = Details::parse(json);
                     *slot = Some(status);
                 }
             }
         }
-        (*lock(&self.acks), *lock(&self.volume_faults)) = (acks, volume_faults);
+        *lock(&self.details) = details;
         Ok(found)
     }
 }

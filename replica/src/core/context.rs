@@ -46,6 +46,8 @@ pub struct Context {
     /// The latest failure of the state machine that the driver has not reported.
     pub failure: Option<String>,
     pub counters: Counters,
+    /// A counter that [`Counters`] cannot take without breaking its API.
+    pub leader_failures: u64,
     pub responses: ReplyCounters,
     /// The allocator for log entries and queued reads.
     pub payloads: Arena,
@@ -70,6 +72,7 @@ impl Context {
             external_jobs: false,
             polls_restores: false,
             counters,
+            leader_failures: 0,
             responses,
             payloads,
             stored_batches: StoredBatches::default(),

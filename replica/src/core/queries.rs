@@ -10,7 +10,7 @@ use super::peers::UNBOUNDED;
 use super::reply_counters::ReplyCounters;
 use super::service::Service;
 use super::stages::Stages;
-use super::status::{RoleName, Status, Transfer};
+use super::status::{PendingRecovery, RoleName, Status, Transfer};
 use super::transfer::Download;
 use super::{MachineLoad, Replica, ReplicaConfig, Role, Voters};
 use crate::machine::StateMachine;
@@ -65,6 +65,30 @@ impl<M: StateMachine> Replica<M> {
     /// Whether this replica neither leads nor has heard a leader recently.
     pub fn is_cut_off(&self) -> bool {
         !self.state.is_normal() || self.pre_vote.is_leader_silent(&self.ctx, &self.state)
+    }
+
+    pub(crate) fn pending_recovery(&self) -> Option<PendingRecovery> {
+        match self.state.role() {
+            Role::Recovering => self.recovery.pending(),
+            Role::ViewChange => self.election.lacks_commit().then_some(PendingRecovery::AwaitsMembers),
+            _ => None,
+        }
+    }
+
+    /// Returns the last op that the group's latest recovery kept, if it has ever been recovered.
+    pub(crate) fn recovered_op(&self) -> Option<OpNumber> {
+        let timeline = &self.state.meta().timeline;
+        (!timeline.is_first()).then_some(timeline.start.op)
+    }
+
+    /// Returns the members that this replica ignores because they have another cluster ID or a conflicting history.
+    pub(crate) fn conflicting_members(&self) -> ReplicaSet {
+        self.exchange.conflicts(&self.ctx)
+    }
+
+    /// Returns how often this process has left a view because its leader failed or lost its quorum.
+    pub(crate) fn leader_failures(&self) -> u64 {
+        self.ctx.leader_failures
     }
 
     /// Returns the ID of the current timeline, which changes with each `recover` by the operator, and its commit history.

@@ -19,6 +19,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::identity::Report;
 use super::plant::PlantedBug;
+use super::status::PendingRecovery;
 use super::transfer::Fetch;
 use super::{
     Fatal, LogReport, LogReports, LogState, NEVER, Replica, ReplicaEvent, ReplicaMeta, Role, ViewChangeReason,
@@ -67,6 +68,16 @@ impl Recovery {
 
     pub fn has_donor(&self) -> bool {
         self.target.is_some()
+    }
+
+    /// Returns what the group waits for, once that has been reported or an automatic recovery is due.
+    pub fn pending(&self) -> Option<PendingRecovery> {
+        match self.reported.filter(|_| self.stuck_since.is_some()) {
+            _ if self.has_donor() => None,
+            Some(ReplicaEvent::AwaitsOperator { .. }) => Some(PendingRecovery::Needed),
+            Some(_) => Some(PendingRecovery::AwaitsMembers),
+            None => self.recoverable_since.map(|_| PendingRecovery::Automatic),
+        }
     }
 
     pub fn nonce(&self) -> u64 {

@@ -131,6 +131,9 @@ impl<M: StateMachine> Replica<M> {
                 // The kernel heard from the leader in the meantime, so cancel the view change (U9).
                 return self.open_gate();
             }
+            if matches!(reason, ViewChangeReason::Silence | ViewChangeReason::Alone) {
+                self.ctx.leader_failures += 1;
+            }
             self.ctx.report(ReplicaEvent::Leaves { view: self.state.view(), why: reason });
         }
         self.execute_intent(intent);

@@ -151,3 +151,16 @@ pub struct Counters {
     /// Inputs that were ignored because they belong to another view, role or incarnation.
     pub ignored: u64,
 }
+
+/// What a group without a quorum of intact logs waits for.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum PendingRecovery {
+    /// It waits for the operator to [recover](crate::Membership::recover) it.
+    Needed,
+    /// It waits for members that may hold missing writes. If they are lost, the operator must recover it without them.
+    AwaitsMembers,
+    /// It is about to recover by itself, because `auto_recover` is set.
+    Automatic,
+}

@@ -67,6 +67,11 @@ impl Election {
         (self.attempts, self.has_declined, self.reported_missing_commit) = (0, false, None);
     }
 
+    /// Whether the elections have been reported to fail because no voter has a committed op (D17).
+    pub fn lacks_commit(&self) -> bool {
+        self.reported_missing_commit.is_some()
+    }
+
     pub fn has_vote(&self) -> bool {
         self.has_vote
     }

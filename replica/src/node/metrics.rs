@@ -1,12 +1,13 @@
 //! On-demand metrics for a member's own process. They cost nothing until they are requested.
 
+pub(super) mod negotiation;
 mod openmetrics;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::client::node_status::{AckStatus, NodeStatus};
+use crate::client::node_status::{AckStatus, GroupStatus, NodeStatus};
 use crate::core::MachineLoad;
 use crate::core::reply_counters::ReplyCounters;
 use crate::core::stages::Stages;
@@ -47,6 +48,15 @@ pub(super) struct Details {
     pub unready_reason: Option<String>,
     /// `None` without a data directory.
     pub volume: Option<VolumeDetails>,
+    pub group: Option<GroupDetails>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct GroupDetails {
+    pub status: GroupStatus,
+    pub voters: u64,
+    pub has_quorum: bool,
+    pub leader_failures: u64,
 }
 
 #[derive(Clone, Debug)]

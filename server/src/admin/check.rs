@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use electrode::Interface;
 use electrode::config::EndpointConfig;
-use electrode::probe::probe;
+use electrode::inspect::{self, Attachment};
 use electrode::types::ReplicaId;
 use electrode_replica::node::key_file::{KeyFile, KeyFileError};
-use electrode_replica::{ConfigError, Group};
+use electrode_replica::{ConfigError, Durability, Group};
 
 use super::process::runs_replica;
 use crate::admin::network::{Reachability, reachability};
@@ -99,10 +99,13 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     }
     let local: Vec<(usize, &Interface)> =
         interfaces.iter().enumerate().filter_map(|(id, interface)| Some((id, interface.as_ref()?))).collect();
-    if let Some((_, interface)) = local.first() {
-        // Members behind NAT can have the same listen address on different hosts.
-        let direct = local.iter().filter(|(id, _)| config.listen_address(*id as u8).is_none());
-        println!("{}", describe_backend(direct.count(), interface));
+    let backend = local.first().map_or(Ok(()), |(id, _)| print_backend(&config, *id as u8));
+    for (id, interface) in &local {
+        let programs = inspect::on_interface(interface).unwrap_or_default();
+        let mut reports = programs.iter().filter_map(Attachment::bypassed);
+        if let Some((_, reason)) = reports.find(|(address, _)| *address == bind_address(*id)) {
+            println!("warning: replica {id} is running, but misses the fast path: {reason}");
+        }
     }
     if let Some(path) = &config.key_file {
         let file = KeyFile::load_for_member(path, config.client_key_file.is_some())?;
@@ -137,6 +140,7 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     if startable.is_empty() && running.is_empty() {
         return Err(CheckError::Obstacle(problems.join("; ")));
     }
+    backend?;
     problems.iter().for_each(|problem| println!("{problem}"));
     if !running.is_empty() {
         println!("Already running, and can restart here: replica {}", running.join(", "));
@@ -147,24 +151,28 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     Ok(())
 }
 
-/// Describes which backend `--backend auto` would select, and why.
-fn describe_backend(local_members: usize, interface: &Interface) -> String {
-    if local_members > 1 {
-        return "backend of `auto`: udp, because several members are on this host, and local traffic bypasses the hooks".into();
-    }
+/// Prints which backend `--backend auto` would select for member `id`, and why.
+fn print_backend(config: &Group, id: u8) -> Result<(), CheckError> {
     // A replica first makes its permitted capabilities effective. That also drops all others, so it needs a thread of its own.
-    let as_replica = std::thread::spawn(|| electrode::privileges::keep_needed().map(|()| probe()));
-    match as_replica.join().expect("probing does not panic").and_then(|report| report.only(&interface.name)) {
-        Ok(report) => {
-            let hook = if report.backend == "ebpf" {
-                format!(", hook {}", report.interfaces[0].hook)
-            } else {
-                String::new()
-            };
-            format!("backend of `auto`: {}{hook}, because {}", report.backend, report.reasons[0])
-        }
-        Err(error) => format!("backend of `auto`: udp, because {error}"),
+    let as_replica = || {
+        electrode::privileges::keep_needed()?;
+        config.predict_choice(id)
+    };
+    let choice = std::thread::scope(|scope| scope.spawn(as_replica).join()).expect("probing does not panic");
+    let choice = choice.map_err(|error| CheckError::Obstacle(error.to_string()))?;
+    if choice.backend != "ebpf" {
+        println!("backend of `auto`: {}, because {}", choice.backend, choice.reason.unwrap_or_default());
+        return Ok(());
     }
+    println!("backend of `auto`: ebpf, hook {}, because all requirements are met", choice.hook);
+    let pins_log = config.durability == Durability::Process && config.offloads.fast_ack;
+    if pins_log && !electrode::pinned_log::is_bpffs_mounted() {
+        println!(
+            "warning: no BPF file system is mounted at /sys/fs/bpf, so the replica cannot pin its log. It \
+             refuses to start unless you mount one, or name another with --kernel-logs"
+        );
+    }
+    Ok(())
 }
 
 /// Describes the keys in the key file and which users can read it.

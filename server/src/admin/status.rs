@@ -1,5 +1,7 @@
 //! The `client status` command: prints each replica's status, and can wait until it is safe to stop one.
 
+mod group_faults;
+
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -11,7 +13,7 @@ use crate::store::client::Client;
 use crate::store::session::Group;
 use electrode_replica::ClusterConfig;
 use electrode_replica::client::membership::Member;
-use electrode_replica::client::node_status::{AckMode, AckStatus, NodeStatus};
+use electrode_replica::client::node_status::{AckMode, AckStatus, GroupStatus, NodeStatus};
 use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, voters};
 use electrode_replica::core::status::{RoleName, Status};
 use electrode_replica::node::safe_to_stop::StopCheck;
@@ -44,7 +46,7 @@ pub(super) fn status(
     let (deadline, mut check) =
         (Instant::now() + timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT), StopCheck::default());
     let mut display = None;
-    let (config, members, statuses, acks, volume_faults, blocker) = loop {
+    let (config, members, statuses, (acks, volume_faults, groups), blocker) = loop {
         let (config, members, mut client) = locate()?;
         if wait.is_some() && display.is_none() {
             display = Some(CatchUpDisplay::start(Group::with_key_of(&config)?));
@@ -66,7 +68,8 @@ pub(super) fn status(
                     .any(|(status, member)| status.is_some() && member.protocol_version.is_none());
             let fresh = is_stale.then(&mut locate).and_then(Result::ok).map(|(_, fresh, _)| fresh);
             let members = fresh.filter(|fresh| fresh.len() == members.len()).unwrap_or(members);
-            break (config, members, statuses, client.last_acks(), client.last_volume_faults(), blocker);
+            let details = (client.last_acks(), client.last_volume_faults(), client.last_group_statuses());
+            break (config, members, statuses, details, blocker);
         }
     };
     drop(display);
@@ -76,6 +79,7 @@ pub(super) fn status(
                 status: status.as_ref()?,
                 acks: acks[id],
                 volume: volume_faults[id].as_deref(),
+                group: &groups[id],
                 protocol_version: members.get(id).and_then(|member| member.protocol_version),
             })
         });
@@ -84,7 +88,7 @@ pub(super) fn status(
             serde_json::to_string(&versioned.collect::<Vec<_>>()).expect("numbers and strings serialise")
         );
     } else {
-        print(&statuses, &acks, &volume_faults, &config, &members);
+        print(&statuses, &acks, &volume_faults, &groups, &config, &members);
     }
     if let Some(blocker) = &blocker {
         eprintln!("error: it is not safe to stop a replica now: {blocker}");
@@ -110,6 +114,8 @@ struct MemberStatus<'a> {
     acks: Option<AckStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     volume: Option<&'a str>,
+    #[serde(flatten)]
+    group: &'a GroupStatus,
     protocol_version: Option<u8>,
 }
 
@@ -117,6 +123,7 @@ fn print(
     statuses: &[Option<NodeStatus>],
     acks: &[Option<AckStatus>],
     volume_faults: &[Option<String>],
+    groups: &[GroupStatus],
     config: &ClusterConfig,
     members: &[Member],
 ) {
@@ -170,7 +177,9 @@ fn print(
     let faults = volume_faults.iter().enumerate();
     let faults: String =
         faults.filter_map(|(id, fault)| Some(format!("; replica {id}: {}", fault.as_ref()?))).collect();
-    eprintln!("{}{faults}", summarize(statuses, &voters(statuses, config.voters()), removed));
+    let group_faults: String =
+        group_faults::describe(statuses, groups).iter().map(|fault| format!("; {fault}")).collect();
+    eprintln!("{}{group_faults}{faults}", summarize(statuses, &voters(statuses, config.voters()), removed));
 }
 
 /// Summarises the state of the whole group in one line.
@@ -263,7 +272,7 @@ mod tests {
 
     /// Builds three statuses in view 4. Each entry gives a replica's role and whether it has lost contact
     /// with its leader. `None` is a replica that does not respond.
-    fn statuses(group: [Option<(RoleName, bool)>; 3]) -> Vec<Option<NodeStatus>> {
+    pub(super) fn statuses(group: [Option<(RoleName, bool)>; 3]) -> Vec<Option<NodeStatus>> {
         let to_status = |(id, (role, cut_off)): (usize, (RoleName, bool))| {
             let json = serde_json::json!({
                 "id": id, "view": 4, "last_normal_view": 4, "role": role, "leader": 1, "last_op": 90, "commit": 90,

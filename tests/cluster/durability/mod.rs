@@ -1,7 +1,7 @@
 //! Tests each failure in the table "What is lost when" of docs/durability.md, in each durability mode, on real ext4 images.
 
 mod bad_disks;
-mod host;
+pub mod host;
 mod outages;
 mod recovery;
 mod testbed;

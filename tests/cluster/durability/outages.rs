@@ -150,6 +150,10 @@ fn cut_of_all_followers_loses_nothing(backend: BackendChoice) {
     caller.assert_nothing_lost(&mut testbed);
 }
 
+fn await_summary(testbed: &Testbed, text: &str) {
+    wait_until(text, || stderr(&testbed.run(0, &["client", "status"])).contains(text));
+}
+
 fn all_at_once(backend: BackendChoice, auto_recover: bool) {
     let mut testbed =
         Testbed::on_virtual_hosts(Process, backend, |group| group.set_auto_recover(auto_recover));
@@ -177,7 +181,9 @@ fn all_at_once(backend: BackendChoice, auto_recover: bool) {
             wait_until("the report", || {
                 ALL.iter().any(|id| testbed.has_logged(*id, "recovers the group automatically"))
             });
+            await_summary(&testbed, "recovered automatically");
         } else {
+            await_summary(&testbed, "too few logs are intact: run `paxos-demo recover`");
             assert!(testbed.recover().contains("may be missing"));
         }
         finished.assert_nothing_lost(&mut testbed);

@@ -87,12 +87,22 @@ fn bypassed_fast_path_is_reported() {
             (reason.is_some() == is_bypassed).then_some(reason.unwrap_or_default())
         })
     };
+    let check = |namespaces: &[&str]| {
+        let mut command = host_netns(&cluster, follower).command("unshare");
+        stdout(&succeed(command.args(namespaces).arg(program()).arg("check").arg(cluster.config_path())))
+    };
+    assert!(check(&[]).contains("backend of `auto`: ebpf"), "{}", check(&[]));
+    if std::path::Path::new("/proc/self/timens_offsets").exists() {
+        let report = check(&["--time", "--monotonic", "100", "--fork"]);
+        assert!(report.contains("`auto`: udp") && report.contains("time namespace"), "{report}");
+    }
     let load = cluster.client().unwrap();
     // Install an earlier TC filter that returns `TC_ACT_OK` for every packet, so that the replica's program never runs.
     under_load(load, || {
         tc(&["filter", "add", "dev", "eth0", "ingress", "pref", "1", "bpf", "da", "bytecode", "1,6 0 0 0"]);
         let reason = await_bypassed(true);
         assert!(reason.contains("an earlier program ends the TC chain"), "{reason}");
+        assert!(check(&[]).contains(&format!("misses the fast path: {reason}")), "{}", check(&[]));
         tc(&["filter", "del", "dev", "eth0", "ingress", "pref", "1"]);
         await_bypassed(false);
         wait_for_log(&cluster, follower, "the kernel fast path is in use again");

@@ -77,7 +77,20 @@ impl<M: StateMachine> Replica<M> {
     /// Handles a request of the coordinator. A member that does not qualify stays silent, and so counts as missing.
     fn answer_coordinator(&mut self, datagram: &[u8]) -> Option<Vec<u8>> {
         let request = RecoveryRequest::parse(datagram).filter(|_| self.auto_recovers())?;
-        (request.resume.is_some() || self.has_synced_log())
-            .then(|| self.on_recovery_request(request, true).encode())
+        let planned = request.resume.map(|(_, timeline)| timeline.id);
+        if planned.is_none() && !self.has_synced_log() {
+            return None;
+        }
+        let status = self.on_recovery_request(request, true);
+        if planned == Some(status.identity.timeline.id) && self.auto_recovered_ns_ago().is_none() {
+            self.syncs.auto_recovered = Some((status.identity.timeline.id, self.ctx.now));
+        }
+        Some(status.encode())
+    }
+
+    /// Returns the time since the group's latest recovery, if that was automatic and this process took part.
+    pub(crate) fn auto_recovered_ns_ago(&self) -> Option<u64> {
+        let (timeline, at) = self.syncs.auto_recovered?;
+        (timeline == self.state.meta().timeline.id).then_some(self.ctx.now - at)
     }
 }

@@ -79,6 +79,8 @@ pub struct Syncs {
     poll_at: Option<u64>,
     waiters: waiters::Waiters,
     recovery: Option<auto_recovery::AutoRecovery>,
+    /// The ID of the last timeline that this process entered through an automatic recovery, and when it did.
+    auto_recovered: Option<(u64, u64)>,
 }
 
 impl Syncs {

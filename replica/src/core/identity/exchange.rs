@@ -44,6 +44,8 @@ pub struct Exchange {
     /// For each peer, the time since which it has been serving clients with a conflicting history while this
     /// member has not been serving.
     conflict_since: [Option<u64>; MEMBERS_MAX],
+    /// For each peer, when it last showed another cluster ID or a conflicting history.
+    conflict_at: [u64; MEMBERS_MAX],
     /// The peers whose conflict has been reported.
     reported_conflicts: ReplicaSet,
     announce_at: u64,
@@ -67,6 +69,7 @@ impl Exchange {
             best_log_seen: Default::default(),
             unlisted_contact: (NEVER, 0),
             conflict_since: Default::default(),
+            conflict_at: [NEVER; MEMBERS_MAX],
             reported_conflicts: ReplicaSet::EMPTY,
             announce_at: if ctx.start_id == 0 { NEVER } else { ctx.now },
         }
@@ -81,6 +84,13 @@ impl Exchange {
 
     pub fn awaits_better_log(&self, ctx: &Context, log: Position) -> bool {
         log < self.best_log_seen.0 && ctx.now < self.best_log_seen.1
+    }
+
+    /// Returns the peers whose recent handshakes have shown a conflict. One that has stopped since is not among them.
+    pub fn conflicts(&self, ctx: &Context) -> ReplicaSet {
+        let is_recent =
+            |member: &ReplicaId| ctx.is_within(self.conflict_at[member.index()], 5 * ctx.config.hello_max_ns);
+        ReplicaSet::all(ctx.config.member_count()).iter().filter(is_recent).collect()
     }
 
     pub fn has_unlisted_members(&self, ctx: &Context) -> bool {
@@ -300,6 +310,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn learn_from(&mut self, theirs: &Identity, expectation: Option<Expectation>) {
         self.exchange.conflict_since[theirs.member.index()] = None;
+        self.exchange.conflict_at[theirs.member.index()] = NEVER;
         self.exchange.reported_conflicts = self.exchange.reported_conflicts.without(theirs.member);
         // Planted bug P17: a replacement for a lost directory is treated as a new member.
         // Planted bug P15: a rolled-back data directory is accepted as current.
@@ -332,6 +343,7 @@ impl<M: StateMachine> Replica<M> {
     /// Stops this replica if the peer's conflicting history takes precedence. A replica without a leader
     /// waits before it stops, because its own group may be electing one.
     fn on_conflict(&mut self, own: &Identity, theirs: &Identity) {
+        self.exchange.conflict_at[theirs.member.index()] = self.ctx.now;
         let peer_serves = theirs.phase == Phase::Serving;
         // A replica that is starting must not accept writes that are lost when it stops.
         if peer_serves && verdict::lasting_rank(own) < verdict::lasting_rank(theirs) {

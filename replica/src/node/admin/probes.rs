@@ -8,7 +8,7 @@ use super::safe_to_stop::{NotSafe, StopCheck};
 use crate::client::session::Group;
 use crate::client::status_client::{StatusClient, leader};
 use crate::node::driver::watch::Role;
-use crate::node::metrics::Monitor;
+use crate::node::metrics::{Monitor, negotiation};
 
 /// The result of [`Probes::health`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub struct Probes {
 
 impl Probes {
     /// The HTTP content type of [`Self::metrics`].
-    pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    pub const METRICS_CONTENT_TYPE: &str = negotiation::OPENMETRICS;
 
     #[doc(hidden)]
     pub fn new(monitor: Monitor, group: Group, id: usize) -> io::Result<Self> {
@@ -90,9 +90,15 @@ impl Probes {
         (health, reason.unwrap_or_else(|| health.to_string()))
     }
 
-    /// Returns the metrics as OpenMetrics (Prometheus) text, or `None` if the node does not respond in time.
+    /// Returns the metrics as OpenMetrics text, or `None` if the node does not respond in time.
     pub fn metrics(&self, timeout: Duration) -> Option<String> {
         self.monitor.openmetrics(timeout)
+    }
+
+    /// Returns the content type and the body with which to answer a scrape. `metrics` is OpenMetrics text, as from
+    /// [`Self::metrics`]. It is converted to Prometheus's text format unless the request's `Accept` header prefers OpenMetrics.
+    pub fn format_metrics(metrics: String, accept: &str) -> (&'static str, String) {
+        negotiation::negotiate(metrics, accept)
     }
 
     /// Waits until this node is safe to stop: enough other voters hold all committed ops and acknowledge a

@@ -5,10 +5,10 @@ use electrode::types::ReplicaId;
 use super::inbox::StatusRequest;
 use super::{Driver, DriverError};
 use crate::ambient;
-use crate::client::node_status::{AckStatus, Node, NodeStatus};
+use crate::client::node_status::{AckStatus, GroupStatus, Node, NodeStatus};
 use crate::core::stages::Stages;
 use crate::machine::StateMachine;
-use crate::node::metrics::{Details, Metrics, VolumeDetails};
+use crate::node::metrics::{Details, GroupDetails, Metrics, VolumeDetails};
 use crate::storage::VolumeReport;
 use crate::util::lock;
 use crate::wire::progress::{ProgressQuery, ProgressReport};
@@ -42,7 +42,9 @@ impl<M: StateMachine> Driver<M> {
                 details += &format!(",\"volume\":{}", serde_json::Value::from(fault));
             }
             // A reply without the details is better than none.
-            if let Some(reply) = encode(&(details + &report)).or_else(|| encode(&report)) {
+            let (group, details) = (self.group_status().json_members(), details + &report);
+            let reply = encode(&(group + &details)).or_else(|| encode(&details)).or_else(|| encode(&report));
+            if let Some(reply) = reply {
                 self.endpoint.send_message(from, &reply)?;
             }
         }
@@ -65,6 +67,16 @@ impl<M: StateMachine> Driver<M> {
         let storage = &self.persistence.storage;
         let status = || AckStatus::new(storage.sync_status(), storage.log_syncs(), ambient::now());
         self.replica.config().durable.then(status)
+    }
+
+    fn group_status(&self) -> GroupStatus {
+        GroupStatus {
+            recovery: self.replica.pending_recovery(),
+            recovered_op: self.replica.recovered_op().map(|op| op.0),
+            auto_recovered_s: self.replica.auto_recovered_ns_ago().map(|ns| ns / 1_000_000_000),
+            conflicts: self.replica.conflicting_members().iter().collect(),
+            unreached_voters: self.unreached_voters().iter().collect(),
+        }
     }
 
     fn status(&self) -> Result<NodeStatus, DriverError> {
@@ -129,7 +141,18 @@ impl<M: StateMachine> Driver<M> {
                 is_low: watch.faults.is_low,
                 report: VolumeReport { volatile: watch.faults.volatile, ..watch.report.clone() },
             });
-            let details = Details { acks: self.ack_status(), unready_reason: self.unready_reason(), volume };
+            let group = GroupDetails {
+                status: self.group_status(),
+                voters: self.replica.voters().size() as u64,
+                has_quorum: self.replica.has_quorum(),
+                leader_failures: self.replica.leader_failures(),
+            };
+            let details = Details {
+                acks: self.ack_status(),
+                unready_reason: self.unready_reason(),
+                volume,
+                group: Some(group),
+            };
             self.monitor.publish(metrics, details);
         }
         Ok(())

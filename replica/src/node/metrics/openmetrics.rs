@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 
-use super::{Details, Metrics, VolumeDetails};
+use super::{Details, GroupDetails, Metrics, VolumeDetails};
 use crate::client::node_status::{AckMode, AckStatus};
 use crate::core::MachineCall;
 use crate::core::reply_counters::Outcome;
 use crate::core::stages::Histogram;
-use crate::core::status::{RoleName, Transfer};
+use crate::core::status::{PendingRecovery, RoleName, Transfer};
 use crate::machine::RequestKind;
 
 #[derive(Default)]
@@ -101,6 +101,36 @@ impl Metrics {
         page.gauge("diverged", "1 if this replica's state has diverged", replica.diverged.is_some());
         let help = "1 if acknowledgements and quorum counting are offloaded to the kernel";
         page.gauge("fast_path", help, node.has_programs() && node.bypassed.is_none());
+        page.gauge("votes", "1 if this replica is a voter, 0 if it is a learner", !replica.observes);
+        if let Some(GroupDetails { status, voters, has_quorum, leader_failures }) = &details.group {
+            page.gauge("voters", "Number of voters in the group", *voters);
+            page.gauge(
+                "quorum",
+                "1 if this replica leads and hears a quorum, or hears its leader",
+                *has_quorum,
+            );
+            let is_needed = status.recovery.is_some_and(|pending| pending != PendingRecovery::Automatic);
+            page.gauge(
+                "needs_recovery",
+                "1 if too few logs are intact, so that the group waits for the operator",
+                is_needed,
+            );
+            if let Some(seconds) = status.auto_recovered_s {
+                page.gauge(
+                    "auto_recovery_age_seconds",
+                    "Time since the group recovered automatically",
+                    seconds,
+                );
+            }
+            let help = "Number of members that have another cluster ID or a conflicting history";
+            page.gauge("conflicting_members", help, status.conflicts.len() as u64);
+            page.family(
+                "counter",
+                "leader_failures",
+                "Views left because the leader failed or lost its quorum",
+            )
+            .sample("", *leader_failures);
+        }
         if let Some(AckStatus { acks, unsynced_ms, .. }) = details.acks {
             let help = "1 if this replica acknowledges writes after its sync, 0 if it acknowledges early";
             page.gauge("acks_after_sync", help, acks == AckMode::AfterSync);

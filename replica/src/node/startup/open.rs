@@ -210,18 +210,8 @@ impl OpenOptions {
             // The metadata (`past`) records a restore, but the member has not completed its first start (`first_life`).
             return Err(BackupError::Unfinished(self.data_dir.unwrap_or_default()).into());
         }
-        let mut config = endpoint_config(&self.group, id, stored.persisted.incarnation);
-        let translated = addresses::for_endpoint(&config.members, id.index(), bound);
-        for (member, address) in translated.into_iter().enumerate() {
-            // Without a host name, an unspecified address is a mistake, which the endpoint reports.
-            if member == id.index() || self.group.host_names.addresses.contains_key(&member) {
-                config.members[member] = address;
-            }
-        }
-        if self.read_cache && self.group.read_leases && self.group.kernel_reads {
-            // `answers` is the capacity of the kernel read cache.
-            config.answers = READ_CACHE_ENTRIES;
-        }
+        let mut config = endpoint_config(&self.group, id, bound, self.read_cache);
+        config.incarnation = stored.persisted.incarnation;
         if let Some(change) = self.endpoint.take() {
             change(&mut config);
         }
@@ -387,11 +377,26 @@ fn load_snapshot<M: StateMachine>(
     if op == expected { Ok(Some((service, op))) } else { Err(StartError::Misnamed(op).into()) }
 }
 
-fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> EndpointConfig {
+impl Group {
+    /// Returns the backend and hook that `member` would choose if this thread started it, and why.
+    /// It binds no port, attaches nothing and sends nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no such member, or if it could not open its endpoint on this host.
+    pub fn predict_choice(&self, member: u8) -> Result<Choice, OpenError> {
+        if usize::from(member) >= self.replicas.len() {
+            return Err(OpenError::NoSuchMember { id: member, members: self.replicas.len() });
+        }
+        let bound = self.bind_address(member).map_err(OpenError::listen(self, member))?;
+        Ok(Endpoint::predict_choice(&endpoint_config(self, ReplicaId(member), bound, true))?)
+    }
+}
+
+fn endpoint_config(group: &Group, id: ReplicaId, bound: SocketAddr, read_cache: bool) -> EndpointConfig {
     let mut endpoint = EndpointConfig::new(group.replicas.clone(), id);
     endpoint.group = group.group;
     endpoint.config_hash = group.config_hash();
-    endpoint.incarnation = incarnation;
     // The handshake supplies the peers' incarnations.
     endpoint.peer_incarnation = 0;
     endpoint.may_grow = true;
@@ -403,6 +408,18 @@ fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> En
     endpoint.quorum_window = group.quorum_window;
     endpoint.acks = if group.durability == Durability::Disk { Acks::ByCaller } else { Acks::OnReceipt };
     endpoint.busy_poll = Duration::from_micros(group.timeouts.busy_poll_us);
+    for (member, address) in
+        addresses::for_endpoint(&group.replicas, id.index(), bound).into_iter().enumerate()
+    {
+        // Without a host name, an unspecified address is a mistake, which the endpoint reports.
+        if member == id.index() || group.host_names.addresses.contains_key(&member) {
+            endpoint.members[member] = address;
+        }
+    }
+    if read_cache && group.read_leases && group.kernel_reads {
+        // `answers` is the capacity of the kernel read cache.
+        endpoint.answers = READ_CACHE_ENTRIES;
+    }
     endpoint
 }
 

@@ -1,0 +1,109 @@
+//! Describes the recoveries and splits that the members report, for the summary of `client status`.
+
+use std::time::Duration;
+
+use electrode_replica::client::node_status::{GroupStatus, NodeStatus};
+use electrode_replica::core::status::{PendingRecovery, RoleName};
+
+/// Returns one clause per finding, the most urgent first.
+pub(super) fn describe(statuses: &[Option<NodeStatus>], groups: &[GroupStatus]) -> Vec<String> {
+    let serving = |role| {
+        let serving =
+            statuses.iter().flatten().filter(|status| !status.node.cut_off).map(|status| &status.replica);
+        serving.filter(move |replica| replica.role == role)
+    };
+    // A leader that has just been replaced has no followers.
+    let leaders: Vec<_> = serving(RoleName::Leader)
+        .filter(|leader| {
+            serving(RoleName::Follower)
+                .any(|follower| (follower.view, follower.leader) == (leader.view, leader.id))
+        })
+        .map(|leader| leader.id.to_string())
+        .collect();
+    let mut faults = Vec::new();
+    if leaders.len() > 1 {
+        faults.push(format!("the group is split: replicas {} each lead", leaders.join(" and ")));
+    }
+    for (id, group) in groups.iter().enumerate() {
+        // Two members usually report each other. One that has stopped because of the conflict no longer splits the group.
+        let is_listed =
+            |other: usize| other < id && groups[other].conflicts.iter().any(|back| back.index() == id);
+        let responds = |other: usize| statuses.get(other).is_some_and(Option::is_some);
+        for other in
+            group.conflicts.iter().filter(|other| responds(other.index()) && !is_listed(other.index()))
+        {
+            faults.push(format!("the group is split: replicas {id} and {other} have conflicting histories"));
+        }
+        for other in &group.unreached_voters {
+            faults.push(format!("replica {id} does not reach replica {other}, which other members reach"));
+        }
+    }
+    // While a leader serves, a member that waits only lacks contact with it.
+    let has_leader = serving(RoleName::Leader).chain(serving(RoleName::Follower)).next().is_some();
+    let is_pending = |kind| !has_leader && groups.iter().any(|group| group.recovery == Some(kind));
+    if is_pending(PendingRecovery::Needed) {
+        faults.push("too few logs are intact: run `paxos-demo recover`".into());
+    } else if is_pending(PendingRecovery::AwaitsMembers) {
+        faults.push(
+            "too few logs are intact: start the missing replicas, or run `paxos-demo recover` if they are lost"
+                .into(),
+        );
+    } else if is_pending(PendingRecovery::Automatic) {
+        faults.push("too few logs are intact, and the group is recovering automatically".into());
+    }
+    let automatic = groups.iter().filter_map(|group| group.auto_recovered_s.zip(group.recovered_op)).min();
+    faults.extend(automatic.map(|(seconds, op)| {
+        let ago = humantime::format_duration(Duration::from_secs(seconds));
+        format!("recovered automatically {ago} ago, which may have lost writes after op {op}")
+    }));
+    faults
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::tests::statuses;
+    use super::*;
+
+    fn describe_group(roles: [Option<RoleName>; 3], groups: serde_json::Value) -> Vec<String> {
+        let groups: Vec<GroupStatus> = serde_json::from_value(groups).unwrap();
+        describe(&statuses(roles.map(|role| Some((role?, false)))), &groups)
+    }
+
+    #[test]
+    fn a_split_is_reported_once_and_only_between_running_members() {
+        let [leader, follower] = [RoleName::Leader, RoleName::Follower].map(Some);
+        assert!(describe_group([leader, follower, follower], json!([{}, {}, {}])).is_empty());
+        assert_eq!(
+            describe_group(
+                [follower, leader, leader],
+                json!([{ "conflicts": [2] }, {}, { "conflicts": [0] }])
+            ),
+            ["the group is split: replicas 0 and 2 have conflicting histories"]
+        );
+        assert!(describe_group([leader, follower, None], json!([{ "conflicts": [2] }, {}, {}])).is_empty());
+    }
+
+    #[test]
+    fn two_leaders_with_followers_are_a_split() {
+        let side = || statuses([Some((RoleName::Follower, false)), Some((RoleName::Leader, false)), None]);
+        let mut other = side();
+        for status in other.iter_mut().flatten() {
+            status.replica.id.0 += 3;
+            status.replica.leader.0 += 3;
+        }
+        assert_eq!(
+            describe(&[side(), other].concat(), &[]),
+            ["the group is split: replicas 1 and 4 each lead"]
+        );
+    }
+
+    #[test]
+    fn recover_is_not_recommended_while_a_leader_serves() {
+        let (waiting, groups) =
+            (Some(RoleName::Recovering), json!([{}, {}, { "recovery": "awaits_members" }]));
+        assert!(describe_group([None, None, waiting], groups.clone())[0].contains("start the missing"));
+        assert!(describe_group([Some(RoleName::Follower), None, waiting], groups).is_empty());
+    }
+}
