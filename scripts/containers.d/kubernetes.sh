@@ -219,7 +219,7 @@ apply_manifest() {
 # keeps_quorum SECONDS: writes continue for that long, and the containers of pods 1 and 2 keep running.
 keeps_quorum() {
     local started=$EPOCHREALTIME containers pause
-    local list=(kubectl get pods electrode-{1,2} --ignore-not-found --output 'jsonpath={..containerID} {..state}')
+    local list=(kubectl get pods electrode-{1,2} --ignore-not-found --output 'jsonpath={.items[*].status.containerStatuses[0].state}')
     containers=$("${list[@]}")
     sleep "$1"
     pause=$(longest_pause "$started")
