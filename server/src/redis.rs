@@ -22,7 +22,7 @@
 //! | `composed`, `float` | commands that are built from other commands |
 //! | [`scripts`], `script_cache`, `lua` | EVAL |
 //! | [`remote`] | a connection's client session |
-//! | `presence` | disconnect detection |
+//! | `presence`, `closing`, `isolation` | when to abandon a request, and when to close a connection |
 
 mod catalog;
 pub mod certificate;
@@ -32,6 +32,7 @@ pub mod connection;
 mod databases;
 mod float;
 mod info;
+pub(crate) mod isolation;
 mod keys;
 pub mod listeners;
 pub mod local;
@@ -71,14 +72,15 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
-use self::closing::ShutdownState;
+use self::closing::Closing;
 use self::connection::{Connection, Socket};
+use self::isolation::IsolationWatch;
 use self::listeners::{Accepted, Listeners};
 pub use self::listeners::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use self::local::{Client, Shared};
 use self::optimistic::Scheduler;
 use self::pipeline::Pipeline;
-use self::presence::DisconnectDetector;
+use self::presence::Presence;
 use self::remote::{Remote, ReplyBudget};
 use self::scripts::Scripts;
 use crate::store::session::Group;
@@ -108,7 +110,7 @@ const KEEPALIVE: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
-    closing: Arc<ShutdownState>,
+    closing: Arc<Closing>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -126,6 +128,17 @@ impl Server {
         target: usize,
         transport: Option<LocalTransport>,
     ) -> io::Result<Self> {
+        Self::open_watched(listeners, group, target, transport, None)
+    }
+
+    /// Like [`Self::open`]. With `isolation`, the server closes its connections while member `target` cannot reach the group.
+    pub(crate) fn open_watched(
+        listeners: Listeners,
+        group: Group,
+        target: usize,
+        transport: Option<LocalTransport>,
+        isolation: Option<IsolationWatch>,
+    ) -> io::Result<Self> {
         let address = listeners.address()?.unwrap_or_else(|| SocketAddr::from(([0; 4], 0)));
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         if let Some(transport) = transport.clone() {
@@ -136,7 +149,7 @@ impl Server {
         let runtime =
             runtime.thread_name("script").thread_stack_size(lua::STACK_BYTES).enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
-        let closing = Arc::<ShutdownState>::default();
+        let closing = Arc::<Closing>::default();
         let shared = Arc::clone(&closing);
         let thread = std::thread::Builder::new().name("resp".into()).spawn(move || {
             runtime.block_on(async {
@@ -144,7 +157,7 @@ impl Server {
                     tokio::spawn(transport.dispatch_responses(tokio::task::yield_now));
                 }
                 tokio::select! {
-                    result = accept(listeners, address, (group, transport), target, shared) => {
+                    result = accept(listeners, address, (group, transport), target, (shared, isolation)) => {
                         if let Err(error) = result {
                             tracing::error!("the Redis front-end has stopped: {error}");
                         }
@@ -160,7 +173,7 @@ impl Server {
 
     /// Stops accepting requests. Returns whether all requests in progress have been answered; call it until it returns `true`.
     pub fn close(&self) -> bool {
-        self.closing.start();
+        self.closing.shut_down();
         self.closing.is_done()
     }
 
@@ -184,7 +197,7 @@ async fn accept(
     address: SocketAddr,
     (group, transport): (Group, Option<LocalTransport>),
     target: usize,
-    closing: Arc<ShutdownState>,
+    (closing, isolation): (Arc<Closing>, Option<IsolationWatch>),
 ) -> io::Result<()> {
     let passwords = std::mem::take(&mut listeners.passwords);
     let limits = listeners.limits;
@@ -214,6 +227,9 @@ async fn accept(
             passwords,
         }),
     };
+    if let Some(isolation) = isolation {
+        tokio::spawn(isolation.run(server.open_remote().await?, Arc::clone(&server.closing)));
+    }
     let slots = Arc::new(Semaphore::new(connections_max));
     let reject_slots = Arc::new(Semaphore::new(REJECTING_MAX));
     let mut client_id = 0;
@@ -293,8 +309,19 @@ struct Context {
     argument_bytes_max: usize,
     reply_budget: ReplyBudget,
     scheduler: Arc<Scheduler>,
-    closing: Arc<ShutdownState>,
+    closing: Arc<Closing>,
     shared: Arc<Shared>,
+}
+
+impl Context {
+    async fn open_remote(&self) -> io::Result<Remote> {
+        let (group, replica) = (Arc::clone(&self.group), self.shared.replica);
+        let remote = Remote::open(group, replica, self.reply_budget.clone()).await?;
+        Ok(match &self.transport {
+            Some(transport) => remote.with_local_transport(replica, transport),
+            None => remote,
+        })
+    }
 }
 
 async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
@@ -305,19 +332,16 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     client_id: u64,
     _slot: OwnedSemaphorePermit,
 ) {
-    let shared = server.shared;
-    let mut remote = match Remote::open(server.group, shared.replica, server.reply_budget).await {
-        Ok(remote) => match &server.transport {
-            Some(transport) => remote.with_local_transport(shared.replica, transport),
-            None => remote,
-        },
+    let mut remote = match server.open_remote().await {
+        Ok(remote) => remote,
         Err(error) => {
             let text = format!("-ERR cannot reach the group: {error}\r\n");
             let _ = stream.write_all(text.as_bytes()).await;
             return;
         }
     };
-    remote.client = DisconnectDetector::new(descriptor);
+    remote.client = Presence::new(descriptor, Arc::clone(&server.closing));
+    let shared = server.shared;
     shared.clients.fetch_add(1, Ordering::Relaxed);
     shared.served.fetch_add(1, Ordering::Relaxed);
     let client = Client::new(Arc::clone(&shared), client_id);

@@ -2,83 +2,27 @@
 //! stopped or because their disk is frozen.
 
 use std::io::{BufRead, BufReader};
-use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use electrode_replica::RawClient;
 
 use crate::harness::*;
 
-const MEMBERS: usize = 8;
-
-/// A cluster on loopback, with ports reserved for later members.
-struct Testbed {
-    running: [Option<KillOnDrop>; MEMBERS],
-    dir: tempfile::TempDir,
-    first_port: u16,
-}
-
-impl Testbed {
-    fn new(durability: Durability) -> Self {
-        let (dir, first_port) = (tempfile::tempdir().unwrap(), free_ports(3 * MEMBERS as u16));
-        let testbed = Self { running: Default::default(), dir, first_port };
-        let mut config = ClusterConfig::new(1, (0..3).map(|id| testbed.address(id)).collect());
+fn group(durability: Durability) -> LoopbackGroup {
+    LoopbackGroup::new(3, |config| {
         config.durability = durability;
         if durability == Durability::Disk {
             // Avoid spurious view changes: the replica with the frozen disk would block while it persists the new view.
             config.timeouts.leader_timeout_ms = 1500;
         }
-        config.save(&testbed.dir.path().join("cluster.toml")).unwrap();
-        testbed
-    }
-
-    fn address(&self, id: usize) -> SocketAddr {
-        ([127, 0, 0, 1], self.first_port + id as u16).into()
-    }
-
-    fn resp(&self, id: usize) -> SocketAddr {
-        self.address(MEMBERS + id)
-    }
-
-    fn metrics(&self, id: usize) -> SocketAddr {
-        self.address(2 * MEMBERS + id)
-    }
-
-    fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(program());
-        command.args(line.split_whitespace()).args(["--config", "cluster.toml"]).current_dir(&self.dir);
-        command
-    }
-
-    fn run(&self, line: &str) -> Output {
-        self.command(line).output().unwrap()
-    }
-
-    fn await_success(&self, line: &str) {
-        wait_until(line, || self.run(line).status.success());
-    }
-
-    fn start(&mut self, id: usize) {
-        let listeners = format!("--resp {} --metrics {}", self.resp(id), self.metrics(id));
-        let line =
-            format!("replica --id {id} --data-dir disk-{id}/data --backend udp --bootstrap {listeners}");
-        self.running[id] = Some(KillOnDrop(self.command(&line).stdout(Stdio::null()).spawn().unwrap()));
-    }
-
-    fn get(&self, id: usize, path: &str) -> String {
-        http_get(TcpStream::connect(self.metrics(id)).unwrap(), path)
-    }
-
-    fn safe_to_stop(&self, id: usize) -> String {
-        self.get(id, "/safe-to-stop")
-    }
+    })
 }
 
 /// A shell that undoes its setup when its stdin closes. The cleanup thus runs even if the test is killed.
 struct CleanupGuard(Child);
 
 impl CleanupGuard {
-    fn new(testbed: &Testbed, setup: &str, undo: &str) -> Self {
+    fn new(testbed: &LoopbackGroup, setup: &str, undo: &str) -> Self {
         let script = format!("trap '' INT TERM PIPE; {setup} || exit; echo ready; read line; {undo}");
         let mut shell = Command::new("setsid");
         shell
@@ -104,7 +48,7 @@ impl Drop for CleanupGuard {
 #[test]
 fn follower_responds_while_its_short_write_blocks() {
     require_root!();
-    let mut testbed = Testbed::new(Durability::Disk);
+    let mut testbed = group(Durability::Disk);
     // The image is in memory, so that syncs are fast.
     let mount = "mkdir ram disk-1 && mount -t tmpfs tmpfs ram && truncate -s 256M ram/image \
         && mkfs.ext4 -q -O ^has_journal ram/image && mount -o loop ram/image disk-1";
@@ -127,7 +71,7 @@ fn follower_responds_while_its_short_write_blocks() {
 #[test]
 fn voter_with_frozen_disk_does_not_count() {
     require_root!();
-    let mut testbed = Testbed::new(Durability::Disk);
+    let mut testbed = group(Durability::Disk);
     let mount = "truncate -s 256M image && mkfs.ext4 -q image && mkdir disk-1 && mount -o loop image disk-1";
     let _mounted = CleanupGuard::new(&testbed, mount, "umount --lazy disk-1");
     (0..3).for_each(|id| testbed.start(id));
@@ -170,10 +114,10 @@ fn voter_with_frozen_disk_does_not_count() {
 #[test]
 #[ignore = "release tier"]
 fn clients_find_the_leader_after_five_replacements() {
-    let mut testbed = Testbed::new(Durability::Memory);
+    let mut testbed = group(Durability::Memory);
     (0..3).for_each(|id| testbed.start(id));
     testbed.await_success("client put key value");
-    for (old, new) in (3..MEMBERS).enumerate() {
+    for (old, new) in (3..testbed.running.len()).enumerate() {
         testbed.await_success(&format!("member add {new} {} --no-vote", testbed.address(new)));
         testbed.start(new);
         testbed.await_success(&format!("member replace {old} {new}"));

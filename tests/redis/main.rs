@@ -150,12 +150,14 @@ fn write_without_quorum_reports_unknown() {
     let reply = client.call(&["SET", "k", "w"]);
     assert!(reply.starts_with("-UNKNOWN ") && reply.contains("may or may not have been applied"), "{reply}");
     // Health checks fail at once.
+    let mut client = connect(&cluster, 1);
+    assert_eq!(client.call(&["READONLY"]), "+OK");
     assert!(client.call(&["PING"]).starts_with("-MASTERDOWN "));
     assert_eq!(client.call(&["ROLE"]), "*5");
     assert_eq!(client.reply(), "slave");
     (0..4).for_each(|_| drop(client.reply()));
     let info = client.call(&["INFO", "replication"]);
-    assert_eq!(info, "# Replication\r\nrole:slave\r\nmaster_link_status:down\r\n");
+    assert_eq!(info, "# Replication\r\nrole:unavailable\r\nmaster_link_status:down\r\n");
 }
 
 #[test]

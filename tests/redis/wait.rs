@@ -113,6 +113,8 @@ fn wait_outlasts_the_leader_and_the_request_timeout() {
     spec.timeouts.request_timeout_ms = 700;
     let mut cluster = start(spec);
     let [mut client, mut other] = [1, 1].map(|id| connect(&cluster, id));
+    // These connections stay open however long the election takes on a busy machine.
+    assert_eq!([call(&mut client, "READONLY"), call(&mut other, "READONLY")], ["+OK"; 2]);
     await_reply(&mut client, "SET k v", "+OK");
     cluster.kill(2).unwrap();
     block(&mut client, "WAITAOF 1 2 0");

@@ -1,27 +1,64 @@
-//! Graceful shutdown. The server finishes the requests in progress and starts no others, so a request without
-//! a reply was not executed.
+//! Decides when the server gives up its connections: at a graceful shutdown, and while the replica is isolated.
+//!
+//! Clients send an unanswered request again, and several repeat its whole pipeline. A connection therefore answers
+//! every request that it has started, and the rest of that pipeline, before it closes.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
-/// The shutdown state, shared by a server and its connections.
+use tokio::sync::Notify;
+
+/// The state that a server shares with its connections.
 #[derive(Debug, Default)]
-pub(super) struct ShutdownState {
-    started: AtomicBool,
+pub(super) struct Closing {
+    is_shutting_down: AtomicBool,
+    shutdown_start: OnceLock<Instant>,
+    is_isolated: AtomicBool,
+    changed: Notify,
     busy_connections: AtomicUsize,
 }
 
 /// A guard that a connection holds while it has unanswered requests.
-pub(super) struct BusyGuard(Arc<ShutdownState>);
+pub(super) struct BusyGuard(Arc<Closing>);
 
-impl ShutdownState {
+impl Closing {
     /// Stops connections from starting requests.
-    pub fn start(&self) {
-        self.started.store(true, SeqCst);
+    pub fn shut_down(&self) {
+        self.shutdown_start.get_or_init(Instant::now);
+        if !self.is_shutting_down.swap(true, SeqCst) {
+            self.changed.notify_waiters();
+        }
     }
 
-    pub fn has_started(&self) -> bool {
-        self.started.load(SeqCst)
+    pub fn has_shut_down_for(&self, time: Duration) -> bool {
+        self.shutdown_start.get().is_some_and(|start| start.elapsed() >= time)
+    }
+
+    pub fn is_shutting_down(&self) -> bool {
+        self.is_shutting_down.load(SeqCst)
+    }
+
+    /// Records whether the replica [cannot reach its group](super::isolation).
+    pub fn set_isolated(&self, is_isolated: bool) {
+        if !self.is_isolated.swap(is_isolated, SeqCst) && is_isolated {
+            self.changed.notify_waiters();
+        }
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.is_isolated.load(SeqCst)
+    }
+
+    /// Completes once a shutdown or an isolation has made `condition` true.
+    pub async fn until(&self, condition: impl Fn() -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if condition() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Returns whether no request is in progress. If this is true after shutdown has started, no further request will execute.
@@ -29,16 +66,10 @@ impl ShutdownState {
         self.busy_connections.load(SeqCst) == 0
     }
 
-    /// Returns the guard that a connection must hold before it parses requests.
+    /// Returns the guard that a connection must hold before it checks for a shutdown and parses requests.
     pub fn mark_busy(self: &Arc<Self>) -> BusyGuard {
         self.busy_connections.fetch_add(1, SeqCst);
         BusyGuard(Arc::clone(self))
-    }
-}
-
-impl BusyGuard {
-    pub fn may_start_requests(&self) -> bool {
-        !self.0.has_started()
     }
 }
 

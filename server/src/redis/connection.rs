@@ -6,11 +6,12 @@
 
 mod busy_poll;
 mod read_ahead;
+mod refusal;
 mod requests;
 mod watch;
 
 use super::catalog::Entry;
-use super::closing::ShutdownState;
+use super::closing::Closing;
 use super::local::{Client, NO_AUTH};
 use super::optimistic::Scheduler;
 use super::pipeline::Pipeline;
@@ -20,6 +21,7 @@ use super::transaction::Transaction;
 use super::wire::{self, Excess, Progress, ProtocolError, Reply};
 use bytes::{Buf, BufMut, BytesMut};
 use read_ahead::ReadAhead;
+use refusal::Farewell;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use watch::{WatchState, may_be_watch};
 
 #[doc(hidden)]
@@ -49,6 +51,10 @@ const LINGER_BYTES: u64 = 16 << 20;
 /// The size limit of unwritten replies. Once the read-ahead budget is exhausted, writing pauses, but requests
 /// that were already executing still add their replies.
 const STUCK_OUTPUT_BYTES_MAX: usize = 4 << 20;
+/// How long an isolated replica keeps a new connection, so that the client can check its health or send READONLY.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(1);
+/// Neither libraries nor TCP split a pipeline before this many bytes, so after a shorter read of whole requests, none follows.
+const SPLIT_BYTES_MIN: usize = 512;
 /// An upper bound on the length of a command name.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -63,7 +69,7 @@ pub struct Connection<S = TcpStream> {
     pipeline: Pipeline,
     scheduler: Arc<Scheduler>,
     budget: Arc<Semaphore>,
-    closing: Arc<ShutdownState>,
+    closing: Arc<Closing>,
     input: BytesMut,
     /// The parser's position in `input`.
     progress: Progress,
@@ -162,31 +168,48 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Self { scheduler, ..self }
     }
 
-    /// Ends the connection when the server shuts down.
-    pub(super) fn with_closing(self, closing: Arc<ShutdownState>) -> Self {
+    /// Ends the connection when the server shuts down or the replica is isolated.
+    pub(super) fn with_closing(self, closing: Arc<Closing>) -> Self {
         Self { closing, ..self }
     }
 
     /// Serves the client until either side closes the connection.
     pub async fn serve(&mut self) -> io::Result<()> {
+        let handshake_end = Instant::now() + HANDSHAKE_TIME;
+        // This keeps a shutdown from ending the process before the rest of a pipeline is refused.
+        let (mut busy_in_pipeline, mut has_partial_request) = (None, false);
         loop {
             let busy = self.closing.mark_busy();
-            if !(busy.may_start_requests()
-                && matches!(self.process_requests().await?, Processed::All)
-                && busy.may_start_requests())
-            {
-                close_gracefully(&mut self.stream).await;
-                return Ok(());
+            let was_in_pipeline = busy_in_pipeline.take().is_some();
+            if self.closing.is_shutting_down() {
+                return self.close(was_in_pipeline).await;
             }
-            drop(busy);
+            let is_long = has_partial_request || self.input.len() >= SPLIT_BYTES_MIN;
+            if let Processed::Close = self.process_requests().await? {
+                return self.close(false).await;
+            }
             if self.read_ahead.is_exhausted() {
-                return Box::pin(self.refuse_pipeline()).await;
+                drop(busy);
+                return Box::pin(self.refuse_pipeline(Farewell::PipelineTooLong)).await;
             }
+            has_partial_request = !self.input.is_empty() || self.excess.is_some();
+            let is_in_pipeline =
+                is_long || has_partial_request || self.transaction.is_some() || !self.read_ahead.is_empty();
+            let (presence, has_state) = (self.pipeline.client(), self.has_state());
+            let is_isolated = presence.is_isolated() && Instant::now() >= handshake_end;
+            if presence.has_given_up() || is_isolated && (!has_state || presence.has_refused()) {
+                // The rest of a pipeline has had time to reach the socket while the requests were stalled.
+                return self.close(is_in_pipeline || presence.has_unread_input()).await;
+            }
+            if self.closing.is_shutting_down() {
+                return self.close(is_in_pipeline).await;
+            }
+            busy_in_pipeline = is_in_pipeline.then_some(busy);
             if !self.reserve_input() {
-                let full = "ERR too many bytes are buffered by this server, try again later";
-                return self
-                    .write_final_error(if self.client.is_authenticated() { full } else { NO_AUTH })
-                    .await;
+                if self.client.is_authenticated() {
+                    return Box::pin(self.refuse_pipeline(Farewell::BuffersFull)).await;
+                }
+                return self.write_final_error(NO_AUTH).await;
             }
             self.deadline = match self.deadline {
                 _ if self.input.is_empty() && self.excess.is_none() => None,
@@ -200,13 +223,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 continue;
             }
             let mut input = (&mut self.input).limit(available);
-            let read = self.stream.read_buf(&mut input);
-            let read = match self.deadline {
-                None => read.await?,
-                Some(deadline) => match timeout_at(deadline, read).await {
-                    Ok(read) => read?,
-                    Err(_) => return self.write_final_error("ERR Protocol error: unfinished request").await,
-                },
+            let (deadline, closing) = (self.deadline, &self.closing);
+            let closes_when_idle = !self.local_reads && !has_state;
+            let must_close = async {
+                closing
+                    .until(|| {
+                        is_in_pipeline && closing.is_shutting_down()
+                            || closes_when_idle && closing.is_isolated()
+                    })
+                    .await;
+                if !closing.is_shutting_down() {
+                    sleep_until(handshake_end).await;
+                }
+            };
+            let read = tokio::select! {
+                biased;
+                read = self.stream.read_buf(&mut input) => read?,
+                () = must_close => continue,
+                () = async { sleep_until(deadline.unwrap_or(handshake_end)).await }, if deadline.is_some() => {
+                    return self.write_final_error("ERR Protocol error: unfinished request").await;
+                }
             };
             if read == 0 {
                 return Ok(());
@@ -214,11 +250,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    /// Returns whether the client relies on something that a new connection would lack: a watch, an open transaction, or
+    /// the record by which WAITAOF detects lost writes. Libraries reconnect silently, so the client must get an error first.
+    fn has_state(&self) -> bool {
+        self.transaction.is_some() || !self.watched.keys.is_empty() || self.pipeline.may_lose_writes()
+    }
+
+    /// Closes the connection. If the client may be in the middle of a pipeline, it first gets an error for each remaining request.
+    async fn close(&mut self, is_in_pipeline: bool) -> io::Result<()> {
+        if is_in_pipeline {
+            return Box::pin(self.refuse_pipeline(Farewell::Closing)).await;
+        }
+        close_gracefully(&mut self.stream).await;
+        Ok(())
+    }
+
     /// Executes all complete requests in the input and writes their replies.
     async fn process_requests(&mut self) -> io::Result<Processed> {
         // Move the buffer out of `self`, because the requests borrow from it.
         let input = std::mem::take(&mut self.input);
         let (mut consumed, mut requests, mut name) = (0, 0, String::new());
+        self.pipeline.has_more_requests = true;
         let result = loop {
             if self.read_ahead.is_exhausted() {
                 break Processed::All;
@@ -273,6 +325,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         };
         self.client.count_requests(requests);
+        self.pipeline.has_more_requests = consumed < input.len() || !self.read_ahead.is_empty();
         self.run_pipeline().await?;
         self.write().await?;
         self.input = input;

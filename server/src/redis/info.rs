@@ -126,7 +126,8 @@ pub(super) fn render(
         "Replication",
         match shared.is_serving() {
             true => vec![text_field("role", "master"), number_field("connected_slaves", 0)],
-            false => vec![text_field("role", "slave"), text_field("master_link_status", "down")],
+            // After `slave`, StackExchange.Redis would refuse writes until it asks again, a minute later. It ignores unknown roles.
+            false => vec![text_field("role", "unavailable"), text_field("master_link_status", "down")],
         },
     ));
     sections.push(("CPU", cpu()));

@@ -245,7 +245,8 @@ impl Client {
             ("proto", Reply::Integer(if protocol == Protocol::Resp3 { 3 } else { 2 })),
             ("id", Reply::Integer(self.id as i64)),
             ("mode", bulk("standalone")),
-            ("role", bulk(if self.shared.is_serving() { "master" } else { "slave" })),
+            // Clients keep this role for as long as the connection lasts.
+            ("role", bulk("master")),
             ("modules", Reply::Array(Vec::new())),
         ]))
     }

@@ -8,9 +8,13 @@
 //!
 //! Two error codes have their own meaning here: `-TRYAGAIN` guarantees that nothing was applied, and
 //! `-UNKNOWN` means that the request may have been applied.
+//!
+//! If the first reply of a pipeline starts with `TRYAGAIN` or `MASTERDOWN` and a space, go-redis sends the whole pipeline
+//! again, including the commands that succeeded. Where further requests follow, these errors therefore consist of the code
+//! alone, which clients report without a retry.
 
 use super::outcome::{Refusal, Shape, UPGRADE_REQUIRED};
-use super::presence::DisconnectDetector;
+use super::presence::Presence;
 use super::remote::Remote;
 use super::reply::{Protocol, Reply, write_bulk, write_reply};
 use crate::store::command_buffer::{CommandBuffer, LENGTH_BYTES};
@@ -20,9 +24,9 @@ use crate::store::{
     COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Failure, KvStore, Outcome, SHORT_COMMANDS_MAX, Strings,
 };
 use electrode::abi;
-use electrode_replica::RequestKind;
 use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::client::session::Commands;
+use electrode_replica::{Durability, RequestKind};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -38,6 +42,9 @@ const WRITE_DATAGRAMS: usize = 8;
 const OUTPUT_BYTES: usize = 16 * 1024;
 /// How long to wait for a member's database sizes.
 const SIZES_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The errors after which a client may repeat the requests that follow.
+const REPEATING_ERRORS: [&[u8]; 2] = [b"-TRYAGAIN ", b"-MASTERDOWN "];
 
 /// The kind of commands in a batch.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -80,6 +87,8 @@ pub struct Pipeline {
     reads_max: usize,
     /// How many of the queued commands to send at once. It is lowered when a batch must be split.
     batch_limit: usize,
+    /// Whether the connection has read requests that follow the queued ones.
+    pub(super) has_more_requests: bool,
 }
 
 impl Pipeline {
@@ -95,6 +104,7 @@ impl Pipeline {
             kind: Kind::ShortWrites,
             reads_max: usize::MAX,
             batch_limit: usize::MAX,
+            has_more_requests: false,
         }
     }
 
@@ -193,12 +203,17 @@ impl Pipeline {
         &mut self.remote
     }
 
-    pub(super) fn client(&self) -> &DisconnectDetector {
+    /// Returns whether a recovery could give up writes that this connection has had acknowledged.
+    pub(super) fn may_lose_writes(&self) -> bool {
+        self.remote.writes.latest.is_some() && self.remote.group().durability() == Durability::Process
+    }
+
+    pub(super) fn client(&self) -> &Presence {
         &self.remote.client
     }
 
-    /// Sets the other clients on whose behalf the next requests are sent. Retries stop only once all have disconnected.
-    pub(super) fn share_with(&mut self, others: Vec<DisconnectDetector>) {
+    /// Sets the other clients on whose behalf the next requests are sent. Retries stop only once no client wants them.
+    pub(super) fn share_with(&mut self, others: Vec<Presence>) {
         self.remote.other_clients = others;
     }
 
@@ -261,8 +276,20 @@ impl Pipeline {
     /// Appends the local replies that precede the next pending command.
     fn write_answered(&mut self, output: &mut Vec<u8>) {
         while let Some(Slot::Answered(range)) = self.slots.front() {
+            let start = output.len();
             output.extend_from_slice(&self.replies[range.clone()]);
             self.slots.pop_front();
+            self.prevent_repeat(output, start);
+        }
+    }
+
+    /// Shortens the last reply, which begins at `start`, if it would make the client repeat later requests.
+    fn prevent_repeat(&self, output: &mut Vec<u8>, start: usize) {
+        if let Some(code) = REPEATING_ERRORS.iter().find(|code| output[start..].starts_with(code))
+            && (self.has_more_requests || !self.slots.is_empty() || self.client().has_unread_input())
+        {
+            output.truncate(start + code.trim_ascii_end().len());
+            output.extend_from_slice(b"\r\n");
         }
     }
 
@@ -284,7 +311,9 @@ impl Pipeline {
             (_, Err(error)) => Reply::Error(error_text(error)),
         };
         self.note_error(&reply);
+        let start = output.len();
         write_reply(&reply, protocol, output);
+        self.prevent_repeat(output, start);
     }
 
     fn note_error(&mut self, reply: &Reply) {

@@ -9,7 +9,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
-use super::presence::DisconnectDetector;
+use super::presence::{CHECK_INTERVAL, Presence};
 use crate::store::KvStore;
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
 use electrode_replica::RequestKind;
@@ -36,7 +36,9 @@ const LONG_BYTES_MAX: usize = 16 << 20;
 /// The bytes per semaphore permit.
 pub(super) const PERMIT_BYTES: usize = 1024;
 
-const DISCONNECTED: RequestError = RequestError::TryAgain { reason: "the client has disconnected" };
+const ABANDONED: RequestError = RequestError::TryAgain {
+    reason: "this replica has no contact with a leader, or the connection is closing",
+};
 
 /// Returns the number of permits that `bytes` need.
 pub fn permits(bytes: usize) -> u32 {
@@ -107,9 +109,9 @@ pub struct Remote {
     reply_budget: ReplyBudget,
     /// The budget held by the last result.
     permit: Option<OwnedSemaphorePermit>,
-    /// A request is abandoned once this client and all `other_clients` have disconnected.
-    pub(super) client: DisconnectDetector,
-    pub(super) other_clients: Vec<DisconnectDetector>,
+    /// A request is abandoned once that holds for this client and all `other_clients`.
+    pub(super) client: Presence,
+    pub(super) other_clients: Vec<Presence>,
     pub(super) writes: Writes,
 }
 
@@ -133,7 +135,7 @@ impl Remote {
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             reply_budget,
             permit: None,
-            client: DisconnectDetector::default(),
+            client: Presence::default(),
             other_clients: Vec::new(),
             writes: Writes::default(),
         })
@@ -203,6 +205,11 @@ impl Remote {
         }
     }
 
+    /// Ends the request of a future that was dropped.
+    pub(super) fn abandon_request(&mut self) {
+        self.session.renew();
+    }
+
     /// Executes a validated command at most once and returns its result.
     pub async fn request(&mut self, command: &[u8]) -> Result<Vec<u8>, RequestError> {
         // `verb` classifies the command as a read or a write.
@@ -257,10 +264,10 @@ impl Remote {
             writes,
         } = self;
         let is_abandoned = |waited| {
-            client.is_disconnected(waited) && other_clients.iter().all(|other| other.is_disconnected(waited))
+            client.is_abandoned(waited) && other_clients.iter().all(|other| other.is_abandoned(waited))
         };
         if is_abandoned(Duration::ZERO) {
-            return Err(DISCONNECTED);
+            return Err(ABANDONED);
         }
         let mut now = Instant::now();
         let session = match request {
@@ -284,13 +291,13 @@ impl Remote {
         loop {
             let waited = now.saturating_duration_since(session.started());
             let until = match step {
-                Step::Send if is_abandoned(waited) => {
+                Step::Send | Step::Wait(_) if !waited.is_zero() && is_abandoned(waited) => {
                     let unknown = RequestError::Unknown {
                         waited_ms: waited.as_millis() as u64,
                         sends: session.sends(),
                     };
                     session.renew();
-                    return Err(if kind == RequestKind::Read { DISCONNECTED } else { unknown });
+                    return Err(if kind == RequestKind::Read { ABANDONED } else { unknown });
                 }
                 // Reserve memory before fetching a fragmented result.
                 Step::Send if permit.is_none() && session.download_bytes().is_some() => {
@@ -336,7 +343,7 @@ impl Remote {
                 Step::Failed(error) => return Err(error),
                 Step::Done => unreachable!("handled when the reply arrives"),
             };
-            timer.as_mut().reset(until.into());
+            timer.as_mut().reset(until.min(now + CHECK_INTERVAL).into());
             let reply;
             let incoming = tokio::select! {
                 biased;
@@ -360,9 +367,8 @@ impl Remote {
                 Some(packet) => match session.on_packet(group, &packet, now) {
                     Step::Done => {
                         // Check for a disconnect now, because the pipelined requests behind this one have
-                        // waited just as long. The detector caches a disconnect, so those requests are then
-                        // abandoned.
-                        client.is_disconnected(now.saturating_duration_since(session.started()));
+                        // waited just as long. The result is cached, so those requests are then abandoned.
+                        client.is_abandoned(now.saturating_duration_since(session.started()));
                         writes.record(session.applied_in());
                         return Ok(session.take_result(&packet));
                     }

@@ -10,10 +10,10 @@ use electrode_replica::client::Reason;
 use electrode_replica::wire::sync::{SyncRequest, SyncResponse};
 use tokio::time::sleep;
 
-use super::closing::ShutdownState;
+use super::closing::Closing;
 use super::options::number;
 use super::outcome::{Args, Refusal};
-use super::presence::DisconnectDetector;
+use super::presence::{CHECK_INTERVAL, Presence};
 use super::remote::Remote;
 use super::wire::Reply;
 use crate::store::session::RequestError;
@@ -21,8 +21,6 @@ use crate::store::session::RequestError;
 /// The pause between polls doubles from the first value to the second.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
-/// How often a blocked connection checks for a shutdown or a disconnect.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a blocked connection makes the leader order a new op.
 const BARRIER_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,7 +70,7 @@ impl Wait {
     }
 
     /// Blocks until enough members have the connection's writes, or until the timeout.
-    pub async fn block(&self, remote: &mut Remote, closing: &ShutdownState) -> Result<Reply, Refusal> {
+    pub async fn block(&self, remote: &mut Remote, closing: &Closing) -> Result<Reply, Refusal> {
         let (client, mut latest) = (remote.client.clone(), None);
         tokio::select! {
             biased;
@@ -144,16 +142,19 @@ fn parse_timeout(arg: &[u8]) -> Result<Duration, Refusal> {
     Ok(timeout)
 }
 
-/// Completes when the server shuts down or the client disconnects. The reply is an error, because a client
+/// Completes when the server shuts down, the replica is isolated or the client disconnects. The reply is an error, because a client
 /// without a timeout may take any count for success.
-async fn interruption(client: &DisconnectDetector, closing: &ShutdownState) -> Refusal {
+async fn interruption(client: &Presence, closing: &Closing) -> Refusal {
     let started = Instant::now();
     loop {
-        if closing.has_started() {
+        if closing.is_shutting_down() {
             return Refusal::Plain("UNBLOCKED this replica is shutting down");
         }
-        if client.is_disconnected(started.elapsed()) {
-            return Refusal::Plain("UNBLOCKED the client has disconnected");
+        if client.is_abandoned(started.elapsed()) {
+            return Refusal::Plain(match client.is_isolated() {
+                true => "UNBLOCKED this replica has no contact with a leader",
+                false => "UNBLOCKED the client has disconnected",
+            });
         }
         sleep(CHECK_INTERVAL).await;
     }

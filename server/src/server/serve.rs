@@ -14,6 +14,7 @@ use super::sweeper::MemoryPurger;
 use crate::metrics::{Phase, serve_phases};
 use crate::redis::Server;
 use crate::redis::certificate::{Certificate, CertificateError};
+use crate::redis::isolation::IsolationWatch;
 use crate::redis::listeners::{Limits, Listeners, UnixSocket};
 use crate::redis::passwords::{PasswordError, Passwords};
 use crate::server::args::ReplicaArgs;
@@ -141,6 +142,7 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     let unix = unix.map(listen_unix).transpose()?;
     let _memory_purger = MemoryPurger::start().map_err(io_error("starting a thread"))?;
     let is_volatile = config.durability == Durability::Memory;
+    let timeouts = config.timeouts;
     let node = start_node(args, config, mode).map_err(|error| translate(error, args))?;
     phase.send_replace(Phase::Running(node.probes().clone()));
     let unix = match (unix, &args.resp_unix) {
@@ -155,7 +157,10 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     let listeners = Listeners { tcp: resp, tls: resp_tls.zip(certificate), unix, passwords, limits };
     let has_listener = listeners.tcp.is_some() || listeners.tls.is_some() || listeners.unix.is_some();
     let (transport, group) = node.local_transport();
-    let resp = has_listener.then(|| Server::open(listeners, group.clone(), args.id.into(), Some(transport)));
+    let isolation = IsolationWatch::new(node.watch(), &timeouts);
+    let resp = has_listener.then(|| {
+        Server::open_watched(listeners, group.clone(), args.id.into(), Some(transport), Some(isolation))
+    });
     let resp = resp.transpose().map_err(io_error("starting the Redis front-end"))?;
 
     let (admin, handle) = (node.admin().clone(), signals.handle());

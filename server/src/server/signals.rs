@@ -15,8 +15,9 @@ use signal_hook::iterator::Signals;
 
 /// How long a graceful stop waits until stopping is safe. A service manager's kill timeout must be longer.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long Redis clients have to get their last responses.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long Redis clients have to get their last responses. That is enough to give up a stalled request and to refuse the
+/// rest of its pipeline.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The signal that cancels a graceful stop. Earlier releases ignore it. SIGCONT is unsuitable, because
 /// service managers send it with every SIGTERM.
 const CANCEL: i32 = SIGURG;

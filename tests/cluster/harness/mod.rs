@@ -1,6 +1,7 @@
 //! The helpers and imports that all cluster tests share.
 #![cfg_attr(not(feature = "ebpf"), allow(dead_code, unused_imports))]
 
+mod loopback;
 mod network;
 
 use std::io::Write;
@@ -22,6 +23,7 @@ pub use paxos_demo::lab::stop::Stop;
 pub use paxos_demo::store::client::Client;
 use serde::de::DeserializeOwned;
 
+pub use self::loopback::LoopbackGroup;
 pub use self::network::*;
 pub use crate::common::*;
 

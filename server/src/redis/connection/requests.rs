@@ -16,6 +16,9 @@ use crate::redis::wait::Wait;
 use crate::redis::wire::{Reply, short_request};
 use crate::redis::{keys, scripts};
 
+/// An overloaded replica drops or delays status requests. Failing its health check for that would only overload the others.
+const STATUS_ATTEMPTS: usize = 8;
+
 fn not_in_multi(name: &str) -> Refusal {
     Refusal::formatted(format!("ERR {} inside MULTI is not allowed", name.to_ascii_uppercase()))
 }
@@ -80,6 +83,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.pipeline.read_from(
                     (self.local_reads && self.watched.keys.is_empty()).then(|| self.client.replica()),
                 );
+                self.pipeline.client().set_read_only(self.local_reads);
                 if !matches!(entry.handler, Handler::Transaction) && result.is_err() {
                     self.transaction.iter_mut().for_each(Transaction::abort);
                 }
@@ -166,7 +170,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Fetches the replica's status and database sizes if command `name` reports them.
     async fn refresh_status(&mut self, name: &str) {
         if self.client.wants_status(name) {
-            let status = self.pipeline.status(self.client.replica()).await;
+            let mut status = None;
+            for _ in 0..STATUS_ATTEMPTS {
+                status = self.pipeline.status(self.client.replica()).await;
+                if status.is_some() {
+                    break;
+                }
+            }
+            // A leader of two voters stays in office without its quorum.
+            status.iter_mut().for_each(|status| status.node.cut_off |= self.closing.is_isolated());
             self.client.set_status(status);
         }
         if name == "info" && self.client.status.is_some() {

@@ -9,7 +9,7 @@ use electrode_replica::wire::sync::TimelineTag;
 use super::step::Step;
 use crate::redis::lua::Budget;
 use crate::redis::outcome::Refusal;
-use crate::redis::presence::DisconnectDetector;
+use crate::redis::presence::Presence;
 use crate::redis::sandbox::{Needs, Sandbox};
 use crate::redis::wire::Reply;
 use crate::store::Watched;
@@ -32,7 +32,7 @@ pub struct Attempt {
     pub has_script: bool,
     /// The keys that the client has watched with WATCH.
     pub watched: Watched,
-    pub client: DisconnectDetector,
+    pub client: Presence,
     pub started: Instant,
     /// The keys and key listings to copy into the sandbox before the request runs.
     pub needs: Needs,
@@ -62,7 +62,7 @@ pub enum Verdict {
 }
 
 impl Attempt {
-    pub fn new(steps: Vec<Step>, watched: Watched, client: DisconnectDetector) -> Self {
+    pub fn new(steps: Vec<Step>, watched: Watched, client: Presence) -> Self {
         // A request that follows a WATCH cannot be served by a read alone, so its round must begin with a replicated op.
         let mut needs = Needs { requires_op: !watched.is_empty(), ..Needs::default() };
         steps.iter().for_each(|step| step.declare_needs(&mut needs));
@@ -127,9 +127,9 @@ pub fn run_all(
     let mut seeds = seed.map(fastrand::Rng::with_seed);
     let mut verdicts = Vec::with_capacity(attempts.len());
     for attempt in attempts {
-        if attempt.client.is_disconnected(start.saturating_duration_since(attempt.started)) {
+        if attempt.client.is_abandoned(start.saturating_duration_since(attempt.started)) {
             verdicts.push(Verdict::Failed(Refusal::Plain(
-                "TRYAGAIN the client has disconnected; nothing was applied",
+                "TRYAGAIN the connection is closing; nothing was applied",
             )));
             continue;
         }
@@ -178,7 +178,7 @@ mod tests {
             let steps = vec![Step::request(0, find("set", args).unwrap(), args)];
             let attempt = Attempt {
                 started,
-                ..Attempt::new(steps, Watched::default(), DisconnectDetector::new(server.as_raw_fd()))
+                ..Attempt::new(steps, Watched::default(), Presence::new(server.as_raw_fd(), Arc::default()))
             };
             !run_all(&[Arc::new(attempt)], Sandbox::default(), Some(1)).unwrap().effects.is_empty()
         };
