@@ -1,20 +1,9 @@
-//! The HTTP monitoring endpoints and the Prometheus alert rules.
+//! The HTTP monitoring endpoints.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
+use crate::alerts::RULES;
 use crate::harness::*;
-
-const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/alerts.yml");
-
-#[test]
-fn prometheus_accepts_the_alerts() {
-    match Command::new("promtool").args(["check", "rules", RULES]).output() {
-        Ok(output) => assert!(output.status.success(), "{}", stderr(&output)),
-        Err(error) => {
-            electrode_testkit::skip("docs/alerts.yml", format_args!("cannot run promtool: {error}"))
-        }
-    }
-}
 
 #[test]
 fn status_and_metrics_show_how_a_member_acknowledges() {
@@ -91,7 +80,8 @@ fn replica_serves_probes_and_metrics() {
         "\nprocess_cpu_seconds_total ",
         "\nprocess_start_time_seconds ",
         "le=\"+Inf\"",
-        "# EOF",
+        "content-type: text/plain; version=0.0.4",
+        "# TYPE process_cpu_seconds_total counter",
     ] {
         assert!(responses[2].contains(line), "no {line} in {}", responses[2]);
     }
@@ -106,7 +96,10 @@ fn replica_serves_probes_and_metrics() {
     let names = rules
         .split(|c| !is_name(c))
         .filter(|word| word.starts_with("electrode_") || word.starts_with("process_"));
-    let missing: Vec<_> = names.filter(|name| !responses[2].contains(*name)).collect();
+    // These exist only during a state transfer and after an automatic recovery, where other tests read them.
+    let is_rare =
+        |name: &str| ["electrode_transfer_bytes", "electrode_auto_recovery_age_seconds"].contains(&name);
+    let missing: Vec<_> = names.filter(|name| !responses[2].contains(*name) && !is_rare(name)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 
     let events: Vec<serde_json::Value> =
