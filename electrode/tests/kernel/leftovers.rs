@@ -121,7 +121,6 @@ fn orphaned_clsact_filter_becomes_inert() {
     assert_eq!(leader.acks_so_far(), [0u64; 0]);
     drop(next);
 
-    let before = hook_listing(netns);
     let mut successor = open(&fabric, Attachment::Clsact);
     let (mut logged, mut acks, started) = (0, vec![], Instant::now());
     while acks.last() != Some(&2) {
@@ -136,7 +135,8 @@ fn orphaned_clsact_filter_becomes_inert() {
     assert_eq!((logged, acks), (2, vec![1, 2]));
     assert!(successor.stats().unwrap().kernel(Verdict::TxAck) > 0);
     drop(successor);
-    assert_eq!(hook_listing(netns), before, "the new endpoint removes only its own filters");
+    let hooks = hook_listing(netns).concat();
+    assert!(!hooks.contains("elec_"), "the new endpoint removes the orphans too: {hooks}");
 }
 
 /// An orphaned filter can acknowledge ops until its lease expires, so the new incarnation must delay its
@@ -172,12 +172,12 @@ fn restart_waits_for_orphaned_filter_lease() {
             "{backend:?}: there is no orphaned filter"
         );
     }
-    let child = Victim::start(&fabric, 2, 1, Attachment::Clsact);
-    child.kill_guards();
-    child.kill();
     setups.push((Backend::Ebpf, TcMechanism::Clsact));
     for (backend, tc) in setups {
-        let before_ns = open(Backend::Udp(UdpSend::Mmsg), TcMechanism::Auto).now_ns();
+        let child = Victim::start(&fabric, 2, 1, Attachment::Clsact);
+        child.kill_guards();
+        child.kill();
+        let before_ns = electrode::clock::monotonic_ns();
         // The wait covers the 500 ms gate lease, plus two 10 ms ticks by which the filter's clock can lag.
         assert!(open(backend, tc).previous_incarnation_expiry_ns() >= before_ns + 520_000_000, "{backend:?}");
     }

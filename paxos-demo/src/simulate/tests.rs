@@ -77,7 +77,8 @@ fn no_rule_is_broken() {
 fn member_without_known_peers_asks_for_new_config() {
     let mut config_updates = 0;
     // In seed 28, a member that was wrongly bootstrapped again catches up from a replacement, and meets the others.
-    for seed in by_tier(28, 0)..300 {
+    // Seed 114 needs a new cluster.toml.
+    for seed in by_tier(&[28, 114][..], &[]).iter().copied().chain(0..300) {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, Some(4), Some(Durability::Process));
         // Two learners (`observers`) join through the log. Voters change, members are lost and disks are restored frequently.
