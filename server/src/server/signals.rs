@@ -14,6 +14,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGURG};
 use signal_hook::iterator::Signals;
 
 /// How long a graceful stop waits until stopping is safe. A service manager's kill timeout must be longer.
+/// The `preStop` hook of the Kubernetes manifests renews this wait every 20 s, with SIGURG and SIGTERM.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Redis clients have to get their last responses. That is enough to give up a stalled request and to refuse the
 /// rest of its pipeline.
