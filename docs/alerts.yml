@@ -89,7 +89,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} restarted {{ $value }} times in 15 minutes"
       - alert: ElectrodeLeadersChange
-        expr: max by (job) (increase(electrode_leader_failures_total[10m])) > 3
+        # This means four failures: `increase` extrapolates three to slightly more.
+        expr: max by (job) (increase(electrode_leader_failures_total[10m])) > 3.5
         labels: { severity: ticket }
         annotations:
           summary: The group {{ $labels.job }} keeps losing its leader

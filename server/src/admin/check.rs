@@ -99,7 +99,7 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     }
     let local: Vec<(usize, &Interface)> =
         interfaces.iter().enumerate().filter_map(|(id, interface)| Some((id, interface.as_ref()?))).collect();
-    let backend = local.first().map_or(Ok(()), |(id, _)| print_backend(&config, *id as u8));
+    let backend = local.first().map_or(Ok(""), |(id, _)| print_backend(&config, *id as u8));
     for (id, interface) in &local {
         let programs = inspect::on_interface(interface).unwrap_or_default();
         let mut reports = programs.iter().filter_map(Attachment::bypassed);
@@ -140,19 +140,20 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     if startable.is_empty() && running.is_empty() {
         return Err(CheckError::Obstacle(problems.join("; ")));
     }
-    backend?;
+    let condition = backend?;
     problems.iter().for_each(|problem| println!("{problem}"));
     if !running.is_empty() {
         println!("Already running, and can restart here: replica {}", running.join(", "));
     }
     if !startable.is_empty() {
-        println!("Can start here: replica {}", startable.join(", "));
+        println!("Can start here{condition}: replica {}", startable.join(", "));
     }
     Ok(())
 }
 
-/// Prints which backend `--backend auto` would select for member `id`, and why.
-fn print_backend(config: &Group, id: u8) -> Result<(), CheckError> {
+/// Prints which backend `--backend auto` would select for member `id`, and why. Returns the condition under which
+/// the member can start with it, if there is one.
+fn print_backend(config: &Group, id: u8) -> Result<&'static str, CheckError> {
     // A replica first makes its permitted capabilities effective. That also drops all others, so it needs a thread of its own.
     let as_replica = || {
         electrode::privileges::keep_needed()?;
@@ -162,7 +163,7 @@ fn print_backend(config: &Group, id: u8) -> Result<(), CheckError> {
     let choice = choice.map_err(|error| CheckError::Obstacle(error.to_string()))?;
     if choice.backend != "ebpf" {
         println!("backend of `auto`: {}, because {}", choice.backend, choice.reason.unwrap_or_default());
-        return Ok(());
+        return Ok("");
     }
     println!("backend of `auto`: ebpf, hook {}, because all requirements are met", choice.hook);
     let pins_log = config.durability == Durability::Process && config.offloads.fast_ack;
@@ -171,8 +172,9 @@ fn print_backend(config: &Group, id: u8) -> Result<(), CheckError> {
             "warning: no BPF file system is mounted at /sys/fs/bpf, so the replica cannot pin its log. It \
              refuses to start unless you mount one, or name another with --kernel-logs"
         );
+        return Ok(" only with a BPF file system");
     }
-    Ok(())
+    Ok("")
 }
 
 /// Describes the keys in the key file and which users can read it.
