@@ -221,8 +221,8 @@ pub struct CheckResult {
 pub fn note(system: System) -> Option<&'static str> {
     match system {
         System::Ebpf => Some(
-            "ebpf: the leader serves reads under its lease, and repeated reads from the kernel read cache; in \
-             the other libraries each read waits for a round. `--reads 0` compares only writes.",
+            "ebpf: the leader serves reads under its lease, and repeated reads from the kernel read cache. With \
+             OmniPaxos and raft-rs, each read waits for a round. `--reads 0` compares only writes.",
         ),
         System::Udp => Some("udp: the leader serves reads under its lease."),
         System::Omnipaxos => Some(

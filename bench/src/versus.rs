@@ -70,6 +70,12 @@ pub fn cells<R>(runs: &[&R], metrics: Metrics<R>, ratios: Option<&Ratios>) -> im
     medians.chain(ratios.unwrap_or_default())
 }
 
+/// Writes a report to the file that `--json` names.
+pub fn write_json(path: &Path, report: &impl Serialize) -> Result<(), String> {
+    let text = serde_json::to_string_pretty(report).expect("numbers and strings serialise") + "\n";
+    std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
 /// The report that `--json` writes.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report<Run, Ratio> {
@@ -98,9 +104,7 @@ impl<Run: Serialize, Ratio: Serialize> Report<Run, Ratio> {
         println!("{table}");
         self.notes.iter().for_each(|note| println!("{note}"));
         if let Some(path) = json {
-            let text = serde_json::to_string_pretty(self).expect("numbers and strings serialise") + "\n";
-            std::fs::write(path, text)
-                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+            write_json(path, self)?;
         }
         if errors > 0 {
             eprintln!("error: {errors} of {checked} responses were wrong or missing (see above)");

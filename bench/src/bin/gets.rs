@@ -1,10 +1,12 @@
 //! `scripts/bench --memcached`: compares a group's linearizable GETs with those of one memcached ([`bench::memcached`]).
 
 use std::error::Error;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bench::memcached;
 use bench::peers::{RunParams, System};
+use bench::versus::write_json;
 use clap::Parser;
 use paxos_demo::cli::EXIT_DONE;
 use paxos_demo::lab::bench::progress::Progress;
@@ -12,6 +14,7 @@ use paxos_demo::lab::bench::run;
 use paxos_demo::lab::bench::table::{format_thousands, table};
 use paxos_demo::lab::report::quantile;
 use paxos_demo::lab::stop::Stop;
+use serde_json::json;
 
 /// Compare the GETs per second of five replicas and of one single-threaded, unreplicated memcached, both over UDP, in
 /// interleaved pairs.
@@ -27,6 +30,9 @@ struct Args {
     /// Pairs of one-second runs per client count.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u16).range(1..=1000))]
     repeat: u16,
+    /// Write the runs to this file.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -38,7 +44,7 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
     let stop = Stop::on_signals()?;
     let program = std::env::current_exe()?.with_file_name(System::Ebpf.program());
     let mut progress = Progress::new(args.clients.len() * usize::from(args.repeat));
-    let mut rows = Vec::new();
+    let (mut rows, mut runs) = (Vec::new(), Vec::new());
     for &clients in &args.clients {
         let (params, mut pairs) = (
             RunParams { clients: clients.into(), reads: Some(100), seconds: 1.0, ..RunParams::default() },
@@ -58,6 +64,9 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
             let (ours, baseline) = (ours.run.throughput_rps, earlier_baseline.map_or_else(baseline, Ok)?);
             progress.end(&format!("{} and {} GETs/s", format_thousands(ours), format_thousands(baseline)));
             pairs.push([ours, baseline, ours / baseline]);
+            runs.extend([("ebpf", ours), ("memcached", baseline)].map(|(system, rate)| {
+                json!({ "system": system, "clients": clients, "repeat": repeat, "throughput_rps": rate })
+            }));
         }
         let column_quantile = |column: usize, q| {
             quantile(&pairs.iter().map(|pair| pair[column]).collect::<Vec<_>>(), q).unwrap_or(0.0)
@@ -78,5 +87,8 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
     progress.finish();
     println!("{}", table(["clients", "Electrode, GETs/s", "memcached", "ratio"], 0, rows));
     println!("Medians of {} pairs, quartiles in brackets. All responses were correct.", args.repeat);
+    if let Some(path) = &args.json {
+        write_json(path, &json!({ "runs": runs }))?;
+    }
     Ok(())
 }

@@ -135,7 +135,6 @@ fn compare(args: &Args) -> Result<u8, Error> {
         .then(|| RawDisk::measure(args.replicas.into(), args.seconds))
         .transpose()?;
     notes.extend(raw_disk.as_ref().map(RawDisk::to_string));
-    notes.iter().for_each(|note| println!("{note}"));
 
     let mut progress = Progress::new(systems.len() * args.clients.len() * usize::from(args.repeat));
     let mut lab_runs: Vec<Measured> = Vec::new();

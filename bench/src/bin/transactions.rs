@@ -1,15 +1,18 @@
 //! `scripts/bench --transactions`: runs the SmallBank and TATP benchmarks ([`bench::transactions`]).
 
 use std::error::Error;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bench::transactions::{Run, Spec, System, Workload, measure};
+use bench::versus::write_json;
 use clap::{Parser, ValueEnum};
 use paxos_demo::cli::EXIT_DONE;
 use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::bench::table::{format_thousands, table};
 use paxos_demo::lab::report::{Pairs, median};
 use paxos_demo::lab::stop::Stop;
+use serde_json::json;
 
 /// Compare optimistic transactions with reads served by the leader's kernel or by its process. Runs are interleaved and
 /// checked for serializability.
@@ -34,6 +37,9 @@ struct Args {
     /// Runs of each setting.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     repeat: u16,
+    /// Write the runs to this file.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -86,7 +92,21 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
         args.repeat
     );
     println!("All {} transactions were serializable.", runs.iter().map(|run| run.transactions).sum::<u64>());
+    if let Some(path) = &args.json {
+        write_json(path, &json!({ "runs": runs.iter().map(to_json).collect::<Vec<_>>() }))?;
+    }
     Ok(())
+}
+
+fn to_json(run: &Run) -> serde_json::Value {
+    json!({
+        "system": name(run.spec.system),
+        "workload": name(run.spec.workload),
+        "clients": run.spec.clients,
+        "repeat": run.spec.repeat,
+        "throughput_rps": run.per_second,
+        "aborts_per_transaction": run.aborts as f64 / run.transactions as f64,
+    })
 }
 
 fn name(value: impl ValueEnum) -> String {

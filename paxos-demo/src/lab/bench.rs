@@ -111,12 +111,13 @@ pub(crate) fn run_on(args: &BenchArgs, options: &BenchOptions, stop: &Stop) -> R
         results.errors.extend(
             args.at_least.and_then(|floor| verdict::check_speedup(&report, floor, args.repeat.into())),
         );
-        let mut lines = vec![
-            table::comparison(&report).to_string(),
-            format_traffic_and_testbed(&titled, &testbed.links, disk),
-        ];
-        lines
-            .extend(options.leader_host.then(|| leader_host::summary(&report.runs, &host_costs).to_string()));
+        // The ballast thread limits the throughput of such runs, so the CPU time is their result.
+        let table = if options.leader_host {
+            leader_host::summary(&report.runs, &host_costs).to_string()
+        } else {
+            table::comparison(&report).to_string()
+        };
+        let mut lines = vec![table, format_traffic_and_testbed(&titled, &testbed.links, disk)];
         lines.extend(options.conditions());
         let mut fields = Vec::from(json_fields(&traffic, testbed, disk));
         fields
