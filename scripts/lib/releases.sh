@@ -1,7 +1,12 @@
 # shellcheck shell=bash disable=SC2034 # the scripts that source this file use its variables
 # The released commits, and a directory in which to build them.
 
-releases=(a601d3f f95738f 7a7c6d0b c4d90048)
+releases=(
+    a601d3f  # 0.1.0
+    f95738f  # 0.1.1, whose programs print 0.1.0
+    7a7c6d0b # 0.1.2
+    c4d90048 # 0.1.3, whose programs print 0.1.2
+)
 release_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 
 # resolve_commit NAME: prints the full hash.

@@ -24,7 +24,7 @@ const STEADY: u64 = 4;
 const ECHO_AGE_MAX: u64 = 12;
 /// Two responses confirm the path for both sides.
 const RESPONSES: u8 = 2;
-/// Beacons name no address, so that a member of release 0.1.2 cannot learn one from them.
+/// Beacons name no address, so that a member of release 0.1.3 cannot learn one from them.
 const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 #[derive(Clone, Debug, Default)]

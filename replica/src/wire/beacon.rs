@@ -12,7 +12,7 @@ const DECODED_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Beacon {
-    /// Only release 0.1.2 sets and reads this address, and those in `peers`.
+    /// Only release 0.1.3 sets and reads this address, and those in `peers`.
     pub address: SocketAddr,
     pub nonce: u64,
     /// The latest nonce that the sender has received from the receiver.

@@ -314,7 +314,7 @@ pub enum PeerMessage {
         /// The last synced op.
         op: OpNumber,
     },
-    /// Release 0.1.2 announces a clean stop with this. It is ignored.
+    /// Release 0.1.3 announces a clean stop with this. It is ignored.
     Stopped,
     /// Like `LogReport`, for a log that holds everything that its member has synced, and that another power
     /// loss cannot make incomplete (D20).

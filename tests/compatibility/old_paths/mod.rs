@@ -1,4 +1,4 @@
-//! Code written against version 0.1.0 (a601d3f). Never adapt its calls to a newer API: a change that breaks
+//! Code written against version 0.1.0. Never adapt its calls to a newer API: a change that breaks
 //! them also breaks users' programs.
 //!
 //! `scripts/api` checks every public name and type; these tests use the library as its users do. They omit

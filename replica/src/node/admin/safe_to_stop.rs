@@ -76,7 +76,7 @@ pub struct StopCheck {
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
 struct Fitness {
-    /// The members that it reaches. Releases before 0.1.3 do not report this.
+    /// The members that it reaches. Releases before 0.1.4 do not report this.
     reached: Option<u32>,
     /// The voters that it does not reach, although its peers do.
     unreached: u32,

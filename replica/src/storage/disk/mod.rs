@@ -24,7 +24,7 @@
 //!
 //! With durability `disk`, the last segment is preallocated: padding follows its records, and later records overwrite it. In a
 //! recycled file, the padding ends at a block boundary, and the old contents follow. Older releases cut off as a torn tail what
-//! they do not know: 0.1.0 and 0.1.1 the padding, and all of them the old contents.
+//! they do not know: 0.1.0 and 0.1.1 the padding, and all releases before 0.1.3 the old contents.
 //!
 //! # Crash recovery
 //!
