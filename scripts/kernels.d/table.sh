@@ -1,32 +1,29 @@
-# What the guests said, as docs/platforms.md shows it between its `kernels`, `compilers` and `nics` marks.
+# Prints the guests' results as the tables that docs/platforms.md has between its `kernels`, `compilers` and `nics` marks.
 
-# Both read the file $said.
+# `cell` and `print_tests` read the file $said.
 cell() { sed -n "s|^$1 ||p" "$said" | head -n 1; }
+# Prints `ok`, or the names of the tests that failed. The demo counts as a test.
 print_tests() {
-    local passed failed skipped
-    passed=$(sed -n 's/^result .* ok \([0-9]*\) passed.*/\1/p' "$said" | awk '{ n += $1 } END { print n + 0 }')
+    local failed
     failed=$({ grep -E '^result [^ ]+ FAILED' "$said" || true; } | awk '{ printf " %s", $2 }')
     grep -q '^end' "$said" || failed+=" (did not finish)"
-    skipped=$(grep -c '^skipped' "$said" || true)
-    echo "$((passed - skipped)) passed, $skipped not for this kernel${failed:+, FAILED:$failed}"
+    if [ -n "$failed" ]; then echo "FAILED:$failed"; else echo ok; fi
 }
-print_instructions() { for name in elec_tx elec_rx_tc elec_rx_xdp; do cell "VERIFIED $name"; done | paste -sd, | sed 's/,/, /g'; }
 
 # print_table KERNEL...
 print_table() {
-    local s said insns pair
-    echo '| kernel | hooks | tests | two guests | verified instructions: tx, rx at TC, rx at XDP |'
-    echo '|---|---|---|---|---|'
+    local s said pair
+    echo '| kernel | hooks | tests | two guests |'
+    echo '|---|---|---|---|'
     for s in "$@"; do
         said=$work/$s/all.said
         if [ ! -e "$said" ]; then
             # A pair alone says nothing of the selection.
-            [ ! -e "$work/$s/missing" ] || echo "| $s | not available: $(cat "$work/$s/missing") | - | - | - |"
+            [ ! -e "$work/$s/missing" ] || echo "| $s | not available: $(cat "$work/$s/missing") | - | - |"
             continue
         fi
-        insns=$(print_instructions)
         pair=$(print_pairs "$s")
-        echo "| $(cell release) | $(cell hooks) | $(print_tests); \`demo\` $(cell 'result demo' | cut -d' ' -f1) | ${pair:--} | ${insns:--} |"
+        echo "| $(cell release) | $(cell hooks) | $(print_tests) | ${pair:--} |"
     done
 }
 
@@ -44,13 +41,13 @@ print_pairs() {
 # print_compilers KERNEL...
 print_compilers() {
     local s said name
-    echo '| compiler | kernel | tests | verified instructions: tx, rx at TC, rx at XDP |'
-    echo '|---|---|---|---|'
+    echo '| compiler | kernel | tests |'
+    echo '|---|---|---|'
     for s in "$@"; do
         for said in "$work/$s"/clang-*.said; do
             [ -e "$said" ] || continue
             name=$(basename "$said" .said)
-            echo "| ${name/-/ } | $s | $(print_tests) | $(print_instructions) |"
+            echo "| ${name/-/ } | $s | $(print_tests) |"
         done
     done
 }
