@@ -46,6 +46,7 @@ pub(crate) fn tc(
             Ok(fd) => return Ok(Attached::Link(fd)),
             // EINVAL means that this kernel lacks tcx, so fall back to clsact.
             Err(e) if mechanism == TcMechanism::Auto && e.raw_os_error() == Some(libc::EINVAL) => {}
+            Err(e) if e.raw_os_error() == Some(libc::ERANGE) => return Err(hook_is_full(direction)),
             Err(e) => return Err(attach_error("attach to tcx", &e)),
         }
     }
@@ -71,6 +72,19 @@ pub(crate) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> Resul
         },
         _ => attach_error(if generic { "attach to generic XDP" } else { "attach to native XDP" }, &e),
     })
+}
+
+fn hook_is_full(direction: Direction) -> Error {
+    let hook = match direction {
+        Direction::Ingress => "ingress",
+        Direction::Egress => "egress",
+    };
+    Error::Kernel {
+        what: "attach to tcx".into(),
+        // The kernel's array has 64 elements (`BPF_MPROG_MAX`), and the last one ends the list.
+        reason: format!("the interface's {hook} hook is full: Linux allows 63 tcx programs per hook"),
+        hint: "each endpoint attaches one, and `elecctl status` lists them: use another interface, or backend udp".into(),
+    }
 }
 
 fn attach_error(what: &str, error: &std::io::Error) -> Error {

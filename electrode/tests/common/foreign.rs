@@ -155,7 +155,7 @@ pub(super) fn program_id(program: &OwnedFd) -> u32 {
 fn query_tcx(hook: ForeignHook) -> [Vec<u32>; 2] {
     let kind =
         if hook == ForeignHook::TcxEgress { libbpf_sys::BPF_TCX_EGRESS } else { libbpf_sys::BPF_TCX_INGRESS };
-    let mut ids = [[0u32; 32]; 2];
+    let mut ids = [[0u32; 64]; 2];
     let [programs, links] = &mut ids;
     let mut opts = libbpf_sys::bpf_prog_query_opts {
         sz: size_of::<libbpf_sys::bpf_prog_query_opts>() as libbpf_sys::size_t,

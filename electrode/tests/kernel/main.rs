@@ -25,6 +25,7 @@ mod durability;
 mod elecctl;
 mod fabric_faults;
 mod fabric_links;
+mod full_hook;
 mod gate;
 mod gso;
 mod guard;
