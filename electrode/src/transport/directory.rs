@@ -21,7 +21,7 @@ use crate::{Error, Event, Result, pinned_log};
 
 const STATE_FILE: &str = "transport.toml";
 const SCHEMA: u32 = 1;
-/// The start of the state file's first line. It is a comment, which releases before 0.1.3 ignore and do not write.
+/// The start of the state file's first line. It is a comment, which releases before 0.1.4 ignore and do not write.
 const CHECKSUM_PREFIX: &str = "# checksum ";
 
 /// The location of the records that this member has acknowledged.
@@ -33,7 +33,7 @@ enum AckedRecords {
     /// The unpersisted records are in the journal, which is synced and ends at this op.
     Journaled { op: u64 },
     /// The unpersisted records are in the journal and, with eBPF, the pinned log. A reboot loses them, and so
-    /// can a new mount of the volume. Releases before 0.1.3 do not store the mount.
+    /// can a new mount of the volume. Releases before 0.1.4 do not store the mount.
     Volatile { boot_id: String, mount_id: Option<String>, is_pinned: bool },
     /// Some acknowledged records may have been lost.
     Incomplete,
