@@ -3,6 +3,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod adapter_example;
 #[cfg(feature = "tokio")]
 mod async_endpoint;
 mod busy_poll;
