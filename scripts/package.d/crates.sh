@@ -34,8 +34,8 @@ new_dependent() {
     for name in "${@:3}"; do echo "$name = { $from }" >>Cargo.toml; done
 }
 
-# readme_example N: prints the README's Nth Rust program.
-readme_example() { awk -v n="$1" '/^```/ { inside = /rust/ && ++seen == n; next } inside' "$tree/README.md"; }
+# readme_example PAGE: prints the first Rust program of a README in the checkout.
+readme_example() { awk '/^```/ { inside = /rust/ && ++seen == 1; next } inside' "$tree/$1"; }
 
 # test_source packages|git
 test_source() (
@@ -45,7 +45,8 @@ test_source() (
         elecctl=("${server[@]:0:4}" electrode)
     fi
     new_dependent examples "$1" electrode electrode-replica electrode-raft || return
-    readme_example 1 >src/bin/counter.rs && readme_example 2 >src/bin/leader.rs && cp "$tree/scripts/package.d/follower.rs" src/bin &&
+    readme_example README.md >src/bin/counter.rs && readme_example electrode/README.md >src/bin/leader.rs &&
+        cp "$tree/scripts/package.d/follower.rs" src/bin &&
         cargo build --quiet && mkdir "$programs" && cp "$CARGO_TARGET_DIR"/debug/{counter,leader,follower} "$programs" &&
         cargo install --quiet --debug --root "$outside/$1" "${server[@]}" &&
         cargo install --quiet --debug --root "$outside/$1" "${elecctl[@]}" &&

@@ -1,4 +1,5 @@
-//! A follower for the README's leader. It exits once its kernel has logged and acknowledged the message.
+//! A follower for the leader in `electrode/README.md`.
+//! It exits once its kernel has logged and acknowledged the message.
 
 use std::time::Duration;
 

@@ -14,12 +14,11 @@ fn examples(page: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The READMEs of both crates are doctests.
+/// The README of `electrode-replica` is a doctest.
 #[test]
-fn readme_examples_match_doctests() {
+fn readme_example_matches_doctest() {
     let front = include_str!("../../README.md");
-    let crates = [include_str!("../../replica/README.md"), include_str!("../../electrode/README.md")];
-    assert_eq!(examples(front), crates.map(|page| examples(page)[0]));
+    assert_eq!(examples(front), examples(include_str!("../../replica/README.md"))[..1]);
 }
 
 #[test]

@@ -7,18 +7,25 @@
 //! [`Endpoint`] owns the socket, the fast path and six components: sender, receiver, gate, path monitor, encryption
 //! and read cache. Each component's state is private to its module.
 
+// Rustdoc lists the methods of `Endpoint` in the order of these modules, with a module's children before the
+// module itself. The blank lines keep rustfmt from sorting them.
+mod essentials;
+mod sender;
+
+mod receiver;
+
+mod read_cache;
+mod wait;
+
+pub(crate) mod monitor;
+mod open;
+
 #[cfg(feature = "tokio")]
 mod async_endpoint;
 mod encryption;
 mod fragments;
 mod gate;
 pub(crate) mod leader;
-pub(crate) mod monitor;
-mod open;
-mod read_cache;
-mod receiver;
-mod sender;
-mod wait;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,7 +56,7 @@ use crate::error::{Error, Result};
 use crate::net::socket::BatchSocket;
 use crate::stats::Stats;
 use crate::sys::Poller;
-use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use crate::types::{OpNumber, ReplicaId, View};
 use crate::words::GateState;
 
 #[doc(hidden)]
@@ -196,6 +203,28 @@ pub struct PlantedBugs {
 /// An endpoint starts frozen. Open its [`Gate`] as leader or follower, then alternate between
 /// [`wait`](Self::wait) and [`elec_poll_message`](Self::elec_poll_message). It is `Send` but not `Sync`.
 ///
+/// An endpoint does not retransmit. To adapt an existing consensus library, use
+/// [`Transport`](crate::transport::Transport), which does.
+///
+/// # Methods by purpose
+///
+/// The first group replicates a message. A complete protocol also needs the next four. The others are optional.
+///
+/// | purpose | main calls |
+/// |---|---|
+/// | [Essential calls](#essential-calls) | [`elec_broadcast`](Self::elec_broadcast), [`elec_poll_message`](Self::elec_poll_message), [`open`](Self::open), [`gate`](Self::gate), [`wait`](Self::wait) |
+/// | [Leading](#leading) | [`resend`](Self::resend), [`acked`](Self::acked), [`send_commit`](Self::send_commit) |
+/// | [Sending messages](#sending-messages) | [`send_to_member`](Self::send_to_member), [`send_message`](Self::send_message), [`flush`](Self::flush) |
+/// | [Following](#following) | [`last_leader_ns`](Self::last_leader_ns), [`acknowledge`](Self::acknowledge) |
+/// | [Surviving restarts](#surviving-restarts) | [`expect_incarnation`](Self::expect_incarnation), [`pin_log`](Self::pin_log) |
+/// | [Tuning the send path](#tuning-the-send-path) | [`set_gso`](Self::set_gso), [`send_on_two_threads`](Self::send_on_two_threads), [`set_pace`](Self::set_pace) |
+/// | [Reading without the log](#reading-without-the-log) | [`request_tails`](Self::request_tails), [`read_cache`](Self::read_cache) |
+/// | [Using your own event loop](#using-your-own-event-loop) | [`wake_on`](Self::wake_on), [`fd`](Self::fd), [`arm`](Self::arm), [`disarm`](Self::disarm) |
+/// | [Handling network conditions](#handling-network-conditions) | [`bypassed`](Self::bypassed), [`path_payload_bytes`](Self::path_payload_bytes) |
+/// | [Backend and counters](#backend-and-counters) | [`choice`](Self::choice), [`stats`](Self::stats) |
+/// | [Members and keys](#members-and-keys) | [`move_members`](Self::move_members), [`set_keys`](Self::set_keys) |
+/// | [Clocks](#clocks) | [`now_ns`](Self::now_ns) |
+///
 /// # Examples
 ///
 /// A follower; the [crate documentation](crate) shows the leader.
@@ -245,115 +274,13 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Returns the maximum payload length.
-    pub fn payload_bytes_max(&self) -> usize {
-        self.payload_bytes_max
-    }
-
-    /// Returns the endpoint's own address.
-    pub fn local_addr(&self) -> SocketAddr {
-        self.config.addr()
-    }
-
-    /// Returns the addresses of all members, by index.
-    pub fn members(&self) -> &[SocketAddr] {
-        &self.config.members
-    }
-
-    /// Returns the backend and hook in use, and why they were chosen.
-    pub fn choice(&self) -> &Choice {
-        &self.choice
-    }
-
-    /// Returns the gate, which freezes and opens the fast path.
-    pub fn gate(&mut self) -> Gate<'_> {
-        Gate(self)
-    }
-
-    /// Replaces the keys. The endpoint then sends with the new sending key and accepts both keys of the set.
-    /// [`crate::auth`] describes the steps of a rotation.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Config`] if the endpoint was opened without keys, because all members must agree on that.
-    /// Also fails if flushing or updating the kernel's keys fails.
-    #[doc(alias = "rotate_keys")]
-    pub fn set_keys(&mut self, keys: &Keys) -> Result<()> {
-        if self.config.keys.is_none() {
-            return Err(Error::Config(
-                "cannot set keys on an endpoint that was opened without keys: give all members a key and \
-                 restart them"
-                    .into(),
-            ));
-        }
-        // Packets that are already queued must be sent with the old key.
-        self.flush()?;
-        self.fast_path.set_keys(keys)?;
-        self.config.keys = Some(keys.clone());
-        self.config.client_keys = self.config.client_keys.take().map(|_| keys.for_clients());
-        if keys.any_encrypts() {
-            self.clear_read_cache();
-        }
-        self.encryption.set_keys(&self.config);
-        Ok(())
-    }
-
-    /// Returns whether clients need a key ([`EndpointConfig::client_keys`]).
-    pub fn authenticates_clients(&self) -> bool {
-        self.config.client_keys.is_some()
-    }
-
     pub(crate) fn has_keys(&self) -> bool {
         self.config.keys.is_some()
-    }
-
-    /// Returns the highest op that `peer` has acknowledged since the gate was opened. [`Gate::lead`] resets
-    /// it to 0. Acks are cumulative, so the peer's first ack restores it.
-    #[doc(alias = "match_index")]
-    pub fn acked(&self, peer: ReplicaId) -> OpNumber {
-        self.leader.acked(&*self.fast_path, peer)
-    }
-
-    /// Returns whether the kernel logs a follower's Prepares and holds them for the next poll. Otherwise they
-    /// arrive on the socket and wake the process.
-    pub fn logs_in_kernel(&self) -> bool {
-        self.fast_path.appends()
     }
 
     /// Returns whether the kernel also sends the acks. A leader assumes that its followers do as it would.
     pub(crate) fn acks_in_kernel(&self) -> bool {
         self.logs_in_kernel() && self.config.acks == Acks::OnReceipt
-    }
-
-    /// Returns the peers that the broadcast offload currently reaches: those with a resolved next hop. Empty
-    /// without the offload.
-    pub fn reached_by_broadcast(&self) -> ReplicaSet {
-        self.fast_path.reached(self.monitor.peers(&self.config))
-    }
-
-    /// Delivers pending events to `f` without blocking, and returns their number (paper section 4.4).
-    ///
-    /// Flushes queued sends, reports everything that the kernel logged and counted, and receives up to
-    /// `budget` datagrams. The last receive batch is processed whole, so it can exceed the budget.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Io`] if a system call fails; [`Error::NotKept`] if `f` does not confirm an [`Event::Keep`].
-    #[doc(alias = "poll", alias = "recv")]
-    pub fn elec_poll_message(&mut self, budget: usize, f: &mut dyn FnMut(Event<'_>)) -> Result<usize> {
-        let mut events = 0;
-        let mut f = |event: Event<'_>| {
-            events += usize::from(!matches!(event, Event::Keep(_)));
-            f(event);
-        };
-        self.flush()?;
-        self.fast_path.renew_lease();
-        self.monitor_if_due();
-        self.receive(budget, &mut f)?;
-        self.report_progress(&mut f);
-        self.flush()?;
-        self.events_since_wait += events;
-        Ok(events)
     }
 
     /// Returns the enabled planted bugs. They are compiled out without the feature `simulation`.
@@ -379,20 +306,6 @@ impl Endpoint {
         }
     }
 
-    /// Returns the time after which the programs of this member's previous incarnation can no longer
-    /// acknowledge, in `CLOCK_MONOTONIC` nanoseconds (D4).
-    ///
-    /// A member that lost its log must not start recovery before then. The caller must ensure that the
-    /// previous process has exited.
-    pub fn previous_incarnation_expiry_ns(&self) -> u64 {
-        self.fast_path.earlier_life_ends_ns().max(self.orphaned_filters_expiry_ns)
-    }
-
-    /// Returns the number of rounds that await a quorum. Opening the gate discards them.
-    pub fn rounds_in_flight(&self) -> usize {
-        self.leader.in_flight()
-    }
-
     /// Discards the cumulative rounds up to `op` without an [`Event::Quorum`]. Their acks still count in [`Self::acked`].
     pub(crate) fn abandon_rounds(&mut self, op: OpNumber) {
         self.leader.abandon(op);
@@ -401,37 +314,20 @@ impl Endpoint {
     pub(crate) fn quorum_window(&self) -> u32 {
         self.config.quorum_window
     }
+}
 
-    /// Returns the endpoint's time in nanoseconds: `CLOCK_MONOTONIC`, except in a simulation.
-    pub fn now_ns(&self) -> u64 {
-        self.clock.now_ns()
+/// # Members and keys
+///
+/// Addresses and keys can change while the endpoint runs.
+impl Endpoint {
+    /// Returns the endpoint's own address.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.config.addr()
     }
 
-    /// Returns a counter of the time that this host was suspended, which [`Self::now_ns`] excludes. It may
-    /// overcount slightly, but never undercounts.
-    pub fn slept_ns(&self) -> u64 {
-        self.clock.slept_ns()
-    }
-
-    /// Returns the wall-clock time in milliseconds since the Unix epoch.
-    pub fn unix_ms(&self) -> u64 {
-        self.clock.unix_ms()
-    }
-
-    /// Returns the socket, user-space and kernel counters.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Kernel`] if the kernel's counters cannot be read.
-    #[doc(alias = "metrics")]
-    pub fn stats(&self) -> Result<Stats> {
-        let mut stats = self.stats.clone();
-        stats.socket = self.socket.stats();
-        // Prepares that arrived out of order and could not be buffered.
-        stats.dropped_early = self.receiver.follower().dropped;
-        stats.kernel = self.fast_path.verdicts()?;
-        (stats.program_runs, stats.program_ns) = self.fast_path.time_of_programs();
-        Ok(stats)
+    /// Returns the addresses of all members, by index.
+    pub fn members(&self) -> &[SocketAddr] {
+        &self.config.members
     }
 
     /// Replaces the members' addresses while the kernel programs keep running. The old addresses are no
@@ -469,5 +365,59 @@ impl Endpoint {
         self.config = config;
         self.monitor.refresh_mtu(&self.config);
         Ok(())
+    }
+
+    /// Replaces the keys. The endpoint then sends with the new sending key and accepts both keys of the set.
+    /// [`crate::auth`] describes the steps of a rotation.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Config`] if the endpoint was opened without keys, because all members must agree on that.
+    /// Also fails if flushing or updating the kernel's keys fails.
+    #[doc(alias = "rotate_keys")]
+    pub fn set_keys(&mut self, keys: &Keys) -> Result<()> {
+        if self.config.keys.is_none() {
+            return Err(Error::Config(
+                "cannot set keys on an endpoint that was opened without keys: give all members a key and \
+                 restart them"
+                    .into(),
+            ));
+        }
+        // Packets that are already queued must be sent with the old key.
+        self.flush()?;
+        self.fast_path.set_keys(keys)?;
+        self.config.keys = Some(keys.clone());
+        self.config.client_keys = self.config.client_keys.take().map(|_| keys.for_clients());
+        if keys.any_encrypts() {
+            self.clear_read_cache();
+        }
+        self.encryption.set_keys(&self.config);
+        Ok(())
+    }
+
+    /// Returns whether clients need a key ([`EndpointConfig::client_keys`]).
+    pub fn authenticates_clients(&self) -> bool {
+        self.config.client_keys.is_some()
+    }
+}
+
+/// # Clocks
+///
+/// A protocol that reads the time here also runs on a simulation's clock.
+impl Endpoint {
+    /// Returns the endpoint's time in nanoseconds: `CLOCK_MONOTONIC`, except in a simulation.
+    pub fn now_ns(&self) -> u64 {
+        self.clock.now_ns()
+    }
+
+    /// Returns a counter of the time that this host was suspended, which [`Self::now_ns`] excludes. It may
+    /// overcount slightly, but never undercounts.
+    pub fn slept_ns(&self) -> u64 {
+        self.clock.slept_ns()
+    }
+
+    /// Returns the wall-clock time in milliseconds since the Unix epoch.
+    pub fn unix_ms(&self) -> u64 {
+        self.clock.unix_ms()
     }
 }

@@ -24,6 +24,7 @@ use crate::net::socket::{BatchSocket, SyscallMode};
 use crate::net::{Interface, has_gro, interfaces_with_address};
 use crate::stats::Stats;
 use crate::sys::Poller;
+use crate::types::ReplicaSet;
 
 /// The backend and hook that an endpoint uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,33 +44,41 @@ impl fmt::Display for Choice {
     }
 }
 
+/// # Backend and counters
+///
+/// These calls tell whether the endpoint uses eBPF, and what it has sent and received.
 impl Endpoint {
-    /// Opens an endpoint. It logs and acknowledges nothing until its [gate](Endpoint::gate) is opened.
-    ///
-    /// [`Backend::Auto`] uses eBPF if available, and UDP sockets otherwise; see [`Endpoint::choice`]. Only
-    /// opening needs capabilities ([`crate::privileges::NEEDED`]), and only for eBPF. The endpoint still
-    /// works and closes normally after [`crate::privileges::drop_all`].
-    ///
-    /// # Errors
-    ///
-    /// - [`Error::Config`] if the configuration is invalid.
-    /// - [`Error::Bind`] or [`Error::Interface`] if the address or interface is unusable.
-    /// - [`Error::Unavailable`] or [`Error::Kernel`] if eBPF is required but cannot be loaded or attached.
-    /// - [`Error::Io`] if another system call fails.
-    pub fn open(config: EndpointConfig) -> Result<Self> {
-        Self::open_on(config, None, Interface::for_endpoint)
+    /// Returns the backend and hook in use, and why they were chosen.
+    pub fn choice(&self) -> &Choice {
+        &self.choice
     }
 
-    /// [`Endpoint::open`] followed by [`Endpoint::pin_log`], except that an unusable `log` directory is refused before any program
-    /// is attached.
+    /// Returns whether the kernel logs a follower's Prepares and holds them for the next poll. Otherwise they
+    /// arrive on the socket and wake the process.
+    pub fn logs_in_kernel(&self) -> bool {
+        self.fast_path.appends()
+    }
+
+    /// Returns the peers that the broadcast offload currently reaches: those with a resolved next hop. Empty
+    /// without the offload.
+    pub fn reached_by_broadcast(&self) -> ReplicaSet {
+        self.fast_path.reached(self.monitor.peers(&self.config))
+    }
+
+    /// Returns the socket, user-space and kernel counters.
     ///
     /// # Errors
     ///
-    /// Returns the errors of both methods.
-    pub fn open_with_pinned_log(config: EndpointConfig, log: &Path) -> Result<Self> {
-        let mut endpoint = Self::open_on(config, Some(log), Interface::for_endpoint)?;
-        endpoint.pin_log(log)?;
-        Ok(endpoint)
+    /// [`Error::Kernel`] if the kernel's counters cannot be read.
+    #[doc(alias = "metrics")]
+    pub fn stats(&self) -> Result<Stats> {
+        let mut stats = self.stats.clone();
+        stats.socket = self.socket.stats();
+        // Prepares that arrived out of order and could not be buffered.
+        stats.dropped_early = self.receiver.follower().dropped;
+        stats.kernel = self.fast_path.verdicts()?;
+        (stats.program_runs, stats.program_ns) = self.fast_path.time_of_programs();
+        Ok(stats)
     }
 
     /// Returns the [choice](Endpoint::choice) that [`Endpoint::open`] would make, with this thread's capabilities.
@@ -87,7 +96,7 @@ impl Endpoint {
 
     /// Opens an endpoint on the interface that `find` returns. `log` is the pinned log's directory, which is
     /// checked if the kernel will log Prepares.
-    fn open_on(
+    pub(super) fn open_on(
         config: EndpointConfig,
         log: Option<&Path>,
         find: impl FnOnce(&EndpointConfig) -> Result<Interface>,

@@ -1,11 +1,11 @@
 //! The receiver: drains the kernel log, and applies [`crate::rules`] to the packets that no kernel program consumed.
 
 mod follower;
+mod following;
 mod quorum_read;
 mod replay;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::atomic::AtomicBool;
 
 use self::follower::{Arrival, Follower, LastBatch};
@@ -16,11 +16,11 @@ use super::{Endpoint, Event, PersistRequest};
 use crate::abi::{Header, Kind, MEMBERS_MAX, OP_BITS, Verdict};
 use crate::auth;
 use crate::backend::{LeaderProgress, Logged};
-use crate::config::{Acks, EndpointConfig};
+use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
 use crate::net::socket::{Received, Ring};
 use crate::rules;
-use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
+use crate::types::{OpNumber, ReplicaId, ReplicaSet};
 use crate::wire;
 use crate::words::GateState;
 
@@ -452,118 +452,6 @@ impl Endpoint {
             if header.first() == self.receiver.follower.last_op.next() {
                 self.append(&header, &payload, f);
             }
-        }
-        Ok(())
-    }
-
-    /// Takes the next gap in the log beyond the first gap, which [`Event::Gap`] reports. Each gap is returned
-    /// once. Reporting all gaps to the leader after a poll lets the leader repair them in one round trip.
-    pub fn take_later_gap(&mut self) -> Option<std::ops::RangeInclusive<OpNumber>> {
-        self.receiver.follower.take_later_gap()
-    }
-
-    /// Returns the last op delivered in [`Event::Logged`], or the gate's starting op if the gate was reopened later.
-    pub fn last_op(&self) -> OpNumber {
-        self.receiver.follower.last_op
-    }
-
-    /// Makes acknowledged ops survive a crash of this process.
-    ///
-    /// Creates the directory `log` on a BPF file system and pins the kernel log there
-    /// ([`crate::pinned_log`]). Ops that user space logs are acknowledged once the caller has persisted them
-    /// ([`Event::Keep`]). The caller must also persist its log before each opening of the gate.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Role`] if the gate has ever been opened. Also fails if the log cannot be pinned in `log`.
-    pub fn pin_log(&mut self, log: &Path) -> Result<()> {
-        if self.gate.epoch() != Epoch(0) {
-            return Err(self.gate.role_error("pinning the log", "be new"));
-        }
-        if self.fast_path.appends() {
-            self.fast_path.pin_log(log)?;
-        }
-        self.receiver.is_log_pinned = true;
-        Ok(())
-    }
-
-    /// Returns whether [`Endpoint::pin_log`] is in effect.
-    pub fn is_log_pinned(&self) -> bool {
-        self.receiver.is_log_pinned
-    }
-
-    /// Counts acks from `peer` only if they carry this incarnation. With 0, none count (L2).
-    pub fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
-        let before = std::mem::replace(&mut self.receiver.incarnations[peer.index()], incarnation);
-        self.fast_path.expect_incarnation(peer, incarnation);
-        if before != incarnation {
-            // A new incarnation restarts its sequence numbers.
-            let is_leader = peer == self.gate.leader();
-            self.receiver.replay.set_incarnation(peer, incarnation, is_leader);
-            if is_leader && self.gate.state() == GateState::Follow {
-                self.fast_path.restart_count(self.gate.epoch(), self.receiver.replay.leader().count);
-            }
-        }
-    }
-
-    /// Returns when the kernel or user space last received a fresh packet from the leader, in
-    /// `CLOCK_MONOTONIC` nanoseconds (U9).
-    ///
-    /// A valid packet is fresh if it carries new ops or is a new Commit. Replays do not count. The kernel's
-    /// timestamps can be early by up to 25 ms.
-    #[doc(alias = "heartbeat")]
-    pub fn last_leader_ns(&self) -> u64 {
-        self.receiver.last_leader_ns.max(self.fast_path.last_leader_ns())
-    }
-
-    /// Acknowledges ops up to `op` to the leader, with [`Acks::ByCaller`].
-    /// Opening the gate resets the durable op, so call this again afterwards.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Role`] if the endpoint is not following.
-    pub fn acknowledge(&mut self, op: OpNumber) -> Result<()> {
-        self.gate.require(GateState::Follow, "an ack")?;
-        let op = op.min(self.receiver.follower.last_op);
-        if op.0 == 0 {
-            return Ok(());
-        }
-        self.receiver.follower.make_durable(op);
-        self.publish_durable();
-        if !self.receiver.last_batch.is_in_view(self.gate.view()) {
-            // An ack must echo fields of a Prepare, and none has arrived in this view. The ack is sent when
-            // the leader retransmits (F8).
-            return Ok(());
-        }
-        let ack =
-            self.sender.origin().prepare_ok(&self.receiver.last_batch.batch(op), Some(self.gate.leader()));
-        queue_ack(&mut self.socket, &mut self.stats, &ack, self.config.members[self.gate.leader().index()]);
-        Ok(())
-    }
-
-    /// Changes when this endpoint acknowledges, in any state of the gate. It first delivers the kernel log to `f`.
-    ///
-    /// After a change to [`Acks::ByCaller`], every op that was acknowledged on receipt has been delivered. A
-    /// change to [`Acks::OnReceipt`] acknowledges all delivered ops.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Gate::freeze`](super::Gate::freeze).
-    pub fn set_acks(&mut self, acks: Acks, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
-        let is_following = self.gate.state() == GateState::Follow;
-        self.receiver.owns_log = false;
-        if is_following {
-            self.acquire_log(f)?;
-            self.persist(f)?;
-        }
-        self.config.acks = acks;
-        self.receiver.follower.set_acks(acks);
-        self.fast_path.set_log_only(acks == Acks::ByCaller);
-        if self.receiver.owns_log {
-            self.reopen(false)?;
-        }
-        if is_following && acks == Acks::OnReceipt {
-            self.acknowledge(self.last_op())?;
         }
         Ok(())
     }

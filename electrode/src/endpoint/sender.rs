@@ -1,7 +1,12 @@
 //! The sender: queues Prepares, Commits, application messages and acks, and flushes them in one batch.
 
-mod gso;
+// In the order of the documentation; see the parent module.
+mod leading;
+
+mod messages;
 mod refusals;
+
+mod gso;
 mod templates;
 mod tx_thread;
 
@@ -10,7 +15,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::ops::Range;
 
-use zerocopy::{FromBytes, IntoBytes};
+use zerocopy::IntoBytes;
 
 use self::gso::{Datagram, GsoBatch, max_payload_len};
 use self::refusals::Refusals;
@@ -19,14 +24,12 @@ use super::fragments::MARKER;
 use super::{Endpoint, Round};
 use crate::abi::{FLAG_ACK_LATER, Header, JUMBO_BYTES_MAX};
 use crate::auth::PREPARE_OVERHEAD_BYTES;
-use crate::backend::RoundSlot;
 use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
 use crate::net::has_fq;
 use crate::net::socket::BatchSocket;
-use crate::rules::same_address;
 use crate::stats::Stats;
-use crate::types::{OpNumber, ReplicaId, ReplicaSet};
+use crate::types::{OpNumber, ReplicaSet};
 use crate::wire::{Batch, Origin};
 use crate::words::GateState;
 
@@ -105,39 +108,14 @@ pub(super) fn queue_ack(socket: &mut BatchSocket, stats: &mut Stats, ack: &Heade
 }
 
 impl Endpoint {
-    /// Queues a Prepare for `round.targets` and starts counting its acks (paper section 4.1).
-    ///
-    /// [`Endpoint::flush`] or the next poll sends all queued packets in a batch.
-    /// [`Event::Quorum`](super::Event::Quorum) reports when the round completes.
-    ///
-    /// # Errors
-    ///
-    /// - [`Error::Role`] if the endpoint is not leading.
-    /// - [`Error::TooLarge`] if the payload exceeds [`Endpoint::payload_bytes_max`].
-    /// - [`Error::Round`] if the ops are invalid or out of order, the quorum window is full, or independent
-    ///   and cumulative rounds would be in flight together.
-    #[doc(alias = "broadcast", alias = "AppendEntries")]
-    pub fn elec_broadcast(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
-        self.check_round(round, payload)?;
-        if let Some(reason) = self.leader.reject_reason(round, self.config.quorum_window) {
-            return Err(Error::Round { first: round.first.0, last: round.last.0, reason });
-        }
-        // L1: publish the round before its packet can be sent.
-        self.fast_path.begin_round(&RoundSlot {
-            epoch: self.gate.epoch(),
-            view: self.gate.view(),
-            op: round.last,
-            tag: round.tag,
-            voters: round.voters,
-            threshold: round.threshold,
-        });
-        self.leader.begin(*round);
+    /// Queues the first transmission of a round, in a GSO batch if it is eligible.
+    #[inline]
+    pub(super) fn queue_round(&mut self, round: &Round, payload: &[u8]) {
         self.with_prepare(round, payload, |endpoint, (header, payload)| {
             if !endpoint.add_to_gso_batch(round, header, payload) {
                 endpoint.queue_prepares(round, &[(header, payload)], 1);
             }
         });
-        Ok(())
     }
 
     /// Queues `prepares`, which together cover `round`, as one packet per target. They count as `weight` Prepares
@@ -166,28 +144,7 @@ impl Endpoint {
         self.sender.burst = Some(Burst { staged, last: round.last, targets: round.targets, count });
     }
 
-    /// Queues a retransmission of a Prepare, which must have the same ops and payload (L6).
-    ///
-    /// Each target gets a unicast through the network stack, which also resolves an unknown or changed
-    /// neighbour. Use this for rounds broadcast since the gate was opened: acks for earlier ops are not
-    /// counted.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Role`] if the endpoint is not leading; [`Error::TooLarge`] if the payload is too large;
-    /// [`Error::Round`] if the ops are invalid.
-    #[doc(alias = "retransmit")]
-    pub fn resend(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
-        self.check_round(round, payload)?;
-        let targets = targets.intersection(self.monitor.peers(&self.config));
-        self.queue_gso_batch();
-        let staged = self
-            .with_prepare(round, payload, |endpoint, prepare| endpoint.queue_unicast(&[prepare], targets));
-        self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
-        Ok(())
-    }
-
-    fn check_round(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
+    pub(super) fn check_round(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
         self.gate.require(GateState::Lead, "a Prepare")?;
         self.check_size(payload)?;
         let max = JUMBO_BYTES_MAX - PREPARE_OVERHEAD_BYTES;
@@ -230,130 +187,10 @@ impl Endpoint {
         queued
     }
 
-    /// Queues a Commit, with which an idle leader announces its commit number to `targets` (F10).
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Role`] if the endpoint is not leading.
-    #[doc(alias = "heartbeat")]
-    pub fn send_commit(&mut self, commit: OpNumber, targets: ReplicaSet) -> Result<()> {
-        self.gate.require(GateState::Lead, "a Commit")?;
-        let header = self.sender.origin.commit(self.gate.view(), self.gate.epoch(), commit, targets);
-        let header = self.with_sequence(header);
-        self.queue_broadcast(&[(header, &[])], targets);
-        Ok(())
-    }
-
     /// Assigns the next sequence number, by which receivers detect replays (U9).
     fn with_sequence(&mut self, header: Header) -> Header {
         self.sender.sequence += 1;
         Header { round_tag: self.sender.sequence.into(), ..header }
-    }
-
-    /// Queues an application message for any address.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::TooLarge`] if the payload is too large.
-    pub fn send_message(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
-        self.send_messages(to, [payload])
-    }
-
-    /// Queues several application messages for one address. That costs less than [`Self::send_message`] for each.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::TooLarge`] at the first payload that is too large. The earlier ones are queued.
-    pub fn send_messages<'a>(
-        &mut self,
-        to: SocketAddr,
-        payloads: impl IntoIterator<Item = &'a [u8]>,
-    ) -> Result<()> {
-        let targets = (0..).map(ReplicaId).zip(&self.config.members);
-        let targets = targets.filter(|(_, addr)| same_address(**addr, to)).map(|(id, _)| id).collect();
-        self.queue_messages(to, targets, payloads)
-    }
-
-    #[inline]
-    fn queue_messages<'a>(
-        &mut self,
-        to: SocketAddr,
-        targets: ReplicaSet,
-        payloads: impl IntoIterator<Item = &'a [u8]>,
-    ) -> Result<()> {
-        self.queue_gso_batch();
-        let common = self.sender.origin.message(self.gate.view(), targets, 0);
-        for payload in payloads {
-            self.check_size(payload)?;
-            let header =
-                self.with_sequence(Header { payload_bytes: (payload.len() as u16).into(), ..common });
-            if targets.is_empty() {
-                // `outside` counts messages to non-members.
-                self.stats.sent.outside += 1;
-            } else {
-                let (black_holes, bytes) = self.monitor.too_long_for(payload, targets);
-                if !black_holes.is_empty() {
-                    self.queue_fragments(&header, payload, bytes, targets);
-                    continue;
-                }
-                self.stats.sent.messages += 1;
-                self.sender.refusals.on_unicast(targets);
-            }
-            // Copying a header that was just written would stall the CPU, so the fields that vary are set in place.
-            let staged = self.socket.stage(&[common.as_bytes(), payload]);
-            let (copy, body) =
-                Header::mut_from_prefix(self.socket.staged_mut(&staged)).expect("a header was staged");
-            (copy.payload_bytes, copy.round_tag) = (header.payload_bytes, header.round_tag);
-            if self.encryption.is_on()
-                && targets.is_empty()
-                && let Some(cipher) = self.encryption.for_client(to)
-            {
-                cipher.encrypt_message(copy, body);
-            }
-            match self.sender.is_paced && !targets.is_empty() {
-                true => self.socket.queue(&staged, to),
-                false => self.socket.queue_batchable(&staged, to),
-            }
-        }
-        Ok(())
-    }
-
-    /// Queues an application message for a member.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Config`] if `to` is not a member; [`Error::TooLarge`] if the payload is too large.
-    pub fn send_to_member(&mut self, to: ReplicaId, payload: &[u8]) -> Result<()> {
-        let Some(addr) = self.config.members.get(to.index()).copied() else {
-            return Err(Error::Config(format!("{to} is not a member")));
-        };
-        self.send_message(addr, payload)
-    }
-
-    /// Like [`Self::send_to_member`], for a member that may have moved to `address`. Only that member accepts the
-    /// message, if the group has keys.
-    ///
-    /// # Errors
-    ///
-    /// As for `send_to_member`.
-    pub fn send_to_member_at(&mut self, to: ReplicaId, address: SocketAddr, payload: &[u8]) -> Result<()> {
-        if to.index() >= self.config.members.len() {
-            return Err(Error::Config(format!("{to} is not a member")));
-        }
-        self.queue_messages(address, ReplicaSet::EMPTY.with(to), [payload])
-    }
-
-    /// Queues an application message for several members as one broadcast.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::TooLarge`] if the payload is too large.
-    pub fn broadcast_message(&mut self, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
-        self.check_size(payload)?;
-        let header = self.sender.origin.message(self.gate.view(), targets, payload.len() as u16);
-        let header = self.with_sequence(header);
-        self.queue_broadcast(&[(header, payload)], targets);
-        Ok(())
     }
 
     fn check_size(&self, payload: &[u8]) -> Result<()> {
@@ -423,35 +260,6 @@ impl Endpoint {
         if let Some(kind) = header.kind() {
             self.stats.sent.add(kind, to.len() as u64);
         }
-    }
-
-    /// Sends all queued packets.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Io`] if the socket is broken. A datagram that the kernel refuses is treated as packet loss,
-    /// not as an error.
-    pub fn flush(&mut self) -> Result<()> {
-        self.queue_gso_batch();
-        self.sender.burst = None;
-        if self.socket.has_queued() {
-            self.share_with_tx_thread();
-            if let Some(keys) = &self.config.keys {
-                // Tags are computed only now, because a burst changes the flags of staged packets.
-                self.socket.each_staged(|datagram| {
-                    self.encryption.encrypt_queued(datagram);
-                    keys.seal(datagram);
-                });
-            }
-            self.socket.flush().map_err(Error::io("sendmmsg"))?;
-            self.sender.refusals.on_flush(&self.config.members, self.socket.refused());
-            self.collect_missed();
-            // Detect templates that did not reach the egress program.
-            if let Some(seen) = self.fast_path.carriers_met() {
-                self.stats.carriers_lost += self.sender.templates.on_flush(seen);
-            }
-        }
-        Ok(())
     }
 
     /// Returns whether [`Endpoint::set_pace`] has an effect: the egress program must be attached to a device

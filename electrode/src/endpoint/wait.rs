@@ -1,7 +1,6 @@
 //! Waiting for events, by busy-polling or by sleeping. Before it sleeps, the endpoint arms the doorbells:
 //! shared words that ask the kernel programs for a wake-up.
 
-use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::{Duration, Instant};
 
@@ -25,6 +24,10 @@ pub enum WakePolicy {
     Batch(u64),
 }
 
+/// # Using your own event loop
+///
+/// [`wait`](Self::wait) is enough for a thread that serves only this endpoint. These calls add other descriptors to
+/// it, or let another event loop do the sleeping.
 impl Endpoint {
     /// Returns a descriptor for your own event loop. It becomes readable when a datagram arrives or an armed
     /// doorbell rings.
@@ -166,24 +169,6 @@ impl Endpoint {
     pub fn wake_up(&mut self) {
         self.fast_path.disarm();
         self.check_network();
-    }
-
-    /// Flushes queued sends and blocks until there is something to poll or `timeout` elapses.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Io`] if sending or waiting fails. A timeout or a signal is not an error.
-    pub fn wait(&mut self, timeout: Duration, policy: WakePolicy) -> Result<()> {
-        if !self.prepare_to_sleep(timeout, policy)? {
-            return Ok(());
-        }
-        let result = self.poller().wait(timeout);
-        self.stats.waits += 1;
-        self.wake_up();
-        match result {
-            Err(e) if e.kind() != io::ErrorKind::Interrupted => Err(Error::io("waiting for events")(e)),
-            _ => Ok(()),
-        }
     }
 
     /// Changes [`busy_poll`](crate::config::EndpointConfig::busy_poll).

@@ -8,7 +8,8 @@
 //! and is identified by the index of the last one. The leader [invites](Transport::invite) each follower at the current index.
 //! The follower [joins](Transport::join) once its log matches the leader's up to there, and then receives every later record in order.
 //!
-//! The crate `electrode-raft` is built on this module. In the repository, `docs/protocol.md` lists an adapter's duties.
+//! For raft-rs, use the crate `electrode-raft`, which is built on this module. For another library, start from
+//! `examples/adapter`. In the repository, `docs/protocol.md` explains the five duties that keep an adapter safe.
 //!
 //! # Examples
 //!
@@ -32,6 +33,7 @@
 mod config;
 mod connection;
 mod directory;
+mod essentials;
 mod follower;
 mod in_flight;
 mod journal;
@@ -58,12 +60,11 @@ use self::directory::Directory;
 use self::follower::Follower;
 use self::leader::Leader;
 use self::peers::Peers;
-use self::warnings::{PEER_NAME, Warnings};
+use self::warnings::Warnings;
 use crate::auth::Keys;
 use crate::config::{Acks, EndpointConfig};
-use crate::diagnostics::PathProber;
 use crate::types::{ReplicaId, ReplicaSet};
-use crate::{Endpoint, Error, Event, Result, WakePolicy};
+use crate::{Endpoint, Error, Event, Result};
 
 /// The maximum size of a message.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
@@ -76,6 +77,15 @@ const PAYLOAD_BYTES_MIN: usize = 64;
 const POLL_BUDGET: usize = 256;
 
 /// One member's connection to its group. See the [module documentation](self).
+///
+/// | purpose | main calls |
+/// |---|---|
+/// | [Essential calls](#essential-calls) | [`open`](Self::open), [`poll`](Self::poll), [`wait`](Self::wait), [`send`](Self::send), [`next_incoming`](Self::next_incoming) |
+/// | [Leading](#leading) | [`lead`](Self::lead), [`invite`](Self::invite), [`broadcast`](Self::broadcast), [`peer_state`](Self::peer_state), [`set_commit`](Self::set_commit) |
+/// | [Following](#following) | [`join`](Self::join), [`next_record`](Self::next_record), [`set_persisted`](Self::set_persisted), [`freeze`](Self::freeze), [`is_recovering`](Self::is_recovering) |
+/// | [Sending and waking](#sending-and-waking) | [`send_unreliable`](Self::send_unreliable), [`send_to_client`](Self::send_to_client), [`wake_on`](Self::wake_on) |
+/// | [Members and keys](#members-and-keys) | [`set_members`](Self::set_members), [`set_removed`](Self::set_removed), [`set_keys`](Self::set_keys) |
+/// | [Status](#status) | [`endpoint`](Self::endpoint) |
 ///
 /// Stop the member after an error of [`poll`](Self::poll), or of a method that changes its role or writes to its directory.
 /// Dropping the transport makes the acknowledged records survive a reboot, unless the thread is panicking.
@@ -109,21 +119,6 @@ fn with_pin_dir_hint(mut error: Error, log: &std::path::Path) -> Error {
 }
 
 impl Transport {
-    /// Opens the directory and the endpoint. [`Self::next_record`] then returns the records that the previous process acknowledged
-    /// and may not have persisted. Append them before you vote.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Directory`] if the directory is in use, damaged or not writable, and the errors of [`Endpoint::open_with_pinned_log`].
-    pub fn open(config: Config) -> Result<Self> {
-        Self::open_with(config, |endpoint, pinned_log| match pinned_log {
-            Some(log) => {
-                Endpoint::open_with_pinned_log(endpoint, log).map_err(|error| with_pin_dir_hint(error, log))
-            }
-            None => Endpoint::open(endpoint),
-        })
-    }
-
     /// Like [`Self::open`], over a simulated network and clock, and without kernel programs.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
@@ -172,81 +167,6 @@ impl Transport {
         })
     }
 
-    /// Returns the endpoint, for example to inspect its backend and counters.
-    pub fn endpoint(&self) -> &Endpoint {
-        &self.endpoint
-    }
-
-    /// Queues a message. Messages arrive once and in order, unless either member restarts or finds the other [unreachable](Incoming::Unreachable).
-    ///
-    /// Returns `false` and drops the message if `to` is not [reachable](Self::is_reachable), [`BACKLOG_BYTES_MAX`] are queued for it, or the message exceeds
-    /// [`MESSAGE_BYTES_MAX`].
-    pub fn send(&mut self, to: ReplicaId, message: &[u8]) -> bool {
-        let has_room = self.queued_bytes(to) < BACKLOG_BYTES_MAX && message.len() <= MESSAGE_BYTES_MAX;
-        self.peers.get_mut(to).filter(|_| has_room).map(|peer| peer.send(wire::MESSAGE, message)).is_some()
-    }
-
-    /// Queues a message that may be lost, duplicated or reordered, such as a heartbeat. It does not wait behind a large transfer.
-    /// A message that does not fit in a datagram is sent reliably with [`Self::send`].
-    pub fn send_unreliable(&mut self, to: ReplicaId, message: &[u8]) -> bool {
-        self.peers.get_mut(to).is_some_and(|peer| peer.send_unreliable(wire::MESSAGE, message))
-            || self.send(to, message)
-    }
-
-    /// Returns whether `peer` is listed, and neither [removed](Self::set_removed) nor [unreachable](Incoming::Unreachable).
-    pub fn is_reachable(&self, peer: ReplicaId) -> bool {
-        self.peers.get(peer).is_some()
-    }
-
-    /// Returns the total size of the reliable messages that `peer` has not acknowledged.
-    pub fn queued_bytes(&self, peer: ReplicaId) -> usize {
-        self.peers.queued_bytes(peer)
-    }
-
-    /// Queues a datagram for a non-member, as [`Endpoint::send_message`] does.
-    pub fn send_to_client(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
-        self.endpoint.send_message(to, payload)
-    }
-
-    /// Takes the next message or notification that [`Self::poll`] has received.
-    pub fn next_incoming(&mut self) -> Option<Incoming> {
-        self.peers.next_incoming()
-    }
-
-    /// Takes the next warning for the operator, such as one about a path MTU black hole, a firewall or a wrong key. Log it after each poll.
-    pub fn next_warning(&mut self) -> Option<String> {
-        self.warnings.pop()
-    }
-
-    /// Returns the number of packets that have failed authentication. It is updated once a second.
-    pub fn unauthenticated_packets(&self) -> u64 {
-        self.warnings.unauthenticated
-    }
-
-    /// Receives without blocking, and runs the retransmission timers. Datagrams of non-members go to `on_client`.
-    /// Returns the number of endpoint events that were handled.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the socket or the directory fails, or with [`Error::Superseded`].
-    pub fn poll(&mut self, on_client: &mut dyn FnMut(SocketAddr, &[u8])) -> Result<usize> {
-        let events =
-            self.receive(on_client, |endpoint, sink| endpoint.elec_poll_message(POLL_BUDGET, sink))?;
-        let now = self.endpoint.now_ns();
-        for peer in self.peers.take_restarted(&mut self.endpoint)?.iter() {
-            self.reset_peer(peer)?;
-        }
-        for peer in self.peers.run_timers(now, peers::path_payload_bytes(&self.endpoint)).iter() {
-            self.reset_peer(peer)?;
-        }
-        self.poll_replication(now)?;
-        for peer in self.peers.probe_paths(&mut self.endpoint, now)?.iter() {
-            self.warnings.push(PathProber::warning(PEER_NAME, self.endpoint.members()[peer.index()], None));
-        }
-        self.warnings.check(&self.endpoint, self.peers.silent(), now);
-        Ok(events)
-    }
-
     /// Runs `call` on the endpoint, and dispatches the events that it emits.
     fn receive<T>(
         &mut self,
@@ -283,43 +203,6 @@ impl Transport {
         stored.and(result)
     }
 
-    /// Sends what is queued, as far as the congestion windows allow.
-    pub fn flush(&mut self) -> Result<()> {
-        let now = self.endpoint.now_ns();
-        self.flush_replication(now)?;
-        self.peers.send(&mut self.endpoint, now)?;
-        self.endpoint.flush()
-    }
-
-    /// Flushes, and blocks until there is something to poll, a timer is due or `timeout` elapses.
-    /// The threshold of [`WakePolicy::Batch`] is in datagrams, not records.
-    pub fn wait(&mut self, timeout: Duration, policy: WakePolicy) -> Result<()> {
-        match self.prepare_to_wait(timeout)? {
-            Duration::ZERO => Ok(()),
-            timeout => self.endpoint.wait(timeout, policy),
-        }
-    }
-
-    /// Like [`Self::wait`], but suspends a tokio task (feature `tokio`). It is cancel safe, and does not busy-poll.
-    ///
-    /// # Panics
-    ///
-    /// Panics outside a runtime with I/O and timers. All calls must come from the same runtime.
-    #[cfg(feature = "tokio")]
-    pub async fn wait_async(&mut self, timeout: Duration, policy: WakePolicy) -> Result<()> {
-        let timeout = self.prepare_to_wait(timeout)?;
-        // Under load, events are always pending, which must not starve other tasks.
-        tokio::task::coop::consume_budget().await;
-        if timeout.is_zero() {
-            return Ok(());
-        }
-        let readiness = match &mut self.readiness {
-            Some(readiness) => readiness,
-            none => none.insert(crate::endpoint::Readiness::register(&self.endpoint)?),
-        };
-        tokio::time::timeout(timeout, readiness.wait(&mut self.endpoint, policy)).await.unwrap_or(Ok(()))
-    }
-
     /// Flushes, and returns how long the caller may sleep.
     fn prepare_to_wait(&mut self, timeout: Duration) -> Result<Duration> {
         self.flush()?;
@@ -333,17 +216,52 @@ impl Transport {
         let record = self.follower.has_record().then_some(0);
         [leader, record, self.follower.deadline(), self.peers.deadline()].into_iter().flatten().min()
     }
+}
+
+/// # Sending and waking
+///
+/// These calls send heartbeats and responses to clients, report backpressure, and add descriptors to a wait.
+impl Transport {
+    /// Sends what is queued, as far as the congestion windows allow.
+    pub fn flush(&mut self) -> Result<()> {
+        let now = self.endpoint.now_ns();
+        self.flush_replication(now)?;
+        self.peers.send(&mut self.endpoint, now)?;
+        self.endpoint.flush()
+    }
+
+    /// Queues a message that may be lost, duplicated or reordered, such as a heartbeat. It does not wait behind a large transfer.
+    /// A message that does not fit in a datagram is sent reliably with [`Self::send`].
+    pub fn send_unreliable(&mut self, to: ReplicaId, message: &[u8]) -> bool {
+        self.peers.get_mut(to).is_some_and(|peer| peer.send_unreliable(wire::MESSAGE, message))
+            || self.send(to, message)
+    }
+
+    /// Queues a datagram for a non-member, as [`Endpoint::send_message`] does.
+    pub fn send_to_client(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
+        self.endpoint.send_message(to, payload)
+    }
+
+    /// Returns whether `peer` is listed, and neither [removed](Self::set_removed) nor [unreachable](Incoming::Unreachable).
+    pub fn is_reachable(&self, peer: ReplicaId) -> bool {
+        self.peers.get(peer).is_some()
+    }
+
+    /// Returns the total size of the reliable messages that `peer` has not acknowledged.
+    pub fn queued_bytes(&self, peer: ReplicaId) -> usize {
+        self.peers.queued_bytes(peer)
+    }
 
     /// See [`Endpoint::wake_on`].
     pub fn wake_on(&mut self, fd: BorrowedFd<'_>) -> Result<()> {
         self.endpoint.wake_on(fd)
     }
+}
 
-    /// See [`Endpoint::set_keys`].
-    pub fn set_keys(&mut self, keys: &Keys) -> Result<()> {
-        self.endpoint.set_keys(keys)
-    }
-
+/// # Members and keys
+///
+/// The consensus library decides on a membership change. These calls apply it to the transport.
+impl Transport {
     /// Changes addresses and appends members, as [`Endpoint::move_members`] does.
     pub fn set_members(&mut self, members: &[SocketAddr]) -> Result<()> {
         self.endpoint.move_members(members)?;
@@ -364,6 +282,24 @@ impl Transport {
     pub fn replace_member(&mut self, peer: ReplicaId) -> Result<()> {
         self.peers.reset(&mut self.endpoint, peer);
         self.reset_peer(peer)
+    }
+
+    /// See [`Endpoint::set_keys`].
+    pub fn set_keys(&mut self, keys: &Keys) -> Result<()> {
+        self.endpoint.set_keys(keys)
+    }
+}
+
+/// # Status
+impl Transport {
+    /// Returns the endpoint, for example to inspect its backend and counters.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Returns the number of packets that have failed authentication. It is updated once a second.
+    pub fn unauthenticated_packets(&self) -> u64 {
+        self.warnings.unauthenticated
     }
 }
 

@@ -53,7 +53,10 @@ pub enum PeerState {
     },
 }
 
-/// Leader operations. Except for [`Self::lead`], these methods have no effect in another role.
+/// # Leading
+///
+/// The leader invites each follower, broadcasts its new entries, and reads the acks from [`Self::peer_state`].
+/// Except for [`Self::lead`], these methods have no effect in another role.
 impl Transport {
     /// Starts to lead `view` with a log that ends at `index`. Every peer is excluded at first.
     ///
@@ -137,7 +140,9 @@ impl Transport {
     }
 }
 
-/// Follower operations.
+/// # Following
+///
+/// A follower joins the leader, appends each record, and freezes before it votes.
 impl Transport {
     /// Returns the latest invitation that this member has not yet accepted.
     pub fn invitation(&self) -> Option<Invitation> {

@@ -25,6 +25,9 @@ pub(super) struct Bypass {
     drops: DropMonitor,
 }
 
+/// # Handling network conditions
+///
+/// These calls report why packets miss the fast path, and adapt to the path MTU and to members that have left.
 impl Endpoint {
     /// Returns the likely reason if most packets miss the kernel fast path, or if it steadily drops members'
     /// packets. Detection takes up to two seconds and needs traffic from other members.

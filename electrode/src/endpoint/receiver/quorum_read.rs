@@ -9,6 +9,9 @@ use crate::types::{OpNumber, ReplicaId, ReplicaSet};
 use crate::words::GateState;
 use crate::{rules, wire};
 
+/// # Reading without the log
+///
+/// A follower can ask a quorum how far the log extends, and a leader can let its kernel answer repeated reads.
 impl Endpoint {
     /// Starts a quorum read: asks `targets` for their last op, and returns this endpoint's.
     ///

@@ -77,6 +77,10 @@ impl GsoBatch {
     }
 }
 
+/// # Tuning the send path
+///
+/// These calls are optional. They lower the cost of a burst of broadcasts, repair a broadcast sooner, or pace
+/// large transfers.
 impl Endpoint {
     /// Returns whether this endpoint can receive GSO batches of Prepares on its fast path. This is false only
     /// with generic XDP, which cannot see segment boundaries. The leader must know this of every follower

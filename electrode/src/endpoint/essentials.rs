@@ -1,0 +1,113 @@
+//! The calls that every protocol needs. They have their own module so that rustdoc lists them first.
+
+use std::io;
+use std::time::Duration;
+
+use super::{Endpoint, Event, Gate, Round, WakePolicy};
+use crate::backend::RoundSlot;
+use crate::config::EndpointConfig;
+use crate::error::{Error, Result};
+use crate::net::Interface;
+
+/// # Essential calls
+///
+/// [Open](Self::open) the endpoint, and open its [gate](Self::gate) as leader or follower. The leader then
+/// [broadcasts](Self::elec_broadcast), and every member alternates between [waiting](Self::wait) and
+/// [polling](Self::elec_poll_message).
+impl Endpoint {
+    /// Queues `payload` for broadcast to `round.targets`, and starts counting their acks (paper section 4.1).
+    /// The packet is called a Prepare.
+    ///
+    /// [`Endpoint::flush`] or the next poll sends all queued packets in a batch.
+    /// [`Event::Quorum`] reports when the round completes.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Role`] if the endpoint is not leading.
+    /// - [`Error::TooLarge`] if the payload exceeds [`Endpoint::payload_bytes_max`].
+    /// - [`Error::Round`] if the ops are invalid or out of order, the quorum window is full, or independent
+    ///   and cumulative rounds would be in flight together.
+    #[doc(alias = "broadcast", alias = "AppendEntries")]
+    pub fn elec_broadcast(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
+        self.check_round(round, payload)?;
+        if let Some(reason) = self.leader.reject_reason(round, self.config.quorum_window) {
+            return Err(Error::Round { first: round.first.0, last: round.last.0, reason });
+        }
+        // L1: publish the round before its packet can be sent.
+        self.fast_path.begin_round(&RoundSlot {
+            epoch: self.gate.epoch(),
+            view: self.gate.view(),
+            op: round.last,
+            tag: round.tag,
+            voters: round.voters,
+            threshold: round.threshold,
+        });
+        self.leader.begin(*round);
+        self.queue_round(round, payload);
+        Ok(())
+    }
+
+    /// Delivers pending events to `f` without blocking, and returns their number (paper section 4.4).
+    ///
+    /// Flushes queued sends, reports everything that the kernel logged and counted, and receives up to
+    /// `budget` datagrams. The last receive batch is processed whole, so it can exceed the budget.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if a system call fails; [`Error::NotKept`] if `f` does not confirm an [`Event::Keep`].
+    #[doc(alias = "poll", alias = "recv")]
+    pub fn elec_poll_message(&mut self, budget: usize, f: &mut dyn FnMut(Event<'_>)) -> Result<usize> {
+        let mut events = 0;
+        let mut f = |event: Event<'_>| {
+            events += usize::from(!matches!(event, Event::Keep(_)));
+            f(event);
+        };
+        self.flush()?;
+        self.fast_path.renew_lease();
+        self.monitor_if_due();
+        self.receive(budget, &mut f)?;
+        self.report_progress(&mut f);
+        self.flush()?;
+        self.events_since_wait += events;
+        Ok(events)
+    }
+
+    /// Opens an endpoint. It logs and acknowledges nothing until its [gate](Endpoint::gate) is opened.
+    ///
+    /// [`Backend::Auto`](crate::config::Backend::Auto) uses eBPF if available, and UDP sockets otherwise; see [`Endpoint::choice`]. Only
+    /// opening needs capabilities ([`crate::privileges::NEEDED`]), and only for eBPF. The endpoint still
+    /// works and closes normally after [`crate::privileges::drop_all`].
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Config`] if the configuration is invalid.
+    /// - [`Error::Bind`] or [`Error::Interface`] if the address or interface is unusable.
+    /// - [`Error::Unavailable`] or [`Error::Kernel`] if eBPF is required but cannot be loaded or attached.
+    /// - [`Error::Io`] if another system call fails.
+    pub fn open(config: EndpointConfig) -> Result<Self> {
+        Self::open_on(config, None, Interface::for_endpoint)
+    }
+
+    /// Returns the gate, which freezes and opens the fast path.
+    pub fn gate(&mut self) -> Gate<'_> {
+        Gate(self)
+    }
+
+    /// Flushes queued sends and blocks until there is something to poll or `timeout` elapses.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if sending or waiting fails. A timeout or a signal is not an error.
+    pub fn wait(&mut self, timeout: Duration, policy: WakePolicy) -> Result<()> {
+        if !self.prepare_to_sleep(timeout, policy)? {
+            return Ok(());
+        }
+        let result = self.poller().wait(timeout);
+        self.stats.waits += 1;
+        self.wake_up();
+        match result {
+            Err(e) if e.kind() != io::ErrorKind::Interrupted => Err(Error::io("waiting for events")(e)),
+            _ => Ok(()),
+        }
+    }
+}
