@@ -90,8 +90,9 @@ impl Adapter {
     /// Duty 3: appends and persists the leader's records, and advances the commit index.
     fn append_records(&mut self) -> Result<()> {
         while let Some(record) = self.transport.next_record() {
-            // A record of an earlier term is a repetition after a restart: `freeze` stored it before the term changed.
-            if record.view == View(self.node.term()) {
+            // If the log ends in another term, a later leader has replaced this record. The node's current term
+            // does not show that: it may have reached the disk before the entries did.
+            if self.node.term_at(self.node.last_index()) == Some(record.view.0) {
                 let appended = self.node.append(serde_json::from_slice(&record.bytes)?);
                 assert_eq!(appended, Some(record.index), "the library refused acknowledged entries");
             }
@@ -105,6 +106,7 @@ impl Adapter {
     /// Makes the transport's role match the library's.
     fn update_role(&mut self) -> Result<()> {
         // Duty 4: acknowledge again only if the term, and therefore the leader, is still the same.
+        // A library with snapshots must also `leave` if it has discarded any of that leader's entries.
         let view = View(self.node.term());
         let leading = self.transport.leading().map(|(view, _)| view);
         let following = self.transport.following().map(|invitation| invitation.view);
@@ -123,6 +125,7 @@ impl Adapter {
         if let Some(invitation) = self.transport.invitation()
             && invitation.view == view
             && self.node.term_at(invitation.index) == Some(view.0)
+            && self.node.persisted_index() >= invitation.index
         {
             // If earlier records must be persisted first, this returns `false`, and the next poll tries again.
             self.transport.join()?;
@@ -140,7 +143,10 @@ impl Adapter {
         for peer in self.node.peers() {
             let id = ReplicaId(peer as u8);
             match self.transport.peer_state(id) {
-                PeerState::Joined { matched } => self.node.on_ack(peer, matched),
+                // The kernel may have sent this ack, so it must not count as activity for a lease.
+                PeerState::Joined { matched } if matched > self.node.matched(peer) => {
+                    self.node.on_ack(peer, matched);
+                }
                 PeerState::Excluded => {
                     self.transport.invite(id);
                     // A peer that does not respond stays excluded.

@@ -83,6 +83,11 @@ impl Node {
         self.storage.log.len() as u64
     }
 
+    /// Returns the index up to which the log is synced. The toy storage needs no sync.
+    pub fn persisted_index(&self) -> u64 {
+        self.last_index()
+    }
+
     pub fn term_at(&self, index: u64) -> Option<u64> {
         if index == 0 { Some(0) } else { self.storage.log.get(index as usize - 1).map(|entry| entry.term) }
     }
@@ -127,6 +132,11 @@ impl Node {
     pub fn entries_after(&self, previous: u64) -> Append {
         let previous_term = self.term_at(previous).expect("the index is in the log");
         Append { previous, previous_term, entries: self.storage.log[previous as usize..].to_vec() }
+    }
+
+    /// Leader: returns the index up to which `peer` is known to hold the log.
+    pub fn matched(&self, peer: usize) -> u64 {
+        if let Role::Leader { matched } = &self.role { matched[peer] } else { 0 }
     }
 
     /// Leader: records that `peer` holds the log up to `index`.
