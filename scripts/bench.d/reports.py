@@ -15,6 +15,7 @@ Rows = Iterator[list[object]]
 THROUGHPUT = "throughput_rps"
 P50, P99, CPU = "latency_us.p50", "latency_us.p99", "cpu_us_per_request"
 MIN_PAIRS = 5
+COMPARISON = ["UDP, requests/s", "eBPF, requests/s", "eBPF / UDP"]
 
 
 def number(value: float) -> str:
@@ -22,11 +23,6 @@ def number(value: float) -> str:
     rounded = float(f"{value:.3g}")
     decimals = 0 if rounded >= 100 else 1 if rounded >= 10 else 2
     return f"{rounded:,.{decimals}f}"
-
-
-def series_of(name: str) -> str:
-    """A step or table named SERIES-NAME belongs to SERIES. All others belong to the main series, whose name is empty."""
-    return name.partition("-")[0] if "-" in name else ""
 
 
 class ReportError(Exception):
@@ -79,9 +75,9 @@ class Runs:
 
 
 class Series:
-    """The reports of one series, all from one commit. `steps.tsv` lists each step's name, commit and command."""
+    """The reports in a directory, all from one commit. `steps.tsv` lists each step's name, commit and command."""
 
-    def __init__(self, directory: Path, name: str) -> None:
+    def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.commands: dict[str, str] = {}
         steps_by_commit: dict[str, list[str]] = {}
@@ -89,12 +85,10 @@ class Series:
             if line.count("\t") != 2:
                 raise ReportError(f"steps.tsv: expected a name, a commit and a command, but found {line!r}")
             step, commit, command = line.split("\t")
-            if series_of(step) != name:
-                continue
             self.commands[step] = command
             steps_by_commit.setdefault(commit, []).append(step)
         if len(steps_by_commit) > 1:
-            raise ReportError(f"all reports of a series must be from one commit, but steps.tsv lists {steps_by_commit}")
+            raise ReportError(f"all reports must be from one commit, but steps.tsv lists {steps_by_commit}")
         self.commit = next(iter(steps_by_commit), None)
 
     def report(self, step: str) -> Json:
@@ -113,6 +107,11 @@ class Series:
     def runs(self, step: str) -> Runs:
         return Runs(step, self.report(step)["runs"])
 
+    def runs_with(self, step: str, field: str) -> Runs:
+        """Returns a step's runs, each with its element of the report's list `field`."""
+        report = self.report(step)
+        return Runs(step, [{**run, field: value} for run, value in zip(report["runs"], report[field])])
+
 
 def median(runs: Runs, metric: str = THROUGHPUT) -> str:
     return number(runs.median(metric))
@@ -125,3 +124,9 @@ def ratio(runs: Runs, baseline: Runs, metric: str = THROUGHPUT) -> str:
 
 def udp_and_ebpf(runs: Runs) -> tuple[Runs, Runs]:
     return runs.where(backend="udp"), runs.where(backend="ebpf")
+
+
+def comparison(runs: Runs) -> list[str]:
+    """The cells under the headings COMPARISON."""
+    udp, ebpf = udp_and_ebpf(runs)
+    return [median(udp), median(ebpf), ratio(ebpf, udp)]

@@ -1,0 +1,109 @@
+"""Defines the tables that compare Electrode with other systems."""
+
+import statistics
+
+from reports import CPU, P50, P99, THROUGHPUT, ReportError, Rows, Runs, Series, median, number, ratio
+
+RAFT_STEPS = {
+    "adapters-raft": ("kernel", "in memory"),
+    "adapters-raft-synced": ("kernel", "synced, one shared disk"),
+    "adapters-raft-1ms": ("kernel", "synced in 1 ms"),
+    "adapters-raft-disk": ("after the sync", "synced, one shared disk"),
+}
+# The unit, the field of a run, and the divisor that converts the field to the unit.
+BANDWIDTH, RATE = ("MB/s", "mb_per_second", 1), ("writes/s", THROUGHPUT, 1)
+P50_MS, P99_MS = ("p50 ms", P50, 1000), ("p99 ms", P99, 1000)
+PEER_METRICS = {
+    "peers-single-rtt0": [RATE, P50_MS, P99_MS],
+    "peers-64b-x64": [RATE, P99_MS],
+    "peers-64b-rtt30": [RATE, P99_MS],
+    **{f"peers-32k-rtt{rtt}": [BANDWIDTH, P99_MS] for rtt in (0, 30)},
+    **{f"peers-loss-{tcp}": [BANDWIDTH, P99_MS] for tcp in ("cubic", "bbr")},
+}
+
+
+def raft_rs(series: Series) -> Rows:
+    yield ["acks", "logs", "members", "clients", "`electrode-raft`, writes/s", "versus TCP", "versus batched UDP"]
+    for step, (acks, logs) in RAFT_STEPS.items():
+        for setting, runs in series.runs(step).group_by("replicas", "clients"):
+            udp, tcp, offloaded = (runs.where(system=f"raft-{name}") for name in ("udp", "tcp", "ebpf"))
+            yield [acks, logs, *setting, median(offloaded), ratio(offloaded, tcp), ratio(offloaded, udp)]
+
+
+def omnipaxos(series: Series) -> Rows:
+    yield ["clients", "OmniPaxos, writes/s", "offloaded / OmniPaxos", "Electrode / OmniPaxos"]
+    for setting, runs in series.runs("adapters-omnipaxos").group_by("clients"):
+        baseline = runs.where(system="omnipaxos")
+        yield [*setting, median(baseline), *(ratio(runs.where(system=name), baseline) for name in ("omnipaxos-ebpf", "ebpf"))]
+
+
+def synced_peers(series: Series) -> Rows:
+    yield ["clients", "Electrode's p50, us", "throughput versus raft-rs", "CPU time versus raft-rs", "throughput versus openraft"]
+    for setting, runs in series.runs("synced-peers").group_by("clients"):
+        ours, raft, openraft = (runs.where(system=name) for name in ("ebpf", "raft-tcp", "openraft"))
+        yield [*setting, median(ours, P50), ratio(ours, raft), ratio(ours, raft, CPU), ratio(ours, openraft)]
+
+
+def gain(ours: Runs, theirs: Runs, unit: str, field: str) -> str:
+    """The factor by which our rate is higher or our latency lower. A loss is bold."""
+    dividend, divisor = (ours, theirs) if unit.endswith("/s") else (theirs, ours)
+    text = ratio(dividend, divisor, field)
+    return f"**{text}**" if round(dividend.ratio_quartiles(divisor, field)[1], 2) < 1 else text
+
+
+def peers(series: Series) -> Rows:
+    yield ["value, bytes", "clients", "RTT, ms", "metric", "Electrode", "gain over etcd", "gain over openraft"]
+    for step, metrics in PEER_METRICS.items():
+        runs = series.runs(step)
+        if not all(run["requests"] for run in runs.runs):
+            raise ReportError(f"{step}.json has a run without responses")
+        first = runs.runs[0]
+        link = f"{first['links']['rtt_ms']:g}"
+        if "tcp_congestion" in first:
+            link += f", {first['links']['loss_percent']:g} % loss, versus {first['tcp_congestion'].upper()}"
+        load = [f"{first['payload_bytes']:,}", f"{first['clients']:,}", link]
+        systems = {system: selected for (system,), selected in runs.group_by("system")}
+        ours = systems["ebpf"]
+        for line, (unit, field, divisor) in enumerate(metrics):
+            gains = (gain(ours, systems[name], unit, field) if name in systems else "-" for name in ("etcd", "openraft"))
+            yield [*(["", "", ""] if line else load), unit, number(ours.median(field) / divisor), *gains]
+
+
+def raw_disk(series: Series) -> Rows:
+    yield ["raw disk with `fdatasync`", "median", "range"]
+    disks = [series.runs(step).runs[0]["raw_disk"] for step in PEER_METRICS]
+    for label, field, divisor in [
+        (f"MB/s for each of {disks[0]['writers']} writers of 1 MiB blocks", "mb_per_second", 1),
+        ("ms for one 64-byte append", "sync_us", 1000),
+    ]:
+        values = [disk[field] / divisor for disk in disks]
+        yield [label, number(statistics.median(values)), f"{number(min(values))}-{number(max(values))}"]
+
+
+def redis(series: Series) -> Rows:
+    yield ["connections", "pipeline depth", "command", "Electrode, requests/s", "Electrode / Redis"]
+    for setting, runs in series.runs("redis").group_by("clients", "depth", "command"):
+        ours = runs.where(system="mtu-1500")
+        yield [*setting, median(ours), ratio(ours, runs.where(system="redis"))]
+
+
+def limiters(series: Series) -> Rows:
+    yield ["durability", "script", "Electrode, scripts/s", "Electrode / Redis", "longest wait, ms"]
+    for (durability, script), runs in series.runs("scripts-limiters").group_by("durability", "script"):
+        ours = runs.where(system="new")
+        wait = number(max(ours.samples("longest_wait_ms").values()))
+        yield [f"`{durability}`", script, median(ours), ratio(ours, runs.where(system="redis")), wait]
+
+
+def transactions(series: Series) -> Rows:
+    yield ["workload", "transactions/s", "aborts per transaction", "versus no read cache", "versus UDP"]
+    for workload, label in [("smallbank", "SmallBank"), ("tatp", "TATP")]:
+        runs = series.runs("transactions").where(workload=workload)
+        cached, *others = (runs.where(system=name) for name in ("kernel", "process", "udp"))
+        yield [label, median(cached), f"{cached.median('aborts_per_transaction'):.3f}", *(ratio(cached, other) for other in others)]
+
+
+def memcached(series: Series) -> Rows:
+    yield ["clients", "Electrode / memcached"]
+    for setting, runs in series.runs("memcached").group_by("clients"):
+        yield [*setting, ratio(runs.where(system="ebpf"), runs.where(system="memcached"))]
