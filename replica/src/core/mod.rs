@@ -1,4 +1,4 @@
-//! Viewstamped Replication without I/O or a clock.
+//! Viewstamped Replication without I/O. The protocol takes the time as an argument.
 //!
 //! A driver passes each input to an `on_*` method, and calls [`Replica::next_action`] until that returns
 //! `None`. It then sleeps until the next input or [`Replica::next_deadline`]. Times are monotonic
