@@ -1,7 +1,7 @@
 //! Benchmarks a follower's log: the cost per op of appending Prepares and reading them with `elec_poll_message`.
 //!
 //! With eBPF, an op is logged and acknowledged on arrival, and read from mapped memory. With sockets, the
-//! poll logs and acknowledges it. A poll sends one ack for all its ops, whereas the kernel sends one per op.
+//! poll logs and acknowledges it. A poll sends one ack for all its ops, whereas the kernel sends one per GSO batch.
 //! The result includes counting those acks at the leader.
 
 use std::time::{Duration, Instant};
@@ -33,14 +33,14 @@ fn log(criterion: &mut Criterion) {
     }
 }
 
-/// Times `iterations` ops, sent and polled in batches of `ops`.
+/// Returns the time of `iterations` ops, sent and polled in batches of `ops`. It runs only whole batches, so that
+/// a single iteration, as in `cargo test`, takes the same path as a measurement.
 fn run(group: &mut Group, phase: TimedPhase, ops: u64, iterations: u64) -> Duration {
     let mut elapsed = Duration::ZERO;
-    let mut left = iterations;
-    while left > 0 {
-        let batch = left.min(ops);
+    let batches = iterations.div_ceil(ops);
+    for _ in 0..batches {
         let mut start = Instant::now();
-        for _ in 0..batch {
+        for _ in 0..ops {
             group.queue();
         }
         group.flush();
@@ -50,9 +50,8 @@ fn run(group: &mut Group, phase: TimedPhase, ops: u64, iterations: u64) -> Durat
         group.wait_until_logged(FOLLOWER);
         elapsed += start.elapsed();
         group.wait_for_all_acks();
-        left -= batch;
     }
-    elapsed
+    elapsed.mul_f64(iterations as f64 / (batches * ops) as f64)
 }
 
 criterion_group!(benches, log);

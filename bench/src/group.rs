@@ -38,6 +38,10 @@ pub struct Group {
     payload: Vec<u8>,
     /// Last op sent.
     op: u64,
+    /// The last op that [`Self::flush`] has sent.
+    flushed_op: u64,
+    /// The number of flushes that sent ops.
+    bursts: u64,
     /// Last op that a quorum has acknowledged.
     committed: u64,
     /// Last op delivered to each follower, indexed by member.
@@ -70,7 +74,8 @@ impl Group {
                 .expect("a new endpoint's gate can be opened");
         }
         let logged = vec![0; config.members];
-        Self { config, endpoints, payload: vec![0xa5; config.payload_bytes], op: 0, committed: 0, logged }
+        let payload = vec![0xa5; config.payload_bytes];
+        Self { config, endpoints, payload, op: 0, flushed_op: 0, bursts: 0, committed: 0, logged }
     }
 
     /// Queues the next Prepare to all followers, with a majority as its threshold.
@@ -94,6 +99,8 @@ impl Group {
 
     /// Sends the leader's queued datagrams.
     pub fn flush(&mut self) {
+        self.bursts += u64::from(self.flushed_op < self.op);
+        self.flushed_op = self.op;
         self.endpoints[0].flush().expect("the leader's socket works");
     }
 
@@ -197,19 +204,20 @@ impl Group {
             Backend::Ebpf => self.config.offloads,
             _ => Offloads::NONE,
         };
+        // A burst can travel as one GSO batch, which the kernel copies and acknowledges only once (F12).
         if offloads.broadcast && peers > 1 {
-            assert_mostly("copies by the kernel", leader.kernel(Verdict::CloneSent), self.op * peers);
+            assert_mostly("copies by the kernel", leader.kernel(Verdict::CloneSent), self.bursts * peers);
         }
         if offloads.quorum {
             // The verdicts of acks that the kernel counted. The last two complete a quorum, without and with a wake-up.
             let ack_verdicts = [Verdict::DropVote, Verdict::DropQuorumQuiet, Verdict::PassQuorum];
             let counted: u64 = ack_verdicts.iter().map(|verdict| leader.kernel(*verdict)).sum();
-            assert_mostly("acks in the kernel", counted, self.op * (self.config.members as u64 / 2));
+            assert_mostly("acks in the kernel", counted, self.bursts * (self.config.members as u64 / 2));
         }
         for follower in 1..self.config.members {
             let stats = stats(follower);
             if offloads.fast_ack {
-                assert_mostly("acks by the kernel", stats.kernel(Verdict::TxAck), self.op);
+                assert_mostly("acks by the kernel", stats.kernel(Verdict::TxAck), self.bursts);
                 assert_mostly("batches logged by the kernel", stats.logged_by_kernel, self.op);
             } else {
                 assert_eq!(stats.logged_by_user, self.op, "{:?}", self.config);
