@@ -22,8 +22,7 @@ use self::refusals::Refusals;
 use self::templates::Templates;
 use super::fragments::MARKER;
 use super::{Endpoint, Round};
-use crate::abi::{FLAG_ACK_LATER, Header, JUMBO_BYTES_MAX};
-use crate::auth::PREPARE_OVERHEAD_BYTES;
+use crate::abi::{FLAG_ACK_LATER, Header};
 use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
 use crate::net::has_fq;
@@ -31,7 +30,6 @@ use crate::net::socket::BatchSocket;
 use crate::stats::Stats;
 use crate::types::{OpNumber, ReplicaSet};
 use crate::wire::{Batch, Origin};
-use crate::words::GateState;
 
 /// A burst stops growing at this many Prepares, which limits how many ops one lost ack delays.
 const BURST_MAX: usize = 16;
@@ -118,6 +116,20 @@ impl Endpoint {
         });
     }
 
+    fn queue_retransmission(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) {
+        let targets = targets.intersection(self.monitor.peers(&self.config));
+        self.queue_gso_batch();
+        let staged = self
+            .with_prepare(round, payload, |endpoint, prepare| endpoint.queue_unicast(&[prepare], targets));
+        self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
+    }
+
+    fn queue_commit(&mut self, commit: OpNumber, targets: ReplicaSet) {
+        let header = self.sender.origin.commit(self.gate.view(), self.gate.epoch(), commit, targets);
+        let header = self.with_sequence(header);
+        self.queue_broadcast(&[(header, &[])], targets);
+    }
+
     /// Queues `prepares`, which together cover `round`, as one packet per target. They count as `weight` Prepares
     /// in their burst. Returns whether it used a broadcast template.
     fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>], weight: usize) -> bool {
@@ -142,23 +154,6 @@ impl Endpoint {
             count += previous.count;
         }
         self.sender.burst = Some(Burst { staged, last: round.last, targets: round.targets, count });
-    }
-
-    pub(super) fn check_round(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
-        self.gate.require(GateState::Lead, "a Prepare")?;
-        self.check_size(payload)?;
-        let max = JUMBO_BYTES_MAX - PREPARE_OVERHEAD_BYTES;
-        if payload.len() > max && self.encryption.for_members().is_some() {
-            return Err(Error::TooLarge { bytes: payload.len(), max });
-        }
-        if round.first.0 == 0 || round.last < round.first || round.last.0 >> crate::abi::OP_BITS != 0 {
-            return Err(Error::Round {
-                first: round.first.0,
-                last: round.last.0,
-                reason: "op numbers start at 1 and must fit in 48 bits",
-            });
-        }
-        Ok(())
     }
 
     /// Builds the round's Prepare, encrypted if the sending key requires it, and passes it to `queue`.

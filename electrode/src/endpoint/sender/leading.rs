@@ -1,9 +1,9 @@
 //! The leader's calls besides the broadcast: retransmission, Commits and the followers' progress.
 
-#[cfg(doc)]
-use crate::Error;
+use crate::abi::JUMBO_BYTES_MAX;
+use crate::auth::PREPARE_OVERHEAD_BYTES;
 use crate::endpoint::{Endpoint, Round};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::types::{OpNumber, ReplicaId, ReplicaSet};
 use crate::words::GateState;
 
@@ -25,11 +25,7 @@ impl Endpoint {
     #[doc(alias = "retransmit")]
     pub fn resend(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
-        let targets = targets.intersection(self.monitor.peers(&self.config));
-        self.queue_gso_batch();
-        let staged = self
-            .with_prepare(round, payload, |endpoint, prepare| endpoint.queue_unicast(&[prepare], targets));
-        self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
+        self.queue_retransmission(round, targets, payload);
         Ok(())
     }
 
@@ -48,15 +44,30 @@ impl Endpoint {
     #[doc(alias = "heartbeat")]
     pub fn send_commit(&mut self, commit: OpNumber, targets: ReplicaSet) -> Result<()> {
         self.gate.require(GateState::Lead, "a Commit")?;
-        let header = self.sender.origin.commit(self.gate.view(), self.gate.epoch(), commit, targets);
-        let header = self.with_sequence(header);
-        self.queue_broadcast(&[(header, &[])], targets);
+        self.queue_commit(commit, targets);
         Ok(())
     }
 
     /// Returns the number of rounds that await a quorum. Opening the gate discards them.
     pub fn rounds_in_flight(&self) -> usize {
         self.leader.in_flight()
+    }
+
+    pub(in crate::endpoint) fn check_round(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
+        self.gate.require(GateState::Lead, "a Prepare")?;
+        self.check_size(payload)?;
+        let max = JUMBO_BYTES_MAX - PREPARE_OVERHEAD_BYTES;
+        if payload.len() > max && self.encryption.for_members().is_some() {
+            return Err(Error::TooLarge { bytes: payload.len(), max });
+        }
+        if round.first.0 == 0 || round.last < round.first || round.last.0 >> crate::abi::OP_BITS != 0 {
+            return Err(Error::Round {
+                first: round.first.0,
+                last: round.last.0,
+                reason: "op numbers start at 1 and must fit in 48 bits",
+            });
+        }
+        Ok(())
     }
 
     /// Returns the maximum payload length.
