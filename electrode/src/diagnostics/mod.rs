@@ -5,8 +5,18 @@ mod path_mtu;
 
 pub use self::path_mtu::{MIN_MTU_PAYLOAD_BYTES, PathProber, Probe};
 
+use std::net::{IpAddr, SocketAddr};
+
 use crate::Endpoint;
+use crate::config::EndpointConfig;
+use crate::net::PathMtu;
 use crate::types::{ReplicaId, ReplicaSet};
+
+/// Returns the largest payload that this host sends to `to` without IP fragments, or `None` if it has no route there.
+pub fn path_payload_bytes(from: IpAddr, to: SocketAddr) -> Option<usize> {
+    let mtu = PathMtu::from(from).ok()?.to(to).ok()?;
+    Some(EndpointConfig::new(vec![to], ReplicaId(0)).jumbo_room(mtu))
+}
 
 /// The start or the end of a fault.
 #[derive(Debug)]

@@ -36,6 +36,7 @@ impl Socket for UdpSocket {
 }
 
 /// Opens a socket that reaches the members of `group`, in the network namespace of the calling thread.
+/// The group's datagrams then fit the path MTU that this host knows.
 pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
     let any: SocketAddr = match group.members().first() {
         Some(address) if address.is_ipv6() => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -45,6 +46,9 @@ pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
     let source = group.from().and_then(|source| UdpSocket::bind((source, 0)).ok());
     let socket = source.map_or_else(|| UdpSocket::bind(any), Ok)?;
     electrode::sys::socket::Buffer::Receive.grow(&socket, RECEIVE_BUFFER_BYTES)?;
+    let from = socket.local_addr()?.ip();
+    let paths = group.members().iter().filter_map(|to| electrode::diagnostics::path_payload_bytes(from, *to));
+    group.set_path_payload_bytes(paths.min().unwrap_or(usize::MAX));
     Ok(socket)
 }
 

@@ -383,6 +383,7 @@ impl<M: StateMachine> Driver<M> {
     fn poll(&mut self) -> Result<usize, DriverError> {
         let now = self.begin_step();
         self.replica.set_path_payload_bytes(self.endpoint.path_payload_bytes());
+        self.addresses.set_path_payload_bytes(self.endpoint.path_payload_bytes());
         self.endpoint.set_gso(self.replica.sends_gso());
         self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.inbox.events);
         self.diagnostics.check_transfer(now, self.replica.transfer(), &mut self.inbox.events);

@@ -56,3 +56,28 @@ fn mtu_black_hole_is_detected(backend: BackendChoice) {
 }
 
 over_both_backends!(mtu_black_hole_is_detected);
+
+/// Clouds limit or drop IP fragments, so neither a forwarding follower nor a client may cause any.
+#[test]
+fn requests_fit_the_path_mtu() {
+    require_root!();
+    let cluster =
+        start(Spec { resp_port: Some(free_ports(3)), ..virtual_hosts(MEMBERS, BackendChoice::Udp) });
+    let follower = (leader(&cluster) + 1) % MEMBERS;
+    // The last host is the clients'.
+    (0..=MEMBERS).for_each(|host| ip(&cluster, host, "link set eth0 mtu 1460"));
+    let fragmented = |host| {
+        let read = || std::fs::read_to_string("/proc/thread-self/net/snmp");
+        let table = host_netns(&cluster, host).run(read).unwrap().unwrap();
+        let [names, values] = [0, 1].map(|line| table.lines().nth(line).unwrap().split(' '));
+        names.zip(values).find(|(name, _)| *name == "FragOKs").unwrap().1.to_owned()
+    };
+    let (mut redis, value) = (connect_redis(&cluster, follower), "v".repeat(16_000));
+    wait_until("the follower to notice the MTU", || {
+        let before = fragmented(follower);
+        assert_eq!(redis.call(&["SET", "k", &value]), "+OK");
+        fragmented(follower) == before
+    });
+    cluster.client().unwrap().put(b"k", value.as_bytes()).unwrap();
+    assert_eq!(fragmented(MEMBERS), "0");
+}

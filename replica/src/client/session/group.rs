@@ -1,7 +1,7 @@
 //! A client's group configuration, and the framing of its datagrams.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ pub struct Group {
     /// The configured addresses and the address changes in the log, from which `members` is computed.
     sources: Arc<Mutex<(Vec<SocketAddr>, MemberAddresses)>>,
     payload_bytes_max: usize,
+    /// The largest payload that fits the path MTU to every member, shared by all clones.
+    path_payload_bytes: Arc<AtomicUsize>,
     command_bytes_max: usize,
     retry: Duration,
     timeout: Duration,
@@ -75,6 +77,7 @@ impl Group {
             members: Addresses::new(config.replicas.clone()),
             sources: Arc::new(Mutex::new((config.replicas.clone(), MemberAddresses::default()))),
             payload_bytes_max: config.payload_bytes_max as usize,
+            path_payload_bytes: Arc::new(usize::MAX.into()),
             command_bytes_max: large::command_bytes_max(
                 message::fragment_bytes_max(config.payload_bytes_max as usize),
                 config.window_ops(),
@@ -268,9 +271,18 @@ impl Group {
         self.encode(out, |out| out.extend_from_slice(payload));
     }
 
-    /// Returns the maximum payload size, at the configured or the minimum MTU.
+    /// Returns the maximum payload size, at the path's or the minimum MTU.
     pub(crate) fn payload_bytes(&self, min_mtu: bool) -> usize {
-        if min_mtu { self.payload_bytes_max.min(MIN_MTU_PAYLOAD_BYTES) } else { self.payload_bytes_max }
+        let path = if min_mtu { 0 } else { self.path_payload_bytes.load(Ordering::Relaxed) };
+        self.payload_bytes_max.min(path.max(MIN_MTU_PAYLOAD_BYTES))
+    }
+
+    /// Limits the datagrams of all clones to the path MTU, because clouds limit or drop IP fragments.
+    pub(crate) fn set_path_payload_bytes(&self, bytes: usize) {
+        // The driver calls this at every step, and a store would take the cache line from the clients' threads.
+        if self.path_payload_bytes.load(Ordering::Relaxed) != bytes {
+            self.path_payload_bytes.store(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Writes a request's datagram into `out`. The command must have passed [`Self::check`].

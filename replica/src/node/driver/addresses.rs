@@ -46,6 +46,10 @@ impl Addresses {
         &self.advertised
     }
 
+    pub fn set_path_payload_bytes(&self, bytes: usize) {
+        self.clients.iter().for_each(|clients| clients.set_path_payload_bytes(bytes));
+    }
+
     fn update(
         &mut self,
         configured: Vec<SocketAddr>,
