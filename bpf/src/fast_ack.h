@@ -28,11 +28,11 @@ static __always_inline void elec_record_leader(struct elec_control *c, __u64 gat
 }
 
 /* F12: only the last datagram of a GSO batch can be acknowledged, because the ack replaces the packet. */
-static __always_inline int elec_ack(void *ctx, bool xdp, struct elec_frame *f, int verdict)
+static __always_inline int elec_ack(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c, int verdict)
 {
 	if (f->remaining)
 		return ELEC_DROP_LOGGED;
-	return elec_reply(ctx, xdp, f) ? ELEC_DROP_ACK_FAILED : verdict;
+	return elec_reply(ctx, xdp, f, c, verdict);
 }
 
 static __always_inline int elec_duplicate(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
@@ -52,7 +52,7 @@ static __always_inline int elec_duplicate(void *ctx, bool xdp, struct elec_frame
 	gate ^= elec_load(&c->gate);
 	if (elec_state_of(gate) || elec_epoch_of(gate))
 		return ELEC_PASS_RACED;
-	return elec_ack(ctx, xdp, f, ELEC_TX_ACK_REPEATED);
+	return elec_ack(ctx, xdp, f, c, ELEC_TX_ACK_REPEATED);
 }
 
 /* Unlocks the log without advancing its tail. User space may have changed the gate's other bits. */
@@ -151,7 +151,7 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 	/* One branch for both conditions saves the verifier a path. */
 	if (c->log_only | (h->flags & ELEC_FLAG_ACK_LATER))
 		return ELEC_DROP_LOGGED;
-	return elec_ack(ctx, xdp, f, ELEC_TX_ACK);
+	return elec_ack(ctx, xdp, f, c, ELEC_TX_ACK);
 }
 
 #endif

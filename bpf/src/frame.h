@@ -78,6 +78,12 @@ static __always_inline __u64 elec_sum_address(const __u8 *addr)
 	return (__u64)w[0] + w[1] + w[2] + w[3];
 }
 
+/* Folded sum of the IPv4 header. */
+static __always_inline __u32 elec_sum_ipv4(struct elec_frame *f)
+{
+	return elec_fold(elec_sum(&f->l3.v4, sizeof(struct iphdr)));
+}
+
 /* Sum of the pseudo-header without the length, which differs in a reply. */
 static __always_inline __u64 elec_sum_pseudo(struct elec_frame *f)
 {
@@ -101,13 +107,19 @@ static __always_inline bool elec_is_own_address(struct elec_frame *f)
 	return dst[0] == own[0] && dst[1] == own[1] && dst[2] == own[2] && dst[3] == own[3];
 }
 
-/* Repeats the stack's PACKET_HOST check, which runs after XDP. Broadcast and promiscuous frames must get no ack. */
-static __always_inline bool elec_is_own_mac(struct elec_frame *f, struct elec_control *c)
+/*
+ * Returns whether the stack would take the frame as a unicast to this host. Broadcast and promiscuous frames must get
+ * no ack. At TC, the kernel has decided that already, and the MAC address can be another device's: after
+ * bpf_redirect_peer, or on a bridge or bond. XDP runs before that decision, and a test run has no device.
+ */
+static __always_inline bool elec_is_for_host(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
 {
 	const __u8 *to = f->l3.eth.h_dest;
-	__u64 mac = *(const __u16 *)to | (__u64)*(const __u32 *)(to + 2) << 16;
+	__u64 own = *(volatile __u64 *)&c->own_mac;
 
-	return *(volatile __u64 *)&c->own_mac == (mac | ELEC_MAC_VALID);
+	if (!xdp && elec_params.ifindex)
+		return own && ((struct __sk_buff *)ctx)->pkt_type == PACKET_HOST;
+	return own == (*(const __u16 *)to | (__u64)*(const __u32 *)(to + 2) << 16 | ELEC_MAC_VALID);
 }
 
 /* Returns -1 if the header is well-formed and of this group, else the verdict. */
@@ -156,7 +168,7 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nt
 		if (f->l3.eth.h_proto != bpf_htons(ETH_P_IP) || f->l3.v4.version != 4 ||
 		    f->l3.v4.protocol != IPPROTO_UDP || !elec_is_own_address(f))
 			return ELEC_PASS_FOREIGN;
-		if (f->l3.v4.ihl != 5 || f->l3.v4.frag_off & bpf_htons(ELEC_IP_FRAGMENT))
+		if (f->l3.v4.ihl != 5 || f->l3.v4.frag_off & bpf_htons(ELEC_IP_FRAGMENT) || elec_sum_ipv4(f) != 0xffff)
 			return ELEC_PASS_FRAMING;
 		ip_bytes = bpf_ntohs(f->l3.v4.tot_len);
 	}

@@ -51,7 +51,7 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	__u64 gate;
 	int verdict;
 
-	if (!c || !elec_is_own_mac(f, c))
+	if (!c || !elec_is_for_host(ctx, xdp, f, c))
 		return ELEC_PASS_HARDWARE_ADDRESS;
 	if (h->kind == ELEC_KIND_MESSAGE || h->kind == ELEC_KIND_TAIL)
 		return elec_handle_message(ctx, xdp, f, c);

@@ -5,6 +5,7 @@
 
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
+#include <linux/if_packet.h>
 #include <linux/in.h>
 #include <linux/ip.h>
 #include <linux/ipv6.h>
@@ -102,7 +103,10 @@ struct {
 	__type(value, struct elec_cache_entry);
 } elec_cache SEC(".maps");
 
-/* The read cache's allowlist of clients that have reached user space: {hash of address and port:40, time:24}. */
+/*
+ * Two tables of `cache_slots` words, indexed by a hash of a client's address and port. The first is the read cache's
+ * allowlist of clients that have reached user space: {hash:40, time:24}. The second holds sampled requests (F13).
+ */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -135,6 +139,7 @@ struct elec_scratch {
 	__u8 payload[ELEC_SUM_CHUNKS * ELEC_SUM_BYTES];
 	/* A client's request; the response is built in `payload`. Sized so that a query fits at any masked index. */
 	__u64 request[ELEC_BATCH_MASK + ELEC_QUERY_HDR_WORDS + ELEC_QUERY_WORDS];
+	__u32 client; /* the client's index in the allowlist */
 } __attribute__((aligned(8)));
 
 struct {

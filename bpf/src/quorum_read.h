@@ -18,7 +18,7 @@ static __always_inline int elec_reply_tail(void *ctx, bool xdp, struct elec_fram
 	if (elec_state_of(current ^ gate) || elec_epoch_of(current ^ gate))
 		return ELEC_PASS_RACED;
 	f->l4.hdr.last = elec_op_of(current);
-	return elec_reply(ctx, xdp, f) ? ELEC_DROP_ACK_FAILED : ELEC_TX_TAIL;
+	return elec_reply(ctx, xdp, f, c, ELEC_TX_TAIL);
 }
 
 #endif

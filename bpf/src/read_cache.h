@@ -13,6 +13,8 @@
 /* Allowlist timestamps count in units of 2^32 ns, or 4.3 s. An entry is valid for one to two units. */
 #define ELEC_CLIENT_TIME_SHIFT 32
 #define ELEC_CLIENT_TIME_MASK 0xffffffull
+/* User space stores this in a client's sample. A request's fingerprint is greater. */
+#define ELEC_SAMPLE_WANTED 1
 
 static __always_inline __u64 elec_mix(__u64 hash, __u64 word)
 {
@@ -28,11 +30,10 @@ static __always_inline __u64 elec_boot_now(struct elec_control *c)
 }
 
 /* Returns whether this client recently reached user space, so that the cache does not bypass a firewall. */
-static __always_inline bool elec_is_allowed(struct elec_frame *f, __u64 now)
+static __always_inline bool elec_is_allowed(struct elec_frame *f, struct elec_scratch *scratch, __u64 now)
 {
 	const __u32 *addr = (const __u32 *)&f->l3.v6.saddr;
 	__u64 hash = elec_params.cache_seed, *client, entry;
-	__u32 index;
 
 	if (elec_params.ipv6) {
 		hash = elec_mix(hash, addr[0] | (__u64)addr[1] << 32);
@@ -41,8 +42,8 @@ static __always_inline bool elec_is_allowed(struct elec_frame *f, __u64 now)
 		hash = elec_mix(hash, f->l3.v4.saddr);
 	}
 	hash = elec_mix(hash, f->l4.udp.source);
-	index = hash & (elec_params.cache_slots - 1);
-	client = bpf_map_lookup_elem(&elec_clients, &index);
+	scratch->client = hash & (elec_params.cache_slots - 1);
+	client = bpf_map_lookup_elem(&elec_clients, &scratch->client);
 	if (!client)
 		return false;
 	entry = *(volatile __u64 *)client;
@@ -246,6 +247,53 @@ static __always_inline int elec_build_response(__u32 n)
 	return bytes;
 }
 
+/*
+ * Records which request the scratch response is for, if user space wants a sample for this client. A retry of that
+ * request then shows that the response was lost (F13). A batch is no sample, because its reads are retried singly.
+ */
+__noinline int elec_sample_request(void)
+{
+	struct elec_scratch *scratch = elec_scratch_get();
+	struct elec_response_hdr *response;
+	__u64 *sample;
+	__u32 index;
+
+	if (!scratch)
+		return 0;
+	response = (struct elec_response_hdr *)scratch->payload;
+	index = elec_params.cache_slots + scratch->client;
+	sample = bpf_map_lookup_elem(&elec_clients, &index);
+	if (sample && *sample == ELEC_SAMPLE_WANTED && response->request >> 62 != ELEC_BATCH_MARK)
+		*sample = elec_mix(elec_mix(0, response->client), response->request) | 2;
+	return 0;
+}
+
+/* Returns the index of a member with this IPv6 or IPv4-mapped address, or ELEC_MEMBERS_MAX. */
+__noinline int elec_member_at(__u32 word0, __u32 word1, __u32 word2, __u32 word3)
+{
+	const struct elec_config *cfg = elec_config_get();
+
+	for (int i = 0; cfg && i < ELEC_MEMBERS_MAX && cfg->members[i].port_be; i++) {
+		const __u32 *addr = (const __u32 *)cfg->members[i].addr;
+
+		if (addr[3] == word3 && addr[2] == word2 && addr[1] == word1 && addr[0] == word0)
+			return i;
+	}
+	return ELEC_MEMBERS_MAX;
+}
+
+/* Returns the next hop to a client on a member's host, such as a follower that forwards reads. Others have none. */
+static __always_inline __u64 elec_client_hop(struct elec_frame *f, struct elec_control *c)
+{
+	const __u32 *addr = (const __u32 *)&f->l3.v6.saddr;
+	__u32 member = elec_params.ipv6 ? elec_member_at(addr[0], addr[1], addr[2], addr[3]) :
+					  elec_member_at(0, 0, bpf_htonl(0xffff), f->l3.v4.saddr);
+
+	if (member >= ELEC_MEMBERS_MAX)
+		return 0;
+	return *(volatile __u64 *)&c->next_hop[elec_clamp(0, member, ELEC_MEMBERS_MAX - 1)];
+}
+
 /* Tries to serve a message from the cache, and returns ELEC_TX_ANSWER on a hit. The checksum is not verified yet. */
 static __always_inline int elec_read_cache(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
 {
@@ -253,7 +301,7 @@ static __always_inline int elec_read_cache(void *ctx, bool xdp, struct elec_fram
 	struct elec_hdr *h = &f->l4.hdr;
 	struct elec_scratch *scratch;
 	__u32 n = h->payload_bytes;
-	__u64 now, state;
+	__u64 now, state, hop;
 	int bytes;
 
 	if (!elec_params.cache_slots || h->sender != ELEC_SENDER_CLIENT || n < ELEC_QUERY_HDR_WORDS * 8 ||
@@ -271,8 +319,12 @@ static __always_inline int elec_read_cache(void *ctx, bool xdp, struct elec_fram
 	if (!scratch || elec_read(ctx, xdp, payload, scratch->request, sizeof(struct elec_query_hdr)) ||
 	    !elec_is_cacheable((struct elec_query_hdr *)scratch->request, state == ELEC_STATE_LEAD))
 		return ELEC_PASS_MESSAGE;
-	if (!elec_is_allowed(f, now) || elec_admit_checksum(ctx, xdp, f) >= 0)
+	if (!elec_is_allowed(f, scratch, now) || elec_admit_checksum(ctx, xdp, f) >= 0)
 		return ELEC_PASS_MESSAGE;
+	hop = elec_client_hop(f, c);
+	if (hop & ELEC_HOP_STACK_ONLY)
+		return ELEC_PASS_MESSAGE;
+	elec_address_reply(f, c, hop);
 	if (n > sizeof(struct elec_query_hdr)) {
 		__u32 rest = elec_clamp(1, n - sizeof(struct elec_query_hdr),
 					ELEC_BATCH_WORDS * 8 - sizeof(struct elec_query_hdr));
@@ -289,6 +341,7 @@ static __always_inline int elec_read_cache(void *ctx, bool xdp, struct elec_fram
 		return ELEC_PASS_MESSAGE;
 	if (!c->cache_hit)
 		c->cache_hit = 1;
+	elec_sample_request();
 	return elec_reply_from_scratch(ctx, xdp, f, bytes) ? ELEC_DROP_ANSWER_FAILED : ELEC_TX_ANSWER;
 }
 

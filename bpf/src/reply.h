@@ -10,16 +10,28 @@
 
 #define ELEC_ACK_TTL 64
 
-/* Swaps source and destination in the copied headers, and sets their lengths for a reply of `payload_bytes`. */
+/*
+ * Addresses the copied Ethernet header to the next hop, because a frame's source need not lead back to its sender.
+ * Without a next hop, the source is the best guess. If that is wrong, the socket takes over and resolves it (F13).
+ */
+static __always_inline void elec_address_reply(struct elec_frame *f, struct elec_control *c, __u64 hop)
+{
+	__u8 *to = f->l3.eth.h_dest, *from = f->l3.eth.h_source;
+	__u64 own = *(volatile __u64 *)&c->own_mac;
+
+	if (!(hop & ELEC_MAC_VALID))
+		hop = *(__u32 *)from | (__u64)*(__u16 *)(from + 4) << 32;
+	*(__u16 *)to = hop;
+	*(__u32 *)(to + 2) = hop >> 16;
+	*(__u32 *)from = own;
+	*(__u16 *)(from + 4) = own >> 32;
+}
+
+/* Swaps the IP addresses and ports in the copied headers, and sets their lengths for a reply of `payload_bytes`. */
 static __always_inline void elec_reverse_headers(struct elec_frame *f, __u32 payload_bytes)
 {
 	__u16 bytes = ELEC_L4_BYTES + payload_bytes;
-	__u8 mac[ETH_ALEN];
 	__be16 port = f->l4.udp.source;
-
-	__builtin_memcpy(mac, f->l3.eth.h_dest, ETH_ALEN);
-	__builtin_memcpy(f->l3.eth.h_dest, f->l3.eth.h_source, ETH_ALEN);
-	__builtin_memcpy(f->l3.eth.h_source, mac, ETH_ALEN);
 
 	if (elec_params.ipv6) {
 		/* Swap word by word. A whole address would take stack space in every inlined copy of this function. */
@@ -40,7 +52,7 @@ static __always_inline void elec_reverse_headers(struct elec_frame *f, __u32 pay
 		f->l3.v4.ttl = ELEC_ACK_TTL;
 		f->l3.v4.tot_len = bpf_htons(sizeof(struct iphdr) + bytes);
 		f->l3.v4.check = 0;
-		f->l3.v4.check = ~elec_fold(elec_sum(&f->l3.v4, sizeof(struct iphdr)));
+		f->l3.v4.check = ~elec_sum_ipv4(f);
 	}
 
 	f->l4.udp.source = f->l4.udp.dest;
@@ -137,14 +149,20 @@ static __always_inline long elec_store_tc(struct __sk_buff *skb, struct elec_fra
 	return bpf_l4_csum_replace(skb, at, 0, rest, BPF_F_MARK_MANGLED_0);
 }
 
-static __always_inline long elec_reply(void *ctx, bool xdp, struct elec_frame *f)
+/* Rewrites a member's packet into its ack or Tail, and returns `verdict` if it is to be sent. */
+static __always_inline int elec_reply(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c, int verdict)
 {
-	__u32 check = f->l4.udp.check, len = f->l4.udp.len;
+	__u32 check = f->l4.udp.check, len = f->l4.udp.len, sender = f->l4.hdr.sender & 31;
+	__u64 hop = *(volatile __u64 *)&c->next_hop[elec_clamp(0, sender, ELEC_MEMBERS_MAX - 1)];
 
+	/* F13: user space replies instead. It takes a Prepare that is already logged for a duplicate (F8). */
+	if ((f->l4.hdr.targets >> sender & 1) | (hop & ELEC_HOP_STACK_ONLY))
+		return ELEC_PASS_OFFLOAD_OFF;
+	elec_address_reply(f, c, hop);
 	elec_ack_headers(f);
-	if (elec_resize(ctx, xdp, f, 0))
-		return -1;
-	return xdp ? elec_store_xdp(ctx, f, 0) : elec_store_tc(ctx, f, 0, check, len);
+	if (elec_resize(ctx, xdp, f, 0) || (xdp ? elec_store_xdp(ctx, f, 0) : elec_store_tc(ctx, f, 0, check, len)))
+		return ELEC_DROP_ACK_FAILED;
+	return verdict;
 }
 
 /* Writes the response in the scratch payload to the frame, which has already been resized. */

@@ -27,6 +27,8 @@ pub const ACK_OP_SHIFT: u32 = 32;
 pub const ACK_EPOCH_SHIFT: u32 = 51;
 /// The valid bit of a MAC address word: `{valid:16, mac:48}`.
 pub const MAC_VALID: u64 = 1 << 48;
+/// The next hop of a peer that only the stack can reach: through another interface, a tunnel or IPsec.
+pub(crate) const HOP_STACK_ONLY: u64 = 1 << 49;
 /// Length of the fixed header that precedes every payload.
 pub const HEADER_BYTES: usize = 80;
 /// Largest payload that an MTU of 1500 holds over IPv4; IPv6 holds 20 bytes less.
@@ -105,7 +107,7 @@ pub struct Header {
     pub flags: u8,
     /// Consensus group.
     pub group: U32,
-    /// Bit i: member i gets a copy of this broadcast.
+    /// Bit i: member i gets a copy of this broadcast. The sender's own bit asks for a reply from the socket (F13).
     pub targets: U32,
     /// Hash of the settings on which all members must agree.
     pub config_hash: U64,
@@ -162,7 +164,7 @@ verdicts! {
     PassConfig = "pass_config",
     /// The packet is an application message.
     PassMessage = "pass_message",
-    /// The offload for this kind is switched off.
+    /// The offload for this kind is switched off, or the socket must send the reply (F13).
     PassOffloadOff = "pass_offload_off",
     /// F2: the gate is not open for this kind of packet.
     PassFrozen = "pass_frozen",
@@ -232,7 +234,7 @@ verdicts! {
     CloneUnresolved = "clone_unresolved",
     /// A program rang a doorbell to wake user space.
     Rang = "rang",
-    /// The IP address is the endpoint's, but the destination MAC address is not.
+    /// The IP address is the endpoint's, but the frame is not a unicast to this host.
     PassHardwareAddress = "pass_hardware_address",
     /// L14: a client's query was served from the read cache.
     TxAnswer = "tx_answer",

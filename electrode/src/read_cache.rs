@@ -53,6 +53,19 @@ fn split_header(message: &[u8]) -> Option<(u64, u64, &[u8])> {
     Some((words.next()?, words.last()?, rest))
 }
 
+/// The value of a client's sample that asks the program to store the fingerprint of the next request that it serves (F13).
+pub(crate) const SAMPLE_WANTED: u64 = 1;
+
+/// Returns a request's attempt number.
+pub(crate) fn attempt(message: &[u8]) -> Option<u16> {
+    message.first_chunk::<QUERY_HEADER_BYTES>().map(|head| u16::from_le_bytes([head[4], head[5]]))
+}
+
+/// Hashes a request's client ID and number, which all its attempts share. The result exceeds [`SAMPLE_WANTED`].
+pub(crate) fn fingerprint(message: &[u8]) -> u64 {
+    words(message).skip(1).take(2).fold(0, mix) | 2
+}
+
 /// The part of a request by which the cache looks it up.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Query(Vec<u64>);

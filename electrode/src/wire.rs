@@ -171,6 +171,11 @@ impl Header {
         (usize::from(self.sender) < abi::MEMBERS_MAX).then_some(ReplicaId(self.sender))
     }
 
+    /// Returns whether this Prepare or AskTail asks for a reply from the socket, instead of a program (F13).
+    pub(crate) fn wants_socket_reply(&self) -> bool {
+        self.sender().is_some_and(|sender| self.targets.get() >> sender.0 & 1 == 1)
+    }
+
     /// Returns the slot of the tag's key, 0 or 1.
     pub fn key_slot(&self) -> usize {
         usize::from(self.flags & abi::FLAG_KEY_1 != 0)

@@ -19,6 +19,8 @@
 
 /* The valid bit of a MAC address word, {valid:16, mac:48}. The address is in memory order. */
 #define ELEC_MAC_VALID (1ull << 48)
+/* The next hop of a peer that only the stack can reach: through another interface, a tunnel or IPsec. */
+#define ELEC_HOP_STACK_ONLY (1ull << 49)
 
 /* The payload that fits an MTU of 1500 after the IPv4 (20), UDP (8) and fixed (80) headers. */
 #define ELEC_HDR_BYTES 80

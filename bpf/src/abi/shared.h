@@ -23,7 +23,7 @@ struct elec_params {
 	__u32 slot_payload_bytes; /* payload capacity of one slot */
 	__u32 window; /* number of round slots, a power of two */
 	__u32 incarnation;
-	__u32 ifindex; /* the interface that leads to the members */
+	__u32 ifindex; /* the interface that leads to the members; 0 in test runs */
 	__u16 port_be; /* own UDP port, network order */
 	__u8 self; /* own index */
 	__u8 members;
@@ -107,7 +107,7 @@ struct elec_control {
 	/* per peer */
 	__u64 acked[ELEC_MEMBERS_MAX]; /* tagged {epoch, op}: match index (L2) */
 	__u64 incarnation[ELEC_MEMBERS_MAX]; /* expected incarnation; zero matches none */
-	__u64 next_hop[ELEC_MEMBERS_MAX]; /* {valid:16, mac:48}, fed from the neighbour table */
+	__u64 next_hop[ELEC_MEMBERS_MAX]; /* {valid:16, mac:48}, ELEC_HOP_STACK_ONLY, or 0 if unresolved */
 };
 
 /* One broadcast and its acks, at index `last mod window`. User space writes it before sending the Prepare (L1). */
@@ -159,7 +159,7 @@ enum elec_verdict {
 	ELEC_PASS_MALFORMED, /* F1: invalid magic, version, kind or length */
 	ELEC_PASS_CONFIG, /* F1: another group or configuration hash */
 	ELEC_PASS_MESSAGE, /* for the application */
-	ELEC_PASS_OFFLOAD_OFF, /* the offload for this kind is switched off */
+	ELEC_PASS_OFFLOAD_OFF, /* the offload for this kind is switched off, or the socket must reply (F13) */
 	ELEC_PASS_FROZEN, /* F2: gate not open for this kind */
 	ELEC_PASS_LEASE, /* F2: the gate's lease has expired */
 	ELEC_PASS_VIEW_NEW, /* F3: the packet's view is newer than ours */
@@ -194,7 +194,7 @@ enum elec_verdict {
 	ELEC_CLONE_FAILED, /* L7: a copy could not be sent */
 	ELEC_CLONE_UNRESOLVED, /* L7: no next hop for this peer */
 	ELEC_RANG, /* a doorbell woke user space */
-	ELEC_PASS_HARDWARE_ADDRESS, /* our IP address, but not our MAC address */
+	ELEC_PASS_HARDWARE_ADDRESS, /* our IP address, but the frame is not a unicast to this host */
 	ELEC_TX_ANSWER, /* L14: a query was served from the read cache */
 	ELEC_DROP_ANSWER_FAILED, /* L14: the response could not be built; the client will retry */
 	ELEC_TX_TAIL, /* L16: the log's tail was sent to a member */

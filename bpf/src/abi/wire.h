@@ -47,7 +47,8 @@ struct elec_hdr {
 	__u8 sender; /* replica index, ELEC_SENDER_CLIENT if none */
 	__u8 flags; /* ELEC_FLAG_* */
 	__u32 group;
-	__u32 targets; /* bitmap of recipients; the broadcast program sends each a copy */
+	/* Bitmap of recipients, which each get a copy. The sender's own bit asks for a reply from the socket (F13). */
+	__u32 targets;
 	__u64 config_hash;
 	__u64 view;
 	__u64 first;

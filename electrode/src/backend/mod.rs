@@ -144,6 +144,17 @@ pub trait CacheTable {
 
     /// Adds a client to the allowlist, or refreshes its entry.
     fn admit(&mut self, client: ClientHash);
+
+    /// Empties an entry of the allowlist.
+    fn revoke(&mut self, _index: usize) {}
+
+    /// Returns the sampled request of the client at this index of the allowlist (F13).
+    fn sample(&self, _index: usize) -> u64 {
+        0
+    }
+
+    /// Overwrites that sample.
+    fn set_sample(&mut self, _index: usize, _word: u64) {}
 }
 
 /// The interface between an endpoint and its kernel offloads.

@@ -1,13 +1,17 @@
-//! The path monitor: tracks which peers are in use, their path MTU, and whether packets bypass the kernel programs.
+//! The path monitor: tracks which peers are in use, their path MTU, whether packets bypass the kernel programs,
+//! and whether the programs' packets arrive.
 
 mod bypass;
 mod cause;
 mod drops;
+mod fallback;
 mod misses;
 
 use self::bypass::Bypass;
 #[cfg(ebpf)]
 pub(crate) use self::cause::Cause;
+pub(super) use self::fallback::CachedReplies;
+use self::fallback::{Prepares, Tails};
 use super::Endpoint;
 use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
@@ -27,6 +31,8 @@ pub(super) struct PathMonitor {
     black_holes: (ReplicaSet, usize),
     removed: ReplicaSet,
     bypass: Bypass,
+    pub(super) prepares: Prepares,
+    pub(super) tails: Tails,
     check_at_ns: u64,
     polls: u32,
 }
@@ -114,12 +120,21 @@ impl Endpoint {
         if now >= self.monitor.check_at_ns {
             self.monitor.check_at_ns = now + CHECK_INTERVAL_NS;
             self.monitor.refresh_mtu(&self.config);
+            self.observe_acks();
+            self.monitor.prepares.on_check();
+            self.monitor.tails.on_check();
+            self.check_cached_replies();
             self.check_bypass();
             // Skip this in a simulation, which has no firewall rules.
             if self.poller.is_some() {
                 self.sender.probe_filters();
             }
         }
+    }
+
+    /// Passes the match indexes to the monitor of copies and acks.
+    pub(super) fn observe_acks(&mut self) {
+        self.monitor.prepares.update(self.gate.epoch(), |peer| self.leader.acked(&*self.fast_path, peer));
     }
 
     pub(super) fn monitor_if_due(&mut self) {

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::Endpoint;
+use super::monitor::CachedReplies;
 use crate::backend::CacheTable;
-use crate::read_cache::{CacheEntry, ClientHash, Query, slots};
+use crate::read_cache::{CacheEntry, ClientHash, Query, fingerprint, slots};
 
 /// The number of hash buckets in the index from cache keys to slots.
 const BUCKETS: usize = 4096;
@@ -35,6 +36,7 @@ pub(super) struct CacheIndex {
     /// Slots by expiry time.
     by_expiry: BTreeSet<(u64, u32)>,
     until: u64,
+    pub(super) replies: CachedReplies,
 }
 
 /// A cached query and its cache key.
@@ -71,6 +73,20 @@ impl Endpoint {
         // `answering` returns the kernel's cache table.
         let kernel = self.fast_path.answering().filter(|_| !self.encryption.is_on())?;
         Some(ReadCache { index: &mut self.read_cache, kernel })
+    }
+
+    /// Records that a client has retried `request`, perhaps because the kernel's response has vanished (F13).
+    pub(super) fn on_client_retry(&mut self, from: SocketAddr, request: &[u8]) {
+        if let Some(ReadCache { index, kernel }) = self.read_cache() {
+            let client = ClientHash::new(kernel.seed(), from).index(kernel.places());
+            index.replies.on_retry(kernel, client, fingerprint(request));
+        }
+    }
+
+    pub(super) fn check_cached_replies(&mut self) {
+        if let Some(kernel) = self.fast_path.answering() {
+            self.read_cache.replies.on_check(kernel);
+        }
     }
 
     pub(super) fn clear_read_cache(&mut self) {
@@ -110,10 +126,12 @@ impl ReadCache<'_> {
         self.index.len == 0
     }
 
-    /// Lets the kernel serve the client at `from` for the next few seconds.
+    /// Lets the kernel serve the client at `from` for the next few seconds, unless its responses to that client keep vanishing.
     pub fn admit(&mut self, from: SocketAddr) {
         let client = ClientHash::new(self.kernel.seed(), from);
-        self.kernel.admit(client);
+        if !self.index.replies.needs_socket(client.index(self.kernel.places())) {
+            self.kernel.admit(client);
+        }
     }
 
     /// Caches `response` for `request`. Returns `true` if other queries occupied both of its candidate slots.

@@ -13,12 +13,13 @@ use self::replay::ReplayGuard;
 use super::fragments::{self, Reassembly};
 use super::sender::queue_ack;
 use super::{Endpoint, Event, PersistRequest};
-use crate::abi::{Header, Kind, MEMBERS_MAX, OP_BITS, Verdict};
+use crate::abi::{Header, Kind, MEMBERS_MAX, OP_BITS, SENDER_CLIENT, Verdict};
 use crate::auth;
 use crate::backend::{LeaderProgress, Logged};
 use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
 use crate::net::socket::{Received, Ring};
+use crate::read_cache;
 use crate::rules;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet};
 use crate::wire;
@@ -266,6 +267,9 @@ impl Endpoint {
                         && self.receiver.replay.is_new_from_unexpected(sender, incarnation, seq)
                 }
             });
+            if header.sender == SENDER_CLIENT && read_cache::attempt(payload) > Some(1) {
+                self.on_client_retry(from, payload);
+            }
             let is_unlisted =
                 usize::from(header.sender) >= self.config.members.len() && !self.is_from_client(header);
             if sender.is_none()
@@ -407,6 +411,9 @@ impl Endpoint {
 
     fn on_prepare(&mut self, header: &Header, payload: &[u8], f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
         self.drain(f)?;
+        if header.wants_socket_reply() {
+            self.on_socket_request(header);
+        }
         if self.receiver.follower.on_prepare(header, payload) == Arrival::Next {
             self.acquire_log(f)?;
             // Check again: the kernel may have logged this batch between the first check and the freeze.

@@ -28,20 +28,29 @@ use crate::error::{Error, Result};
 use crate::net::has_fq;
 use crate::net::socket::BatchSocket;
 use crate::stats::Stats;
-use crate::types::{OpNumber, ReplicaSet};
+use crate::types::{OpNumber, ReplicaId, ReplicaSet};
 use crate::wire::{Batch, Origin};
 
 /// A burst stops growing at this many Prepares, which limits how many ops one lost ack delays.
 const BURST_MAX: usize = 16;
 
-/// The byte ranges of one broadcast in the socket's send buffer: the template, which the egress program
-/// copies to peers, and the unicast version. Either may be empty.
-type StagedRanges = [Range<usize>; 2];
+/// The versions of one broadcast in the socket's send buffer. A version without targets has an empty range.
+#[derive(Default)]
+pub(super) struct Staged {
+    /// The version that the egress program copies to the peers in `copied`.
+    template: Range<usize>,
+    copied: ReplicaSet,
+    /// The version that asks the peers in `from_socket` to reply from their sockets (F13).
+    socket_request: Range<usize>,
+    from_socket: ReplicaSet,
+    /// The version for the other peers.
+    unicast: Range<usize>,
+}
 
 /// Consecutive Prepares in one flush that share an ack.
 struct Burst {
     /// The location of the burst's last Prepare in the send buffer.
-    staged: StagedRanges,
+    staged: Staged,
     last: OpNumber,
     targets: ReplicaSet,
     count: usize,
@@ -58,6 +67,8 @@ pub(super) struct Sender {
     /// Whether pacing is on. Messages to members are then not coalesced, because each gets its own departure
     /// time (`bpf/src/pace.h`).
     is_paced: bool,
+    /// Whether a Prepare was broadcast after the last Commit.
+    has_prepared: bool,
 }
 
 impl Sender {
@@ -71,6 +82,7 @@ impl Sender {
             gso: GsoBatch::default(),
             sequence: 0,
             is_paced: false,
+            has_prepared: false,
         }
     }
 
@@ -119,36 +131,80 @@ impl Endpoint {
     fn queue_retransmission(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) {
         let targets = targets.intersection(self.monitor.peers(&self.config));
         self.queue_gso_batch();
-        let staged = self
-            .with_prepare(round, payload, |endpoint, prepare| endpoint.queue_unicast(&[prepare], targets));
-        self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
+        self.observe_acks();
+        let wants_socket_ack = |peer: &ReplicaId| {
+            let acked = self.leader.acked(&*self.fast_path, *peer);
+            self.monitor.prepares.on_resend(*peer, self.gate.epoch(), acked, round.last)
+        };
+        let socket_acks = targets.iter().filter(wants_socket_ack).collect();
+        let staged = self.with_prepare(round, payload, |endpoint, prepare| {
+            endpoint.queue_requests(&[prepare], targets, socket_acks)
+        });
+        self.join_burst(&Round { targets, ..*round }, 1, staged);
     }
 
     fn queue_commit(&mut self, commit: OpNumber, targets: ReplicaSet) {
         let header = self.sender.origin.commit(self.gate.view(), self.gate.epoch(), commit, targets);
-        let header = self.with_sequence(header);
-        self.queue_broadcast(&[(header, &[])], targets);
+        let commit = [(self.with_sequence(header), &[][..])];
+        self.queue_gso_batch();
+        // F13: only Prepares show whether copies arrive, so an idle leader sends its heartbeats from the socket.
+        if std::mem::take(&mut self.sender.has_prepared) {
+            self.queue_broadcast(&commit, targets);
+        } else {
+            self.queue_unicast(&commit, targets.intersection(self.monitor.peers(&self.config)), false);
+        }
     }
 
     /// Queues `prepares`, which together cover `round`, as one packet per target. They count as `weight` Prepares
     /// in their burst. Returns whether it used a broadcast template.
     fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>], weight: usize) -> bool {
-        let staged = self.queue_broadcast(prepares, round.targets);
-        let uses_template = !staged[0].is_empty();
+        self.sender.has_prepared = true;
+        let staged = match self.monitor.prepares.is_empty() {
+            true => self.queue_broadcast(prepares, round.targets),
+            false => self.queue_monitored(round, prepares),
+        };
+        let uses_template = !staged.copied.is_empty();
         self.join_burst(round, weight, staged);
         uses_template
     }
 
+    /// Queues Prepares while the monitor checks whether the copies and kernel acks of some followers arrive (F13).
+    #[cold]
+    fn queue_monitored(&mut self, round: &Round, prepares: &[Datagram<'_>]) -> Staged {
+        self.queue_gso_batch();
+        self.observe_acks();
+        let targets = round.targets.intersection(self.monitor.peers(&self.config));
+        let from_socket = self.monitor.prepares.socket_acks().intersection(targets);
+        let staged = self.queue_broadcast(prepares, targets.difference(from_socket));
+        self.monitor.prepares.on_broadcast(round.last, targets, staged.copied);
+        Staged { from_socket, socket_request: self.queue_unicast(prepares, from_socket, true), ..staged }
+    }
+
+    /// Queues unicasts of a Prepare or AskTail, and asks the targets in `from_socket` to reply from their sockets.
+    pub(super) fn queue_requests(
+        &mut self,
+        datagrams: &[Datagram<'_>],
+        targets: ReplicaSet,
+        from_socket: ReplicaSet,
+    ) -> Staged {
+        let unicast = self.queue_unicast(datagrams, targets.difference(from_socket), false);
+        let socket_request = self.queue_unicast(datagrams, from_socket, true);
+        Staged { unicast, socket_request, from_socket, ..Staged::default() }
+    }
+
     /// Adds `count` Prepares to the burst; `staged` locates the last of them. The burst's previous Prepare
     /// then needs no ack of its own, provided that all its targets also receive the new Prepares.
-    fn join_burst(&mut self, round: &Round, mut count: usize, staged: StagedRanges) {
+    fn join_burst(&mut self, round: &Round, mut count: usize, staged: Staged) {
         if let Some(previous) = self.sender.burst.take()
             && !round.independent
             && previous.count < BURST_MAX
             && previous.last.next() == round.first
             && previous.targets.difference(round.targets).is_empty()
+            && previous.staged.from_socket == staged.from_socket
         {
-            for staged in previous.staged.iter().filter(|staged| !staged.is_empty()) {
+            let Staged { template, socket_request, unicast, .. } = &previous.staged;
+            for staged in [template, socket_request, unicast].into_iter().filter(|staged| !staged.is_empty())
+            {
                 self.socket.staged_mut(staged)[offset_of!(Header, flags)] |= FLAG_ACK_LATER;
             }
             count += previous.count;
@@ -197,19 +253,20 @@ impl Endpoint {
 
     /// Queues a broadcast template for the targets that it reaches, and unicasts for the rest. A unicast
     /// makes the stack resolve the neighbour (L7), and fragment the packet if needed.
-    fn queue_broadcast(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> StagedRanges {
+    fn queue_broadcast(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Staged {
         self.queue_gso_batch();
         let targets = targets.intersection(self.monitor.peers(&self.config));
         let Some((to, reached)) = self.template_for(targets, max_payload_len(datagrams)) else {
-            return [0..0, self.queue_unicast(datagrams, targets)];
+            return Staged { unicast: self.queue_unicast(datagrams, targets, false), ..Staged::default() };
         };
-        let packet = self.stage_packet(datagrams, reached);
+        let packet = self.stage_packet(datagrams, reached, false);
         self.socket.queue_gso_batch(&packet.all, packet.segment_len, to);
         self.sender.templates.add_sent(datagrams.len() - 1);
         // `carriers` counts broadcast templates, and `carried` the copies to be made from them.
         self.stats.carriers += datagrams.len() as u64;
         self.stats.carried += (datagrams.len() * reached.len()) as u64;
-        [packet.last, self.queue_unicast(datagrams, targets.difference(reached))]
+        let unicast = self.queue_unicast(datagrams, targets.difference(reached), false);
+        Staged { template: packet.last, copied: reached, unicast, ..Staged::default() }
     }
 
     /// Returns the broadcast template's destination (`carrier`) and the targets that it reaches, or `None` to use unicast.
@@ -218,6 +275,7 @@ impl Endpoint {
         if bytes > self.path_payload_bytes() || targets.len() < 2 || self.sender.refusals.take_probe() {
             return None;
         }
+        let targets = targets.difference(self.monitor.prepares.without_copies());
         let reached = self.fast_path.reached(targets).difference(self.sender.refusals.members());
         let to = self.fast_path.carrier()?;
         (reached.len() > 1 && self.sender.templates.may_send()).then_some((to, reached))
@@ -231,6 +289,7 @@ impl Endpoint {
         &mut self,
         datagrams: &[Datagram<'_>],
         mut targets: ReplicaSet,
+        wants_socket_reply: bool,
     ) -> Range<usize> {
         // Only a single datagram can need fragmenting, because the segments of a GSO batch always fit the path MTU.
         if let [(header, payload)] = datagrams {
@@ -243,7 +302,7 @@ impl Endpoint {
         if targets.is_empty() {
             return 0..0;
         }
-        let packet = self.stage_packet(datagrams, targets);
+        let packet = self.stage_packet(datagrams, targets, wants_socket_reply);
         for peer in targets.iter() {
             self.socket.queue_gso_batch(&packet.all, packet.segment_len, self.config.members[peer.index()]);
         }

@@ -48,8 +48,6 @@ pub enum Checksum {
 
 /// Finds our datagram in a frame. `own` is the endpoint's address and port; `Err` is `PassForeign`,
 /// `PassFraming` or, for a UDP length below UDP's own header, `PassMalformed`.
-///
-/// The IPv4 header checksum is not verified. The UDP checksum covers the fields that matter: the addresses, protocol and length.
 pub fn parse(frame: &[u8], own: SocketAddr) -> Result<Datagram, Verdict> {
     let ethertype = be16(frame, 12).ok_or(Verdict::PassForeign)?;
     match (ethertype, own.ip().to_canonical()) {
@@ -65,7 +63,10 @@ fn parse_ipv4(frame: &[u8], own_ip: Ipv4Addr, own: SocketAddr) -> Result<Datagra
     if ip[0] >> 4 != 4 || ip[9] != PROTOCOL_UDP || addr(16) != own_ip {
         return Err(Verdict::PassForeign);
     }
-    if ip[0] & 0xf != 5 || u16::from_be_bytes([ip[6], ip[7]]) & FRAGMENT_MASK != 0 {
+    if ip[0] & 0xf != 5
+        || u16::from_be_bytes([ip[6], ip[7]]) & FRAGMENT_MASK != 0
+        || fold(sum_of(ip)) != 0xffff
+    {
         return Err(Verdict::PassFraming);
     }
     let total_bytes = usize::from(u16::from_be_bytes([ip[2], ip[3]]));

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use super::frame::{Checksum, Datagram};
 use super::{Action, Kernel, Outcome, ack, append, cas, read_cache};
-use crate::abi::{Header, Kind, Verdict};
+use crate::abi::{HOP_STACK_ONLY, Header, Kind, MAC_VALID, Verdict};
 use crate::auth::Key;
 use crate::rules::{self, Progress};
 use crate::types::{OpNumber, View};
@@ -291,7 +291,13 @@ impl Run {
     }
 
     fn finish(&self, kernel: &mut Kernel, verdict: Verdict) -> Outcome {
-        let (verdict, action) = match verdict {
+        let (verdict, mut action) = match verdict {
+            Verdict::TxAck | Verdict::TxAckRepeated | Verdict::TxTail
+                if self.header().wants_socket_reply() && !kernel.ignores_socket_requests
+                    || self.next_hop(kernel) & HOP_STACK_ONLY != 0 =>
+            {
+                (Verdict::PassOffloadOff, Action::Pass)
+            }
             Verdict::TxAck | Verdict::TxAckRepeated | Verdict::TxTail if kernel.ack_fails => {
                 (Verdict::DropAckFailed, Action::Drop)
             }
@@ -302,8 +308,21 @@ impl Run {
             _ if verdict.name().starts_with("pass_") => (verdict, Action::Pass),
             _ => (verdict, Action::Drop),
         };
+        if let Action::Reply(reply) = &mut action
+            && self.next_hop(kernel) & MAC_VALID != 0
+        {
+            reply[..6].copy_from_slice(&self.next_hop(kernel).to_le_bytes()[..6]);
+        }
         kernel.count(verdict);
         Outcome { verdict, action, rang: self.rang_doorbell }
+    }
+
+    /// Returns the next hop to the sender, if it is a member or a client on a member's host.
+    pub(super) fn next_hop(&self, kernel: &Kernel) -> u64 {
+        let mut members = kernel.config.members.iter().take_while(|member| member.port() != 0);
+        let sender = self.header().sender().map(|sender| sender.index());
+        let member = sender.or_else(|| members.position(|member| member.ip() == self.datagram().from.ip()));
+        member.and_then(|member| kernel.next_hops.get(member)).copied().unwrap_or(0)
     }
 
     /// Builds the ack, from this packet alone (A2).

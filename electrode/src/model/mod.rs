@@ -104,12 +104,18 @@ pub struct Kernel {
     pub answers_used: Vec<bool>,
     /// The read cache's client allowlist (L14).
     pub callers: Vec<u64>,
+    /// The sampled request of each client in the allowlist (F13).
+    pub samples: Vec<u64>,
+    /// The next hop of each member. Those beyond the end are unresolved. The model treats them as constant during a run.
+    pub next_hops: Vec<u64>,
     /// One counter per verdict (F11).
     pub counters: [u64; Verdict::ALL.len()],
     /// The planted bugs.
     pub plants: PlantedBugs,
     /// Injects a fault: rewriting a packet into an ack fails (`DropAckFailed`).
     pub ack_fails: bool,
+    /// Planted bug P29, F13: the program replies although the request asks for the socket.
+    pub ignores_socket_requests: bool,
     /// The op to acknowledge, used only by the planted bugs [`PlantedBugs::shared_scratch`] and [`PlantedBugs::stale_scratch`].
     scratch: u64,
 }
@@ -130,9 +136,12 @@ impl Kernel {
             answers: vec![None; params.answers as usize],
             answers_used: vec![false; params.answers as usize],
             callers: vec![0; params.answers as usize],
+            samples: vec![0; params.answers as usize],
+            next_hops: Vec::new(),
             counters: [0; Verdict::ALL.len()],
             plants: PlantedBugs::default(),
             ack_fails: false,
+            ignores_socket_requests: false,
             scratch: 0,
             params,
         }

@@ -9,7 +9,7 @@ use super::{Control, Kernel};
 use crate::abi::{self, Header, Verdict};
 use crate::read_cache::{
     BATCH_BYTES_MAX, ClientHash, FROM_KERNEL, QUERY_HEADER_BYTES, Query, RESPONSE_HEADER_BYTES, ReadBatch,
-    slots,
+    SAMPLE_WANTED, fingerprint, slots,
 };
 use crate::types::{ReplicaSet, View};
 use crate::wire::Origin;
@@ -61,7 +61,8 @@ impl Run {
             Pc::LoadClient => {
                 let client = ClientHash::new(seed, self.datagram().from);
                 let is_known = client.is_known(kernel.callers[client.index(kernel.params.answers)], now);
-                if !is_known || !self.datagram().checksum_is_right(&self.frame) {
+                let needs_stack = self.next_hop(kernel) & abi::HOP_STACK_ONLY != 0;
+                if !is_known || needs_stack || !self.datagram().checksum_is_right(&self.frame) {
                     return pass;
                 }
                 Pc::ReadSlot { offset: QUERY_HEADER_BYTES, is_second_slot: false }
@@ -96,6 +97,11 @@ impl Run {
                 kernel.answers_used[slot as usize] = true;
                 let Some(offset) = next else {
                     kernel.control.answered = 1;
+                    let (client, (_, request)) = (ClientHash::new(seed, self.datagram().from), self.packet());
+                    let sample = &mut kernel.samples[client.index(kernel.params.answers)];
+                    if *sample == SAMPLE_WANTED && ReadBatch::of(request).is_none() {
+                        *sample = fingerprint(request);
+                    }
                     return Err(Verdict::TxAnswer);
                 };
                 Pc::ReadSlot { offset, is_second_slot: false }

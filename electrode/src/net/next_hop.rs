@@ -1,8 +1,7 @@
 //! Keeps the MAC addresses that the eBPF programs use in sync with the kernel's link, route and neighbour tables.
 //!
-//! The egress program writes the Ethernet header of each packet that it clones, so it needs the MAC address
-//! of each peer's next hop. The ingress programs need the interface's own MAC address, because they reply
-//! only to frames sent to it. A background thread follows netlink notifications, so that the endpoint's
+//! The programs write the Ethernet header of each copy and reply, so they need the interface's own MAC address
+//! and that of each peer's next hop. A background thread follows netlink notifications, so that the endpoint's
 //! thread never waits for a query.
 
 use std::fs::File;
@@ -19,6 +18,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use super::Netlink;
 use super::ipsec::Policies;
 use super::tables::{Neighbour, parse_neighbour};
+use crate::abi::HOP_STACK_ONLY;
 use crate::error::{Error, Result};
 use crate::words::mac_word;
 
@@ -40,7 +40,7 @@ const GROUPS: [u32; 6] = [
 
 /// Stores MAC addresses, encoded by [`mac_word`], in the memory that is shared with the eBPF programs.
 pub(crate) trait NextHops: Send + Sync + 'static {
-    /// Stores the address of a peer's next hop.
+    /// Stores the address of a peer's next hop, or [`HOP_STACK_ONLY`].
     fn set(&self, peer: usize, word: u64);
     /// Stores the interface's own address.
     fn set_own(&self, word: u64);
@@ -101,8 +101,11 @@ struct NextHopTable {
     ifindex: u32,
     own: SocketAddr,
     peers: Vec<(usize, SocketAddr)>,
-    /// The next hop of each peer, or `None` if the peer is unreachable, covered by IPsec or routed through another interface.
+    /// The next hop of each peer, or `None` if the peer is unreachable, covered by IPsec or routed through a tunnel or another interface.
     via: Vec<Option<IpAddr>>,
+    /// The address for a next hop without an entry. On an interface without ARP, Linux uses the interface's own
+    /// address, and does not announce the entries that it creates.
+    default_hop: Option<[u8; 6]>,
     sink: Arc<dyn NextHops>,
     watch_vlans: bool,
 }
@@ -111,7 +114,10 @@ impl NextHopTable {
     fn refresh(&mut self) -> io::Result<()> {
         self.sink.set_ipsec_active(self.policies.covers_any());
         // Refresh the next hops even if the interface's own address cannot be read.
-        let mac_result = self.netlink.mac_address(self.ifindex).map(|mac| self.sink.set_own(mac_word(mac)));
+        let mac_result = self.netlink.link_layer(self.ifindex).map(|link| {
+            self.sink.set_own(mac_word(link.mac));
+            self.default_hop = link.mac.filter(|_| link.is_noarp);
+        });
         let hops_result = self.refresh_hops();
         mac_result.and(hops_result)
     }
@@ -136,16 +142,19 @@ impl NextHopTable {
             .map(|&(_, addr)| match self.netlink.route(self.own, addr) {
                 // Without a next hop, the peer gets unicasts through the stack, which applies IPsec.
                 _ if self.policies.covers(self.own, addr) => None,
-                Ok(route) if !route.local && route.ifindex == self.ifindex => Some(route.next_hop),
+                Ok(route) if !route.local && !route.is_encapsulated && route.ifindex == self.ifindex => {
+                    Some(route.next_hop)
+                }
                 _ => None,
             })
             .collect();
         let neighbours = self.netlink.neighbours()?;
         for (i, &(peer, _)) in self.peers.iter().enumerate() {
-            let mac = self.via[i].and_then(|via| {
-                neighbours.iter().find(|n| n.ifindex == self.ifindex && n.addr == via).and_then(|n| n.mac)
+            let word = self.via[i].map_or(HOP_STACK_ONLY, |via| {
+                let neighbour = neighbours.iter().find(|n| n.ifindex == self.ifindex && n.addr == via);
+                mac_word(neighbour.and_then(|n| n.mac).or(self.default_hop))
             });
-            self.sink.set(peer, mac_word(mac));
+            self.sink.set(peer, word);
         }
         Ok(())
     }
@@ -156,7 +165,7 @@ impl NextHopTable {
         }
         for (i, &(peer, _)) in self.peers.iter().enumerate() {
             if self.via[i] == Some(n.addr) {
-                self.sink.set(peer, mac_word(n.mac));
+                self.sink.set(peer, mac_word(n.mac.or(self.default_hop)));
             }
         }
     }
@@ -164,22 +173,29 @@ impl NextHopTable {
 
 impl Watcher {
     /// Stores the current addresses and starts the thread. `own` is the source address. `peers` has member
-    /// indices and addresses, or is `None` if next hops are never needed.
+    /// indices and addresses.
     pub(crate) fn start(
         ifindex: u32,
         own: SocketAddr,
-        peers: Option<Vec<(usize, SocketAddr)>>,
+        peers: Vec<(usize, SocketAddr)>,
         sink: Arc<dyn NextHops>,
         watch_vlans: bool,
     ) -> Result<Self> {
-        let groups = if peers.is_none() { &GROUPS[..1] } else { &GROUPS[..] };
-        let peers = peers.unwrap_or_default();
         // Subscribe before reading the tables, so that no change is missed.
-        let events = Netlink::subscribe(NETLINK_ROUTE, groups).map_err(Error::io("netlink subscription"))?;
+        let events = Netlink::subscribe(NETLINK_ROUTE, &GROUPS).map_err(Error::io("netlink subscription"))?;
         let netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
         let policies = Policies::open().map_err(Error::io("reading the IPsec policies"))?;
-        let mut table =
-            NextHopTable { netlink, policies, ifindex, own, peers, via: Vec::new(), sink, watch_vlans };
+        let mut table = NextHopTable {
+            netlink,
+            policies,
+            ifindex,
+            own,
+            peers,
+            via: Vec::new(),
+            default_hop: None,
+            sink,
+            watch_vlans,
+        };
         table.refresh().map_err(Error::io("reading the link, route and neighbour tables"))?;
 
         let shared = Arc::new(Shared::new(ifindex)?);

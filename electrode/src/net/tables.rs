@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_core::{DefaultNla, NLM_F_DUMP};
-use netlink_packet_route::link::{LinkAttribute, LinkMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
@@ -26,6 +26,17 @@ pub(crate) struct Route {
     pub ifindex: u32,
     /// The gateway, or the destination itself if it is on-link.
     pub next_hop: IpAddr,
+    /// Whether the route adds a tunnel's header or metadata (`ip route ... encap`).
+    pub is_encapsulated: bool,
+}
+
+/// How an interface addresses its frames.
+#[derive(Copy, Clone, Debug, Default)]
+pub(crate) struct LinkLayer {
+    /// `None` if the interface has no MAC address or was deleted.
+    pub mac: Option<[u8; 6]>,
+    /// Whether the interface resolves no neighbours (`IFF_NOARP`), as netkit and ipvlan do in their L3 modes.
+    pub is_noarp: bool,
 }
 
 /// A neighbour table entry. `mac` is `None` if the entry is unusable or was deleted.
@@ -60,10 +71,11 @@ impl Netlink {
             return Err(io::Error::new(io::ErrorKind::NetworkUnreachable, "no route"));
         };
         let local = route.header.kind == RouteType::Local;
-        let (mut ifindex, mut next_hop) = (0, to.ip());
+        let (mut ifindex, mut next_hop, mut is_encapsulated) = (0, to.ip(), false);
         for attribute in route.attributes {
             match attribute {
                 RouteAttribute::Oif(index) => ifindex = index,
+                RouteAttribute::EncapType(_) => is_encapsulated = true,
                 RouteAttribute::Gateway(RouteAddress::Inet(ip)) => next_hop = ip.into(),
                 RouteAttribute::Gateway(RouteAddress::Inet6(ip)) => next_hop = ip.into(),
                 RouteAttribute::Via(RouteVia::Inet(ip)) => next_hop = ip.into(),
@@ -71,23 +83,23 @@ impl Netlink {
                 _ => {}
             }
         }
-        Ok(Route { local, ifindex, next_hop })
+        Ok(Route { local, ifindex, next_hop, is_encapsulated })
     }
 
-    /// Returns an interface's MAC address, or `None` if it has none or was deleted. This avoids a dump, which
-    /// changes to other interfaces could interrupt.
-    pub(crate) fn mac_address(&mut self, ifindex: u32) -> io::Result<Option<[u8; 6]>> {
+    /// Queries one interface. This avoids a dump, which changes to other interfaces could interrupt.
+    pub(crate) fn link_layer(&mut self, ifindex: u32) -> io::Result<LinkLayer> {
         let mut request = LinkMessage::default();
         request.header.index = ifindex;
         let responses = match self.request(RouteNetlinkMessage::GetLink(request), 0) {
-            Err(e) if e.raw_os_error() == Some(libc::ENODEV) => return Ok(None),
+            Err(e) if e.raw_os_error() == Some(libc::ENODEV) => return Ok(LinkLayer::default()),
             responses => responses?,
         };
-        let [RouteNetlinkMessage::NewLink(link)] = &responses[..] else { return Ok(None) };
-        Ok(link.attributes.iter().find_map(|attribute| match attribute {
+        let [RouteNetlinkMessage::NewLink(link)] = &responses[..] else { return Ok(LinkLayer::default()) };
+        let mac = link.attributes.iter().find_map(|attribute| match attribute {
             LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok(),
             _ => None,
-        }))
+        });
+        Ok(LinkLayer { mac, is_noarp: link.header.flags.contains(LinkFlags::Noarp) })
     }
 
     /// Returns the whole neighbour table.

@@ -102,7 +102,9 @@ impl MockPeer {
             leader_epoch: Epoch(p.leader_epoch),
         };
         let bytes = p.payload.len() as u16;
-        self.origin.prepare(&batch, OpNumber(p.commit), p.targets, bytes)
+        // The sender's own bit would ask for an ack from the socket.
+        let targets = self.origin.sender.map_or(p.targets, |me| p.targets.without(me));
+        self.origin.prepare(&batch, OpNumber(p.commit), targets, bytes)
     }
 
     pub fn with_keys(mut self, keys: &Keys) -> Self {

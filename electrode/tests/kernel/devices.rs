@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use crate::common::broadcaster::{followers_of, resolve};
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
-use crate::common::group::{PORT, commit, group, kernel_count, open};
+use crate::common::group::{PORT, Recorder, commit, group, kernel_count, members, open, pair};
 use crate::common::hosts::{attach_xdp_stubs, fabric, wait_until};
 use electrode::Endpoint;
 use electrode::abi::Verdict;
@@ -196,4 +196,90 @@ fn ipsec() {
         frames.iter().any(|frame| frame.bytes.windows(PAYLOAD.len()).any(|bytes| bytes == PAYLOAD))
     });
     assert_eq!(in_clear, [false, true]);
+}
+
+/// A bridge delivers the frames for its ports' MAC addresses to the host, as `bpf_redirect_peer` delivers those for
+/// the previous hop's.
+#[test]
+fn frames_that_the_stack_accepts_for_another_mac_address() {
+    require!(root);
+    let fabric = fabric(N, Family::V4);
+    fabric.pin_neighbours(0).unwrap();
+    for (i, host) in fabric.hosts().iter().enumerate().skip(1) {
+        command(host.netns(), &format!("ip link add upper address 02:00:00:00:77:0{i} type bridge"));
+        command(host.netns(), "ip addr flush dev eth0");
+        command(host.netns(), "ip link set eth0 master upper");
+        command(host.netns(), &format!("ip addr add {}/24 dev upper", host.addr()));
+        command(host.netns(), "ip link set upper up");
+    }
+    assert_fast_path(&fabric, &members(&fabric, N));
+}
+
+#[test]
+fn frame_for_another_host_gets_no_ack() {
+    require!(root);
+    for hook in [Hook::Tc, Hook::XdpGeneric] {
+        let (fabric, leader, follower) = pair(&|c| c.hook = hook);
+        let to = follower.local_addr();
+        command(fabric.host(1).netns(), "ip link set eth0 promisc on");
+        for (count, mac) in (1..).zip(["02:00:00:00:77:01", "01:00:5e:00:00:01", "ff:ff:ff:ff:ff:ff"]) {
+            command(fabric.host(0).netns(), &format!("ip neigh replace {} lladdr {mac} dev eth0", to.ip()));
+            leader.prepare_ops(to, [1]);
+            wait_until(mac, || kernel_count(&follower, Verdict::PassHardwareAddress) == count);
+        }
+        assert_eq!(kernel_count(&follower, Verdict::TxAck), 0);
+    }
+}
+
+#[test]
+fn ack_goes_to_the_next_hop() {
+    require!(root);
+    for hook in [Hook::Tc, Hook::XdpGeneric] {
+        let (fabric, leader, follower) = pair(&|c| c.hook = hook);
+        let to = SocketAddr::new(fabric.host(0).addr(), PORT);
+        command(fabric.host(1).netns(), "ip neigh add 10.76.0.250 lladdr 02:00:00:00:77:01 dev eth0");
+        command(fabric.host(1).netns(), &format!("ip route add {} via 10.76.0.250", to.ip()));
+        wait_until("the next hop", || !follower.reached_by_broadcast().is_empty());
+        let wire = Capture::new(fabric.switch(), "port1", Tap::Wire);
+        leader.prepare_ops(follower.local_addr(), [1]);
+        let ack = wire.matching(1, |frame| frame.datagram(to).is_some()).remove(0);
+        assert_eq!(ack.destination_mac(), [2, 0, 0, 0, 0x77, 1]);
+        assert_eq!(ack.bytes[6..12], fabric.host(1).mac());
+    }
+}
+
+/// The programs cannot add a tunnel's metadata, so the kernel only logs.
+#[test]
+fn socket_acknowledges_over_an_encapsulating_route() {
+    require!(root);
+    let (fabric, leader, mut follower) = pair(&|_| {});
+    fabric.pin_neighbours(1).unwrap();
+    wait_until("the next hop", || !follower.reached_by_broadcast().is_empty());
+    let to = fabric.host(0).addr();
+    command(fabric.host(1).netns(), &format!("ip route add {to} encap ip id 7 dst {to} dev eth0"));
+    wait_until("the route", || follower.reached_by_broadcast().is_empty());
+    leader.prepare_ops(follower.local_addr(), [1]);
+    wait_until("the ack", || {
+        Recorder::default().poll(&mut follower);
+        follower.stats().unwrap().sent.acks == 1
+    });
+    assert_eq!(leader.acks_up_to(1), [1]);
+    let stats = follower.stats().unwrap();
+    assert_eq!((stats.logged_by_kernel, stats.kernel(Verdict::TxAck)), (1, 0));
+}
+
+/// Like netkit and ipvlan in their L3 modes, this device sends every frame to its own MAC address.
+#[test]
+fn device_without_arp_needs_no_neighbour_entries() {
+    require!(root);
+    let fabric = fabric(N, Family::V4);
+    command(fabric.host(0).netns(), "ip link set eth0 arp off");
+    let mut leader = open(&fabric, N, 0, &|c| c.backend = Backend::Ebpf);
+    let wire = Capture::new(fabric.switch(), "port0", Tap::Wire);
+    leader.broadcast_message(followers_of(N), b"copy").unwrap();
+    leader.send_to_member(ReplicaId(1), b"unicast").unwrap();
+    leader.flush().unwrap();
+    assert_eq!(kernel_count(&leader, Verdict::CloneSent), 2);
+    let frames = wire.matching(2, |frame| frame.datagram(leader.members()[1]).is_some());
+    assert_eq!(frames[0].destination_mac(), frames[1].destination_mac());
 }

@@ -1,16 +1,20 @@
 //! Tests of native XDP on veth, which also needs an XDP program on the peer end.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use crate::common::capture::{Capture, Tap};
-use crate::common::group::{PORT, Recorder, group, open_follower, poll_all, poll_all_until, round};
-use crate::common::hosts::{attach_xdp_stubs, fabric, fabric_with_offload, wait_until};
+use crate::common::group::{
+    PORT, Recorder, group, kernel_count, members, open_follower, poll_all, poll_all_until, round,
+};
+use crate::common::hosts::{DEADLINE, attach_xdp_stubs, fabric, fabric_with_offload, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
 use electrode::abi::Verdict;
-use electrode::config::{Backend, EndpointConfig, Hook};
+use electrode::config::{Backend, EndpointConfig, Hook, UdpSend};
 use electrode::fabric::{Fabric, FabricConfig, Family};
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
-use electrode::{Endpoint, attach_pass_stub};
+use electrode::transport::{Config, Durability, PeerState, Transport};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, WakePolicy, attach_pass_stub};
 
 const N: usize = 5;
 
@@ -117,4 +121,38 @@ fn pass_stub_is_exclusive_and_detaches_on_drop() {
     let _again = attach(&port).expect("the first stub is detached");
     leader.prepare(to, &Prepare::op(2));
     assert_eq!(leader.acks_up_to(2), [2]);
+}
+
+/// Without a program on the other end, veth drops every ack. The leader uses UDP, and must notice that too (F13).
+#[test]
+fn transport_falls_back_to_socket_acks_without_a_peer_program() {
+    require!(root);
+    let (fabric, dir) = (fabric(2, Family::V4), tempfile::tempdir().unwrap());
+    let [mut leader, mut follower] = [Backend::Udp(UdpSend::Mmsg), Backend::Ebpf].map(|backend| {
+        let id = u8::from(backend == Backend::Ebpf);
+        let base = EndpointConfig::new(members(&fabric, 2), ReplicaId(id));
+        let mut config =
+            Config::new(EndpointConfig { backend, hook: Hook::Xdp, ..base }, dir.path().join(id.to_string()));
+        (config.durability, config.peer_timeout) = (Durability::Memory, DEADLINE);
+        fabric.host(id.into()).netns().run(|| Transport::open(config)).unwrap().unwrap()
+    });
+    leader.lead(View(1), 0).unwrap();
+    let (mut index, mut has_warned) = (0, false);
+    wait_until("a warning, and mostly acks from the socket", || {
+        match leader.peer_state(ReplicaId(1)) {
+            PeerState::Excluded => leader.invite(ReplicaId(1)),
+            PeerState::Joined { matched } if matched == index => {
+                index += 1;
+                leader.broadcast(index, vec![7]);
+            }
+            _ => {}
+        }
+        follower.join().unwrap();
+        for member in [&mut leader, &mut follower] {
+            member.wait(Duration::from_millis(1), WakePolicy::Eager).unwrap();
+            member.poll(&mut |_, _| {}).unwrap();
+        }
+        has_warned |= follower.next_warning().is_some_and(|warning| warning.contains("On veth"));
+        has_warned && index > 4 * kernel_count(follower.endpoint(), Verdict::TxAck)
+    });
 }

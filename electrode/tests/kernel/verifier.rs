@@ -65,6 +65,7 @@ fn load(params: elec_params, worst: &mut BTreeMap<&'static str, u32>) {
 /// Returns the combinations of load-time constants, which determine the code that the verifier prunes.
 fn variants() -> Vec<elec_params> {
     let base = elec_params {
+        ifindex: 2,
         slots: 64,
         window: 64,
         offload_broadcast: 1,

@@ -1,5 +1,6 @@
 //! Clusters whose network is reconfigured while they serve.
 
+mod fallback;
 mod jumbo;
 mod mtu;
 mod rules;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::hooks::Hooks;
 use super::{Ebpf, LEASE_EXPIRY_NS, LEASE_NS, sum_counters};
-use crate::abi::Verdict;
+use crate::abi::{MAC_VALID, Verdict};
 use crate::auth::Keys;
 use crate::backend::{
     CacheTable, FastPath, LeaderProgress, Logged, Opening, Reattached, RoundSlot, Wake, shared,
@@ -131,7 +131,7 @@ impl FastPath for Ebpf {
         self.config.write_member(&self.config_of(View(0), ReplicaId(0)), member.index());
         // The cached next hop belongs to the old address.
         self.control.next_hop(member.index()).store(0, Ordering::Release);
-        if let Some(watcher) = self.watcher.as_ref().filter(|_| self.broadcast) {
+        if let Some(watcher) = &self.watcher {
             watcher.set_peer_address(member.index(), to);
         }
     }
@@ -159,7 +159,10 @@ impl FastPath for Ebpf {
         if !self.broadcast {
             return ReplicaSet::EMPTY;
         }
-        targets.iter().filter(|p| self.control.next_hop(p.index()).load(Ordering::Relaxed) != 0).collect()
+        targets
+            .iter()
+            .filter(|p| self.control.next_hop(p.index()).load(Ordering::Relaxed) & MAC_VALID != 0)
+            .collect()
     }
 
     /// Returns how many broadcast templates the egress program has processed.

@@ -179,8 +179,7 @@ impl Ebpf {
         let hooks = Hooks::attach(config.hook, interface, [rx_tc, rx_xdp], tx, tc)?;
         let at_xdp = hooks.hook != Hook::Tc;
         ebpf.hooks = Some(hooks);
-        let peers = config.peers().iter().map(|p| (p.index(), config.members[p.index()]));
-        let peers = config.offloads.broadcast.then(|| peers.collect());
+        let peers = config.peers().iter().map(|p| (p.index(), config.members[p.index()])).collect();
         let sink = Arc::new(NextHopSink(Arc::clone(&ebpf.control)));
         ebpf.watcher = Some(Watcher::start(interface.index, config.addr(), peers, sink, at_xdp)?);
         Ok(ebpf)

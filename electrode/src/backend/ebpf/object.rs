@@ -187,7 +187,7 @@ fn load_programs<T>(
     open.maps.elec_rounds.set_max_entries(params.window).map_err(size_error)?;
     if params.cache_slots > 0 {
         open.maps.elec_cache.set_max_entries(params.cache_slots).map_err(size_error)?;
-        open.maps.elec_clients.set_max_entries(params.cache_slots).map_err(size_error)?;
+        open.maps.elec_clients.set_max_entries(2 * params.cache_slots).map_err(size_error)?;
     }
 
     let skel = open.load().map_err(|e| load_error("load the BPF programs", &e))?;

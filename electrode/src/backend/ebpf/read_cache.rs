@@ -43,6 +43,12 @@ impl CacheMaps {
         unsafe { AtomicU32::from_ptr(self.entries.element(slot).add(offset).cast()) }
     }
 
+    /// Returns a word of the allowlist, or of the samples that follow it.
+    fn client_word(&self, index: usize) -> &AtomicU64 {
+        // SAFETY: an element is one aligned word, only ever accessed as an atomic.
+        unsafe { AtomicU64::from_ptr(self.clients.element(index as u32).cast()) }
+    }
+
     fn rewrite(&self, slot: u32, write: impl FnOnce()) {
         let version = self.word(slot, offset_of!(elec_cache_entry, version));
         shared::seqlock_write(version, || fence(Ordering::SeqCst), write);
@@ -94,9 +100,19 @@ impl CacheTable for CacheMaps {
     }
 
     fn admit(&mut self, client: ClientHash) {
-        let element = self.clients.element(client.index(self.clients.len()) as u32);
-        // SAFETY: an element is one aligned word, only ever accessed as an atomic.
-        let word = unsafe { AtomicU64::from_ptr(element.cast()) };
-        word.store(client.word((self.now_ns)(&self.control)), Ordering::Relaxed);
+        let word = client.word((self.now_ns)(&self.control));
+        self.client_word(client.index(self.places())).store(word, Ordering::Relaxed);
+    }
+
+    fn revoke(&mut self, index: usize) {
+        self.client_word(index).store(0, Ordering::Relaxed);
+    }
+
+    fn sample(&self, index: usize) -> u64 {
+        self.client_word(self.places() as usize + index).load(Ordering::Relaxed)
+    }
+
+    fn set_sample(&mut self, index: usize, word: u64) {
+        self.client_word(self.places() as usize + index).store(word, Ordering::Relaxed);
     }
 }

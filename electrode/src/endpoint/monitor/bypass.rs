@@ -6,8 +6,11 @@
 use super::Endpoint;
 use super::cause::Cause;
 use super::drops::DropMonitor;
+use super::fallback::Replies;
 use super::misses::{Counts, MissMonitor};
+use crate::abi::{Header, Kind, Verdict};
 use crate::backend::Reattached;
+use crate::config::Hook;
 use crate::endpoint::open::{may_enable_gro, set_multicast_options};
 use crate::net::{Interface, has_gro};
 use crate::words::GateState;
@@ -23,6 +26,10 @@ pub(super) struct Bypass {
     unicast_checks: u32,
     misses: MissMonitor,
     drops: DropMonitor,
+    acks: Replies,
+    tails: Replies,
+    /// The Prepares that reached the socket because they asked for its ack.
+    socket_prepares: u64,
 }
 
 /// # Handling network conditions
@@ -31,6 +38,10 @@ pub(super) struct Bypass {
 impl Endpoint {
     /// Returns the likely reason if most packets miss the kernel fast path, or if it steadily drops members'
     /// packets. Detection takes up to two seconds and needs traffic from other members.
+    ///
+    /// It also reports that the socket has taken over from a program whose packets keep vanishing. The endpoints
+    /// infer that from your retransmissions ([`resend`](Self::resend), [`request_tails`](Self::request_tails)) and
+    /// from clients' retries. They try the program again at least every 35 s, which costs one retransmission.
     pub fn bypassed(&self) -> Option<&str> {
         let reattached = self.monitor.bypass.reattached.as_ref().map(|(report, _)| report.as_str());
         reattached.or_else(|| self.bypass_cause().map(Cause::text))
@@ -50,6 +61,31 @@ impl Endpoint {
             .or(self.sender.loses_templates().then_some(Cause::TemplatesLost))
             .or((*unicast_checks >= UNICAST_CHECKS_MIN).then_some(Cause::NoNextHop))
             .or(drops.report())
+            .or_else(|| self.fallback_cause())
+    }
+
+    fn fallback_cause(&self) -> Option<Cause> {
+        let Bypass { acks, tails, .. } = &self.monitor.bypass;
+        let replies = (acks.have_failed().then_some(Cause::AcksVanish))
+            .or(tails.have_failed().then_some(Cause::TailsVanish))
+            .or(self.read_cache.replies.have_failed().then_some(Cause::CachedRepliesVanish));
+        let loses_copies =
+            self.monitor.prepares.copies_have_failed() && self.fast_path.carriers_met().is_some();
+        replies
+            .map(|cause| if self.choice.hook == Hook::Xdp.name() { Cause::XdpRepliesVanish } else { cause })
+            .or(loses_copies.then_some(Cause::CopiesVanish))
+    }
+
+    /// Records a valid Prepare or AskTail that asks for a reply from the socket (F13).
+    pub(in crate::endpoint) fn on_socket_request(&mut self, header: &Header) {
+        let is_prepare = header.kind() == Some(Kind::Prepare);
+        self.monitor.bypass.socket_prepares += u64::from(is_prepare);
+        // Only a reply that the program would have sent counts.
+        if is_prepare && self.acks_in_kernel() && header.last() == self.last_op() {
+            self.monitor.bypass.acks.on_socket_request(header.last.get());
+        } else if !is_prepare && self.logs_in_kernel() && self.gate.state() == GateState::Follow {
+            self.monitor.bypass.tails.on_socket_request(header.round_tag.get());
+        }
     }
 
     /// Returns whether frames from other VLANs could be accepted as members' frames. This is the case if XDP
@@ -68,7 +104,8 @@ impl Endpoint {
         let counts = Counts {
             verdicts,
             received: heard.total() - heard.outside,
-            offloadable: u64::from(offloads.fast_ack) * (heard.prepares + heard.commits)
+            offloadable: u64::from(offloads.fast_ack)
+                * (heard.prepares + heard.commits).saturating_sub(self.monitor.bypass.socket_prepares)
                 + u64::from(offloads.quorum) * heard.acks,
         };
         // `carriers_met` counts broadcast templates, and is `None` without an egress program.
@@ -80,6 +117,8 @@ impl Endpoint {
         let (bypass, processed) = (&mut self.monitor.bypass, counts.processed());
         bypass.drops.sample(processed, |verdict| counts.of(&[verdict]));
         bypass.misses.sample(&counts);
+        bypass.acks.on_check(counts.of(&[Verdict::TxAck]));
+        bypass.tails.on_check(counts.of(&[Verdict::TxTail]));
         bypass.reattached.take_if(|(_, before)| processed > *before);
         bypass.unicast_checks = if reaches_no_peer { bypass.unicast_checks.saturating_add(1) } else { 0 };
         let is_degraded =

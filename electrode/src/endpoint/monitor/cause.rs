@@ -47,10 +47,22 @@ causes! {
     TemplatesLost = 10: "broadcasts fall back to unicast: another TC program or filter takes them before the \
         broadcast program runs",
     NoNextHop = 11: "broadcasts fall back to unicast: every other member is reached through a different \
-        interface or through IPsec",
+        interface, a tunnel or IPsec",
     Checksum = 12: "packets from members keep arriving with wrong UDP checksums and are dropped \
         (drop_checksum). Check the links and the sender's offloads (`ethtool -k`): a leader older than \
         0.1.2 needs TX checksum offload",
     AckFailed = 13: "the kernel program keeps failing to build acknowledgements (drop_ack_failed). Check for \
         memory pressure, and use the hook `tc` instead of XDP",
+    CopiesVanish = 14: "broadcasts fall back to unicast: the network drops the copies that the broadcast \
+        program makes, but delivers the socket's packets",
+    AcksVanish = 15: "acknowledgements fall back to the socket: those that the kernel program sends do not \
+        reach the leader",
+    TailsVanish = 16: "responses to quorum reads fall back to the socket: those that the kernel program sends \
+        do not reach the other followers",
+    CachedRepliesVanish = 17: "a client's reads fall back to the socket: the responses of the kernel read \
+        cache do not reach it",
+    XdpRepliesVanish = 18: "replies fall back to the socket: those that the XDP program sends do not arrive. On \
+        veth, the other end needs an XDP program too. Use the hook `tc` instead",
+    AcksNeedStack = 19: "acknowledgements fall back to the socket: the leader is reached through a different \
+        interface, a tunnel or IPsec (see `ip route get`)",
 }

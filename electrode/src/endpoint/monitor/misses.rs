@@ -27,7 +27,7 @@ const HANDLED: [Verdict; 10] = [
 ];
 /// The verdicts of packets that are meant to reach user space: to wake it, or while it changes views or recovers.
 const PASSED_ON_PURPOSE: [Verdict; 3] = [Verdict::PassQuorum, Verdict::PassFrozen, Verdict::PassViewNew];
-const CAUSES: [(&[Verdict], Cause); 8] = [
+const CAUSES: [(&[Verdict], Cause); 9] = [
     (&[Verdict::PassFraming], Cause::Framing),
     (&[Verdict::PassHardwareAddress], Cause::HardwareAddress),
     (&[Verdict::PassGap, Verdict::PassOverlap], Cause::Gaps),
@@ -36,6 +36,7 @@ const CAUSES: [(&[Verdict], Cause); 8] = [
     (&[Verdict::PassLease], Cause::LeaseExpired),
     (&[Verdict::PassBusy, Verdict::PassRaced, Verdict::PassContended], Cause::Contention),
     (&[Verdict::PassConfig], Cause::OtherGroup),
+    (&[Verdict::PassOffloadOff], Cause::AcksNeedStack),
 ];
 
 /// Packet counts since the endpoint was opened.
@@ -44,7 +45,7 @@ pub(super) struct Counts {
     pub verdicts: Vec<(Verdict, u64)>,
     /// The datagrams from members that user space received.
     pub received: u64,
-    /// The Prepares, acks and Commits among them whose offload is enabled.
+    /// The Prepares, acks and Commits among them whose offload is enabled, unless they asked for the socket (F13).
     pub offloadable: u64,
 }
 
@@ -84,7 +85,7 @@ impl MissMonitor {
     pub fn sample(&mut self, now: &Counts) {
         let start = &self.start;
         let count = |verdicts: &[Verdict]| now.of(verdicts).saturating_sub(start.of(verdicts));
-        let offloadable = now.offloadable - start.offloadable;
+        let offloadable = now.offloadable.saturating_sub(start.offloadable);
         // Virtual links deliver a GSO batch of messages unsegmented, which counts as `PassFraming`. That is
         // no miss, because messages always go to user space.
         let passed_only_messages = count(&[Verdict::PassFraming]) > 0 && offloadable == 0;

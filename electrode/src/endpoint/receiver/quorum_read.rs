@@ -29,10 +29,11 @@ impl Endpoint {
     pub fn request_tails(&mut self, number: u64, targets: ReplicaSet) -> Result<OpNumber> {
         self.gate.require(GateState::Follow, "asking for tails")?;
         let targets = targets.intersection(self.monitor.peers(&self.config));
-        self.queue_unicast(
-            &[(self.sender.origin().ask_tail(self.gate.view(), number, targets), &[])],
-            targets,
-        );
+        let now = self.now_ns();
+        let from_socket =
+            targets.iter().filter(|to| self.monitor.tails.on_request(*to, number, now)).collect();
+        let request = self.sender.origin().ask_tail(self.gate.view(), number, targets);
+        self.queue_requests(&[(request, &[])], targets, from_socket);
         Ok(self.tail())
     }
 
@@ -61,9 +62,13 @@ impl Endpoint {
         let expected = |peer: ReplicaId| self.receiver.incarnations[peer.index()];
         let sender = rules::admit_peer(me, &self.config.members, expected, header, from)?;
         if kind == Kind::AskTail {
+            if header.wants_socket_reply() {
+                self.on_socket_request(header);
+            }
             let tail = wire::tail(header, me, incarnation, self.tail());
-            self.queue_unicast(&[(tail, &[])], ReplicaSet::EMPTY.with(sender));
+            self.queue_unicast(&[(tail, &[])], ReplicaSet::EMPTY.with(sender), false);
         } else if header.first.get() == u64::from(incarnation) && header.targets.get() == 1 << me.0 {
+            self.monitor.tails.on_tail(sender, header.round_tag.get());
             f(Event::Tail {
                 view: self.gate.view(),
                 sender,

@@ -180,10 +180,16 @@ impl Endpoint {
     }
 
     /// Stages one datagram, or those of a GSO batch, for these targets, and counts them as sent.
-    pub(super) fn stage_packet(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Packet {
+    pub(super) fn stage_packet(
+        &mut self,
+        datagrams: &[Datagram<'_>],
+        targets: ReplicaSet,
+        wants_socket_reply: bool,
+    ) -> Packet {
+        let mask = targets.mask() | u32::from(wants_socket_reply) << self.config.me.0;
         let (longest, mut start, mut last) = (max_payload_len(datagrams), None, 0..0);
         for (nth, (header, payload)) in (1..).zip(datagrams) {
-            let mut header = Header { targets: targets.mask().into(), ..*header };
+            let mut header = Header { targets: mask.into(), ..*header };
             let mut padding = &PADDING[..0];
             if nth < datagrams.len() {
                 padding = &PADDING[..longest - payload.len()];

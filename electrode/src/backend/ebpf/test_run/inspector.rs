@@ -25,9 +25,6 @@ use crate::read_cache::CacheEntry;
 use crate::types::{OpNumber, View};
 use crate::words::mac_word;
 
-/// A next-hop word with only its valid bit set. Test runs never read the MAC address.
-const RESOLVED: u64 = 1 << 48;
-
 impl From<&elec_control> for Control {
     fn from(raw: &elec_control) -> Self {
         Self {
@@ -140,11 +137,11 @@ impl Inspector {
         unsafe { (&raw mut (*self.control()).virtual_now_ns).write_volatile(now_ns) };
     }
 
-    /// Marks every next hop as resolved.
+    /// Resolves every next hop to this host's MAC address, which all simulated hosts share.
     pub(super) fn resolve_all(&self) {
         for peer in 0..MEMBERS_MAX {
             // SAFETY: as above; the index is inside the array.
-            unsafe { (&raw mut (*self.control()).next_hop[peer]).write_volatile(RESOLVED) };
+            unsafe { (&raw mut (*self.control()).next_hop[peer]).write_volatile((*self.control()).own_mac) };
         }
     }
 

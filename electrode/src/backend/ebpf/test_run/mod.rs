@@ -65,8 +65,8 @@ impl Bytecode {
         params.virtual_clock = 1;
         let (program, maps) = Object::load_ingress(&params, hook.program())?;
         let inspector = Inspector::new(&maps)?;
-        inspector.resolve_all();
         inspector.set_own_mac(mac);
+        inspector.resolve_all();
         let path = Ebpf::with_maps(config, maps, &params, now_ns)?;
         Ok((Self { hook, program, inspector, output: vec![0; FRAME_BYTES_MAX] }, Box::new(path)))
     }
