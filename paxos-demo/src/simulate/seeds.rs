@@ -23,7 +23,12 @@ pub(super) fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outco
     let rng = Rng::with_seed(rng.get_seed() ^ schedule);
     // In some seeds, requests and view changes arrive while the state machine is busy.
     let job_ns_max = (seed % 16 == 2).then_some(20 * MS);
-    run_with_faults(FaultProfile { expiry: is_expiry_seed(seed), job_ns_max, ..faults }, rng, seed, setting)
+    // In others, the network drops some kinds of the programs' packets, from some hosts or from all.
+    let mut hosts = Rng::with_seed(!seed);
+    let vanishing =
+        [(); 4].map(|()| if seed % 7 == 4 { [0, hosts.u32(..), u32::MAX][hosts.usize(..3)] } else { 0 });
+    let faults = FaultProfile { expiry: is_expiry_seed(seed), job_ns_max, vanishing, ..faults };
+    run_with_faults(faults, rng, seed, setting)
 }
 
 /// Runs a seed with the caller's fault profile.

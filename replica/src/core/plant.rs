@@ -135,6 +135,7 @@ plants! {
     O20, "D28", "with --operator: the leader logs new data although no quorum has room";
     O21, "D29", "with --operator: a slow leader hands over to a voter that is no faster";
     O22, "D17", "with --operator: a member that another group has stopped serves again after its restart";
+    P29, "F13", "a program replies although the request asks for the socket";
 }
 
 impl PlantedBug {
@@ -173,8 +174,8 @@ impl PlantedBug {
 
     /// Returns whether the bug exists only in the model of the kernel programs and their lifetime, and not in the real bytecode.
     pub fn is_modelled(self) -> bool {
-        use PlantedBug::{A1, A2, A3, A7, A8, A11, A17, P1, P8, P9, P10, P12, P13, P14, P22};
-        matches!(self, A1 | A2 | A3 | A7 | A8 | A11 | A17 | P1 | P8 | P9 | P10 | P12 | P13 | P14 | P22)
+        use PlantedBug::{A1, A2, A3, A7, A8, A11, A17, P1, P8, P9, P10, P12, P13, P14, P22, P29};
+        matches!(self, A1 | A2 | A3 | A7 | A8 | A11 | A17 | P1 | P8 | P9 | P10 | P12 | P13 | P14 | P22 | P29)
     }
 }
 
@@ -238,7 +239,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 95);
+        assert_eq!(PlantedBug::ALL.len(), 96);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

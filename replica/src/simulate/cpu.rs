@@ -28,6 +28,8 @@ impl World {
         }
         let cpus = machine.cpus.len();
         let cpu = if self.scenario.is_some() { self.scenario_cpu(node) } else { self.rng.usize(0..cpus) };
+        // A program that waits for the gate must not hold up the frames that open it.
+        let cpu = (cpu + usize::from(self.nodes[node].cpus[cpu].gate_changes_left > 0)) % cpus;
         self.nodes[node].cpus[cpu].queue.push_back(frame);
         self.run_cpu(node, cpu);
     }
@@ -101,7 +103,7 @@ impl World {
             return;
         }
         for cpu in nodes[node].cpus.iter_mut().filter(|cpu| cpu.is_stalled && cpu.run.is_some()) {
-            if rng.bool() {
+            if cpu.gate_changes_left == 0 && rng.bool() {
                 cpu.stalled_until = *now + rng.u64(1..=profile.stall_ns_max.max(5 * MS));
             }
         }
@@ -186,6 +188,7 @@ impl World {
             let checked = self.checker.check_ack(node, ack, &machine.kernel);
             self.report(checked);
         }
+        self.on_gate_change(node);
     }
 
     /// Executes a program's verdict on a frame.
@@ -199,6 +202,7 @@ impl World {
         match outcome.action {
             Action::Pass => self.deliver(node, frame),
             Action::Drop => {}
+            Action::Reply(_) if self.vanishes(node, outcome.verdict) => {}
             Action::Reply(reply) => {
                 let was_checked = outcome.verdict == electrode::abi::Verdict::TxAck;
                 self.send_frame(

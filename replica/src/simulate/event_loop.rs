@@ -98,6 +98,7 @@ pub(super) fn run_until(shared: &Shared, until: u64) {
                     continue;
                 }
                 world.nodes[node].cpus[cpu].is_stalled = false;
+                world.nodes[node].cpus[cpu].gate_changes_left = 0;
                 world.run_cpu(node, cpu);
             }
             SimEvent::ClientTimer { client } => world.client_timer(client),

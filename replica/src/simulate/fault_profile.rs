@@ -111,6 +111,9 @@ pub struct FaultProfile {
     pub replay: Odds,
     pub forge: Odds,
     pub dns_fails: Odds,
+    /// For copies, acks, Tails and cached responses, a bitmap of the hosts whose programs send them in vain. This
+    /// continues after the other faults have ended.
+    pub vanishing: [u32; 4],
     /// Each `_every_ns` field is a mean interval between faults. Zero disables the fault.
     pub partition_every_ns: u64,
     /// A link holds back its frames for a while.
@@ -154,6 +157,8 @@ pub struct FaultProfile {
     /// A kernel program stalls.
     pub stall: Odds,
     pub stall_ns_max: u64,
+    /// At a freeze, a program stalls until the gate has opened again.
+    pub gate_race: Odds,
     /// A stalled program advances a few steps at a side effect of its process.
     pub nudge: Odds,
     /// The egress program fails to clone a broadcast for a peer.
@@ -271,6 +276,7 @@ impl FaultProfile {
             udp_only: rare_rng.u8(0..8) == 0,
             has_names: rare_rng.u8(0..4) == 0,
             dns_fails: pick(rare_rng, &[0, 20, 3]),
+            gate_race: pick(rare_rng, &[0, 4, 1]),
             ..rare
         }
     }
@@ -322,6 +328,7 @@ impl FaultProfile {
             interrupt: Odds(30),
             interrupt_ns_max: 100 * US,
             stall: Odds::NEVER,
+            gate_race: Odds::NEVER,
             clone_fails: Odds::NEVER,
             bell_lost: Odds::NEVER,
             socket_loses: Odds::NEVER,

@@ -111,6 +111,9 @@ impl FastPath for SimKernel {
     }
 
     fn freeze(&mut self) -> Result<()> {
+        if self.stepped {
+            lock(&self.shared).start_gate_race(self.node);
+        }
         let was_frozen = self.step("freezing", |kernel| {
             let gate = kernel.gate();
             kernel.control.gate = GateWord { state: GateState::Frozen, ..gate }.pack();
@@ -196,6 +199,7 @@ impl FastPath for SimKernel {
         if !opened {
             self.abort("C6", format!("the frozen gate moved: {:?}", self.atomic(|kernel| kernel.gate())));
         }
+        lock(&self.shared).on_gate_change(self.node);
         Ok(())
     }
 
@@ -381,5 +385,17 @@ impl CacheTable for SimKernel {
         self.step("admitting a client", |kernel| {
             kernel.callers[client.index(kernel.params.answers)] = client.word(kernel.control.virtual_now_ns);
         });
+    }
+
+    fn revoke(&mut self, index: usize) {
+        self.step("revoking a client", |kernel| kernel.callers[index] = 0);
+    }
+
+    fn sample(&self, index: usize) -> u64 {
+        self.atomic(|kernel| kernel.samples[index])
+    }
+
+    fn set_sample(&mut self, index: usize, word: u64) {
+        self.atomic(|kernel| kernel.samples[index] = word);
     }
 }

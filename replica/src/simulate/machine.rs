@@ -42,6 +42,8 @@ pub(super) struct Cpu {
     pub is_stalled: bool,
     /// The program stays stalled until this time, even if it was scheduled to resume earlier.
     pub stalled_until: u64,
+    /// If not zero, the program resumes after this many openings of the gate and appends.
+    pub gate_changes_left: u32,
 }
 
 /// The process of a machine.
@@ -375,6 +377,7 @@ pub(super) fn new_kernel(config: &EndpointConfig, bugs: PlantedBugs) -> Kernel {
     kernel.config.members.resize(electrode::abi::MEMBERS_MAX, ([0u8; 16], 0).into());
     config.keys.iter().for_each(|keys| kernel.keys = keys.slots());
     kernel.control.own_mac = mac_word(Some(MAC));
+    kernel.ignores_socket_requests = bugs.has(PlantedBug::P29);
     // Enable the planted bugs of the kernel model. Each field names the defect that the bug's ID stands for.
     kernel.plants = KernelPlants {
         tag_unchecked: bugs.has(PlantedBug::K1),

@@ -52,6 +52,7 @@ mod event_loop;
 pub mod fault_profile;
 mod faults;
 mod frame;
+mod gate_races;
 mod kernel_path;
 mod keys;
 mod links;

@@ -4,7 +4,7 @@ use std::hash::Hasher;
 use std::net::SocketAddr;
 use std::sync::Weak;
 
-use electrode::abi::{HEADER_BYTES, Header, Kind};
+use electrode::abi::{HEADER_BYTES, Header, Kind, Verdict};
 use electrode::model::frame;
 use electrode::types::OpNumber;
 use electrode::wire;
@@ -23,6 +23,8 @@ use crate::wire::message::Packet;
 
 /// The number of recent frames that are kept for replay and forgery.
 const RECENT_FRAMES_MAX: usize = 128;
+/// The programs' packets arrive during this period, so that the fallback ends and has to start again.
+const REPAIRED_NS: std::ops::Range<u64> = 2000 * MS..4500 * MS;
 /// The source address of forged frames.
 const NON_MEMBER: [u8; 4] = [10, 0, 9, 9];
 
@@ -231,9 +233,22 @@ impl World {
                 }
                 continue;
             }
-            let frame = build(from, to, datagram);
-            self.send_frame(node, frame, true);
+            if !self.vanishes(node, Verdict::CloneSent) {
+                self.send_frame(node, build(from, to, datagram), true);
+            }
         }
+    }
+
+    /// Returns whether the network drops the packets that this host's programs send with this verdict (F13).
+    pub(super) fn vanishes(&self, node: usize, verdict: Verdict) -> bool {
+        let kind = match verdict {
+            Verdict::CloneSent => 0,
+            Verdict::TxAck | Verdict::TxAckRepeated => 1,
+            Verdict::TxTail => 2,
+            _ => 3,
+        };
+        let is_repaired = !self.faults_ended && REPAIRED_NS.contains(&self.now);
+        self.profile.vanishing[kind].rotate_right(node as u32) & 1 == 1 && !is_repaired
     }
 }
 
