@@ -218,7 +218,8 @@ pub struct EndpointConfig {
     pub keys: Option<Keys>,
     /// The keys that clients authenticate with ([`Keys::for_clients`]). With `None`, any client is accepted.
     pub client_keys: Option<Keys>,
-    /// This replica's incarnation. It must be non-zero and increase at each start.
+    /// This replica's incarnation. It must be non-zero and increase at each start. Peers ignore this member's Prepares
+    /// and acks until they [expect](crate::Endpoint::expect_incarnation) it, so send them a message at each start.
     pub incarnation: u32,
     /// The incarnation initially expected of every peer. With 0, no peer's acks count until
     /// [`crate::Endpoint::expect_incarnation`] is called.

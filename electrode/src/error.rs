@@ -67,7 +67,7 @@ pub enum Error {
         /// The current state.
         is: &'static str,
     },
-    /// The broadcast ([`Round`](crate::Round)) is invalid, or cannot start yet.
+    /// The broadcast ([`Round`](crate::Round)) is invalid, or cannot start yet. [`Error::is_window_full`] tells which.
     #[error("round {first}..={last}: {reason}")]
     Round {
         /// First op.
@@ -134,7 +134,19 @@ fn bind_hint(source: &io::Error) -> &'static str {
     }
 }
 
+/// The reason of the [`Error::Round`] that signals backpressure.
+pub(crate) const WINDOW_FULL: &str =
+    "the quorum window is full: wait for rounds to complete, or raise `quorum_window`";
+
 impl Error {
+    /// Returns whether a broadcast was refused only because the
+    /// [quorum window](crate::config::EndpointConfig::quorum_window) is full. Repeat the call after an
+    /// [`Event::Quorum`](crate::Event::Quorum). Any other [`Error::Round`] is a programming error.
+    #[doc(alias = "backpressure")]
+    pub fn is_window_full(&self) -> bool {
+        matches!(self, Self::Round { reason: WINDOW_FULL, .. })
+    }
+
     /// Returns a closure that wraps a system call's error, for `map_err`.
     pub(crate) fn io(what: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { what, source }

@@ -2,6 +2,9 @@
 //!
 //! These functions derive the commit number from each member's match index (L4). A threshold of zero is never
 //! reached, so that an uninitialised value commits nothing (D1).
+//!
+//! These thresholds include the leader. [`Round::threshold`](crate::Round::threshold) does not, so it is zero for a
+//! leader that is the only voter.
 
 use crate::abi;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet};
@@ -37,6 +40,10 @@ pub fn quorum_point(acked: &[OpNumber], voters: ReplicaSet, threshold: usize) ->
 /// Returns the highest op that a leader whose log ends at `own` may commit. The result never exceeds `own`.
 ///
 /// `threshold` includes the leader's own ack.
+///
+/// # Panics
+///
+/// Panics unless `me` is below [`crate::MEMBERS_MAX`].
 pub fn commit_point(
     acked: &[OpNumber],
     me: ReplicaId,

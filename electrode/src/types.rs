@@ -24,6 +24,9 @@ impl View {
 pub struct OpNumber(pub u64);
 
 impl OpNumber {
+    /// The highest op that packets and shared memory can hold.
+    pub(crate) const MAX: Self = Self((1 << abi::OP_BITS) - 1);
+
     /// Returns the next op.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -69,6 +72,10 @@ impl ReplicaSet {
     pub const EMPTY: Self = Self(BitArray::ZERO);
 
     /// Returns the set `0..members`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `members` exceeds [`crate::MEMBERS_MAX`].
     #[inline]
     pub fn all(members: usize) -> Self {
         assert!(members <= abi::MEMBERS_MAX);
@@ -86,6 +93,10 @@ impl ReplicaSet {
     }
 
     /// Returns this set with `id` added.
+    ///
+    /// # Panics
+    ///
+    /// Panics unless `id` is below [`crate::MEMBERS_MAX`].
     #[must_use]
     #[inline]
     pub fn with(mut self, id: ReplicaId) -> Self {
@@ -96,9 +107,8 @@ impl ReplicaSet {
     /// Returns this set with `id` removed.
     #[must_use]
     #[inline]
-    pub fn without(mut self, id: ReplicaId) -> Self {
-        self.0.set(id.index(), false);
-        self
+    pub fn without(self, id: ReplicaId) -> Self {
+        self.difference(Self::from_mask(1u32.checked_shl(id.0.into()).unwrap_or(0)))
     }
 
     /// Returns whether `id` is in the set. An out-of-range ID never is.
@@ -178,6 +188,7 @@ mod tests {
         assert_eq!(set.difference(ReplicaSet::from_mask(0b1)).mask(), 0b1010);
         assert_eq!(ReplicaSet::all(32).mask(), u32::MAX);
         assert!(!set.contains(ReplicaId(200)));
+        assert_eq!(set.without(ReplicaId(32)), set);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::sys::Poller;
 ///
 /// # Examples
 ///
-/// A complete follower:
+/// `examples/quorum.rs` has a leader that serves clients. This is a complete follower:
 ///
 /// ```no_run
 /// use std::time::Duration;

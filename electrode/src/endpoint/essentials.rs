@@ -21,17 +21,26 @@ impl Endpoint {
     /// [`Endpoint::flush`] or the next poll sends all queued packets in a batch.
     /// [`Event::Quorum`] reports when the round completes.
     ///
+    /// Followers acknowledge a known op without comparing its bytes, so each op is broadcast only once (L19). After
+    /// [`Gate::lead`], you may broadcast the inherited ops and the rounds that it dropped, **with their original bytes**.
+    ///
+    /// A round may skip ops, but a follower acknowledges it only once it holds all earlier ones. Independent rounds may
+    /// start in any order.
+    ///
     /// # Errors
     ///
     /// - [`Error::Role`] if the endpoint is not leading.
     /// - [`Error::TooLarge`] if the payload exceeds [`Endpoint::payload_bytes_max`].
-    /// - [`Error::Round`] if the ops are invalid or out of order, the quorum window is full, or independent
-    ///   and cumulative rounds would be in flight together.
+    /// - [`Error::Round`] with [`Error::is_window_full`] if earlier rounds must complete first.
+    /// - [`Error::Round`] if the ops are invalid, already used or out of order, the commit number exceeds 48 bits, the
+    ///   [threshold](Round::threshold) does not fit the voters, or independent and cumulative rounds would be in flight
+    ///   together.
     #[doc(alias = "broadcast", alias = "AppendEntries")]
     pub fn elec_broadcast(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
+        self.check_threshold(round)?;
         if let Some(reason) = self.leader.reject_reason(round, self.config.quorum_window) {
-            return Err(Error::Round { first: round.first.0, last: round.last.0, reason });
+            return Err(round.error(reason));
         }
         // L1: publish the round before its packet can be sent.
         self.fast_path.begin_round(&RoundSlot {
@@ -52,6 +61,10 @@ impl Endpoint {
     /// Flushes queued sends, reports everything that the kernel logged and counted, and receives up to
     /// `budget` datagrams. The last receive batch is processed whole, so it can exceed the budget.
     ///
+    /// `f` cannot call the endpoint, so queue the events that need a response. **Append every queued
+    /// [`Event::Logged`] before you vote**, even one that is queued behind the request for the vote. It is already
+    /// acknowledged, and [`Gate::freeze`] does not deliver it again.
+    ///
     /// # Errors
     ///
     /// [`Error::Io`] if a system call fails; [`Error::NotKept`] if `f` does not confirm an [`Event::Keep`].
@@ -68,7 +81,7 @@ impl Endpoint {
         self.receive(budget, &mut f)?;
         self.report_progress(&mut f);
         self.flush()?;
-        self.events_since_wait += events;
+        self.count_events(events);
         Ok(events)
     }
 

@@ -1,7 +1,7 @@
 //! The gate, which enables and freezes the kernel fast path. A view change freezes it, drains the kernel log
 //! and reopens it (U1, U2, U6).
 
-use super::{Endpoint, Event, Leader};
+use super::{Endpoint, Event};
 use crate::backend::Opening;
 use crate::error::{Error, Result};
 use crate::types::{Epoch, OpNumber, ReplicaId, View};
@@ -14,11 +14,20 @@ pub(super) struct GateControl {
     leader: ReplicaId,
     /// 0 until the gate first opens.
     epoch: Epoch,
+    /// The last op that this follower may have acknowledged in `view`, as of the last freeze (U10). `None` if it does
+    /// not bind the next opening.
+    acknowledged: Option<OpNumber>,
 }
 
 impl GateControl {
     pub fn new() -> Self {
-        Self { state: GateState::Frozen, view: View(0), leader: ReplicaId(0), epoch: Epoch(0) }
+        Self {
+            state: GateState::Frozen,
+            view: View(0),
+            leader: ReplicaId(0),
+            epoch: Epoch(0),
+            acknowledged: None,
+        }
     }
 
     pub fn state(&self) -> GateState {
@@ -35,6 +44,18 @@ impl GateControl {
 
     pub fn epoch(&self) -> Epoch {
         self.epoch
+    }
+
+    /// Another incarnation of the leader never resumes this view, unless a group that was restored from a backup uses
+    /// the view's number again. Its log is then unrelated to this follower's acks.
+    pub fn on_leader_replaced(&mut self) {
+        self.acknowledged = None;
+    }
+
+    /// A planted bug (U10): forgets the view and its acks.
+    #[cfg(all(test, feature = "simulation"))]
+    pub fn forget_view(&mut self) {
+        (self.view, self.acknowledged) = (View(0), None);
     }
 
     /// Returns an error that names the operation `what` unless the gate is in `state`.
@@ -78,8 +99,8 @@ impl Gate<'_> {
         self.0.gate.epoch
     }
 
-    /// Stops appends (U1) and delivers all remaining acknowledged ops to `f` (U2). Returns the last op in the
-    /// log.
+    /// Stops appends (U1) and delivers all remaining acknowledged ops to `f` (U2). Returns [`Endpoint::last_op`], which
+    /// is the end of a follower's log. Before you vote, also append the batches that you have queued from earlier polls.
     ///
     /// # Errors
     ///
@@ -92,6 +113,7 @@ impl Gate<'_> {
         endpoint.drain(f)?;
         endpoint.persist(f)?;
         endpoint.save_kernel_progress();
+        endpoint.record_acknowledged();
         endpoint.gate.state = GateState::Frozen;
         Ok(endpoint.last_op())
     }
@@ -101,7 +123,8 @@ impl Gate<'_> {
     ///
     /// # Errors
     ///
-    /// [`Error::Role`] if the gate is not frozen.
+    /// [`Error::Role`] if the gate is not frozen. [`Error::Config`] if `last_op` exceeds 48 bits, or if the gate was
+    /// open in a higher view, or in this view under another leader (U10).
     /// Also fails if waiting for running kernel programs fails.
     pub fn lead(&mut self, view: View, last_op: OpNumber) -> Result<Epoch> {
         let me = self.0.config.me;
@@ -119,25 +142,84 @@ impl Gate<'_> {
     ///
     /// # Errors
     ///
-    /// [`Error::Role`] if the gate is not frozen; [`Error::Config`] if `leader` is not a member.
+    /// [`Error::Role`] if the gate is not frozen. [`Error::Config`] in these cases (U10):
+    ///
+    /// - `leader` is this member or no member, or `last_op` exceeds 48 bits.
+    /// - The gate was open in a higher view, or in this view under another leader.
+    /// - `last_op` is below an op that this endpoint has acknowledged to that leader in this view.
+    ///
     /// Also fails if waiting for running kernel programs fails.
     pub fn follow(&mut self, view: View, leader: ReplicaId, last_op: OpNumber) -> Result<Epoch> {
         self.open(GateState::Follow, view, leader, last_op)
     }
 
-    fn open(&mut self, state: GateState, view: View, leader: ReplicaId, last_op: OpNumber) -> Result<Epoch> {
-        let endpoint = &mut *self.0;
+    /// Like [`Self::follow`], for a caller whose op numbers are not positions in its log.
+    pub(crate) fn follow_from(&mut self, view: View, leader: ReplicaId, op: OpNumber) -> Result<Epoch> {
+        self.0.gate.acknowledged = None;
+        self.follow(view, leader, op)
+    }
+
+    /// Returns whether the gate was last opened in `view`.
+    pub(crate) fn was_opened_in(&self, view: View) -> bool {
+        self.0.gate.epoch != Epoch(0) && self.0.gate.view == view
+    }
+
+    /// U10: the view never decreases, and it has one leader.
+    pub(crate) fn check_view(&self, view: View, leader: ReplicaId) -> Result<()> {
+        let gate = &self.0.gate;
+        let reason = if view < gate.view {
+            format!("cannot return to view {view} from view {}: views never decrease (duty 13)", gate.view)
+        } else if self.was_opened_in(view) && leader != gate.leader {
+            format!(
+                "member {} leads view {view}, not member {leader}: a view has one leader (duty 13)",
+                gate.leader
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::Config(reason))
+    }
+
+    fn check_opening(
+        &self,
+        state: GateState,
+        view: View,
+        leader: ReplicaId,
+        last_op: OpNumber,
+    ) -> Result<()> {
+        let Endpoint { gate, config, .. } = &*self.0;
         // Opening an open gate would lose ops that were acknowledged but not yet drained.
-        endpoint.gate.require(GateState::Frozen, "opening the gate")?;
-        if leader.index() >= endpoint.config.members.len() {
-            return Err(Error::Config(format!("leader {leader} is not a member")));
-        }
+        gate.require(GateState::Frozen, "opening the gate")?;
+        let reason = if leader.index() >= config.members.len() {
+            format!("leader {leader} is not a member")
+        } else if state == GateState::Follow && leader == config.me {
+            format!("member {leader} cannot follow itself: call `lead` (duty 13)")
+        } else if last_op > OpNumber::MAX {
+            format!("op {last_op} must fit in 48 bits")
+        } else if let Some(op) = gate.acknowledged
+            && (view, leader) == (gate.view, gate.leader)
+            && last_op < op
+        {
+            format!(
+                "the log ends at op {last_op}, but this member has acknowledged op {op} in view {view}: append \
+                 every `Event::Logged` (duty 10)"
+            )
+        } else {
+            return self.check_view(view, leader);
+        };
+        Err(Error::Config(reason))
+    }
+
+    fn open(&mut self, state: GateState, view: View, leader: ReplicaId, last_op: OpNumber) -> Result<Epoch> {
+        self.check_opening(state, view, leader, last_op)?;
         // U9: reopening in the same view must keep the replay protection state.
-        let same_view =
-            endpoint.gate.epoch != Epoch(0) && (endpoint.gate.view, endpoint.gate.leader) == (view, leader);
+        let same_view = self.was_opened_in(view);
+        let endpoint = &mut *self.0;
+        endpoint.gate.acknowledged =
+            Some(endpoint.gate.acknowledged.filter(|_| same_view).unwrap_or_default());
         endpoint.receiver.restart(same_view, leader, last_op);
         (endpoint.gate.state, endpoint.gate.view, endpoint.gate.leader) = (state, view, leader);
-        endpoint.leader = Leader::new(endpoint.next_epoch());
+        endpoint.leader.restart(endpoint.next_epoch(), same_view, last_op);
         if let Err(e) = endpoint.reopen(true) {
             endpoint.gate.state = GateState::Frozen;
             return Err(e);
@@ -166,6 +248,14 @@ impl Endpoint {
         })?;
         self.publish_durable();
         Ok(())
+    }
+
+    /// Records how far a follower may have acknowledged (U10). The kernel log must be frozen and drained.
+    pub(super) fn record_acknowledged(&mut self) {
+        if self.gate.state == GateState::Follow {
+            let op = self.receiver.follower().durable().unwrap_or(self.last_op());
+            self.gate.acknowledged = self.gate.acknowledged.map(|earlier| earlier.max(op));
+        }
     }
 
     /// Freezes without draining, because the caller cannot persist any more entries.

@@ -2,11 +2,13 @@
 //! recounted its acks (L4).
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use super::PlantedBugs;
+use super::unused_ops::UnusedOps;
 use crate::abi::{self, Header};
 use crate::backend::FastPath;
+use crate::error::{Error, WINDOW_FULL};
 use crate::quorum::majority;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 
@@ -17,7 +19,8 @@ pub struct Round {
     pub first: OpNumber,
     /// Last op of the batch.
     pub last: OpNumber,
-    /// The highest committed op, piggybacked on the Prepare (F10).
+    /// The highest committed op, piggybacked on the Prepare (F10). Followers report it unchanged, and it may exceed
+    /// `last`, as it does when an old batch is resent.
     pub commit: OpNumber,
     /// A value chosen by the caller and echoed in acks, to distinguish this round from older ones (L9).
     pub tag: u64,
@@ -27,6 +30,9 @@ pub struct Round {
     pub voters: ReplicaSet,
     /// The number of acks that complete the round. The sender is not counted: where
     /// [`quorum::majority`](crate::quorum::majority) is 2 of 3, this is 1.
+    ///
+    /// It must not exceed the number of `voters`. It may be 0 only if there are none: the sender is then the only
+    /// voter, and the round needs no ack.
     pub threshold: u32,
     /// If `false`, acks are cumulative and rounds complete in order, as in a replicated log. If `true`, each
     /// round completes by its own acks, as in EPaxos or Accord.
@@ -66,6 +72,15 @@ impl Round {
             threshold: majority(members) as u32 - 1,
             independent: false,
         }
+    }
+
+    fn ops(&self) -> Range<u64> {
+        self.first.0..self.last.next().0
+    }
+
+    #[cold]
+    pub(super) fn error(&self, reason: &'static str) -> Error {
+        Error::Round { first: self.first.0, last: self.last.0, reason }
     }
 }
 
@@ -110,6 +125,9 @@ pub(crate) struct Leader {
     epoch: Epoch,
     /// The last op broadcast in this epoch. Acks for later ops are invalid.
     sent: OpNumber,
+    /// The last op that existed when this epoch began: in the log, or broadcast earlier in this view.
+    inherited: OpNumber,
+    unused: UnusedOps,
 }
 
 impl Leader {
@@ -117,11 +135,38 @@ impl Leader {
         Self { epoch, ..Self::default() }
     }
 
-    /// Returns the reason if `round` cannot begin now.
+    /// Starts an epoch with a log that ends at `last_op`, and drops the rounds in flight.
+    pub fn restart(&mut self, epoch: Epoch, same_view: bool, last_op: OpNumber) {
+        let before = std::mem::replace(self, Self { inherited: last_op, ..Self::new(epoch) });
+        if same_view {
+            // L19: the followers still hold this view's ops, so a completed op that the log lacks stays used.
+            self.inherited = last_op.max(before.inherited).max(before.sent);
+            self.unused = before.unused;
+            let dropped = before.rounds.iter().map(|in_flight| in_flight.round.ops());
+            self.unused.extend(dropped.chain(std::iter::once(1..last_op.next().0)));
+        }
+    }
+
+    /// A planted bug (L19): forgets which ops were broadcast.
+    #[cfg(all(test, feature = "simulation"))]
+    pub fn forget_used_ops(&mut self) {
+        self.unused = UnusedOps::default();
+    }
+
+    /// Returns the reason if `round` cannot begin now. A full window comes last, so that it hides no misuse.
     pub fn reject_reason(&self, round: &Round, window: u32) -> Option<&'static str> {
-        let oldest = self.rounds.front()?;
+        if !self.unused.contains_all(round.ops()) {
+            return Some(
+                "an op was already broadcast or skipped: number new batches in order, and retransmit with \
+                 `resend` (duty 3)",
+            );
+        }
+        let (oldest, newest) = (self.rounds.front()?, self.rounds.back()?);
         if (self.independent > 0) != round.independent {
             return Some("independent and cumulative rounds cannot be in flight at the same time");
+        }
+        if !round.independent && round.first <= newest.round.last {
+            return Some("cumulative rounds must start in order (duty 3)");
         }
         // L1: a slot is reused only when its round is over.
         let slot = |op: OpNumber| op.0 % u64::from(window);
@@ -130,11 +175,12 @@ impl Leader {
         } else {
             round.last.0 >= oldest.round.first.0 + u64::from(window)
         };
-        if taken {
-            return Some("the quorum window is full: wait for rounds to complete, or raise `quorum_window`");
-        }
-        let newest = self.rounds.back().map_or(OpNumber(0), |r| r.round.last);
-        (!round.independent && round.first <= newest).then_some("cumulative rounds must start in order")
+        taken.then_some(WINDOW_FULL)
+    }
+
+    /// Returns whether no later broadcast can give an op of `round` to a new batch (L19).
+    pub fn may_resend(&self, round: &Round) -> bool {
+        !self.unused.contains_any(round.first.max(self.inherited.next()).0..round.last.next().0)
     }
 
     pub fn begin(&mut self, round: Round) {
@@ -144,6 +190,8 @@ impl Leader {
         );
         self.independent += usize::from(round.independent);
         self.sent = self.sent.max(round.last);
+        // Forgetting the new ops that a cumulative round skips bounds the memory.
+        self.unused.remove(round.ops(), if round.independent { u64::MAX } else { self.inherited.next().0 });
         self.rounds.push_back(InFlight { round, acks: ReplicaSet::EMPTY });
     }
 
@@ -346,7 +394,7 @@ mod tests {
         leader.begin(round(1, 1, false));
         assert_eq!(leader.reject_reason(&round(16, 1, false), 16), None);
         assert!(leader.reject_reason(&round(17, 1, false), 16).unwrap().contains("window"));
-        assert!(leader.reject_reason(&round(1, 1, false), 16).unwrap().contains("order"));
+        assert!(leader.reject_reason(&round(1, 1, false), 16).unwrap().contains("already"));
         assert!(leader.reject_reason(&round(2, 1, true), 16).unwrap().contains("at the same time"));
     }
 

@@ -26,6 +26,9 @@ mod encryption;
 mod fragments;
 mod gate;
 pub(crate) mod leader;
+#[cfg(all(test, feature = "simulation"))]
+mod random_calls;
+mod unused_ops;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,7 +59,7 @@ use crate::error::{Error, Result};
 use crate::net::socket::BatchSocket;
 use crate::stats::Stats;
 use crate::sys::Poller;
-use crate::types::{OpNumber, ReplicaId, View};
+use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::GateState;
 
 #[doc(hidden)]
@@ -68,6 +71,8 @@ pub use crate::compat::endpoint::*;
 pub enum Event<'a> {
     /// Follower: the next batch, in order and without gaps. Treat it as already acknowledged, unless the
     /// configuration leaves acknowledgement to the caller.
+    ///
+    /// **If you queue these events, append them before you vote.** [`Gate::freeze`] does not deliver them again.
     Logged {
         /// View in which the leader ordered it.
         view: View,
@@ -126,7 +131,8 @@ pub enum Event<'a> {
         /// The member that sent the packet.
         sender: ReplicaId,
     },
-    /// An application message.
+    /// An application message from another endpoint. Plain datagrams are not delivered; see
+    /// [Serving clients](Endpoint#serving-clients).
     Message {
         /// The source address.
         from: SocketAddr,
@@ -205,6 +211,18 @@ pub struct PlantedBugs {
 ///
 /// An endpoint does not retransmit. To adapt an existing consensus library, use
 /// [`Transport`](crate::transport::Transport), which does.
+///
+/// # Misuse
+///
+/// A protocol has 16 duties, which `docs/protocol.md` in the repository lists. A call that visibly breaks one has no
+/// effect, and returns an error that names the duty. The endpoint keeps no payloads and forgets everything when it
+/// closes, so it cannot check that logs match or that a retransmission is unchanged.
+///
+/// # Serving clients
+///
+/// Give clients a socket of their own, with any protocol. The endpoint's port accepts only datagrams with Electrode's
+/// internal header, and counts others in [`Stats::malformed`]. Make the socket non-blocking, pass it to
+/// [`wake_on`](Self::wake_on), and read it after each [`wait`](Self::wait). `examples/quorum.rs` shows this.
 ///
 /// # Methods by purpose
 ///
@@ -309,6 +327,12 @@ impl Endpoint {
     /// Discards the cumulative rounds up to `op` without an [`Event::Quorum`]. Their acks still count in [`Self::acked`].
     pub(crate) fn abandon_rounds(&mut self, op: OpNumber) {
         self.leader.abandon(op);
+    }
+
+    /// Returns how many of `voters` can acknowledge this member's rounds, now or once they are added.
+    pub(crate) fn acks_max(&self, voters: ReplicaSet) -> u32 {
+        let members = if self.config.may_grow { crate::MEMBERS_MAX } else { self.config.members.len() };
+        voters.intersection(ReplicaSet::all(members)).without(self.config.me).len() as u32
     }
 
     pub(crate) fn quorum_window(&self) -> u32 {

@@ -72,7 +72,7 @@ impl Endpoint {
                         on_quorum: false,
                     },
                     WakePolicy::Batch(ops) => {
-                        let threshold = crate::types::OpNumber(self.last_op().0 + ops);
+                        let threshold = crate::types::OpNumber(self.last_op().0.saturating_add(ops));
                         // If batches are buffered behind a gap, wake once the whole gap is filled. Waking
                         // earlier would cost more than it saves.
                         let threshold = self
@@ -113,7 +113,7 @@ impl Endpoint {
     /// Records work that arrived outside this endpoint, such as in-process requests. [`Endpoint::wait`]
     /// counts it as events when it decides whether to [busy-poll](crate::config::EndpointConfig::busy_poll).
     pub fn count_events(&mut self, events: usize) {
-        self.events_since_wait += events;
+        self.events_since_wait = self.events_since_wait.saturating_add(events);
     }
 
     /// Returns whether the kernel has counted a quorum that the next poll will report, even with a budget of

@@ -34,12 +34,14 @@ impl Transport {
         })
     }
 
-    /// Receives without blocking, and runs the retransmission timers. Datagrams of non-members go to `on_client`.
-    /// Returns the number of endpoint events that were handled.
+    /// Receives without blocking, and runs the retransmission timers. Returns the number of endpoint events that were handled.
+    ///
+    /// `on_client` gets only those datagrams of non-members that have Electrode's internal header. Most services pass
+    /// `&mut |_, _| {}`, and [serve clients on another socket](Self#serving-clients).
     ///
     /// # Errors
     ///
-    /// Fails if the socket or the directory fails, or with [`Error::Superseded`].
+    /// Fails if the socket or the directory fails, with [`Error::Superseded`], or after an invalid [`Self::broadcast`].
     pub fn poll(&mut self, on_client: &mut dyn FnMut(SocketAddr, &[u8])) -> Result<usize> {
         let events =
             self.receive(on_client, |endpoint, sink| endpoint.elec_poll_message(POLL_BUDGET, sink))?;

@@ -7,7 +7,7 @@ use super::in_flight::InFlight;
 use super::wire::{self, Control};
 use super::{BACKLOG_BYTES_MAX, PeerState};
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use crate::{Endpoint, Result, Round};
+use crate::{Endpoint, Error, Result, Round};
 
 /// The interval at which the leader polls for acks. The kernel wakes it only for the ack that completes a quorum (L5).
 /// These polls also release paced Prepares, because a pacer pauses only while packets are in flight.
@@ -68,6 +68,8 @@ pub(super) struct Leader {
     sent: u64,
     index: u64,
     announced_commit: OpNumber,
+    /// The index of a record that did not follow its predecessor.
+    refused_index: Option<u64>,
 }
 
 impl Leader {
@@ -75,7 +77,15 @@ impl Leader {
         let zero = OpNumber(0);
         let round = Round::majority(members, me, zero..=zero, zero);
         let backlog = Backlog { prepares: VecDeque::new(), base: 0, bytes: 0, round };
-        Self { view, backlog, members: Vec::new(), sent: 0, index, announced_commit: zero }
+        Self {
+            view,
+            backlog,
+            members: Vec::new(),
+            sent: 0,
+            index,
+            announced_commit: zero,
+            refused_index: None,
+        }
     }
 
     pub fn view(&self) -> View {
@@ -136,6 +146,10 @@ impl Leader {
     }
 
     pub fn append(&mut self, index: u64, record: Vec<u8>, payload_bytes: usize) {
+        if index <= self.index || self.refused_index.is_some() {
+            self.refused_index.get_or_insert(index);
+            return;
+        }
         let previous = std::mem::replace(&mut self.index, index);
         if record.len() > BACKLOG_BYTES_MAX {
             self.members.clear();
@@ -153,6 +167,13 @@ impl Leader {
             self.members.retain(|member| member.in_flight.acked() > self.backlog.base);
             self.trim();
         }
+    }
+
+    /// Fails if [`Self::append`] has refused a record (L19).
+    pub fn check_order(&self) -> Result<()> {
+        let Some(last) = self.refused_index else { return Ok(()) };
+        let reason = "a record's index must exceed the previous one: broadcast only new entries (duty 1)";
+        Err(Error::Round { first: self.index.saturating_add(1), last, reason })
     }
 
     fn trim(&mut self) {
@@ -204,6 +225,7 @@ impl Leader {
     /// Broadcasts queued Prepares while the congestion windows and pacers of a quorum admit them. Members whose
     /// window is full catch up by unicast.
     pub fn send(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<()> {
+        self.check_order()?;
         for Member { id, in_flight, .. } in self.members.iter_mut().filter(|member| member.has_joined) {
             while in_flight.sent() < self.sent && in_flight.may_send(now) {
                 in_flight.on_sent(now, self.backlog.get(in_flight.sent() + 1).payload.len());

@@ -83,12 +83,18 @@ const POLL_BUDGET: usize = 256;
 /// | [Essential calls](#essential-calls) | [`open`](Self::open), [`poll`](Self::poll), [`wait`](Self::wait), [`send`](Self::send), [`next_incoming`](Self::next_incoming) |
 /// | [Leading](#leading) | [`lead`](Self::lead), [`invite`](Self::invite), [`broadcast`](Self::broadcast), [`peer_state`](Self::peer_state), [`set_commit`](Self::set_commit) |
 /// | [Following](#following) | [`join`](Self::join), [`next_record`](Self::next_record), [`set_persisted`](Self::set_persisted), [`freeze`](Self::freeze), [`is_recovering`](Self::is_recovering) |
-/// | [Sending and waking](#sending-and-waking) | [`send_unreliable`](Self::send_unreliable), [`send_to_client`](Self::send_to_client), [`wake_on`](Self::wake_on) |
+/// | [Sending and waking](#sending-and-waking) | [`send_unreliable`](Self::send_unreliable), [`flush`](Self::flush), [`wake_on`](Self::wake_on) |
 /// | [Members and keys](#members-and-keys) | [`set_members`](Self::set_members), [`set_removed`](Self::set_removed), [`set_keys`](Self::set_keys) |
 /// | [Status](#status) | [`endpoint`](Self::endpoint) |
 ///
 /// Stop the member after an error of [`poll`](Self::poll), or of a method that changes its role or writes to its directory.
 /// Dropping the transport makes the acknowledged records survive a reboot, unless the thread is panicking.
+///
+/// # Serving clients
+///
+/// Give clients a socket of their own, because the transport's port drops plain datagrams. Make the socket
+/// non-blocking, pass it to [`wake_on`](Self::wake_on), and read it after each [`wait`](Self::wait).
+/// `examples/adapter/service.rs` shows this.
 #[non_exhaustive]
 pub struct Transport {
     /// The registration with tokio, from the first [`Self::wait_async`] on.
@@ -220,7 +226,7 @@ impl Transport {
 
 /// # Sending and waking
 ///
-/// These calls send heartbeats and responses to clients, report backpressure, and add descriptors to a wait.
+/// These calls send heartbeats, report backpressure, and add descriptors to a wait.
 impl Transport {
     /// Sends what is queued, as far as the congestion windows allow.
     pub fn flush(&mut self) -> Result<()> {
@@ -237,7 +243,7 @@ impl Transport {
             || self.send(to, message)
     }
 
-    /// Queues a datagram for a non-member, as [`Endpoint::send_message`] does.
+    /// Queues a datagram with Electrode's internal header for a non-member, as [`Endpoint::send_message`] does.
     pub fn send_to_client(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
         self.endpoint.send_message(to, payload)
     }

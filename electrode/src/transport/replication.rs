@@ -8,7 +8,7 @@ use super::{Durability, Transport};
 use crate::auth::PREPARE_OVERHEAD_BYTES;
 use crate::quorum::majority;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use crate::{GateState, Result};
+use crate::{Error, GateState, Result};
 
 /// Consecutive log entries that a leader has broadcast.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,9 +64,16 @@ impl Transport {
     ///
     /// # Errors
     ///
-    /// [`Error::Role`](crate::Error::Role) if the member has not left its previous role.
+    /// [`Error::Role`] if the member has not left its previous role; [`Error::Config`] if it has already led or joined
+    /// this view or a higher one.
     pub fn lead(&mut self, view: View, index: u64) -> Result<()> {
-        self.endpoint.gate().lead(view, OpNumber(0))?;
+        let mut gate = self.endpoint.gate();
+        if gate.state() == GateState::Frozen && gate.was_opened_in(view) {
+            return Err(Error::Config(format!(
+                "view {view} already had a leader: a view is led only once (duty 1)"
+            )));
+        }
+        gate.lead(view, OpNumber(0))?;
         self.follower.leave();
         self.leader = Some(Leader::new(view, index, self.endpoint.members().len(), self.me));
         Ok(())
@@ -83,7 +90,8 @@ impl Transport {
     pub fn set_voters(&mut self, voters: ReplicaSet) {
         if let Some(leader) = &mut self.leader {
             let threshold = majority(voters.len()) as u32 - u32::from(voters.contains(self.me));
-            leader.set_quorum(voters.without(self.me), threshold);
+            // Some voters may not be listed. A lower threshold is safe, because a round only wakes the leader (X6).
+            leader.set_quorum(voters.without(self.me), threshold.min(self.endpoint.acks_max(voters)));
         }
     }
 
@@ -103,6 +111,10 @@ impl Transport {
     }
 
     /// Queues a record for broadcast. It must contain the entries that follow the previous record, up to and including `index`.
+    ///
+    /// `index` must exceed the [previous one](Self::leading), because earlier acks would otherwise cover the record. If
+    /// it does not, nothing more is broadcast, and [`Self::poll`], [`Self::flush`] and [`Self::wait`] return
+    /// [`Error::Round`] until the member [leaves](Self::leave).
     pub fn broadcast(&mut self, index: u64, record: Vec<u8>) {
         if let Some(leader) = &mut self.leader {
             // Leave room for encryption, in case a key rotation enables it.
@@ -150,18 +162,24 @@ impl Transport {
     }
 
     /// Accepts the [invitation](Self::invitation). Returns `false` if there is none, or if earlier records must be persisted first.
+    /// It also returns `false`, and discards the invitation, if this member has led or joined a higher view, or the same
+    /// view under another leader.
     ///
     /// **The caller's log must be a prefix of that leader's, and persisted up to the invitation's index** (X1). Joining acknowledges that index.
     pub fn join(&mut self) -> Result<bool> {
         let Some(invitation @ Invitation { view, leader, op, serial, .. }) = self.invitation else {
             return Ok(false);
         };
+        if self.endpoint.gate().check_view(view, leader).is_err() {
+            self.invitation = None;
+            return Ok(false);
+        }
         self.leave()?;
         if !self.follower.is_persisted() {
             return Ok(false);
         }
         self.directory.prepare_join(view, op, self.endpoint.logs_in_kernel())?;
-        self.endpoint.gate().follow(view, leader, OpNumber(op))?;
+        self.endpoint.gate().follow_from(view, leader, OpNumber(op))?;
         self.follower.join(invitation);
         self.invitation = None;
         self.peers
@@ -284,6 +302,7 @@ impl Transport {
             }
         }
         if let Some(leader) = &mut self.leader {
+            leader.check_order()?;
             let targets = leader.retransmit(&mut self.endpoint, now, self.peers.silent())?;
             self.peers.prober.schedule_probe(targets);
         }

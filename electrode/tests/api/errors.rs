@@ -122,9 +122,9 @@ fn invalid_rounds_and_roles_are_rejected() {
     assert_eq!(role(endpoint.gate().lead(View(1), OpNumber(0)).unwrap_err()), ("be frozen", "following"));
     endpoint.gate().freeze(&mut |_| ()).unwrap();
     assert!(endpoint.gate().follow(View(0), ReplicaId(2), OpNumber(0)).is_err(), "no member 2");
-    endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
+    endpoint.gate().lead(View(1), OpNumber(0)).unwrap();
     assert_eq!(role(endpoint.acknowledge(OpNumber(1)).unwrap_err()), ("follow", "leading"));
-    for (first, last) in [(0, 1), (2, 1), (1, 1 << 48)] {
+    for (first, last) in [(0, 1), (1, 1 << 48)] {
         let text = endpoint.elec_broadcast(&round(first, last), b"").unwrap_err().to_string();
         assert!(text.contains("start at 1 and must fit in 48 bits"), "{first}..={last}: {text}");
     }

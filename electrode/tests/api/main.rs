@@ -16,6 +16,7 @@ mod full_socket;
 #[cfg(feature = "fabric")]
 mod log_example;
 mod minimum_rust;
+mod misuse;
 mod old_paths;
 #[cfg(feature = "fabric")]
 mod quorum_example;

@@ -37,16 +37,17 @@ fn a_removed_member_receives_only_explicit_unicasts() {
     // `AskTail` is a quorum read's request for a member's last op, which `request_tails` sends.
     let everything = [Kind::Prepare, Kind::Prepare, Kind::Commit, Kind::Message, Kind::AskTail];
 
-    for (set, expected) in [(ReplicaSet::EMPTY.with(ReplicaId(2)), &[][..]), (ReplicaSet::EMPTY, &everything)]
+    for (view, set, expected) in
+        [(0, ReplicaSet::EMPTY.with(ReplicaId(2)), &[][..]), (2, ReplicaSet::EMPTY, &everything)]
     {
         endpoint.set_removed(set);
-        endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
+        endpoint.gate().lead(View(view), OpNumber(0)).unwrap();
         endpoint.elec_broadcast(&round, b"op").unwrap();
         endpoint.resend(&round, all, b"op").unwrap();
         endpoint.send_commit(op, all).unwrap();
         endpoint.broadcast_message(all, b"message").unwrap();
         endpoint.gate().freeze(&mut |_| ()).unwrap();
-        endpoint.gate().follow(View(1), ReplicaId(1), op).unwrap();
+        endpoint.gate().follow(View(view + 1), ReplicaId(1), op).unwrap();
         endpoint.request_tails(1, all).unwrap();
         endpoint.gate().freeze(&mut |_| ()).unwrap();
         for peer in [1, 2] {

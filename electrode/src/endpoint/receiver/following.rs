@@ -72,6 +72,7 @@ impl Endpoint {
             self.acquire_log(f)?;
             self.persist(f)?;
         }
+        self.record_acknowledged();
         self.config.acks = acks;
         self.receiver.follower.set_acks(acks);
         self.fast_path.set_log_only(acks == Acks::ByCaller);
@@ -97,13 +98,21 @@ impl Endpoint {
 /// preserve what it has acknowledged.
 impl Endpoint {
     /// Counts acks from `peer` only if they carry this incarnation. With 0, none count (L2).
+    ///
+    /// Prepares and Commits of any other incarnation are dropped too, without an event. Only an [`Event::Message`]
+    /// reveals a new incarnation, so **each member must send its peers a message at each start**, and repeat it until
+    /// they respond. An ID of [`MEMBERS_MAX`](crate::MEMBERS_MAX) or more is ignored.
     pub fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
-        let before = std::mem::replace(&mut self.receiver.incarnations[peer.index()], incarnation);
+        let Some(expected) = self.receiver.incarnations.get_mut(peer.index()) else { return };
+        let before = std::mem::replace(expected, incarnation);
         self.fast_path.expect_incarnation(peer, incarnation);
         if before != incarnation {
             // A new incarnation restarts its sequence numbers.
             let is_leader = peer == self.gate.leader();
             self.receiver.replay.set_incarnation(peer, incarnation, is_leader);
+            if is_leader {
+                self.gate.on_leader_replaced();
+            }
             if is_leader && self.gate.state() == GateState::Follow {
                 self.fast_path.restart_count(self.gate.epoch(), self.receiver.replay.leader().count);
             }

@@ -15,24 +15,30 @@ impl Endpoint {
     /// Queues a retransmission of a Prepare, which must have the same ops and payload (L6).
     ///
     /// Each target gets a unicast through the network stack, which also resolves an unknown or changed
-    /// neighbour. Use this for rounds broadcast since the gate was opened: acks for earlier ops are not
-    /// counted.
+    /// neighbour. Use this for rounds broadcast since the gate was opened: inherited and skipped ops are sent too, but
+    /// have no round that could complete. The endpoint keeps no payloads, so it cannot detect a changed one.
     ///
     /// # Errors
     ///
     /// [`Error::Role`] if the endpoint is not leading; [`Error::TooLarge`] if the payload is too large;
-    /// [`Error::Round`] if the ops are invalid.
+    /// [`Error::Round`] if the ops or the commit number are invalid, or if an op has yet to be broadcast.
     #[doc(alias = "retransmit")]
     pub fn resend(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
+        if !self.leader.may_resend(round) {
+            return Err(round.error("only a batch that was broadcast or inherited can be resent (duty 4)"));
+        }
         self.queue_retransmission(round, targets, payload);
         Ok(())
     }
 
     /// Returns the highest op that `peer` has acknowledged since the gate was opened. [`Gate::lead`](crate::endpoint::Gate::lead) resets
-    /// it to 0. Acks are cumulative, so the peer's first ack restores it.
+    /// it to 0. Acks are cumulative, so the peer's first ack restores it. It is 0 for a non-member.
     #[doc(alias = "match_index")]
     pub fn acked(&self, peer: ReplicaId) -> OpNumber {
+        if peer.index() >= self.config.members.len() {
+            return OpNumber(0);
+        }
         self.leader.acked(&*self.fast_path, peer)
     }
 
@@ -40,10 +46,13 @@ impl Endpoint {
     ///
     /// # Errors
     ///
-    /// [`Error::Role`] if the endpoint is not leading.
+    /// [`Error::Role`] if the endpoint is not leading; [`Error::Config`] if `commit` exceeds 48 bits.
     #[doc(alias = "heartbeat")]
     pub fn send_commit(&mut self, commit: OpNumber, targets: ReplicaSet) -> Result<()> {
         self.gate.require(GateState::Lead, "a Commit")?;
+        if commit > OpNumber::MAX {
+            return Err(Error::Config(format!("commit number {commit} must fit in 48 bits")));
+        }
         self.queue_commit(commit, targets);
         Ok(())
     }
@@ -60,12 +69,28 @@ impl Endpoint {
         if payload.len() > max && self.encryption.for_members().is_some() {
             return Err(Error::TooLarge { bytes: payload.len(), max });
         }
-        if round.first.0 == 0 || round.last < round.first || round.last.0 >> crate::abi::OP_BITS != 0 {
-            return Err(Error::Round {
-                first: round.first.0,
-                last: round.last.0,
-                reason: "op numbers start at 1 and must fit in 48 bits",
-            });
+        if round.last < round.first {
+            return Err(round.error("the first op is after the last"));
+        }
+        if round.first.0 == 0 || round.last > OpNumber::MAX {
+            return Err(round.error("op numbers start at 1 and must fit in 48 bits"));
+        }
+        if round.commit > OpNumber::MAX {
+            return Err(round.error("the commit number must fit in 48 bits"));
+        }
+        Ok(())
+    }
+
+    pub(in crate::endpoint) fn check_threshold(&self, round: &Round) -> Result<()> {
+        let acks_max = self.acks_max(round.voters);
+        if round.threshold > acks_max {
+            return Err(round
+                .error("the threshold exceeds the number of other voters: count only followers (duty 3)"));
+        }
+        if round.threshold == 0 && acks_max > 0 {
+            return Err(
+                round.error("a threshold of 0 needs no ack, so the round must have no other voters (duty 3)")
+            );
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::types::{ReplicaId, ReplicaSet};
 
 /// # Sending messages
 ///
-/// Messages carry the rest of your protocol, such as votes, catch-up and responses to clients. They are datagrams,
+/// Messages carry the rest of your protocol, such as votes and catch-up. They are datagrams,
 /// which can be lost, and they arrive as [`Event::Message`](crate::Event::Message) in any state of the gate.
 impl Endpoint {
     /// Queues an application message for a member.
@@ -40,7 +40,8 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Queues an application message for any address.
+    /// Queues an application message for any address. The datagram starts with Electrode's internal header, so
+    /// respond to ordinary clients [on another socket](Endpoint#serving-clients).
     ///
     /// # Errors
     ///

@@ -49,8 +49,8 @@ fn leader_rejects_forged_and_replayed_acks() {
         // Old acks do not count in a later view, or after the member stops and resumes leading in the same
         // view (L8). The latter are counted as `DropVoteStale`.
         target.endpoint.gate().freeze(&mut |_| ()).unwrap();
-        target.endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
-        target.endpoint.elec_broadcast(&round(N, 1, 0, 1), b"y").unwrap();
+        target.endpoint.gate().lead(View(0), OpNumber(1)).unwrap();
+        target.endpoint.elec_broadcast(&round(N, 1, 0, 1), b"x").unwrap();
         target.endpoint.flush().unwrap();
         target.assert_rejected(&attacker, 1, std::slice::from_ref(&first), Verdict::DropVoteStale);
         target.endpoint.gate().freeze(&mut |_| ()).unwrap();

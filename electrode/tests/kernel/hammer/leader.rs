@@ -137,7 +137,8 @@ struct Driver<'f> {
 
 impl Driver<'_> {
     fn lead(&mut self) {
-        self.epoch = self.leader.gate().lead(View(0), OpNumber(0)).unwrap();
+        // The ops of earlier epochs are inherited, so that they can be broadcast again.
+        self.epoch = self.leader.gate().lead(View(0), OpNumber(self.last_op)).unwrap();
         (self.last_op, self.complete) = (0, 0);
     }
 
