@@ -1,7 +1,8 @@
 //! A leader broadcasts one message to three peers, and gets one event when two of them have it.
+//! It then serves a client on a second socket, and with the feature `tokio` also does so on an `AsyncEndpoint`.
 //!
 //! ```text
-//! cargo run -p electrode --features fabric --example quorum
+//! cargo run -p electrode --features fabric,tokio --example quorum
 //! ```
 //!
 //! As root, the four members run on virtual hosts (temporary network namespaces on a bridge), and eBPF
@@ -9,15 +10,17 @@
 //! default backend, `auto`, then uses plain sockets, because local packets bypass the eBPF hooks. The program
 //! prints which backend it used.
 
+use std::collections::HashMap;
 use std::error::Error;
 use std::io::{self, Write};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use electrode::config::EndpointConfig;
 use electrode::fabric::{Fabric, FabricConfig, FabricError};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::{Endpoint, Event, Round};
+use electrode::{Endpoint, Event, Round, WakePolicy};
 
 /// A leader and three peers.
 const MEMBERS: usize = 4;
@@ -42,7 +45,7 @@ pub struct RoundEvents {
 
 /// Runs the example on `fabric`, or on loopback if there is none.
 pub fn run(fabric: Result<Fabric, FabricError>, out: &mut dyn Write) -> Result<(), Box<dyn Error>> {
-    let endpoints = match &fabric {
+    let mut endpoints = match &fabric {
         Ok(fabric) => {
             writeln!(out, "{MEMBERS} virtual hosts, each in its own network namespace")?;
             open_on_hosts(fabric)?
@@ -58,9 +61,21 @@ pub fn run(fabric: Result<Fabric, FabricError>, out: &mut dyn Write) -> Result<(
     if let Some(reason) = &choice.reason {
         writeln!(out, "  because {reason}")?;
     }
-    let events = run_round(endpoints, out)?;
+    let events = run_round(&mut endpoints, out)?;
     if events.quorums != 1 || events.logged.len() != MEMBERS - 1 {
         return Err(format!("expected one quorum event and three peers with the op: {events:?}").into());
+    }
+
+    let mut leader = endpoints.remove(LEADER.index());
+    let mut service = Service::new(&mut leader, OpNumber(1))?;
+    let address = service.socket.local_addr()?;
+    let response = with_client(address, &mut endpoints, || serve_one(&mut service, &mut leader))?;
+    writeln!(out, "client of Endpoint: {response}")?;
+    #[cfg(feature = "tokio")]
+    {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let serve = || runtime.block_on(serve_one_async(&mut service, leader));
+        writeln!(out, "client of AsyncEndpoint: {}", with_client(address, &mut endpoints, serve)?)?;
     }
     Ok(())
 }
@@ -77,7 +92,7 @@ fn open_on_hosts(fabric: &Fabric) -> Result<Vec<Endpoint>, Box<dyn Error>> {
 }
 
 fn open_on_loopback() -> Result<Vec<Endpoint>, Box<dyn Error>> {
-    let sockets = (0..MEMBERS).map(|_| std::net::UdpSocket::bind("127.0.0.1:0"));
+    let sockets = (0..MEMBERS).map(|_| UdpSocket::bind("127.0.0.1:0"));
     let sockets = sockets.collect::<io::Result<Vec<_>>>()?;
     let members = sockets.iter().map(|s| s.local_addr()).collect::<io::Result<Vec<_>>>()?;
     drop(sockets);
@@ -85,7 +100,7 @@ fn open_on_loopback() -> Result<Vec<Endpoint>, Box<dyn Error>> {
     (0..MEMBERS).map(open).collect()
 }
 
-fn run_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<RoundEvents, Box<dyn Error>> {
+fn run_round(endpoints: &mut [Endpoint], out: &mut dyn Write) -> Result<RoundEvents, Box<dyn Error>> {
     let peers = ReplicaSet::all(MEMBERS).without(LEADER);
     for (i, endpoint) in endpoints.iter_mut().enumerate() {
         if i == LEADER.index() {
@@ -148,4 +163,117 @@ fn run_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<RoundE
         }
     }
     Ok(events)
+}
+
+/// Replicates each client's datagram, and responds once a majority holds it. A real service also retransmits, as
+/// `examples/log` does.
+struct Service {
+    /// Clients need their own socket, because the endpoint's port drops plain datagrams.
+    socket: UdpSocket,
+    clients: HashMap<OpNumber, SocketAddr>,
+    last_op: OpNumber,
+    commit: OpNumber,
+}
+
+impl Service {
+    fn new(leader: &mut Endpoint, commit: OpNumber) -> Result<Self, Box<dyn Error>> {
+        let socket = UdpSocket::bind("127.0.0.1:0")?;
+        socket.set_nonblocking(true)?;
+        // A request now ends the endpoint's `wait`.
+        leader.wake_on(socket.as_fd())?;
+        Ok(Self { socket, clients: HashMap::new(), last_op: commit, commit })
+    }
+
+    /// Broadcasts the next request, and responds to the committed ones. Returns whether any has committed.
+    fn poll(&mut self, leader: &mut Endpoint) -> Result<bool, Box<dyn Error>> {
+        // The extra byte reveals a request that is too large.
+        let mut request = vec![0; leader.payload_bytes_max() + 1];
+        match self.socket.recv_from(&mut request) {
+            Ok((length, client)) => self.propose(leader, client, &request[..length])?,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error.into()),
+        }
+        let before = self.commit;
+        leader.elec_poll_message(64, &mut |event| {
+            if let Event::Quorum { last, .. } = event
+                && let Some(client) = self.clients.remove(&last)
+            {
+                self.commit = last;
+                self.respond(client, &format!("committed as op {last}"));
+            }
+        })?;
+        Ok(self.commit > before)
+    }
+
+    fn propose(
+        &mut self,
+        leader: &mut Endpoint,
+        client: SocketAddr,
+        request: &[u8],
+    ) -> electrode::Result<()> {
+        let op = self.last_op.next();
+        match leader.elec_broadcast(&Round::majority(MEMBERS, LEADER, op..=op, self.commit), request) {
+            Ok(()) => {
+                self.last_op = op;
+                self.clients.insert(op, client);
+            }
+            Err(error) if error.is_window_full() => self.respond(client, "busy"),
+            Err(electrode::Error::TooLarge { .. }) => self.respond(client, "too large"),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// A response that cannot be sent counts as packet loss, because one client must not stop the leader.
+    fn respond(&self, client: SocketAddr, response: &str) {
+        let _ = self.socket.send_to(response.as_bytes(), client);
+    }
+}
+
+/// Leads on this thread until a request has committed.
+fn serve_one(service: &mut Service, leader: &mut Endpoint) -> Result<(), Box<dyn Error>> {
+    let started = Instant::now();
+    while !service.poll(leader)? {
+        leader
+            .wait(TIMEOUT.checked_sub(started.elapsed()).ok_or("no request committed")?, WakePolicy::Eager)?;
+    }
+    Ok(())
+}
+
+/// Leads in a tokio task until a request has committed. Only the wait differs from [`serve_one`].
+#[cfg(feature = "tokio")]
+async fn serve_one_async(service: &mut Service, leader: Endpoint) -> Result<(), Box<dyn Error>> {
+    let mut leader = electrode::AsyncEndpoint::new(leader)?;
+    while !service.poll(&mut leader)? {
+        tokio::time::timeout(TIMEOUT, leader.wait(WakePolicy::Eager)).await??;
+    }
+    Ok(())
+}
+
+/// Runs `serve`, while another thread sends a request to `service` and polls the followers. Returns the response.
+fn with_client(
+    service: SocketAddr,
+    followers: &mut [Endpoint],
+    serve: impl FnOnce() -> Result<(), Box<dyn Error>>,
+) -> Result<String, Box<dyn Error>> {
+    let request = || -> io::Result<String> {
+        let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0")?, [0; 64]);
+        socket.set_read_timeout(Some(Duration::from_millis(1)))?;
+        socket.send_to(b"a request", service)?;
+        let started = Instant::now();
+        while started.elapsed() < TIMEOUT {
+            for follower in &mut *followers {
+                follower.elec_poll_message(64, &mut |_| {}).map_err(io::Error::other)?;
+            }
+            if let Ok(length) = socket.recv(&mut response) {
+                return Ok(String::from_utf8_lossy(&response[..length]).into());
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    };
+    std::thread::scope(|scope| {
+        let client = scope.spawn(request);
+        serve()?;
+        Ok(client.join().expect("the client does not panic")?)
+    })
 }

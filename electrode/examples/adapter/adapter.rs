@@ -27,7 +27,7 @@ impl Adapter {
 
     /// Handles everything that has arrived. Alternate between this and [`Transport::wait`].
     pub fn poll(&mut self) -> Result<()> {
-        self.transport.poll(&mut |_client, _request| {})?;
+        self.transport.poll(&mut |_, _| {})?;
         while let Some(incoming) = self.transport.next_incoming() {
             match incoming {
                 Incoming::Message(from, bytes) => self.step(from, serde_json::from_slice(&bytes)?)?,

@@ -5,12 +5,14 @@
 //! cargo run -p electrode --example adapter
 //! ```
 //!
-//! `library.rs` is the library, `adapter.rs` is the code to copy, and this file is the scenario. The members share
-//! the loopback interface, so they use UDP sockets. On separate hosts, the same adapter uses eBPF.
+//! `library.rs` is the library, `adapter.rs` is the code to copy, `service.rs` serves clients, and this file is the
+//! scenario. The members share the loopback interface, so they use UDP sockets.
+//! On separate hosts, the same adapter uses eBPF.
 //! The scenario decides which member runs and when an election starts, so its result does not depend on timing.
 
 mod adapter;
 mod library;
+mod service;
 
 use std::io::Write;
 use std::net::{SocketAddr, UdpSocket};
@@ -24,6 +26,7 @@ use tempfile::TempDir;
 
 use self::adapter::Adapter;
 use self::library::{MEMBERS, Storage};
+use self::service::Service;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -97,10 +100,32 @@ pub fn run(out: &mut dyn Write) -> Result<()> {
     group.commit_everywhere(A, 50)?;
     writeln!(out, "duty 5: B loses its directory, and neither campaigns nor votes until it has joined A")?;
 
+    let socket = UdpSocket::bind("127.0.0.1:0")?;
+    let address = socket.local_addr()?;
+    let mut service = Service::new(socket, &mut group.members[A])?;
+    let client = std::thread::spawn(move || request(address, "60"));
+    while !client.is_finished() {
+        group.members[A].transport.wait(Duration::from_millis(1), WakePolicy::Eager)?;
+        service.poll(&mut group.members[A])?;
+        group.members[B..].iter_mut().try_for_each(Adapter::poll)?;
+    }
+    let response = client.join().expect("the client does not panic")?;
+    writeln!(out, "a client sends 60 to A's second socket, and receives {response:?}")?;
+
+    group.run_until(&[A, B, C], &[], |m| m.iter().all(|m| m.node.committed_values().contains(&60)))?;
     for member in &group.members {
-        assert_eq!(member.node.committed_values(), [10, 20, 30, 40, 50]);
+        assert_eq!(member.node.committed_values(), [10, 20, 30, 40, 50, 60]);
     }
     Ok(writeln!(out, "all members have committed {:?}", group.members[A].node.committed_values())?)
+}
+
+/// A client, which needs nothing from Electrode.
+fn request(service: SocketAddr, request: &str) -> std::io::Result<String> {
+    let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0")?, [0; 64]);
+    socket.set_read_timeout(Some(DEADLINE))?;
+    socket.send_to(request.as_bytes(), service)?;
+    let length = socket.recv(&mut response)?;
+    Ok(String::from_utf8_lossy(&response[..length]).into())
 }
 
 fn has_joined(members: &[Adapter], leader: usize, follower: usize) -> bool {

@@ -10,6 +10,12 @@ fn output(fabric: Result<Fabric, FabricError>) -> String {
     let result = quorum::run(fabric, &mut out);
     let text = String::from_utf8(out).unwrap();
     result.unwrap_or_else(|e| panic!("{e}\n{text}"));
+    assert!(text.contains("client of Endpoint: committed as op 2"), "{text}");
+    assert_eq!(
+        text.contains("client of AsyncEndpoint: committed as op 3"),
+        cfg!(feature = "tokio"),
+        "{text}"
+    );
     text
 }
 

@@ -60,6 +60,9 @@ impl<T: Storage> Node<T> {
 
     /// Like [`Self::wait`], for a service whose clients share the node's port. It passes the source and payload of
     /// [their datagrams](electrode::Event::Message) to `on_client`.
+    ///
+    /// Those datagrams need Electrode's internal header, and plain ones are dropped. Serve ordinary clients on a socket
+    /// of their own, from a thread that calls the [waker](Self::waker).
     pub fn wait_with_clients(
         &mut self,
         timeout: Duration,
