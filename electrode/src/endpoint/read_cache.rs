@@ -104,7 +104,7 @@ impl ReadCache<'_> {
     #[doc(alias = "lease")]
     pub fn allow_until(&mut self, until_ns: u64, slept_ns: u64) {
         // Convert to `CLOCK_BOOTTIME`, removing the bias that `Clock::slept_ns` adds.
-        let until = if until_ns == 0 { 0 } else { until_ns + slept_ns.saturating_sub(1 << 62) };
+        let until = if until_ns == 0 { 0 } else { until_ns.saturating_add(slept_ns.saturating_sub(1 << 62)) };
         if until != self.index.until {
             self.index.until = until;
             self.kernel.allow_until(until);
