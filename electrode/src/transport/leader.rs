@@ -146,7 +146,7 @@ impl Leader {
     }
 
     pub fn append(&mut self, index: u64, record: Vec<u8>, payload_bytes: usize) {
-        if index <= self.index || self.refused_index.is_some() {
+        if index < self.index || self.refused_index.is_some() {
             self.refused_index.get_or_insert(index);
             return;
         }
@@ -172,7 +172,8 @@ impl Leader {
     /// Fails if [`Self::append`] has refused a record (L19).
     pub fn check_order(&self) -> Result<()> {
         let Some(last) = self.refused_index else { return Ok(()) };
-        let reason = "a record's index must exceed the previous one: broadcast only new entries (duty 1)";
+        let reason =
+            "a record's index must not be below the previous one: broadcast only new entries (duty 1)";
         Err(Error::Round { first: self.index.saturating_add(1), last, reason })
     }
 

@@ -112,8 +112,8 @@ impl Transport {
 
     /// Queues a record for broadcast. It must contain the entries that follow the previous record, up to and including `index`.
     ///
-    /// `index` must exceed the [previous one](Self::leading), because earlier acks would otherwise cover the record. If
-    /// it does not, nothing more is broadcast, and [`Self::poll`], [`Self::flush`] and [`Self::wait`] return
+    /// `index` equals the [previous one](Self::leading) only for a record without entries, because earlier acks cover
+    /// it. If it is lower, nothing more is broadcast, and [`Self::poll`], [`Self::flush`] and [`Self::wait`] return
     /// [`Error::Round`] until the member [leaves](Self::leave).
     pub fn broadcast(&mut self, index: u64, record: Vec<u8>) {
         if let Some(leader) = &mut self.leader {

@@ -270,10 +270,12 @@ fn run_until(pair: &mut [Transport; 2], is_done: impl Fn(&mut Transport) -> bool
 }
 
 #[test]
-fn transport_refuses_reused_index_and_view() {
+fn transport_refuses_lower_index_and_reused_view() {
     with_transports(|[mut leader, _]| {
-        for (view, index) in [(View(1), 10), (View(2), 9)] {
+        for (view, index) in [(View(1), 0), (View(2), 9)] {
             leader.lead(view, 10).unwrap();
+            leader.broadcast(10, b"no entries".into());
+            leader.flush().unwrap();
             leader.broadcast(index, b"other".into());
             assert_refused(leader.flush(), "duty 1");
             assert_refused(leader.poll(&mut |_, _| ()), "duty 1");

@@ -110,7 +110,8 @@ impl Endpoint {
             // A new incarnation restarts its sequence numbers.
             let is_leader = peer == self.gate.leader();
             self.receiver.replay.set_incarnation(peer, incarnation, is_leader);
-            if is_leader {
+            // A follower may learn the incarnation only after it has opened its gate.
+            if is_leader && (before != 0 || self.gate.state() != GateState::Follow) {
                 self.gate.on_leader_replaced();
             }
             if is_leader && self.gate.state() == GateState::Follow {

@@ -20,7 +20,7 @@ impl<M: StateMachine> Driver<M> {
     fn round(&self, first: OpNumber, last: OpNumber, commit: OpNumber) -> Round {
         // The quorum consists of the voters as of this op (M1).
         let all_voters = self.replica.voters_at(last);
-        let voters = all_voters.voters().intersection(self.replica.config().others());
+        let voters = all_voters.voters().without(self.replica.config().me);
         Round {
             first,
             last,
