@@ -175,10 +175,14 @@ impl World {
 
     /// Returns whether `node` may be lost permanently. That is allowed only after the bootstrap, which needs all members.
     fn may_lose_permanently(&self, node: usize) -> bool {
-        // A learner can join the first view before the voters have met each other.
-        let has_bootstrapped = self.nodes[..self.profile.voters()]
-            .iter()
-            .any(|machine| machine.volume.confirmed.views.is_some());
+        // A learner can join the first view before the voters have met each other. A voter that is lost cannot tell
+        // the others that the view has started.
+        let has_bootstrapped =
+            self.nodes[..self.profile.voters()].iter().enumerate().any(|(other, machine)| {
+                other != node
+                    && machine.restart == RestartMode::Normal
+                    && machine.volume.confirmed.views.is_some()
+            });
         has_bootstrapped && self.nodes[node].restart == RestartMode::Normal && self.may_lose_data(node)
     }
 

@@ -22,14 +22,22 @@ impl World {
         if gate.state != GateState::Follow || !self.profile.gate_race.hit(&mut self.rng) {
             return;
         }
-        let Some(cpu) = cpus.iter().position(|cpu| cpu.run.is_none() && !cpu.is_stalled) else { return };
+        let mut idle = (0..cpus.len()).filter(|cpu| cpus[*cpu].run.is_none() && !cpus[*cpu].is_stalled);
+        let (Some(cpu), second_cpu) = (idle.next(), idle.next()) else { return };
         let next = (Some(Kind::Prepare), view, gate.op.next());
         let is_next = |frame| header(frame).is_some_and(|h| (h.kind(), h.view.get(), h.first()) == next);
         let Some((_, frame)) = self.recent_frames.iter().find(|(to, frame)| *to == node && is_next(frame))
         else {
             return;
         };
-        self.nodes[node].cpus[cpu].run = Some(Run::new(frame, cpu as u32));
+        let frame = frame.clone();
+        // Sometimes another copy holds the log at the freeze, so that the stalled program waits for it.
+        if let Some(cpu) = second_cpu.filter(|_| self.rng.bool()) {
+            self.nodes[node].cpus[cpu].run = Some(Run::new(&frame, cpu as u32));
+            while !self.nodes[node].kernel.gate().busy && !self.step_cpu(node, cpu) {}
+            self.schedule(self.now, SimEvent::Cpu { node, cpu });
+        }
+        self.nodes[node].cpus[cpu].run = Some(Run::new(&frame, cpu as u32));
         if (0..self.rng.u32(2..STEPS_MAX)).any(|_| self.step_cpu(node, cpu)) {
             return;
         }
