@@ -50,8 +50,13 @@ fn replica_serves_probes_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let port = free_ports(2);
     let config = dir.path().join("cluster.toml");
-    std::fs::write(&config, format!("group = 1\n[[replicas]]\nindex = 0\naddress = \"127.0.0.1:{port}\"\n"))
-        .unwrap();
+    // A retry would count as another request.
+    let timeouts = "[timeouts]\nclient_retry_ms = 10000\nrequest_timeout_ms = 60000";
+    std::fs::write(
+        &config,
+        format!("group = 1\n{timeouts}\n[[replicas]]\nindex = 0\naddress = \"127.0.0.1:{port}\"\n"),
+    )
+    .unwrap();
     let metrics = format!("127.0.0.1:{}", port + 1);
     let mut command =
         cli(&format!("replica --id 0 --backend udp --bootstrap --metrics {metrics} --log json"));
