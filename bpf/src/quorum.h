@@ -26,7 +26,7 @@ static __always_inline int elec_vote(struct elec_frame *f, struct elec_control *
 	__u32 peer = h->sender, bit = 1u << (peer & 31), index, voters, threshold;
 	struct elec_round *round;
 
-	if ((h->leader_epoch & ~ELEC_EPOCH_ENCRYPTED) != epoch)
+	if ((h->leader_epoch & ~(ELEC_EPOCH_ENCRYPTED | ELEC_EPOCH_SOCKET_REPLY)) != epoch)
 		return ELEC_DROP_VOTE_STALE;
 	index = h->last & (elec_params.window - 1);
 	round = bpf_map_lookup_elem(&elec_rounds, &index);

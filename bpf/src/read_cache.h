@@ -249,12 +249,13 @@ static __always_inline int elec_build_response(__u32 n)
 
 /*
  * Records which request the scratch response is for, if user space wants a sample for this client. A retry of that
- * request then shows that the response was lost (F13). A batch is no sample, because its reads are retried singly.
+ * request then shows that the response was lost (F13). The first read of a batch stands for all of them.
  */
 __noinline int elec_sample_request(void)
 {
 	struct elec_scratch *scratch = elec_scratch_get();
 	struct elec_response_hdr *response;
+	struct elec_query_hdr *first;
 	__u64 *sample;
 	__u32 index;
 
@@ -263,7 +264,12 @@ __noinline int elec_sample_request(void)
 	response = (struct elec_response_hdr *)scratch->payload;
 	index = elec_params.cache_slots + scratch->client;
 	sample = bpf_map_lookup_elem(&elec_clients, &index);
-	if (sample && *sample == ELEC_SAMPLE_WANTED && response->request >> 62 != ELEC_BATCH_MARK)
+	if (!sample || *sample != ELEC_SAMPLE_WANTED)
+		return 0;
+	first = (struct elec_query_hdr *)(scratch->request + ELEC_QUERY_HDR_WORDS);
+	if (response->request >> 62 == ELEC_BATCH_MARK)
+		*sample = elec_mix(elec_mix(0, first->client), first->request) | 2;
+	else
 		*sample = elec_mix(elec_mix(0, response->client), response->request) | 2;
 	return 0;
 }

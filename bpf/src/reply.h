@@ -156,7 +156,7 @@ static __always_inline int elec_reply(void *ctx, bool xdp, struct elec_frame *f,
 	__u64 hop = *(volatile __u64 *)&c->next_hop[elec_clamp(0, sender, ELEC_MEMBERS_MAX - 1)];
 
 	/* F13: user space replies instead. It takes a Prepare that is already logged for a duplicate (F8). */
-	if ((f->l4.hdr.targets >> sender & 1) | (hop & ELEC_HOP_STACK_ONLY))
+	if ((f->l4.hdr.leader_epoch & ELEC_EPOCH_SOCKET_REPLY) | (hop & ELEC_HOP_STACK_ONLY))
 		return ELEC_PASS_OFFLOAD_OFF;
 	elec_address_reply(f, c, hop);
 	elec_ack_headers(f);

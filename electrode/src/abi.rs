@@ -55,6 +55,9 @@ pub const FLAG_KEY_1: u8 = 2;
 pub const FLAG_PADDED: u8 = 4;
 /// The bit of `leader_epoch` that marks an encrypted payload. Unlike a flag, it is kept in the kernel log.
 pub(crate) const EPOCH_ENCRYPTED: u16 = 0x8000;
+/// The bit of `leader_epoch` by which a Prepare or AskTail asks for a reply from the socket (F13). Older releases only
+/// echo it, whereas they would reject a flag.
+pub(crate) const EPOCH_SOCKET_REPLY: u16 = 0x4000;
 /// The maximum number of Prepares in one GSO batch.
 pub const GSO_SEGMENTS_MAX: usize = 16;
 
@@ -107,7 +110,7 @@ pub struct Header {
     pub flags: u8,
     /// Consensus group.
     pub group: U32,
-    /// Bit i: member i gets a copy of this broadcast. The sender's own bit asks for a reply from the socket (F13).
+    /// Bit i: member i gets a copy of this broadcast.
     pub targets: U32,
     /// Hash of the settings on which all members must agree.
     pub config_hash: U64,

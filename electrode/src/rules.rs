@@ -247,7 +247,8 @@ pub fn commit_to_apply(commit_word: u64, epoch: Epoch, drained: OpNumber) -> OpN
 
 /// Checks that an ack echoes the leader's current epoch, ignoring the encryption bit (L2).
 pub fn admit_leader_epoch(gate: Epoch, echoed: Epoch) -> Result<(), Verdict> {
-    if gate.0 == echoed.0 & !crate::abi::EPOCH_ENCRYPTED { Ok(()) } else { Err(Verdict::DropVoteStale) }
+    let marks = crate::abi::EPOCH_ENCRYPTED | crate::abi::EPOCH_SOCKET_REPLY;
+    if gate.0 == echoed.0 & !marks { Ok(()) } else { Err(Verdict::DropVoteStale) }
 }
 
 /// Returns whether op `last` can have been sent in this epoch: its round slot holds it or a later op (L2).

@@ -173,7 +173,7 @@ impl Header {
 
     /// Returns whether this Prepare or AskTail asks for a reply from the socket, instead of a program (F13).
     pub(crate) fn wants_socket_reply(&self) -> bool {
-        self.sender().is_some_and(|sender| self.targets.get() >> sender.0 & 1 == 1)
+        self.leader_epoch.get() & abi::EPOCH_SOCKET_REPLY != 0
     }
 
     /// Returns the slot of the tag's key, 0 or 1.

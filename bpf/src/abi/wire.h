@@ -24,6 +24,8 @@
 
 /* The bit of `leader_epoch` that marks an encrypted payload. The log keeps it, and an ack echoes it. */
 #define ELEC_EPOCH_ENCRYPTED 0x8000
+/* The bit of `leader_epoch` by which a Prepare or AskTail asks for a reply from the socket (F13). A reply echoes it. */
+#define ELEC_EPOCH_SOCKET_REPLY 0x4000
 
 enum elec_kind {
 	/* leader -> followers: ops first..=last with their payload (VR section 4.1) */
@@ -47,8 +49,7 @@ struct elec_hdr {
 	__u8 sender; /* replica index, ELEC_SENDER_CLIENT if none */
 	__u8 flags; /* ELEC_FLAG_* */
 	__u32 group;
-	/* Bitmap of recipients, which each get a copy. The sender's own bit asks for a reply from the socket (F13). */
-	__u32 targets;
+	__u32 targets; /* bitmap of recipients; the broadcast program sends each a copy */
 	__u64 config_hash;
 	__u64 view;
 	__u64 first;

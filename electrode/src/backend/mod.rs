@@ -236,6 +236,11 @@ pub trait FastPath: Send {
     /// Returns the subset of `targets` that a broadcast template currently reaches.
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet;
 
+    /// Returns whether only the stack can reach `peer`, so that the programs do not reply to it (F13).
+    fn needs_stack(&self, _peer: ReplicaId) -> bool {
+        false
+    }
+
     /// Returns how many broadcast templates reached the egress program, or `None` if there is no such program.
     fn carriers_met(&self) -> Option<u64>;
 

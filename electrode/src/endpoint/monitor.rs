@@ -121,7 +121,8 @@ impl Endpoint {
             self.monitor.check_at_ns = now + CHECK_INTERVAL_NS;
             self.monitor.refresh_mtu(&self.config);
             self.observe_acks();
-            self.monitor.prepares.on_check();
+            let peers = self.monitor.peers(&self.config);
+            self.monitor.prepares.on_check(peers);
             self.monitor.tails.on_check();
             self.check_cached_replies();
             self.check_bypass();

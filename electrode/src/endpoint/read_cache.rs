@@ -129,7 +129,7 @@ impl ReadCache<'_> {
     /// Lets the kernel serve the client at `from` for the next few seconds, unless its responses to that client keep vanishing.
     pub fn admit(&mut self, from: SocketAddr) {
         let client = ClientHash::new(self.kernel.seed(), from);
-        if !self.index.replies.needs_socket(client.index(self.kernel.places())) {
+        if self.index.replies.on_answered(client.index(self.kernel.places())) {
             self.kernel.admit(client);
         }
     }

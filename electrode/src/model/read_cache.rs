@@ -99,8 +99,9 @@ impl Run {
                     kernel.control.answered = 1;
                     let (client, (_, request)) = (ClientHash::new(seed, self.datagram().from), self.packet());
                     let sample = &mut kernel.samples[client.index(kernel.params.answers)];
-                    if *sample == SAMPLE_WANTED && ReadBatch::of(request).is_none() {
-                        *sample = fingerprint(request);
+                    if *sample == SAMPLE_WANTED {
+                        let first = ReadBatch::of(request).map_or(0, |_| QUERY_HEADER_BYTES);
+                        *sample = fingerprint(&request[first..]);
                     }
                     return Err(Verdict::TxAnswer);
                 };

@@ -211,7 +211,7 @@ proptest! {
         let total: u64 = kernel.counters.iter().sum();
         prop_assert_eq!(total, 1);
         prop_assert_eq!(kernel.counter(outcome.verdict), 1);
-        if outcome.verdict != Verdict::TxAck {
+        if !matches!(outcome.verdict, Verdict::TxAck | Verdict::PassOffloadOff) {
             prop_assert_eq!(&before, &kernel.slots);
             prop_assert_eq!(kernel.gate().op, OpNumber(0));
         }

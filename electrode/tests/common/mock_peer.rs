@@ -102,9 +102,7 @@ impl MockPeer {
             leader_epoch: Epoch(p.leader_epoch),
         };
         let bytes = p.payload.len() as u16;
-        // The sender's own bit would ask for an ack from the socket.
-        let targets = self.origin.sender.map_or(p.targets, |me| p.targets.without(me));
-        self.origin.prepare(&batch, OpNumber(p.commit), targets, bytes)
+        self.origin.prepare(&batch, OpNumber(p.commit), p.targets, bytes)
     }
 
     pub fn with_keys(mut self, keys: &Keys) -> Self {

@@ -33,8 +33,9 @@ fn try_add_link(netns: &NetNs, args: &str) -> bool {
 fn assert_fast_path(fabric: &Fabric, members: &[SocketAddr]) {
     let mut endpoints = group(fabric, N, |c| (c.backend, c.members) = (Backend::Ebpf, members.to_vec()));
     resolve(&mut endpoints[0], followers_of(N));
+    let copies = kernel_count(&endpoints[0], Verdict::CloneSent);
     commit(&mut endpoints, PAYLOAD);
-    assert_eq!(kernel_count(&endpoints[0], Verdict::CloneSent), N as u64 - 1);
+    assert_eq!(kernel_count(&endpoints[0], Verdict::CloneSent) - copies, N as u64 - 1);
     for (member, endpoint) in endpoints.iter().enumerate().skip(1) {
         let stats = endpoint.stats().unwrap();
         assert_eq!(kernel_count(endpoint, Verdict::TxAck), 1, "{member}, {}: {stats:?}", endpoint.choice());
@@ -259,9 +260,10 @@ fn socket_acknowledges_over_an_encapsulating_route() {
     command(fabric.host(1).netns(), &format!("ip route add {to} encap ip id 7 dst {to} dev eth0"));
     wait_until("the route", || follower.reached_by_broadcast().is_empty());
     leader.prepare_ops(follower.local_addr(), [1]);
-    wait_until("the ack", || {
+    wait_until("the ack and the report", || {
         Recorder::default().poll(&mut follower);
         follower.stats().unwrap().sent.acks == 1
+            && follower.bypassed().is_some_and(|why| why.contains("tunnel"))
     });
     assert_eq!(leader.acks_up_to(1), [1]);
     let stats = follower.stats().unwrap();

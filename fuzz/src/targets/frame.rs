@@ -137,6 +137,12 @@ fn wrap(flags: u8, datagram: &[u8]) -> Vec<u8> {
     frame::build(MACS, from, to, datagram, Checksum::Full)
 }
 
+fn wants_socket_reply(kernel: &Kernel, frame: &[u8]) -> bool {
+    let datagram = frame::parse(frame, kernel.params.own).expect("the frame was logged");
+    let (header, _) = wire::parse(datagram.payload(frame)).expect("the frame was logged");
+    header.leader_epoch.get() & 0x4000 != 0
+}
+
 fn run(input: &[u8]) {
     let Some((&flags, rest)) = input.split_first() else { return };
     let frame = if flags & WRAP == 0 { rest.to_vec() } else { wrap(flags, rest) };
@@ -166,7 +172,9 @@ fn run(input: &[u8]) {
         (new_gate.state, new_gate.epoch, &after.config)
     );
     assert!(!new_gate.busy, "F7: the busy bit is cleared");
-    let is_logged = matches!(outcome.verdict, Verdict::TxAck | Verdict::DropLogged);
+    // F13: a Prepare that asks for an ack from the socket is logged too.
+    let is_logged = matches!(outcome.verdict, Verdict::TxAck | Verdict::DropLogged)
+        || outcome.verdict == Verdict::PassOffloadOff && before.slots != after.slots;
     assert_eq!(new_gate.op > old_gate.op, is_logged, "{name}: only logging advances the tail");
     if !is_logged {
         assert_eq!(before.slots, after.slots, "{name} writes no slot");
@@ -179,6 +187,7 @@ fn run(input: &[u8]) {
     let repeated = match outcome.verdict {
         Verdict::TxAck => Verdict::TxAckRepeated,
         Verdict::DropLogged if before.params.log_only => Verdict::DropNotDurable,
+        Verdict::DropLogged if wants_socket_reply(&before, &frame) => Verdict::PassOffloadOff,
         Verdict::DropLogged => Verdict::TxAckRepeated,
         Verdict::DropVote => Verdict::DropVoteRepeated,
         same => same,

@@ -78,6 +78,8 @@ fn requests_fit_the_path_mtu() {
         assert_eq!(redis.call(&["SET", "k", &value]), "+OK");
         fragmented(follower) == before
     });
-    cluster.client().unwrap().put(b"k", value.as_bytes()).unwrap();
+    let group = cluster.group();
+    let mut client = host_netns(&cluster, MEMBERS).run(|| Client::open(group)).unwrap().unwrap();
+    client.put(b"k", value.as_bytes()).unwrap();
     assert_eq!(fragmented(MEMBERS), "0");
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::hooks::Hooks;
 use super::{Ebpf, LEASE_EXPIRY_NS, LEASE_NS, sum_counters};
-use crate::abi::{MAC_VALID, Verdict};
+use crate::abi::{HOP_STACK_ONLY, MAC_VALID, Verdict};
 use crate::auth::Keys;
 use crate::backend::{
     CacheTable, FastPath, LeaderProgress, Logged, Opening, Reattached, RoundSlot, Wake, shared,
@@ -163,6 +163,10 @@ impl FastPath for Ebpf {
             .iter()
             .filter(|p| self.control.next_hop(p.index()).load(Ordering::Relaxed) & MAC_VALID != 0)
             .collect()
+    }
+
+    fn needs_stack(&self, peer: ReplicaId) -> bool {
+        self.control.next_hop(peer.index()).load(Ordering::Relaxed) == HOP_STACK_ONLY
     }
 
     /// Returns how many broadcast templates the egress program has processed.

@@ -26,6 +26,7 @@ pub(super) struct Bypass {
     unicast_checks: u32,
     misses: MissMonitor,
     drops: DropMonitor,
+    acks_need_stack: bool,
     acks: Replies,
     tails: Replies,
     /// The Prepares that reached the socket because they asked for its ack.
@@ -55,9 +56,10 @@ impl Endpoint {
     }
 
     fn bypass_cause(&self) -> Option<Cause> {
-        let Bypass { unicast_checks, misses, drops, .. } = &self.monitor.bypass;
-        misses
-            .report()
+        let Bypass { unicast_checks, misses, drops, acks_need_stack, .. } = &self.monitor.bypass;
+        acks_need_stack
+            .then_some(Cause::AcksNeedStack)
+            .or(misses.report())
             .or(self.sender.loses_templates().then_some(Cause::TemplatesLost))
             .or((*unicast_checks >= UNICAST_CHECKS_MIN).then_some(Cause::NoNextHop))
             .or(drops.report())
@@ -114,10 +116,16 @@ impl Endpoint {
         let reaches_no_peer = offloads_broadcast
             && !self.monitor.peers(&self.config).is_empty()
             && self.reached_by_broadcast().is_empty();
+        // If no Prepare gets as far as its ack, the miss monitor knows the better reason.
+        let acks_need_stack = self.gate.state() == GateState::Follow
+            && self.acks_in_kernel()
+            && self.fast_path.needs_stack(self.gate.leader())
+            && counts.of(&[Verdict::PassOffloadOff]) > 0;
         let (bypass, processed) = (&mut self.monitor.bypass, counts.processed());
         bypass.drops.sample(processed, |verdict| counts.of(&[verdict]));
         bypass.misses.sample(&counts);
-        bypass.acks.on_check(counts.of(&[Verdict::TxAck]));
+        bypass.acks.on_check(counts.of(&[Verdict::TxAck, Verdict::TxAckRepeated]));
+        bypass.acks_need_stack = acks_need_stack;
         bypass.tails.on_check(counts.of(&[Verdict::TxTail]));
         bypass.reattached.take_if(|(_, before)| processed > *before);
         bypass.unicast_checks = if reaches_no_peer { bypass.unicast_checks.saturating_add(1) } else { 0 };

@@ -1,8 +1,9 @@
 //! Decides whether a kernel program or the socket sends one kind of packet to one destination (F13).
 //!
 //! A network can drop the packets of a program and deliver those of the socket. Losses alone do not show that, because
-//! the destination may be slow, dead or behind a lossy link. After several losses, the two senders therefore take
-//! turns. The socket takes over only if the program's packets keep vanishing while its own arrive.
+//! the destination may be slow, dead or behind a lossy link. After a loss, the two senders therefore take
+//! turns. The socket takes over only if the program's packets keep vanishing while its own arrive. Its turns also keep
+//! the retransmission timers from backing off, which would slow the decision and could cost an election.
 //!
 //! The submodules find out what has arrived, from the retransmissions that occur anyway. A healthy group thus sends no
 //! additional packet.
@@ -19,9 +20,7 @@ pub(super) use self::prepares::Prepares;
 pub(super) use self::replies::Replies;
 pub(super) use self::tails::Tails;
 
-/// The score from which each loss is followed by a packet from the socket, for comparison.
-const SCORE_TO_COMPARE: u8 = 3;
-/// The score at which the socket takes over. If a tenth of the round trips fail at random, about one sample in ten
+/// The score at which the socket takes over. If a tenth of the round trips fail at random, fewer than one sample in ten
 /// million reaches it.
 const SCORE_MAX: u8 = 8;
 /// The socket sends for 2^n checks of the monitor after the nth fallback in a row, and at most for half a minute.
@@ -78,13 +77,11 @@ impl Fallback {
             (State::Program, Via::Program, true) => self.score /= 2,
             (State::Program, Via::Program, false) if self.score == SCORE_MAX => self.fall_back(),
             (State::Program, Via::Program, false) => {
-                self.score += 1;
-                if self.score >= SCORE_TO_COMPARE {
-                    self.state = State::Comparing;
-                }
+                (self.state, self.score) = (State::Comparing, self.score + 1)
             }
             (State::Comparing, Via::Socket, true) if self.score == SCORE_MAX => self.fall_back(),
             (State::Comparing, Via::Socket, true) => self.state = State::Program,
+            (State::Comparing, Via::Socket, false) if self.score <= 2 => *self = Self::default(),
             // This outweighs the program's last loss, so the score falls while both senders fail.
             (State::Comparing, Via::Socket, false) => {
                 (self.state, self.score) = (State::Program, self.score - 2)

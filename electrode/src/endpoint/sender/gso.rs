@@ -9,7 +9,9 @@ use std::ops::Range;
 use zerocopy::IntoBytes;
 
 use super::{BURST_MAX, Endpoint, Round};
-use crate::abi::{FLAG_ACK_LATER, FLAG_PADDED, GSO_SEGMENTS_MAX, HEADER_BYTES, Header, JUMBO_MTU};
+use crate::abi::{
+    EPOCH_SOCKET_REPLY, FLAG_ACK_LATER, FLAG_PADDED, GSO_SEGMENTS_MAX, HEADER_BYTES, Header, JUMBO_MTU,
+};
 use crate::config::{Backend, Hook, UdpSend};
 use crate::net::socket::GSO_BYTES_MAX;
 use crate::types::{OpNumber, ReplicaSet};
@@ -186,10 +188,12 @@ impl Endpoint {
         targets: ReplicaSet,
         wants_socket_reply: bool,
     ) -> Packet {
-        let mask = targets.mask() | u32::from(wants_socket_reply) << self.config.me.0;
         let (longest, mut start, mut last) = (max_payload_len(datagrams), None, 0..0);
         for (nth, (header, payload)) in (1..).zip(datagrams) {
-            let mut header = Header { targets: mask.into(), ..*header };
+            let mut header = Header { targets: targets.mask().into(), ..*header };
+            if wants_socket_reply {
+                header.leader_epoch |= EPOCH_SOCKET_REPLY;
+            }
             let mut padding = &PADDING[..0];
             if nth < datagrams.len() {
                 padding = &PADDING[..longest - payload.len()];

@@ -205,6 +205,9 @@ impl Inspector {
                 unsafe { read(self.cache_entries.element(slot as u32)) };
             kernel.answers[slot] = (bytes != 0).then(|| CacheEntry { hash, bytes, words: Vec::new() });
             kernel.answers_used[slot] = used != 0;
+            // SAFETY: an element of one word, and there is no concurrent writer.
+            kernel.samples[slot] =
+                unsafe { read(self.cache_clients.element(kernel.params.answers + slot as u32)) };
         }
     }
 

@@ -1,12 +1,12 @@
 //! Evidence about the responses of the kernel read cache, for each client.
 //!
 //! Once a client has retried a request, the program records one of the requests that it serves to that client. If the
-//! client retries that one, the program's response has vanished. The socket answers every retry, so a further retry
-//! shows that the socket's response has vanished too.
+//! client retries that one, the program's response has vanished. The socket then answers that client until the next
+//! check. A new request shows that its responses arrive, and another retry of the sample that they do not.
 
 use std::collections::BTreeMap;
 
-use super::{Fallback, State, Via};
+use super::{Fallback, Via};
 use crate::backend::CacheTable;
 use crate::read_cache::SAMPLE_WANTED;
 
@@ -27,12 +27,18 @@ struct Client {
     retried: u64,
     /// The number of checks that have seen the current sample.
     checks: u8,
+    /// The requests that the socket has answered since the sample was retried, less the retries.
+    new_requests: i64,
 }
 
 impl CachedReplies {
-    /// Returns whether the socket must answer the client at `index` of the allowlist.
-    pub fn needs_socket(&self, index: usize) -> bool {
-        self.clients.get(&index).is_some_and(|client| matches!(client.fallback.state, State::Socket { .. }))
+    /// Records that the socket has answered the client at `index` of the allowlist. Returns whether the program may
+    /// answer it from now on.
+    pub fn on_answered(&mut self, index: usize) -> bool {
+        self.clients.get_mut(&index).is_none_or(|client| {
+            client.new_requests += 1;
+            client.fallback.via() == Via::Program
+        })
     }
 
     pub fn have_failed(&self) -> bool {
@@ -44,29 +50,29 @@ impl CachedReplies {
             kernel.set_sample(index, SAMPLE_WANTED);
             Client::default()
         });
+        client.new_requests -= 1;
         if fingerprint == client.retried {
             client.fallback.record(Via::Socket, false);
         } else if fingerprint == kernel.sample(index) {
-            // A whole timeout has passed without another retry of the previous sample.
-            client.fallback.record(Via::Socket, true);
             client.fallback.record(Via::Program, false);
-            (client.retried, client.checks) = (fingerprint, 0);
-            if self.needs_socket(index) {
-                kernel.revoke(index);
-            }
+            (client.retried, client.checks, client.new_requests) = (fingerprint, 0, -1);
+            kernel.revoke(index);
             kernel.set_sample(index, SAMPLE_WANTED);
         }
     }
 
     pub fn on_check(&mut self, kernel: &mut dyn CacheTable) {
         self.clients.retain(|index, client| {
+            if client.new_requests > 0 {
+                client.new_requests = 0;
+                client.fallback.record(Via::Socket, true);
+            }
             client.fallback.on_check();
             client.checks += u8::from(kernel.sample(*index) != SAMPLE_WANTED);
             if client.checks < RETRY_CHECKS {
                 // The count returns to zero when the finding is forgotten.
                 return client.fallback.idle_checks > 0;
             }
-            client.fallback.record(Via::Socket, true);
             client.fallback.record(Via::Program, true);
             client.checks = 0;
             kernel.set_sample(*index, SAMPLE_WANTED);

@@ -51,9 +51,10 @@ impl Prepares {
         self.0.is_empty()
     }
 
-    /// Returns the followers that must get unicasts instead of copies.
+    /// Returns the followers that must get unicasts instead of copies. While the acks are in doubt, a lost copy would be
+    /// mistaken for a lost ack.
     pub fn without_copies(&self) -> ReplicaSet {
-        self.matching(|follower| follower.copies.via() == Via::Socket)
+        self.matching(|follower| follower.copies.via() == Via::Socket || !follower.acks.is_healthy())
     }
 
     /// Returns the followers that must acknowledge new Prepares from their sockets.
@@ -96,7 +97,9 @@ impl Prepares {
         via == Via::Socket
     }
 
-    pub fn on_check(&mut self) {
+    /// Advances the time, and forgets the members that are no longer among the `peers`.
+    pub fn on_check(&mut self, peers: ReplicaSet) {
+        self.0.retain(|id, _| peers.contains(*id));
         for follower in self.0.values_mut() {
             follower.copies.on_check();
             follower.acks.on_check();
@@ -135,7 +138,7 @@ impl Follower {
             self.acks.record(Via::Socket, false);
         }
         // The program keeps its turns after a fallback, because it acknowledges while its process is paused.
-        let prefers_socket = self.acks.via() == Via::Socket || self.acks.has_failed();
+        let prefers_socket = !self.acks.is_healthy();
         let via = if prefers_socket == (self.attempts % 2 == 1) { Via::Socket } else { Via::Program };
         if via == Via::Socket {
             ops.socket_acked = ops.socket_acked.max(op);
@@ -149,11 +152,13 @@ impl Follower {
         let ops = &mut self.ops;
         (ops.acked, self.attempts) = (acked, 0);
         let resent = ops.resent.take();
-        let needed_socket = acked <= ops.socket_acked && matches!(resent, Some((_, Via::Socket)));
+        let needed_socket = resent == Some((acked, Via::Socket));
+        // User space acknowledges the Prepares behind a repaired gap, so that ack says nothing about the program.
+        let is_from_program = resent.is_none() && acked > ops.socket_acked;
         if ops.ack_sample.take_if(|sample| *sample <= acked).is_some() {
             self.acks.record(Via::Socket, true);
-        } else if needed_socket || acked > ops.socket_acked {
-            self.acks.record(Via::Program, !needed_socket);
+        } else if needed_socket || is_from_program {
+            self.acks.record(Via::Program, is_from_program);
         }
         // If the acks were lost, a retransmission says nothing about the copy.
         if let Some(sample) = ops.copy_sample.take_if(|sample| sample.op <= acked).filter(|_| !needed_socket)

@@ -25,14 +25,16 @@ impl Replies {
 
     /// Ends the interval, unless it has too few requests to judge by. `total` counts the program's replies.
     pub fn on_check(&mut self, total: u64) {
-        self.checks_left = if total.saturating_sub(self.by_program) > 2 * self.by_socket.max(REQUESTS_MIN) {
-            0
-        } else if self.by_socket >= REQUESTS_MIN {
-            IDLE_CHECKS_MAX
-        } else {
-            self.checks_left = self.checks_left.saturating_sub(1);
+        let (by_program, by_socket) = (total.saturating_sub(self.by_program), self.by_socket);
+        self.checks_left = self.checks_left.saturating_sub(1);
+        // Over a slow or broken link, the two take turns. The socket gets ahead only if its replies arrive.
+        if by_socket >= REQUESTS_MIN && 4 * by_socket >= 5 * by_program {
+            self.checks_left = IDLE_CHECKS_MAX;
+        } else if by_program > 2 * by_socket.max(REQUESTS_MIN) {
+            self.checks_left = 0;
+        } else if by_program <= 2 * REQUESTS_MIN {
             return;
-        };
+        }
         (self.by_socket, self.by_program) = (0, total);
     }
 

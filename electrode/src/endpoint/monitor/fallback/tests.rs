@@ -46,7 +46,7 @@ impl Link {
     }
 
     fn wait_for_retry(&mut self) {
-        (0..=1 << BACKOFF_MAX).for_each(|_| self.monitor.on_check());
+        (0..=1 << BACKOFF_MAX).for_each(|_| self.monitor.on_check(ReplicaSet::all(2)));
     }
 }
 
@@ -61,7 +61,12 @@ fn socket_takes_over_and_hands_back() {
             link.wait_for_retry();
             assert_eq!(link.run(100), 1, "a retry costs one retransmission");
         }
-        (link.drops_copies, link.drops_acks) = (false, false);
+        link.drops_acks = false;
+        link.wait_for_retry();
+        link.run(100);
+        assert!(link.monitor.socket_acks().is_empty());
+        assert_eq!(link.monitor.copies_have_failed(), drops_copies);
+        link.drops_copies = false;
         link.wait_for_retry();
         assert_eq!(link.run(10), 0);
         assert!(link.monitor.is_empty());
@@ -131,7 +136,8 @@ fn responder_reports_only_sustained_requests_for_the_socket() {
     };
     assert!(!check(&[1, 2, 3, 4], 100), "random loss");
     assert!(!check(&[5; 100], 0), "a broken link");
-    assert!(check(&[6, 7, 8, 9], 4));
+    assert!(!check(&Vec::from_iter(10..30), 20), "a slow link");
+    assert!(check(&[5, 6, 7, 8, 9], 4));
     assert!(check(&[], 0), "an idle group proves no repair");
     assert!(!check(&[], 100));
 }
@@ -161,7 +167,7 @@ fn cached_replies_fall_back_only_if_the_socket_reaches_the_client() {
         let mut retried = 0;
         for read in 0..10_000 {
             let fingerprint = rng.u64(2..);
-            if !replies.needs_socket(0) {
+            if replies.on_answered(0) {
                 kernel.0 = if kernel.0 == SAMPLE_WANTED { fingerprint } else { kernel.0 };
                 if rng.u8(..100) < loss_percent {
                     (0..retries).for_each(|_| replies.on_retry(&mut kernel, 0, fingerprint));
@@ -176,7 +182,7 @@ fn cached_replies_fall_back_only_if_the_socket_reaches_the_client() {
         (retried, replies.have_failed())
     };
     assert!(!run(5, 1).1);
-    assert_eq!(run(100, 2), (10_000, false), "the socket's responses vanish too");
+    assert!(matches!(run(100, 2), (9900.., false)), "the socket's responses vanish too");
     assert!(matches!(run(100, 1), (..100, true)));
     assert_eq!(run(0, 0), (0, false));
 }
