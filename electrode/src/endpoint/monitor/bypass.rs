@@ -70,6 +70,7 @@ impl Endpoint {
         let Bypass { acks, tails, .. } = &self.monitor.bypass;
         let replies = (acks.have_failed().then_some(Cause::AcksVanish))
             .or(tails.have_failed().then_some(Cause::TailsVanish))
+            .filter(|_| self.gate.state() != GateState::Lead)
             .or(self.read_cache.replies.have_failed().then_some(Cause::CachedRepliesVanish));
         let loses_copies =
             self.monitor.prepares.copies_have_failed() && self.fast_path.carriers_met().is_some();

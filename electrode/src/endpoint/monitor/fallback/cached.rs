@@ -12,6 +12,8 @@ use crate::read_cache::SAMPLE_WANTED;
 
 /// A response has arrived if this many checks find its request not retried, which takes at least a second.
 const RETRY_CHECKS: u8 = 3;
+/// A client that is silent for this many checks is no longer reported, because it has probably closed its socket.
+const SILENT_CHECKS: u16 = 20;
 
 /// The clients that have retried recently. The key is the index in the allowlist, which bounds their number.
 #[derive(Debug, Default)]
@@ -78,6 +80,9 @@ impl CachedReplies {
             kernel.set_sample(*index, SAMPLE_WANTED);
             !client.fallback.is_healthy()
         });
-        self.have_failed = self.clients.values().any(|client| client.fallback.has_failed());
+        self.have_failed = self
+            .clients
+            .values()
+            .any(|client| client.fallback.has_failed() && client.fallback.idle_checks < SILENT_CHECKS);
     }
 }

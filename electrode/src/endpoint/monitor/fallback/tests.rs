@@ -185,4 +185,7 @@ fn cached_replies_fall_back_only_if_the_socket_reaches_the_client() {
     assert!(matches!(run(100, 2), (9900.., false)), "the socket's responses vanish too");
     assert!(matches!(run(100, 1), (..100, true)));
     assert_eq!(run(0, 0), (0, false));
+    assert!(run(100, 1).1);
+    (0..30).for_each(|_| replies.on_check(&mut kernel));
+    assert!(!replies.have_failed(), "the client has left");
 }
