@@ -139,9 +139,12 @@ plants! {
 }
 
 impl PlantedBug {
-    /// Returns whether the bug needs a scripted scenario, because random runs do not generate its faults.
+    /// Returns whether the bug needs a scripted scenario, because random runs do not generate its faults, or too rarely.
     pub fn needs_scenario(self) -> bool {
-        matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3)
+        matches!(
+            self,
+            Self::P19 | Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3
+        )
     }
 
     /// Returns whether only a unit test can expose the bug. Random runs do not reach it, or too rarely for a recorded seed.
