@@ -3,7 +3,6 @@
 use super::site::Site;
 use super::{Operator, SECOND_MS};
 use crate::config::Durability;
-use crate::node::driver::volume::RESERVE_BYTES;
 use crate::simulate::fault_profile::MS;
 use crate::simulate::machine::{Machine, RestartMode};
 use crate::simulate::{Checked, Violation};
@@ -91,6 +90,42 @@ impl Operator {
         })
     }
 
+    /// Moves the files of all members to another volume, and later back. A restart must find all that was written since.
+    pub(super) fn move_files_away_and_back(&mut self) -> Checked {
+        if self.with(|site, _| site.has_changed_bit) {
+            // A member could stop while its files are away.
+            return Ok(());
+        }
+        let (members, only_log, mut moved) = (self.members(), self.rng.bool(), Vec::new());
+        self.log(format_args!("the files are moved away; only the log: {only_log}"));
+        for files in members.iter().map(|member| self.files(*member)) {
+            for name in files.list().expect("listing cannot fail") {
+                if name.starts_with("wal-") || !only_log && !name.starts_with("state") {
+                    moved.push((files.clone(), files.read(&name).expect("it was just listed"), name.clone()));
+                    files.take(&name);
+                }
+            }
+        }
+        self.run_up_to(3 * SECOND_MS)?;
+        self.log(format_args!("the files are moved back"));
+        moved.into_iter().for_each(|(files, bytes, name)| files.put(&name, bytes));
+        self.run(3 * SECOND_MS)?;
+        members.iter().for_each(|member| self.with(|site, world| site.kill(world, *member)));
+        members.iter().for_each(|member| self.start(*member));
+        if !self.acknowledges_within(30 * SECOND_MS)? {
+            return Err(Violation::new(
+                "C27",
+                members[0],
+                "does not restart after its files were moved back",
+            ));
+        }
+        self.repair()
+    }
+
+    pub(super) fn files(&self, member: usize) -> SimFiles {
+        self.with(|site, world| site.machine(world, member).volume.files.clone())
+    }
+
     /// Returns the voters in random order, with the leader last.
     pub(super) fn voters_and_leader(&mut self) -> Option<Vec<usize>> {
         let (mut voters, leader) = self.with(|site, world| (site.voters(world), site.leader(world)));
@@ -106,30 +141,6 @@ impl Operator {
     pub(super) fn acknowledges_within(&self, ms: u64) -> Result<bool, Violation> {
         let before = self.with(|site, _| site.oracle.acknowledged());
         self.wait_until(ms, |site, _| site.oracle.acknowledged() > before)
-    }
-
-    /// Fills the voters' volumes up to their reserves, one after another. Writes must go on exactly while a quorum has room.
-    pub(super) fn check_full_volumes(&mut self) -> Checked {
-        let Some(mut voters) = self.voters_and_leader() else { return Ok(()) };
-        self.rng.shuffle(&mut voters);
-        let set_free = |operator: &Self, voter, bytes| {
-            operator.log(format_args!("the free space of r{voter} becomes {bytes:?}"));
-            operator.with(|site, world| site.machine(world, voter).volume.files.set_free_bytes(bytes));
-        };
-        for (index, &voter) in voters.iter().enumerate() {
-            set_free(self, voter, Some(RESERVE_BYTES / 2));
-            self.run(3 * SECOND_MS)?;
-            let has_room = 2 * (voters.len() - index - 1) > voters.len();
-            let flaw =
-                if has_room { "refuses writes although a quorum has room" } else { "fills the reserve" };
-            Self::require(voter, self.acknowledges_within(5 * SECOND_MS)? == has_room, flaw)?;
-        }
-        voters.iter().for_each(|voter| set_free(self, *voter, None));
-        Self::require(
-            voters[0],
-            self.acknowledges_within(10 * SECOND_MS)?,
-            "does not resume when there is room",
-        )
     }
 
     /// Slows down the disks of all voters, and then only the leader's. Only the latter may move the leadership, and it must.

@@ -131,11 +131,18 @@ impl Operator {
                 });
             }
         }
-        if tests_applications { self.check_applications() } else { Ok(()) }
+        if tests_applications {
+            self.check_applications()?;
+        }
+        match self.rng.u8(..8) {
+            0 | 1 => self.end_faults().and_then(|()| self.check_small_volumes()),
+            2 => self.end_faults().and_then(|()| self.move_files_away_and_back()),
+            _ => Ok(()),
+        }
     }
 
-    /// Requires that everything which may fail during an incident works after the repair.
-    fn check_applications(&mut self) -> Checked {
+    /// Cancels the faults that have not struck yet, and repairs the group.
+    fn end_faults(&mut self) -> Checked {
         self.with(|_, world| {
             world.kills_in_recovery = 0;
             for machine in &mut world.nodes {
@@ -145,7 +152,12 @@ impl Operator {
         });
         // A disk that has already failed may stop its member only now.
         self.run(SECOND_MS)?;
-        self.repair()?;
+        self.repair()
+    }
+
+    /// Requires that everything which may fail during an incident works after the repair.
+    fn check_applications(&mut self) -> Checked {
+        self.end_faults()?;
         let completed = |site: &Site| site.outcomes.completed;
         let before = self.with(|site, _| completed(site));
         let has_progress =

@@ -40,7 +40,7 @@ impl Operator {
         self.check_read_only_voters()
     }
 
-    fn admin(&self, member: usize) -> Option<Admin> {
+    pub(super) fn admin(&self, member: usize) -> Option<Admin> {
         self.with(|site, world| {
             world.wake(site.seats[member].host, world.now + MS);
             site.machine(world, member).admin.clone()

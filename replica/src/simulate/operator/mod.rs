@@ -15,7 +15,8 @@
 //! | `procedures` | the manual's procedures, and the repair that follows the messages (C17, C18) |
 //! | `backups` | backups of a group and of a directory (C25) |
 //! | `divergence` | the alarm about a member whose state machine differs (C26) |
-//! | `disks` | changed bits, deleted files, the size of the log (C27), and full and slow volumes (C28) |
+//! | `disks` | changed bits, deleted and replaced files, the size of the log (C27), and slow volumes (C28) |
+//! | `space` | volumes that fill up (C28) |
 //! | `incidents` | draws the history and the faults of a seed |
 //! | `outages` | the power cuts and stops that a `process` group must survive (C21) |
 //! | `maintenance` | planned stops and rolling updates (C23) |
@@ -35,6 +36,7 @@ mod outcomes;
 mod probes;
 mod procedures;
 mod site;
+mod space;
 mod typed_calls;
 mod writes;
 
@@ -119,7 +121,7 @@ impl Operator {
 /// Returns the factory for the state machines of a host.
 pub(super) fn machines_on(host: &Machine, profile: &FaultProfile) -> Factory<Box<dyn StateMachine>> {
     let empty =
-        Writes { applied: Vec::new(), defect: profile.tests_applications.then(|| host.defect.clone()) };
+        Writes { defect: profile.tests_applications.then(|| host.defect.clone()), ..Writes::default() };
     match profile.is_on_disk {
         true => on_disk::machines_on_disk(&host.volume.files, empty),
         false => Factory::boxed(move || empty.clone()),

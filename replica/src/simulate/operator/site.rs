@@ -12,7 +12,7 @@ use super::oracle::{Oracle, check_retained};
 use super::outcomes::Outcomes;
 use super::typed_calls::TypedCaller;
 use super::writes::{FROM_COPY, Write, Writes};
-use super::{conflicts, disks};
+use super::{conflicts, disks, space};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::core::status::RoleName;
@@ -123,6 +123,8 @@ pub struct Site {
     pub downtime_ms_max: Option<u64>,
     /// Whether a bit has changed on some disk.
     pub has_changed_bit: bool,
+    /// Whether the volumes may fill up, which must stop no member.
+    pub has_small_volumes: bool,
     /// The member that acknowledged each write, in order, since the list was last cleared.
     pub serving_leaders: Vec<usize>,
     pub healed_at: u64,
@@ -162,6 +164,7 @@ impl Site {
             allowed: Allowed::Operator,
             downtime_ms_max: None,
             has_changed_bit: false,
+            has_small_volumes: false,
             serving_leaders: Vec::new(),
             healed_at: 0,
         }
@@ -226,6 +229,9 @@ impl Site {
         if seat.started.0 != machine.starts {
             seat.started = (machine.starts, world.now);
             seat.forget_process();
+        }
+        if self.has_small_volumes {
+            space::check_exit(member, output.error.as_deref())?;
         }
         if output.start_mode.is_some() {
             disks::check_opened(member, machine)?;

@@ -21,10 +21,17 @@ pub type Write = u64;
 /// Marks the writes of an application that runs beside a copy of a member.
 pub const FROM_COPY: Write = 1 << 62;
 
+/// The prefixes of the commands that add their own length to the bulk data, delete all of it, and leave it unchanged.
+pub const ADD_DATA: &[u8] = b"add the data";
+pub const DELETE_DATA: &[u8] = b"delete the data";
+pub const TOUCH_DATA: &[u8] = b"touch the data";
+
 /// The applied writes, in order. A command is a write's eight bytes, or has the format of the [`Api`].
 #[derive(Clone, Debug, Default)]
 pub struct Writes {
     pub applied: Vec<Write>,
+    /// The size of the bulk data, which only takes space in snapshots.
+    pub data_bytes: u32,
     /// The defect of its host. Only a machine that can have one reports its size and digest.
     pub defect: Option<Arc<Mutex<Option<Defect>>>>,
 }
@@ -94,7 +101,15 @@ fn respond(response: <Writes as Api>::Response, out: &mut Vec<u8>) {
 impl StateMachine for Writes {
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
         // An empty command opens a session.
-        if command.is_empty() {
+        if command.is_empty() || command.starts_with(TOUCH_DATA) {
+            return Ok(());
+        }
+        if command.starts_with(ADD_DATA) {
+            self.data_bytes += command.len() as u32;
+            return Ok(());
+        }
+        if command.starts_with(DELETE_DATA) {
+            self.data_bytes = 0;
             return Ok(());
         }
         let write = Self::parse_command(command).ok_or_else(|| Halt("not a write".into()))?;
@@ -130,19 +145,30 @@ impl StateMachine for Writes {
 
     fn stats(&self) -> Stats {
         Stats {
-            bytes: self.defect.as_ref().map(|_| size_of_val(&self.applied[..]) as u64),
+            bytes: self
+                .defect
+                .as_ref()
+                .map(|_| size_of_val(&self.applied[..]) as u64 + u64::from(self.data_bytes)),
             ..Stats::default()
         }
     }
 
-    fn image(&self) -> Image {
-        let bytes: Vec<u8> = self.applied.iter().flat_map(|write| write.to_le_bytes()).collect();
-        Image::new(1, move |out| out.write_all(&bytes))
+    fn grows(&self, command: &[u8]) -> bool {
+        !(command.is_empty() || command.starts_with(DELETE_DATA) || command.starts_with(TOUCH_DATA))
     }
 
-    fn restore(&mut self, _: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
+    /// The bulk data follows the writes, and the version tells its size.
+    fn image(&self) -> Image {
+        let mut bytes: Vec<u8> = self.applied.iter().flat_map(|write| write.to_le_bytes()).collect();
+        bytes.resize(bytes.len() + self.data_bytes as usize, 0);
+        Image::new(1 + self.data_bytes, move |out| out.write_all(&bytes))
+    }
+
+    fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::new();
         image.read_to_end(&mut bytes)?;
+        self.data_bytes = version.saturating_sub(1);
+        bytes.truncate(bytes.len().saturating_sub(self.data_bytes as usize));
         self.applied = bytes.as_chunks().0.iter().copied().map(Write::from_le_bytes).collect();
         Ok(())
     }

@@ -3,11 +3,11 @@
 //! A power loss drops, truncates or tears unsynced data. Any operation can fail. After a failed fsync, the
 //! data stays unwritten, although reads return it and the next fsync succeeds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use fastrand::Rng;
 
@@ -53,8 +53,12 @@ struct Disk {
     /// Files that are open can still be written.
     is_read_only: bool,
     fails_syncs: bool,
-    /// The size of the volume, if it is small. Once it is reached, every write fails.
+    /// The size of the volume, if it is small. A write that would exceed it fails.
     capacity: Option<u64>,
+    /// Whether the volume reports ample free space regardless, as under a quota.
+    hides_capacity: bool,
+    /// The inodes of the open files, which keep their space without a name.
+    handles: Vec<Weak<usize>>,
     /// Why the directory is no longer found at its path.
     path_error: Option<io::ErrorKind>,
     is_append_only: bool,
@@ -109,7 +113,7 @@ impl SimFiles {
 
     /// Returns an independent copy.
     pub fn fork(&self) -> Self {
-        Self(Arc::new(Mutex::new(self.disk().clone())))
+        Self(Arc::new(Mutex::new(Disk { handles: Vec::new(), ..self.disk().clone() })))
     }
 
     /// Returns the number of modifying and syncing operations so far.
@@ -126,6 +130,7 @@ impl SimFiles {
     pub fn kill(&self) {
         let mut disk = self.disk();
         disk.generation += 1;
+        disk.handles.clear();
         disk.fault = None;
         disk.stopped = false;
         (disk.full, disk.is_read_only, disk.fails_syncs) = Default::default();
@@ -154,10 +159,14 @@ impl SimFiles {
     }
 
     /// Shrinks the volume so that `bytes` are free, or makes it unlimited.
-    #[cfg(feature = "simulation")]
     pub(crate) fn set_free_bytes(&self, bytes: Option<u64>) {
         let disk = &mut *self.disk();
         disk.capacity = bytes.map(|bytes| disk.used_bytes() + bytes);
+    }
+
+    /// Makes the volume report more free space than it has.
+    pub(crate) fn hide_capacity(&self, hides: bool) {
+        self.disk().hides_capacity = hides;
     }
 
     /// Moves the directory or, with `NotFound`, deletes it. `None` puts it back.
@@ -234,12 +243,20 @@ impl SimFiles {
         disk.synced_names.remove(name);
     }
 
+    fn writer(&self, disk: &mut Disk, inode: usize) -> SimWriter {
+        SimWriter { files: self.clone(), inode: disk.open(inode), generation: disk.generation }
+    }
+
     fn disk(&self) -> MutexGuard<'_, Disk> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Inode {
+    fn used_bytes(&self) -> u64 {
+        self.bytes.len() as u64
+    }
+
     fn write_at(&mut self, offset: usize, bytes: &[u8]) {
         let length = self.bytes.len();
         let (inside, beyond) = bytes.split_at(bytes.len().min(length - offset));
@@ -331,14 +348,32 @@ impl Disk {
             }
             _ => {}
         }
-        if needs_space && (self.full || self.free_bytes() == Some(0)) {
+        if needs_space && self.full {
             return Outcome::Fails(io::ErrorKind::StorageFull.into());
         }
         Outcome::Succeeds
     }
 
     fn used_bytes(&self) -> u64 {
-        self.names.values().map(|at| self.inodes[*at].bytes.len() as u64).sum()
+        let open = self.handles.iter().filter_map(|handle| handle.upgrade().map(|inode| *inode));
+        let used: BTreeSet<_> = self.names.values().copied().chain(open).collect();
+        used.into_iter().map(|at| self.inodes[at].used_bytes()).sum()
+    }
+
+    fn open(&mut self, inode: usize) -> Arc<usize> {
+        let handle = Arc::new(inode);
+        self.handles.retain(|handle| handle.strong_count() > 0);
+        self.handles.push(Arc::downgrade(&handle));
+        handle
+    }
+
+    /// Returns the length to which a file can grow.
+    fn length_max(&self, inode: usize) -> u64 {
+        self.free_bytes().map_or(u64::MAX, |free| free + self.inodes[inode].used_bytes())
+    }
+
+    fn reported_free_bytes(&self) -> Option<u64> {
+        self.free_bytes().map(|free| if self.hides_capacity { 1 << 40 } else { free })
     }
 
     fn free_bytes(&self) -> Option<u64> {
@@ -388,7 +423,8 @@ impl Files for SimFiles {
     }
 
     fn open_reader(&self, name: &str) -> io::Result<Arc<dyn FileReader>> {
-        Ok(Arc::new(SimReader { files: self.clone(), inode: self.disk().inode(name)? }))
+        let disk = &mut *self.disk();
+        Ok(Arc::new(SimReader { files: self.clone(), inode: disk.open(disk.inode(name)?) }))
     }
 
     fn probe(&self) -> VolumeReport {
@@ -400,7 +436,7 @@ impl Files for SimFiles {
             _ => Ok(()),
         };
         let sizes = disk.names.iter().map(|(name, at)| (name.clone(), disk.inodes[*at].bytes.len() as u64));
-        VolumeReport::new(written, disk.free_bytes(), sizes)
+        VolumeReport::new(written, disk.reported_free_bytes(), sizes)
     }
 
     fn check_path(&self) -> io::Result<()> {
@@ -412,15 +448,15 @@ impl Files for SimFiles {
         let inode = disk.inodes.len();
         disk.change(true, Change { unlink: None, link: Some((name.into(), inode)) })?;
         disk.inodes.push(Inode::default());
-        Ok(Box::new(SimWriter { files: self.clone(), inode, generation: disk.generation }))
+        Ok(Box::new(self.writer(disk, inode)))
     }
 
     fn reopen(&self, name: &str, _: Access) -> io::Result<Box<dyn FileWriter>> {
-        let disk = self.disk();
+        let disk = &mut *self.disk();
         if disk.is_append_only {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        Ok(Box::new(SimWriter { files: self.clone(), inode: disk.inode(name)?, generation: disk.generation }))
+        Ok(Box::new(self.writer(disk, disk.inode(name)?)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -448,10 +484,8 @@ impl Files for SimFiles {
     }
 
     fn sync_file(&self, name: &str) -> io::Result<()> {
-        let disk = self.disk();
-        let mut file =
-            SimWriter { files: self.clone(), inode: disk.inode(name)?, generation: disk.generation };
-        drop(disk);
+        let inode = self.disk().inode(name)?;
+        let mut file = self.writer(&mut self.disk(), inode);
         file.sync()
     }
 
@@ -470,24 +504,24 @@ impl Files for SimFiles {
 
 struct SimReader {
     files: SimFiles,
-    inode: usize,
+    inode: Arc<usize>,
 }
 
 impl FileReader for SimReader {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.files.disk().inodes[self.inode].bytes.read_at(offset, buffer)
+        self.files.disk().inodes[*self.inode].bytes.read_at(offset, buffer)
     }
 }
 
 struct SimWriter {
     files: SimFiles,
-    inode: usize,
+    inode: Arc<usize>,
     generation: u64,
 }
 
 impl FileWriter for SimWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let end = self.files.disk().inodes[self.inode].bytes.len();
+        let end = self.files.disk().inodes[*self.inode].bytes.len();
         self.write_at(end as u64, bytes)
     }
 
@@ -501,13 +535,17 @@ impl FileWriter for SimWriter {
             return Err(io::Error::other("the process has died"));
         }
         let was_stopped = disk.stopped;
+        let room = disk.length_max(*self.inode) - offset;
         let (written, result) = match disk.operation(true) {
+            Outcome::Succeeds if room < bytes.len() as u64 => {
+                (room as usize, Err(io::ErrorKind::StorageFull.into()))
+            }
             Outcome::Succeeds => (bytes.len(), Ok(())),
             Outcome::Fails(e) if was_stopped => (0, Err(e)),
             // A failed write still writes the first half of its bytes.
             Outcome::Fails(e) => (bytes.len() / 2, Err(e)),
         };
-        disk.inodes[self.inode].write_at(offset as usize, &bytes[..written]);
+        disk.inodes[*self.inode].write_at(offset as usize, &bytes[..written]);
         result
     }
 
@@ -519,7 +557,7 @@ impl FileWriter for SimWriter {
         if let Outcome::Fails(error) = disk.operation(true) {
             return Err(error);
         }
-        disk.inodes[self.inode].write_at(0, bytes);
+        disk.inodes[*self.inode].write_at(0, bytes);
         Ok(())
     }
 
@@ -532,7 +570,7 @@ impl FileWriter for SimWriter {
         if let Outcome::Fails(error) = disk.operation(false) {
             return Err(error);
         }
-        let inode = &mut disk.inodes[self.inode];
+        let inode = &mut disk.inodes[*self.inode];
         inode.truncated = inode.bytes.split_off(length as usize);
         Ok(())
     }
@@ -544,16 +582,16 @@ impl FileWriter for SimWriter {
         }
         match disk.operation(false) {
             Outcome::Succeeds if disk.fails_syncs => {
-                disk.inodes[self.inode].fail_to_sync();
+                disk.inodes[*self.inode].fail_to_sync();
                 Err(io::Error::from_raw_os_error(libc::EIO))
             }
             Outcome::Succeeds => {
-                disk.inodes[self.inode].sync();
+                disk.inodes[*self.inode].sync();
                 Ok(())
             }
             Outcome::Fails(e) => {
                 if !disk.stopped {
-                    disk.inodes[self.inode].fail_to_sync();
+                    disk.inodes[*self.inode].fail_to_sync();
                 }
                 Err(e)
             }
