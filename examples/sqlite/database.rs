@@ -18,6 +18,8 @@ use serde_json::Value;
 const FILE: &str = "data.sqlite";
 const COPIES: &str = "copies";
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// While the file has this much unused space, commands are assumed to fit into it.
+const FREE_BYTES_MIN: i64 = 2 << 20;
 const QUERY_TIME_MAX: Duration = Duration::from_secs(1);
 /// SQL functions that depend on the host or the connection's history, by argument count. They are overridden
 /// with stubs that fail. The counts must match, or a client could store a schema that other connections
@@ -55,6 +57,8 @@ pub struct Database {
     /// The successful commands of the current batch.
     batch: Vec<(Statements, At)>,
     snapshots: AtomicU64,
+    /// The size of the unused pages in the file.
+    free_bytes: i64,
 }
 
 impl Database {
@@ -95,6 +99,7 @@ impl Database {
             }))?;
         }
         Ok(Self {
+            free_bytes: free_bytes(&writer)?,
             dir: dir.into(),
             writer,
             reader,
@@ -153,6 +158,18 @@ impl Api for Database {
 impl DiskApp for Database {
     const NAME: &str = "sqlite-example";
     const RESPONSE_BYTES_MAX: usize = RESPONSE_BYTES_MAX;
+    const PERMANENT_FILES: &[&str] = &[FILE, "data.sqlite-wal"];
+
+    fn grows(&self, command: &Statements) -> bool {
+        // A deletion does not shrink the file, but new rows reuse its pages.
+        self.free_bytes < FREE_BYTES_MIN
+            && !command.iter().all(|statement| {
+                let verb = statement.first().and_then(|sql| sql.as_str()?.split_whitespace().next());
+                verb.is_some_and(|verb| {
+                    verb.eq_ignore_ascii_case("DELETE") || verb.eq_ignore_ascii_case("DROP")
+                })
+            })
+    }
 
     fn apply(&mut self, command: Statements, at: At) -> Result<Response, MachineError> {
         self.begin()?;
@@ -182,6 +199,7 @@ impl DiskApp for Database {
         self.writer
             .prepare_cached("DELETE FROM _batches WHERE op < ?")?
             .execute([batch.oldest_needed as i64])?;
+        self.free_bytes = free_bytes(&self.writer)?;
         self.execute("COMMIT")?;
         self.batch.clear();
         Ok(())
@@ -237,6 +255,11 @@ impl DiskApp for Database {
         let (read_txn, _) = self.begin_read()?;
         Ok(Some(StateDigest::new(0, move |hasher| crate::digest::scan(&read_txn, hasher))))
     }
+}
+
+fn free_bytes(connection: &Connection) -> rusqlite::Result<i64> {
+    let read = |pragma| connection.prepare_cached(pragma)?.query_row([], |row| row.get::<_, i64>(0));
+    Ok(read("PRAGMA freelist_count")? * read("PRAGMA page_size")?)
 }
 
 /// Returns whether clients are denied this action. They must not end the batch's transaction, keep state in

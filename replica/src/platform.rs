@@ -5,7 +5,13 @@ mod loopback;
 
 pub(crate) use event_fd::EventFd;
 pub(crate) use loopback::loopback_ports;
-pub(crate) use os::{lower_thread_priority, set_direct_io, sync_file_system, volatile_file_system};
+pub(crate) use os::{allocate, lower_thread_priority, set_direct_io, sync_file_system, volatile_file_system};
+
+/// Returns whether an operation has failed at the limit of a volume, of a quota or of a file's size.
+pub(crate) fn is_out_of_space(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
+}
 
 /// The host's memory in bytes.
 pub(crate) fn physical_memory() -> Option<u64> {
@@ -19,7 +25,13 @@ mod os {
     use std::fs::File;
     use std::io;
 
-    use rustix::fs::{OFlags, fcntl_setfl};
+    use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl};
+
+    /// Allocates blocks without changing the file's length.
+    pub fn allocate(file: &File, range: std::ops::Range<u64>) -> io::Result<()> {
+        let allocate = || fallocate(file, FallocateFlags::KEEP_SIZE, range.start, range.end - range.start);
+        Ok(rustix::io::retry_on_intr(allocate)?)
+    }
 
     pub fn lower_thread_priority() {
         const NICE: i32 = 10;
@@ -55,6 +67,10 @@ mod os {
 mod os {
     use std::fs::File;
     use std::io;
+
+    pub fn allocate(_: &File, _: std::ops::Range<u64>) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Lowers the thread's QoS class, because on macOS a nice value would apply to the whole process.
     pub fn lower_thread_priority() {

@@ -22,6 +22,9 @@ pub trait DiskApp: Api + Send + Sized {
     /// See [`App::RESPONSE_BYTES_MAX`](crate::App::RESPONSE_BYTES_MAX).
     const RESPONSE_BYTES_MAX: usize = RESPONSE_BYTES_MAX;
 
+    /// See [`DiskStateMachine::permanent_files`].
+    const PERMANENT_FILES: &'static [&'static str] = &[];
+
     /// Applies a command within the current batch. An error stops the member.
     fn apply(&mut self, command: Self::Command, at: At) -> Result<Self::Response, MachineError>;
 
@@ -47,6 +50,11 @@ pub trait DiskApp: Api + Send + Sized {
     /// Pins the committed state for the background divergence check, or returns `None` to turn that off. An error fails only this
     /// check. If equal states have equal snapshots, return `Ok(Some(StateDigest::of_snapshot(self.snapshot()?)))`.
     fn state_digest(&self) -> Result<Option<StateDigest>, MachineError>;
+
+    /// See [`DiskStateMachine::grows`].
+    fn grows(&self, _command: &Self::Command) -> bool {
+        true
+    }
 
     /// See [`DiskStateMachine::next_timer_ms`].
     fn next_timer_ms(&self) -> Option<u64> {
@@ -130,6 +138,15 @@ impl<A: DiskApp> DiskStateMachine for TypedDisk<A> {
 
     fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
         api::check::<A>(request, kind)
+    }
+
+    fn grows(&self, command: &[u8]) -> bool {
+        // An empty command opens a session.
+        !command.is_empty() && api::decode_command::<A>(command).is_ok_and(|command| self.0.grows(&command))
+    }
+
+    fn permanent_files(&self) -> &[&str] {
+        A::PERMANENT_FILES
     }
 
     fn response_bytes_max(&self) -> usize {

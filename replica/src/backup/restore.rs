@@ -80,10 +80,15 @@ impl Restore {
             let (mut staged, open) =
                 (stored.storage.snapshot_staging().begin(), || encoded::from_start(file));
             encoded::copy_without_membership(open, summary.total_bytes, &membership, |chunk| {
-                staged.write(chunk)
+                staged.write(chunk);
             })
             .map_err(BackupError::file("read", path))?;
-            stored.storage.install(View(0), OpNumber(0), Some((op, staged.commit(op))), &[])?;
+            if !staged.seal(op) {
+                return Err(BackupError::io("store the backup in the data directory")(
+                    std::io::ErrorKind::StorageFull.into(),
+                ));
+            }
+            stored.storage.install(View(0), OpNumber(0), Some((op, staged.commit())), &[])?;
         }
         Ok((service, op))
     }

@@ -63,7 +63,8 @@ pub enum Reason {
          application refused it or panicked"
     )]
     Refused,
-    /// The state has reached a member's size limit, and the command could grow it.
+    /// The state has reached a member's size limit, or no quorum has room on its volumes, and the command could grow
+    /// the state. [`Status::volumes_full`](crate::Status::volumes_full) tells the two causes apart.
     #[error(
         "the group's memory is full, or its volumes are: delete data, or raise state_bytes_max, the memory or \
          the disk space of the members"

@@ -215,6 +215,7 @@ impl<M: StateMachine> Replica<M> {
             || self.peers[from].activity.may_copy_log
             || (role == Role::ViewChange && self.election.has_vote() && from == state.leader());
         match message {
+            _ if self.space.ignores(ctx, &message) => ctx.ignore(),
             PeerMessage::DoViewChangeAmong { view, .. }
             | PeerMessage::StartView { view, .. }
             | PeerMessage::RecoveryResponse { view, .. }

@@ -136,6 +136,11 @@ plants! {
     O21, "D29", "with --operator: a slow leader hands over to a voter that is no faster";
     O22, "D17", "with --operator: a member that another group has stopped serves again after its restart";
     P29, "F13", "a program replies although the request asks for the socket";
+    O28, "D28", "with --operator: a snapshot that does not fit stops the replica";
+    O29, "D27", "with --operator: any file with the right name counts as being in place";
+    O30, "D28", "with --operator: a member goes on appending although its reserve is exhausted";
+    O31, "D27", "with --operator: a member acknowledges although its state machine's files are missing";
+    O32, "D28", "with --operator: a received snapshot that does not fit counts as damaged";
 }
 
 impl PlantedBug {
@@ -242,7 +247,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 96);
+        assert_eq!(PlantedBug::ALL.len(), 101);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -39,6 +39,8 @@ pub enum Intent {
     CatchUp {
         snapshot: IncomingSnapshot,
     },
+    /// Stop following the current view until the log has space again (D28).
+    AwaitSpace,
     /// Recover from a rollback, in this view or a later one (D7).
     Recover {
         view: View,
@@ -52,7 +54,7 @@ impl Intent {
         match self {
             Self::Recover { view } => (true, *view),
             Self::ChangeView { view, .. } | Self::EnterView { view, .. } => (false, *view),
-            Self::CatchUp { .. } => (false, View(0)),
+            Self::CatchUp { .. } | Self::AwaitSpace => (false, View(0)),
         }
     }
 }
@@ -152,6 +154,8 @@ impl<M: StateMachine> Replica<M> {
             }
             Intent::EnterView { view, start } => self.join_view(view, start),
             Intent::CatchUp { snapshot } => self.catch_up(snapshot),
+            // As after a restart, the member has no vote in a view that it has already joined.
+            Intent::AwaitSpace => self.await_view(false),
             Intent::Recover { view } => {
                 self.advance_view(view);
                 self.state.save_views(&mut self.ctx);
@@ -240,6 +244,9 @@ impl<M: StateMachine> Replica<M> {
     /// Replaces the log in memory with that of `view`, and returns the action that stores it.
     pub(super) fn adopt_fetched(&mut self, fetched: Fetched, view: View) -> Option<Action> {
         let Fetched { keep, snapshot, entries } = fetched;
+        if !self.has_space_for(&entries) {
+            return None;
+        }
         let snapshot = match snapshot.map(|snapshot| self.restore_fetched(snapshot)) {
             Some(None) => return None,
             restored => restored.flatten(),
@@ -263,6 +270,7 @@ impl<M: StateMachine> Replica<M> {
             self.state.stop(&mut self.ctx, error.into());
             return None;
         }
+        self.space.on_transfer_stored();
         Some(Action::InstallLog { view, keep, snapshot, entries })
     }
 
@@ -300,7 +308,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Like [`Self::restore`] for a fetched snapshot. Returns what the storage has to install, or `None` if the snapshot is unusable.
-    pub(super) fn restore_fetched(&mut self, snapshot: IncomingSnapshot) -> Option<(OpNumber, Bytes)> {
+    pub(super) fn restore_fetched(&mut self, mut snapshot: IncomingSnapshot) -> Option<(OpNumber, Bytes)> {
         let op = snapshot.op();
         if self.executor.is_running() && !self.restorer.is_concurrent {
             // Do not restore while a job is running, because the old and the new state machine may share resources.
@@ -309,7 +317,13 @@ impl<M: StateMachine> Replica<M> {
         let reason = match (op > self.state.commit()).then(|| snapshot.finish()) {
             Some(Ok((service, bytes))) => {
                 self.replace_service(op, service);
+                self.space.on_transfer_stored();
                 return Some((op, bytes));
+            }
+            // Planted bug O32: a received snapshot that does not fit counts as damaged.
+            Some(Err(_)) if snapshot.lacks_space() && !self.ctx.planted(PlantedBug::O32) => {
+                self.space.on_transfer_overflow(&self.ctx);
+                return None;
             }
             Some(Err(reason)) => reason,
             None => format!("it ends at op {op}, which is already committed"),

@@ -43,7 +43,7 @@ pub(crate) trait BatchSource: Debug + Send + Sync {
 pub struct StoredBatches {
     source: Option<Arc<dyn BatchSource>>,
     /// The last op that the source holds.
-    end: OpNumber,
+    pub(crate) end: OpNumber,
     /// The last op in a file that the source does not keep open. A snapshot makes it unreadable.
     pub(crate) closed_end: OpNumber,
     released_before: OpNumber,

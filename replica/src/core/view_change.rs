@@ -504,6 +504,12 @@ impl<M: StateMachine> Replica<M> {
             self.cast_vote();
         }
         self.fetch_tick();
+        if self.space.is_log_full() {
+            // D28: this member could not store the log of any view, so it neither asks for one nor starts one.
+            self.election.extend_timeout(&self.ctx);
+            self.election.announce_at = self.election.timeout_at;
+            return;
+        }
         if self.is_changing_view() && now >= self.election.timeout_at {
             self.on_view_change_timeout();
         }

@@ -20,6 +20,7 @@ mod path_mtu;
 mod persistence;
 mod read_cache;
 mod reload;
+mod room;
 mod run;
 mod sleep;
 #[cfg(feature = "simulation")]
@@ -28,7 +29,7 @@ pub(super) mod standby;
 mod status;
 mod tasks;
 mod timer;
-pub(crate) mod volume;
+mod volume;
 pub(super) mod watch;
 mod work;
 
@@ -267,6 +268,7 @@ impl<M: StateMachine> Driver<M> {
     /// already counted their quorum.
     fn local_step(&mut self) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
         self.begin_step();
+        self.poll_reserve();
         self.poll_local();
         work_and_send(self)?;
         let is_pending = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();
@@ -367,6 +369,7 @@ impl<M: StateMachine> Driver<M> {
         if let Some(local) = &mut self.inbox.local {
             // Publish the status first, so that a caller never sees a status that is older than its response.
             local.status.iter_mut().for_each(|status| status.publish(&self.replica));
+            local.transport.set_volumes_full(self.replica.has_full_volumes());
             local.flush();
         }
     }
@@ -397,6 +400,10 @@ impl<M: StateMachine> Driver<M> {
             self.replica.on_snapshot_stream(now, op, stream);
         }
         self.background.poll(&mut self.replica, &mut self.inbox.events, now);
+        if self.persistence.storage.take_snapshot_overflow() {
+            self.replica.on_snapshot_discarded();
+            self.persistence.has_snapshot_overflow = true;
+        }
         if let Some(reason) = self.encoder.failure().or_else(|| self.persistence.storage.snapshot_failure()) {
             self.replica.on_snapshot_fault(now, None);
             self.inbox.events.warn(&format!(

@@ -18,6 +18,7 @@ use crate::config::group::Group;
 use crate::config::hosts::{self, Resolver};
 use crate::config::key_file::{KeyFile, KeyFileError};
 use crate::core::ReplicaConfig;
+use crate::core::plant::PlantedBugs;
 use crate::node::memory;
 use crate::storage::files::{Files, RealFiles};
 use crate::storage::{self, StorageError};
@@ -68,6 +69,15 @@ pub(crate) trait Environment: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
 
     /// Returns the default limit on the state of each of the `members` that share this host's memory.
     fn state_bytes_max(&self, members: usize) -> Option<u64>;
+
+    /// Lets a simulation choose a smaller reserve of disk space.
+    fn reserve_piece_bytes(&self) -> u64 {
+        storage::reserve::PIECE_BYTES
+    }
+
+    fn planted_bugs(&self) -> PlantedBugs {
+        PlantedBugs::NONE
+    }
 
     /// Lets a simulation choose smaller limits than cluster.toml allows.
     fn adjust_group(&self, _group: &mut Group) {}

@@ -42,6 +42,7 @@ struct Shared {
     slots: Mutex<Slots>,
     inline_runner: OnceLock<InlineRunner>,
     was_rung: AtomicBool,
+    volumes_full: AtomicBool,
     /// The number of datagrams that all clients have sent.
     sent: AtomicUsize,
 }
@@ -70,12 +71,20 @@ impl LocalTransport {
             slots: Mutex::default(),
             inline_runner: OnceLock::new(),
             was_rung: AtomicBool::new(false),
+            volumes_full: AtomicBool::new(false),
             sent: AtomicUsize::new(0),
         }))
     }
 
     pub(super) fn set_busy_poll(&self, time: Duration) {
         self.0.queue.busy_poll.set_slice(time);
+    }
+
+    pub(super) fn set_volumes_full(&self, are_full: bool) {
+        // A store would take the cache line from the clients' threads.
+        if self.0.volumes_full.load(Ordering::Relaxed) != are_full {
+            self.0.volumes_full.store(are_full, Ordering::Relaxed);
+        }
     }
 
     /// Moves the replica's responses to the completion queue.
@@ -201,6 +210,11 @@ pub struct LocalClient {
 }
 
 impl LocalClient {
+    /// See [`Status::volumes_full`](crate::Status::volumes_full).
+    pub fn volumes_full(&self) -> bool {
+        self.transport.0.volumes_full.load(Ordering::Relaxed)
+    }
+
     /// Queues a session's datagram for the member, which processes it by the next [`LocalTransport::ring`] at the latest.
     pub fn send(&mut self, datagram: &[u8]) {
         let LocalTransport(shared) = &self.transport;

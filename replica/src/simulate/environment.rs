@@ -190,6 +190,14 @@ impl Environment for SimEnvironment {
         lock(&self.shared).clients.workload.state_bytes_max()
     }
 
+    fn reserve_piece_bytes(&self) -> u64 {
+        super::volume::PIECE_BYTES
+    }
+
+    fn planted_bugs(&self) -> PlantedBugs {
+        lock(&self.shared).bugs
+    }
+
     fn adjust_group(&self, group: &mut Group) {
         copy_limits(&lock(&self.shared).config, group);
     }

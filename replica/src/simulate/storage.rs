@@ -275,6 +275,14 @@ impl Storage for WatchedStorage {
         self.inner.snapshot_failure()
     }
 
+    fn take_snapshot_overflow(&mut self) -> bool {
+        self.inner.take_snapshot_overflow()
+    }
+
+    fn has_obsolete_files(&self) -> bool {
+        self.inner.has_obsolete_files()
+    }
+
     fn set_space_low(&mut self, is_low: bool) {
         self.inner.set_space_low(is_low);
     }

@@ -13,6 +13,9 @@ use crate::storage::{self, IfEmpty, Opened, PinnedLog, STATE_FILE, StorageError}
 use crate::wire::batch::{self, BatchEntry};
 use crate::wire::history::Position;
 
+/// The size of a piece of the reserve. It suits the simulated segments and states.
+pub(super) const PIECE_BYTES: u64 = 2048;
+
 /// What the storage has confirmed to its process. A crash can leave more than this, but never less.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Confirmed {

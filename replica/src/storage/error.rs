@@ -156,6 +156,12 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Returns whether one file could not be written for lack of space. A failed sync of the directory does not
+    /// count, because it affects other files too.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Io { what: "writing", source, .. } if crate::platform::is_out_of_space(source))
+    }
+
     /// Returns a `map_err` adapter for the operation `what` on `path`.
     pub(crate) fn io(what: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { what, path, source: Arc::new(source) }

@@ -21,6 +21,7 @@ mod memory;
 mod meta_file;
 mod process;
 mod reader;
+pub(crate) mod reserve;
 mod restoring;
 mod state_file;
 mod volume;
@@ -174,6 +175,16 @@ pub trait Storage: Send {
     /// Takes the reason why a snapshot could not be encoded.
     fn snapshot_failure(&mut self) -> Option<String> {
         None
+    }
+
+    /// Returns whether a snapshot was discarded for lack of space since the last call (D28).
+    fn take_snapshot_overflow(&mut self) -> bool {
+        false
+    }
+
+    /// Whether files that a snapshot has replaced still wait for their deletion.
+    fn has_obsolete_files(&self) -> bool {
+        false
     }
 
     /// Whether the stored log is still smaller than the stored snapshot, so that a new snapshot would write more than it frees.

@@ -1,17 +1,21 @@
-//! A data directory that stores its files again when somebody deletes them (D27).
+//! A data directory that stores its files again when somebody deletes or replaces them (D27).
 //!
 //! Writes to a deleted file succeed, but nothing of it outlasts the process. This wrapper keeps each file of the
 //! storage open, so that it can copy a deleted one back to its name and redirect its writer to the copy.
+//! Its writers get their space through the [`Reserve`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use super::files::{Access, FileReader, FileWriter, Files, UNFINISHED, read_from};
+use super::files::{Access, FileId, FileReader, FileWriter, Files, UNFINISHED, read_from};
+use super::reserve::{Priority, Reserve};
 use super::{STATE_FILE, StorageError, VolumeReport, disk, machine_file, process};
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::util::lock;
 
 /// Only the newest log segments stay open, because each takes a descriptor. They hold 2 GiB.
@@ -20,8 +24,8 @@ const COPY_BYTES: usize = 1 << 20;
 
 type Writer = Mutex<Box<dyn FileWriter>>;
 
-#[derive(Default)]
 struct OpenFile {
+    id: FileId,
     reader: Option<Arc<dyn FileReader>>,
     writer: Weak<Writer>,
 }
@@ -30,10 +34,15 @@ type OpenFiles = BTreeMap<String, OpenFile>;
 
 pub(crate) struct RestoringFiles {
     inner: Arc<dyn Files>,
+    /// `None` in a directory without a log.
+    pub reserve: Option<Arc<Reserve>>,
     /// The files that must exist, and the unfinished ones that will replace them. Names change only under this lock.
     open: Mutex<OpenFiles>,
     has_unlinked_files: AtomicBool,
+    lacks_machine_files: AtomicBool,
     restored: Mutex<Vec<String>>,
+    displaced: Mutex<Vec<String>>,
+    plants: PlantedBugs,
 }
 
 /// Returns whether a restart reads this file. The directory may also hold files of the operator.
@@ -42,13 +51,21 @@ fn is_state_file(name: &str) -> bool {
 }
 
 impl RestoringFiles {
-    pub fn new(inner: Arc<dyn Files>) -> Result<Self, StorageError> {
+    pub fn new(
+        inner: Arc<dyn Files>,
+        reserve: Option<Arc<Reserve>>,
+        plants: PlantedBugs,
+    ) -> Result<Self, StorageError> {
         let names = inner.list().map_err(StorageError::io("listing", inner.path("")))?;
         let files = Self {
             inner,
             open: Mutex::default(),
             has_unlinked_files: false.into(),
+            lacks_machine_files: false.into(),
             restored: Mutex::default(),
+            displaced: Mutex::default(),
+            reserve,
+            plants,
         };
         for name in names.iter().filter(|name| is_state_file(name)) {
             let kept = files.keep_open(&mut lock(&files.open), name, Weak::new());
@@ -57,8 +74,56 @@ impl RestoringFiles {
         Ok(files)
     }
 
+    /// Records whether files of the state machine are missing, which the storage cannot store again.
+    pub fn set_lacks_machine_files(&self, lacks: bool) {
+        self.lacks_machine_files.store(lacks, Ordering::Relaxed);
+    }
+
+    pub fn lacks_machine_files(&self) -> bool {
+        self.lacks_machine_files.load(Ordering::Relaxed)
+    }
+
+    fn is_restoring(&self) -> bool {
+        self.has_unlinked_files.load(Ordering::Relaxed)
+    }
+
+    /// Changes the directory, with space from the reserve if necessary.
+    fn change<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        self.reserve.as_ref().map_or_else(&change, |reserve| reserve.draw(&change))
+    }
+
+    fn create_with(&self, name: &str, priority: Priority) -> io::Result<Box<dyn FileWriter>> {
+        let create = || self.inner.create(name);
+        let Some(reserve) = &self.reserve else { return create() };
+        let file = if priority == Priority::Log { reserve.draw(create) } else { create() }?;
+        Ok(reserve.guard(file, priority))
+    }
+
+    /// Returns whether `name` leads to nothing, or to another file than `file`.
+    fn is_unlinked(&self, name: &str, file: &OpenFile) -> bool {
+        match self.inner.id(name) {
+            // Planted bug O29: any file with the right name counts as being in place.
+            Ok(id) => id != file.id && !self.plants.has(PlantedBug::O29),
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        }
+    }
+
+    /// If another file has taken the name of `file`, gives it a name that no start deletes.
+    fn displace_other(&self, name: &str, file: Option<&OpenFile>) -> io::Result<()> {
+        if !file.is_some_and(|file| self.is_unlinked(name, file)) || self.inner.id(name).is_err() {
+            return Ok(());
+        }
+        self.inner.check_path()?;
+        let mut names = (1..u64::MAX).map(|copy| format!("{name}.displaced-{copy}"));
+        let free_name = names.find(|name| self.inner.id(name).is_err()).expect("a directory is finite");
+        self.change(|| self.inner.rename(name, &free_name))?;
+        lock(&self.displaced).push(free_name);
+        Ok(())
+    }
+
     fn keep_open(&self, open: &mut OpenFiles, name: &str, writer: Weak<Writer>) -> io::Result<()> {
-        open.insert(name.into(), OpenFile { reader: Some(self.inner.open_reader(name)?), writer });
+        let reader = self.inner.open_reader(name)?;
+        open.insert(name.into(), OpenFile { id: reader.id()?, reader: Some(reader), writer });
         let segments = open.iter_mut().rev().filter(|(name, _)| disk::is_segment(name));
         segments.skip(OPEN_SEGMENTS_MAX).for_each(|(_, file)| file.reader = None);
         Ok(())
@@ -78,7 +143,7 @@ impl RestoringFiles {
         Ok(Box::new(SharedWriter(writer)))
     }
 
-    /// Stores all deleted files again. A start refuses a directory that a crash leaves half restored, because the
+    /// Stores all deleted and replaced files again. A start refuses a directory that a crash leaves half restored, because the
     /// newest segments come first and the state file comes last.
     fn restore_all(&self, open: &mut OpenFiles) -> io::Result<()> {
         // Another directory at this path is not locked, and may belong to another process.
@@ -86,26 +151,25 @@ impl RestoringFiles {
             self.has_unlinked_files.fetch_or(error.kind() == ErrorKind::NotFound, Ordering::Relaxed);
             return Err(error);
         }
-        let mut linked = self.inner.list()?;
-        linked.sort_unstable();
-        let is_missing =
-            |name: &str| is_state_file(name) && linked.binary_search_by(|it| (**it).cmp(name)).is_err();
-        // A listing leaves out symbolic links.
-        let is_deleted =
-            |name: &str| self.inner.open_reader(name).is_err_and(|error| error.kind() == ErrorKind::NotFound);
-        let mut deleted: Vec<_> =
-            open.iter_mut().filter(|(name, _)| is_missing(name) && is_deleted(name)).collect();
+        let mut deleted: Vec<_> = open
+            .iter_mut()
+            .filter(|(name, file)| is_state_file(name) && self.is_unlinked(name, file))
+            .collect();
         deleted.sort_by_key(|(name, _)| (*name == STATE_FILE, Reverse(name.to_owned())));
-        self.has_unlinked_files.fetch_or(!deleted.is_empty(), Ordering::Relaxed);
+        let was_restoring = self.has_unlinked_files.fetch_or(!deleted.is_empty(), Ordering::Relaxed);
         let mut result = Ok(());
         for (name, file) in deleted {
             let restored = self.restore(name, file).map_err(|error| {
                 io::Error::new(
                     error.kind(),
-                    format!("{name} was deleted, and cannot be stored again: {error}"),
+                    format!("{name} was deleted or replaced, and cannot be stored again: {error}"),
                 )
             });
             result = result.and(restored);
+        }
+        if result.is_ok() && was_restoring {
+            // The operator may have moved files back.
+            result = self.inner.sync_dir();
         }
         self.has_unlinked_files.store(result.is_err(), Ordering::Relaxed);
         result
@@ -119,7 +183,7 @@ impl RestoringFiles {
         // A file with the usual suffix may be in use for this name.
         let temporary = format!("{}{UNFINISHED}", disk::RESTORED_FILE);
         let (mut copy, mut contents, mut buffer) =
-            (self.inner.create(&temporary)?, read_from(reader, 0), vec![0; COPY_BYTES]);
+            (self.create_with(&temporary, Priority::Copy)?, read_from(reader, 0), vec![0; COPY_BYTES]);
         let mut write_copy = || loop {
             match contents.read(&mut buffer)? {
                 0 => return copy.sync(),
@@ -129,11 +193,20 @@ impl RestoringFiles {
         let copied = write_copy().and_then(|()| self.inner.open_reader(&temporary));
         drop(contents);
         let reader = copied.inspect_err(|_| _ = self.inner.remove(&temporary))?;
-        self.inner.rename(&temporary, name)?;
-        file.reader = Some(reader);
+        let id = reader.id()?;
+        self.displace_other(name, Some(file))?;
+        self.change(|| self.inner.rename(&temporary, name))?;
+        (file.id, file.reader) = (id, Some(reader));
         writer.into_iter().zip([copy]).for_each(|(mut writer, copy)| *writer = copy);
         lock(&self.restored).push(name.into());
         self.inner.sync_dir()
+    }
+}
+
+impl Drop for RestoringFiles {
+    /// Stores the files that were unlinked since the last probe, because they end with the process.
+    fn drop(&mut self) {
+        let _ = self.restore_all(&mut lock(&self.open));
     }
 }
 
@@ -156,16 +229,23 @@ impl Files for RestoringFiles {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
-        self.open_writer(name, || self.inner.create(name))
+        let is_snapshot = disk::snapshot_number(name.trim_end_matches(UNFINISHED)).is_some();
+        let priority = if is_snapshot { Priority::Snapshot } else { Priority::Log };
+        self.open_writer(name, || self.create_with(name, priority))
     }
 
     fn reopen(&self, name: &str, access: Access) -> io::Result<Box<dyn FileWriter>> {
-        self.open_writer(name, || self.inner.reopen(name, access))
+        self.open_writer(name, || {
+            let file = self.inner.reopen(name, access)?;
+            let Some(reserve) = &self.reserve else { return Ok(file) };
+            Ok(reserve.guard(file, Priority::Log))
+        })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut open = lock(&self.open);
-        let renamed = self.inner.rename(from, to);
+        [from, to].into_iter().try_for_each(|name| self.displace_other(name, open.get(name)))?;
+        let renamed = self.change(|| self.inner.rename(from, to));
         let is_deleted = open.contains_key(from)
             && renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound);
         if !is_deleted {
@@ -185,6 +265,7 @@ impl Files for RestoringFiles {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut open = lock(&self.open);
+        self.displace_other(name, open.get(name))?;
         match self.inner.remove(name) {
             Err(error) if error.kind() != ErrorKind::NotFound || !open.contains_key(name) => Err(error),
             _ => {
@@ -206,24 +287,17 @@ impl Files for RestoringFiles {
     }
 
     fn sync_file(&self, name: &str) -> io::Result<()> {
-        let is_missing =
-            |result: &io::Result<()>| result.as_ref().is_err_and(|it| it.kind() == ErrorKind::NotFound);
-        let synced = self.inner.sync_file(name);
-        if !is_missing(&synced) {
-            return synced;
-        }
+        let reader = lock(&self.open).get(name).and_then(|file| file.reader.clone());
+        // The name may lead to another file by now.
+        reader.map_or_else(|| self.inner.sync_file(name), |reader| reader.sync())?;
         let mut open = lock(&self.open);
-        if !self.has_unlinked_files()
-            && let Err(error) = self.restore_all(&mut open)
-            && !self.has_unlinked_files()
-        {
-            // The directory was moved.
-            return Err(error);
+        if !open.get(name).is_some_and(|file| self.is_unlinked(name, file)) {
+            return Ok(());
         }
-        // An error would end the process, which may hold the last copy. Nothing counts as durable until a probe
-        // has stored the file again, and that syncs it.
-        let synced = self.inner.sync_file(name);
-        if is_missing(&synced) && self.has_unlinked_files() { Ok(()) } else { synced }
+        // Nothing counts as durable until the file is stored again. An error would end the process, which may hold
+        // the last copy, so only a directory that was moved causes one.
+        let restored = if self.is_restoring() { Ok(()) } else { self.restore_all(&mut open) };
+        if self.is_restoring() { Ok(()) } else { restored }
     }
 
     fn boot_id(&self) -> io::Result<String> {
@@ -236,14 +310,17 @@ impl Files for RestoringFiles {
 
     fn probe(&self) -> VolumeReport {
         let restoring = self.restore_all(&mut lock(&self.open));
+        let unreserved_bytes = self.reserve.as_ref().map_or(0, |reserve| reserve.refill());
         let report =
             if self.inner.check_path().is_ok() { self.inner.probe() } else { VolumeReport::default() };
         let failure = restoring.err().map(|error| error.to_string()).or(report.failure);
-        VolumeReport { failure, restored: std::mem::take(&mut lock(&self.restored)), ..report }
+        let [restored, displaced] =
+            [&self.restored, &self.displaced].map(|names| std::mem::take(&mut *lock(names)));
+        VolumeReport { failure, restored, displaced, unreserved_bytes, ..report }
     }
 
     fn has_unlinked_files(&self) -> bool {
-        self.has_unlinked_files.load(Ordering::Relaxed)
+        self.is_restoring() || self.lacks_machine_files()
     }
 }
 
@@ -270,6 +347,10 @@ impl FileWriter for SharedWriter {
         lock(&self.0).write_at(offset, bytes)
     }
 
+    fn allocate(&mut self, range: Range<u64>) -> io::Result<()> {
+        lock(&self.0).allocate(range)
+    }
+
     fn truncate(&mut self, length: u64) -> io::Result<()> {
         lock(&self.0).truncate(length)
     }
@@ -284,9 +365,9 @@ mod tests {
     fn failed_restore_fails_no_sync_and_is_repeated() {
         let directory = SimFiles::new();
         directory.put(STATE_FILE, b"state".into());
-        let files = RestoringFiles::new(Arc::new(directory.clone())).unwrap();
+        let files = RestoringFiles::new(Arc::new(directory.clone()), None, PlantedBugs::NONE).unwrap();
         directory.take(STATE_FILE);
-        directory.fault_at(directory.operations(), Fault::Fails);
+        directory.fault_at(directory.operations() + 1, Fault::Fails);
         files.sync_file(STATE_FILE).unwrap();
         assert!(files.has_unlinked_files());
         assert_eq!(files.probe().restored, [STATE_FILE]);

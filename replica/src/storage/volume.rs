@@ -20,8 +20,15 @@ pub struct VolumeReport {
     pub free_bytes: Option<u64>,
     /// The name of the file system, if its files end with the host's memory or with a container.
     pub volatile: Option<&'static str>,
-    /// The files that somebody had deleted, and that have been stored again since the last report.
+    /// The files that somebody had deleted or replaced, and that have been stored again since the last report.
     pub restored: Vec<String>,
+    /// The new names of the files that had taken the place of files in use, since the last report.
+    pub(crate) displaced: Vec<String>,
+    /// The part of the reserve that is not allocated.
+    pub(crate) unreserved_bytes: u64,
+    /// The size of the log, and of its last segment, which no snapshot frees.
+    pub(crate) log_bytes: u64,
+    pub(crate) last_segment_bytes: u64,
     /// The size of the newest snapshot.
     pub(crate) snapshot_bytes: u64,
     /// The size of the files that are not needed for long: recycled segments, and all other snapshots.
@@ -36,7 +43,12 @@ impl VolumeReport {
         files: impl Iterator<Item = (String, u64)>,
     ) -> Self {
         let (mut newest, mut total, mut has_ballast) = ((None, 0), 0, false);
+        let (mut log_bytes, mut last_segment) = (0, (String::new(), 0));
         for (name, bytes) in files {
+            if disk::is_segment(&name) {
+                (log_bytes, last_segment) = (log_bytes + bytes, last_segment.max((name, bytes)));
+                continue;
+            }
             has_ballast |= name == ballast::FILE;
             if let Some(number) = disk::snapshot_number(&name) {
                 newest = newest.max((Some(number), bytes));
@@ -53,6 +65,8 @@ impl VolumeReport {
         Self {
             failure: error.filter(|_| !(is_full && has_ballast)).map(|error| error.to_string()),
             free_bytes: if is_full { Some(0) } else { free_bytes },
+            log_bytes,
+            last_segment_bytes: last_segment.1,
             snapshot_bytes: newest.1,
             transient_bytes: total - newest.1,
             ..Self::default()

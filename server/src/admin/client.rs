@@ -9,8 +9,8 @@ use clap::{Args, Subcommand};
 use super::status::{self, WaitCondition};
 use super::{AdminError, connect, system_error};
 use crate::exit::{EXIT_DONE, EXIT_NO_KEY};
-use crate::store::client::Client;
-use crate::store::session::Group;
+use crate::store::client::{Client, ClientError};
+use crate::store::session::{Group, RequestError};
 use electrode_replica::ClusterConfig;
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure (`status`: a voter does not respond, or `--wait` timed out), 2 usage \
@@ -79,7 +79,13 @@ pub fn run(args: &ClientArgs) -> Result<u8, AdminError> {
             return print_value(open(&config)?.get(key.as_bytes())?).map_err(system_error("write the value"));
         }
         ClientRequestArgs::Put { key, value } => {
-            open(&config)?.put(key.as_bytes(), value.as_bytes())?;
+            let mut client = open(&config)?;
+            let result = client.put(key.as_bytes(), value.as_bytes());
+            if matches!(result, Err(ClientError::Request(RequestError::Full))) {
+                // The refusal is the error to report, also if its cause stays unknown.
+                let _ = print_volume_faults(&mut client);
+            }
+            result?;
             println!("OK");
         }
         ClientRequestArgs::Delete { key } => println!("{}", u8::from(open(&config)?.delete(key.as_bytes())?)),
@@ -111,4 +117,18 @@ fn print_value(value: Option<Vec<u8>>) -> io::Result<u8> {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error),
         _ => Ok(code),
     }
+}
+
+/// Tells whether volumes or memory have caused a refusal, which the reply itself does not.
+fn print_volume_faults(client: &mut Client) -> io::Result<()> {
+    let client = client.status_client()?;
+    let all_respond = client.statuses(Duration::from_millis(500))?.iter().all(Option::is_some);
+    let faults = client.last_volume_faults();
+    if all_respond && faults.iter().all(Option::is_none) {
+        eprintln!("note: no replica lacks disk space, so the limit is that of memory");
+    }
+    for (id, fault) in faults.iter().enumerate().filter_map(|(id, fault)| Some((id, fault.as_ref()?))) {
+        eprintln!("note: replica {id}: {fault}");
+    }
+    Ok(())
 }

@@ -187,7 +187,7 @@ impl Pipeline {
 
     pub(super) async fn request_encoded(&mut self, bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
         self.remote.group().check(bytes).map_err(|error| Refusal::formatted(format!("ERR {error}")))?;
-        self.remote.request(bytes).await.map_err(|error| Refusal::formatted(error_text(&error)))
+        self.remote.request(bytes).await.map_err(|error| Refusal::formatted(error_text(&error, &self.remote)))
     }
 
     /// Returns whether the group has protocol version 3, which adds [`ScriptCommand`]. The probe is a read,
@@ -308,7 +308,7 @@ impl Pipeline {
             (Shape::Ok, Ok(Outcome::Done)) => return output.extend_from_slice(b"+OK\r\n"),
             (Shape::Bulk, Ok(Outcome::Value(value))) => return write_bulk(value, output),
             (_, Ok(outcome)) => shape.reply(&name, outcome),
-            (_, Err(error)) => Reply::Error(error_text(error)),
+            (_, Err(error)) => Reply::Error(error_text(error, &self.remote)),
         };
         self.note_error(&reply);
         let start = output.len();
@@ -380,12 +380,17 @@ fn command_range(slots: &VecDeque<Slot>, count: usize) -> Range<usize> {
     pending.take(count).reduce(|range, next| range.start..next.end).unwrap_or_default()
 }
 
-fn error_text(error: &RequestError) -> String {
+fn error_text(error: &RequestError, remote: &Remote) -> String {
     match error {
         RequestError::TryAgain { .. } => format!("TRYAGAIN {error}"),
         RequestError::Unknown { .. } | RequestError::SessionLost | RequestError::Superseded => {
             format!("UNKNOWN {error}")
         }
+        // Clients match the text of Redis, so the real cause follows it.
+        RequestError::Full if remote.volumes_full() => format!(
+            "OOM {} The group's volumes are full: delete data, or enlarge them.",
+            Failure::OutOfMemory
+        ),
         RequestError::Full => format!("OOM {}", Failure::OutOfMemory),
         RequestError::Refused => UPGRADE_REQUIRED.to_owned(),
     }

@@ -121,6 +121,11 @@ impl std::panic::UnwindSafe for Remote {}
 impl std::panic::RefUnwindSafe for Remote {}
 
 impl Remote {
+    /// Whether the member in this process knows the group's volumes to be full.
+    pub(super) fn volumes_full(&self) -> bool {
+        self.in_process.as_ref().is_some_and(|(_, client)| client.volumes_full())
+    }
+
     /// Opens a socket in the namespace of the calling thread.
     pub async fn open(group: Arc<Group>, target: usize, reply_budget: ReplyBudget) -> io::Result<Self> {
         let socket = open_socket(&group)?;

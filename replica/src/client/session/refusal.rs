@@ -15,7 +15,7 @@ impl<C> Session<C> {
     pub(super) fn on_refusal(&mut self, group: &Group, reply: &ClientReply<'_>, now: Instant) -> Step {
         let is_evicted = reply.status == ReplyStatus::SessionUnknown;
         let (refusal, reason) = match reply.is_full() {
-            true => (RequestError::Full, "its memory is full"),
+            true => (RequestError::Full, "its memory or its volumes are full"),
             false if is_evicted => (RequestError::SessionLost, "the session is unknown"),
             false => (RequestError::Refused, "it cannot decode the request"),
         };

@@ -182,7 +182,7 @@ impl<M: StateMachine> Replica<M> {
     /// Returns whether the state and the volumes have room for the write. If not, sends the client a rejection.
     fn is_within_quota(&mut self, caller: Caller, command: &[u8]) -> bool {
         let (max, member) = self.peers.state_bytes_max(self.state.voters().voters());
-        let (service, has_space) = (self.executor.idle_service(), self.quorum_has_room(command));
+        let (service, has_space) = (self.executor.idle_service(), self.quorum_has_room(command.len()));
         let (machine, log) = (service.machine(), self.state.log());
         let (state_bytes, max) = machine.stats().bytes.map_or((0, UNBOUNDED), |bytes| (bytes, max));
         let queued = self.pipeline.queued_bytes() + self.sessions.fragment_bytes() + service.partial_bytes();

@@ -1,4 +1,4 @@
-//! Refuses new data before the volumes of a quorum are full (D28).
+//! Refuses new data before the volumes of a quorum are full, and appends nothing once its own is (D28).
 //!
 //! A member whose volume is nearly full reports its room to all members after each probe. Between two reports,
 //! each member subtracts what it has logged itself, because all of them store the same batches.
@@ -6,8 +6,9 @@
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
+use crate::core::log::LogEntry;
 use crate::core::plant::PlantedBug;
-use crate::core::{Context, Replica};
+use crate::core::{Context, Intent, Replica, Role, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
 
@@ -17,6 +18,10 @@ const AMPLE_BYTES: u64 = 4 << 30;
 const REPORT_SECONDS: u64 = 8;
 /// An upper bound for the space that a batch needs beside its payload.
 const RECORD_BYTES: u64 = 64;
+/// This exceeds the largest command by what the leader may have queued before it.
+const LARGE_COMMAND_BYTES: usize = 4 << 20;
+/// The pause after a state transfer that did not fit starts at one second, and doubles this many times.
+const TRANSFER_DOUBLINGS_MAX: u32 = 4;
 
 #[derive(Copy, Clone, Debug, Default)]
 struct Report {
@@ -33,11 +38,47 @@ pub struct Space {
     last_expiry: u64,
     /// When the operator may next be told about refused writes.
     warn_at: u64,
+    is_log_full: bool,
+    /// How much of a fetched log the reserve is sure to hold. A replica without a reserve stores any log.
+    install_bytes_max: Option<u64>,
+    /// The number of consecutive state transfers that did not fit, and when the next may begin.
+    transfer_overflows: u32,
+    transfer_at: u64,
 }
 
 impl Space {
     pub(super) fn on_logged(&mut self, payload_bytes: usize) {
         self.logged += payload_bytes as u64 + RECORD_BYTES;
+        // A member that appends needs no state transfer.
+        self.on_transfer_stored();
+    }
+
+    pub fn on_transfer_stored(&mut self) {
+        (self.transfer_overflows, self.transfer_at) = (0, 0);
+    }
+
+    pub fn on_transfer_overflow(&mut self, ctx: &Context) {
+        self.transfer_at =
+            ctx.now + (ctx.config.second_ns() << self.transfer_overflows.min(TRANSFER_DOUBLINGS_MAX));
+        self.transfer_overflows = self.transfer_overflows.saturating_add(1);
+    }
+
+    pub fn is_log_full(&self) -> bool {
+        self.is_log_full
+    }
+
+    /// Returns whether a message would lead to writes for which there is no space. Ignoring it is as safe as losing it.
+    pub fn ignores(&self, ctx: &Context, message: &PeerMessage) -> bool {
+        use PeerMessage::*;
+        match message {
+            Suspect { .. } | StartViewChange { .. } | DoViewChangeAmong { .. } | StartView { .. } => {
+                self.is_log_full
+            }
+            NewState { .. } | StateGone { .. } | RecoveryResponse { .. } => {
+                self.is_log_full || ctx.now < self.transfer_at
+            }
+            _ => false,
+        }
     }
 
     pub fn on_report(&mut self, ctx: &Context, member: ReplicaId, bytes: u64) {
@@ -63,20 +104,61 @@ impl<M: StateMachine> Replica<M> {
         self.space.on_report(&self.ctx, self.ctx.config.me, bytes);
     }
 
+    /// Takes this member out of normal operation while its log `is_full`. It rejoins as it would after a restart.
+    pub(crate) fn set_log_full(&mut self, is_full: bool) {
+        // Planted bug O30: a member goes on appending although its reserve is exhausted.
+        self.space.is_log_full = is_full && !self.ctx.planted(PlantedBug::O30);
+        match self.state.role() {
+            _ if !self.space.is_log_full => {}
+            Role::Leader => self.change_view_to(self.state.next_view(), ViewChangeReason::Handover),
+            Role::Follower => self.freeze_for(Intent::AwaitSpace),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn set_install_bytes_max(&mut self, bytes: u64) {
+        self.space.install_bytes_max = Some(bytes);
+    }
+
+    /// Returns whether these fetched batches can be stored. For a large amount, it tries out the volume.
+    pub(in crate::core) fn has_space_for(&mut self, entries: &[LogEntry]) -> bool {
+        if self.space.is_log_full {
+            return false;
+        }
+        let bytes = entries.iter().map(|entry| entry.payload.len() as u64 + RECORD_BYTES).sum();
+        let fits = self.space.install_bytes_max.is_none_or(|max| bytes <= max)
+            || self.restorer.staging.begin().allocate(bytes);
+        if !fits {
+            self.space.on_transfer_overflow(&self.ctx);
+        }
+        fits
+    }
+
+    /// Returns for what this member lacks the space, if that keeps it from acknowledging.
+    pub(crate) fn lacks_space_for(&self) -> Option<&'static str> {
+        let transfer = (self.space.transfer_overflows > 0).then_some("the state that it has to fetch");
+        self.space.is_log_full.then_some("its log").or(transfer)
+    }
+
+    /// Returns how many bytes this process has logged.
+    pub(crate) fn logged_bytes(&self) -> u64 {
+        self.space.logged
+    }
+
     /// Returns what is left of this member's room, unless it is ample.
-    pub(crate) fn room(&self) -> Option<u64> {
+    fn room(&self) -> Option<u64> {
         self.space.room(&self.ctx, self.ctx.config.me)
     }
 
-    /// Returns whether a quorum could store `command` after the queued ops, or whether none is there to store anything.
+    /// Returns whether a quorum could store a command after the queued ops, or whether none is there to store anything.
     #[inline]
-    pub(super) fn quorum_has_room(&self, command: &[u8]) -> bool {
+    pub(super) fn quorum_has_room(&self, command_bytes: usize) -> bool {
         let Self { ctx, space, peers, .. } = self;
         // Planted bug O20: the leader logs new data although no quorum has room.
         if ctx.now >= space.last_expiry || ctx.planted(PlantedBug::O20) {
             return true;
         }
-        let needed = (self.pipeline.queued_bytes() + command.len()) as u64;
+        let needed = (self.pipeline.queued_bytes() + command_bytes) as u64;
         let running = peers.matching(|peer| !peer.is_unreachable()).with(ctx.config.me);
         let has_room = |member: &ReplicaId| space.room(ctx, *member).is_none_or(|room| room >= needed);
         let voters = self.state.voters();
@@ -85,7 +167,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns whether this member leads, and lacks the room for even the shortest command.
     pub(crate) fn refuses_new_data(&self) -> bool {
-        self.state.is_leader() && !self.quorum_has_room(&[0])
+        self.state.is_leader() && !self.quorum_has_room(1)
+    }
+
+    /// Returns whether the volumes explain a refusal, as far as this member knows: no quorum has room for a large command.
+    pub(crate) fn has_full_volumes(&self) -> bool {
+        !self.quorum_has_room(LARGE_COMMAND_BYTES)
     }
 
     /// Tells the operator, at most once a minute, why writes are refused.

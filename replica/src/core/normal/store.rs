@@ -36,10 +36,21 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Starts a snapshot that replaces the stored log, unless that is empty or a snapshot is being written.
-    pub(crate) fn store_snapshot(&mut self) {
+    /// Like [`Self::store_snapshot`], but also gives up the batches that would keep obsolete segments open.
+    pub(crate) fn store_snapshot_for_space(&mut self) {
+        self.state.compact(self.ctx.stored_batches.end, 0);
+        self.store_snapshot();
+    }
+
+    /// Records that the storage has discarded the requested snapshot.
+    pub(crate) fn on_snapshot_discarded(&mut self) {
+        self.snapshot_trigger.pending = None;
+    }
+
+    /// Starts a snapshot that replaces the stored log, unless one is being written.
+    fn store_snapshot(&mut self) {
         let Self { ctx, state, snapshot_trigger: trigger, .. } = self;
-        if trigger.bytes > 0 && trigger.pending.is_none() && self.donor.may_encode(ctx, state) {
+        if trigger.pending.is_none() && self.donor.may_encode(ctx, state) {
             trigger.pending = Some((state.applied(), trigger.bytes));
             state.compact(ctx.stored_batches.closed_end, 0);
             self.executor.request_snapshot(ctx, state, false);

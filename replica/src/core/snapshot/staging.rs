@@ -5,19 +5,29 @@ use electrode::types::OpNumber;
 
 use crate::machine::Factory;
 
-/// A sink for one incoming snapshot, which is discarded if the sink is dropped. Write errors are reported by
-/// the storage's own methods.
+/// A sink for one incoming snapshot, which is discarded if the sink is dropped. Its methods return false if the
+/// snapshot does not fit, and it must then be dropped. The storage's own methods report all other errors.
 pub(crate) trait StagedSnapshot: Send {
-    fn write(&mut self, chunk: &[u8]);
+    /// Sets space aside for a snapshot of this size.
+    fn allocate(&mut self, _bytes: u64) -> bool {
+        true
+    }
 
-    /// Hands the verified snapshot to the storage. Returns the bytes for `Action::InstallLog`, which are
+    fn write(&mut self, chunk: &[u8]) -> bool;
+
+    /// Completes the snapshot of the state after `op`, so that it needs no further space.
+    fn seal(&mut self, _op: OpNumber) -> bool {
+        true
+    }
+
+    /// Hands the verified and sealed snapshot to the storage. Returns the bytes for `Action::InstallLog`, which are
     /// empty if the storage does not need them again.
-    fn commit(self: Box<Self>, op: OpNumber) -> Bytes;
+    fn commit(self: Box<Self>) -> Bytes;
 }
 
 /// A factory of sinks for incoming snapshots. The default buffers each snapshot in memory, for storage
 /// implementations that need all its bytes at once.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Staging(Factory<Box<dyn StagedSnapshot>>);
 
@@ -38,19 +48,22 @@ impl Default for Staging {
 }
 
 impl StagedSnapshot for Vec<u8> {
-    fn write(&mut self, chunk: &[u8]) {
+    fn write(&mut self, chunk: &[u8]) -> bool {
         self.extend_from_slice(chunk);
+        true
     }
 
-    fn commit(self: Box<Self>, _: OpNumber) -> Bytes {
+    fn commit(self: Box<Self>) -> Bytes {
         (*self).into()
     }
 }
 
 impl StagedSnapshot for std::io::Sink {
-    fn write(&mut self, _: &[u8]) {}
+    fn write(&mut self, _: &[u8]) -> bool {
+        true
+    }
 
-    fn commit(self: Box<Self>, _: OpNumber) -> Bytes {
+    fn commit(self: Box<Self>) -> Bytes {
         Bytes::new()
     }
 }

@@ -211,7 +211,7 @@ fn download(bytes: u32, link: Link) -> (u64, f64) {
     let mut download = Download::new(&ctx);
     let chunks = transfer(&mut donor, &mut ctx, link, |ctx, response| {
         if let Some(PeerMessage::SnapshotChunk { op, total_bytes, offset, bytes, .. }) = response
-            && let Some(ChunkResult::Complete(whole)) =
+            && let Some(ChunkResult::Complete(mut whole)) =
                 download.on_chunk(ctx, &restorer, Some(&Chunk { op, total_bytes, offset, bytes }))
         {
             assert!(whole.finish::<Store>().unwrap().1 == snapshot);

@@ -342,6 +342,10 @@ impl Download {
     }
 
     fn poll(&mut self, ctx: &mut Context) -> Option<ChunkResult> {
+        if let Some(snapshot) = self.snapshot.take_if(|snapshot| snapshot.lacks_space()) {
+            // The attempt to install it ends the transfer.
+            return Some(ChunkResult::Complete(snapshot));
+        }
         let bytes = self.requester.received();
         let keeps_up = self.snapshot.as_mut()?.feed(bytes, !ctx.polls_restores);
         self.waiting = (!keeps_up).then(|| (self.waiting_since().unwrap_or(ctx.now), ctx.now + POLL_NS));

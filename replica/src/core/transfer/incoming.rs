@@ -66,24 +66,35 @@ impl<M: StateMachine> Restorer<M> {
     }
 
     pub fn start(&self, op: OpNumber, total_bytes: u64, client_sessions_max: usize) -> IncomingSnapshot {
-        let (factory, mut staged) = (self.factory.clone(), self.staging.begin());
+        let (factory, staging, mut staged) =
+            (self.factory.clone(), self.staging.clone(), self.staging.begin());
+        let lacks_space = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&lacks_space);
+        let check = move |fits: bool| {
+            flag.fetch_or(!fits, Ordering::Relaxed);
+            if fits { Ok(()) } else { Err("it does not fit on the volume".to_owned()) }
+        };
         let restore = move |chunks: &mut dyn Iterator<Item = Vec<u8>>| -> Outcome {
             let mut machine = factory.make();
             let stages_checkpoint = machine.as_on_disk().is_some_and(|machine| machine.is_durable());
-            let chunks = chunks.inspect(|chunk| {
-                if !stages_checkpoint {
-                    staged.write(chunk);
-                }
-            });
-            let (mut service, last) =
-                Service::restore_chunks(machine, chunks, total_bytes, client_sessions_max)
-                    .map_err(|error| error.to_string())?;
+            let directories = machine.as_on_disk().map(|machine| Arc::clone(machine.directories()));
+            // A state machine on disk writes files of about this size itself, so their space is only tried out.
+            check(if stages_checkpoint {
+                staging.begin().allocate(total_bytes)
+            } else {
+                staged.allocate(total_bytes)
+            })?;
+            let chunks = chunks.take_while(|chunk| stages_checkpoint || check(staged.write(chunk)).is_ok());
+            let restored = Service::restore_chunks(machine, chunks, total_bytes, client_sessions_max);
+            check(!directories.is_some_and(|directories| directories.take_overflow()))?;
+            let (mut service, last) = restored.map_err(|error| error.to_string())?;
             if last != op {
                 return Err(format!("it does not end at the declared op {op}"));
             }
             if stages_checkpoint {
                 staged.write(&service.checkpoint(op).map_err(|error| error.to_string())?.encode());
             }
+            check(staged.seal(op))?;
             Ok((Box::new(service), staged))
         };
         let is_abandoned = Arc::new(AtomicBool::new(false));
@@ -107,6 +118,7 @@ impl<M: StateMachine> Restorer<M> {
             chunks: BTreeMap::new(),
             released: 0,
             is_abandoned,
+            lacks_space,
             worker,
             may_block: true,
             abandoned_threads: Arc::clone(&self.abandoned_threads),
@@ -143,6 +155,7 @@ pub struct IncomingSnapshot {
     /// The bytes before this offset have gone to the worker.
     released: u64,
     is_abandoned: Arc<AtomicBool>,
+    lacks_space: Arc<AtomicBool>,
     worker: Option<AssertUnwindSafe<Worker>>,
     may_block: bool,
     abandoned_threads: Arc<AbandonedThreads>,
@@ -151,6 +164,11 @@ pub struct IncomingSnapshot {
 impl IncomingSnapshot {
     pub fn op(&self) -> OpNumber {
         self.op
+    }
+
+    /// Whether the restore has failed because the volume is full, so that further bytes are useless.
+    pub fn lacks_space(&self) -> bool {
+        self.lacks_space.load(Ordering::Relaxed)
     }
 
     /// Adds the bytes of one datagram.
@@ -210,13 +228,13 @@ impl IncomingSnapshot {
         thread.as_ref().map_or(true, JoinHandle::is_finished)
     }
 
-    /// Waits for the verified state. The caller must install it, and pass the bytes on to the storage.
-    pub fn finish<M: StateMachine>(mut self) -> Result<(Service<M>, Bytes), String> {
+    /// Waits for the verified state, once. The caller must install it, and pass the bytes on to the storage.
+    pub fn finish<M: StateMachine>(&mut self) -> Result<(Service<M>, Bytes), String> {
         self.release_chunk();
         let (service, staged) = self.join().expect("only `finish` and `drop` join")?;
         let mut service: Service<M> = *service.downcast().expect("a replica has one type of state machine");
         service.on_disk().into_iter().for_each(|machine| machine.keep_files());
-        Ok((service, staged.commit(self.op)))
+        Ok((service, staged.commit()))
     }
 
     fn join(&mut self) -> Option<Outcome> {

@@ -160,7 +160,10 @@ impl OnDisk {
     }
 
     fn open_directory(&mut self, directory: Arc<Directory>) -> Result<(), MachineError> {
-        self.opened = Some(((self.shared.open)(&directory.path)?, directory));
+        let machine = (self.shared.open)(&directory.path)
+            .inspect_err(|error| self.directories().on_restore_error(error))?;
+        directory.watch(machine.permanent_files());
+        self.opened = Some((machine, directory));
         Ok(())
     }
 
@@ -321,7 +324,10 @@ impl StateMachine for OnDisk {
     }
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
-        self.try_restore(version, image).map_err(|error| match error.downcast() {
+        let restored = self.try_restore(version, image);
+        restored.inspect_err(|error| self.directories().on_restore_error(error)).map_err(|error| match error
+            .downcast()
+        {
             Ok(error) => *error,
             Err(error) => RestoreError::Unreadable(error.to_string()),
         })
@@ -333,6 +339,10 @@ impl StateMachine for OnDisk {
 
     fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
         self.machine()?.check(request, kind)
+    }
+
+    fn grows(&self, command: &[u8]) -> bool {
+        self.machine().is_none_or(|machine| machine.grows(command))
     }
 
     fn response_bytes_max(&self) -> usize {

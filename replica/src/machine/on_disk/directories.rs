@@ -5,13 +5,16 @@
 //! effect once the log records its checkpoint. A directory is deleted when no machine, snapshot or checkpoint
 //! refers to it.
 
+use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
+use super::presence::Presence;
 use super::{FileSystem, MachineError};
+use crate::platform::is_out_of_space;
 use crate::util::{lock, random_id};
 
 /// The directory that a member uses until it restores a snapshot.
@@ -30,7 +33,15 @@ pub(super) struct Directory {
     pub id: u64,
     pub path: PathBuf,
     is_retained: AtomicBool,
+    presence: Mutex<Presence>,
     file_system: Arc<dyn FileSystem>,
+}
+
+impl Directory {
+    /// Starts to watch the files of the machine that has opened this directory.
+    pub fn watch(&self, permanent: &[&str]) {
+        *lock(&self.presence) = Presence::record(&*self.file_system, &self.path, permanent);
+    }
 }
 
 impl Drop for Directory {
@@ -62,6 +73,8 @@ pub(crate) struct Directories {
     /// The directories that a restart may need, each with the op of the first checkpoint that supersedes it.
     retained: Mutex<Vec<(u64, Arc<Directory>)>>,
     deletions: Mutex<Vec<JoinHandle<()>>>,
+    /// Whether a restore has failed for lack of space, until that is reported.
+    has_overflow: AtomicBool,
 }
 
 impl Drop for Directories {
@@ -77,6 +90,7 @@ impl Directories {
             root,
             lifetime,
             deletions: Mutex::default(),
+            has_overflow: false.into(),
             checkpoint: AtomicU64::new(0),
             retained: Mutex::default(),
         })
@@ -87,6 +101,7 @@ impl Directories {
             id,
             path: self.root.join(name(id)),
             is_retained: AtomicBool::new(false),
+            presence: Mutex::default(),
             file_system: Arc::clone(&self.file_system),
         }
     }
@@ -100,11 +115,33 @@ impl Directories {
         let finished = directory.path.clone();
         directory.path.as_mut_os_string().push(UNFINISHED_SUFFIX);
         self.file_system.create_dir(&directory.path)?;
-        fill(&directory.path)?;
+        // The volume is full only until the directory is dropped.
+        fill(&directory.path).inspect_err(|error| self.on_restore_error(error))?;
         self.file_system.rename(&directory.path, &finished)?;
         directory.path = finished;
         self.sync(&directory)?;
         Ok(Arc::new(directory))
+    }
+
+    /// Records whether a lack of space explains the error. Not every database passes on the system's error code.
+    pub(super) fn on_restore_error(&self, error: &MachineError) {
+        let mut causes =
+            std::iter::successors(Some(&**error as &(dyn Error + 'static)), |&error| error.source());
+        let is_overflow = causes.any(|cause| cause.downcast_ref().is_some_and(is_out_of_space))
+            || self.file_system.is_full(&self.root);
+        self.has_overflow.fetch_or(is_overflow, Ordering::Relaxed);
+    }
+
+    /// Returns whether a restore has failed for lack of space since the last call.
+    pub(crate) fn take_overflow(&self) -> bool {
+        self.has_overflow.swap(false, Ordering::Relaxed)
+    }
+
+    /// Returns a file or directory that a restart would need, but that somebody has deleted or replaced (D27).
+    pub(crate) fn missing_file(&self) -> Option<PathBuf> {
+        let is_current = |(until, _): &&(u64, _)| *until == u64::MAX && self.lifetime == Lifetime::Durable;
+        let (_, current) = lock(&self.retained).iter().find(is_current)?.clone();
+        lock(&current.presence).missing_file(&*self.file_system)
     }
 
     /// Finds the directory of the checkpoint at `op`, or creates the initial one.

@@ -2,15 +2,30 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use electrode::sys::files;
+
+/// The device and inode number of a file.
+pub(super) type FileId = (u64, u64);
+
+/// A volume with less free space counts as full. The replica may just have released a piece of its reserve.
+const FULL_BYTES: u64 = 8 << 20;
 
 pub(crate) trait FileSystem: Send + Sync {
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
     fn is_dir(&self, path: &Path) -> bool;
+
+    fn id(&self, path: &Path) -> io::Result<FileId>;
+
+    /// Finds a file at or below `path`, without opening any.
+    fn any_file(&self, path: &Path) -> io::Result<Option<(PathBuf, FileId)>>;
+
+    /// Returns whether the volume reports almost no free space.
+    fn is_full(&self, path: &Path) -> bool;
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
@@ -35,6 +50,24 @@ impl FileSystem for RealFileSystem {
 
     fn is_dir(&self, path: &Path) -> bool {
         path.is_dir()
+    }
+
+    fn id(&self, path: &Path) -> io::Result<FileId> {
+        fs::metadata(path).map(|found| (found.dev(), found.ino()))
+    }
+
+    fn any_file(&self, path: &Path) -> io::Result<Option<(PathBuf, FileId)>> {
+        if !fs::symlink_metadata(path)?.is_dir() {
+            return Ok(Some((path.into(), self.id(path)?)));
+        }
+        fs::read_dir(path)?
+            .find_map(|entry| entry.and_then(|entry| self.any_file(&entry.path())).transpose())
+            .transpose()
+    }
+
+    fn is_full(&self, path: &Path) -> bool {
+        rustix::fs::statvfs(path)
+            .is_ok_and(|stat| stat.f_blocks > 0 && stat.f_bavail.saturating_mul(stat.f_frsize) < FULL_BYTES)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {

@@ -10,6 +10,7 @@ mod directories;
 #[cfg(test)]
 pub(crate) mod file_counter;
 mod file_system;
+mod presence;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -101,6 +102,19 @@ pub trait DiskStateMachine: Any + Send {
     /// See [`StateMachine::check`](crate::StateMachine::check).
     fn check(&self, _request: &[u8], kind: RequestKind) -> Option<RequestKind> {
         Some(kind)
+    }
+
+    /// Returns whether a command could make the files larger. The leader refuses such commands while no quorum has
+    /// room on its volumes. Return `false` for deletions that need at most a few MiB of temporary space.
+    fn grows(&self, _command: &[u8]) -> bool {
+        true
+    }
+
+    /// Names the files in the directory that exist once the machine is open, and that it never deletes or replaces.
+    /// While one of them is missing, the member acknowledges nothing. It cannot tell the loss of any other file from
+    /// the machine's own deletions, unless all files are gone.
+    fn permanent_files(&self) -> &[&str] {
+        &[]
     }
 
     /// See [`StateMachine::response_bytes_max`](crate::StateMachine::response_bytes_max).

@@ -22,8 +22,6 @@ const HISTORY_INTERVAL_NS: u64 = 10_000_000;
 const READ_PRIORITY_NS: u64 = 10_000_000;
 /// The storage's thread also does all writes after a job of the state machine that took longer than this.
 const QUICK_JOB_NS: u64 = 100_000;
-/// On a nearly full volume, a snapshot comes after this fraction of the usual log.
-const EARLY_SNAPSHOT_DIVISOR: u64 = 8;
 
 /// Receives the endpoint's events, and stores drained log entries. A storage error stops the replica.
 pub(super) struct EventSink<'a, M> {
@@ -68,8 +66,11 @@ pub(super) struct Persistence {
     /// The minimum number of log bytes between two snapshots. It is `None` if the snapshot interval is fixed,
     /// instead of growing with the state.
     snapshot_bytes_min: Option<u64>,
-    /// Whether the volume is so full that snapshots must come early, to free the space of the log.
-    pub needs_space: bool,
+    suspends_snapshots: bool,
+    /// The op of the stored snapshot.
+    pub snapshot_op: OpNumber,
+    /// Whether a snapshot did not fit, until the volume's watch has handled that.
+    pub has_snapshot_overflow: bool,
     /// The last op of the log that was stored at startup.
     replay_end: OpNumber,
     /// Whether the endpoint acknowledges on receipt. Otherwise the driver does, after the sync.
@@ -81,7 +82,7 @@ pub(super) struct Persistence {
     sync_policy: Option<SyncPolicy>,
     handled_sync: Option<SyncStatus>,
     pinned_log: Option<KernelLog>,
-    state_dirs: Option<Arc<Directories>>,
+    pub state_dirs: Option<Arc<Directories>>,
 }
 
 impl Persistence {
@@ -93,7 +94,9 @@ impl Persistence {
             history: HistoryRecord::default(),
             next_history_write_at: 0,
             snapshot_bytes_min: None,
-            needs_space: false,
+            suspends_snapshots: false,
+            snapshot_op: OpNumber(0),
+            has_snapshot_overflow: false,
             replay_end: OpNumber(0),
             acks_early,
             defers_short_write: false,
@@ -106,11 +109,14 @@ impl Persistence {
     }
 
     pub fn is_replaying(&self, replica: &Replica<impl StateMachine>) -> bool {
-        replica.applied() < self.replay_end
+        replica.applied() < self.replay_end.min(replica.log().last_op())
     }
 
-    pub fn has_state_on_disk(&self) -> bool {
-        self.state_dirs.is_some()
+    /// Stops or resumes the snapshots that the growth of the log triggers.
+    pub fn suspend_snapshots(&mut self, replica: &mut Replica<impl StateMachine>, suspends: bool) {
+        if std::mem::replace(&mut self.suspends_snapshots, suspends) != suspends {
+            self.update_snapshot_interval(replica);
+        }
     }
 
     fn sync_progress(&self) -> Option<SyncStatus> {
@@ -180,19 +186,15 @@ impl Persistence {
         self.update_snapshot_interval(replica);
     }
 
-    /// Suspends snapshots while the log is smaller than the last snapshot, unless the volume needs the space.
+    /// Suspends snapshots while the log is smaller than the last snapshot.
     ///
     /// They also wait for the replay after a restart. An earlier snapshot would replace little of the log, and
     /// would hold an old copy of the state in memory while the replay changes it at full speed.
     fn update_snapshot_interval(&mut self, replica: &mut Replica<impl StateMachine>) {
         let Some(min) = self.snapshot_bytes_min else { return };
-        let is_premature =
-            self.is_replaying(replica) || !self.needs_space && self.storage.is_snapshot_premature();
-        let bytes = match is_premature {
-            true => u64::MAX,
-            false if self.needs_space => min / EARLY_SNAPSHOT_DIVISOR,
-            false => min,
-        };
+        let waits =
+            self.suspends_snapshots || self.is_replaying(replica) || self.storage.is_snapshot_premature();
+        let bytes = if waits { u64::MAX } else { min };
         if bytes != replica.config().snapshot_bytes {
             replica.update_config(|config| config.snapshot_bytes = bytes);
         }
@@ -208,6 +210,7 @@ impl Persistence {
             let progress = self.storage.poll()?;
             replica.on_durable(now, progress.durable);
             replica.on_snapshot_stored(progress.snapshot);
+            self.snapshot_op = progress.snapshot;
             replica.release_stored_batches();
             let status = self.storage.sync_status().inspect(|status| replica.on_sync_status(*status));
             let checkpoint = status.map_or(progress.snapshot, |status| status.snapshot);

@@ -138,7 +138,7 @@ impl<M: StateMachine> Driver<M> {
             };
             let volume = self.volume.as_ref().map(|watch| VolumeDetails {
                 is_writable: watch.faults.failure.is_none(),
-                is_low: watch.faults.is_low,
+                is_low: watch.is_low(),
                 report: VolumeReport { volatile: watch.faults.volatile, ..watch.report.clone() },
             });
             let group = GroupDetails {

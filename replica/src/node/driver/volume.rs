@@ -5,15 +5,19 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use electrode::types::OpNumber;
+
 use super::Driver;
 use super::events::Events;
 use super::persistence::Persistence;
+use super::room::Room;
 use crate::ambient;
 use crate::core::Replica;
 use crate::core::plant::PlantedBug;
 use crate::machine::StateMachine;
-use crate::storage::VolumeReport;
+use crate::machine::on_disk::Directories;
 use crate::storage::files::Files;
+use crate::storage::{RestoringFiles, VolumeReport};
 use crate::wire::progress::ProgressQuery;
 
 /// The number of probes per second while a safe-to-stop check runs, or room is running out. Otherwise there is one.
@@ -26,8 +30,6 @@ const SLOW_SYNC: Duration = Duration::from_millis(250);
 /// The space that a log needs beside the next snapshot, and that the metadata of `memory` mode needs.
 const LOG_BYTES: u64 = 128 << 20;
 const METADATA_BYTES: u64 = 1 << 20;
-/// The space that stays free beside the next snapshot, for deletions and metadata. It is two log segments.
-pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
 
 /// What is wrong with a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,17 +57,19 @@ impl VolumeFaults {
 }
 
 pub(super) struct VolumeWatch {
-    files: Arc<dyn Files>,
+    files: Arc<RestoringFiles>,
     running: Option<(Receiver<VolumeReport>, Option<JoinHandle<()>>)>,
     started_at: Option<u64>,
     slow_probes: u32,
-    /// The room for commands that the last probe found.
-    room: u64,
-    /// How much more space the last probe would have needed for any room.
-    shortfall: u64,
+    room: Room,
+    /// The replica's count of logged bytes at the start of the last probe.
+    logged_bytes: u64,
+    /// The op of the stored snapshot.
+    snapshot_op: OpNumber,
+    /// Whether the last probe may have counted files that a snapshot has made obsolete.
+    counts_obsolete_files: bool,
     /// Whether this member refused new data at the last probe.
     is_refusing: bool,
-    probes_without_room: u64,
     /// The free space below which the volume counts as low.
     needed_bytes: u64,
     pub report: VolumeReport,
@@ -73,12 +77,30 @@ pub(super) struct VolumeWatch {
 }
 
 impl VolumeWatch {
-    fn start_probe(&mut self, now: u64) {
+    fn start_probe(&mut self, now: u64, state_dirs: Option<Arc<Directories>>) {
         let ((sender, result), files) = (channel(), Arc::clone(&self.files));
         let thread = thread::Builder::new().name("volume-probe".into());
+        let probe = move || {
+            let missing = state_dirs.and_then(|dirs| dirs.missing_file());
+            files.set_lacks_machine_files(missing.is_some());
+            let failure = missing.map(|path| format!(
+                "the state machine's {} was deleted or replaced, and cannot be stored again. Move it back, or take a \
+                 backup and replace this member",
+                path.display()
+            ));
+            let report = files.probe();
+            VolumeReport { failure: failure.or(report.failure), ..report }
+        };
         // A process that is out of threads tries again a second later.
-        let thread = ambient::spawn(thread, || (), move || _ = sender.send(files.probe()));
+        let thread = ambient::spawn(thread, || (), move || _ = sender.send(probe()));
         (self.running, self.started_at) = (thread.ok().map(|thread| (result, thread)), Some(now));
+    }
+
+    /// Whether the volume reports little space, or has turned out to have little.
+    pub fn is_low(&self) -> bool {
+        self.faults.is_low
+            || self.room.has_overflowed
+            || self.files.reserve.as_ref().is_some_and(|reserve| !reserve.is_complete())
     }
 
     fn join_probe(&mut self) {
@@ -86,39 +108,75 @@ impl VolumeWatch {
         self.running.take().and_then(|(_, thread)| thread).into_iter().for_each(|thread| _ = thread.join());
     }
 
-    /// Computes this member's room (D28), and frees space if there is little.
+    /// Tells the replica its room (D28), and frees space if there is little.
     fn manage_space(
         &mut self,
+        now: u64,
         report: &VolumeReport,
-        next_snapshot: u64,
         replica: &mut Replica<impl StateMachine>,
         persistence: &mut Persistence,
     ) {
-        let (free, reserve) = (report.free_bytes.unwrap_or(u64::MAX), next_snapshot + RESERVE_BYTES);
-        let available = free.saturating_add(report.transient_bytes);
-        // New data needs space twice: in the log, and in the next snapshot.
-        self.room = available.saturating_sub(reserve) / 2;
-        self.shortfall = reserve.saturating_sub(available);
-        replica.set_room(self.room);
-        persistence.storage.set_space_low(free < reserve + RESERVE_BYTES);
-        // A snapshot that does not fit would stop the replica.
-        persistence.needs_space =
-            self.room < RESERVE_BYTES / 2 && available >= next_snapshot + RESERVE_BYTES / 4;
-        // Without room the log hardly grows, but a short command may have deleted much. The intervals double.
-        self.probes_without_room = if self.room == 0 { self.probes_without_room + 1 } else { 0 };
-        let is_due =
-            self.probes_without_room.is_power_of_two() || self.probes_without_room.is_multiple_of(256);
-        if self.room == 0 && is_due && persistence.needs_space && !persistence.is_replaying(replica) {
-            replica.store_snapshot();
+        let state_bytes = match persistence.state_dirs {
+            Some(_) => Some(report.snapshot_bytes),
+            None => Some(replica.state_bytes()).filter(|bytes| *bytes > 0),
+        };
+        let has_reserve = self.files.reserve.as_ref().is_some_and(|reserve| reserve.is_complete());
+        let wants_snapshot =
+            self.room.update(now, report, state_bytes, has_reserve && replica.lacks_space_for().is_none());
+        replica.set_room(self.room.bytes);
+        persistence.storage.set_space_low(self.room.is_low);
+        let is_useful = !self.counts_obsolete_files && replica.applied() > self.snapshot_op;
+        if wants_snapshot
+            && is_useful
+            && !persistence.is_replaying(replica)
+            && !self.files.lacks_machine_files()
+        {
+            replica.store_snapshot_for_space();
         }
+    }
+
+    /// Handles the outcome of the last snapshot.
+    fn poll_snapshot(
+        &mut self,
+        now: u64,
+        replica: &mut Replica<impl StateMachine>,
+        persistence: &mut Persistence,
+        events: &mut Events,
+    ) {
+        if std::mem::replace(&mut self.snapshot_op, persistence.snapshot_op) != self.snapshot_op {
+            self.counts_obsolete_files = true;
+            if std::mem::take(&mut self.room.has_overflowed) {
+                events.info("a snapshot fits on the volume again");
+            }
+        }
+        if std::mem::take(&mut persistence.has_snapshot_overflow) {
+            if !self.room.has_overflowed {
+                events.warn(&format!(
+                    "a snapshot does not fit into {}. This replica keeps its log and tries again, and has no room for \
+                     new data until then: delete data, or enlarge the volume",
+                    self.files.path("").display()
+                ));
+            }
+            self.room.on_snapshot_overflow(now);
+            replica.set_room(0);
+        }
+        // If the operator puts an older copy of the machine's files back, a restart needs the log since then.
+        persistence.suspend_snapshots(replica, self.room.has_overflowed || self.files.lacks_machine_files());
     }
 
     fn on_report(&mut self, report: VolumeReport, needed_bytes: u64, keeps_log: bool, events: &mut Events) {
         if !report.restored.is_empty() {
             events.warn(&format!(
-                "files in {} were deleted while in use. This replica has stored these again: {}",
+                "files in {} were deleted or replaced while in use. This replica has stored these again: {}",
                 self.files.path("").display(),
                 report.restored.join(", ")
+            ));
+        }
+        if !report.displaced.is_empty() {
+            events.warn(&format!(
+                "other files had taken the names of files in use in {}. This replica does not need them, and has kept them as: {}",
+                self.files.path("").display(),
+                report.displaced.join(", ")
             ));
         }
         self.slow_probes = if report.sync_time >= SLOW_SYNC { self.slow_probes.saturating_add(1) } else { 0 };
@@ -175,53 +233,73 @@ impl Drop for VolumeWatch {
 }
 
 impl<M: StateMachine> Driver<M> {
-    pub(in crate::node) fn watch_volume(&mut self, files: Arc<dyn Files>) {
-        let (running, started_at, slow_probes, room, probes_without_room, report, faults) =
-            Default::default();
+    pub(in crate::node) fn watch_volume(&mut self, files: Arc<RestoringFiles>) {
+        let room = files.reserve.as_ref().map_or_else(Room::default, |reserve| {
+            reserve.refill();
+            self.replica.set_install_bytes_max(reserve.piece_bytes);
+            Room::new(reserve.piece_bytes, self.replica.config().second_ns())
+        });
         self.volume = Some(Box::new(VolumeWatch {
             files,
-            running,
-            started_at,
-            slow_probes,
+            running: None,
+            started_at: None,
+            slow_probes: 0,
             room,
-            probes_without_room,
+            logged_bytes: 0,
+            snapshot_op: OpNumber(0),
+            counts_obsolete_files: false,
             needed_bytes: 0,
-            shortfall: 0,
             is_refusing: false,
-            report,
-            faults,
+            report: VolumeReport::default(),
+            faults: VolumeFaults::default(),
         }));
+        self.poll_reserve();
+    }
+
+    /// Reacts to a reserve that runs low, without waiting for the next probe (D28).
+    pub(super) fn poll_reserve(&mut self) {
+        let Some(VolumeWatch { files, room, .. }) = self.volume.as_deref_mut() else { return };
+        let Some(reserve) = &files.reserve else { return };
+        if !reserve.is_complete() && std::mem::take(&mut room.bytes) > 0 {
+            self.replica.set_room(0);
+        }
+        self.replica.set_log_full(reserve.is_exhausted());
     }
 
     pub(super) fn poll_volume(&mut self) {
+        self.poll_reserve();
         let Self { volume: Some(watch), replica, inbox, timer, bugs, persistence, .. } = self else { return };
+        watch.poll_snapshot(timer.start_ns, replica, persistence, &mut inbox.events);
         let (now, config) = (timer.start_ns, replica.config());
-        let is_urgent = replica.room().is_some_and(|room| room < watch.room / 2)
+        let is_urgent = watch.room.is_outdated_by(replica.logged_bytes() - watch.logged_bytes)
             || inbox.status_requests.iter().any(|request| ProgressQuery::from_nonce(request.nonce).is_some());
         let interval = config.second_ns() / if is_urgent { URGENT_PROBES } else { 1 };
         let waited = watch.started_at.map_or(u64::MAX, |at| now.saturating_sub(at));
         // Planted bug O19: deleted files are not stored again.
         if watch.running.is_none() && waited >= interval && !bugs.has(PlantedBug::O19) {
-            watch.start_probe(now);
+            watch.logged_bytes = replica.logged_bytes();
+            watch.counts_obsolete_files = persistence.storage.has_obsolete_files();
+            // Planted bug O31: a member acknowledges although its state machine's files are missing.
+            watch.start_probe(now, persistence.state_dirs.clone().filter(|_| !bugs.has(PlantedBug::O31)));
         }
         let Some((result, _)) = &watch.running else { return };
-        if let Ok(report) = result.try_recv() {
+        if let Ok(mut report) = result.try_recv() {
             watch.join_probe();
-            // A snapshot may be as large as the state, and the log grows to that size before it.
-            let (keeps_log, state_bytes) = (config.durable, replica.state_bytes());
-            let next_snapshot = if state_bytes == 0 || persistence.has_state_on_disk() {
-                report.snapshot_bytes
-            } else {
-                state_bytes
-            };
+            let keeps_log = config.durable;
+            if let Some(what) = replica.lacks_space_for().filter(|_| !watch.files.has_unlinked_files()) {
+                report.failure = Some(format!(
+                    "its volume has no space for {what}. Free some space, or enlarge the volume"
+                ));
+            }
             if keeps_log {
-                watch.manage_space(&report, next_snapshot, replica, persistence);
+                watch.manage_space(now, &report, replica, persistence);
                 let was_refusing = std::mem::replace(&mut watch.is_refusing, replica.refuses_new_data());
                 if was_refusing && !watch.is_refusing && replica.is_leading() {
                     inbox.events.info("a quorum of voters has room again, so new data is accepted");
                 }
             }
-            let needed = if keeps_log { 2 * next_snapshot + LOG_BYTES } else { METADATA_BYTES };
+            // The log grows to the size of a snapshot before the next one.
+            let needed = if keeps_log { 2 * watch.room.next_snapshot + LOG_BYTES } else { METADATA_BYTES };
             if !report.restored.is_empty() || watch.faults.failure.is_some() && report.failure.is_none() {
                 // An acknowledgement may have been withheld meanwhile.
                 replica.repeat_ack();
@@ -230,7 +308,7 @@ impl<M: StateMachine> Driver<M> {
         } else if watch.faults.failure.is_none() {
             let has_hung = watch.started_at.is_some_and(|at| now >= at + HUNG_SECONDS * config.second_ns());
             let failure = match watch.files.has_unlinked_files() {
-                true => "files in use were deleted, and are being stored again".into(),
+                true => "files in use were deleted or replaced".into(),
                 false if has_hung => format!("a sync has hung for {HUNG_SECONDS} s"),
                 false => return,
             };
@@ -245,8 +323,11 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn volume_fault(&self) -> Option<String> {
         let watch = self.volume.as_ref()?;
         let mut faults = Vec::from_iter(watch.faults.summary());
-        if watch.shortfall > 0 {
-            faults.push(format!("it lacks {} MiB for its reserve", watch.shortfall.div_ceil(1 << 20)));
+        if watch.room.has_overflowed {
+            faults.push("its last snapshot did not fit".into());
+        }
+        if watch.room.shortfall > 0 {
+            faults.push(format!("it lacks {} MiB for its reserve", watch.room.shortfall.div_ceil(1 << 20)));
         }
         if self.replica.refuses_new_data() {
             faults.push("new data is refused until a quorum of voters has room".into());

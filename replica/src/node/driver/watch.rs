@@ -30,6 +30,9 @@ pub struct Status {
     pub applied: u64,
     /// The group's [protocol version](crate::Membership::upgrade).
     pub protocol_version: u8,
+    /// Whether no quorum of voters has room on its volumes for a large write. If a write fails with
+    /// [`Reason::Full`](crate::Reason::Full) while this is false, the state has reached its limit in memory.
+    pub volumes_full: bool,
     /// The error that stopped the node, if any.
     pub stopped: Option<Arc<Stopped>>,
 }
@@ -62,7 +65,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits until the role, view, leader, quorum contact or protocol version changes. It always delivers the latest status,
+    /// Waits until the role, view, leader, quorum contact, protocol version or `volumes_full` changes. It always delivers the latest status,
     /// but may skip intermediate ones. Returns `None` once the node has stopped.
     ///
     /// # Cancel safety
@@ -92,15 +95,25 @@ pub(crate) struct StatusPublisher {
     /// holds this publisher.
     sender: Weak<watch::Sender<Status>>,
     applied: Arc<AtomicU64>,
-    /// The published view, role, quorum and version, to compare without locking the channel.
-    published: (u64, Role, bool, u8),
+    /// The published fields, to compare without locking the channel.
+    published: (u64, Role, bool, u8, bool),
 }
 
 impl StatusPublisher {
     pub fn new(id: u8) -> (Self, Arc<watch::Sender<Status>>, Watch) {
-        let published @ (view, role, quorum, protocol_version) = (0, Role::Forming, false, 1);
-        let first =
-            Status { id, role, view, leader: None, quorum, applied: 0, protocol_version, stopped: None };
+        let published @ (view, role, quorum, protocol_version, volumes_full) =
+            (0, Role::Forming, false, 1, false);
+        let first = Status {
+            id,
+            role,
+            view,
+            leader: None,
+            quorum,
+            applied: 0,
+            protocol_version,
+            volumes_full,
+            stopped: None,
+        };
         let ((sender, status), applied) = (watch::channel(first), Arc::default());
         let sender = Arc::new(sender);
         (
@@ -112,12 +125,19 @@ impl StatusPublisher {
 
     pub fn publish(&mut self, replica: &Replica<impl StateMachine>) {
         self.applied.store(replica.applied().0, Ordering::Relaxed);
-        let current = (replica.view().0, replica.role(), replica.has_quorum(), replica.protocol_version());
+        let current = (
+            replica.view().0,
+            replica.role(),
+            replica.has_quorum(),
+            replica.protocol_version(),
+            replica.has_full_volumes(),
+        );
         if std::mem::replace(&mut self.published, current) != current
             && let Some(sender) = self.sender.upgrade()
         {
             sender.send_modify(|status| {
-                (status.view, status.role, status.quorum, status.protocol_version) = current;
+                (status.view, status.role, status.quorum, status.protocol_version, status.volumes_full) =
+                    current;
                 status.leader = replica.is_normal().then(|| replica.leader().0);
             });
         }

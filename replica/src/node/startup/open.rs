@@ -27,7 +27,7 @@ use crate::node::environment::{self, Environment};
 use crate::node::key_source::KeySource;
 use crate::node::memory;
 use crate::node::settings::apply_timing;
-use crate::storage::files::Files;
+use crate::storage::reserve::Reserve;
 use crate::storage::{self, IfEmpty, MemoryStorage, RestoringFiles, StorageError};
 
 /// Why a member cannot start.
@@ -186,9 +186,13 @@ impl OpenOptions {
         };
         // D4: the directory's lock proves that the previous process has exited, and so that its eBPF programs have stopped.
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
-        let open = |dir| self.environment.open_directory(dir).and_then(RestoringFiles::new);
-        let files =
-            self.data_dir.as_deref().map(open).transpose()?.map(|files| Arc::new(files) as Arc<dyn Files>);
+        let open = |dir| {
+            let files = self.environment.open_directory(dir)?;
+            let reserve = (durability != Durability::Memory)
+                .then(|| Reserve::new(Arc::clone(&files), self.environment.reserve_piece_bytes()));
+            RestoringFiles::new(files, reserve, self.environment.planted_bugs()).map(Arc::new)
+        };
+        let files = self.data_dir.as_deref().map(open).transpose()?;
         let mut stored = match &files {
             Some(files) => {
                 let settings = storage::Settings {
@@ -199,7 +203,7 @@ impl OpenOptions {
                     loss_window: self.loss_window(),
                     acks_after_sync: self.group.adaptive_sync,
                 };
-                self.environment.open_storage(Arc::clone(files), &self.kernel_logs, settings)?
+                self.environment.open_storage(files.clone(), &self.kernel_logs, settings)?
             }
             None if durability == Durability::Memory => MemoryStorage::without_directory(id, config_hash),
             None => return Err(OpenError::NoDirectory(durability)),
@@ -239,7 +243,7 @@ impl OpenOptions {
 /// A member whose directory is locked and whose endpoint is open. It needs no more privileges.
 pub struct Opened {
     pub(crate) options: OpenOptions,
-    files: Option<Arc<dyn Files>>,
+    files: Option<Arc<RestoringFiles>>,
     stored: storage::Opened,
     restore: Option<Restore>,
     endpoint: Endpoint,

@@ -4,7 +4,7 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -16,7 +16,7 @@ use crate::machine::on_disk::{
 };
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{At, Factory, Image, StateMachine};
-use crate::storage::files::{FileWriter, Files, SimFiles};
+use crate::storage::files::{FileId, FileWriter, Files, SimFiles};
 
 /// Returns a factory for machines that keep their state in `files`, and behave like `empty`.
 pub fn machines_on_disk(files: &SimFiles, empty: Writes) -> Factory<Box<dyn StateMachine>> {
@@ -46,6 +46,18 @@ impl FileSystem for SimFiles {
 
     fn is_dir(&self, path: &Path) -> bool {
         self.read(name_of(path)).is_ok()
+    }
+
+    fn id(&self, path: &Path) -> io::Result<FileId> {
+        Files::id(self, name_of(path))
+    }
+
+    fn any_file(&self, path: &Path) -> io::Result<Option<(PathBuf, FileId)>> {
+        Ok(Some((path.into(), FileSystem::id(self, path)?)))
+    }
+
+    fn is_full(&self, _: &Path) -> bool {
+        self.free_bytes() == Some(0)
     }
 
     fn list(&self, _: &Path) -> io::Result<Vec<String>> {

@@ -16,6 +16,8 @@ enum Fault {
     Full,
     /// The log is deleted, and cannot be stored again.
     LostLog,
+    /// The files of the state machine on disk are deleted.
+    LostState,
 }
 
 impl Operator {
@@ -23,6 +25,9 @@ impl Operator {
         let Some(voters) = self.voters_and_leader().filter(|voters| voters.len() > 2) else { return Ok(()) };
         let member = voters[self.rng.usize(..voters.len())];
         match [Fault::Moved, Fault::Deleted, Fault::Full, Fault::LostLog].get(self.rng.usize(..5)) {
+            Some(Fault::Deleted | Fault::LostLog) if self.with(|_, world| world.profile.is_on_disk) => {
+                self.check_unusable_directory(member, Fault::LostState)
+            }
             Some(fault) => self.check_unusable_directory(member, *fault),
             None => self.check_hung_probes(member),
         }
@@ -39,20 +44,21 @@ impl Operator {
 
     fn check_unusable_directory(&mut self, member: usize, fault: Fault) -> Checked {
         self.log(format_args!("the directory of r{member} is {fault:?}"));
-        let files =
-            |operator: &Self| operator.with(|site, world| site.machine(world, member).volume.files.clone());
-        let directory = files(self);
+        let directory = self.files(member);
         match fault {
             Fault::Moved => directory.set_path_error(Some(ErrorKind::Other)),
             Fault::Deleted => directory.set_path_error(Some(ErrorKind::NotFound)),
             Fault::Full => directory.set_free_bytes(Some(0)),
+            Fault::LostState => {
+                files_in_use(&directory, "state-").iter().for_each(|name| directory.take(name))
+            }
             Fault::LostLog => {
                 files_in_use(&directory, "wal-").iter().for_each(|name| directory.take(name));
                 directory.set_read_only(true);
             }
         }
         self.run(2 * SECOND_MS)?;
-        let is_lost = matches!(fault, Fault::Deleted | Fault::LostLog);
+        let is_lost = matches!(fault, Fault::Deleted | Fault::LostLog | Fault::LostState);
         // A restart ends the read-only fault, and a snapshot can free space.
         if matches!(fault, Fault::Moved | Fault::Deleted) {
             self.require_unready(member)?;
@@ -82,8 +88,8 @@ impl Operator {
         if is_lost {
             self.with(|site, world| site.replace(world, member));
         } else {
-            files(self).set_path_error(None);
-            files(self).set_free_bytes(None);
+            self.files(member).set_path_error(None);
+            self.files(member).set_free_bytes(None);
         }
         self.repair()?;
         self.await_ready(member)

@@ -8,7 +8,7 @@ use super::writes::{ADD_DATA, DELETE_DATA, TOUCH_DATA};
 use super::{Operator, SECOND_MS};
 use crate::client::queue::Mode;
 use crate::machine::RequestKind;
-use crate::node::driver::volume::RESERVE_BYTES;
+use crate::simulate::volume::PIECE_BYTES;
 use crate::simulate::{Checked, Violation};
 use crate::storage::files::Files;
 
@@ -18,7 +18,9 @@ const COMMAND_INTERVAL_MS: u64 = 5;
 const PATIENCE_MS: u64 = 80 * SECOND_MS;
 
 pub fn check_exit(member: usize, error: Option<&str>) -> Checked {
-    match error.filter(|error| error.contains(&ErrorKind::StorageFull.to_string())) {
+    match error
+        .filter(|error| error.contains(&ErrorKind::StorageFull.to_string()) || error.contains("does not fit"))
+    {
         Some(error) => Err(Violation::new("C28", member, format!("stops on a full volume: {error}"))),
         None => Ok(()),
     }
@@ -30,19 +32,17 @@ impl Operator {
         let Some(mut voters) = self.voters_and_leader() else { return Ok(()) };
         self.rng.shuffle(&mut voters);
         for (index, &voter) in voters.iter().enumerate() {
-            self.set_free_bytes(voter, Some(RESERVE_BYTES / 2));
+            // The free space stays the same, as if another program took what snapshots free.
+            self.log(format_args!("the volume of r{voter} is nearly full"));
+            self.files(voter).report_free_bytes(Some(2 * PIECE_BYTES));
             self.run(3 * SECOND_MS)?;
             let has_room = 2 * (voters.len() - index - 1) > voters.len();
             let flaw =
                 if has_room { "refuses writes although a quorum has room" } else { "fills the reserve" };
             Self::require(voter, self.acknowledges_within(5 * SECOND_MS)? == has_room, flaw)?;
         }
-        voters.iter().for_each(|voter| self.set_free_bytes(*voter, None));
-        Self::require(
-            voters[0],
-            self.acknowledges_within(10 * SECOND_MS)?,
-            "does not resume when there is room",
-        )
+        voters.iter().for_each(|voter| self.files(*voter).report_free_bytes(None));
+        Self::require(voters[0], self.acknowledges_within(PATIENCE_MS)?, "does not resume when there is room")
     }
 
     /// Gives each member a volume of a few times its data. Clients add and delete data, while members restart and
@@ -59,7 +59,7 @@ impl Operator {
             let names = files.list().expect("listing cannot fail");
             let used: usize = names.iter().map(|name| files.read(name).map_or(0, |bytes| bytes.len())).sum();
             let free = used as u64 + self.rng.u64(32 << 10..48 << 10);
-            files.hide_capacity(hides_capacity);
+            files.report_free_bytes(hides_capacity.then_some(1 << 40));
             self.set_free_bytes(member, Some(free));
         }
         if !hides_capacity && self.rng.bool() {

@@ -198,6 +198,7 @@ impl DiskStorage {
             owner,
             numbers,
             free_segments: free_segments.clone(),
+            plants: options.plants,
         };
         let thread = |name: &str, worker: Box<dyn FnOnce() + Send>| {
             thread::Builder::new().name(name.into()).spawn(worker).map_err(io_error("starting a thread for"))
@@ -288,6 +289,10 @@ impl DiskStorage {
             return Err(error.clone());
         }
         queue.snapshot = Some(snapshot);
+        if !queue.can_start_snapshot() {
+            queue.backlog.delays_snapshot = true;
+            self.shared.syncer_wakeup.notify_one();
+        }
         self.shared.housekeeper_wakeup.notify_one();
         Ok(())
     }
@@ -409,6 +414,15 @@ impl Storage for DiskStorage {
         self.shared.lock().snapshot_error.take()
     }
 
+    fn take_snapshot_overflow(&mut self) -> bool {
+        std::mem::take(&mut self.shared.lock().has_snapshot_overflow)
+    }
+
+    fn has_obsolete_files(&self) -> bool {
+        let queue = self.shared.lock();
+        queue.backlog.has_obsolete_files() || !queue.garbage.is_empty()
+    }
+
     fn set_space_low(&mut self, is_low: bool) {
         let unused = self.free_segments.set_closed(is_low);
         self.shared.delete(&mut self.shared.lock(), unused);
@@ -513,7 +527,7 @@ impl Worker for Housekeeper {
     }
 
     fn has_work(queue: &Queue) -> bool {
-        queue.snapshot.is_some() || !queue.garbage.is_empty()
+        queue.can_start_snapshot() || !queue.garbage.is_empty()
     }
 }
 

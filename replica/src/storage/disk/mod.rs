@@ -13,6 +13,7 @@
 //! | `wal-N` | consecutive log segments; only the last one grows, up to 16 MiB |
 //! | `snapshot-N` | the snapshot that the log last referred to |
 //! | `*.damaged-N` | unusable files, set aside for the operator |
+//! | `*.displaced-N` | files that somebody had put in the place of those in use (D27) |
 //! | `*.new` | not finished, or a free segment; removed at start |
 //!
 //! # Records
@@ -39,6 +40,7 @@
 //! After a failed write or fsync, the contents of the disk are unknown, and a second fsync may succeed
 //! without writing anything. The storage therefore keeps returning the error, and the replica stops. For the
 //! same reason, the next start rewrites every segment that is not known to be synced, because reads may return data that is not on disk.
+//! A snapshot that does not fit is no such error, because nothing refers to its file yet (D28).
 
 mod appender;
 mod free_segments;
@@ -77,6 +79,7 @@ pub(super) use snapshot_file::number as snapshot_number;
 pub(super) use sync_mark::SyncMark;
 
 use super::files::Files;
+use super::reserve::{PIECE_BYTES, SEGMENT_PIECES};
 use super::{Durability, LOSS_WINDOW_DEFAULT, StorageError};
 use crate::core::identity::Entropy;
 use crate::core::log::LogEntry;
@@ -149,7 +152,7 @@ impl Options {
         Self {
             mode,
             stepped: false,
-            segment_bytes_max: 16 << 20,
+            segment_bytes_max: SEGMENT_PIECES * PIECE_BYTES,
             loss_window: LOSS_WINDOW_DEFAULT,
             lost_power: false,
             acks_after_sync: false,

@@ -157,7 +157,10 @@ pub(in crate::storage) fn open(
             meta_file::write(&*files, &meta)?;
         }
     }
-    if log_state != LogState::Intact || replayed.is_none() {
+    let first_segment = list(&*files)?.iter().filter_map(|name| segment::number(name)).min();
+    if log_state != LogState::Intact
+        || replayed.as_ref().is_none_or(|log| Some(log.segments[0]) != first_segment)
+    {
         let names = set_aside(&*files, replayed.as_ref())?;
         if !names.is_empty() {
             warnings.push(format!(
@@ -288,10 +291,10 @@ fn set_aside(files: &dyn Files, usable_log: Option<&Replayed>) -> Result<Vec<Str
         let mut candidates = (1..=names.len() + 1).map(|copy| format!("{name}.damaged-{copy}"));
         candidates.find(|candidate| !names.contains(candidate)).expect("there are more candidates than files")
     };
-    let last_segment = usable_log.map(|usable_log| usable_log.end().segment);
     let snapshot = usable_log.and_then(|usable_log| usable_log.snapshot).map(|(snapshot, _)| snapshot.number);
     let is_unused = |name: &&String| {
-        segment::number(name) > last_segment
+        segment::number(name)
+            .is_some_and(|number| usable_log.is_none_or(|log| !log.segments.contains(&number)))
             || snapshot_file::number(name).is_some_and(|number| Some(number) != snapshot)
     };
     let mut preserved = Vec::new();

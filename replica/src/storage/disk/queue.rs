@@ -55,6 +55,8 @@ pub(super) struct Queue {
     pub(super) snapshot: Option<Source>,
     /// Why the last snapshot could not be written, until that is reported.
     pub(super) snapshot_error: Option<String>,
+    /// Whether a snapshot did not fit, until that is reported.
+    pub(super) has_snapshot_overflow: bool,
     /// Files to be removed, in order.
     pub(super) garbage: VecDeque<String>,
     pub(super) backlog: Backlog,
@@ -80,6 +82,11 @@ pub(super) struct Shared {
 }
 
 impl Queue {
+    /// Whether a snapshot is queued, and no obsolete file waits for a sync. The snapshot may need their space.
+    pub(super) fn can_start_snapshot(&self) -> bool {
+        self.snapshot.is_some() && !self.backlog.has_obsolete_files()
+    }
+
     pub(super) fn push(&mut self, command: Command) {
         if let Command::Append(entry) = &command {
             self.bytes += entry.payload.len();
@@ -105,6 +112,7 @@ impl Shared {
                 failed: None,
                 snapshot: None,
                 snapshot_error: None,
+                has_snapshot_overflow: false,
                 garbage: VecDeque::new(),
                 backlog,
                 closing: false,

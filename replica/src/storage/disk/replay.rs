@@ -8,8 +8,9 @@ use electrode::types::{OpNumber, View};
 use super::record::Record;
 use super::segment::{self, Scan, Tolerance};
 use super::snapshot_file::{self, SnapshotRef};
+use super::sync_mark::SyncMark;
 use super::wal_index::{Span, WalIndex};
-use super::watermark::Position;
+use super::watermark::{self, Position};
 use super::{BatchLocation, Owner};
 use crate::core::log::LogEntry;
 use crate::core::stored_batches::placeholder;
@@ -76,7 +77,42 @@ pub(super) fn replay(
     owner: Owner,
     leaves_payloads: bool,
 ) -> Result<Option<Replayed>, StorageError> {
-    replay_until(files, owner, leaves_payloads, None, &mut Position::default())
+    replay_past_leftovers(files, owner, leaves_payloads, &mut Vec::new())
+}
+
+/// Implements [`replay`], and collects the segments at which it has tried to begin.
+///
+/// An operator may have moved back segments that the replica had already retired (D27). They look like damage at the
+/// start of the log. The rest is then valid by itself, because its snapshot covers them. The metadata must know that
+/// rest, because it could otherwise be the leftover, in a directory into which an older copy was restored.
+fn replay_past_leftovers(
+    files: &dyn Files,
+    owner: Owner,
+    leaves_payloads: bool,
+    starts: &mut Vec<u64>,
+) -> Result<Option<Replayed>, StorageError> {
+    let (numbers, mut first_error) = (segment_numbers(files)?, None);
+    let mut next = numbers.first().copied();
+    while let Some(start) = next {
+        starts.push(start);
+        let mut damage = Position::default();
+        match replay_between(files, owner, leaves_payloads, start, None, &mut damage) {
+            Err(error @ StorageError::Damaged { .. }) => first_error = first_error.or(Some(error)),
+            replayed => return replayed,
+        }
+        let known =
+            watermark::segment(files)?.max(SyncMark::read_any(files)?.map(|mark| mark.synced.segment));
+        next = numbers.iter().copied().find(|number| *number > start && *number >= damage.segment);
+        next = next.filter(|_| damage.segment >= start && next <= known);
+    }
+    first_error.map_or(Ok(None), Err)
+}
+
+fn segment_numbers(files: &dyn Files) -> Result<Vec<u64>, StorageError> {
+    let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
+    let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
 /// Replays the longest valid prefix of a damaged log, if there is one. Changes nothing.
@@ -85,10 +121,28 @@ pub(super) fn valid_prefix(
     owner: Owner,
     leaves_payloads: bool,
 ) -> Result<Option<Replayed>, StorageError> {
+    let mut starts = Vec::new();
+    match replay_past_leftovers(files, owner, leaves_payloads, &mut starts) {
+        Err(StorageError::Damaged { .. }) => {}
+        replayed => return replayed,
+    }
+    starts
+        .into_iter()
+        .rev()
+        .find_map(|start| valid_prefix_from(files, owner, leaves_payloads, start).transpose())
+        .transpose()
+}
+
+fn valid_prefix_from(
+    files: &dyn Files,
+    owner: Owner,
+    leaves_payloads: bool,
+    start: u64,
+) -> Result<Option<Replayed>, StorageError> {
     let mut limit = Position { segment: u64::MAX, bytes: 0 };
     loop {
         let mut damage = Position::default();
-        match replay_until(files, owner, leaves_payloads, Some(limit), &mut damage) {
+        match replay_between(files, owner, leaves_payloads, start, Some(limit), &mut damage) {
             Err(StorageError::Damaged { .. }) if damage < limit => limit = damage,
             Err(StorageError::Damaged { .. }) => return Ok(None),
             replayed => return replayed,
@@ -96,19 +150,19 @@ pub(super) fn valid_prefix(
     }
 }
 
-/// Replays the log before `limit`. If it is damaged, sets `damage` to an upper bound of the valid prefix.
-fn replay_until(
+/// Replays the log from the segment `start` up to `limit`. If it is damaged, sets `damage` to an upper bound of
+/// the valid prefix.
+fn replay_between(
     files: &dyn Files,
     owner: Owner,
     leaves_payloads: bool,
+    start: u64,
     limit: Option<Position>,
     damage: &mut Position,
 ) -> Result<Option<Replayed>, StorageError> {
     let start_of = |segment| Position { segment, bytes: 0 };
-    let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
-    numbers.retain(|number| limit.is_none_or(|limit| start_of(*number) < limit));
-    numbers.sort_unstable();
+    let mut numbers = segment_numbers(files)?;
+    numbers.retain(|number| *number >= start && limit.is_none_or(|limit| start_of(*number) < limit));
     let (Some(&first), Some(&last)) = (numbers.first(), numbers.last()) else { return Ok(None) };
     if let Some(missing) = (first..=last).zip(&numbers).find_map(|(n, actual)| (n != *actual).then_some(n)) {
         *damage = start_of(missing);

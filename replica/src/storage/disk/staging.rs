@@ -44,20 +44,21 @@ impl StagingArea {
             let snapshot = SnapshotRef { number: numbers.next(), op: OpNumber(0), bytes: 0, crc: 0 };
             let file = UnfinishedFile::create(Arc::clone(&files), &snapshot_file::name(snapshot.number));
             let is_append_only = file.as_ref().is_ok_and(|file| !file.can_rewrite());
-            let file = file.map_err(|error| shared.fail(error)).ok();
             let mut staged = StagedFile {
                 files,
                 shared: Arc::downgrade(&shared),
                 commit: commit.clone(),
                 owner,
                 snapshot,
-                file,
+                file: None,
+                fits: true,
             };
+            staged.keep(file);
             if is_append_only {
                 // Buffers in memory instead, because the header holds the body's checksum and cannot be rewritten.
                 return Box::new(Vec::new());
             }
-            staged.append(&[0; size_of::<Header>()]);
+            staged.change(|file| file.write(&[0; size_of::<Header>()]));
             Box::new(staged)
         })
     }
@@ -78,38 +79,59 @@ pub(super) struct StagedFile {
     commit: Sender<Box<Self>>,
     owner: Owner,
     snapshot: SnapshotRef,
-    /// `None` after an error, which fails the whole storage (D5).
+    /// `None` after an error, which fails the whole storage unless it is a lack of space (D5, D28).
     file: Option<UnfinishedFile<Arc<dyn Files>>>,
+    fits: bool,
 }
 
 impl StagedFile {
-    fn append(&mut self, bytes: &[u8]) {
-        if let Some(Err(error)) = self.file.as_mut().map(|file| file.write(bytes)) {
-            self.file = None;
-            if let Some(shared) = self.shared.upgrade() {
-                shared.fail(error);
-            }
+    fn keep(&mut self, file: Result<UnfinishedFile<Arc<dyn Files>>, StorageError>) {
+        match (file, self.shared.upgrade()) {
+            (Ok(file), _) => self.file = Some(file),
+            (Err(error), _) if error.is_out_of_space() => self.fits = false,
+            (Err(error), Some(shared)) => shared.fail(error),
+            (Err(_), None) => {}
         }
     }
 
-    /// Syncs the file and renames it into place. It has no effect until the log refers to it.
+    /// Returns whether everything has fitted so far.
+    fn change(
+        &mut self,
+        change: impl FnOnce(&mut UnfinishedFile<Arc<dyn Files>>) -> Result<(), StorageError>,
+    ) -> bool {
+        if let Some(mut file) = self.file.take() {
+            self.keep(change(&mut file).map(|()| file));
+        }
+        self.fits
+    }
+
+    /// Renames the file into place. It has no effect until the log refers to it.
     pub(super) fn finish(mut self) -> Result<SnapshotRef, StorageError> {
-        let mut file = self.file.take().expect("a failed storage installs nothing");
-        file.rewrite_start(snapshot_file::header(self.owner, self.snapshot).as_bytes())?;
-        file.finish()?;
+        self.file.take().expect("a failed storage installs nothing").rename()?;
         Ok(self.snapshot)
     }
 }
 
 impl StagedSnapshot for StagedFile {
-    fn write(&mut self, chunk: &[u8]) {
-        self.snapshot.bytes += chunk.len() as u64;
-        self.snapshot.crc = crc32c::crc32c_append(self.snapshot.crc, chunk);
-        self.append(chunk);
+    fn allocate(&mut self, bytes: u64) -> bool {
+        let length = bytes.saturating_add(size_of::<Header>() as u64);
+        self.fits &= self.file.as_mut().is_none_or(|file| file.allocate(length));
+        self.fits
     }
 
-    fn commit(mut self: Box<Self>, op: OpNumber) -> Bytes {
+    fn write(&mut self, chunk: &[u8]) -> bool {
+        self.snapshot.bytes += chunk.len() as u64;
+        self.snapshot.crc = crc32c::crc32c_append(self.snapshot.crc, chunk);
+        self.change(|file| file.write(chunk))
+    }
+
+    fn seal(&mut self, op: OpNumber) -> bool {
         self.snapshot.op = op;
+        let header = snapshot_file::header(self.owner, self.snapshot);
+        self.change(|file| file.rewrite_start(header.as_bytes()).and_then(|()| file.sync()))
+    }
+
+    fn commit(self: Box<Self>) -> Bytes {
         // This fails only if the storage is gone.
         let _ = self.commit.clone().send(self);
         Bytes::new()

@@ -23,13 +23,14 @@ pub(in crate::storage) struct SyncMark {
 impl SyncMark {
     /// Reads the mark of `incarnation`. There is none if the file is damaged, or if that incarnation ran an older release.
     pub fn read(files: &dyn Files, incarnation: u32) -> Result<Option<Self>, StorageError> {
+        Ok(Self::read_any(files)?.filter(|mark| mark.incarnations.contains(&incarnation)))
+    }
+
+    pub(super) fn read_any(files: &dyn Files) -> Result<Option<Self>, StorageError> {
         let bytes = read_if_exists(files, FILE)?.unwrap_or_default();
         let body = bytes.strip_prefix(&MAGIC).unwrap_or_default();
         let decoded = bincode::serde::decode_from_slice::<Self, _>(body, bincode::config::legacy());
-        Ok(decoded
-            .ok()
-            .map(|(mark, _)| mark)
-            .filter(|mark| mark.incarnations.contains(&incarnation) && mark.encode() == bytes))
+        Ok(decoded.ok().map(|(mark, _)| mark).filter(|mark| mark.encode() == bytes))
     }
 
     fn encode(self) -> Vec<u8> {

@@ -34,6 +34,8 @@ pub(super) struct Backlog {
     stored_flag: Option<bool>,
     /// Files that the waiting writes make obsolete. They stay until those writes are durable (D11).
     obsolete: Vec<String>,
+    /// Whether a snapshot waits for the deletion of those files.
+    pub(super) delays_snapshot: bool,
 }
 
 impl Backlog {
@@ -49,6 +51,7 @@ impl Backlog {
             synced,
             stored_flag: Some(acks_after_sync),
             obsolete: Vec::new(),
+            delays_snapshot: false,
         }
     }
 
@@ -63,8 +66,15 @@ impl Backlog {
         before != (self.waiting_since, self.metadata_since)
     }
 
+    pub(super) fn has_obsolete_files(&self) -> bool {
+        !self.obsolete.is_empty()
+    }
+
     /// Returns the time until the next sync is due, or `None` if there is nothing to sync.
     pub(super) fn due_in(&self) -> Option<Duration> {
+        if self.delays_snapshot {
+            return Some(Duration::ZERO);
+        }
         let log = self.waiting_since.map(|since| self.policy.delay.saturating_sub(ambient::elapsed(since)));
         log.into_iter().chain(self.metadata_due_in()).min()
     }
@@ -121,8 +131,8 @@ impl Syncer {
         }
         // The flag is read together with the log's end, so this sync covers every early ack before it (D19).
         let (progress, backlog) = (queue.progress, &mut queue.backlog);
-        let (end, flag, obsolete) =
-            (backlog.end, backlog.policy.acks_after_sync, std::mem::take(&mut backlog.obsolete));
+        let (end, flag, obsolete) = (backlog.end, backlog.policy.acks_after_sync, backlog.obsolete.len());
+        backlog.delays_snapshot = false;
         let syncs_metadata = backlog.metadata_due_in().is_some_and(|left| is_forced || left.is_zero());
         backlog.syncing_since = backlog.waiting_since.take();
         backlog.metadata_since.take_if(|_| syncs_metadata);
@@ -136,6 +146,7 @@ impl Syncer {
         }
         let mut queue = self.shared.lock();
         (queue.backlog.syncing_since, queue.backlog.synced) = (None, progress);
+        let obsolete = queue.backlog.obsolete.drain(..obsolete).collect();
         self.shared.delete(&mut queue, obsolete);
         if syncs_log {
             queue.log_syncs += 1;

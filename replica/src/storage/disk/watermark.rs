@@ -41,6 +41,12 @@ struct Record {
 }
 
 impl Record {
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        Self::read_from_bytes(bytes)
+            .ok()
+            .filter(|record| record.magic == MAGIC && record.crc.get() == record.checksum())
+    }
+
     fn checksum(&self) -> u32 {
         crc32c::crc32c(&self.as_bytes()[..size_of::<Self>() - size_of::<U32>()])
     }
@@ -55,6 +61,11 @@ fn boot_and_mount_hash(files: &dyn Files) -> Option<u32> {
     Some(crc32c::crc32c((files.boot_id().ok()? + &files.mount_id().ok()?).as_bytes()))
 }
 
+/// Returns the segment in which the watermark lies, if it is readable.
+pub(super) fn segment(files: &dyn Files) -> Result<Option<u64>, StorageError> {
+    Ok(read_if_exists(files, FILE)?.as_deref().and_then(Record::parse).map(|record| record.segment.get()))
+}
+
 /// Determines whether the log that `incarnation` wrote may have lost acknowledged entries. Its valid records
 /// stop at `end`, and `is_torn` is true if unreadable bytes follow them.
 pub(super) fn classify(
@@ -65,8 +76,7 @@ pub(super) fn classify(
 ) -> Result<LogState, StorageError> {
     let legacy: Option<Position> = checked::read(files, LEGACY_FILE, LEGACY_SCHEMA).ok().flatten();
     let bytes = read_if_exists(files, FILE)?;
-    let record = bytes.as_deref().and_then(|bytes| Record::read_from_bytes(bytes).ok());
-    let record = record.filter(|record| record.magic == MAGIC && record.crc.get() == record.checksum());
+    let record = bytes.as_deref().and_then(Record::parse);
     let watermark =
         record.map(|record| Position { segment: record.segment.get(), bytes: record.bytes.get() });
     let is_exact = record.is_some_and(|record| {

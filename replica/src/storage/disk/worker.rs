@@ -15,6 +15,7 @@ use super::snapshot_file::{self, SnapshotRef, SnapshotWriteError, Source};
 use super::watermark::Watermark;
 use super::{FileNumbers, Owner};
 use crate::core::log::LogEntry;
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::machine::panic_message;
 use crate::storage::files::Files;
 use crate::storage::{Durability, Progress, StorageError};
@@ -124,6 +125,7 @@ pub(super) struct Housekeeper {
     pub(super) owner: Owner,
     pub(super) numbers: FileNumbers,
     pub(super) free_segments: FreeSegments,
+    pub(super) plants: PlantedBugs,
 }
 
 impl Housekeeper {
@@ -131,12 +133,14 @@ impl Housekeeper {
     pub(super) fn step(&mut self) -> bool {
         let (garbage, snapshot) = {
             let mut queue = self.shared.lock();
-            if queue.failed.is_some() || (queue.garbage.is_empty() && queue.snapshot.is_none()) {
+            let can_start = queue.can_start_snapshot();
+            if queue.failed.is_some() || (queue.garbage.is_empty() && !can_start) {
                 return false;
             }
-            (std::mem::take(&mut queue.garbage), queue.snapshot.take())
+            (Vec::from(queue.garbage.clone()), queue.snapshot.take_if(|_| can_start))
         };
-        let retired = self.free_segments.retire(&*self.files, &Vec::from(garbage));
+        let retired = self.free_segments.retire(&*self.files, &garbage);
+        self.shared.lock().garbage.drain(..garbage.len());
         let written = retired
             .map_err(SnapshotWriteError::from)
             .and_then(|()| snapshot.map(|s| self.write(s)).transpose());
@@ -153,6 +157,15 @@ impl Housekeeper {
                 self.shared.signal(&mut queue);
                 true
             }
+            // Planted bug O28: a snapshot that does not fit stops the replica.
+            Err(SnapshotWriteError::Storage(error))
+                if error.is_out_of_space() && !self.plants.has(PlantedBug::O28) =>
+            {
+                let mut queue = self.shared.lock();
+                queue.has_snapshot_overflow = true;
+                self.shared.signal(&mut queue);
+                true
+            }
             Err(SnapshotWriteError::Storage(error)) => {
                 self.shared.fail(error);
                 false
@@ -162,9 +175,9 @@ impl Housekeeper {
 
     fn write(&self, snapshot: Source) -> Result<SnapshotRef, SnapshotWriteError> {
         let number = self.numbers.next();
-        match snapshot {
+        let written = match snapshot {
             Source::Encoded(op, bytes) => {
-                Ok(snapshot_file::write(&*self.files, self.owner, number, op, &bytes)?)
+                snapshot_file::write(&*self.files, self.owner, number, op, &bytes).map_err(Into::into)
             }
             Source::State(state) => {
                 // A shutdown cancels the snapshot, because the log still holds its ops.
@@ -174,13 +187,15 @@ impl Housekeeper {
                 };
                 let write =
                     || snapshot_file::write_state(&*self.files, self.owner, number, *state, check_cancelled);
-                let written = catch_unwind(AssertUnwindSafe(write))
-                    .unwrap_or_else(|panic| Err(io::Error::other(panic_message(&*panic)).into()));
-                if matches!(written, Err(SnapshotWriteError::State(_))) {
-                    snapshot_file::discard(&*self.files, number)?;
-                }
-                written
+                catch_unwind(AssertUnwindSafe(write))
+                    .unwrap_or_else(|panic| Err(io::Error::other(panic_message(&*panic)).into()))
             }
+        };
+        match &written {
+            Err(SnapshotWriteError::Storage(error)) if !error.is_out_of_space() => {}
+            Err(_) => snapshot_file::discard(&*self.files, number)?,
+            Ok(_) => {}
         }
+        written
     }
 }

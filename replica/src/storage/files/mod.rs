@@ -11,12 +11,13 @@ pub use sim::{Fault, SimFiles};
 pub(crate) use unsynced::Unsynced;
 
 use std::io;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::platform::is_out_of_space;
 use crate::storage::{StorageError, VolumeReport};
 
 /// Suffix of a file that is not finished. Such files are removed at start.
@@ -37,6 +38,9 @@ pub enum Access {
     /// Writes to the page cache.
     Buffered,
 }
+
+/// The device and inode number of a file.
+pub type FileId = (u64, u64);
 
 /// A flat directory.
 pub trait Files: Send + Sync {
@@ -59,6 +63,18 @@ pub trait Files: Send + Sync {
     }
     /// Creates or truncates a file.
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>>;
+    /// Creates a file without a name, whose space is freed when it is closed. By default, this is unsupported.
+    fn create_unnamed(&self) -> io::Result<Box<dyn FileWriter>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Identifies the file that a name leads to, like [`FileReader::id`].
+    fn id(&self, name: &str) -> io::Result<FileId> {
+        self.open_reader(name)?.id()
+    }
+    /// Returns the free space that the volume reports, if it reports any.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
     /// Opens an existing file to overwrite it with [`FileWriter::write_at`] and [`FileWriter::truncate`]. If this
     /// is unsupported, as by default, the storage removes the file and creates another.
     fn reopen(&self, _name: &str, _access: Access) -> io::Result<Box<dyn FileWriter>> {
@@ -94,7 +110,7 @@ pub trait Files: Send + Sync {
     fn probe(&self) -> VolumeReport {
         VolumeReport::default()
     }
-    /// Whether somebody has deleted files that are in use, and they have not been stored again (D27).
+    /// Whether somebody has deleted or replaced files that are in use, and they are not back in place (D27).
     fn has_unlinked_files(&self) -> bool {
         false
     }
@@ -104,6 +120,14 @@ pub trait Files: Send + Sync {
 pub trait FileReader: Send + Sync {
     /// Reads into `buffer`, and returns the number of bytes. That is 0 at the end of the file.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
+    /// Syncs what other handles have written. By default, this is unsupported.
+    fn sync(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Identifies the file. With the default, all files appear to be the same.
+    fn id(&self) -> io::Result<FileId> {
+        Ok(FileId::default())
+    }
 }
 
 impl FileReader for Vec<u8> {
@@ -141,6 +165,11 @@ pub trait FileWriter: Send {
     /// Writes all of `bytes` at `offset`, which is at most the file's length. Afterwards, the caller may use
     /// only this method, [`Self::truncate`] and [`Self::sync`].
     fn write_at(&mut self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Sets space aside for later writes to `range`, without changing the file's length or contents. Unlike a write,
+    /// this may be repeated after a failure. By default, it is unsupported.
+    fn allocate(&mut self, _range: Range<u64>) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
     /// Shortens the file to `length`. Only files from [`Files::reopen`] need this.
@@ -189,14 +218,26 @@ impl<F: Deref<Target: Files>> UnfinishedFile<F> {
         self.file.write_at(0, bytes).map_err(StorageError::io("writing", self.files.path(&self.name)))
     }
 
+    /// Returns false if the file certainly cannot grow to this length.
+    pub(crate) fn allocate(&mut self, bytes: u64) -> bool {
+        !self.file.allocate(0..bytes).is_err_and(|error| is_out_of_space(&error))
+    }
+
+    pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
+        self.file.sync().map_err(StorageError::io("writing", self.files.path(&self.name)))
+    }
+
     /// Syncs and renames the file, and returns it open for appending.
     pub(crate) fn finish(mut self) -> Result<Box<dyn FileWriter>, StorageError> {
-        let mut finish = || -> io::Result<()> {
-            self.file.sync()?;
-            self.files.rename(&format!("{}{UNFINISHED}", self.name), &self.name)?;
-            self.files.sync_dir()
-        };
-        finish().map_err(StorageError::io("writing", self.files.path(&self.name)))?;
+        self.sync()?;
+        self.rename()
+    }
+
+    /// Like [`Self::finish`], for a file that is synced.
+    pub(crate) fn rename(self) -> Result<Box<dyn FileWriter>, StorageError> {
+        let renamed = self.files.rename(&format!("{}{UNFINISHED}", self.name), &self.name);
+        renamed.map_err(StorageError::io("writing", self.files.path(&self.name)))?;
+        self.files.sync_dir().map_err(StorageError::io("syncing", self.files.path("")))?;
         Ok(self.file)
     }
 }

@@ -2,13 +2,15 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use electrode::sys::files::{self, LockedDirectory};
+use rustix::process::{Resource, getrlimit};
 
-use super::{Access, BLOCK_BYTES, FileReader, FileWriter, Files};
+use super::{Access, BLOCK_BYTES, FileId, FileReader, FileWriter, Files};
 use crate::storage::{StorageError, VolumeReport};
 
 #[cfg(feature = "simulation")]
@@ -113,6 +115,24 @@ impl Files for RealFiles {
         }))
     }
 
+    fn create_unnamed(&self) -> io::Result<Box<dyn FileWriter>> {
+        // Not all file systems have `O_TMPFILE`.
+        const NAME: &str = "reserve.new";
+        self.check_path()?;
+        let file = self.create(NAME)?;
+        self.remove(NAME).map(|()| file)
+    }
+
+    fn id(&self, name: &str) -> io::Result<FileId> {
+        fs::metadata(self.path.join(name)).map(|found| (found.dev(), found.ino()))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        // Some file systems report no size.
+        let size = rustix::fs::fstatvfs(&self.dir.handle).ok().filter(|stat| stat.f_blocks > 0)?;
+        Some(size.f_bavail.saturating_mul(size.f_frsize))
+    }
+
     fn reopen(&self, name: &str, access: Access) -> io::Result<Box<dyn FileWriter>> {
         let file = File::options().write(true).open(self.writable(name)?)?;
         if file.metadata()?.nlink() > 1 {
@@ -175,6 +195,15 @@ impl FileReader for File {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         FileExt::read_at(self, buffer, offset)
     }
+
+    fn sync(&self) -> io::Result<()> {
+        delay_sync();
+        self.sync_data()
+    }
+
+    fn id(&self) -> io::Result<FileId> {
+        self.metadata().map(|found| (found.dev(), found.ino()))
+    }
 }
 
 struct RealWriter {
@@ -234,6 +263,17 @@ impl FileWriter for RealWriter {
             self.with_direct(false)?.write_all_at(&bytes[written..], offset + written as u64)?;
         }
         Ok(())
+    }
+
+    fn allocate(&mut self, range: Range<u64>) -> io::Result<()> {
+        // A write beyond this limit would end the process with SIGXFSZ.
+        if getrlimit(Resource::Fsize).current.is_some_and(|limit| range.end > limit) {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        crate::platform::allocate(&self.file, range.clone())?;
+        // ZFS reports success without allocating anything.
+        let is_allocated = self.file.metadata()?.blocks() * 512 >= range.end;
+        if is_allocated { Ok(()) } else { Err(io::ErrorKind::Unsupported.into()) }
     }
 
     fn truncate(&mut self, length: u64) -> io::Result<()> {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use fastrand::Rng;
 
-use super::{Access, FileReader, FileWriter, Files};
+use super::{Access, FileId, FileReader, FileWriter, Files};
 use crate::storage::VolumeReport;
 
 /// The unit of atomic writes.
@@ -55,8 +55,8 @@ struct Disk {
     fails_syncs: bool,
     /// The size of the volume, if it is small. A write that would exceed it fails.
     capacity: Option<u64>,
-    /// Whether the volume reports ample free space regardless, as under a quota.
-    hides_capacity: bool,
+    /// The free space that the volume reports regardless, as under a quota.
+    reported_free_bytes: Option<u64>,
     /// The inodes of the open files, which keep their space without a name.
     handles: Vec<Weak<usize>>,
     /// Why the directory is no longer found at its path.
@@ -68,6 +68,8 @@ struct Disk {
 struct Inode {
     /// The contents that a read returns.
     bytes: Vec<u8>,
+    /// The space that is set aside, which may exceed the length.
+    allocated: u64,
     /// The length that an fsync has covered.
     synced: usize,
     /// The ranges whose fsync failed. They are never written.
@@ -105,7 +107,7 @@ impl SimFiles {
         Self::default()
     }
 
-    /// An empty directory whose files do not support [`FileWriter::write_at`].
+    /// An empty directory whose files support neither [`FileWriter::write_at`] nor [`FileWriter::allocate`].
     #[cfg(test)]
     pub(crate) fn append_only() -> Self {
         Self(Arc::new(Mutex::new(Disk { is_append_only: true, ..Disk::default() })))
@@ -164,9 +166,9 @@ impl SimFiles {
         disk.capacity = bytes.map(|bytes| disk.used_bytes() + bytes);
     }
 
-    /// Makes the volume report more free space than it has.
-    pub(crate) fn hide_capacity(&self, hides: bool) {
-        self.disk().hides_capacity = hides;
+    /// Makes the volume report this much free space whatever it has, or the truth again.
+    pub(crate) fn report_free_bytes(&self, bytes: Option<u64>) {
+        self.disk().reported_free_bytes = bytes;
     }
 
     /// Moves the directory or, with `NotFound`, deletes it. `None` puts it back.
@@ -254,7 +256,7 @@ impl SimFiles {
 
 impl Inode {
     fn used_bytes(&self) -> u64 {
-        self.bytes.len() as u64
+        self.allocated.max(self.bytes.len() as u64)
     }
 
     fn write_at(&mut self, offset: usize, bytes: &[u8]) {
@@ -373,7 +375,7 @@ impl Disk {
     }
 
     fn reported_free_bytes(&self) -> Option<u64> {
-        self.free_bytes().map(|free| if self.hides_capacity { 1 << 40 } else { free })
+        self.reported_free_bytes.or_else(|| self.free_bytes())
     }
 
     fn free_bytes(&self) -> Option<u64> {
@@ -451,6 +453,20 @@ impl Files for SimFiles {
         Ok(Box::new(self.writer(disk, inode)))
     }
 
+    fn create_unnamed(&self) -> io::Result<Box<dyn FileWriter>> {
+        let disk = &mut *self.disk();
+        disk.inodes.push(Inode::default());
+        Ok(Box::new(self.writer(disk, disk.inodes.len() - 1)))
+    }
+
+    fn id(&self, name: &str) -> io::Result<FileId> {
+        Ok((0, self.disk().inode(name)? as u64))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.disk().reported_free_bytes()
+    }
+
     fn reopen(&self, name: &str, _: Access) -> io::Result<Box<dyn FileWriter>> {
         let disk = &mut *self.disk();
         if disk.is_append_only {
@@ -484,9 +500,7 @@ impl Files for SimFiles {
     }
 
     fn sync_file(&self, name: &str) -> io::Result<()> {
-        let inode = self.disk().inode(name)?;
-        let mut file = self.writer(&mut self.disk(), inode);
-        file.sync()
+        self.open_reader(name)?.sync()
     }
 
     fn boot_id(&self) -> io::Result<String> {
@@ -510,6 +524,15 @@ struct SimReader {
 impl FileReader for SimReader {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.files.disk().inodes[*self.inode].bytes.read_at(offset, buffer)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let mut file = self.files.writer(&mut self.files.disk(), *self.inode);
+        file.sync()
+    }
+
+    fn id(&self) -> io::Result<FileId> {
+        Ok((0, *self.inode as u64))
     }
 }
 
@@ -561,6 +584,18 @@ impl FileWriter for SimWriter {
         Ok(())
     }
 
+    /// Like ext4, this keeps what it has allocated before it fails.
+    fn allocate(&mut self, range: Range<u64>) -> io::Result<()> {
+        let disk = &mut *self.files.disk();
+        if disk.is_append_only {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let end = range.end.min(disk.length_max(*self.inode));
+        let allocated = &mut disk.inodes[*self.inode].allocated;
+        *allocated = end.max(*allocated);
+        if end == range.end { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+    }
+
     /// A write between a truncation and its sync is not modelled, because the storage makes none.
     fn truncate(&mut self, length: u64) -> io::Result<()> {
         let disk = &mut *self.files.disk();
@@ -571,6 +606,7 @@ impl FileWriter for SimWriter {
             return Err(error);
         }
         let inode = &mut disk.inodes[*self.inode];
+        inode.allocated = 0;
         inode.truncated = inode.bytes.split_off(length as usize);
         Ok(())
     }

@@ -135,7 +135,7 @@ fn non_concurrent_restore_waits_for_verified_install() {
         incoming.feed(bytes.len() as u64, true);
         assert_eq!(restored.load(Ordering::SeqCst), 0);
         let installed =
-            is_finished.then_some(incoming).and_then(|incoming| incoming.finish::<Counter>().ok());
+            is_finished.then_some(incoming).and_then(|mut incoming| incoming.finish::<Counter>().ok());
         assert_eq!(installed.is_some_and(|(_, stored)| stored == good), is_restored);
         assert_eq!(restored.load(Ordering::SeqCst) > 0, is_restored);
     }

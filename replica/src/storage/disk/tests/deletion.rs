@@ -1,28 +1,40 @@
-//! Somebody deletes all files while the storage is in the middle of a change to its directory (D27).
+//! Somebody deletes or replaces all files while the storage is in the middle of a change to its directory (D27).
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 use electrode::types::{OpNumber, View};
 use fastrand::Rng;
 
 use super::model::{HASH, ID, LogModel, SEGMENT_BYTES, batch, open, state_at};
 use crate::core::LogState;
+use crate::core::plant::PlantedBugs;
 use crate::storage::files::{Access, FileReader, FileWriter, Files, SimFiles};
 use crate::storage::{RestoringFiles, StorageError, open_stepped};
+
+const OTHER: &[u8] = b"another file";
 
 /// A directory that loses all its files just before one of its changes.
 struct Emptied {
     files: SimFiles,
     changes_left: AtomicI64,
+    /// Whether other files take their names.
+    replaces: bool,
+    replaced: AtomicUsize,
 }
 
 impl Emptied {
     fn before_change(&self) -> &SimFiles {
         if self.changes_left.fetch_sub(1, Ordering::Relaxed) == 0 {
-            self.files.list().unwrap().iter().for_each(|name| self.files.take(name));
+            for name in self.files.list().unwrap() {
+                self.files.take(&name);
+                if self.replaces && !name.ends_with(".new") {
+                    self.files.put(&name, OTHER.into());
+                    self.replaced.fetch_add(1, Ordering::Relaxed);
+                }
+            }
         }
         &self.files
     }
@@ -72,9 +84,14 @@ impl Files for Emptied {
 
 /// Rotates and recycles segments, takes snapshots and changes views. Deletes all files before the change with this
 /// number, and checks that a power cut after the next probe loses nothing. Returns whether that change was reached.
-fn run_with_deletion(change: i64) -> Result<bool, StorageError> {
-    let directory = Arc::new(Emptied { files: SimFiles::new(), changes_left: i64::MAX.into() });
-    let files = Arc::new(RestoringFiles::new(directory.clone())?);
+fn run_with_deletion(change: i64, replaces: bool) -> Result<bool, StorageError> {
+    let directory = Arc::new(Emptied {
+        files: SimFiles::new(),
+        changes_left: i64::MAX.into(),
+        replaces,
+        replaced: 0.into(),
+    });
+    let files = Arc::new(RestoringFiles::new(directory.clone(), None, PlantedBugs::NONE)?);
     let (mut opened, stepper) = open_stepped(files.clone(), ID, HASH, true, SEGMENT_BYTES)?;
     directory.changes_left.store(change, Ordering::Relaxed);
     let (storage, mut model, mut snapshots) = (&mut opened.storage, LogModel::default(), Vec::new());
@@ -105,14 +122,51 @@ fn run_with_deletion(change: i64) -> Result<bool, StorageError> {
     assert!(model.matches(&found, &snapshots), "change {change}");
     assert_eq!(found.persisted.view, View(3), "change {change}");
     assert_ne!(found.past.log_state(), LogState::Incomplete, "change {change}");
+    let names = after_power_cut.list().unwrap();
+    let kept = names.iter().filter(|name| after_power_cut.read(name).unwrap() == OTHER).count();
+    // No check can save the one file that appears in the very moment in which its name is changed.
+    assert!(kept + 1 >= directory.replaced.load(Ordering::Relaxed), "change {change}: {names:?}");
     Ok(is_reached)
 }
 
 #[test]
-fn deletion_before_any_change_of_the_directory_loses_nothing() {
-    let mut change = 0;
-    while run_with_deletion(change).unwrap_or_else(|error| panic!("change {change}: {error}")) {
-        change += 1;
+fn deletion_or_replacement_before_any_change_of_the_directory_loses_nothing() {
+    for replaces in [false, true] {
+        let mut change = 0;
+        while run_with_deletion(change, replaces).unwrap_or_else(|error| panic!("change {change}: {error}")) {
+            change += 1;
+        }
+        assert!(change > 50, "the run has only {change} changes");
     }
-    assert!(change > 50, "the run has only {change} changes");
+}
+
+#[test]
+fn retired_segments_that_return_are_set_aside() {
+    for more_ops in 1..40 {
+        let files = SimFiles::new();
+        let (mut opened, stepper) = open(&files).unwrap();
+        let mut append = |op| opened.storage.append(&batch(op, op, op)).map(|()| stepper.write()).unwrap();
+        (1..=9).for_each(|op| _ = append(op));
+        let (copy, end) = (files.fork(), 9 + more_ops);
+        (10..=end).for_each(|op| _ = append(op));
+        let (op, bytes) = state_at(end, 1);
+        opened.storage.snapshot(op, bytes).unwrap();
+        while stepper.run_housekeeping() || stepper.write() {}
+        opened.storage.save_state(View(1), View(1)).unwrap();
+        drop(opened);
+        files.kill();
+
+        for name in copy.list().unwrap().iter().filter(|name| files.read(name).is_err()) {
+            files.put(name, copy.read(name).unwrap());
+        }
+        let (found, _) = open(&files.fork()).unwrap();
+        assert_eq!((found.snapshot, found.past.log_state()), (Some(state_at(end, 1)), LogState::Intact));
+        if !found.warnings.is_empty() {
+            files.put("watermark", copy.read("watermark").unwrap());
+            assert!(
+                open(&files).is_err(),
+                "with the metadata of the copy, the newer segments are the strangers"
+            );
+        }
+    }
 }

@@ -40,8 +40,13 @@ fn a_fault_at_any_step_leaves_the_old_log_or_the_new_one() {
             storage.save_state(View(0), View(0)).unwrap();
             files.fault_at(files.operations() + step, fault);
             let mut staged = storage.snapshot_staging().begin();
-            bytes.chunks(100).for_each(|chunk| staged.write(chunk));
-            let installed = storage.install(View(1), OpNumber(0), Some((op, staged.commit(op))), &new.1);
+            if !(bytes.chunks(100).all(|chunk| staged.write(chunk)) && staged.seal(op)) {
+                drop(staged);
+                assert_eq!((fault, snapshot_files(&files)), (Fault::Full, 0));
+                assert_eq!(storage.poll().unwrap().durable, OpNumber(1));
+                continue;
+            }
+            let installed = storage.install(View(1), OpNumber(0), Some((op, staged.commit())), &new.1);
             assert!(installed.is_ok() || step < STEPS - 1, "every step is covered");
             drop(storage);
             files.lose_power(&mut Rng::with_seed(seed));
