@@ -114,8 +114,37 @@ impl Database {
         self.writer.prepare_cached(sql)?.execute([])
     }
 
-    fn begin(&self) -> rusqlite::Result<usize> {
-        if self.writer.is_autocommit() { self.execute("BEGIN") } else { Ok(0) }
+    /// Starts the batch's transaction unless it is open, and repeats the commands that a rollback has undone.
+    fn begin(&self) -> Result<(), MachineError> {
+        if self.writer.is_autocommit() {
+            self.execute("BEGIN")?;
+            self.batch.iter().try_for_each(|(command, at)| self.write(command, *at).map(drop))?;
+        }
+        Ok(())
+    }
+
+    fn write(&self, command: &Statements, at: At) -> Result<Response, MachineError> {
+        self.time_ms.store(at.time_ms() as i64, Relaxed);
+        self.run(&self.writer, command)
+    }
+
+    /// Waits for space, because an error would stop this member, and all others whose volumes are as full. Even a
+    /// deletion needs space in SQLite's WAL.
+    fn retry_while_full<T>(&self, step: impl Fn() -> Result<T, MachineError>) -> Result<T, MachineError> {
+        loop {
+            match step() {
+                Err(error) if error_code(&error) == Some(ErrorCode::DiskFull) => {
+                    eprintln!("waiting for space in {}: {error}", self.dir.display())
+                }
+                result => return result,
+            }
+            if !self.writer.is_autocommit() {
+                self.execute("ROLLBACK")?;
+            }
+            // This gives the WAL's space back, unless the checkpoint does not fit either.
+            let _ = self.writer.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)");
+            std::thread::sleep(Duration::from_secs(1));
+        }
     }
 
     /// Runs a client's statements. Deterministic SQL errors become responses; only errors local to this
@@ -161,46 +190,47 @@ impl DiskApp for Database {
     const PERMANENT_FILES: &[&str] = &[FILE, "data.sqlite-wal"];
 
     fn grows(&self, command: &Statements) -> bool {
+        let only_deletes = command.iter().all(|statement| {
+            let verb = statement.first().and_then(|sql| sql.as_str()?.split_whitespace().next());
+            verb.is_some_and(|verb| verb.eq_ignore_ascii_case("DELETE") || verb.eq_ignore_ascii_case("DROP"))
+        });
         // A deletion does not shrink the file, but new rows reuse its pages.
-        self.free_bytes < FREE_BYTES_MIN
-            && !command.iter().all(|statement| {
-                let verb = statement.first().and_then(|sql| sql.as_str()?.split_whitespace().next());
-                verb.is_some_and(|verb| {
-                    verb.eq_ignore_ascii_case("DELETE") || verb.eq_ignore_ascii_case("DROP")
-                })
-            })
+        !only_deletes && self.free_bytes < FREE_BYTES_MIN
     }
 
     fn apply(&mut self, command: Statements, at: At) -> Result<Response, MachineError> {
-        self.begin()?;
-        self.execute("SAVEPOINT command")?;
-        self.time_ms.store(at.time_ms() as i64, Relaxed);
-        let response = self.run(&self.writer, &command)?;
+        let response = self.retry_while_full(|| {
+            self.begin()?;
+            self.execute("SAVEPOINT command")?;
+            let response = self.write(&command, at)?;
+            // `OR ROLLBACK` ends the whole transaction.
+            if !self.writer.is_autocommit() {
+                if matches!(response, Response::Failed { .. }) {
+                    self.execute("ROLLBACK TO command")?;
+                }
+                self.execute("RELEASE command")?;
+            }
+            Ok(response)
+        })?;
         if matches!(response, Response::Rows(_)) {
             self.batch.push((command, at));
-        } else if self.writer.is_autocommit() {
-            // `OR ROLLBACK` has undone the earlier commands too.
-            for (command, at) in std::mem::take(&mut self.batch) {
-                self.apply(command, at)?;
-            }
-            return Ok(response);
-        } else {
-            self.execute("ROLLBACK TO command")?;
         }
-        self.execute("RELEASE command")?;
         Ok(response)
     }
 
     fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError> {
-        self.begin()?;
-        self.writer
-            .prepare_cached("REPLACE INTO _batches VALUES (?, ?)")?
-            .execute((batch.op as i64, batch.record))?;
-        self.writer
-            .prepare_cached("DELETE FROM _batches WHERE op < ?")?
-            .execute([batch.oldest_needed as i64])?;
-        self.free_bytes = free_bytes(&self.writer)?;
-        self.execute("COMMIT")?;
+        self.free_bytes = self.retry_while_full(|| {
+            self.begin()?;
+            self.writer
+                .prepare_cached("REPLACE INTO _batches VALUES (?, ?)")?
+                .execute((batch.op as i64, batch.record))?;
+            self.writer
+                .prepare_cached("DELETE FROM _batches WHERE op < ?")?
+                .execute([batch.oldest_needed as i64])?;
+            let free_bytes = free_bytes(&self.writer)?;
+            self.execute("COMMIT")?;
+            Ok(free_bytes)
+        })?;
         self.batch.clear();
         Ok(())
     }
@@ -213,9 +243,11 @@ impl DiskApp for Database {
 
     fn sync(&mut self) -> Result<(), MachineError> {
         // One synced transaction makes all earlier ones durable.
-        Ok(self.writer.execute_batch(
-            "PRAGMA synchronous = FULL; PRAGMA user_version = 0; PRAGMA synchronous = NORMAL",
-        )?)
+        self.retry_while_full(|| {
+            Ok(self.writer.execute_batch(
+                "PRAGMA synchronous = FULL; PRAGMA user_version = 0; PRAGMA synchronous = NORMAL",
+            )?)
+        })
     }
 
     fn read(&self, query: Statements) -> Result<Response, MachineError> {
@@ -292,10 +324,14 @@ fn is_denied(context: &AuthContext<'_>, is_writer: bool) -> bool {
     }
 }
 
+fn error_code(error: &MachineError) -> Option<ErrorCode> {
+    error.downcast_ref().and_then(rusqlite::Error::sqlite_error_code)
+}
+
 /// Returns whether the error is specific to this member, so that others may have succeeded.
 fn is_local(error: &MachineError, may_write: bool) -> bool {
     use ErrorCode::*;
-    let code = error.downcast_ref().and_then(rusqlite::Error::sqlite_error_code);
+    let code = error_code(error);
     matches!(
         code,
         Some(DiskFull | SystemIoFailure | OutOfMemory | DatabaseCorrupt | DatabaseBusy | CannotOpen)

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Mutex;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use electrode_replica::BackupSource;
+use electrode_replica::client::session::Group;
+use electrode_replica::client::status_client::StatusClient;
 use electrode_testkit::by_tier;
 use serde_json::{Value, json};
 
@@ -95,6 +97,29 @@ fn large_statement_needs_no_temporary_file() {
     for path in ["execute", "query"] {
         assert_eq!(sql(&cluster, path, sort.clone()), json!([[[5_000_000], [6_000_000]]]));
     }
+}
+
+#[test]
+fn member_without_its_database_reports_it_until_that_is_back() {
+    let cluster = Cluster::new(PROGRAM);
+    sql(&cluster, "execute", json!([["CREATE TABLE t (n UNIQUE)"]]));
+    on_each_member(&cluster, "SELECT count(*) FROM t");
+    let (file, away) =
+        (cluster.path(2).join("state-0000000000000000/data.sqlite"), cluster.path(2).join("away"));
+    let statuses = StatusClient::open(Group::with_key_of(&cluster.group).unwrap()).unwrap();
+    let await_fault = |is_expected| {
+        eventually(|| {
+            statuses.statuses(Duration::from_millis(200)).unwrap()[2].as_ref()?;
+            let fault = statuses.last_volume_faults()[2].clone().unwrap_or_default();
+            (fault.contains("data.sqlite was deleted") == is_expected).then_some(())
+        })
+    };
+    fs::rename(&file, &away).unwrap();
+    await_fault(true);
+    sql(&cluster, "execute", json!([["REPLACE INTO t VALUES (1)"]]));
+    fs::rename(&away, &file).unwrap();
+    await_fault(false);
+    assert_eq!(on_each_member(&cluster, "SELECT count(*) FROM t"), [1; 3]);
 }
 
 #[test]

@@ -244,9 +244,8 @@ impl<M: StateMachine> Replica<M> {
     /// Replaces the log in memory with that of `view`, and returns the action that stores it.
     pub(super) fn adopt_fetched(&mut self, fetched: Fetched, view: View) -> Option<Action> {
         let Fetched { keep, snapshot, entries } = fetched;
-        if !self.has_space_for(&entries) {
-            return None;
-        }
+        // The snapshot must fit beside the batches.
+        let _space = self.claim_space(&entries)?;
         let snapshot = match snapshot.map(|snapshot| self.restore_fetched(snapshot)) {
             Some(None) => return None,
             restored => restored.flatten(),

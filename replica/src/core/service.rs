@@ -32,6 +32,8 @@ pub struct Service<M> {
     addresses: MemberAddresses,
     /// Pending cache invalidations; `None` while they are not tracked.
     invalidations: Option<Invalidations>,
+    /// The last op that has applied a command, or 0 if none has since the state was restored.
+    pub(super) last_command: OpNumber,
 }
 
 impl<M: StateMachine + Default> Service<M> {
@@ -58,6 +60,7 @@ impl<M: StateMachine> Service<M> {
             voters: None,
             addresses: MemberAddresses::default(),
             invalidations: None,
+            last_command: OpNumber(0),
         }
     }
 
@@ -106,7 +109,7 @@ impl<M: StateMachine> Service<M> {
     ) -> Result<Option<&[u8]>, Halt> {
         self.clock_ms = self.clock_ms.max(time_ms);
         let at = At::new(op.0, self.clock_ms);
-        let Self { machine, clients, partial, invalidations, history, .. } = self;
+        let Self { machine, clients, partial, invalidations, history, last_command, .. } = self;
         if begin_op(machine, at)
             && let Some(invalidations) = invalidations
         {
@@ -130,6 +133,10 @@ impl<M: StateMachine> Service<M> {
                     }
                     if let Some(mut deferred) = history.deferred(command) {
                         machine.prehash(command, &mut deferred);
+                    }
+                    // An empty command only opens a session.
+                    if !command.is_empty() {
+                        *last_command = op;
                     }
                     outcome = machine.apply(command, at, response);
                     if response.len() > RESPONSE_BYTES_MAX
@@ -258,7 +265,17 @@ impl<M: StateMachine> Service<M> {
             snapshot::decode(chunks, total_bytes, machine, client_sessions_max)?;
         let history = HistoryHash::new(op, history, machine.stats().digest);
         Ok((
-            Self { machine, clock_ms, clients, partial, history, voters, addresses, invalidations: None },
+            Self {
+                machine,
+                clock_ms,
+                clients,
+                partial,
+                history,
+                voters,
+                addresses,
+                invalidations: None,
+                last_command: OpNumber(0),
+            },
             op,
         ))
     }

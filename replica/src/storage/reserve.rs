@@ -84,6 +84,12 @@ impl Reserve {
         (PIECES - pieces.len() as u64) * self.piece_bytes
     }
 
+    /// Frees all pieces, once the log is closed.
+    pub(super) fn release_all(&self) {
+        let pieces = &mut *lock(&self.pieces);
+        while self.release(pieces) {}
+    }
+
     fn free_bytes(&self) -> u64 {
         self.files.free_bytes().unwrap_or(u64::MAX)
     }
@@ -186,7 +192,10 @@ impl AllocatingWriter {
         let pieces = lock(&reserve.pieces);
         // The free space that stands in for pieces must stay free.
         let kept_pieces = reserve.level.load(Relaxed).saturating_sub(pieces.len() as u64);
-        let kept_bytes = kept_pieces * reserve.piece_bytes + reserve.piece_bytes / 2;
+        // So does one more piece, or the reserve would give one up. A small snapshot is worth that.
+        let half_piece = reserve.piece_bytes / 2;
+        let kept_bytes = kept_pieces * reserve.piece_bytes
+            + if range.end <= half_piece { half_piece } else { 3 * half_piece };
         if reserve.releases.load(Relaxed) != self.releases
             || reserve.free_bytes().saturating_sub(kept_bytes) < range.end - range.start
         {

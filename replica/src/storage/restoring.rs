@@ -184,13 +184,19 @@ impl RestoringFiles {
         let temporary = format!("{}{UNFINISHED}", disk::RESTORED_FILE);
         let (mut copy, mut contents, mut buffer) =
             (self.create_with(&temporary, Priority::Copy)?, read_from(reader, 0), vec![0; COPY_BYTES]);
+        // A copy that cannot fit fails at once, because each probe repeats it.
+        let allocated = if self.reserve.is_some() {
+            reader.length().and_then(|length| copy.allocate(0..length))
+        } else {
+            Ok(())
+        };
         let mut write_copy = || loop {
             match contents.read(&mut buffer)? {
                 0 => return copy.sync(),
                 bytes => copy.write(&buffer[..bytes])?,
             }
         };
-        let copied = write_copy().and_then(|()| self.inner.open_reader(&temporary));
+        let copied = allocated.and_then(|()| write_copy()).and_then(|()| self.inner.open_reader(&temporary));
         drop(contents);
         let reader = copied.inspect_err(|_| _ = self.inner.remove(&temporary))?;
         let id = reader.id()?;
@@ -206,6 +212,7 @@ impl RestoringFiles {
 impl Drop for RestoringFiles {
     /// Stores the files that were unlinked since the last probe, because they end with the process.
     fn drop(&mut self) {
+        self.reserve.iter().for_each(|reserve| reserve.release_all());
         let _ = self.restore_all(&mut lock(&self.open));
     }
 }

@@ -1,28 +1,25 @@
-//! Tests of disks that change bytes, fail, fill up or slow down, and of deleted files.
+//! Tests of disks that change bytes, fail or slow down, and of deleted and replaced files.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use electrode_replica::Durability::{Disk, Memory, Process};
 use electrode_replica::Membership;
-use paxos_demo::store::client::ClientError;
-use paxos_demo::store::session::RequestError;
 
 use super::testbed::{ALL, Testbed};
 use super::{SEGMENT, testbeds};
 use crate::harness::*;
 
-const MIB: usize = 1 << 20;
+pub const MIB: usize = 1 << 20;
 
-fn overwrite(testbed: &Testbed, mebibytes: usize) {
+pub fn overwrite(testbed: &Testbed, mebibytes: usize) {
     let mut client = testbed.client(TIMEOUT);
     (0..mebibytes).for_each(|_| client.put(b"filler", &vec![7; MIB]).unwrap());
 }
 
-fn files_of(testbed: &Testbed, id: usize, prefix: &str) -> Vec<PathBuf> {
+pub fn files_of(testbed: &Testbed, id: usize, prefix: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(testbed.data(id)).unwrap().map(Result::unwrap);
     entries
         .filter(|entry| entry.file_name().to_str().unwrap().starts_with(prefix))
@@ -125,17 +122,23 @@ fn unwritable_voter_does_not_count_for_a_stop() {
 }
 
 #[test]
-fn deleted_logs_are_stored_again() {
+fn logs_that_are_moved_away_and_back_are_stored_again() {
     for mut testbed in testbeds(electrode_testkit::by_tier(&[Disk][..], &[Disk, Process])) {
-        ALL.iter()
-            .flat_map(|id| files_of(&testbed, *id, "wal-"))
-            .for_each(|path| fs::remove_file(path).unwrap());
+        let paths: Vec<_> = ALL
+            .iter()
+            .map(|id| (testbed.data(*id).join(SEGMENT), testbed.hosts[*id].disk().join("away")))
+            .collect();
+        paths.iter().for_each(|(segment, away)| fs::rename(segment, away).unwrap());
         testbed.write(20);
         ALL.iter().for_each(|id| testbed.await_log(*id, "has stored these again"));
+        paths.iter().for_each(|(segment, away)| fs::rename(away, segment).unwrap());
+        testbed.write(20);
+        ALL.iter().for_each(|id| testbed.await_log(*id, "has kept them as"));
         testbed.write(20);
         testbed.kill(ALL);
         testbed.start(ALL, &[]);
         testbed.assert_no_data_loss();
+        assert!(paths.iter().all(|(segment, _)| segment.with_extension("displaced-1").exists()));
     }
 }
 
@@ -148,53 +151,6 @@ fn replica_writes_nothing_into_another_directory() {
         signal(testbed.pid(2), libc::SIGCONT);
         testbed.await_log(2, "it was moved or unmounted");
         assert_eq!(files_of(&testbed, 2, "wal-"), [""; 0].map(PathBuf::from));
-    }
-}
-
-#[test]
-#[ignore = "release tier"]
-fn volume_without_room_for_a_snapshot_stops_no_replica() {
-    for testbed in testbeds(&[Disk]) {
-        let mut client = testbed.client(TIMEOUT);
-        (0..40).for_each(|key| client.put(&[key], &vec![7; MIB]).unwrap());
-        testbed.hosts.iter().for_each(|host| host.leave_free(20 << 20));
-        wait_until("a refusal", || {
-            matches!(client.put(b"new", b"data"), Err(ClientError::Request(RequestError::Full)))
-        });
-        assert!(testbed.succeed(0, &["client", "status"]).contains("new data is refused"));
-        assert!((0..40).all(|key| client.delete(&[key]).unwrap()));
-        wait_until("room", || client.put(b"new", b"data").is_ok());
-        testbed.assert_no_data_loss();
-    }
-}
-
-#[test]
-#[ignore = "release tier"]
-fn full_volumes_refuse_new_data_until_it_is_deleted() {
-    for testbed in testbeds(&[Disk, Process]) {
-        testbed.hosts.iter().for_each(|host| host.leave_free(107 << 20));
-        ALL.iter().for_each(|id| testbed.await_log(*id, "has little space left"));
-        let (mut client, value) = (testbed.client(TIMEOUT), vec![7; MIB]);
-        // The group goes on once a quorum has room, which would fill the volume of a member whose snapshot is slow.
-        let statuses = client.status_client().unwrap();
-        let all_have_room = || {
-            let lacks_room = |fault: &String| fault.contains("for its reserve");
-            statuses.statuses(Duration::from_millis(200)).unwrap().iter().all(Option::is_some)
-                && !statuses.last_volume_faults().iter().flatten().any(lacks_room)
-        };
-        for round in 0..3_u8 {
-            wait_until("room", || all_have_room() && client.put(b"first", &value).is_ok());
-            let refused =
-                (0..107).find_map(|key| client.put(&[round, key], &value).err().map(|error| (key, error)));
-            let (keys, error) = refused.unwrap();
-            assert!(matches!(error, ClientError::Request(RequestError::Full)), "{error}");
-            testbed.assert_no_data_loss();
-            assert!((0..keys).all(|key| client.delete(&[round, key]).unwrap()));
-        }
-        assert!(ALL.iter().any(|id| testbed.has_logged(*id, "no quorum of voters has room")));
-        // Early snapshots make room for more overwrites than the volume holds.
-        (0..150).for_each(|_| wait_until("room", || all_have_room() && client.put(b"first", &value).is_ok()));
-        testbed.assert_no_data_loss();
     }
 }
 

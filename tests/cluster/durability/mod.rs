@@ -1,6 +1,7 @@
 //! Tests each failure in the table "What is lost when" of docs/durability.md, in each durability mode, on real ext4 images.
 
 mod bad_disks;
+mod full_volumes;
 pub mod host;
 mod outages;
 mod recovery;

@@ -19,7 +19,7 @@ use crate::core::snapshot::Snapshot;
 use crate::core::stored_batches::StoredBatches;
 use crate::digest::HashChain;
 use crate::machine::state_digest::StateDigest;
-use crate::machine::{StateMachine, catch_app_panic, expiry_ms};
+use crate::machine::{Image, StateMachine, catch_app_panic, expiry_ms};
 use crate::wire::batch;
 use crate::wire::cancellation::Cancellation;
 
@@ -278,7 +278,13 @@ fn take_snapshot(
     if is_streamed {
         return Ok(service.snapshot(op));
     }
-    service.checkpoint(op).map_err(|error| Fatal::Halted { op, reason: error.to_string() })
+    let mut snapshot =
+        service.checkpoint(op).map_err(|error| Fatal::Halted { op, reason: error.to_string() })?;
+    // D27: the log must stay if the machine has synced files that a restart would not find.
+    if let Some(path) = service.on_disk().and_then(|machine| machine.directories().missing_file()) {
+        snapshot.image = Image::failed(format!("{} is missing", path.display()));
+    }
+    Ok(snapshot)
 }
 
 #[inline]

@@ -120,18 +120,19 @@ impl<M: StateMachine> Replica<M> {
         self.space.install_bytes_max = Some(bytes);
     }
 
-    /// Returns whether these fetched batches can be stored. For a large amount, it tries out the volume.
-    pub(in crate::core) fn has_space_for(&mut self, entries: &[LogEntry]) -> bool {
+    /// Returns `None` if these fetched batches do not fit. For a large amount, the result holds their space until it is dropped.
+    pub(in crate::core) fn claim_space(&mut self, entries: &[LogEntry]) -> Option<impl Sized + use<M>> {
         if self.space.is_log_full {
-            return false;
+            return None;
         }
         let bytes = entries.iter().map(|entry| entry.payload.len() as u64 + RECORD_BYTES).sum();
-        let fits = self.space.install_bytes_max.is_none_or(|max| bytes <= max)
-            || self.restorer.staging.begin().allocate(bytes);
-        if !fits {
+        let is_large = self.space.install_bytes_max.is_some_and(|max| bytes > max);
+        let mut placeholder = is_large.then(|| self.restorer.staging.begin());
+        if placeholder.as_mut().is_some_and(|file| !file.allocate(bytes)) {
             self.space.on_transfer_overflow(&self.ctx);
+            return None;
         }
-        fits
+        Some(placeholder)
     }
 
     /// Returns for what this member lacks the space, if that keeps it from acknowledging.

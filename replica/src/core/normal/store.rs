@@ -42,6 +42,15 @@ impl<M: StateMachine> Replica<M> {
         self.store_snapshot();
     }
 
+    pub(crate) fn can_store_snapshot(&self) -> bool {
+        self.snapshot_trigger.pending.is_none() && self.donor.may_encode(&self.ctx, &self.state)
+    }
+
+    /// Returns whether a client's command has been applied after `op`.
+    pub(crate) fn has_commands_after(&self, op: OpNumber) -> bool {
+        self.executor.summary().last_command > op
+    }
+
     /// Records that the storage has discarded the requested snapshot.
     pub(crate) fn on_snapshot_discarded(&mut self) {
         self.snapshot_trigger.pending = None;
@@ -49,8 +58,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Starts a snapshot that replaces the stored log, unless one is being written.
     fn store_snapshot(&mut self) {
-        let Self { ctx, state, snapshot_trigger: trigger, .. } = self;
-        if trigger.pending.is_none() && self.donor.may_encode(ctx, state) {
+        if self.can_store_snapshot() {
+            let Self { ctx, state, snapshot_trigger: trigger, .. } = self;
             trigger.pending = Some((state.applied(), trigger.bytes));
             state.compact(ctx.stored_batches.closed_end, 0);
             self.executor.request_snapshot(ctx, state, false);

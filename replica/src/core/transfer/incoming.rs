@@ -84,17 +84,26 @@ impl<M: StateMachine> Restorer<M> {
             } else {
                 staged.allocate(total_bytes)
             })?;
-            let chunks = chunks.take_while(|chunk| stages_checkpoint || check(staged.write(chunk)).is_ok());
-            let restored = Service::restore_chunks(machine, chunks, total_bytes, client_sessions_max);
-            check(!directories.is_some_and(|directories| directories.take_overflow()))?;
-            let (mut service, last) = restored.map_err(|error| error.to_string())?;
+            let mut left = total_bytes;
+            // The last chunk is stored before the machine gets it. A deferred restore, which may change resources that
+            // the old machine shares, has only that chunk.
+            let chunks = chunks.take_while(|chunk| {
+                left = left.saturating_sub(chunk.len() as u64);
+                stages_checkpoint || check(staged.write(chunk) && (left > 0 || staged.seal(op))).is_ok()
+            });
+            let explain = |error: String| {
+                check(!directories.as_ref().is_some_and(|it| it.take_overflow())).err().unwrap_or(error)
+            };
+            let (mut service, last) =
+                Service::restore_chunks(machine, chunks, total_bytes, client_sessions_max)
+                    .map_err(|error| explain(error.to_string()))?;
             if last != op {
                 return Err(format!("it does not end at the declared op {op}"));
             }
             if stages_checkpoint {
-                staged.write(&service.checkpoint(op).map_err(|error| error.to_string())?.encode());
+                let checkpoint = service.checkpoint(op).map_err(|error| explain(error.to_string()))?;
+                check(staged.write(&checkpoint.encode()) && staged.seal(op))?;
             }
-            check(staged.seal(op))?;
             Ok((Box::new(service), staged))
         };
         let is_abandoned = Arc::new(AtomicBool::new(false));

@@ -214,8 +214,8 @@ impl OnDisk {
         if self.committed < self.op {
             self.batch.get_or_insert_default();
         }
-        self.end_batch()?;
-        self.machine_mut()?.sync()?;
+        let synced = self.end_batch().and_then(|_| self.machine_mut()?.sync());
+        synced.inspect_err(|error| self.directories().on_restore_error(error))?;
         let bytes = [CHECKPOINT, self.directory()?.id].map(u64::to_le_bytes).concat();
         Ok(Image::new(0, move |out| out.write_all(&bytes)))
     }

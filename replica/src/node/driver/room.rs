@@ -10,6 +10,8 @@ use crate::storage::reserve::SEGMENT_PIECES;
 const GAIN_DIVISOR: u64 = 4;
 /// The pause between snapshots that may be futile doubles up to this many seconds, or one per piece of the snapshot.
 const PAUSE_SECONDS_MAX: u64 = 16;
+/// A snapshot that did not fit is retried at least this often, because nothing shows that a quota was raised.
+const RETRY_SECONDS_MAX: u64 = 120;
 
 #[derive(Default)]
 pub(super) struct Room {
@@ -22,12 +24,17 @@ pub(super) struct Room {
     /// Whether the member should free what it can.
     pub is_low: bool,
     /// The expected size of the next snapshot.
-    pub next_snapshot: u64,
+    next_snapshot: u64,
     /// Whether the last snapshot did not fit.
     pub has_overflowed: bool,
     /// The space that the next snapshot would leave, at the last probe and at the last overflow.
     surplus: i128,
     surplus_at_overflow: i128,
+    /// The space that a snapshot should free.
+    gain: u64,
+    /// The replica's count of logged bytes at the start of the last early snapshot, and the expected size of that.
+    logged_at_start: u64,
+    size_at_start: u64,
     pause_seconds: u64,
     retry_at: u64,
 }
@@ -39,7 +46,7 @@ impl Room {
 
     pub fn on_snapshot_overflow(&mut self, now: u64) {
         (self.has_overflowed, self.surplus_at_overflow, self.bytes) = (true, self.surplus, 0);
-        self.pause(now);
+        self.pause(now, RETRY_SECONDS_MAX);
     }
 
     /// Returns whether the log has grown so much since the last probe that the next one should not wait.
@@ -47,21 +54,14 @@ impl Room {
         logged_bytes > self.bytes.max(self.piece_bytes) / 2
     }
 
-    fn pause(&mut self, now: u64) {
-        let seconds_max = PAUSE_SECONDS_MAX.max(self.next_snapshot / self.piece_bytes);
+    fn pause(&mut self, now: u64, limit: u64) {
+        let seconds_max = PAUSE_SECONDS_MAX.max(self.next_snapshot / self.piece_bytes).min(limit);
         self.pause_seconds = (2 * self.pause_seconds).clamp(1, seconds_max);
         self.retry_at = now + self.pause_seconds * self.second_ns;
     }
 
-    /// Evaluates a probe, and returns whether to start a snapshot. `state_bytes` is the size of that snapshot, if the
-    /// state machine tells it.
-    pub fn update(
-        &mut self,
-        now: u64,
-        report: &VolumeReport,
-        state_bytes: Option<u64>,
-        has_reserve: bool,
-    ) -> bool {
+    /// Evaluates a probe. `state_bytes` is the size of the next snapshot, if the state machine tells it.
+    pub fn update(&mut self, report: &VolumeReport, state_bytes: Option<u64>, has_reserve: bool) {
         let segment = SEGMENT_PIECES * self.piece_bytes;
         self.next_snapshot = state_bytes.unwrap_or(report.snapshot_bytes + report.log_bytes);
         let gain_min = self.next_snapshot / GAIN_DIVISOR;
@@ -78,22 +78,38 @@ impl Room {
         self.shortfall = needed.saturating_sub(available);
         self.is_low = has_failed || free < needed + 2 * segment;
         self.surplus = i128::from(available) - i128::from(self.next_snapshot);
-
-        if self.has_overflowed {
-            return now >= self.retry_at || self.surplus >= self.surplus_at_overflow + i128::from(segment);
-        }
-        if self.bytes >= segment + gain_min {
+        self.gain = report.log_bytes - report.last_segment_bytes
+            + report.snapshot_bytes.saturating_sub(self.next_snapshot);
+        if !has_failed && self.bytes >= 2 * (segment + gain_min) {
             self.pause_seconds = 0;
         }
-        // A state of unknown size may have shrunk through a short command, which only a snapshot shows.
-        if state_bytes.is_none() && self.bytes < self.piece_bytes / 2 && now >= self.retry_at {
-            self.pause_seconds = self.pause_seconds.max(PAUSE_SECONDS_MAX / 2);
-            self.pause(now);
-            return true;
+    }
+
+    /// Decides whether the caller starts a snapshot now. `may_have_shrunk` is true if commands have changed a state of
+    /// unknown size, whose deletions only a snapshot shows.
+    pub fn starts_snapshot(&mut self, now: u64, logged_bytes: u64, may_have_shrunk: bool) -> bool {
+        let segment = SEGMENT_PIECES * self.piece_bytes;
+        if self.has_overflowed {
+            return now >= self.retry_at
+                || self.surplus > (self.surplus_at_overflow + i128::from(segment)).max(0);
         }
-        let gain = report.log_bytes - report.last_segment_bytes
-            + report.snapshot_bytes.saturating_sub(self.next_snapshot);
-        self.bytes < segment && gain >= gain_min.max(self.piece_bytes)
+        let gain_min = (self.next_snapshot / GAIN_DIVISOR).max(self.piece_bytes);
+        let is_worthwhile = self.gain >= gain_min && self.bytes < segment + gain_min;
+        // The gain may be one that the last snapshot has failed to bring, unless enough has changed since.
+        let changed =
+            logged_bytes - self.logged_at_start + self.size_at_start.saturating_sub(self.next_snapshot);
+        if !(is_worthwhile && changed >= gain_min / 2) {
+            if now < self.retry_at
+                || self.bytes >= self.piece_bytes / 2
+                || !(is_worthwhile || may_have_shrunk)
+            {
+                return false;
+            }
+            self.pause_seconds = self.pause_seconds.max(PAUSE_SECONDS_MAX / 2);
+            self.pause(now, u64::MAX);
+        }
+        (self.logged_at_start, self.size_at_start) = (logged_bytes, self.next_snapshot);
+        true
     }
 }
 
@@ -118,27 +134,41 @@ mod tests {
     #[test]
     fn early_snapshot_waits_for_a_quarter_of_its_size_and_still_fits() {
         let mut room = Room::new(PIECE, 1);
-        room.update(0, &report(0, 0), Some(STATE), true);
+        room.update(&report(0, 0), Some(STATE), true);
         let free = room.shortfall;
-        let log =
-            (0..free).find(|log| room.update(*log, &report(free - log, *log), Some(STATE), true)).unwrap();
+        let log = (0..free)
+            .find(|log| {
+                room.update(&report(free - log, *log), Some(STATE), true);
+                room.starts_snapshot(*log, *log, false)
+            })
+            .unwrap();
         assert!(log >= STATE / 4 && free - log > STATE, "{log} of {free}");
+    }
+
+    #[test]
+    fn state_that_understates_its_size_causes_few_snapshots() {
+        let mut room = Room::new(PIECE, 1);
+        room.update(&report(0, 0), Some(STATE / 2), true);
+        let starts: Vec<_> = (0..200).filter(|now| room.starts_snapshot(*now, 0, false)).collect();
+        assert_eq!(starts, [0, 16, 48, 112]);
     }
 
     #[test]
     fn overflow_overrules_the_reported_space_and_backs_off() {
         let (mut room, mut attempts) = (Room::new(PIECE, 1), Vec::new());
         let ample = report(1 << 40, 0);
-        room.update(0, &ample, Some(1), true);
+        room.update(&ample, Some(1), true);
         room.on_snapshot_overflow(0);
         for now in 0..50 {
-            if room.update(now, &ample, Some(1), true) {
+            room.update(&ample, Some(1), true);
+            if room.starts_snapshot(now, 0, false) {
                 attempts.push(now);
                 room.on_snapshot_overflow(now);
             }
             assert_eq!(room.bytes, 0);
         }
         assert_eq!(attempts, [1, 3, 7, 15, 31, 47]);
-        assert!(room.update(50, &report(2 << 40, 0), Some(1), true), "new space ends the pause");
+        room.update(&report(2 << 40, 0), Some(1), true);
+        assert!(room.starts_snapshot(50, 0, false), "new space ends the pause");
     }
 }

@@ -84,8 +84,8 @@ impl VolumeWatch {
             let missing = state_dirs.and_then(|dirs| dirs.missing_file());
             files.set_lacks_machine_files(missing.is_some());
             let failure = missing.map(|path| format!(
-                "the state machine's {} was deleted or replaced, and cannot be stored again. Move it back, or take a \
-                 backup and replace this member",
+                "the state machine's {} was deleted or replaced, and cannot be stored again. Move it back, and \
+                 restart this member if it was on another volume. If it is lost, replace this member",
                 path.display()
             ));
             let report = files.probe();
@@ -121,16 +121,18 @@ impl VolumeWatch {
             None => Some(replica.state_bytes()).filter(|bytes| *bytes > 0),
         };
         let has_reserve = self.files.reserve.as_ref().is_some_and(|reserve| reserve.is_complete());
-        let wants_snapshot =
-            self.room.update(now, report, state_bytes, has_reserve && replica.lacks_space_for().is_none());
+        self.room.update(report, state_bytes, has_reserve && replica.lacks_space_for().is_none());
+        // The log grows to the size of a snapshot before the next one.
+        self.needed_bytes = 2 * state_bytes.unwrap_or(report.snapshot_bytes) + LOG_BYTES;
         replica.set_room(self.room.bytes);
         persistence.storage.set_space_low(self.room.is_low);
-        let is_useful = !self.counts_obsolete_files && replica.applied() > self.snapshot_op;
-        if wants_snapshot
-            && is_useful
+        let may_start = replica.can_store_snapshot()
+            && replica.applied() > self.snapshot_op
+            && !self.counts_obsolete_files
             && !persistence.is_replaying(replica)
-            && !self.files.lacks_machine_files()
-        {
+            && !self.files.lacks_machine_files();
+        let may_have_shrunk = state_bytes.is_none() && replica.has_commands_after(self.snapshot_op);
+        if may_start && self.room.starts_snapshot(now, replica.logged_bytes(), may_have_shrunk) {
             replica.store_snapshot_for_space();
         }
     }
@@ -164,7 +166,7 @@ impl VolumeWatch {
         persistence.suspend_snapshots(replica, self.room.has_overflowed || self.files.lacks_machine_files());
     }
 
-    fn on_report(&mut self, report: VolumeReport, needed_bytes: u64, keeps_log: bool, events: &mut Events) {
+    fn on_report(&mut self, report: VolumeReport, keeps_log: bool, events: &mut Events) {
         if !report.restored.is_empty() {
             events.warn(&format!(
                 "files in {} were deleted or replaced while in use. This replica has stored these again: {}",
@@ -182,11 +184,11 @@ impl VolumeWatch {
         self.slow_probes = if report.sync_time >= SLOW_SYNC { self.slow_probes.saturating_add(1) } else { 0 };
         let faults = VolumeFaults {
             failure: report.failure.clone(),
-            is_low: report.free_bytes.is_some_and(|free| free < needed_bytes),
+            is_low: report.free_bytes.is_some_and(|free| free < self.needed_bytes),
             is_slow: self.slow_probes >= SLOW_PROBES,
             volatile: report.volatile.filter(|_| keeps_log),
         };
-        (self.report, self.needed_bytes) = (report, needed_bytes);
+        self.report = report;
         self.set_faults(faults, events);
     }
 
@@ -248,7 +250,7 @@ impl<M: StateMachine> Driver<M> {
             logged_bytes: 0,
             snapshot_op: OpNumber(0),
             counts_obsolete_files: false,
-            needed_bytes: 0,
+            needed_bytes: METADATA_BYTES,
             is_refusing: false,
             report: VolumeReport::default(),
             faults: VolumeFaults::default(),
@@ -298,13 +300,11 @@ impl<M: StateMachine> Driver<M> {
                     inbox.events.info("a quorum of voters has room again, so new data is accepted");
                 }
             }
-            // The log grows to the size of a snapshot before the next one.
-            let needed = if keeps_log { 2 * watch.room.next_snapshot + LOG_BYTES } else { METADATA_BYTES };
             if !report.restored.is_empty() || watch.faults.failure.is_some() && report.failure.is_none() {
                 // An acknowledgement may have been withheld meanwhile.
                 replica.repeat_ack();
             }
-            watch.on_report(report, needed, keeps_log, &mut inbox.events);
+            watch.on_report(report, keeps_log, &mut inbox.events);
         } else if watch.faults.failure.is_none() {
             let has_hung = watch.started_at.is_some_and(|at| now >= at + HUNG_SECONDS * config.second_ns());
             let failure = match watch.files.has_unlinked_files() {
@@ -327,7 +327,7 @@ impl<M: StateMachine> Driver<M> {
             faults.push("its last snapshot did not fit".into());
         }
         if watch.room.shortfall > 0 {
-            faults.push(format!("it lacks {} MiB for its reserve", watch.room.shortfall.div_ceil(1 << 20)));
+            faults.push(format!("it lacks {} MiB for new data", watch.room.shortfall.div_ceil(1 << 20)));
         }
         if self.replica.refuses_new_data() {
             faults.push("new data is refused until a quorum of voters has room".into());

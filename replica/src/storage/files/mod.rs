@@ -120,6 +120,10 @@ pub trait Files: Send + Sync {
 pub trait FileReader: Send + Sync {
     /// Reads into `buffer`, and returns the number of bytes. That is 0 at the end of the file.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
+    /// Returns the file's length. The default reads the whole file.
+    fn length(&self) -> io::Result<u64> {
+        io::copy(&mut read_from(self, 0), &mut io::sink())
+    }
     /// Syncs what other handles have written. By default, this is unsupported.
     fn sync(&self) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
@@ -137,9 +141,9 @@ impl FileReader for Vec<u8> {
 }
 
 /// Reads a file sequentially from an offset.
-pub(crate) fn read_from(file: &dyn FileReader, offset: u64) -> impl io::Read {
-    struct Cursor<'a>(&'a dyn FileReader, u64);
-    impl io::Read for Cursor<'_> {
+pub(crate) fn read_from(file: &(impl FileReader + ?Sized), offset: u64) -> impl io::Read {
+    struct Cursor<'a, F: ?Sized>(&'a F, u64);
+    impl<F: FileReader + ?Sized> io::Read for Cursor<'_, F> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             self.0.read_at(self.1, buffer).inspect(|bytes| self.1 += *bytes as u64)
         }

@@ -196,6 +196,10 @@ impl FileReader for File {
         FileExt::read_at(self, buffer, offset)
     }
 
+    fn length(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.len())
+    }
+
     fn sync(&self) -> io::Result<()> {
         delay_sync();
         self.sync_data()

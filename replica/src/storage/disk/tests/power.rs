@@ -258,3 +258,19 @@ fn legacy_watermark_is_honoured() {
         assert_eq!(open(&files, Durability::Disk).0.past.log_state(), state);
     }
 }
+
+#[test]
+fn snapshot_waits_for_the_space_of_obsolete_files() {
+    let files = SimFiles::new();
+    let (Opened { mut storage, .. }, stepper) = open(&files, Durability::Process);
+    let snapshots = || files.list().unwrap().iter().filter(|name| name.starts_with("snapshot-")).count();
+    for op in 1..=3 {
+        storage.append(&batch(op, op, op)).unwrap();
+        storage.snapshot(OpNumber(op), state_at(op, 0).1).unwrap();
+        while stepper.write() || stepper.run_housekeeping() {}
+    }
+    assert_eq!((storage.poll().unwrap().snapshot, snapshots()), (OpNumber(2), 2));
+    stepper.sync_background();
+    stepper.run_housekeeping();
+    assert_eq!((storage.poll().unwrap().snapshot, snapshots()), (OpNumber(3), 2));
+}

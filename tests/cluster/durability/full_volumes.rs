@@ -1,0 +1,114 @@
+//! Tests of volumes that fill up (D28).
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use electrode_replica::Durability::{Disk, Process};
+use electrode_testkit::by_tier;
+use paxos_demo::store::client::ClientError;
+use paxos_demo::store::session::RequestError;
+
+use super::bad_disks::{MIB, files_of, overwrite};
+use super::testbed::{ALL, Testbed};
+use super::testbeds;
+use crate::harness::*;
+
+fn free_space(testbed: &Testbed, id: usize) {
+    fs::remove_file(testbed.hosts[id].disk().join("filler")).unwrap();
+}
+
+#[test]
+fn member_with_a_full_volume_stays_up_restarts_and_resumes() {
+    for mut testbed in testbeds(by_tier(&[Process][..], &[Disk, Process])) {
+        let full = testbed.leader();
+        let await_fault = |testbed: &Testbed| {
+            let statuses = testbed.client(TIMEOUT).status_client().unwrap();
+            wait_until("the fault", || {
+                statuses.statuses(Duration::from_millis(200)).unwrap();
+                statuses.last_volume_faults()[full].as_ref().is_some_and(|it| it.contains("has no space for"))
+            });
+        };
+        testbed.hosts[full].leave_free(1 << 20);
+        overwrite(&testbed, 14);
+        await_fault(&testbed);
+        testbed.write(5);
+        testbed.kill(&[full]);
+        testbed.start(&[full], &[]);
+        await_fault(&testbed);
+        free_space(&testbed, full);
+        testbed.assert_no_data_loss();
+    }
+}
+
+/// The free space tells nothing about a limit on the size of files.
+#[test]
+#[ignore = "release tier"]
+fn snapshots_beyond_a_hidden_limit_stop_no_replica() {
+    for mut testbed in testbeds(&[Disk, Process]) {
+        let limit = |testbed: &Testbed, id, bytes| {
+            succeed(
+                Command::new("prlimit")
+                    .args([format!("--pid={}", testbed.pid(id)), format!("--fsize={bytes}:")]),
+            );
+        };
+        ALL.iter().for_each(|id| limit(&testbed, *id, "30000000"));
+        let (mut client, value) = (testbed.client(TIMEOUT), vec![7; MIB]);
+        let keys = (0..70).take_while(|key| client.put(&[*key], &value).is_ok()).count() as u8;
+        ALL.iter().for_each(|id| testbed.await_log(*id, "a snapshot does not fit"));
+        wait_until("a refusal", || client.put(b"new", b"data").is_err());
+        assert_exit(&testbed.run(0, &["client", "put", "new", "data"]), 1, "its last snapshot did not fit");
+        assert!((20..keys).all(|key| client.delete(&[key]).unwrap()));
+        wait_until("room", || client.put(b"new", b"data").is_ok());
+        testbed.assert_no_data_loss();
+
+        testbed.kill(&[2]);
+        fs::remove_dir_all(testbed.data(2)).unwrap();
+        testbed.hosts[2].leave_free(48 << 20);
+        testbed.start(&[2], &["--replace"]);
+        testbed.await_log(2, "no space for the state that it has to fetch");
+        assert!(files_of(&testbed, 2, "snapshot-").iter().all(|path| path.extension().is_some()));
+        free_space(&testbed, 2);
+        testbed.assert_no_data_loss();
+    }
+}
+
+#[test]
+#[ignore = "release tier"]
+fn volume_without_room_for_a_snapshot_stops_no_replica() {
+    for testbed in testbeds(&[Disk]) {
+        let mut client = testbed.client(TIMEOUT);
+        (0..40).for_each(|key| client.put(&[key], &vec![7; MIB]).unwrap());
+        testbed.hosts.iter().for_each(|host| host.leave_free(20 << 20));
+        wait_until("a refusal", || {
+            matches!(client.put(b"new", b"data"), Err(ClientError::Request(RequestError::Full)))
+        });
+        assert!(testbed.succeed(0, &["client", "status"]).contains("new data is refused"));
+        assert!((0..40).all(|key| client.delete(&[key]).unwrap()));
+        wait_until("room", || client.put(b"new", b"data").is_ok());
+        testbed.assert_no_data_loss();
+    }
+}
+
+#[test]
+#[ignore = "release tier"]
+fn full_volumes_refuse_new_data_until_it_is_deleted() {
+    for testbed in testbeds(&[Disk, Process]) {
+        testbed.hosts.iter().for_each(|host| host.leave_free(107 << 20));
+        ALL.iter().for_each(|id| testbed.await_log(*id, "has little space left"));
+        let (mut client, value) = (testbed.client(TIMEOUT), vec![7; MIB]);
+        for round in 0..3_u8 {
+            wait_until("room", || client.put(b"first", &value).is_ok());
+            let refused =
+                (0..107).find_map(|key| client.put(&[round, key], &value).err().map(|error| (key, error)));
+            let (keys, error) = refused.unwrap();
+            assert!(matches!(error, ClientError::Request(RequestError::Full)), "{error}");
+            testbed.assert_no_data_loss();
+            assert!((0..keys).all(|key| client.delete(&[round, key]).unwrap()));
+        }
+        assert!(ALL.iter().any(|id| testbed.has_logged(*id, "no quorum of voters has room")));
+        // Early snapshots make room for more overwrites than the volume holds.
+        (0..150).for_each(|_| wait_until("room", || client.put(b"first", &value).is_ok()));
+        testbed.assert_no_data_loss();
+    }
+}
