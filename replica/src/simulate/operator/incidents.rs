@@ -136,7 +136,7 @@ impl Operator {
         }
         match self.rng.u8(..8) {
             0 | 1 => self.end_faults().and_then(|()| self.check_small_volumes()),
-            2 => self.end_faults().and_then(|()| self.move_files_away_and_back()),
+            2..5 => self.end_faults().and_then(|()| self.move_files_away_and_back()),
             _ => Ok(()),
         }
     }
