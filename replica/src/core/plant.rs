@@ -136,6 +136,7 @@ plants! {
     O21, "D29", "with --operator: a slow leader hands over to a voter that is no faster";
     O22, "D17", "with --operator: a member that another group has stopped serves again after its restart";
     P29, "F13", "a program replies although the request asks for the socket";
+    P30, "D13", "unit test only: a member enters the timeline of a peer that cannot check its commits";
 }
 
 impl PlantedBug {
@@ -167,6 +168,7 @@ impl PlantedBug {
                 | Self::R3
                 | Self::S6
                 | Self::S7
+                | Self::P30
         )
     }
 
@@ -242,7 +244,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 96);
+        assert_eq!(PlantedBug::ALL.len(), 97);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -261,6 +261,9 @@ impl<M: StateMachine> Replica<M> {
                 self.learn_from(theirs, peer_expectation);
                 return true;
             }
+            (Verdict::Undecided, _) => {
+                self.review_vote(Report::LaterTimeline);
+            }
             (Verdict::OtherCluster, _) => {
                 peers.mark_foreign(ctx, state, from);
                 self.on_conflict(&own, theirs);

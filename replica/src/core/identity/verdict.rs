@@ -18,6 +18,8 @@ pub enum Verdict {
     Fenced,
     /// The member has missed a recovery, which discarded none of its ops.
     MissedRecovery,
+    /// The member has missed a recovery, and the peer cannot tell whether that discarded any of its commits (D13).
+    Undecided,
     /// One of the two holds or knows of ops that the other's commit history lacks (D17).
     Conflict,
     Compatible,
@@ -59,7 +61,7 @@ pub fn check_compatibility(
     } else if !has_run && has_other_storage && !ctx.planted(PlantedBug::A17) {
         Verdict::BootstrappedAgain
     } else if member.timeline.id != peer.timeline.id && !ctx.planted(PlantedBug::O3) {
-        check_timeline(member, peer)
+        check_timeline(ctx, member, peer)
     } else if member.history.conflicts_with(&peer.history) && !ctx.planted(PlantedBug::O2) {
         Verdict::Conflict
     } else {
@@ -69,7 +71,7 @@ pub fn check_compatibility(
 
 /// Compares members on different timelines. Each `recover` by the operator starts a new timeline, which is a
 /// branch of the log's history.
-fn check_timeline(member: &Identity, peer: &Identity) -> Verdict {
+fn check_timeline(ctx: &Context, member: &Identity, peer: &Identity) -> Verdict {
     let (timeline, mut history) = (peer.timeline, member.history.clone());
     history.rewind(timeline.start);
     if member.timeline.number > timeline.number {
@@ -85,9 +87,27 @@ fn check_timeline(member: &Identity, peer: &Identity) -> Verdict {
         Verdict::Fenced
     } else if member.log.position() > timeline.start || history.conflicts_with(&peer.history) {
         Verdict::Conflict
-    } else {
+    } else if can_check_commits(member, peer) || ctx.planted(PlantedBug::P30) {
+        // Planted bug P30: a member enters the timeline of a peer that cannot check its commits.
         Verdict::MissedRecovery
+    } else {
+        Verdict::Undecided
     }
+}
+
+/// Returns whether `peer` knows enough to notice that its timeline lacks a commit of `member`. A peer that has
+/// just entered the timeline, or has lost its history, may know nothing but the position at which it starts.
+fn can_check_commits(member: &Identity, peer: &Identity) -> bool {
+    let (committed, start) = (member.history.committed, peer.timeline.start);
+    let needs_no_check = committed.op.0 == 0 || committed.view.max(member.log.view) >= start.view;
+    let knows_next_view = peer
+        .history
+        .views
+        .iter()
+        .any(|next| next.origin.view <= committed.view && committed.view < next.view);
+    // Histories are bounded, so nobody may know that view. The wait then ends at a peer with the chosen log,
+    // without which no view starts anyway.
+    needs_no_check || knows_next_view || peer.log.position().covers(start)
 }
 
 /// Returns whether the peer still runs on a data directory that was fenced (excluded) by the `recover` of an

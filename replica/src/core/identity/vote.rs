@@ -5,6 +5,7 @@
 //! |---|---|
 //! | what a peer remembers of this member | falls if the directory was rolled back (D7, D9) |
 //! | a peer's conflicting history | falls during startup, because the directory may be a restored copy (D17) |
+//! | a later timeline that this member may not enter yet | stays, but the startup wait goes on (D13) |
 //! | a conflicting group to which this member's gives way | falls, so that the member does not serve again after its restart (D17) |
 //! | the logs of the other members | rises if they show that no acknowledged op is lost (D10, D20) |
 //! | the plan of a recovery | rises, because the recovery accepts the loss (D13) |
@@ -29,6 +30,8 @@ pub(in crate::core) enum Report<'a> {
     Memory(Expectation, u32),
     /// The identity of a peer whose history conflicts with this member's.
     Conflict(&'a Identity),
+    /// A peer is on a later timeline, which this member may not enter yet.
+    LaterTimeline,
     /// The identity of a peer that serves in a conflicting group, to which this member's own group must give way.
     Rival(&'a Identity),
     /// The responses to this member's last Recovery request.
@@ -168,6 +171,8 @@ impl<M: StateMachine> Replica<M> {
                     (!meta.may_lack_synced_ops()).then_some(Decision::Distrust)
                 }
             }
+
+            Report::LaterTimeline => self.ctx.awaits_peers_until.map(|_| Decision::Postpone),
 
             Report::Rival(_) if self.state.role() == Role::Stopped => None,
             Report::Rival(theirs) => {

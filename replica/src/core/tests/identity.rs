@@ -67,6 +67,39 @@ fn recovery_without_a_commit_supersedes_only_what_it_knew_of() {
     }
 }
 
+/// D13: the member has committed op 3 of view 0, and has missed a recovery that chose a log of view 2.
+#[test]
+fn timeline_is_entered_only_through_a_peer_that_can_check_the_commits() {
+    let timeline =
+        Timeline { id: 1, number: 1, view: View(100), start: log_position(2, 3), ..Timeline::default() };
+    // `next_origin` is the op with which view 1 started, if the peer knows that.
+    for (next_origin, peer_log_view, plants, enters, state) in [
+        (None, 0, PlantedBugs::NONE, false, LogState::Intact),
+        (None, 0, PlantedBug::P30.into(), true, LogState::Intact),
+        (None, 2, PlantedBugs::NONE, true, LogState::Intact),
+        (Some(3), 0, PlantedBugs::NONE, true, LogState::Intact),
+        (Some(2), 0, PlantedBugs::NONE, false, LogState::Incomplete),
+    ] {
+        let mut meta = ReplicaMeta::default();
+        (*meta.timeline, meta.history.committed) = (timeline, timeline.start);
+        if let Some(last) = next_origin {
+            meta.history.add(StartedView { view: View(1), origin: log_position(0, last), id: 1 });
+        }
+        let (mut peer, mut member) = (start(1, meta, 7, 1), start(2, ReplicaMeta::default(), 7, 2));
+        peer.state.set_last_normal_view(View(peer_log_view));
+        member.ctx.config.plants = plants;
+        member.state.history_mut().committed = log_position(0, 3);
+        let startup_wait = member.ctx.awaits_peers_until;
+        handshake(&mut peer, &mut member);
+
+        let (identity, case) = (member.identity(), format!("{next_origin:?}, {peer_log_view}, {plants:?}"));
+        assert_eq!((identity.timeline == timeline, identity.log.state), (enters, state), "{case}");
+        assert_eq!(identity.history.committed == log_position(0, 3), !enters, "{case}");
+        let is_undecided = !enters && state == LogState::Intact;
+        assert_eq!(member.ctx.awaits_peers_until > startup_wait, is_undecided, "{case}");
+    }
+}
+
 /// A peer that has just entered a timeline remembers no member. Only a replacement without its own log needs its view.
 #[test]
 fn replacement_that_only_lost_power_is_not_rolled_back() {
