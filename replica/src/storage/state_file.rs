@@ -6,9 +6,9 @@ use electrode::types::{ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
 use super::files::Files;
-use super::{IfEmpty, Persisted, StorageError, checked};
-use crate::core::ReplicaMeta;
+use super::{IfEmpty, Persisted, StorageError, checked, meta_file};
 use crate::core::identity::Entropy;
+use crate::core::{ReplicaMeta, is_replacement};
 use crate::storage::Durability;
 use crate::util::random_id;
 use crate::wire::compat;
@@ -28,7 +28,7 @@ const SCHEMA_DYNAMIC_VOTERS: u32 = 4;
 struct State {
     id: ReplicaId,
     durability: Durability,
-    /// Whether a view was ever saved. Until then, every start counts as the first.
+    /// Whether a view was ever saved. Until then, every start counts as the first, except a replacement's.
     #[serde(rename = "lived")]
     has_saved_view: bool,
     incarnation: u32,
@@ -60,9 +60,16 @@ impl StateFile {
         config_hash: u64,
         if_empty: IfEmpty,
     ) -> Result<Option<Self>, StorageError> {
-        // When starting as a replacement (`Lost`), ignore a state file left by an interrupted first start.
+        let found = Self::read(files)?;
+        // When starting as a replacement (`Lost`), ignore a state file left by an interrupted first start,
+        // unless that start was the same replacement.
+        if let Some(state) = found.as_ref().filter(|state| !state.has_saved_view && if_empty == IfEmpty::Lost)
+        {
+            let resumes = state.is_recovering_replacement(&meta_file::read(files)?)
+                && state.check(files, durability, id, config_hash).is_ok();
+            return Ok(found.filter(|_| resumes));
+        }
         // With `Wrong`, a missing file is an error.
-        let found = Self::read(files)?.filter(|found| found.has_saved_view || if_empty != IfEmpty::Lost);
         match &found {
             Some(state) => state.check(files, durability, id, config_hash)?,
             None if if_empty == IfEmpty::Wrong => {
@@ -85,6 +92,8 @@ impl StateFile {
         (meta, entropy): (&ReplicaMeta, Entropy),
     ) -> Result<(Self, bool), StorageError> {
         let has_saved_view = found.as_ref().is_some_and(|state| state.has_saved_view);
+        let is_restart =
+            has_saved_view || found.as_ref().is_some_and(|state| state.is_recovering_replacement(meta));
 
         let persisted = match found {
             None => {
@@ -105,7 +114,13 @@ impl StateFile {
         };
         let state = Self { durability, has_saved_view, persisted };
         state.write(files)?;
-        Ok((state, !has_saved_view))
+        Ok((state, !is_restart))
+    }
+
+    /// Returns whether the directory is a replacement that has recorded its need to recover (D9). It may hold a
+    /// log without a saved view, because the log is installed first (D3).
+    fn is_recovering_replacement(&self, meta: &ReplicaMeta) -> bool {
+        is_replacement(self.persisted.born) && meta.needs_recovery()
     }
 
     pub(super) fn next_incarnation(&self, meta: &ReplicaMeta, entropy: Entropy) -> u32 {
@@ -229,4 +244,46 @@ impl StateFile {
 pub(super) fn host_entropy() -> Entropy {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Entropy { unix_ms: since.as_millis() as u64, random: random_id() }
+}
+
+#[cfg(test)]
+mod tests {
+    use electrode::types::OpNumber;
+
+    use super::*;
+    use crate::storage::{LogEntry, open};
+
+    #[test]
+    fn replacement_resumes_with_a_log_but_no_saved_view() {
+        for view in [View(0), View(9)] {
+            for if_empty in [IfEmpty::Lost, IfEmpty::New, IfEmpty::Wrong] {
+                let dir = tempfile::tempdir().unwrap();
+                let start = |if_empty| open(dir.path(), Durability::Disk, ReplicaId(1), 7, if_empty).unwrap();
+                let log = [LogEntry { view, first: OpNumber(1), last: OpNumber(1), payload: "batch".into() }];
+                let mut first = start(IfEmpty::Lost);
+                first.storage.install(view, OpNumber(0), None, &log).unwrap();
+                let storage_id = first.persisted.born;
+                drop(first);
+
+                let second = start(if_empty);
+                assert!(second.past.needs_recovery() && !second.first_life);
+                assert_eq!((second.persisted.born, second.persisted.last_normal_view), (storage_id, view));
+                assert_eq!(second.log, log);
+            }
+        }
+    }
+
+    #[test]
+    fn replacement_discards_any_other_interrupted_start() {
+        for (config_hash, if_empty) in [(7, IfEmpty::New), (8, IfEmpty::Lost)] {
+            let dir = tempfile::tempdir().unwrap();
+            let start =
+                |hash, if_empty| open(dir.path(), Durability::Memory, ReplicaId(1), hash, if_empty).unwrap();
+            drop(start(config_hash, if_empty));
+            let second = start(7, IfEmpty::Lost);
+            assert!(
+                second.first_life && second.past.needs_recovery() && is_replacement(second.persisted.born)
+            );
+        }
+    }
 }
