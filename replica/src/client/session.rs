@@ -374,7 +374,7 @@ impl<C> Session<C> {
     }
 
     fn resend(&mut self, group: &Group, now: Instant) -> Step {
-        self.timer.on_retry(group, self.attempts.has_response, now);
+        self.timer.on_retry(group, &self.route, self.attempts.has_response, now);
         if self.discovery.is_none() {
             // Discovery may be needed now, if a download was abandoned or the client has learned of more members.
             self.restart_discovery(group, now);

@@ -497,3 +497,40 @@ fn plaintext_for_the_local_member_never_goes_to_another() {
         assert!(group.decrypt(&mut reflected).is_empty());
     }
 }
+
+/// Runs a read that member 0 serves after `delay`. Returns the read's first retry interval.
+fn read_with_delay(session: &mut Session, group: &Group, now: &mut Instant, delay: Duration) -> Duration {
+    session.begin_as(group, RequestKind::Read, b"query", *now);
+    let interval = session.timer.base_interval();
+    while session.target() != 0 {
+        *now = session.resend_at();
+        session.on_time(group, *now);
+    }
+    *now += delay;
+    while session.resend_at() < *now {
+        session.on_time(group, session.resend_at());
+    }
+    let reply = reply_to(session, session.request(), ReplyStatus::Ok, 0);
+    assert_eq!(session.on_reply(group, &reply, *now), Step::Done);
+    interval
+}
+
+#[test]
+fn retry_interval_follows_a_slow_path_but_not_a_few_outages() {
+    let (group, delay) = (group().with_timeout(1000 * RETRY).reading_at(Some(0)), 100 * RETRY);
+    let (mut session, mut now) = (Session::<()>::new(0), Instant::now());
+    let intervals = [(); 7].map(|()| read_with_delay(&mut session, &group, &mut now, delay));
+    assert!(intervals[3] < delay / 4 && intervals[6] > delay, "{intervals:?}");
+}
+
+#[test]
+fn retry_interval_recovers_while_reads_go_to_a_dead_member_first() {
+    let group = group().with_timeout(1000 * RETRY).reading_at(Some(0));
+    let (mut session, mut now) = (Session::<()>::new(0), Instant::now());
+    for _ in 0..3 {
+        read_with_delay(&mut session, &group, &mut now, 5 * RETRY);
+    }
+    let group = group.reading_at(Some(2));
+    let intervals = [(); 2].map(|()| read_with_delay(&mut session, &group, &mut now, RETRY / 100));
+    assert!(intervals[0] > 5 * RETRY && intervals[1] == RETRY, "{intervals:?}");
+}

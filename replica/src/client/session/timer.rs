@@ -16,6 +16,9 @@ pub(super) const PROBE_DIVISOR: u32 = 16;
 const ROUND_TRIPS_MAX: u32 = 3;
 /// A measured retry interval is capped so that this many fit in the request timeout.
 const INTERVALS_MIN: u32 = 4;
+/// A response time counts as at most this many retry intervals. A longer wait is more likely an outage than a
+/// slow path, so the interval grows only in steps, each of which later responses must confirm.
+const SAMPLE_INTERVALS_MAX: u32 = 8;
 
 #[derive(Debug)]
 pub(super) struct RetryTimer {
@@ -33,6 +36,8 @@ pub(super) struct RetryTimer {
     probe_at: Option<Instant>,
     /// When the request started or was last resent after a refusal. `None` after the first response.
     waiting_since: Option<Instant>,
+    /// When the request first went to a member other than its first target.
+    rerouted_at: Option<Instant>,
     /// The response times of writes and of reads that cross the network.
     response_times: [ResponseTime; 2],
 }
@@ -49,6 +54,7 @@ impl RetryTimer {
             tries: 0,
             probe_at: None,
             waiting_since: None,
+            rerouted_at: None,
             response_times: Default::default(),
         }
     }
@@ -96,6 +102,7 @@ impl RetryTimer {
         now: Instant,
     ) {
         (self.started, self.waiting_since, self.is_read, self.tries) = (now, Some(now), is_read, 1);
+        self.rerouted_at = None;
         self.base_interval = if route.is_local() {
             group.retry()
         } else {
@@ -153,8 +160,11 @@ impl RetryTimer {
     }
 
     /// Counts a retry, and schedules the next one with exponential backoff.
-    pub fn on_retry(&mut self, group: &Group, follows_response: bool, now: Instant) {
+    pub fn on_retry(&mut self, group: &Group, route: &Route, follows_response: bool, now: Instant) {
         self.tries += 1;
+        if route.target() != route.first_sent_to() {
+            self.rerouted_at.get_or_insert(now);
+        }
         if follows_response {
             self.waiting_since = self.waiting_since.and(Some(now));
         }
@@ -165,11 +175,16 @@ impl RetryTimer {
     /// Records the first response to a request that crossed the network. Returns when the wait for it began.
     ///
     /// Time spent on an unreachable member is not sampled. It is a multiple of the retry interval, which
-    /// would then grow with every request.
+    /// would then grow with every request. The rest of the wait can only shorten the interval, which would
+    /// otherwise stay long for as long as reads go to a dead member first.
     pub fn on_response(&mut self, route: &Route, leader: usize, now: Instant) -> Option<Instant> {
         let since = self.waiting_since.take().filter(|_| !route.is_local())?;
+        let response_time = &mut self.response_times[usize::from(self.is_read)];
         if [leader, route.target()].contains(&route.first_sent_to()) {
-            self.response_times[usize::from(self.is_read)].record(now - self.started, self.tries > 1);
+            let elapsed = (now - self.started).min(self.base_interval * SAMPLE_INTERVALS_MAX);
+            response_time.record(elapsed, self.tries > 1);
+        } else if let Some(at) = self.rerouted_at {
+            response_time.record_if_shorter(now - at);
         }
         Some(since)
     }
@@ -218,6 +233,12 @@ impl ResponseTime {
         self.recent_ns = [ns, self.recent_ns[0], self.recent_ns[1]];
         if !was_retried || ns / u64::from(ROUND_TRIPS_MAX) <= self.shortest_ns() {
             self.rtt.record(ns);
+        }
+    }
+
+    fn record_if_shorter(&mut self, elapsed: Duration) {
+        if elapsed < Duration::from_nanos(self.shortest_ns()) {
+            self.record(elapsed, true);
         }
     }
 
