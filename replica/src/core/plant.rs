@@ -141,6 +141,7 @@ plants! {
     O30, "D28", "with --operator: a member goes on appending although its reserve is exhausted";
     O31, "D27", "with --operator: a member acknowledges although its state machine's files are missing";
     O32, "D28", "with --operator: a received snapshot that does not fit counts as damaged";
+    P30, "D13", "unit test only: a member enters the timeline of a peer that cannot check its commits";
 }
 
 impl PlantedBug {
@@ -172,6 +173,7 @@ impl PlantedBug {
                 | Self::R3
                 | Self::S6
                 | Self::S7
+                | Self::P30
         )
     }
 
@@ -247,7 +249,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 101);
+        assert_eq!(PlantedBug::ALL.len(), 102);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }
