@@ -8,6 +8,7 @@ mod file;
 pub(crate) mod group;
 pub(crate) mod hosts;
 pub(crate) mod key_file;
+mod save;
 mod text;
 
 use std::collections::BTreeMap;
@@ -342,8 +343,7 @@ impl ClusterConfig {
                 *file = written.into();
             }
         }
-        std::fs::write(path, config.to_toml())
-            .map_err(|source| ConfigError::Write { path: path.to_owned(), source })
+        save::save(path, config.to_toml())
     }
 
     /// Returns a replica's original address, which identifies it in the group.

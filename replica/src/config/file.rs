@@ -19,6 +19,8 @@ use super::{
 use crate::config::text::{find_invisible, has_invisible};
 use electrode::abi;
 
+pub(super) const NO_DURABILITY: &str = "# No durability is chosen, so it is memory.";
+
 /// The unvalidated file. Spans provide the line numbers for errors.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -461,7 +463,7 @@ pub(super) fn write(config: &Group) -> String {
         config.log_level.to_toml_line() + "\n"
     };
     let durability = match config.durability_warning() {
-        Some(_) => "# No durability is chosen, so it is memory.".into(),
+        Some(_) => NO_DURABILITY.into(),
         None => format!("durability = \"{}\"", config.durability),
     };
     let limits = [

@@ -103,6 +103,7 @@ impl Group {
     }
 
     /// Writes a `cluster.toml` with every setting. Key file paths are adjusted so that they still refer to the same files.
+    /// If `path` holds a valid cluster.toml, its comments are kept.
     ///
     /// # Errors
     ///
@@ -113,7 +114,7 @@ impl Group {
             let is_same = absolute(&path.parent().unwrap_or(path).join(written)) == absolute(resolved);
             if is_same { written.into() } else { absolute(resolved) }
         });
-        std::fs::write(path, text).map_err(|source| ConfigError::Write { path: path.to_owned(), source })
+        super::save::save(path, text)
     }
 
     fn to_toml_with_key_paths(&self, choose: impl Fn(&Path, &Path) -> PathBuf) -> String {

@@ -458,3 +458,33 @@ fn a_group_keeps_every_setting_when_it_is_saved() {
         assert_eq!(ClusterConfig::load(&path).unwrap(), *group);
     }
 }
+
+#[test]
+fn save_keeps_comments() {
+    let top = "# Orders.\nadaptive_sync = false\ngroup = 7\ndurability = 'disk' # audited\nmtu = 1500 # the default\n";
+    let tables = "[[replicas]]\nindex = 1\naddress = '10.0.0.2:7100' # rack 2\n\
+        # Upstairs.\n[[replicas]]\nindex = 0\naddress = '10.0.0.1:7100'\n\
+        [timeouts] # tuned\nbusy_poll_us = 0\n# The end.\n";
+    let inline = "timeouts.busy_poll_us = 0 # tuned\noffloads = { quorum = false }\nreplicas = [\n\
+        { index = 1, address = '10.0.0.2:7100' }, # rack 2\n{ index = 0, address = '10.0.0.1:7100' }, # last\n]\n\
+        # Formed in May.\nauto_bootstrap = false";
+    for text in [tables, inline].map(|rest| format!("{top}{rest}")) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, &text).unwrap();
+        let original = crate::Group::load(&file).unwrap();
+        let mut changed = original.clone();
+        changed.set_durability(Durability::Process);
+        (changed.adaptive_sync, changed.auto_bootstrap) = (true, true);
+        changed.set_address(1, "10.0.0.9:7100".parse().unwrap());
+        changed.set_address(2, "10.0.0.3:7100".parse().unwrap());
+        for group in [changed, original] {
+            group.save(file.path()).unwrap();
+            assert_eq!(crate::Group::load(&file).unwrap(), group);
+            let saved = std::fs::read_to_string(&file).unwrap();
+            for (_, comment) in text.lines().filter_map(|line| line.split_once('#')) {
+                assert_eq!(saved.matches(comment).count(), 1, "{comment} in {saved}");
+            }
+            assert!(saved.starts_with("# Orders.\n"), "{saved}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Writes a cluster.toml, and keeps the comments of the file that it replaces.
+
+use std::path::Path;
+
+use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, RawString, Table, TableLike, Value};
+
+use super::{ConfigError, file, hosts, read, text};
+
+/// Gives the file at `path` the settings of `generated`, which comes from [`file::write`].
+pub(super) fn save(path: &Path, generated: String) -> Result<(), ConfigError> {
+    // Reading a pipe or a terminal would block.
+    let old = path.is_file().then(|| read(path).ok()).flatten();
+    let edited = old.and_then(|old| edit(text::decode(&old).ok()?, &generated));
+    std::fs::write(path, edited.unwrap_or(generated))
+        .map_err(|source| ConfigError::Write { path: path.to_owned(), source })
+}
+
+fn normalise(text: &str) -> Option<String> {
+    file::parse(text, &mut hosts::unspecified).ok().map(|group| file::write(&group))
+}
+
+/// Returns `old` with the settings of `new`, or `None` if it has no comments of its own or either is invalid.
+fn edit(old: &str, new: &str) -> Option<String> {
+    let base = normalise(old).filter(|base| base != old && old.contains('#'))?;
+    let old = if new.contains(file::NO_DURABILITY) { old } else { &old.replace(file::NO_DURABILITY, "") };
+    let parse = |text: &str| text.parse::<DocumentMut>().ok();
+    let (mut document, mut orphans) = (parse(old)?, String::new());
+    update(document.as_table_mut(), Some(parse(&base)?.as_item()), parse(new)?.as_table(), &mut orphans)?;
+    let edited = document.to_string() + &orphans;
+    (normalise(&edited)? == normalise(new)?).then_some(edited)
+}
+
+/// Gives `table` the settings of `new`. `base` is the normalised `table`, which omits the same defaults as `new`.
+/// `orphans` collects the comments that have no key left to precede.
+fn update(table: &mut dyn TableLike, base: Option<&Item>, new: &Table, orphans: &mut String) -> Option<()> {
+    let base_of = |name: &str| base.and_then(|base| base.get(name));
+    remove_keys(table, |name| base_of(name).is_some() && !new.contains_key(name), orphans);
+    for (name, item) in new {
+        match item {
+            Item::Table(new) => {
+                let old = table.entry(name).or_insert(toml_edit::table());
+                update(old.as_table_like_mut()?, base_of(name), new, orphans)?;
+            }
+            Item::ArrayOfTables(new) => update_replicas(table.get_mut(name)?, base_of(name)?, new, orphans)?,
+            _ => {
+                let mut value = item.as_value()?.clone();
+                value.decor_mut().clear();
+                match table.get_mut(name).and_then(Item::as_value_mut) {
+                    Some(_) if base_of(name).is_some_and(|base| base.to_string() == item.to_string()) => {}
+                    Some(old) => {
+                        value.decor_mut().clone_from(old.decor());
+                        *old = value;
+                    }
+                    None => _ = table.insert(name, value.into()),
+                }
+            }
+        }
+    }
+    Some(())
+}
+
+/// The comments above a removed key may also describe the following keys, so they move to the next one.
+fn remove_keys(table: &mut dyn TableLike, is_removed: impl Fn(&str) -> bool, orphans: &mut String) {
+    let (mut removed, mut comments) = (Vec::new(), String::new());
+    for (mut key, _) in table.iter_mut().filter(|(_, item)| item.is_value()) {
+        let above = key.leaf_decor().prefix().and_then(RawString::as_str).unwrap_or_default().to_owned();
+        if is_removed(key.get()) {
+            removed.push(key.get().to_owned());
+            comments.extend(above.contains('#').then_some(above));
+        } else if !comments.is_empty() {
+            key.leaf_decor_mut().set_prefix(std::mem::take(&mut comments) + &above);
+        }
+    }
+    removed.iter().for_each(|name| _ = table.remove(name));
+    orphans.push_str(&comments);
+}
+
+/// The file may list the replicas in any order, either as tables or in an inline array.
+fn update_replicas(list: &mut Item, base: &Item, new: &ArrayOfTables, orphans: &mut String) -> Option<()> {
+    let index_of = |entry: &dyn TableLike| usize::try_from(entry.get("index")?.as_integer()?).ok();
+    let remains = |entry: &dyn TableLike| index_of(entry).is_some_and(|index| index < new.len());
+    match list {
+        Item::ArrayOfTables(tables) => {
+            tables.retain(|entry| remains(entry));
+            (tables.len()..new.len()).for_each(|_| tables.push(Table::new()));
+        }
+        Item::Value(Value::Array(array)) => {
+            array.retain(|entry| entry.as_inline_table().is_some_and(|entry| remains(entry)));
+            (array.len()..new.len()).for_each(|_| array.push(InlineTable::new()));
+        }
+        _ => return None,
+    }
+    (0..new.len()).try_for_each(|position| {
+        let entry = list.get_mut(position)?.as_table_like_mut()?;
+        let index = index_of(entry).unwrap_or(position);
+        update(entry, base.get(index), new.get(index)?, orphans)
+    })
+}
