@@ -232,6 +232,34 @@ fn raw_machine_backs_up_online_and_offline() {
 }
 
 #[test]
+fn backup_of_a_damaged_log_does_not_replace_a_later_one() {
+    let testbed = TestGroup::new(1, Durability::Disk);
+    let (node, file) = (testbed.raw(0).bootstrap(true).start().unwrap(), testbed.path("backup"));
+    for command in ["first", "second", "third"] {
+        node.write(command.into()).wait().unwrap();
+    }
+    drop(node);
+    let save = || BackupSource::data_dir(&testbed.group, 0, testbed.path(0), None, appender())?.save(&file);
+    let complete = save().unwrap();
+    assert_eq!(save().unwrap(), complete);
+
+    for path in fs::read_dir(testbed.path(0)).unwrap().map(|entry| entry.unwrap().path()) {
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(6).take(1 << 16).position(|window| window == b"second") {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    assert!(save().unwrap_err().to_string().contains("name another file"));
+    assert_eq!(Backup::open(&file).unwrap().info(), complete);
+
+    let mut corrupt = fs::read(&file).unwrap();
+    *corrupt.last_mut().unwrap() ^= 1;
+    fs::write(&file, corrupt).unwrap();
+    assert!(save().unwrap().op < complete.op, "a corrupt backup is not worth keeping");
+}
+
+#[test]
 fn failed_backup_keeps_previous_file() {
     let (old, [app_backup, _]) = two_backups();
     let (testbed, file) = (TestGroup::new(1, Durability::Memory), old.path("tape"));
