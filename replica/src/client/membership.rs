@@ -95,6 +95,8 @@ pub enum Change {
 pub struct Membership {
     socket: Arc<dyn Socket>,
     group: Group,
+    /// The members that this host reaches at another address than the one that they advertise.
+    local_addresses: Vec<(usize, SocketAddr)>,
     timeout: Duration,
     dry_run: bool,
     on_progress: Box<dyn FnMut(&str) + Send>,
@@ -121,7 +123,14 @@ impl Membership {
     }
 
     pub(crate) fn with_socket(socket: Arc<dyn Socket>, group: Group) -> Self {
-        Self { socket, group, timeout: Self::TIMEOUT, dry_run: false, on_progress: Box::new(|_| ()) }
+        Self {
+            socket,
+            group,
+            local_addresses: Vec::new(),
+            timeout: Self::TIMEOUT,
+            dry_run: false,
+            on_progress: Box::new(|_| ()),
+        }
     }
 
     /// Sets the timeout of each change.
@@ -140,6 +149,21 @@ impl Membership {
     #[must_use]
     pub fn progress(self, on_progress: impl FnMut(&str) + Send + 'static) -> Self {
         Self { on_progress: Box::new(on_progress), ..self }
+    }
+
+    /// Contacts `member` at `address`, whatever the members report. Without hairpin NAT, a host reaches its own
+    /// member only at the listen address.
+    #[doc(hidden)]
+    pub fn set_local_address(&mut self, member: usize, address: SocketAddr) {
+        self.local_addresses.push((member, address));
+        self.set_addresses(self.group.members().to_vec());
+    }
+
+    fn set_addresses(&self, mut addresses: Vec<SocketAddr>) {
+        for (member, local) in &self.local_addresses {
+            addresses.get_mut(*member).into_iter().for_each(|address| *address = *local);
+        }
+        self.group.update_addresses(&addresses, &MemberAddresses::default());
     }
 
     /// Returns the group as currently known.
@@ -370,8 +394,7 @@ impl Membership {
                 }
             }
         }
-        let addresses: Vec<_> = probe.members().iter().map(|member| member.address).collect();
-        self.group.update_addresses(&addresses, &MemberAddresses::default());
+        self.set_addresses(probe.members().iter().map(|member| member.address).collect());
         self.group.mark_removed(probe.removed);
         Ok(())
     }

@@ -105,8 +105,8 @@ pub(super) fn with_members(config: &ClusterConfig) -> (ClusterConfig, Vec<Member
     (config, members)
 }
 
-/// Replaces the addresses of local members behind NAT with their listen addresses from `file`, so that their
-/// processes can be found.
+/// Replaces the addresses of local members behind NAT with their listen addresses from `file`, so that they
+/// and their processes can be found.
 pub(super) fn with_listen_addresses(mut config: ClusterConfig, file: &Group) -> ClusterConfig {
     let (mut candidates, mut local) = (config.clone(), Vec::new());
     for id in (0..file.replicas.len() as u8).filter(|id| file.listen_address(*id).is_some()) {

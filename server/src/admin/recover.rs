@@ -41,7 +41,9 @@ pub(crate) enum RecoverError {
 
 fn hint(error: &RecoveryError) -> &'static str {
     match error {
-        RecoveryError::Missing(_) => ". Start them, or give up those writes with --without-missing",
+        RecoveryError::Missing(_) => {
+            ". Start them, and check that this host reaches them. Only if they are lost for good, give up those writes with --without-missing"
+        }
         RecoveryError::AllEmpty => ". To start again without any data, use --without-missing",
         RecoveryError::NoQuorum(_) => {
             ". Start them, with an empty directory and --replace where the data is lost"
@@ -60,6 +62,12 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RecoverError> {
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let group = Membership::connect(&config).map_err(RecoveryError::Io)?;
     let mut group = group.timeout(Duration::from_secs(args.timeout_s)).dry_run(args.dry_run);
+    let reachable = connect::with_listen_addresses((*config).clone(), &config).replicas;
+    for (member, address) in reachable.into_iter().enumerate() {
+        if address != config.replicas[member] {
+            group.set_local_address(member, address);
+        }
+    }
     match group.recover(args.without_missing)? {
         Some(recovery) => print(&recovery, args.dry_run),
         None => println!(

@@ -9,15 +9,12 @@ use super::pods::Testbed;
 use crate::harness::*;
 
 /// Host 5 is the router. Member N is advertised at 10.99.0.N:720N, but cannot reach itself there.
-fn behind_nat(backend: BackendChoice) {
-    let has_capabilities = backend == BackendChoice::Ebpf;
-    let testbed = if has_capabilities { Testbed::new() } else { Testbed::without_capabilities() };
+fn configure_nat(testbed: &Testbed, durability: Durability) {
     let shell = |host: usize, script: &str| {
         let status = testbed.fabric.host(host).netns().command("sh").args(["-ec", script]).status().unwrap();
         assert!(status.success(), "{script}");
     };
-    // In `memory` mode, the kernel also sends the acknowledgements.
-    let mut config = manifest::cluster_toml().replace("\"disk\"", "\"memory\"");
+    let mut config = manifest::cluster_toml().replace("\"disk\"", &format!("\"{durability}\""));
     let (router, mut dnat, mut snat) = (testbed.fabric.host(5).addr(), String::new(), String::new());
     for id in 0..3 {
         let (private, public, port) = (testbed.fabric.host(id).addr(), format!("10.99.0.{id}"), 7200 + id);
@@ -42,7 +39,13 @@ fn behind_nat(backend: BackendChoice) {
         ),
     );
     testbed.configure(&config);
+}
 
+fn behind_nat(backend: BackendChoice) {
+    let has_capabilities = backend == BackendChoice::Ebpf;
+    let testbed = if has_capabilities { Testbed::new() } else { Testbed::without_capabilities() };
+    // In `memory` mode, the kernel also sends the acknowledgements.
+    configure_nat(&testbed, Durability::Memory);
     let mut pods = testbed.bootstrap();
     pods.iter().for_each(|pod| pod.assert_serves());
     if has_capabilities {
@@ -77,6 +80,25 @@ fn behind_nat(backend: BackendChoice) {
 }
 
 over_both_backends!(behind_nat);
+
+#[test]
+fn recover_finds_the_local_member() {
+    require_root!();
+    let testbed = Testbed::without_capabilities();
+    configure_nat(&testbed, Durability::Disk);
+    let [first, survivor, last] = testbed.bootstrap();
+    wait_until("the survivor to have the write", || {
+        let mut redis = survivor.redis();
+        redis.call(&["READONLY"]);
+        redis.call(&["EXISTS", "key"]) == ":1"
+    });
+    drop([first, last]);
+    [0, 2].into_iter().for_each(|id| testbed.lose_disk(id));
+    let replacements = [0, 2].map(|id| testbed.start(id, id));
+    let report = survivor.exec("recover");
+    assert!(report.contains("from the log of replica 1") && !report.contains("fenced"), "{report}");
+    replacements.iter().for_each(|pod| pod.await_ready());
+}
 
 #[test]
 fn library_node_binds_listen_address() {

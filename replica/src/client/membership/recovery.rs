@@ -15,7 +15,8 @@ impl Membership {
     /// if a quorum of voters has intact logs with every op that is known to be committed.
     ///
     /// If `without_missing` is set, recovery proceeds without the members that do not respond, as long as a
-    /// quorum of voters does. Those members are [fenced](Recovery::fenced).
+    /// quorum of voters does. Those members are [fenced](Recovery::fenced). First check that they are really down: behind NAT,
+    /// this call reaches the member on its own host only with hairpin NAT.
     ///
     /// # Errors
     /// Nothing has changed, except after [`RecoveryError::TimedOut`] and [`RecoveryError::Io`]. The call can be repeated.
