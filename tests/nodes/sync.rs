@@ -78,3 +78,33 @@ fn sync_fails_across_a_recovery_until_it_is_reset() {
     writer.write("later".into()).wait().unwrap();
     assert_eq!((unsynced.sync().wait(), writer.sync().wait()), (Ok(()), Ok(())));
 }
+
+#[test]
+fn sync_with_disk_reports_a_recovery_and_needs_no_quorum() {
+    let testbed = TestGroup::new(3, Durability::Disk);
+    let mut nodes = start_all(&testbed);
+    nodes[0].write("home".into()).wait().unwrap();
+    let [synced, unsynced] = [(); 2].map(|()| Client::<Visits>::connect(&testbed.group).unwrap());
+    let writer = unsynced.writer();
+    synced.write("home".into()).wait().unwrap();
+    writer.write("home".into()).wait().unwrap();
+
+    nodes.drain(1..).for_each(|node| node.stop().wait().unwrap());
+    assert_eq!(synced.sync().wait(), Ok(()));
+    for id in [1, 2] {
+        testbed.wipe(id);
+        nodes.push(testbed.app(id).replaces_lost(true).start().unwrap());
+    }
+    eventually(|| Membership::connect(&testbed.group).unwrap().recover(false)).unwrap();
+
+    // A client learns of the recovery from its next write, and a node from its own replica.
+    for client in [&synced, &unsynced] {
+        client.write("later".into()).wait().unwrap();
+    }
+    for call in [unsynced.sync(), unsynced.sync(), writer.sync(), nodes[0].sync()] {
+        assert_eq!(call.wait(), Err(Reason::WritesLost));
+    }
+    nodes[0].reset_sync().wait().unwrap();
+    nodes[0].write("later".into()).wait().unwrap();
+    assert_eq!((synced.sync().wait(), nodes[0].sync().wait()), (Ok(()), Ok(())));
+}

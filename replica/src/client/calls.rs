@@ -20,7 +20,7 @@ use super::{Reason, WriteError};
 use crate::machine::RequestKind;
 use crate::util::lock;
 use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_FRAGMENT_ACK};
-use crate::wire::sync::SyncRequest;
+use crate::wire::sync::{SyncRequest, TimelineTag};
 
 const QUEUED_TOO_LONG: &str = "it was queued behind other requests and never sent";
 
@@ -60,6 +60,10 @@ pub(crate) struct Calls {
     /// Completed calls whose callers have not been woken yet.
     completed: Vec<(Request, Outcome)>,
     unsynced: UnsyncedWrites,
+    /// The timeline of the last completed write.
+    write_timeline: TimelineTag,
+    /// The timeline of the member in this process.
+    pub local_timeline: TimelineTag,
     /// Sync requests whose earlier writes have just completed.
     ready_syncs: VecDeque<Request>,
 }
@@ -79,6 +83,8 @@ impl Calls {
             outgoing: Packets::default(),
             completed: Vec::new(),
             unsynced: UnsyncedWrites::default(),
+            write_timeline: TimelineTag::default(),
+            local_timeline: TimelineTag::default(),
             ready_syncs: VecDeque::new(),
         }
     }
@@ -354,6 +360,7 @@ impl Calls {
         let applied_in = slot.session.applied_in();
         if let Some(timeline) = applied_in {
             self.unsynced.on_write(timeline);
+            self.write_timeline = timeline;
             result = result.map_err(|error| WriteError::Applied(error.into_reason()));
         }
         let has_failed = result.is_err() && applied_in.is_none();

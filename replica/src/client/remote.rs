@@ -117,7 +117,8 @@ impl<A: Api> Client<A> {
 
     /// Waits until the writes that have completed through this client are synced on a majority of the voters, so
     /// that they survive a power cut of all hosts. That includes the writes of its clones and writers, and the
-    /// responses to retried tickets. With durability `disk`, it returns at once.
+    /// responses to retried tickets. With durability `disk`, it returns at once, and reports a recovery only if
+    /// a write has completed through this client since that recovery.
     ///
     /// # Errors
     ///

@@ -17,6 +17,7 @@ use super::reply_counters::ReplyCounters;
 use super::status::Counters;
 use super::stored_batches::StoredBatches;
 use crate::machine::catch_app_panic;
+use crate::wire::address::{ENTRIES_PER_REPLY, MemberAddress};
 use crate::wire::peer::PeerMessage;
 
 /// A deadline that never comes.
@@ -125,6 +126,24 @@ impl Context {
         catch_app_panic(inspect)
             .map_err(|cause| self.failure = Some(format!("rejected a request, because {cause}")))
             .ok()
+    }
+
+    /// Whether clients must not learn a logged address (M12). If it was in the data directory at the start, this
+    /// process may be a copy, and the address that of the original group. Only the member's handshake rules that out.
+    pub fn withholds(&self, entry: &MemberAddress) -> bool {
+        let MemberAddress { member, address, .. } = *entry;
+        !self.admitted.with(self.config.me).contains(member)
+            && !self.removed.contains(member)
+            && self.config.past.addresses.get(member).is_some_and(|stored| stored.address == address)
+            // Planted bug O23: a member tells clients every address in its data directory.
+            && !self.planted(PlantedBug::O23)
+    }
+
+    /// Encodes as many logged addresses as fit any reply to a client.
+    pub fn encode_addresses<'a>(&self, entries: impl Iterator<Item = &'a MemberAddress>) -> Vec<u8> {
+        let encode =
+            |entry: &MemberAddress| if self.withholds(entry) { entry.blank().bytes() } else { entry.bytes() };
+        entries.take(ENTRIES_PER_REPLY).flat_map(encode).collect()
     }
 
     pub fn send(&mut self, to: ReplicaId, message: PeerMessage) {

@@ -136,6 +136,8 @@ plants! {
     O21, "D29", "with --operator: a slow leader hands over to a voter that is no faster";
     O22, "D17", "with --operator: a member that another group has stopped serves again after its restart";
     P29, "F13", "a program replies although the request asks for the socket";
+    O23, "M12", "with --operator: a member tells clients every address in its data directory";
+    O24, "M13", "with --operator: a member stops waiting for its planned stop when a needed voter falls silent";
 }
 
 impl PlantedBug {
@@ -242,7 +244,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 96);
+        assert_eq!(PlantedBug::ALL.len(), 98);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -16,6 +16,7 @@ use super::{MachineLoad, Replica, ReplicaConfig, Role, Voters};
 use crate::machine::StateMachine;
 use crate::wire::address::MemberAddresses;
 use crate::wire::message::PEER_MESSAGE_OVERHEAD;
+use crate::wire::sync::TimelineTag;
 
 impl<M: StateMachine> Replica<M> {
     /// The configuration.
@@ -79,6 +80,10 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn recovered_op(&self) -> Option<OpNumber> {
         let timeline = &self.state.meta().timeline;
         (!timeline.is_first()).then_some(timeline.start.op)
+    }
+
+    pub(crate) fn timeline_tag(&self) -> TimelineTag {
+        TimelineTag::new(&self.state.meta().timeline)
     }
 
     /// Returns the members that this replica ignores because they have another cluster ID or a conflicting history.
@@ -206,6 +211,11 @@ impl<M: StateMachine> Replica<M> {
     /// Returns the peers with which this process has completed the handshake (D18).
     pub(crate) fn admitted(&self) -> ReplicaSet {
         self.ctx.admitted
+    }
+
+    /// Whether clients must not learn the logged address of `member` (M12).
+    pub(crate) fn withholds_address(&self, member: ReplicaId) -> bool {
+        self.addresses().get(member).is_some_and(|entry| self.ctx.withholds(entry))
     }
 
     /// Whether Prepares may be sent in GSO batches. With batching disabled, each Prepare is a separate

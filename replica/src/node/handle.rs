@@ -111,7 +111,8 @@ impl<A: Api> Node<A> {
 
     /// Waits until the writes that have completed through this node are synced on a majority of the voters, so
     /// that they survive a power cut of all hosts. That includes the writes of its clones and writers, and the
-    /// responses to retried tickets. With durability `disk`, it returns at once.
+    /// responses to retried tickets. With durability `disk`, it returns at once, and reports only a recovery
+    /// that this node knows of.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Member addresses that are replicated through the log (M7). Ops, snapshots and replies to clients share one encoding:
 //! `member u8, since u64, ip [u8; 16], port u16, former [u32; 8]`.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
@@ -18,7 +18,7 @@ const FORMER_ADDRESSES_MAX: usize = 8;
 /// unambiguous. Older clients ignore it.
 const TOMBSTONE: [u32; 2] = [u32::MAX; 2];
 /// The number of entries that fit the smallest reply.
-const ENTRIES_PER_REPLY: usize = 17;
+pub(crate) const ENTRIES_PER_REPLY: usize = 17;
 
 /// An encoded socket address. IPv4 addresses are mapped to IPv6.
 #[derive(Copy, Clone, Default, PartialEq, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -92,6 +92,18 @@ impl MemberAddress {
     /// contained that address, the operator must have set it more recently, so it takes precedence.
     pub fn overrules(&self, listed: SocketAddr) -> bool {
         listed == self.address || listed.ip().is_unspecified() || self.former.contains(&hash_address(listed))
+    }
+
+    /// Returns an entry without an IP address, which overrides nothing and which any other entry replaces. It
+    /// only fills the member's index, because clients ignore the added members after a gap.
+    pub(crate) fn blank(mut self) -> Self {
+        let is_ipv4 = self.address.is_ipv4();
+        self.address.set_ip(if is_ipv4 {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        });
+        Self { since: OpNumber(0), former: [0; FORMER_ADDRESSES_MAX], ..self }
     }
 
     pub(crate) fn into_tombstone(mut self) -> Self {
@@ -266,5 +278,17 @@ mod tests {
         for wrong in [&bytes[1..], &bytes.repeat(2), &[32; MemberAddress::BYTES]] {
             assert_eq!(MemberAddresses::parse(wrong), None);
         }
+    }
+
+    #[test]
+    fn blank_entry_only_fills_a_gap() {
+        let host = |number| SocketAddr::from(([10, 0, 0, number], 7100));
+        let mut known = MemberAddresses::default();
+        let [first, second] = [1, 2].map(|id| known.next(ReplicaId(id), OpNumber(id.into()), None, host(id)));
+        known.merge(&[first.blank(), second]);
+        assert_eq!(known.resolve(&[host(9)]), [host(9), ([0; 4], 7100).into(), host(2)]);
+        assert_eq!(known.resolve(&[host(9), host(8)]), [9, 8, 2].map(host));
+        known.merge(&[first, second.blank()]);
+        assert_eq!(known.resolve(&[host(9)]), [9, 1, 2].map(host));
     }
 }

@@ -42,8 +42,17 @@ impl Calls {
         match self.group.durability() {
             Durability::Memory => self.completed.push((call, Err(WriteError::NotApplied(NO_LOG)))),
             Durability::Process => self.start_session(call, now),
-            // Every acknowledged write is synced already.
-            Durability::Disk => self.completed.push((call, Ok(Vec::new()))),
+            // Every acknowledged write is synced already, but a recovery may have given it up since.
+            Durability::Disk => {
+                // The local member can learn of a recovery later than the leader that answered the last write.
+                let timeline = std::cmp::max_by_key(self.write_timeline, self.local_timeline, |tag| tag.0);
+                let cover = |writes: &mut UnsyncedWrites| writes.on_synced(writes.count(), timeline);
+                let result = match &call.mode {
+                    Mode::Sync(Some(sequence)) => cover(&mut lock(sequence).unsynced),
+                    _ => cover(&mut self.unsynced),
+                };
+                self.completed.push((call, result.map(|()| Vec::new()).map_err(WriteError::Unknown)));
+            }
         }
     }
 }

@@ -11,7 +11,6 @@ use crate::core::service::Service;
 use crate::core::sessions::Caller;
 use crate::core::{Replica, Role};
 use crate::machine::{Invalidations, RequestKind, StateMachine};
-use crate::wire::address::MemberAddress;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{
     CHUNK_HEADER_BYTES, ClientReply, ClientRequest, Conditions, Fragment, FragmentAck, LOCAL, Packet, READ,
@@ -155,7 +154,7 @@ impl<M: StateMachine> Replica<M> {
                 .addresses()
                 .iter()
                 .filter(|entry| entry.member == self.state.leader() || entry.member.index() >= known_members);
-            let result: Vec<u8> = wanted.take(ADDRESSES_PER_QUERY).flat_map(MemberAddress::bytes).collect();
+            let result = self.ctx.encode_addresses(wanted.take(ADDRESSES_PER_QUERY));
             let reply = caller.response(&self.state, ReplyStatus::NotLeader, &result);
             self.ctx.send_datagram(caller.address, reply.encoded_bytes(), |out| reply.encode(out));
         }

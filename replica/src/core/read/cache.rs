@@ -102,7 +102,7 @@ impl CacheFills {
     pub fn take_redirect(&mut self, ctx: &Context, state: &State) -> Option<(CacheFill, Vec<u8>)> {
         let caller = Caller { address: self.redirected.take()?, client: 0, request: 0, attempt: 1 };
         let (write, addresses, mut response) =
-            (CacheFill::new(caller, &[])?, state.meta().addresses.for_clients(), Vec::new());
+            (CacheFill::new(caller, &[])?, ctx.encode_addresses(state.meta().addresses.iter()), Vec::new());
         caller
             .response(
                 state,

@@ -43,7 +43,8 @@ impl Caller {
 
     /// Redirects the client to the leader. The reply includes member addresses that the client's configuration may lack.
     pub fn redirect(self, ctx: &mut Context, state: &State) {
-        self.reply(ctx, state, ReplyStatus::NotLeader, &state.meta().addresses.for_clients());
+        let addresses = ctx.encode_addresses(state.meta().addresses.iter());
+        self.reply(ctx, state, ReplyStatus::NotLeader, &addresses);
     }
 }
 

@@ -151,7 +151,12 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn addresses_for_clients(&self) -> Vec<SocketAddr> {
         let mut addresses = self.addresses.advertised.clone();
         let doubtful = self.reloader.unresolved_members().difference(self.forwarding_targets());
-        for member in doubtful.without(self.replica.config().me).iter() {
+        let withheld = ReplicaSet::all(addresses.len()).iter().filter(|member| {
+            let Addresses { configured, advertised, .. } = &self.addresses;
+            configured.get(member.index()) != advertised.get(member.index())
+                && self.replica.withholds_address(*member)
+        });
+        for member in doubtful.without(self.replica.config().me).iter().chain(withheld) {
             addresses
                 .get_mut(member.index())
                 .into_iter()

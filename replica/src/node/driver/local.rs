@@ -98,6 +98,7 @@ impl Local {
             if requests.len() > 0 && calls.deadline().is_none() {
                 self.now = ambient::now();
             }
+            calls.local_timeline = replica.timeline_tag();
             requests.for_each(|request| calls.submit(request, self.now));
             let view = replica.is_normal().then(|| replica.view());
             if std::mem::replace(&mut self.view, view) != view && view.is_some() {
