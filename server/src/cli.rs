@@ -81,9 +81,10 @@ pub fn run(program: clap::Command, execute: impl FnOnce(&ArgMatches) -> u8) -> u
         let config = member.get_one::<PathBuf>("config").expect("it has a default");
         return commands::client_exit_code(request.run(member).map(|()| EXIT_DONE), config);
     }
-    if let Some(dir) =
-        matches.subcommand_matches("check").and_then(|it| it.get_one::<PathBuf>(check::volume::OPTION))
-        && let Err(reason) = check::volume::check(dir)
+    if let Some(args) = matches.subcommand_matches("check")
+        && let Some(dir) = args.get_one::<PathBuf>(check::volume::OPTION)
+        && let Err(reason) =
+            check::volume::check(dir, args.get_one::<PathBuf>("config").expect("it is required"))
     {
         eprintln!("error: {reason}");
         return EXIT_FAILED;

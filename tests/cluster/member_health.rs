@@ -144,3 +144,26 @@ fn clients_find_the_leader_after_five_replacements() {
     assert_eq!(redis.call(&["INCR", "n"]).trim_end(), ":2");
     client.write(write).wait().unwrap();
 }
+
+#[test]
+fn process_warns_of_an_overlay_file_system() {
+    require_root!();
+    const WARNING: &str = "can lose acknowledged writes";
+    for (durability, warns) in [(Durability::Process, true), (Durability::Disk, false)] {
+        let testbed = LoopbackGroup::new(1, |config| config.durability = durability);
+        let mount = "mkdir ram layer && mount -t tmpfs tmpfs ram && mkdir ram/lower ram/upper ram/work \
+            && mount -t overlay -o lowerdir=ram/lower,upperdir=ram/upper,workdir=ram/work overlay layer";
+        let _mounted = CleanupGuard::new(&testbed, mount, "umount --lazy layer ram");
+        let mut check = Command::new(program());
+        check.args(["check", "cluster.toml", "--data-dir", "layer/data"]).current_dir(&testbed.dir);
+        let checked = stdout(&check.output().unwrap());
+
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let mut replica = testbed.command("replica --id 0 --bootstrap --backend udp --data-dir layer/data");
+        let _replica =
+            KillOnDrop(replica.stdout(Stdio::null()).stderr(log.reopen().unwrap()).spawn().unwrap());
+        testbed.await_success("client put key value");
+        let texts = [checked, std::fs::read_to_string(log).unwrap()];
+        assert!(texts.iter().all(|text| text.contains(WARNING) == warns), "{texts:?}");
+    }
+}

@@ -1,6 +1,7 @@
 //! Operations on a running node.
 
 mod inspect;
+mod planned_stop;
 pub(super) mod probes;
 pub mod safe_to_stop;
 
@@ -11,14 +12,17 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use self::planned_stop::StayingMembers;
 use self::probes::Probes;
 use self::safe_to_stop::{NotSafe, StopCheck, could_keep_quorum};
 use crate::ambient;
 use crate::backup::{BackupError, BackupSource};
 use crate::client::node_status::Leaving;
 use crate::client::queue::Queue;
+use crate::client::status_client::RESPONSE_TIMEOUT;
 use crate::client::{Call, session};
 use crate::config::Durability;
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::node::driver::leadership_transfer::TransferError;
 use crate::node::runtime::Command;
 use crate::node::runtime::watchdog::Timers;
@@ -37,6 +41,8 @@ pub struct Admin {
     pub(super) timers: Arc<Timers>,
     /// Whether this node has announced a planned stop. Peers see this in its status replies.
     pub(super) leaving: Arc<Mutex<Leaving>>,
+    pub(super) staying: Arc<Mutex<StayingMembers>>,
+    pub(super) plants: PlantedBugs,
 }
 
 impl Admin {
@@ -66,7 +72,8 @@ impl Admin {
     ///
     /// Unlike [`Probes::safe_to_stop`], this is safe on several members at once: each treats the others that
     /// have announced a stop as unavailable, and the lowest ID stops first. A member with a log on disk does not
-    /// wait if the group has no quorum even with it, as when all members stop.
+    /// wait if the group has no quorum even with it, as when all members stop. A voter that falls silent during
+    /// the wait without announcing a stop still counts for five minutes, also in later calls.
     ///
     /// # Errors
     /// After each failed check, `keep_waiting` gets the reason. If it returns false, the announcement is withdrawn.
@@ -74,16 +81,39 @@ impl Admin {
     pub fn prepare_stop(&self, mut keep_waiting: impl FnMut(&NotSafe) -> bool) -> Result<(), NotSafe> {
         let (id, mut check, mut announced) = (self.probes.id, StopCheck::default(), Leaving::Now);
         let group = &self.probes.client.group;
+        let (started, mut is_last_round) = (ambient::now(), false);
         let is_pointless = |statuses: &[_]| {
-            group.durability() != Durability::Memory && !could_keep_quorum(statuses, group.voters(), id)
+            // Planted bug O24: a member stops waiting for its planned stop when a needed voter falls silent.
+            let is_delayed =
+                ambient::elapsed(started) >= RESPONSE_TIMEOUT && !self.plants.has(PlantedBug::O24);
+            let mut staying = lock(&self.staying);
+            staying.record(statuses, is_delayed, ambient::now());
+            group.durability() != Durability::Memory
+                && !could_keep_quorum(statuses, group.voters(), id, &staying)
         };
         loop {
             // Each member announces before it checks, so of two that stop together at least one sees the other.
             *lock(&self.leaving) = announced;
             let reason = match check.round(&self.probes.client, Some(id)) {
                 Ok((_, None)) if announced == Leaving::Now => return Ok(()),
-                Ok((statuses, _)) if is_pointless(&statuses) => return Ok(()),
+                Ok((statuses, _)) if is_pointless(&statuses) => {
+                    if is_last_round
+                        || statuses.iter().flatten().all(|status| status.replica.id.index() == id)
+                    {
+                        tracing::info!(
+                            replica = id,
+                            "the stop does not wait, because the group keeps no quorum anyway"
+                        );
+                        *lock(&self.leaving) = Leaving::Now;
+                        return Ok(());
+                    }
+                    // Stay for another round. A waiting member that missed the announcement would expect this one back.
+                    (announced, is_last_round) = (Leaving::Now, true);
+                    ambient::sleep(2 * CHECK_INTERVAL);
+                    continue;
+                }
                 Ok((statuses, reason)) => {
+                    is_last_round = false;
                     let defers_to_lower_id =
                         statuses[..id].iter().flatten().any(|lower| lower.node.leaving == Leaving::Now);
                     announced = if defers_to_lower_id { Leaving::No } else { Leaving::Now };

@@ -69,6 +69,11 @@ pub(crate) trait Environment: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
     /// Returns the default limit on the state of each of the `members` that share this host's memory.
     fn state_bytes_max(&self, members: usize) -> Option<u64>;
 
+    /// Returns a warning if the file system of `dir` does not suit the group's durability.
+    fn file_system_warning(&self, _dir: &Path, _group: &Group) -> Option<&'static str> {
+        None
+    }
+
     /// Lets a simulation choose smaller limits than cluster.toml allows.
     fn adjust_group(&self, _group: &mut Group) {}
 
@@ -102,6 +107,10 @@ impl Environment for System {
 
     fn read_keys(&self, path: &Path, clients_need_key: bool) -> Result<KeyFile, KeyFileError> {
         KeyFile::load_for_member(path, clients_need_key)
+    }
+
+    fn file_system_warning(&self, dir: &Path, group: &Group) -> Option<&'static str> {
+        storage::VolumeReport::remount_warning(dir, group.durability)
     }
 
     fn has_file(&self, dir: &Path, name: &str) -> io::Result<bool> {

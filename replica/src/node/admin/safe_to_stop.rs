@@ -9,6 +9,7 @@ use std::time::Duration;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use self::progress::ProgressCheck;
+use super::planned_stop::StayingMembers;
 use crate::ambient;
 use crate::client::node_status::{Leaving, NodeStatus};
 use crate::client::session::random_id;
@@ -196,15 +197,20 @@ fn disconnected(
     excluded
 }
 
-/// Whether the voters that respond and are not stopping form a quorum together with `leaving`, which is not the only voter.
+/// Whether the voters that are not stopping form a quorum together with `leaving`, which is not the only voter.
+/// A silent voter counts if it is in `staying`.
 pub(super) fn could_keep_quorum(
     statuses: &[Option<NodeStatus>],
     initial_voters: usize,
     leaving: usize,
+    staying: &StayingMembers,
 ) -> bool {
     let voters = voters(statuses, initial_voters);
     let stays = |id: usize| {
-        statuses.get(id).and_then(Option::as_ref).is_some_and(|status| status.node.leaving == Leaving::No)
+        statuses
+            .get(id)
+            .and_then(Option::as_ref)
+            .map_or(staying.contains(id), |status| status.node.leaving == Leaving::No)
     };
     voters != [leaving]
         && voters.iter().filter(|id| **id == leaving || stays(**id)).count() > voters.len() / 2
@@ -306,6 +312,10 @@ mod tests {
 
     fn has_quorum_without(statuses: &[Option<NodeStatus>], leaving: usize) -> bool {
         super::has_quorum_without(statuses, &all_ids(statuses), &[], leaving)
+    }
+
+    fn could_keep_quorum(statuses: &[Option<NodeStatus>], voters: usize, leaving: usize) -> bool {
+        super::could_keep_quorum(statuses, voters, leaving, &StayingMembers::default())
     }
 
     fn group(roles: &[RoleName]) -> Vec<Option<NodeStatus>> {
@@ -422,6 +432,25 @@ mod tests {
         three[1].as_mut().unwrap().node.leaving = Leaving::Now;
         assert!(!could_keep_quorum(&three, 3, 2));
         assert!(!could_keep_quorum(&group(&[Leader, Follower]), 1, 0), "a learner cannot take over");
+    }
+
+    #[test]
+    fn silent_voter_counts_unless_it_announced_its_stop() {
+        use crate::node::admin::planned_stop::SILENCE_MAX;
+        let (mut staying, mut now) = (StayingMembers::default(), ambient::now());
+        let mut waits = |peer: Option<Leaving>, after: Duration| {
+            let mut three = group(&[RoleName::Follower; 3]);
+            three[0] = None;
+            three[1].as_mut().unwrap().node.leaving = peer.unwrap_or_default();
+            three[1].take_if(|_| peer.is_none());
+            now += after;
+            staying.record(&three, true, now);
+            super::could_keep_quorum(&three, 3, 2, &staying)
+        };
+        let soon = SILENCE_MAX / 4;
+        assert!(!waits(None, soon), "the quorum was lost before the wait");
+        assert!(waits(Some(Leaving::No), soon) && waits(None, soon) && !waits(None, SILENCE_MAX));
+        assert!(waits(Some(Leaving::No), soon) && !waits(Some(Leaving::Now), soon) && !waits(None, soon));
     }
 
     #[test]

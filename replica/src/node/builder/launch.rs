@@ -87,7 +87,8 @@ pub(crate) fn assemble(
     if let Some(Err(error)) = data_dir.clone().map(|dir| settings.cache_addresses_in(dir)) {
         warnings.push(format!("cannot save the resolved member addresses: {error}"));
     }
-    if data_dir.is_some() {
+    if let Some(dir) = &data_dir {
+        warnings.extend(environment.file_system_warning(dir, &group).map(String::from));
         warnings.extend(group.durability_warning().map(String::from));
     }
     // Logged now, because a repair of the data directory may explain a failure below.
@@ -142,7 +143,9 @@ pub(crate) fn assemble(
     let socket = environment.open_client_socket(&clients).map_err(OpenError::Thread)?;
     let probes =
         Probes::with_client(monitor.clone(), StatusClient::with_socket(socket, clients.clone()), id.index());
-    let admin = Admin { commands, queue, probes, timers, leaving: Arc::default() };
+    let plants = driver.replica().config().plants;
+    let admin =
+        Admin { commands, queue, probes, timers, leaving: Arc::default(), staying: Arc::default(), plants };
     driver.set_monitor(monitor);
     driver.set_leaving(Arc::clone(&admin.leaving));
     driver.set_settings_source(settings);

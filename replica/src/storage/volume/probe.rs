@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use super::VolumeReport;
+use crate::config::Durability;
 
 impl VolumeReport {
     /// Writes and syncs a temporary file in `dir`. The directory may be in use.
@@ -17,6 +18,15 @@ impl VolumeReport {
         let free_bytes = size.map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize));
         let volatile = crate::platform::volatile_file_system(dir);
         Self { sync_time, volatile, ..Self::new(written, free_bytes, file_sizes(dir)) }
+    }
+
+    /// Returns a warning if a replica in `dir` must recognise a new mount of its volume, but cannot.
+    #[doc(hidden)]
+    pub fn remount_warning(dir: &Path, durability: Durability) -> Option<&'static str> {
+        (durability == Durability::Process && crate::platform::volatile_file_system(dir) == Some("overlay")).then_some(
+            "the data directory is on an overlay file system, where the replica cannot tell that its volume was mounted again. \
+             With durability `process`, the group can lose acknowledged writes without noticing: use a volume with ext4, XFS or F2FS",
+        )
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use electrode_replica::Group;
 use electrode_replica::storage::VolumeReport;
 
 /// The ID of the option.
@@ -16,7 +17,7 @@ pub(crate) fn option() -> clap::Arg {
 }
 
 /// Prints the findings about a data directory's volume, or returns why no replica could use it.
-pub(crate) fn check(dir: &Path) -> Result<(), String> {
+pub(crate) fn check(dir: &Path, config: &Path) -> Result<(), String> {
     // A replica creates its directory at the first start.
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     if existing != dir {
@@ -38,6 +39,13 @@ pub(crate) fn check(dir: &Path) -> Result<(), String> {
     }
     if let Some(name) = report.volatile {
         println!("warning: the data directory {dir} is on {name}, which does not keep files for good");
+    }
+    // The main check reports an invalid file. It must be the only reader of a pipe.
+    if config.is_file()
+        && let Ok(group) = Group::load_unresolved(config)
+        && let Some(warning) = VolumeReport::remount_warning(existing, group.durability)
+    {
+        println!("warning: {warning}");
     }
     Ok(())
 }
