@@ -65,6 +65,10 @@ impl Caller {
         !self.unsynced.is_empty()
     }
 
+    pub fn has_written_since(&self, time: u64) -> bool {
+        self.unsynced.iter().any(|write| *write > time)
+    }
+
     /// Forgets the writes so far, as an application does after it has learnt that they may be lost.
     pub fn reset_sync(&mut self) {
         self.unsynced.clear();

@@ -99,6 +99,9 @@ impl Operator {
     }
 
     fn run_incidents(&mut self) -> Checked {
+        let wrote_in_first_timeline = self.with(|site, world| {
+            site.client.caller.has_unsynced_writes() && site.oracle.uncertain_until(world.now) == 0
+        });
         // Each seed omits some actions, so that the others are combined more often.
         let mut actions = ACTIONS.to_vec();
         let tests_applications = self.with(|_, world| world.profile.tests_applications);
@@ -131,7 +134,13 @@ impl Operator {
                 });
             }
         }
-        if tests_applications { self.check_applications() } else { Ok(()) }
+        if tests_applications {
+            self.check_applications()?;
+        }
+        if wrote_in_first_timeline {
+            self.check_sync_after_recovery()?;
+        }
+        self.check_clients_of_copies()
     }
 
     /// Requires that everything which may fail during an incident works after the repair.

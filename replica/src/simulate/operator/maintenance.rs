@@ -37,7 +37,31 @@ impl Operator {
             _ => self.check_slow_disks()?,
         }
         self.check_probe()?;
-        self.check_read_only_voters()
+        self.check_read_only_voters()?;
+        self.check_waiting_stop()
+    }
+
+    /// A member that the quorum needs keeps waiting while another voter pauses, even if its wait is renewed.
+    fn check_waiting_stop(&mut self) -> Checked {
+        self.repair()?;
+        let Some(mut voters) = self.voters_and_leader().filter(|voters| voters.len() > 2) else {
+            return Ok(());
+        };
+        self.with(|site, _| site.is_writing = false);
+        let mut needed = voters.split_off((voters.len() - 1) / 2);
+        self.rng.shuffle(&mut needed);
+        let (member, paused) = (needed[0], needed[1]);
+        self.log(format_args!("kill {voters:?}; r{member} waits for its stop, and r{paused} pauses"));
+        self.with(|site, world| voters.iter().for_each(|voter| site.kill(world, *voter)));
+        let waits = || self.admin(member).map(|admin| admin.prepare_stop(|_| false).is_err());
+        let has_waited = waits() == Some(true);
+        self.with(|site, world| {
+            world.nodes[site.seats[paused].host].paused_until = world.now + PATIENCE_MS * MS
+        });
+        if has_waited && waits() == Some(false) {
+            return Err(Violation::new("C23", member, "stops waiting because another voter pauses"));
+        }
+        self.run(0)
     }
 
     fn admin(&self, member: usize) -> Option<Admin> {

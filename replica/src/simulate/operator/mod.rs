@@ -10,6 +10,7 @@
 //! | `oracle` | which writes must survive (C15, C16, C19) |
 //! | `outcomes` | what the results of calls promise (C24) |
 //! | `callers`, `typed_calls` | the applications on the hosts, and a remote client |
+//! | `clients` | what clients learn from copies (C22), and about a recovery (C24) |
 //! | `site` | which host holds each member's seat, and the checks after every step (C11, C22) |
 //! | `hosts` | starts, stops, moves and copies members |
 //! | `procedures` | the manual's procedures, and the repair that follows the messages (C17, C18) |
@@ -22,6 +23,7 @@
 
 mod backups;
 mod callers;
+mod clients;
 mod conflicts;
 mod disks;
 mod divergence;

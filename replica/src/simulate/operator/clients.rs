@@ -1,0 +1,95 @@
+//! Checks what clients learn from a copy of the group (C22), and about a recovery (C24).
+
+use std::time::Duration;
+
+use super::callers::RemoteClient;
+use super::site::{Site, Stray, id};
+use super::writes::FROM_COPY;
+use super::{Operator, SECOND_MS};
+use crate::client::membership::Membership;
+use crate::client::queue::Mode;
+use crate::client::session;
+use crate::config::Durability;
+use crate::machine::RequestKind;
+use crate::simulate::dns::Record;
+use crate::simulate::transport::SimSocket;
+use crate::simulate::world::World;
+use crate::simulate::{Checked, Violation};
+
+impl Operator {
+    /// Neither a command nor a client may learn the address of an added member from copies of the initial voters.
+    pub(super) fn check_clients_of_copies(&mut self) -> Checked {
+        // A member that has just caught up may still be storing the addresses.
+        self.run(SECOND_MS / 2)?;
+        let Some(host) = self.with(Site::run_isolated_copies) else { return Ok(()) };
+        self.run(SECOND_MS)?;
+        let config = self.with(|_, world| world.config_of(host));
+        let groups = [(); 2].map(|()| session::Group::new(&config));
+        let socket = || SimSocket::bind(&self.shared, host, 0);
+        _ = Membership::with_socket(socket(), groups[0].clone()).list_within(Duration::from_millis(20));
+        let mut client = RemoteClient::new(host, socket(), groups[1].clone());
+        client.caller.write(self.now() | FROM_COPY);
+        for _ in 0..SECOND_MS {
+            self.with(|_, world| client.step(world));
+            self.run(1)?;
+        }
+        let leaked = self.with(|site, world| {
+            // The address of a removed member is not withheld.
+            let removed = world.nodes[host].replica()?.addresses().removed();
+            site.members().into_iter().filter(|member| !removed.contains(id(*member))).find(|member| {
+                let address = site.machine(world, *member).addr;
+                groups.iter().any(|group| group.members().get(*member) == Some(&address))
+            })
+        });
+        leaked.map_or(Ok(()), |member| Err(Violation::new("C22", member, "a copy leads its clients here")))
+    }
+
+    /// With `disk`, the remote client has not synced yet. If it has written in the first timeline, and now writes
+    /// in a later one, its sync must fail.
+    pub(super) fn check_sync_after_recovery(&mut self) -> Checked {
+        let since = self.now();
+        let has_written = |site: &Site, _: &World| site.client.caller.has_written_since(since);
+        if !self.with(|site, world| world.profile.durability == Durability::Disk && site.is_recovered(world))
+            || !self.wait_until(5 * SECOND_MS, has_written)?
+        {
+            return Ok(());
+        }
+        let queue = self.with(|site, _| site.client.caller.queue.clone());
+        let sync = queue.enqueue(RequestKind::Read, Vec::new(), Mode::Sync(None), None);
+        self.run(SECOND_MS / 2)?;
+        match sync.map(|mut receiver| receiver.try_recv()) {
+            Ok(Ok((Ok(_), _))) => Err(Violation::new("C24", 0, "a sync hides a recovery")),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Site {
+    fn is_recovered(&self, world: &World) -> bool {
+        self.leader(world).and_then(|leader| self.replica(world, leader)?.recovered_op()).is_some()
+    }
+
+    /// If the group has grown, runs copies of its initial voters. Neither their cluster.toml nor their DNS leads to
+    /// production. Returns the host of one copy.
+    fn run_isolated_copies(&mut self, world: &mut World) -> Option<usize> {
+        let initial = Some(world.config.voters()).filter(|initial| *initial < self.seats.len())?;
+        [Stray::Copy, Stray::Replaced].into_iter().for_each(|kind| self.switch_off_strays(world, kind));
+        let originals: Vec<_> = self.members().into_iter().filter(|member| *member < initial).collect();
+        self.run_copies(world, &originals);
+        let mut config = world.config.clone();
+        config.replicas.truncate(initial);
+        config.host_names.addresses.retain(|member, _| *member < initial);
+        config.observers = 0;
+        for member in 0..initial {
+            let mut copies = self.strays.keys().map(|host| &world.nodes[*host]);
+            let address = copies.find(|copy| copy.member.index() == member).map(|copy| copy.addr);
+            config.set_address(member, address.unwrap_or_else(|| self.new_address()));
+        }
+        for host in self.strays.keys() {
+            let records = config.replicas.iter().map(|address| Record::Fixed(address.ip()));
+            world.nodes[*host].dns.records.extend(records.enumerate());
+            world.nodes[*host].config = Some(config.clone());
+        }
+        self.strays.keys().next().copied()
+    }
+}
