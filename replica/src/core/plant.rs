@@ -136,12 +136,14 @@ plants! {
     O21, "D29", "with --operator: a slow leader hands over to a voter that is no faster";
     O22, "D17", "with --operator: a member that another group has stopped serves again after its restart";
     P29, "F13", "a program replies although the request asks for the socket";
-    O28, "D28", "with --operator: a snapshot that does not fit stops the replica";
-    O29, "D27", "with --operator: any file with the right name counts as being in place";
-    O30, "D28", "with --operator: a member goes on appending although its reserve is exhausted";
-    O31, "D27", "with --operator: a member acknowledges although its state machine's files are missing";
-    O32, "D28", "with --operator: a received snapshot that does not fit counts as damaged";
     P30, "D13", "unit test only: a member enters the timeline of a peer that cannot check its commits";
+    O23, "M12", "with --operator: a member tells clients every address in its data directory";
+    O24, "M13", "with --operator: a member stops waiting for its planned stop when a needed voter falls silent";
+    O25, "D28", "with --operator: a snapshot that does not fit stops the replica";
+    O26, "D27", "with --operator: any file with the right name counts as being in place";
+    O27, "D28", "with --operator: a member goes on appending although its reserve is exhausted";
+    O28, "D27", "with --operator: a member acknowledges although its state machine's files are missing";
+    O29, "D28", "with --operator: a received snapshot that does not fit counts as damaged";
 }
 
 impl PlantedBug {
@@ -249,7 +251,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 102);
+        assert_eq!(PlantedBug::ALL.len(), 104);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

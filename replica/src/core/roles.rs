@@ -319,8 +319,8 @@ impl<M: StateMachine> Replica<M> {
                 self.space.on_transfer_stored();
                 return Some((op, bytes));
             }
-            // Planted bug O32: a received snapshot that does not fit counts as damaged.
-            Some(Err(_)) if snapshot.lacks_space() && !self.ctx.planted(PlantedBug::O32) => {
+            // Planted bug O29: a received snapshot that does not fit counts as damaged.
+            Some(Err(_)) if snapshot.lacks_space() && !self.ctx.planted(PlantedBug::O29) => {
                 self.space.on_transfer_overflow(&self.ctx);
                 return None;
             }

@@ -102,8 +102,8 @@ impl RestoringFiles {
     /// Returns whether `name` leads to nothing, or to another file than `file`.
     fn is_unlinked(&self, name: &str, file: &OpenFile) -> bool {
         match self.inner.id(name) {
-            // Planted bug O29: any file with the right name counts as being in place.
-            Ok(id) => id != file.id && !self.plants.has(PlantedBug::O29),
+            // Planted bug O26: any file with the right name counts as being in place.
+            Ok(id) => id != file.id && !self.plants.has(PlantedBug::O26),
             Err(error) => error.kind() == ErrorKind::NotFound,
         }
     }

@@ -106,8 +106,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Takes this member out of normal operation while its log `is_full`. It rejoins as it would after a restart.
     pub(crate) fn set_log_full(&mut self, is_full: bool) {
-        // Planted bug O30: a member goes on appending although its reserve is exhausted.
-        self.space.is_log_full = is_full && !self.ctx.planted(PlantedBug::O30);
+        // Planted bug O27: a member goes on appending although its reserve is exhausted.
+        self.space.is_log_full = is_full && !self.ctx.planted(PlantedBug::O27);
         match self.state.role() {
             _ if !self.space.is_log_full => {}
             Role::Leader => self.change_view_to(self.state.next_view(), ViewChangeReason::Handover),

@@ -281,8 +281,8 @@ impl<M: StateMachine> Driver<M> {
         if watch.running.is_none() && waited >= interval && !bugs.has(PlantedBug::O19) {
             watch.logged_bytes = replica.logged_bytes();
             watch.counts_obsolete_files = persistence.storage.has_obsolete_files();
-            // Planted bug O31: a member acknowledges although its state machine's files are missing.
-            watch.start_probe(now, persistence.state_dirs.clone().filter(|_| !bugs.has(PlantedBug::O31)));
+            // Planted bug O28: a member acknowledges although its state machine's files are missing.
+            watch.start_probe(now, persistence.state_dirs.clone().filter(|_| !bugs.has(PlantedBug::O28)));
         }
         let Some((result, _)) = &watch.running else { return };
         if let Ok(mut report) = result.try_recv() {

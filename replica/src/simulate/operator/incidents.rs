@@ -99,6 +99,9 @@ impl Operator {
     }
 
     fn run_incidents(&mut self) -> Checked {
+        let wrote_in_first_timeline = self.with(|site, world| {
+            site.client.caller.has_unsynced_writes() && site.oracle.uncertain_until(world.now) == 0
+        });
         // Each seed omits some actions, so that the others are combined more often.
         let mut actions = ACTIONS.to_vec();
         let tests_applications = self.with(|_, world| world.profile.tests_applications);
@@ -134,11 +137,15 @@ impl Operator {
         if tests_applications {
             self.check_applications()?;
         }
+        if wrote_in_first_timeline {
+            self.check_sync_after_recovery()?;
+        }
         match self.rng.u8(..8) {
             0 | 1 => self.end_faults().and_then(|()| self.check_small_volumes()),
             2..5 => self.end_faults().and_then(|()| self.move_files_away_and_back()),
             _ => Ok(()),
-        }
+        }?;
+        self.check_clients_of_copies()
     }
 
     /// Cancels the faults that have not struck yet, and repairs the group.

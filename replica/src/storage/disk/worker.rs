@@ -157,9 +157,9 @@ impl Housekeeper {
                 self.shared.signal(&mut queue);
                 true
             }
-            // Planted bug O28: a snapshot that does not fit stops the replica.
+            // Planted bug O25: a snapshot that does not fit stops the replica.
             Err(SnapshotWriteError::Storage(error))
-                if error.is_out_of_space() && !self.plants.has(PlantedBug::O28) =>
+                if error.is_out_of_space() && !self.plants.has(PlantedBug::O25) =>
             {
                 let mut queue = self.shared.lock();
                 queue.has_snapshot_overflow = true;
