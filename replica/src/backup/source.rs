@@ -46,8 +46,6 @@ pub struct BackupSource {
     /// The members to try, in reverse order, if `member` cannot encode its state or stops responding.
     fallbacks: Vec<ReplicaId>,
     state: State,
-    /// Whether the backup includes every acknowledged write of its group.
-    is_complete: bool,
     warnings: Vec<String>,
     progress: Box<dyn FnMut(u64, u64) + Send>,
 }
@@ -79,7 +77,7 @@ impl BackupSource {
         let (member, min_op) = backup_donor(&statuses, group.voters()).ok_or(BackupError::NoLeader)?;
         let fallbacks = backup_donors(&statuses).into_iter().filter(|other| *other != member).collect();
         let warnings = divergence_warning(&statuses).into_iter().collect();
-        Ok(Self { fallbacks, is_complete: true, ..Self::remote(socket, group, member.0, min_op, warnings)? })
+        Ok(Self { fallbacks, ..Self::remote(socket, group, member.0, min_op, warnings)? })
     }
 
     /// Selects the applied state of the running member `id`, even if the group has no quorum. **Acknowledged
@@ -161,14 +159,7 @@ impl BackupSource {
     }
 
     fn new(member: u8, state: State, warnings: Vec<String>) -> Self {
-        Self {
-            member,
-            fallbacks: Vec::new(),
-            state,
-            is_complete: false,
-            warnings,
-            progress: Box::new(|_, _| ()),
-        }
+        Self { member, fallbacks: Vec::new(), state, warnings, progress: Box::new(|_, _| ()) }
     }
 
     /// Returns the index of the member that supplies the state.
@@ -193,7 +184,7 @@ impl BackupSource {
     ///
     /// Fails if the transfer or the file system fails, if another backup is writing to `path`, or if `path` holds a backup that names
     /// another state machine. An existing file is only ever replaced by a complete backup.
-    /// A backup of one [member](Self::member) or [directory](Self::data_dir) never replaces a valid backup of a later op.
+    /// A backup of a [directory](Self::data_dir) may end at damage, so it never replaces a valid backup of a later op.
     pub fn save(self, path: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
         self.save_checked(path, |_| Ok(()))
     }
@@ -222,7 +213,8 @@ impl BackupSource {
             let reason = "it holds a backup of a state machine other than this group's: name another file";
             return Err(cannot_write(io::Error::other(reason)));
         }
-        if let Some(old) = header_of(path).filter(|old| !self.is_complete && old.op > backup.summary.op)
+        if let Some(old) = header_of(path)
+            .filter(|old| matches!(self.state, State::Replayed { .. }) && old.op > backup.summary.op)
             && !matches!(Backup::open(path), Err(BackupError::Corrupt(_)))
         {
             return Err(cannot_write(io::Error::other(format!(

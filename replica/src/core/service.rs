@@ -32,8 +32,8 @@ pub struct Service<M> {
     addresses: MemberAddresses,
     /// Pending cache invalidations; `None` while they are not tracked.
     invalidations: Option<Invalidations>,
-    /// The last op that has applied a command, or 0 if none has since the state was restored.
-    pub(super) last_command: OpNumber,
+    /// The last op that has applied a command or run a timer, or 0 if none has since the state was restored.
+    pub(super) last_change: OpNumber,
 }
 
 impl<M: StateMachine + Default> Service<M> {
@@ -60,7 +60,7 @@ impl<M: StateMachine> Service<M> {
             voters: None,
             addresses: MemberAddresses::default(),
             invalidations: None,
-            last_command: OpNumber(0),
+            last_change: OpNumber(0),
         }
     }
 
@@ -109,11 +109,10 @@ impl<M: StateMachine> Service<M> {
     ) -> Result<Option<&[u8]>, Halt> {
         self.clock_ms = self.clock_ms.max(time_ms);
         let at = At::new(op.0, self.clock_ms);
-        let Self { machine, clients, partial, invalidations, history, last_command, .. } = self;
-        if begin_op(machine, at)
-            && let Some(invalidations) = invalidations
-        {
-            invalidations.everything();
+        let Self { machine, clients, partial, invalidations, history, last_change, .. } = self;
+        if begin_op(machine, at) {
+            *last_change = op;
+            invalidations.iter_mut().for_each(|invalidations| invalidations.everything());
         }
         if let Some(cancellation) = Cancellation::parse(&entry) {
             clients.cancel(cancellation);
@@ -136,7 +135,7 @@ impl<M: StateMachine> Service<M> {
                     }
                     // An empty command only opens a session.
                     if !command.is_empty() {
-                        *last_command = op;
+                        *last_change = op;
                     }
                     outcome = machine.apply(command, at, response);
                     if response.len() > RESPONSE_BYTES_MAX
@@ -274,7 +273,7 @@ impl<M: StateMachine> Service<M> {
                 voters,
                 addresses,
                 invalidations: None,
-                last_command: OpNumber(0),
+                last_change: OpNumber(0),
             },
             op,
         ))

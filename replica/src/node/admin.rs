@@ -108,8 +108,14 @@ impl Admin {
                         return Ok(());
                     }
                     // Stay for another round. A waiting member that missed the announcement would expect this one back.
+                    // Its rounds may be as slow as this member's, so a new announcement must outlast one.
+                    *lock(&self.leaving) = Leaving::Now;
+                    ambient::sleep(if announced == Leaving::Now {
+                        2 * CHECK_INTERVAL
+                    } else {
+                        RESPONSE_TIMEOUT / 2
+                    });
                     (announced, is_last_round) = (Leaving::Now, true);
-                    ambient::sleep(2 * CHECK_INTERVAL);
                     continue;
                 }
                 Ok((statuses, reason)) => {

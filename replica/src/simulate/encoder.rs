@@ -17,11 +17,12 @@ pub(super) struct SimEncoder {
     shared: Shared,
     buffered: Queue,
     streams: Queue,
+    failure: Option<String>,
 }
 
 impl SimEncoder {
     pub(super) fn new(shared: Shared) -> Self {
-        Self { shared, buffered: Queue::new(), streams: Queue::new() }
+        Self { shared, buffered: Queue::new(), streams: Queue::new(), failure: None }
     }
 
     /// Draws the completion time of a snapshot that starts now.
@@ -33,11 +34,16 @@ impl SimEncoder {
 }
 
 /// Encodes the first snapshot if it is due. Encoding this late verifies that later commits do not leak into it.
-fn pop_completed(queue: &mut Queue, shared: &Shared) -> Option<(OpNumber, Bytes)> {
+fn pop_completed(
+    queue: &mut Queue,
+    shared: &Shared,
+    failure: &mut Option<String>,
+) -> Option<(OpNumber, Bytes)> {
     let now = lock(shared).now;
     queue.front().filter(|(done_at, _)| *done_at <= now)?;
     let (_, snapshot) = queue.pop_front()?;
-    Some((snapshot.op(), snapshot.encode()))
+    let bytes = snapshot.try_encode().map_err(|error| *failure = Some(error.to_string())).ok()?;
+    Some((snapshot.op(), bytes))
 }
 
 impl Encoder for SimEncoder {
@@ -46,7 +52,11 @@ impl Encoder for SimEncoder {
     }
 
     fn take(&mut self) -> Option<(OpNumber, Bytes)> {
-        pop_completed(&mut self.buffered, &self.shared)
+        pop_completed(&mut self.buffered, &self.shared, &mut self.failure)
+    }
+
+    fn failure(&mut self) -> Option<String> {
+        self.failure.take()
     }
 
     fn write(&mut self, snapshot: Box<Snapshot>) {
@@ -54,7 +64,7 @@ impl Encoder for SimEncoder {
     }
 
     fn take_stream(&mut self) -> Option<(OpNumber, SnapshotStream)> {
-        let (op, bytes) = pop_completed(&mut self.streams, &self.shared)?;
+        let (op, bytes) = pop_completed(&mut self.streams, &self.shared, &mut self.failure)?;
         Some((op, SnapshotStream::incremental(&bytes)))
     }
 }

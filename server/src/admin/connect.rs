@@ -108,6 +108,12 @@ pub(super) fn with_members(config: &ClusterConfig) -> (ClusterConfig, Vec<Member
 /// Replaces the addresses of local members behind NAT with their listen addresses from `file`, so that they
 /// and their processes can be found.
 pub(super) fn with_listen_addresses(mut config: ClusterConfig, file: &Group) -> ClusterConfig {
+    local_listeners(&config, file).into_iter().for_each(|(id, address)| config.set_address(id, address));
+    config
+}
+
+/// Returns the members that respond at a listen address of this host.
+pub(super) fn local_listeners(config: &ClusterConfig, file: &Group) -> Vec<(usize, SocketAddr)> {
     let (mut candidates, mut local) = (config.clone(), Vec::new());
     for id in (0..file.replicas.len() as u8).filter(|id| file.listen_address(*id).is_some()) {
         if let Ok(address) = file.bind_address(id)
@@ -122,9 +128,8 @@ pub(super) fn with_listen_addresses(mut config: ClusterConfig, file: &Group) -> 
         && let Ok(group) = session::Group::with_key_of(&candidates)
         && let Ok(statuses) = StatusClient::open(group).and_then(|client| client.statuses(RESPONSE_TIMEOUT))
     {
-        for id in local.into_iter().filter(|id| statuses[*id].is_some()) {
-            config.set_address(id, candidates.replicas[id]);
-        }
+        local.retain(|id| statuses[*id].is_some());
+        return local.into_iter().map(|id| (id, candidates.replicas[id])).collect();
     }
-    config
+    Vec::new()
 }

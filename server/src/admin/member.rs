@@ -332,6 +332,10 @@ impl<'a> Connection<'a> {
         }
         if addresses == self.config.replicas {
             println!("{} is up to date.", path.display());
+            if self.members.iter().any(|member| !member.answers) {
+                // Members withhold such an address after their restart (M12).
+                println!("Only the address of a member that does not respond may be outdated.");
+            }
         } else if self.args.dry_run {
             println!("{} would be written.", path.display());
         } else {

@@ -62,11 +62,8 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RecoverError> {
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let group = Membership::connect(&config).map_err(RecoveryError::Io)?;
     let mut group = group.timeout(Duration::from_secs(args.timeout_s)).dry_run(args.dry_run);
-    let reachable = connect::with_listen_addresses((*config).clone(), &config).replicas;
-    for (member, address) in reachable.into_iter().enumerate() {
-        if address != config.replicas[member] {
-            group.set_local_address(member, address);
-        }
+    for (member, address) in connect::local_listeners(&config, &config) {
+        group.set_local_address(member, address);
     }
     match group.recover(args.without_missing)? {
         Some(recovery) => print(&recovery, args.dry_run),

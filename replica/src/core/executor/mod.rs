@@ -36,13 +36,13 @@ pub struct Summary {
     pub keys: u64,
     pub state_bytes: u64,
     pub client_sessions: u64,
-    pub last_command: OpNumber,
+    pub last_change: OpNumber,
 }
 
 impl Summary {
     fn of(service: &Service<impl StateMachine>) -> Self {
         Self {
-            last_command: service.last_command,
+            last_change: service.last_change,
             clock_ms: service.clock_ms(),
             digest: service.digest(),
             keys: service.keys() as u64,

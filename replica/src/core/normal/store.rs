@@ -46,9 +46,9 @@ impl<M: StateMachine> Replica<M> {
         self.snapshot_trigger.pending.is_none() && self.donor.may_encode(&self.ctx, &self.state)
     }
 
-    /// Returns whether a client's command has been applied after `op`.
-    pub(crate) fn has_commands_after(&self, op: OpNumber) -> bool {
-        self.executor.summary().last_command > op
+    /// Returns whether a command or a timer may have changed the state after `op`.
+    pub(crate) fn has_changed_after(&self, op: OpNumber) -> bool {
+        self.executor.summary().last_change > op
     }
 
     /// Records that the storage has discarded the requested snapshot.

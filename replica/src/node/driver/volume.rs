@@ -131,7 +131,7 @@ impl VolumeWatch {
             && !self.counts_obsolete_files
             && !persistence.is_replaying(replica)
             && !self.files.lacks_machine_files();
-        let may_have_shrunk = state_bytes.is_none() && replica.has_commands_after(self.snapshot_op);
+        let may_have_shrunk = state_bytes.is_none() && replica.has_changed_after(self.snapshot_op);
         if may_start && self.room.starts_snapshot(now, replica.logged_bytes(), may_have_shrunk) {
             replica.store_snapshot_for_space();
         }
