@@ -21,6 +21,8 @@ fn timeout() -> Duration {
 
 struct Cluster {
     program: &'static str,
+    /// The size of the tmpfs that each process gets as its data directory, if any.
+    volume: Option<&'static str>,
     group: Group,
     root: tempfile::TempDir,
     processes: Mutex<[Option<Child>; 3]>,
@@ -28,10 +30,14 @@ struct Cluster {
 
 impl Cluster {
     fn new(program: &'static str) -> Self {
+        Self::with_volumes(program, None)
+    }
+
+    fn with_volumes(program: &'static str, volume: Option<&'static str>) -> Self {
         let mut group = Group::loopback(3).unwrap();
         group.durability = Durability::Disk;
         let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let cluster = Self { program, group, root, processes: Mutex::default() };
+        let cluster = Self { program, volume, group, root, processes: Mutex::default() };
         cluster.group.save(&cluster.path("cluster.toml")).unwrap();
         (0..3).for_each(|id| cluster.start(id, &["--bootstrap"]));
         cluster.leader();
@@ -44,6 +50,12 @@ impl Cluster {
 
     fn start(&self, id: usize, flags: &[&str]) {
         let mut command = Command::new(self.program);
+        if let Some(size) = self.volume {
+            let script =
+                format!(r#"mkdir {id} && mount -t tmpfs -o size={size} none {id} && exec "$0" "$@""#);
+            command = Command::new("unshare");
+            command.args(["--mount", "sh", "-c", &script, self.program]);
+        }
         command.current_dir(&self.root).args([".", "--config", "cluster.toml", "--id", &id.to_string()]);
         self.processes.lock().unwrap()[id] = Some(
             command

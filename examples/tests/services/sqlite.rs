@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -120,6 +121,20 @@ fn member_without_its_database_reports_it_until_that_is_back() {
     fs::rename(&away, &file).unwrap();
     await_fault(false);
     assert_eq!(on_each_member(&cluster, "SELECT count(*) FROM t"), [1; 3]);
+}
+
+#[test]
+fn full_volumes_accept_deletions_and_then_new_rows() {
+    if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success()) {
+        return electrode_testkit::skip("full volumes", "it needs root");
+    }
+    let cluster = Cluster::with_volumes(PROGRAM, Some("80m"));
+    sql(&cluster, "execute", json!([["CREATE TABLE t (b)"]]));
+    sql(&cluster, "execute", json!([["INSERT INTO t VALUES (zeroblob(12e6)), (zeroblob(5e6))"]]));
+    let insert = json!([["INSERT INTO t VALUES (1)"]]);
+    eventually(|| cluster.request(0, "POST /execute", &insert).ok().filter(|(status, _)| *status == 503));
+    assert_eq!(sql(&cluster, "execute", json!([["DELETE FROM t WHERE rowid = 2"]])), json!([[]]));
+    assert_eq!(sql(&cluster, "execute", insert), json!([[]]));
 }
 
 #[test]

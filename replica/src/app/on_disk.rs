@@ -142,7 +142,7 @@ impl<A: DiskApp> DiskStateMachine for TypedDisk<A> {
 
     fn grows(&self, command: &[u8]) -> bool {
         // An empty command opens a session.
-        !command.is_empty() && api::decode_command::<A>(command).is_ok_and(|command| self.0.grows(&command))
+        !command.is_empty() && api::decode_strictly::<A>(command).is_ok_and(|command| self.0.grows(&command))
     }
 
     fn permanent_files(&self) -> &[&str] {

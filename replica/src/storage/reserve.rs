@@ -1,6 +1,6 @@
 //! The space that a replica holds for its log and its metadata (D28).
 //!
-//! The reserve consists of allocated files without names, so neither a snapshot nor another program can take it, no
+//! The reserve consists of allocated files without names, so no other file can take it before its release, no
 //! copy of the directory contains it, and the next start finds it free. Each file allocates its space before it is
 //! written. If that fails, the log and the metadata get a piece of the reserve, whereas a snapshot gets an error.
 //!
@@ -68,7 +68,10 @@ impl Reserve {
     /// still missing.
     pub fn refill(&self) -> u64 {
         let pieces = &mut *lock(&self.pieces);
-        self.relieve_volume(pieces);
+        // Further pieces wait until the log needs them, because another program may take whatever is released.
+        if pieces.len() as u64 == PIECES {
+            self.relieve_volume(pieces);
+        }
         let new_piece = || {
             let mut piece = self.files.create_unnamed()?;
             piece.allocate(0..self.piece_bytes).map(|()| piece)
@@ -293,6 +296,15 @@ mod tests {
                 assert!(!reserve.is_exhausted());
                 log.write(&[1; (LAST_PIECES * PIECE) as usize]).unwrap();
             }
+        }
+    }
+
+    #[test]
+    fn program_that_takes_all_space_gets_one_piece_of_an_idle_replica() {
+        let [(files, reserve), ..] = volumes();
+        for _ in 0..PIECES {
+            files.set_free_bytes(Some(0));
+            assert_eq!(reserve.refill(), PIECE);
         }
     }
 

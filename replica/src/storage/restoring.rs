@@ -320,7 +320,10 @@ impl Files for RestoringFiles {
         let unreserved_bytes = self.reserve.as_ref().map_or(0, |reserve| reserve.refill());
         let report =
             if self.inner.check_path().is_ok() { self.inner.probe() } else { VolumeReport::default() };
-        let failure = restoring.err().map(|error| error.to_string()).or(report.failure);
+        let is_covered =
+            report.is_full && self.reserve.as_ref().is_some_and(|reserve| !reserve.is_exhausted());
+        let failure =
+            restoring.err().map(|error| error.to_string()).or(report.failure.filter(|_| !is_covered));
         let [restored, displaced] =
             [&self.restored, &self.displaced].map(|names| std::mem::take(&mut *lock(names)));
         VolumeReport { failure, restored, displaced, unreserved_bytes, ..report }

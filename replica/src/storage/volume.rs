@@ -24,6 +24,8 @@ pub struct VolumeReport {
     pub restored: Vec<String>,
     /// The new names of the files that had taken the place of files in use, since the last report.
     pub(crate) displaced: Vec<String>,
+    /// Whether the trial write found no space.
+    pub(crate) is_full: bool,
     /// The part of the reserve that is not allocated.
     pub(crate) unreserved_bytes: u64,
     /// The size of the log, and of its last segment, which no snapshot frees.
@@ -65,6 +67,7 @@ impl VolumeReport {
         Self {
             failure: error.filter(|_| !(is_full && has_ballast)).map(|error| error.to_string()),
             free_bytes: if is_full { Some(0) } else { free_bytes },
+            is_full,
             log_bytes,
             last_segment_bytes: last_segment.1,
             snapshot_bytes: newest.1,

@@ -155,7 +155,7 @@ impl VolumeWatch {
             if !self.room.has_overflowed {
                 events.warn(&format!(
                     "a snapshot does not fit into {}. This replica keeps its log and tries again, and has no room for \
-                     new data until then: delete data, or enlarge the volume",
+                     new data until then: free some space, or enlarge the volume",
                     self.files.path("").display()
                 ));
             }
@@ -198,9 +198,10 @@ impl VolumeWatch {
             (self.report.free_bytes.unwrap_or(0) >> 20, self.needed_bytes.div_ceil(1 << 20));
         let consequences = [
             "This replica is not ready, because it cannot vote or store writes".into(),
-            format!(
-                "Only {free_mib} MiB are free, and {needed_mib} MiB should be: delete data, or enlarge the volume"
-            ),
+            match self.report.is_full {
+                true => "The volume or its quota has run out of blocks or inodes: free some, or enlarge the volume".into(),
+                false => format!("Only {free_mib} of the recommended {needed_mib} MiB are free: delete data, or enlarge the volume"),
+            },
             "That delays writes and elections".into(),
             "Acknowledged writes can be lost with it: use a persistent volume".into(),
         ];
@@ -289,9 +290,7 @@ impl<M: StateMachine> Driver<M> {
             watch.join_probe();
             let keeps_log = config.durable;
             if let Some(what) = replica.lacks_space_for().filter(|_| !watch.files.has_unlinked_files()) {
-                report.failure = Some(format!(
-                    "its volume has no space for {what}. Free some space, or enlarge the volume"
-                ));
+                report.failure = Some(format!("its volume has no space for {what}"));
             }
             if keeps_log {
                 watch.manage_space(now, &report, replica, persistence);
@@ -332,7 +331,7 @@ impl<M: StateMachine> Driver<M> {
         if self.replica.refuses_new_data() {
             faults.push("new data is refused until a quorum of voters has room".into());
         }
-        (!faults.is_empty()).then(|| faults.join(", "))
+        (!faults.is_empty()).then(|| faults.join("; "))
     }
 
     /// Returns whether the member must withhold its acknowledgements, also that of a log which it has just installed (D27).
