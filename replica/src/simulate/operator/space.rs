@@ -91,7 +91,13 @@ impl Operator {
             self.acknowledges_within(PATIENCE_MS)?,
             "does not resume when there is room",
         )?;
-        members.iter().try_for_each(|member| self.await_ready(*member))?;
+        for member in members {
+            // Readiness would also wait for an earlier fault of the state machine to expire.
+            let has_rejoined = self.wait_until(PATIENCE_MS, |site, world| {
+                site.replica(world, member).is_some_and(|it| it.is_normal() && it.lacks_space_for().is_none())
+            })?;
+            Self::require(member, has_rejoined, "does not rejoin when there is room")?;
+        }
         self.repair()
     }
 
