@@ -24,6 +24,8 @@ pub(super) struct Client {
     pub datagrams: Vec<Vec<u8>>,
     /// The highest op that any client had seen in a response when the request started.
     pub observed_op_at_start: usize,
+    /// Whether a member has found the volumes full since the request started.
+    pub met_full_volumes: bool,
 }
 
 impl Client {
@@ -73,6 +75,7 @@ impl Clients {
                 session,
                 read_batcher: ReadBatcher::with_id(index as u64),
                 remaining: u32::MAX,
+                met_full_volumes: false,
                 command: Vec::new(),
                 request: (0, 0),
                 datagrams: Vec::new(),

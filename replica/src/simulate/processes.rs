@@ -286,6 +286,9 @@ fn step_driver(shared: &Shared, node: usize, mut driver: Box<Driver>) {
                 world.trace.mix(&[node as u64, commit.0, applied.0]);
                 world.check_commit(node, commit);
             }
+            if driver.replica().has_full_volumes() {
+                world.clients.all.iter_mut().for_each(|client| client.met_full_volumes = true);
+            }
             let machine = &mut world.nodes[node];
             (machine.process, machine.control) = (Process::Asleep(driver), Some(control));
             machine.key_step = machine.key_step_read;

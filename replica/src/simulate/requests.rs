@@ -59,6 +59,7 @@ impl World {
         let client = &mut self.clients.all[index];
         client.remaining = client.remaining.saturating_sub(1);
         client.observed_op_at_start = observed_op;
+        client.met_full_volumes = false;
         client.command = command;
         let reads_at = self.profile.follower_reads.then(|| self.rng.usize(0..self.profile.members));
         client.session.begin_as(&self.clients.group.clone().reading_at(reads_at), kind, &client.command, now);
@@ -145,9 +146,13 @@ impl World {
                 self.pause_client(index);
             }
             Step::Failed(error) => {
+                let is_explained = error == RequestError::Full && self.clients.all[index].met_full_volumes;
                 let (workload, ctx) = self.workload();
                 let checked = workload.failed(ctx, index, &error);
-                self.report(checked);
+                // A workload knows only the size of its state, so it cannot judge a refusal for lack of disk space.
+                if !is_explained {
+                    self.report(checked);
+                }
                 if matches!(error.clone().into(), crate::WriteError::NotApplied(_)) {
                     self.on_not_applied(index);
                 }
