@@ -239,9 +239,14 @@ impl Checker {
             let Some(durable) = leader_durable else {
                 fail!("C4", node, "commits op {op}, but the group only {}", self.committed.len());
             };
-            let own = self.durability == Durability::Memory || durable >= op;
-            let (others, voters) = self.count_peer_acks(node, view, op);
-            if 2 * (others + usize::from(own)) <= voters {
+            let has_own_vote = |op| self.durability == Durability::Memory || durable >= op;
+            let has_quorum = |op| {
+                let (others, voters) = self.count_peer_acks(node, view, op);
+                2 * (others + usize::from(has_own_vote(op))) > voters
+            };
+            // A leader announces only applied ops (L18). They may have committed with a later op, which has other voters (M1).
+            if !(op.0..=op.0.max(self.replicas[node].log.len() as u64)).map(OpNumber).any(has_quorum) {
+                let (others, own) = (self.count_peer_acks(node, view, op).0, has_own_vote(op));
                 fail!("C4", node, "commits op {op} in view {view} with {others} peer acks, own vote: {own}");
             }
         }
