@@ -77,7 +77,7 @@ class Runs:
 class Series:
     """The reports in a directory. `steps.tsv` lists each step's name, commit and command.
 
-    The `host-*` steps must share one commit, and so must all other steps. The table `build` names both.
+    All steps must share one commit, which the table `build` names.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -90,10 +90,8 @@ class Series:
             step, commit, command = line.split("\t")
             self.commands[step] = command
             self.commits[step] = commit
-        for is_host, label in [(True, "the host-* reports"), (False, "all reports except host-*")]:
-            commits = {step: commit for step, commit in self.commits.items() if step.startswith("host-") == is_host}
-            if len(set(commits.values())) > 1:
-                raise ReportError(f"{label} must be from one commit, but steps.tsv lists {commits}")
+        if len(set(self.commits.values())) > 1:
+            raise ReportError(f"all reports must be from one commit, but steps.tsv lists {self.commits}")
 
     def report(self, step: str) -> Json:
         if step not in self.commands:

@@ -15,10 +15,9 @@ SATURATED_BELOW = 0.98
 
 
 def build(series: Series) -> Rows:
-    yield ["figures", "commit", "Linux", "CPUs"]
-    for figures, step in [("separate hosts (the `host-*` steps)", "host-batched"), ("all others", "replicas")]:
-        host = series.report(step)["host"]
-        yield [figures, f"`{host['commit']}`", host["kernel"], host["cpus"]]
+    host = series.report("replicas")["host"]
+    yield ["commit", "Linux", "CPUs"]
+    yield [f"`{host['commit']}`", host["kernel"], host["cpus"]]
 
 
 def backend_settings(series: Series) -> Iterator[tuple[tuple[object, ...], Runs]]:
