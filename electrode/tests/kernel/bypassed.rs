@@ -20,13 +20,14 @@ struct Pair<'a> {
     netns: &'a NetNs,
     seen: Recorder,
     op: u64,
+    commits_per_op: u64,
 }
 
 impl<'a> Pair<'a> {
     fn new(fabric: &'a Fabric) -> Self {
         let follower = open_follower(fabric, 2, &|_| {});
         let (leader, netns) = (MockPeer::new(fabric, 0), fabric.host(1).netns());
-        Self { leader, follower, netns, seen: Recorder::default(), op: 0 }
+        Self { leader, follower, netns, seen: Recorder::default(), op: 0, commits_per_op: 0 }
     }
 
     /// Replicates ops until the condition holds.
@@ -36,6 +37,10 @@ impl<'a> Pair<'a> {
             assert!(started.elapsed() < DEADLINE, "{what}: {:?}", self.follower.bypassed());
             self.op += 1;
             self.leader.prepare_ops(self.follower.local_addr(), [self.op]);
+            for i in 0..self.commits_per_op {
+                let commit = self.leader.commit_datagram(self.op - 1, self.op * self.commits_per_op + i);
+                self.leader.socket.send_to(&commit, self.follower.local_addr()).unwrap();
+            }
             let Self { follower, seen, op, .. } = self;
             self.netns
                 .run(|| seen.poll_until(follower, "the op", |seen| seen.log.len() as u64 == *op))
@@ -130,6 +135,29 @@ fn programs_follow_address_to_another_interface() {
     });
     let before = logged(&pair.follower);
     pair.replicate_until("the fast path", |follower| logged(follower) > before);
+    pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
+}
+
+/// The program on a bridge's port still gets every packet, but cannot acknowledge. At a low rate of writes, most packets
+/// are Commits, which it does handle, so the share of misses does not reveal the move.
+#[test]
+fn programs_follow_address_to_bridge_under_light_load() {
+    require!(root, tcx);
+    let fabric = fabric(2, Family::V4);
+    let mut pair = Pair { commits_per_op: 2, ..Pair::new(&fabric) };
+    let acks = |follower: &Endpoint| follower.stats().unwrap().kernel(Verdict::TxAck);
+    pair.replicate_until("the fast path", |follower| acks(follower) > 0);
+    let (addr, mac) = (fabric.host(1).addr(), mac_of(&fabric, "eth0"));
+    command(pair.netns, &format!("ip link add upper address {mac} up type bridge"));
+    command(pair.netns, "ip link set eth0 master upper");
+    command(pair.netns, &format!("ip addr add {addr}/24 dev upper"));
+    command(pair.netns, &format!("ip addr del {addr}/24 dev eth0"));
+    let expected = "moved to upper from eth0; the programs were reattached";
+    pair.replicate_until(expected, |follower| {
+        follower.bypassed().is_some_and(|report| report.contains(expected))
+    });
+    let before = acks(&pair.follower);
+    pair.replicate_until("acks from the kernel", |follower| acks(follower) > before);
     pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
 }
 

@@ -130,8 +130,12 @@ impl Endpoint {
         bypass.tails.on_check(counts.of(&[Verdict::TxTail]));
         bypass.reattached.take_if(|(_, before)| processed > *before);
         bypass.unicast_checks = if reaches_no_peer { bypass.unicast_checks.saturating_add(1) } else { 0 };
-        let is_degraded =
-            bypass.misses.report().is_some() || self.sender.loses_templates() || reaches_no_peer;
+        // If the address moves to a bridge, a bond or an ipvlan device, the program on the port still gets every
+        // packet. A follower then notices only that its leader is reached through another interface.
+        let is_degraded = bypass.misses.report().is_some()
+            || self.sender.loses_templates()
+            || reaches_no_peer
+            || acks_need_stack;
         if is_degraded && let Some(report) = self.reattach() {
             self.monitor.bypass.reattached = Some((report, processed));
             self.monitor.bypass.misses.restart(&counts);
