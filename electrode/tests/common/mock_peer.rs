@@ -146,6 +146,12 @@ impl MockPeer {
         self.with_auth_tag(Header { round_tag: commit_seq.into(), ..header }.as_bytes().to_vec())
     }
 
+    /// Builds a quorum read's request for the last op of all members.
+    pub fn ask_tail_datagram(&self, number: u64) -> Vec<u8> {
+        let header = self.origin.ask_tail(View(0), number, ReplicaSet::from_mask(u32::MAX));
+        self.with_auth_tag(header.as_bytes().to_vec())
+    }
+
     /// Builds a Message datagram that targets all members.
     pub fn message_datagram(&self, payload: &[u8]) -> Vec<u8> {
         let all = ReplicaSet::from_mask(u32::MAX);

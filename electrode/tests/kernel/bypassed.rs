@@ -10,6 +10,7 @@ use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::raw::set_option;
 use electrode::Endpoint;
 use electrode::abi::Verdict;
+use electrode::config::Acks;
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::model::frame::{self, Checksum};
 
@@ -25,7 +26,11 @@ struct Pair<'a> {
 
 impl<'a> Pair<'a> {
     fn new(fabric: &'a Fabric) -> Self {
-        let follower = open_follower(fabric, 2, &|_| {});
+        Self::with_acks(fabric, Acks::OnReceipt)
+    }
+
+    fn with_acks(fabric: &'a Fabric, acks: Acks) -> Self {
+        let follower = open_follower(fabric, 2, &|config| config.acks = acks);
         let (leader, netns) = (MockPeer::new(fabric, 0), fabric.host(1).netns());
         Self { leader, follower, netns, seen: Recorder::default(), op: 0, commits_per_op: 0 }
     }
@@ -138,6 +143,19 @@ fn programs_follow_address_to_another_interface() {
     pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
 }
 
+/// Makes host 1's `eth0` a port of a bridge that takes its address, and replicates until the programs have followed.
+fn move_address_to_bridge(fabric: &Fabric, pair: &mut Pair) {
+    let (addr, mac) = (fabric.host(1).addr(), mac_of(fabric, "eth0"));
+    command(pair.netns, &format!("ip link add upper address {mac} up type bridge"));
+    command(pair.netns, "ip link set eth0 master upper");
+    command(pair.netns, &format!("ip addr add {addr}/24 dev upper"));
+    command(pair.netns, &format!("ip addr del {addr}/24 dev eth0"));
+    let expected = "moved to upper from eth0; the programs were reattached";
+    pair.replicate_until(expected, |follower| {
+        follower.bypassed().is_some_and(|report| report.contains(expected))
+    });
+}
+
 /// The program on a bridge's port still gets every packet, but cannot acknowledge. At a low rate of writes, most packets
 /// are Commits, which it does handle, so the share of misses does not reveal the move.
 #[test]
@@ -147,17 +165,26 @@ fn programs_follow_address_to_bridge_under_light_load() {
     let mut pair = Pair { commits_per_op: 2, ..Pair::new(&fabric) };
     let acks = |follower: &Endpoint| follower.stats().unwrap().kernel(Verdict::TxAck);
     pair.replicate_until("the fast path", |follower| acks(follower) > 0);
-    let (addr, mac) = (fabric.host(1).addr(), mac_of(&fabric, "eth0"));
-    command(pair.netns, &format!("ip link add upper address {mac} up type bridge"));
-    command(pair.netns, "ip link set eth0 master upper");
-    command(pair.netns, &format!("ip addr add {addr}/24 dev upper"));
-    command(pair.netns, &format!("ip addr del {addr}/24 dev eth0"));
-    let expected = "moved to upper from eth0; the programs were reattached";
-    pair.replicate_until(expected, |follower| {
-        follower.bypassed().is_some_and(|report| report.contains(expected))
-    });
+    move_address_to_bridge(&fabric, &mut pair);
     let before = acks(&pair.follower);
     pair.replicate_until("acks from the kernel", |follower| acks(follower) > before);
+    pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
+}
+
+/// With durability `disk`, the program sends no acks, so no Prepare misses it. It still has to respond to quorum reads.
+#[test]
+fn programs_follow_address_to_bridge_without_kernel_acks() {
+    require!(root, tcx);
+    let fabric = fabric(2, Family::V4);
+    let mut pair = Pair::with_acks(&fabric, Acks::ByCaller);
+    pair.replicate_until("the fast path", |follower| follower.stats().unwrap().logged_by_kernel > 0);
+    move_address_to_bridge(&fabric, &mut pair);
+    let (request, started) = (pair.leader.ask_tail_datagram(1), Instant::now());
+    while pair.follower.stats().unwrap().kernel(Verdict::TxTail) == 0 {
+        assert!(started.elapsed() < DEADLINE, "no response from the kernel: {:?}", pair.follower.bypassed());
+        pair.leader.socket.send_to(&request, pair.follower.local_addr()).unwrap();
+        std::thread::sleep(Duration::from_millis(5));
+    }
     pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
 }
 

@@ -117,11 +117,11 @@ impl Endpoint {
         let reaches_no_peer = offloads_broadcast
             && !self.monitor.peers(&self.config).is_empty()
             && self.reached_by_broadcast().is_empty();
+        let leader_needs_stack =
+            self.gate.state() == GateState::Follow && self.fast_path.needs_stack(self.gate.leader());
         // If no Prepare gets as far as its ack, the miss monitor knows the better reason.
-        let acks_need_stack = self.gate.state() == GateState::Follow
-            && self.acks_in_kernel()
-            && self.fast_path.needs_stack(self.gate.leader())
-            && counts.of(&[Verdict::PassOffloadOff]) > 0;
+        let acks_need_stack =
+            leader_needs_stack && self.acks_in_kernel() && counts.of(&[Verdict::PassOffloadOff]) > 0;
         let (bypass, processed) = (&mut self.monitor.bypass, counts.processed());
         bypass.drops.sample(processed, |verdict| counts.of(&[verdict]));
         bypass.misses.sample(&counts);
@@ -135,7 +135,7 @@ impl Endpoint {
         let is_degraded = bypass.misses.report().is_some()
             || self.sender.loses_templates()
             || reaches_no_peer
-            || acks_need_stack;
+            || leader_needs_stack;
         if is_degraded && let Some(report) = self.reattach() {
             self.monitor.bypass.reattached = Some((report, processed));
             self.monitor.bypass.misses.restart(&counts);
