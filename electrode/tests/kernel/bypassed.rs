@@ -14,6 +14,8 @@ use electrode::config::Acks;
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::model::frame::{self, Checksum};
 
+const THREE_MONITOR_INTERVALS: Duration = Duration::from_millis(1600);
+
 /// A mock leader on host 0 and a follower on host 1.
 struct Pair<'a> {
     leader: MockPeer,
@@ -53,11 +55,15 @@ impl<'a> Pair<'a> {
         }
     }
 
+    fn replicate_until_reported(&mut self, text: &str) {
+        self.replicate_until(text, |follower| {
+            follower.bypassed().is_some_and(|report| report.contains(text))
+        });
+    }
+
     /// Asserts that the bypass is reported with `reason`, and that the fast path resumes once it is fixed.
     fn assert_reported(&mut self, reason: &str, fix: impl FnOnce()) {
-        self.replicate_until(reason, |follower| {
-            follower.bypassed().is_some_and(|report| report.contains(reason))
-        });
+        self.replicate_until_reported(reason);
         assert_eq!(self.follower.stats().unwrap().logged_by_kernel, 0);
         fix();
         self.replicate_until("the fast path", |follower| follower.bypassed().is_none());
@@ -134,10 +140,7 @@ fn programs_follow_address_to_another_interface() {
         return;
     }
     set_neighbour(&fabric, &mac_of(&fabric, "upper"));
-    let expected = "moved to upper from eth0; the programs were reattached";
-    pair.replicate_until(expected, |follower| {
-        follower.bypassed().is_some_and(|report| report.contains(expected))
-    });
+    pair.replicate_until_reported("moved to upper from eth0; the programs were reattached");
     let before = logged(&pair.follower);
     pair.replicate_until("the fast path", |follower| logged(follower) > before);
     pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
@@ -150,10 +153,7 @@ fn move_address_to_bridge(fabric: &Fabric, pair: &mut Pair) {
     command(pair.netns, "ip link set eth0 master upper");
     command(pair.netns, &format!("ip addr add {addr}/24 dev upper"));
     command(pair.netns, &format!("ip addr del {addr}/24 dev eth0"));
-    let expected = "moved to upper from eth0; the programs were reattached";
-    pair.replicate_until(expected, |follower| {
-        follower.bypassed().is_some_and(|report| report.contains(expected))
-    });
+    pair.replicate_until_reported("moved to upper from eth0; the programs were reattached");
 }
 
 /// The program on a bridge's port still gets every packet, but cannot acknowledge. At a low rate of writes, most packets
@@ -188,6 +188,52 @@ fn programs_follow_address_to_bridge_without_kernel_acks() {
     pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
 }
 
+/// Returns a pair whose follower has its address on `lo`, so that its route to the leader selects the interface.
+fn pair_with_address_on_lo(fabric: &Fabric) -> Pair<'_> {
+    let (netns, addr) = (fabric.host(1).netns(), fabric.host(1).addr());
+    command(netns, &format!("ip addr add {addr}/32 dev lo"));
+    command(netns, &format!("ip addr del {addr}/24 dev eth0"));
+    command(netns, &format!("ip route add {} dev eth0", fabric.host(0).addr()));
+    let mut pair = Pair::new(fabric);
+    pair.replicate_until("the fast path", |follower| follower.stats().unwrap().logged_by_kernel > 0);
+    pair
+}
+
+#[test]
+fn programs_stay_while_routes_are_withdrawn() {
+    require!(root, tcx);
+    let fabric = fabric(2, Family::V4);
+    let Pair { mut follower, netns, mut seen, .. } = pair_with_address_on_lo(&fabric);
+    command(netns, &format!("ip route del {}", fabric.host(0).addr()));
+    let started = Instant::now();
+    let test = || {
+        while started.elapsed() < THREE_MONITOR_INTERVALS {
+            std::thread::sleep(Duration::from_millis(5));
+            seen.poll(&mut follower);
+            assert_eq!(follower.bypassed(), None);
+        }
+    };
+    netns.run(test).unwrap();
+}
+
+/// The programs follow the outgoing route. If no packet arrives there, the report of the move must not hide that.
+#[test]
+fn useless_reattachment_is_reported() {
+    require!(root, tcx);
+    let fabric = fabric(2, Family::V4);
+    let mut pair = pair_with_address_on_lo(&fabric);
+    for device in ["all", "eth0"] {
+        let path = format!("/proc/sys/net/ipv4/conf/{device}/rp_filter");
+        pair.netns.run(|| std::fs::write(path, "0")).unwrap().unwrap();
+    }
+    command(pair.netns, "ip link add eth1 up type veth peer name uplink");
+    command(pair.netns, "ip link set uplink up");
+    command(pair.netns, &format!("ip route replace {} dev eth1", fabric.host(0).addr()));
+    for expected in ["moved to eth1 from eth0", "arrive on another interface"] {
+        pair.replicate_until_reported(expected);
+    }
+}
+
 /// The drops must be reported even though valid packets, such as retransmissions, arrive between the corrupt ones.
 #[test]
 fn steady_checksum_drops_are_reported_until_they_stop() {
@@ -210,7 +256,6 @@ fn steady_checksum_drops_are_reported_until_they_stop() {
 #[test]
 fn only_coalesced_prepares_are_reported() {
     require!(root);
-    const THREE_MONITOR_INTERVALS: Duration = Duration::from_millis(1600);
     let fabric = fabric(2, Family::V4);
     let Pair { leader, mut follower, netns, mut seen, .. } = Pair::new(&fabric);
     let to = follower.local_addr();

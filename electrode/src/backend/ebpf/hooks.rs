@@ -69,8 +69,10 @@ impl Hooks {
         let is_gone = |attached: &Option<Attached>| attached.as_ref().is_none_or(Attached::is_detached);
         let mut detached = [is_gone(&self.ingress), self.tx.is_some() && is_gone(&self.egress)];
         let name = &self.interface.name;
+        // An address on `lo` resolves to `lo` itself while the routes to the peers are withdrawn.
+        let find_usable = || find_interface().ok().filter(|found| found.ethernet && !found.is_host_local());
         let reason = if detached == [false; 2] {
-            let current = find_interface().ok().filter(|current| current.index != self.interface.index)?;
+            let current = find_usable().filter(|current| current.index != self.interface.index)?;
             detached = [true, self.tx.is_some()];
             format!("this replica's address moved to {} from {name}", current.name)
         } else if !self.interface.exists() {
@@ -84,7 +86,7 @@ impl Hooks {
             return Some(Reattached { reason: restart_hint(""), to: None });
         }
         // An interface that was removed may come back.
-        let interface = find_interface().ok()?;
+        let interface = find_usable()?;
         Some(match self.attach_to(interface, detached) {
             Ok(()) => Reattached {
                 reason: format!("{reason}; the programs were reattached"),

@@ -128,7 +128,8 @@ impl Endpoint {
         bypass.acks.on_check(counts.of(&[Verdict::TxAck, Verdict::TxAckRepeated]));
         bypass.acks_need_stack = acks_need_stack;
         bypass.tails.on_check(counts.of(&[Verdict::TxTail]));
-        bypass.reattached.take_if(|(_, before)| processed > *before);
+        // Misses since the reattachment show that it did not help, and their cause is the more useful report.
+        bypass.reattached.take_if(|(_, before)| processed > *before || bypass.misses.report().is_some());
         bypass.unicast_checks = if reaches_no_peer { bypass.unicast_checks.saturating_add(1) } else { 0 };
         // If the address moves to a bridge, a bond or an ipvlan device, the program on the port still gets every
         // packet. A follower then notices only that its leader is reached through another interface.
