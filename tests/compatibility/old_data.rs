@@ -194,7 +194,7 @@ fn group_resumes_from_old_data() {
 
 #[test]
 fn changed_membership_survives_upgrade() {
-    ["f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk", "034d666d/disk"]
+    ["f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk", "034d666d/disk", "09c2914a/disk"]
         .into_iter()
         .for_each(check_membership);
 }
@@ -202,7 +202,7 @@ fn changed_membership_survives_upgrade() {
 /// These replicas were killed during another boot, so they assume a power cut. Their sync marks show that it lost nothing.
 #[test]
 fn recovered_process_group_survives_upgrade() {
-    for name in ["c4d90048/process", "034d666d/process"] {
+    for name in ["c4d90048/process", "034d666d/process", "09c2914a/process"] {
         let shutdown = std::fs::read_to_string(old_data(name).join("r0/process.json")).unwrap();
         assert!(shutdown.contains("\"synced\": false"), "{shutdown}");
         check_membership(name);
@@ -253,7 +253,7 @@ fn resume(name: &str) -> Fixture {
 
 #[test]
 fn replay_reproduces_old_state() {
-    ["a601d3f/disk", "f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk", "034d666d/disk"]
+    ["a601d3f/disk", "f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk", "034d666d/disk", "09c2914a/disk"]
         .into_iter()
         .for_each(check_replay);
 }

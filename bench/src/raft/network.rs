@@ -15,7 +15,7 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
@@ -77,9 +77,11 @@ async fn serve_connection<M: Machine>(stream: TcpStream, member: Member<M>) -> i
     let (mut reader, mut writer) = frames::split(stream)?;
     match reader.receive().await? {
         FirstMessage::Append => {
-            let results =
-                member.stream_append(reader.into_stream()).filter_map(|result| ready(result.ok())).boxed();
-            writer.send_all(results).await
+            // The serialisable form lacks only a hint that speeds up the repair of a conflicting log.
+            let to_wire =
+                |result: AppendResult<Types>| -> StreamAppendResult<Types> { result.map_err(Into::into) };
+            let results = member.stream_append(reader.into_stream()).filter_map(|result| ready(result.ok()));
+            writer.send_all(results.map(to_wire).boxed()).await
         }
         FirstMessage::Vote(request) => {
             writer.send(member.vote(request).await.map_err(io::Error::other)?).await
@@ -114,7 +116,7 @@ impl Link {
     async fn append(
         &mut self,
         requests: impl Stream<Item = AppendEntriesRequest<Types>> + Send + 'static,
-    ) -> io::Result<BoxStream<'_, RpcResult<StreamAppendResult<Types>>>> {
+    ) -> io::Result<BoxStream<'_, RpcResult<AppendResult<Types>>>> {
         let connection = match (self.connection.take(), std::mem::take(&mut self.is_idle)) {
             (Some(connection), true) => connection,
             _ => self.open(FirstMessage::Append).await?,
@@ -133,7 +135,7 @@ impl Link {
             }
             let response: StreamAppendResult<Types> = reader.receive().await?;
             let accepted = response.is_ok();
-            io::Result::Ok(Some((response, (reader, pending, is_idle, accepted))))
+            io::Result::Ok(Some((response.map_err(Into::into), (reader, pending, is_idle, accepted))))
         });
         Ok(stream::select(send_error, responses).map_err(unreachable).boxed())
     }
@@ -153,7 +155,7 @@ impl<M: Machine> NetStreamAppend<Types> for Peer<M> {
         &'s mut self,
         requests: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<Types>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
