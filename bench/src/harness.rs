@@ -2,6 +2,7 @@
 //! of `paxos-demo replica`, so that the same code can start, load and check every system.
 
 mod frontend;
+mod transfers;
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -149,11 +149,11 @@ impl Member {
     /// Waits for input, proposes the new requests and handles the `Ready`.
     pub fn step(&mut self, timeout: Duration) -> Result<()> {
         let on_client = &mut |from, payload: &[u8]| {
-            if let Some(write) = self.frontend.on_datagram(from, payload) {
+            self.frontend.on_datagram(from, payload, |write| {
                 let data =
                     [&write.client.to_le_bytes(), &write.request.to_le_bytes(), write.command].concat();
                 self.proposals.push(Entry { data: data.into(), ..Entry::default() });
-            }
+            });
         };
         call!(self.wait_with_clients(timeout, on_client))?;
         self.submit_proposals();

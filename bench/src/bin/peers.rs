@@ -17,8 +17,10 @@ use paxos_demo::lab::report::{Batch, non_default_mtu};
 use paxos_demo::lab::stop::Stop;
 use paxos_demo::store::VALUE_BYTES_MAX;
 
-/// Maximum value size for OmniPaxos and raft-rs, whose harness does not fragment commands.
-const HARNESS_VALUE_BYTES_MAX: u32 = 1024;
+/// The largest values of the OmniPaxos harness, which fits each proposal into one datagram.
+const OMNIPAXOS_VALUE_BYTES_MAX: u32 = 1024;
+/// The largest values of the raft-rs harness, which keeps thousands of applied entries in memory.
+const RAFT_RS_VALUE_BYTES_MAX: u32 = 32 << 10;
 
 /// Compare Electrode with other systems in interleaved runs, with the same namespaces and closed-loop clients.
 #[derive(Debug, Parser)]
@@ -210,8 +212,9 @@ fn unsupported_reason(system: System, args: &Args) -> Option<String> {
     if is_omnipaxos && args.durability != Durability::Memory {
         return Some("its harness needs durability `memory`".into());
     }
-    ((is_omnipaxos || is_raft_rs) && args.payload_bytes > HARNESS_VALUE_BYTES_MAX)
-        .then(|| format!("its harness needs values of at most {HARNESS_VALUE_BYTES_MAX} bytes"))
+    let bytes_max = if is_omnipaxos { OMNIPAXOS_VALUE_BYTES_MAX } else { RAFT_RS_VALUE_BYTES_MAX };
+    ((is_omnipaxos || is_raft_rs) && args.payload_bytes > bytes_max)
+        .then(|| format!("its harness needs values of at most {bytes_max} bytes"))
 }
 
 /// Returns the path of the system's binary, in the directory of this one.

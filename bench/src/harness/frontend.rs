@@ -14,11 +14,14 @@ use electrode_replica::core::in_flight::{InFlight, InFlightLookup};
 use electrode_replica::core::service::Service;
 use electrode_replica::core::status::{Counters, RoleName, Status};
 use electrode_replica::wire::batch::BatchEntry;
-use electrode_replica::wire::message::{ClientReply, ClientRequest, Packet, ReplyStatus, fragment_bytes_max};
+use electrode_replica::wire::message::{
+    ClientReply, ClientRequest, Fragment, Packet, ReplyStatus, fragment_bytes_max,
+};
 use paxos_demo::store::session::READ;
-use paxos_demo::store::{Command, KvStore, enforce_size_limit};
+use paxos_demo::store::{Command, KvStore};
 
 use super::Result;
+use super::transfers::Transfers;
 
 /// The consensus library's current view, leader and log indexes.
 #[derive(Copy, Clone, Default)]
@@ -39,13 +42,13 @@ struct Read {
 }
 
 #[derive(Default)]
-struct Replies {
+pub(super) struct Replies {
     bytes: Vec<u8>,
     ranges: Vec<(SocketAddr, Range<usize>)>,
 }
 
 impl Replies {
-    fn push(&mut self, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn push(&mut self, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
         write(&mut self.bytes);
         self.ranges.push((to, start..self.bytes.len()));
@@ -61,6 +64,7 @@ pub struct Frontend {
     in_flight: InFlight,
     reads: VecDeque<Read>,
     replies: Replies,
+    transfers: Transfers,
     /// The address, nonce and length of each status request.
     status_requests: Vec<(SocketAddr, u64, usize)>,
 }
@@ -78,6 +82,7 @@ impl Frontend {
             in_flight,
             reads,
             replies,
+            transfers: Transfers::new(me, datagram_bytes_max),
             status_requests,
         }
     }
@@ -100,26 +105,38 @@ impl Frontend {
         self.progress = progress;
     }
 
-    /// Handles a client's datagram. Returns the request if it is a new write, which the caller must propose.
-    pub fn on_datagram<'a>(&mut self, from: SocketAddr, payload: &'a [u8]) -> Option<ClientRequest<'a>> {
+    /// Handles a client's datagram. Calls `propose` if it completes a new write.
+    pub fn on_datagram(&mut self, from: SocketAddr, payload: &[u8], propose: impl FnOnce(ClientRequest<'_>)) {
         match Packet::parse(payload) {
-            Ok(Packet::Request(request)) => match self.admit(from, &request) {
-                Ok(is_new) => return is_new.then_some(request),
-                Err((status, result)) => {
-                    let reply = ok_reply(
-                        self.progress.leader.unwrap_or(self.me),
-                        (request.client, request.request),
-                        &result,
-                    );
-                    self.replies.push(from, |out| {
-                        ClientReply { status, attempt: request.attempt, ..reply }.encode(out)
-                    });
+            Ok(Packet::Request(request)) => self.on_request(from, request, propose),
+            Ok(Packet::Part(fragment)) => {
+                if let Some(command) = &self.transfers.on_fragment(from, &fragment, &mut self.replies) {
+                    let Fragment { client, request, attempt, .. } = fragment;
+                    self.on_request(from, ClientRequest { client, request, attempt, command }, propose);
                 }
-            },
+            }
+            Ok(Packet::Have(ack)) => self.transfers.on_ack(from, ack, &mut self.replies),
             Ok(Packet::StatusRequest { nonce, bytes }) => self.status_requests.push((from, nonce, bytes)),
             _ => {}
         }
-        None
+    }
+
+    fn on_request(
+        &mut self,
+        from: SocketAddr,
+        request: ClientRequest<'_>,
+        propose: impl FnOnce(ClientRequest<'_>),
+    ) {
+        match self.admit(from, &request) {
+            Ok(true) => propose(request),
+            Ok(false) => {}
+            Err((status, result)) => {
+                let leader = self.progress.leader.unwrap_or(self.me);
+                let reply = ok_reply(leader, (request.client, request.request), &result);
+                self.replies
+                    .push(from, |out| ClientReply { status, attempt: request.attempt, ..reply }.encode(out));
+            }
+        }
     }
 
     /// Returns whether the request is a new write. `Err` holds a reply to send immediately.
@@ -177,8 +194,12 @@ impl Frontend {
         for read in self.reads.drain(..due) {
             let mut result = Vec::new();
             self.service.read(&read.command, &mut result);
-            let result = enforce_size_limit(&result, fragment_bytes_max(self.datagram_bytes_max));
-            self.replies.push(read.to, |out| ok_reply(self.me, read.id, result).encode(out));
+            let mut status = ReplyStatus::Ok;
+            if result.len() > fragment_bytes_max(self.datagram_bytes_max) {
+                (status, result) = (ReplyStatus::Large, self.transfers.keep_result(read.to, read.id, result));
+            }
+            let reply = ClientReply { status, ..ok_reply(self.me, read.id, &result) };
+            self.replies.push(read.to, |out| reply.encode(out));
         }
     }
 

@@ -82,10 +82,10 @@ impl Core {
     /// Receives requests and messages. Returns the number of events.
     pub fn poll(&mut self) -> Result<usize> {
         let events = self.transport.poll(&mut |from, payload| {
-            if let Some(write) = self.frontend.on_datagram(from, payload) {
+            self.frontend.on_datagram(from, payload, |write| {
                 let command = Bytes::copy_from_slice(write.command);
                 self.proposals.push(Op { client: write.client, request: write.request, command });
-            }
+            });
         })?;
         while let Some(incoming) = self.transport.next_incoming() {
             if let Incoming::Message(_, bytes) = incoming {

@@ -45,8 +45,8 @@ pub fn leader(cluster: &mut Cluster) -> usize {
 }
 
 /// Runs a short benchmark, which checks every response. Returns the backend that the nodes report.
-pub fn assert_correct_under_load(system: System, clients: usize) -> String {
-    let params = RunParams { replicas: 3, clients, seconds: 0.3, ..RunParams::default() };
+pub fn assert_correct_under_load(system: System, clients: usize, payload_bytes: usize) -> String {
+    let params = RunParams { replicas: 3, clients, payload_bytes, seconds: 0.3, ..RunParams::default() };
     let node = Path::new(env!("CARGO_BIN_EXE_raft_node")).with_file_name(system.program());
     let spec = system.run_spec(&params, 0, node);
     let measured = run::measure(&spec, &Stop::default(), &mut Progress::new(1)).unwrap();

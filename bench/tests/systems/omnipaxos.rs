@@ -20,9 +20,9 @@ const NODE: &str = env!("CARGO_BIN_EXE_omnipaxos_node");
 #[test]
 fn each_backend_is_correct() {
     require_root!();
-    assert_eq!(assert_correct_under_load(System::Omnipaxos, 4), "udp");
-    assert_eq!(assert_correct_under_load(System::OmnipaxosEbpf, 4), "ebpf");
-    assert_eq!(assert_correct_under_load(System::OmnipaxosPlain, 4), "udp-sendto");
+    assert_eq!(assert_correct_under_load(System::Omnipaxos, 4, 64), "udp");
+    assert_eq!(assert_correct_under_load(System::OmnipaxosEbpf, 4, 64), "ebpf");
+    assert_eq!(assert_correct_under_load(System::OmnipaxosPlain, 4, 64), "udp-sendto");
 }
 
 /// Runs 64 clients against three nodes until they have `responses` responses, and returns the nodes' statuses.

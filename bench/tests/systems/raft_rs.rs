@@ -24,8 +24,15 @@ fn signal(cluster: &Cluster, id: usize, signal: Signal) {
 fn each_network_is_correct() {
     require_root!();
     for system in [System::RaftEbpf, System::RaftUdp, System::RaftTcp] {
-        assert_correct_under_load(system, 32);
+        assert_correct_under_load(system, 32, 64);
     }
+}
+
+/// The commands exceed the clients' initial window, and the final reads return them in fragments.
+#[test]
+fn largest_values_are_read_back() {
+    require_root!();
+    assert_correct_under_load(System::RaftTcp, 4, 32 << 10);
 }
 
 /// The followers are paused, so only their kernels log and acknowledge the write. All members are then
