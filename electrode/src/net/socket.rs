@@ -178,13 +178,19 @@ impl BatchSocket {
 
     /// Queues a staged datagram for `to`. It may be queued for several destinations.
     pub fn queue(&mut self, staged: &Range<usize>, to: SocketAddr) {
-        self.tx.outbox.queue(staged, to, GsoGroup::None);
+        self.tx.outbox.queue(staged, to, GsoGroup::None, Queue::Members);
     }
 
-    /// Like [`Self::queue`], but the datagram may form a GSO batch with adjacent datagrams for the same destination
-    /// and receive queue.
-    pub(crate) fn queue_batchable(&mut self, staged: &Range<usize>, to: SocketAddr, queue: Queue) {
-        self.tx.outbox.queue(staged, to, GsoGroup::Messages(queue));
+    /// Like [`Self::queue`], for a message that a member would receive in `queue`. With `may_batch`, it may form a GSO
+    /// batch with adjacent messages for the same destination and queue.
+    pub(crate) fn queue_message(
+        &mut self,
+        staged: &Range<usize>,
+        to: SocketAddr,
+        queue: Queue,
+        may_batch: bool,
+    ) {
+        self.tx.outbox.queue(staged, to, if may_batch { GsoGroup::Messages } else { GsoGroup::None }, queue);
     }
 
     /// Queues consecutively staged datagrams as a GSO batch of their own. All but the last have `segment_bytes` bytes.
@@ -194,6 +200,7 @@ impl BatchSocket {
                 &(start..staged.end.min(start + segment_bytes)),
                 to,
                 GsoGroup::Batch(staged.start),
+                Queue::Members,
             );
         }
     }

@@ -119,7 +119,7 @@ fn admissions_end_in_time(seed: u64) -> bool {
             }
             let reply = vec![id as u8; rng.usize(1..540)];
             let staged = socket.stage(&[&reply]);
-            socket.queue_batchable(&staged, client, Queue::Clients);
+            socket.queue_message(&staged, client, Queue::Members, true);
             replies.insert(client.port(), reply);
         }
         path.send(socket.outbox());

@@ -98,13 +98,15 @@ impl Endpoint {
         payloads: impl IntoIterator<Item = &'a [u8]>,
     ) -> Result<()> {
         self.queue_gso_batch();
+        // Only a member has a separate queue for client traffic.
+        let queue = if targets.is_empty() { Queue::Members } else { queue };
         let common = self.sender.origin.message(self.gate.view(), targets, 0);
         for payload in payloads {
             self.check_size(payload)?;
             let mut header = Header { payload_bytes: (payload.len() as u16).into(), ..common };
             // The receiver steers by the sequence number. Without one, a message in the clients' queue also cannot
             // make those that it overtakes look like replays (U9).
-            if queue == Queue::Members || targets.is_empty() {
+            if queue == Queue::Members {
                 header = self.with_sequence(header);
             }
             if targets.is_empty() {
@@ -130,10 +132,7 @@ impl Endpoint {
             {
                 cipher.encrypt_message(copy, body);
             }
-            match self.sender.is_paced && !targets.is_empty() {
-                true => self.socket.queue(&staged, to),
-                false => self.socket.queue_batchable(&staged, to, queue),
-            }
+            self.socket.queue_message(&staged, to, queue, !self.sender.is_paced || targets.is_empty());
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The control messages that carry the segment size for UDP GSO and GRO.
+//! The control messages for UDP GSO and GRO.
 
 use std::os::fd::RawFd;
 
@@ -23,6 +23,24 @@ pub fn set_segment_size(header: &mut libc::msghdr, control: &mut Control, segmen
         (*message).cmsg_type = libc::UDP_SEGMENT;
         (*message).cmsg_len = libc::CMSG_LEN(size_of::<u16>() as u32) as _;
         libc::CMSG_DATA(message).cast::<u16>().write_unaligned(segment);
+    }
+}
+
+/// Sets the message's TTL or IPv6 hop limit. A segment size that was set with `controls[0]` stays in effect.
+pub(super) fn set_hop_limit(header: &mut libc::msghdr, controls: &mut [Control; 2], is_ipv6: bool, hops: u8) {
+    let used = usize::from(!header.msg_control.is_null());
+    let (level, kind) =
+        if is_ipv6 { (libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT) } else { (libc::IPPROTO_IP, libc::IP_TTL) };
+    // SAFETY: the arithmetic of CMSG_SPACE has no preconditions.
+    let space = unsafe { libc::CMSG_SPACE(size_of::<libc::c_int>() as u32) } as usize;
+    header.msg_control = controls.as_mut_ptr().cast();
+    header.msg_controllen = ((used + 1) * space) as _;
+    // SAFETY: either message takes `space` bytes, which keeps the alignment and is at most the size of a `Control`.
+    unsafe {
+        let message = header.msg_control.byte_add(used * space).cast::<libc::cmsghdr>();
+        ((*message).cmsg_level, (*message).cmsg_type) = (level, kind);
+        (*message).cmsg_len = libc::CMSG_LEN(size_of::<libc::c_int>() as u32) as _;
+        libc::CMSG_DATA(message).cast::<libc::c_int>().write_unaligned(hops.into());
     }
 }
 

@@ -14,6 +14,9 @@ pub fn set_segment_size(_: &mut libc::msghdr, _: &mut Control, _: u16) {
     unreachable!("this platform has no UDP GSO")
 }
 
+/// Does nothing, because the hop limit only serves to control GRO.
+pub(super) fn set_hop_limit(_: &mut libc::msghdr, _: &mut [Control; 2], _: bool, _: u8) {}
+
 /// Does nothing.
 pub fn attach_buffer(_: &mut libc::msghdr, _: &mut Control) {}
 

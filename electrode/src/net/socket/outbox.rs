@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::os::fd::RawFd;
 
-use super::control::{Control, set_segment_size};
+use super::control::{Control, set_hop_limit, set_segment_size};
 use super::gso_backoff::GsoBackoff;
 use super::{BATCH, Queue};
 use crate::net::raw_addr::RawAddr;
@@ -16,13 +16,16 @@ use crate::sys::socket::{mmsghdr, sendmmsg};
 pub(crate) const GSO_BYTES_MAX: usize = 60_000;
 /// UDP_MAX_SEGMENTS of older kernels.
 const GSO_SEGMENTS_MAX: usize = 64;
+/// The hop limit of a datagram for a member's clients' queue. It shares a UDP flow with acks and heartbeats, and GRO would
+/// append those to it, so that they would bypass the ingress program and wait behind the clients. GRO merges only
+/// packets with equal hop limits, and all others leave with 64 or the host's default.
+const CLIENTS_QUEUE_HOP_LIMIT: u8 = 63;
 
 /// A label that controls batching. Adjacent datagrams form a GSO batch only if they are in the same group, other than `None`.
 #[derive(Copy, Clone, PartialEq, Eq)]
 pub(super) enum GsoGroup {
     None,
-    /// Messages for one receive queue. The receiver may steer a batch as a whole.
-    Messages(Queue),
+    Messages,
     /// An explicit batch, identified by its starting offset in the arena. No other datagram may join it,
     /// because the egress program reads only the first datagram's header.
     Batch(usize),
@@ -33,6 +36,8 @@ struct Queued {
     bytes: Range<usize>,
     to: RawAddr,
     group: GsoGroup,
+    /// The queue in which a member receives it. A batch has only one, because the receiver may steer it as a whole.
+    receive_queue: Queue,
     /// Whether only the [main socket](super::port) may send it.
     needs_main: bool,
 }
@@ -68,9 +73,21 @@ impl Outbox {
         start..self.arena.len()
     }
 
-    pub(super) fn queue(&mut self, staged: &Range<usize>, to: SocketAddr, group: GsoGroup) {
+    pub(super) fn queue(
+        &mut self,
+        staged: &Range<usize>,
+        to: SocketAddr,
+        group: GsoGroup,
+        receive_queue: Queue,
+    ) {
         let needs_main = to.ip().is_multicast();
-        self.queue.push(Queued { bytes: staged.clone(), to: RawAddr::new(to), group, needs_main });
+        self.queue.push(Queued {
+            bytes: staged.clone(),
+            to: RawAddr::new(to),
+            group,
+            receive_queue,
+            needs_main,
+        });
     }
 
     pub fn assign_to_main(&mut self, to: SocketAddr) {
@@ -132,12 +149,12 @@ impl Outbox {
         other: &mut Self,
         mut assign: impl FnMut(SocketAddr, &mut [u8], &mut [u8]) -> [bool; 2],
     ) {
-        self.queue.retain(|Queued { bytes, to, group, needs_main }| {
-            let datagram = &mut self.arena[bytes.clone()];
+        self.queue.retain(|queued| {
+            let datagram = &mut self.arena[queued.bytes.clone()];
             let copy = other.stage(&[datagram]);
-            let [send_original, send_copy] = assign(to.get(), datagram, other.staged_mut(&copy));
+            let [send_original, send_copy] = assign(queued.to.get(), datagram, other.staged_mut(&copy));
             if send_copy {
-                other.queue.push(Queued { bytes: copy, to: *to, group: *group, needs_main: *needs_main });
+                other.queue.push(Queued { bytes: copy, ..*queued });
             } else {
                 other.ends.pop();
                 other.arena.truncate(copy.start);
@@ -169,7 +186,7 @@ impl Outbox {
         let mut n = 1;
         while n < GSO_SEGMENTS_MAX
             && let Some(next) = self.queue.get(at + n)
-            && next.group == first.group
+            && (next.group, next.receive_queue) == (first.group, first.receive_queue)
             && next.bytes.start == self.queue[at + n - 1].bytes.end
             && (1..=segment).contains(&next.bytes.len())
             && next.bytes.end - first.bytes.start <= GSO_BYTES_MAX
@@ -204,14 +221,14 @@ impl Outbox {
     pub fn send_batch(&mut self, fd: RawFd, from: usize) -> io::Result<usize> {
         // Most calls use only a few of the headers, so each is initialised when it is needed.
         let mut messages = [const { MaybeUninit::<mmsghdr>::uninit() }; BATCH];
-        let mut parts = [const { MaybeUninit::<(libc::iovec, Control)>::uninit() }; BATCH];
+        let mut parts = [const { MaybeUninit::<(libc::iovec, [Control; 2])>::uninit() }; BATCH];
         let (mut at, mut used, mut datagrams) = (from, 0, [0u8; BATCH]);
         while at < self.queue.len() && used < BATCH && self.needs_main(at) == self.needs_main(from) {
             let n = self.batch_len(at);
             let queued = &self.queue[at];
             let bytes = &self.arena[queued.bytes.start..self.queue[at + n - 1].bytes.end];
             let iov = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
-            let (iov, control) = parts[used].write((iov, Control::default()));
+            let (iov, controls) = parts[used].write((iov, Default::default()));
             // SAFETY: an all-zero mmsghdr is valid.
             let header = &mut messages[used].write(unsafe { mem::zeroed() }).msg_hdr;
             header.msg_name = (&raw const queued.to.storage).cast_mut().cast();
@@ -219,7 +236,10 @@ impl Outbox {
             header.msg_iov = iov;
             header.msg_iovlen = 1;
             if n > 1 {
-                set_segment_size(header, control, queued.bytes.len() as u16);
+                set_segment_size(header, &mut controls[0], queued.bytes.len() as u16);
+            }
+            if queued.receive_queue == Queue::Clients {
+                set_hop_limit(header, controls, queued.to.get().is_ipv6(), CLIENTS_QUEUE_HOP_LIMIT);
             }
             datagrams[used] = n as u8;
             (at, used) = (at + n, used + 1);

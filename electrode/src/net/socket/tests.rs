@@ -82,7 +82,7 @@ fn enable_option(socket: &BatchSocket, level: libc::c_int, option: libc::c_int) 
 fn queue_batchable(socket: &mut BatchSocket, to: SocketAddr, lengths: &[usize]) {
     for (n, bytes) in lengths.iter().enumerate() {
         let staged = socket.stage(&[&vec![n as u8; *bytes]]);
-        socket.queue_batchable(&staged, to, Queue::Members);
+        socket.queue_message(&staged, to, Queue::Members, true);
     }
 }
 
@@ -247,4 +247,35 @@ fn one_queue_gets_everything_without_steering() {
         [Queue::Clients, Queue::Members].map(|queue| socket.receive(queue).unwrap().datagrams),
         [0, 1]
     );
+}
+
+/// GRO merges only packets with equal hop limits, so this keeps acks out of a batch of forwarded requests.
+#[cfg(not(portable))]
+#[test]
+fn clients_queue_has_its_own_hop_limit() {
+    for (bind, level, option) in [
+        ("127.0.0.1:0", libc::IPPROTO_IP, libc::IP_RECVTTL),
+        ("[::1]:0", libc::IPPROTO_IPV6, libc::IPV6_RECVHOPLIMIT),
+    ] {
+        let (mut sender, receiver) =
+            (pair(bind, SyscallMode::Batched).0, std::net::UdpSocket::bind(bind).unwrap());
+        receiver.set_read_timeout(Some(std::time::Duration::from_secs(60))).unwrap();
+        crate::sys::socket::set_option(receiver.as_raw_fd(), level, option, 1).unwrap();
+        let queues = [Queue::Clients, Queue::Clients, Queue::Members, Queue::Clients];
+        for queue in queues {
+            let staged = sender.stage(&[b"message"]);
+            sender.queue_message(&staged, receiver.local_addr().unwrap(), queue, true);
+        }
+        sender.flush().unwrap();
+        assert_eq!((sender.stats().sent, sender.stats().parted), (4, 0));
+        // SAFETY: an all-zero msghdr is valid. The kernel writes one control message with an integer to `buffer`.
+        let [first, second, member, single] = queues.map(|_| unsafe {
+            let (mut header, mut buffer) = (mem::zeroed(), control::Control::default());
+            control::attach_buffer(&mut header, &mut buffer);
+            assert_eq!(libc::recvmsg(receiver.as_raw_fd(), &raw mut header, libc::MSG_TRUNC), 7);
+            libc::CMSG_DATA(libc::CMSG_FIRSTHDR(&raw const header)).cast::<libc::c_int>().read_unaligned()
+        });
+        assert_eq!([second, single], [first; 2], "{bind}");
+        assert_ne!(member, first, "{bind}");
+    }
 }
