@@ -8,6 +8,7 @@
 //! - `Commit`: `n` bytes of watched keys, `[count u32]`, then the commands as strings.
 //! - `Scan`: `n` bytes of pattern, then `[cursor u64][count u32]`.
 
+use super::copy;
 use super::databases::database_of;
 use super::strings::length;
 use super::{
@@ -246,7 +247,7 @@ impl<'a> Command<'a> {
             Self::Clock => put_key(out, CLOCK, 0, &[]),
             Self::Set { key, value } => {
                 put_key(out, SET, 0, key)?;
-                out.put_slice(value);
+                copy::append(out, value);
                 Ok(())
             }
             Self::SetWith { key, value, options } => {
@@ -255,12 +256,12 @@ impl<'a> Command<'a> {
                 if let Some(ms) = ms {
                     out.put_i64_le(ms);
                 }
-                out.put_slice(value);
+                copy::append(out, value);
                 Ok(())
             }
             Self::Append { key, value } => {
                 put_key(out, APPEND, 0, key)?;
-                out.put_slice(value);
+                copy::append(out, value);
                 Ok(())
             }
             Self::IncrBy { key, delta } => {

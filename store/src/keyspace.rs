@@ -7,6 +7,7 @@ use electrode_replica::digest::HashChain;
 use inline_array::InlineArray;
 
 use super::compaction::UnusedMemory;
+use super::copy;
 use super::key::KeyRef;
 use super::pair_map::PairMap;
 use super::pairs::{PAIR_OVERHEAD_BYTES, Pair};
@@ -68,7 +69,7 @@ impl Keyspace {
             unused.on_pair_added(key.bytes.len(), value.len());
             self.bytes += key.bytes.len() as u64 + PAIR_OVERHEAD_BYTES;
             self.index(&key.bytes, deadline_ms, clock_ms);
-            let pair = Pair { value: value.into(), deadline_ms, key_value_hash };
+            let pair = Pair { value: copy::to_shared(value), deadline_ms, key_value_hash };
             self.digest = self.digest.wrapping_add(pair.hash());
             self.pairs.insert(key, pair);
             return;
@@ -77,10 +78,10 @@ impl Keyspace {
         self.bytes -= pair.value.len() as u64;
         // Overwrite in place, unless a snapshot shares the value or its length changes.
         match Arc::get_mut(&mut pair.value).filter(|old| old.len() == value.len()) {
-            Some(old) => old.copy_from_slice(value),
+            Some(old) => copy::overwrite(old, value),
             None => {
                 unused.on_value_replaced(pair.value.len(), value.len());
-                pair.value = value.into();
+                pair.value = copy::to_shared(value);
             }
         }
         pair.key_value_hash = key_value_hash;

@@ -23,6 +23,7 @@ pub mod command;
 pub mod command_buffer;
 mod compaction;
 mod compat;
+mod copy;
 pub mod databases;
 mod encoding;
 mod execute;
