@@ -171,10 +171,17 @@ impl Upload {
         self.poll(group, now);
     }
 
+    /// Returns the length of every fragment. Datagrams of equal length can share a GSO or GRO batch with those of
+    /// the next upload, whereas a short one would end the batch.
+    fn fragment_bytes(&self) -> usize {
+        let total = self.command.len();
+        total.div_ceil(total.div_ceil(self.payload_bytes - FRAGMENT_HEADER_BYTES))
+    }
+
     /// Queues as many blocks as the congestion window allows.
     fn poll(&mut self, group: &Group, now: Instant) {
+        let fragment_bytes = self.fragment_bytes();
         let Some(flow) = &mut self.flow else { return };
-        let fragment_bytes = self.payload_bytes - FRAGMENT_HEADER_BYTES;
         while let Some(block) = flow.next_block(group, BLOCK_FRAGMENTS, fragment_bytes, now) {
             match self.blocks.last_mut() {
                 // Blocks that leave together request one ack per initial window.
@@ -199,13 +206,16 @@ impl Upload {
         is_local: bool,
         out: &mut Packets,
     ) -> bool {
-        let (total, fragment_bytes) = (self.command.len(), self.payload_bytes - FRAGMENT_HEADER_BYTES);
+        let (total, fragment_bytes) = (self.command.len(), self.fragment_bytes());
         let includes_last = self.blocks.iter().any(|block| block.end == total);
         let flag = if is_local { 0 } else { Sack::FLAG };
         out.clear();
         for block in self.blocks.drain(..) {
             for offset in block.clone().step_by(fragment_bytes) {
                 let end = block.end.min(offset + fragment_bytes);
+                // The last fragment repeats a few bytes to reach the common length. Every release accepts that
+                // overlap. A probe stays one byte long.
+                let offset = if block.len() > 1 { end.saturating_sub(fragment_bytes) } else { offset };
                 let fragment = Fragment {
                     client,
                     request,

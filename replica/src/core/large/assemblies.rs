@@ -126,11 +126,11 @@ impl ReassemblyBuffers {
             buffer.buffer_out_of_order(offset, fragment.bytes);
         }
         let (received, out_of_order) = (buffer.bytes.len(), buffer.out_of_order_bytes);
-        self.0.on_progress(now, fragment.client, received + out_of_order);
         if received < total_bytes {
+            self.0.on_progress(now, fragment.client, received + out_of_order);
             return Added::Have(received as u32);
         }
-        let whole = self.0.remove(fragment.client).expect("the entry exists");
+        let whole = self.0.finish(now, fragment.client).expect("the entry exists");
         Added::Whole(whole.bytes)
     }
 

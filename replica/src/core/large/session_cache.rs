@@ -91,23 +91,27 @@ impl<T> SessionCache<T> {
     }
 
     /// Replaces the session's entry with an unprotected one, ahead of any waiting request. Returns false if there is no room.
-    pub fn insert(&mut self, now: u64, (client, request): (u64, u64), bytes: usize, value: T) -> bool {
+    pub fn insert(&mut self, now: u64, id: (u64, u64), bytes: usize, value: T) -> bool {
+        self.insert_protected(now, id, bytes, value, now)
+    }
+
+    fn insert_protected(
+        &mut self,
+        now: u64,
+        (client, request): (u64, u64),
+        bytes: usize,
+        value: T,
+        protected_until: u64,
+    ) -> bool {
         self.remove(client);
         if !self.make_room(now, bytes, usize::MAX) {
             return false;
         }
         let pool = &mut self.pools[self.pool_of(bytes)];
         pool.bytes += bytes;
-        pool.eviction_order.insert((now, client));
-        let entry = Entry {
-            request,
-            value,
-            bytes,
-            transferred: 0,
-            admitted_at: now,
-            used_at: now,
-            protected_until: now,
-        };
+        pool.eviction_order.insert((protected_until, client));
+        let entry =
+            Entry { request, value, bytes, transferred: 0, admitted_at: now, used_at: now, protected_until };
         self.by_client.insert(client, entry);
         true
     }
@@ -173,6 +177,13 @@ impl<T> SessionCache<T> {
             now.saturating_add(self.linger_ns(held_ns))
         };
         self.protect(client, until.min(now.saturating_add(stall_ns)));
+    }
+
+    /// Removes the entry of a transfer that has finished.
+    pub fn finish(&mut self, now: u64, client: u64) -> Option<T> {
+        let &Entry { bytes, admitted_at, .. } = self.by_client.get(&client)?;
+        self.pools[self.pool_of(bytes)].transfer_ns = now.saturating_sub(admitted_at);
+        self.remove(client)
     }
 
     /// Clients do not confirm a result. The transfer has taken at least a round trip, so this leaves time to repair a loss.
@@ -244,12 +255,8 @@ impl<T> SessionCache<T> {
 impl<T: Default> SessionCache<T> {
     /// Ensures that a request has an entry, ahead of any waiting request. Returns false if there is no room.
     pub fn reserve(&mut self, now: u64, id: (u64, u64), bytes: usize) -> bool {
-        if self.holds(id, bytes) {
-            return true;
-        }
-        let has_room = self.insert(now, id, bytes, T::default());
-        self.protect(id.0, now.saturating_add(self.stall_ns));
-        has_room
+        self.holds(id, bytes)
+            || self.insert_protected(now, id, bytes, T::default(), now.saturating_add(self.stall_ns))
     }
 
     /// Reserves room for a request if it is its turn. Otherwise the request waits, and this returns false.

@@ -347,3 +347,21 @@ fn lost_acks_do_not_inflate_the_round_trip_time() {
         }
     }
 }
+
+#[test]
+fn fragments_have_one_length_and_reassemble() {
+    use crate::core::large::{Added, ReassemblyBuffers};
+    let group = group();
+    for length in [group.fragment_bytes_max() + 9, 1515, 2063, 4111, 10_015, 16 * 1300 + 1] {
+        let (command, mut session) =
+            ((0..length).map(|at| at as u8).collect::<Vec<_>>(), Session::<()>::new(0));
+        session.begin_as(&group, RequestKind::Write, &command, Instant::now());
+        let (mut buffers, mut added) = (ReassemblyBuffers::default(), Added::Have(0));
+        for packet in session.packets() {
+            assert_eq!(packet.len() * session.packets().count(), session.bytes(), "{length} bytes");
+            let Some(Packet::Part(fragment)) = group.parse(packet) else { panic!("{length} bytes") };
+            added = buffers.add(0, &fragment);
+        }
+        assert_eq!((added, session.sends()), (Added::Whole(command), 1));
+    }
+}
