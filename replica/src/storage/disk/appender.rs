@@ -22,8 +22,9 @@ use crate::storage::files::{BLOCK_BYTES, FileWriter};
 
 /// Once the buffer reaches this size, it is written even if the group is not complete.
 const BUFFER_BYTES: usize = 4 << 20;
-/// The amount of padding that a small group appends when it reaches the end of the file. Writing it delays that group's commit.
-pub(super) const PREALLOCATE_BYTES: u64 = 256 << 10;
+/// The amount of padding that a small group appends when it reaches the end of the file. Writing it delays that group's commit,
+/// so a larger amount lengthens the tail latency. A smaller one changes the metadata more often, which costs throughput.
+pub(super) const PREALLOCATE_BYTES: u64 = 128 << 10;
 /// The largest group that preallocates. For larger groups, writing each block twice costs more than it saves.
 pub(super) const SMALL_GROUP_BYTES: u64 = PREALLOCATE_BYTES / 4;
 

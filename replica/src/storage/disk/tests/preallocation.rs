@@ -51,7 +51,7 @@ fn only_small_groups_preallocate() {
     assert_eq!(read().len(), unpadded(&read()).len().next_multiple_of(BLOCK_BYTES));
     wal.commit(&[BLOCK_BYTES]);
     let length = read().len();
-    assert!((0..200).all(|_| wal.commit(&[1000])));
+    assert!((0..PREALLOCATE_BYTES / 1300).all(|_| wal.commit(&[1000])));
     assert_eq!(read().len(), length);
 }
 
