@@ -4,7 +4,9 @@
 //! an idle leader takes a single request at once, and a busy one takes everything that has queued. Only
 //! a group commit (`core/group_commit.rs`) delays a request that could have been sent.
 //!
-//! A command that does not fit a batch is split into consecutive entries ([`crate::core::large`]).
+//! A command that does not fit a batch is split into consecutive entries ([`crate::core::large`]). The leader also splits
+//! a command that exceeds only the rest of the open batch. Full batches need fewer packets, and their equal lengths
+//! let them share a GSO batch.
 
 use super::arena::split_off_written;
 pub use crate::config::Batching;
@@ -24,6 +26,8 @@ pub struct Batch {
 }
 
 const CHUNK_BYTES: usize = 64 * 1024;
+/// A shorter first fragment is not worth an extra op.
+const FILL_BYTES_MIN: usize = 64;
 
 /// A closed batch. It gets its timestamp when it is sent.
 #[derive(Debug)]
@@ -102,15 +106,23 @@ impl Batcher {
     /// # Panics
     /// If it needs more than 65535 ops.
     pub fn push_request(&mut self, client: u64, request: u64, command: &[u8]) {
-        let fragment_count = self.ops_of(command);
-        if fragment_count == 1 {
+        self.push_filling(client, request, command, false);
+    }
+
+    /// Like [`Self::push_request`]. With `has_spare_op`, it may take one op more than [`Self::ops_of`] to fill the open batch.
+    #[inline]
+    pub(super) fn push_filling(&mut self, client: u64, request: u64, command: &[u8], has_spare_op: bool) {
+        let room = self.payload_bytes_max.saturating_sub(self.open.len() + ENTRY_HEADER_BYTES);
+        let fills_open_batch = self.open_ops > 0
+            && self.batching != Batching::One
+            && (has_spare_op && room >= FILL_BYTES_MIN
+                || room + (self.ops_of(command) - 1) * self.fragment_bytes() >= command.len());
+        let first_bytes = if fills_open_batch { room } else { self.fragment_bytes() };
+        if command.len() <= first_bytes {
             return self.push(BatchEntry::whole(client, request, command));
         }
-        // The first fragment fills the open batch, unless that would need an extra op.
-        let room = self.payload_bytes_max.saturating_sub(self.open.len() + ENTRY_HEADER_BYTES);
-        let fills_open_batch =
-            self.open_ops > 0 && room + (fragment_count - 1) * self.fragment_bytes() >= command.len();
-        let (first, rest) = command.split_at(if fills_open_batch { room } else { self.fragment_bytes() });
+        let (first, rest) = command.split_at(first_bytes);
+        let fragment_count = 1 + rest.len().div_ceil(self.fragment_bytes());
         let fragment_count = u16::try_from(fragment_count).expect("the leader bounds commands");
         for (fragment_index, command) in
             (0..fragment_count).zip(std::iter::once(first).chain(rest.chunks(self.fragment_bytes())))

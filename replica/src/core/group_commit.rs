@@ -11,17 +11,24 @@
 //!
 //! Nothing is held while a commit takes much longer than a sync, as with distant followers or fast disks, or while the
 //! writes are large. Overlapping the syncs with the network then gains more.
+//!
+//! [`GroupCommit`] is the leader's part, and [`SyncDelay`] the follower's.
 
 use super::context::NEVER;
+use super::log::Log;
+use super::peers::WINDOW_DATAGRAMS_MIN;
+use crate::wire::batch;
 
-/// A group of this size is sent at once. It fits the smallest congestion window.
-const GROUP_BYTES_MAX: usize = 32 << 10;
+/// A group of this size is sent at once. Sending and writing more takes about as long as a slow sync.
+const GROUP_BYTES_MAX: usize = 256 << 10;
 /// Writes are held only while a commit takes at most this many syncs.
 const COMMIT_SYNCS_MAX: u64 = 2;
 /// The weight of a new sample in the smoothed times is one in this many.
 const SMOOTHING: u64 = 8;
 /// Each vain wait doubles the number of groups until the next one, up to this many times.
 const MISSES_MAX: u32 = 6;
+/// Bounds a [`SyncDelay`] after the disk has stalled.
+const SYNC_DELAY_NS_MAX: u64 = 1_000_000;
 
 /// How far the leader is with the ops that it has sent.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -120,4 +127,43 @@ impl GroupCommit {
         self.is_sending = true;
         None
     }
+}
+
+/// Delays a follower's sync while the rest of a group is arriving.
+///
+/// A large group takes several packets, and the first one wakes the follower. If that started the sync, the rest would
+/// wait for a second one. The leader fills its batches, so a log that ends inside a command shows that more is on its way.
+/// The delay is at most half a sync, because the rest may be lost, or may wait for an ack.
+#[derive(Debug, Default)]
+pub(super) struct SyncDelay {
+    until: u64,
+    logged_at: u64,
+    /// The time from the newest batch to the end of the last sync. It is short under a steady stream, which has no groups.
+    sync_ns: u64,
+}
+
+impl SyncDelay {
+    /// Records a batch. `is_first` says that all earlier ones are synced. Only such a batch starts a delay.
+    pub fn on_logged(&mut self, now: u64, is_first: bool) {
+        self.logged_at = now;
+        if is_first {
+            self.until = now + (self.sync_ns / 2).min(SYNC_DELAY_NS_MAX);
+        }
+    }
+
+    pub fn on_synced(&mut self, now: u64) {
+        (self.sync_ns, self.until) = (now.saturating_sub(self.logged_at), 0);
+    }
+
+    /// Returns until when the sync of `log` should wait, or `None` if it should start.
+    pub fn until(&self, now: u64, log: &Log) -> Option<u64> {
+        (now < self.until && ends_inside_short_command(&log.get(log.last_op())?.payload))
+            .then_some(self.until)
+    }
+}
+
+/// A longer command may exceed the congestion window even if it is the only write, and must not wait in each round trip.
+fn ends_inside_short_command(payload: &[u8]) -> bool {
+    let last = batch::open(payload).ok().and_then(|(_, entries)| entries.last()?.ok());
+    last.is_some_and(|entry| !entry.is_last_part() && u64::from(entry.parts) <= WINDOW_DATAGRAMS_MIN)
 }

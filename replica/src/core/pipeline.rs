@@ -19,6 +19,9 @@ use crate::wire::cancellation::Cancellation;
 
 /// The capacity of the backlog, as a multiple of `window_ops`.
 const BACKLOG_WINDOWS: u64 = 16;
+/// Splitting a command to fill a batch takes an extra op. The leader does so only while it uses less than this
+/// fraction of the window, so that the window holds as many commands when it limits the throughput.
+const FILL_WINDOW_DIVISOR: u64 = 4;
 /// The initial and the largest size of the upload window.
 const UPLOAD_WINDOW_BYTES: RangeInclusive<usize> = 4 << 20..=64 << 20;
 
@@ -47,6 +50,10 @@ pub struct Pipeline {
     /// When a pacer or the group commit stops holding back the next batch.
     held_until: u64,
     unapplied_max: u64,
+    /// Whether the last call of [`Self::take`] has returned a batch.
+    is_in_burst: bool,
+    /// Until this time, no command takes an extra op to fill a batch.
+    fills_from: u64,
 }
 
 impl Pipeline {
@@ -65,6 +72,8 @@ impl Pipeline {
             groups: GroupCommit::default(),
             held_until: NEVER,
             unapplied_max: u64::MAX,
+            is_in_burst: false,
+            fills_from: 0,
         }
     }
 
@@ -151,7 +160,7 @@ impl Pipeline {
     pub fn push_write(&mut self, ctx: &Context, state: &State, caller: Caller, command: &[u8]) -> bool {
         let ops = self.batcher.ops_of(command);
         if self.backlog.is_empty() && self.has_room(ctx, state, ops) {
-            self.batch(ctx.now, caller, command);
+            self.batch(ctx, state, ctx.now, caller, command);
             return true;
         }
         let waits_since = self.backlog.front().map_or(ctx.now, |oldest| oldest.since);
@@ -185,12 +194,30 @@ impl Pipeline {
     }
 
     #[inline]
-    fn batch(&mut self, since: u64, caller: Caller, command: &[u8]) {
+    fn batch(&mut self, ctx: &Context, state: &State, since: u64, caller: Caller, command: &[u8]) {
         self.batcher.set_now(since);
-        match caller.client {
-            0 => self.batcher.push(Cancellation::entry(command)),
-            client => self.batcher.push_request(client, caller.request, command),
+        if caller.client == 0 {
+            return self.batcher.push(Cancellation::entry(command));
         }
+        let ops = self.ops_ahead(state) + self.batcher.ops_of(command) as u64;
+        let spare_ops =
+            (ctx.config.window_ops / FILL_WINDOW_DIVISOR).min(self.unapplied_max).min(u16::MAX.into());
+        self.batcher.push_filling(
+            caller.client,
+            caller.request,
+            command,
+            ops < spare_ops && ctx.now >= self.fills_from,
+        );
+    }
+
+    /// Returns whether the sent ops end between two commands. If not, stops filling batches for a while, because
+    /// filled batches rarely end there and the caller would wait forever under load.
+    pub fn request_command_boundary(&mut self, ctx: &Context) -> bool {
+        let is_cut = self.batcher.next_continues_command();
+        if is_cut {
+            self.fills_from = ctx.now + ctx.config.step_down_ns;
+        }
+        !is_cut
     }
 
     /// Moves writes from the backlog to the batcher, as far as the window has room.
@@ -204,7 +231,7 @@ impl Pipeline {
         {
             self.backlog_ops -= ops;
             self.backlog_bytes -= command.len();
-            self.batch(since, caller, &command);
+            self.batch(ctx, state, since, caller, &command);
         }
     }
 
@@ -223,10 +250,11 @@ impl Pipeline {
     }
 
     /// Takes the next batch if it may be sent now. Up to `pipeline_batches` may be in flight, unless they wait for
-    /// their group. Any further batch must be full or end a group, and the congestion windows and pacers of a quorum
-    /// must admit it.
+    /// their group. Any further batch must be full or end a burst or a group, and the congestion windows and pacers of
+    /// a quorum must admit it.
     pub fn take(&mut self, ctx: &Context, state: &State, peers: &Peers, time_ms: u64) -> Option<Batch> {
         self.held_until = NEVER;
+        let is_in_burst = std::mem::take(&mut self.is_in_burst);
         let ops = self.batcher.queued_ops();
         if ops == 0 {
             self.groups.on_sent_all();
@@ -241,15 +269,16 @@ impl Pipeline {
             self.held_until = until;
             return None;
         }
-        let may_send = !self.is_full(ctx) || self.quorum_admits_next(ctx, state, peers);
-        if may_send { self.batcher.take(time_ms) } else { None }
+        // The last batch of a burst shares its packet. Holding it back would cost its writes another round trip.
+        let is_due = is_in_burst
+            || ctx.config.batching == Batching::One
+            || self.batcher.next_is_ready()
+            || self.groups.is_sending();
+        self.is_in_burst = !self.is_full(ctx) || is_due && self.quorum_admits_next(ctx, state, peers);
+        if self.is_in_burst { self.batcher.take(time_ms) } else { None }
     }
 
     fn quorum_admits_next(&mut self, ctx: &Context, state: &State, peers: &Peers) -> bool {
-        if ctx.config.batching != Batching::One && !self.batcher.next_is_ready() && !self.groups.is_sending()
-        {
-            return false;
-        }
         let (mut ready, mut paced_until) = (ReplicaSet::EMPTY.with(ctx.config.me), NEVER);
         for member in
             peers.matching(|peer| peer.activity.progress.is_ready_for(state.last_op().next())).iter()

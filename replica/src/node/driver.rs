@@ -380,7 +380,7 @@ impl<M: StateMachine> Driver<M> {
         self.publish();
         let retry_at = self.inbox.local.as_ref().and_then(Local::deadline);
         self.sleep
-            .plan(&self.endpoint, &self.replica, self.persistence.acks_early, events, retry_at)
+            .plan(&self.endpoint, &self.replica, &self.persistence, events, retry_at)
             .filter(|_| !self.has_work() && !self.persistence.has_unhandled_sync())
     }
 
@@ -457,7 +457,7 @@ impl<M: StateMachine> Driver<M> {
     /// Flushes the send queue, and resends to the peers that a broadcast missed (L7).
     fn send(&mut self) -> Result<(), DriverError> {
         self.endpoint.flush()?;
-        self.persistence.start_writing();
+        self.persistence.start_writing(&self.replica, self.timer.start_ns);
         self.timer.on_flush(&self.endpoint, &self.replica, !self.unflushed_broadcasts.is_empty());
         while let Some(op) = self.unflushed_broadcasts.pop() {
             let missed = self.endpoint.take_missed(op);

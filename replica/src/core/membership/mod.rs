@@ -392,8 +392,8 @@ impl Planner<'_> {
     }
 
     /// Waits while only a part of a fragmented command has been sent, because its fragments must stay adjacent in the log.
-    fn require_command_boundary(&self) -> Plan<()> {
-        wait_if(self.pipeline.batcher.next_continues_command(), WaitReason::Other)
+    fn require_command_boundary(&mut self) -> Plan<()> {
+        wait_if(!self.pipeline.request_command_boundary(self.ctx), WaitReason::Other)
     }
 
     /// Returns the number of committed ops that a member lacks, not counting those that may be in transit.

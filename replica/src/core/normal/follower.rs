@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::divergence::{Bisection, Step};
+use crate::core::group_commit::SyncDelay;
 use crate::core::log::LogEntry;
 use crate::core::plant::PlantedBug;
 use crate::core::transfer::{Chunk, ChunkResult, Download};
@@ -35,6 +36,7 @@ pub struct Follower {
     /// The highest op that every member is known to hold.
     stable: OpNumber,
     bisection: Bisection,
+    pub(super) sync_delay: SyncDelay,
 }
 
 impl Follower {
@@ -115,6 +117,9 @@ impl<M: StateMachine> Replica<M> {
             return self.ctx.ignore();
         }
         self.handshake.observe(None, true);
+        if self.ctx.config.durable {
+            self.follower.sync_delay.on_logged(self.ctx.now, !self.is_storing());
+        }
         let entry = LogEntry { view, first, last, payload: self.ctx.payloads.copy(payload) };
         if let Err(error) = self.state.append(entry) {
             return self.state.stop(&mut self.ctx, error.into());

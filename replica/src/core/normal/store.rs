@@ -95,6 +95,11 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Returns until when a follower's next sync should wait for further batches, or `None` if it should start.
+    pub(crate) fn sync_delayed_until(&self, now: u64) -> Option<u64> {
+        self.follower.sync_delay.until(now, self.state.log()).filter(|_| self.state.is_follower())
+    }
+
     /// Handles the completed sync of all ops up to `op`.
     pub fn on_durable(&mut self, now: u64, op: OpNumber) {
         self.ctx.advance(now);
@@ -102,7 +107,10 @@ impl<M: StateMachine> Replica<M> {
         if op > previous {
             self.state.mark_durable(op);
             match self.state.role() {
-                Role::Follower => self.ctx.push(Action::Acknowledge { op }),
+                Role::Follower => {
+                    self.follower.sync_delay.on_synced(self.ctx.now);
+                    self.ctx.push(Action::Acknowledge { op });
+                }
                 Role::Leader => {
                     self.leader.sync_race.on_synced(&self.ctx, op, self.leader.quorum_op);
                     self.pipeline.on_stored(self.ctx.now, previous, op, self.acks_after_sync());

@@ -25,6 +25,7 @@ use crate::wire::voters::Voters;
 pub use handshake::Handshake;
 pub use info::UNBOUNDED;
 pub use legacy::Greeting;
+pub(super) use progress::WINDOW_DATAGRAMS_MIN;
 pub use progress::{Missing, Progress, resend};
 
 #[derive(Clone, Debug)]

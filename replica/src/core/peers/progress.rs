@@ -23,7 +23,7 @@ use crate::core::pacer::{self, Pacer};
 use crate::core::state::State;
 
 /// The minimum congestion window, in datagrams. It covers two bursts of Prepares, each of which is acknowledged once.
-const WINDOW_DATAGRAMS_MIN: u64 = 32;
+pub(in crate::core) const WINDOW_DATAGRAMS_MIN: u64 = 32;
 /// After this many timeouts, the leader no longer assumes that it knows where the follower's log ends.
 const UNRESPONSIVE_TIMEOUTS: u32 = 3;
 /// The number of batches in one burst to a lagging follower. Each burst is followed by a pause of [`PAUSE_NS`].

@@ -39,7 +39,7 @@ enum Load {
 }
 
 /// Returns the median latency in syncs, and the leader's syncs per write.
-fn measure(load: Load, rtt_ns: u64) -> (f64, f64) {
+fn measure(load: Load, rtt_ns: u64, value_bytes: usize) -> (f64, f64) {
     let mut leader = leading_with(ReplicaConfig { durable: true, payload_bytes_max: 1400, ..config(0, 3) });
     let (mut own_disk, mut follower_disk) = (Disk::default(), Disk::default());
     let (mut sent, mut rng) = (VecDeque::new(), fastrand::Rng::with_seed(1));
@@ -47,12 +47,12 @@ fn measure(load: Load, rtt_ns: u64) -> (f64, f64) {
         Load::Closed(clients) => ((0..clients).map(|_| rng.u64(..SYNC_NS)).collect(), 0),
         Load::Open(rate) => (Vec::new(), rate),
     };
-    let (mut started, mut latencies) = (Vec::new(), Vec::new());
+    let (mut started, mut latencies, command) = (Vec::new(), Vec::new(), set(&"v".repeat(value_bytes)));
     for now in (0..RUN_NS).step_by(STEP_NS as usize) {
         due.extend((rng.u64(..1000 * MS) < rate * STEP_NS).then_some(now));
         for _ in due.extract_if(.., |at| *at <= now) {
             started.push(now);
-            submit(&mut leader, now, started.len() as u64, 1, &set("v"));
+            submit(&mut leader, now, started.len() as u64, 1, &command);
         }
         // The whole round trip is spent on the way to the follower.
         while let Some((last, _)) = sent.front().copied().filter(|(_, at)| now >= *at) {
@@ -79,8 +79,8 @@ fn measure(load: Load, rtt_ns: u64) -> (f64, f64) {
 
 #[test]
 fn waiting_clients_share_one_sync() {
-    for clients in [1, 2, 16, 64] {
-        let (latency, syncs_per_write) = measure(Load::Closed(clients), 100 * US);
+    for (clients, value_bytes) in [(1, 1), (2, 1), (16, 1), (64, 1), (1, 32 << 10), (32, 1024), (32, 4096)] {
+        let (latency, syncs_per_write) = measure(Load::Closed(clients), 100 * US, value_bytes);
         assert!(latency <= 1.3, "{clients} clients wait for {latency} syncs");
         assert!(
             syncs_per_write <= 1.1 / clients as f64,
@@ -93,7 +93,7 @@ fn waiting_clients_share_one_sync() {
 #[test]
 fn fixed_rate_waits_for_no_successors() {
     for rate in [500, 2000, 5000, 50_000] {
-        let (latency, _) = measure(Load::Open(rate), 100 * US);
+        let (latency, _) = measure(Load::Open(rate), 100 * US, 1);
         assert!(latency <= 1.75, "at {rate}/s, a write waits for {latency} syncs");
     }
 }
@@ -128,4 +128,50 @@ fn timer_ends_the_wait_within_a_sync() {
     assert!(deadline < 3 * SYNC_NS, "{deadline}");
     leader.on_tick(deadline);
     assert_eq!(prepares(&drain(&mut leader)), [(3, 3)]);
+}
+
+/// Delivers a batch that holds one fragment of a command, and returns until when the follower delays its sync.
+fn log_fragment(follower: &mut Replica, now: u64, part: u16, parts: u16) -> Option<u64> {
+    let (mut payload, next) = (Vec::new(), follower.log().last_op().next());
+    batch::encode_header(0, &mut payload);
+    BatchEntry { part, parts, ..BatchEntry::whole(1, 1, b"x") }.encode(&mut payload);
+    follower.on_logged(now, View(0), next, next, op(0), &payload);
+    follower.sync_delayed_until(now)
+}
+
+/// Returns a follower whose first sync has ended at `sync_ns`.
+fn follower_after_sync(sync_ns: u64) -> Replica {
+    let mut follower = following_with(ReplicaConfig { durable: true, ..config(1, 3) });
+    assert_eq!(log_fragment(&mut follower, 0, 0, 0), None);
+    follower.on_durable(sync_ns, op(1));
+    drain(&mut follower);
+    follower
+}
+
+#[test]
+fn follower_syncs_once_the_group_has_arrived() {
+    let mut follower = follower_after_sync(SYNC_NS);
+    assert_eq!(log_fragment(&mut follower, 2 * MS, 0, 2), Some(2 * MS + SYNC_NS / 2));
+    assert_eq!(log_fragment(&mut follower, 2 * MS + US, 1, 2), None);
+    assert_eq!(select!(&drain(&mut follower), Action::Acknowledge { op } => op).count(), 0);
+    follower.on_durable(3 * MS, op(3));
+    assert_eq!(drain(&mut follower), [Action::Acknowledge { op: op(3) }]);
+}
+
+/// The leader may wait for an ack before it sends the rest, so nothing may renew the delay.
+#[test]
+fn follower_syncs_although_the_rest_never_arrives() {
+    for (sync_ns, delay_ns) in [(SYNC_NS, SYNC_NS / 2), (100 * MS, MS)] {
+        let (mut follower, now) = (follower_after_sync(sync_ns), sync_ns + MS);
+        let until = now + delay_ns;
+        assert_eq!(log_fragment(&mut follower, now, 0, 4), Some(until));
+        assert_eq!(log_fragment(&mut follower, until - 1, 1, 4), Some(until));
+        assert_eq!(follower.sync_delayed_until(until), None);
+        assert_eq!(log_fragment(&mut follower, until + 1, 2, 4), None);
+    }
+}
+
+#[test]
+fn write_that_exceeds_the_smallest_window_is_not_delayed() {
+    assert_eq!(log_fragment(&mut follower_after_sync(SYNC_NS), 2 * MS, 0, 33), None);
 }

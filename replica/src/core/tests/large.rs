@@ -202,3 +202,33 @@ fn applied_write_returns_its_result() {
         assert_eq!(applied, length < RESPONSE_BYTES_MAX);
     }
 }
+
+/// Submits one write for each of `clients`, and returns the payload lengths of the Prepares that leave at once.
+fn burst(replica: &mut Replica, clients: u64, value_bytes: usize) -> Vec<usize> {
+    (1..=clients).for_each(|client| submit(replica, 0, client, 1, &set(&"v".repeat(value_bytes))));
+    select!(&drain(replica), Action::Prepare { payload, .. } => payload.len()).collect()
+}
+
+/// Batches of nearly equal length share a GSO batch, and a write that stayed behind would need another round trip.
+#[test]
+fn burst_leaves_at_once_in_full_batches() {
+    for value_bytes in [200, 512, 700, 1024, 1500, 2048, 2600, 4096] {
+        let mut replica = leading_with(ReplicaConfig { payload_bytes_max: 1392, ..config(0, 3) });
+        let lengths = burst(&mut replica, 9, value_bytes);
+        let (_, full) = lengths.split_last().unwrap();
+        let least = replica.config().batch_bytes_max() - 100;
+        assert!(full.iter().all(|length| *length > least), "{value_bytes} bytes: {lengths:?}");
+        replica.on_quorum(0, replica.log().last_op());
+        assert_eq!(replies(&drain(&mut replica)).len(), 9, "{value_bytes} bytes");
+    }
+}
+
+#[test]
+fn filling_batches_takes_little_of_the_window() {
+    let mut replica = leading_with(ReplicaConfig { window_ops: 32, ..config(0, 3) });
+    burst(&mut replica, 40, 200);
+    assert_eq!(replica.log().last_op(), op(32));
+    replica.on_quorum(0, op(32));
+    let writes = replies(&drain(&mut replica)).len();
+    assert!((28..32).contains(&writes), "{writes} writes");
+}

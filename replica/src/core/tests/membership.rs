@@ -461,3 +461,25 @@ fn restart_voids_probe_ack() {
     acknowledge(&mut replica, &[2]);
     assert_eq!(replica.change_vote(0, id(1), false, false), ChangeProgress::UnderWay(WaitReason::Commit));
 }
+
+/// The followers limit the leader to a few batches per round, so its queue never empties. With this command length,
+/// each filled batch ends at the same place within a command.
+#[test]
+fn change_is_ordered_while_every_batch_ends_inside_a_command() {
+    let mut replica = reconfigurable_leader();
+    let value_bytes = replica.pipeline.batcher.fragment_bytes() - batch::ENTRY_HEADER_BYTES - set("").len();
+    let (command, mut clients) = (set(&"v".repeat(value_bytes)), 1..);
+    submit(&mut replica, 0, 1000, 1, &set(&"v".repeat(100)));
+    let is_ordered = (0..20).any(|round| {
+        let limit = Some(replica.log().last_op());
+        (1..=2).for_each(|peer| replica.on_backlog(id(peer), RECONFIGURABLE, limit, 0));
+        while replica.pipeline.batcher.queued_ops() < 40 {
+            submit(&mut replica, 0, clients.next().unwrap(), 1, &command);
+        }
+        acknowledge(&mut replica, &[1, 2, LEARNER]);
+        assert!(round > 0 || replica.pipeline.batcher.next_continues_command());
+        replica.change_vote(0, id(LEARNER), true, false);
+        prepared_voters(&drain(&mut replica)).is_some()
+    });
+    assert!(is_ordered);
+}

@@ -77,6 +77,8 @@ pub(super) struct Persistence {
     pub acks_early: bool,
     /// Whether this step leaves a short write to the run loop, instead of waking the storage's thread.
     pub defers_short_write: bool,
+    /// Until when the queued writes wait for the rest of their group. It is decided again in each step.
+    pub delayed_until: Option<u64>,
     /// The number of accepted reads, and until when writes make way for further ones.
     reads: (u64, u64),
     sync_policy: Option<SyncPolicy>,
@@ -100,6 +102,7 @@ impl Persistence {
             replay_end: OpNumber(0),
             acks_early,
             defers_short_write: false,
+            delayed_until: None,
             reads: (0, 0),
             sync_policy: None,
             handled_sync: None,
@@ -230,10 +233,14 @@ impl Persistence {
         if now >= self.next_history_write_at {
             self.save_history(replica, now, false);
         }
-        self.start_writing();
+        self.start_writing(replica, now);
     }
 
-    pub fn start_writing(&mut self) {
+    pub fn start_writing(&mut self, replica: &Replica<impl StateMachine>, now: u64) {
+        self.delayed_until = if self.acks_early { None } else { replica.sync_delayed_until(now) };
+        if self.delayed_until.is_some() {
+            return;
+        }
         if !self.defers_short_write || self.storage.short_write().is_none() {
             self.storage.start_writing();
         }
@@ -273,7 +280,9 @@ impl<M: StateMachine> Driver<M> {
 
     /// Takes the write that the last step has deferred, or hands it to the storage's thread.
     pub(super) fn take_short_write(&mut self) -> Option<ShortWrite> {
-        if !std::mem::take(&mut self.persistence.defers_short_write) {
+        if !std::mem::take(&mut self.persistence.defers_short_write)
+            || self.persistence.delayed_until.is_some()
+        {
             return None;
         }
         let write = self.persistence.storage.short_write();

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use electrode::{Endpoint, WakePolicy};
 
+use super::persistence::Persistence;
 use crate::ambient;
 use crate::core::Replica;
 use crate::machine::StateMachine;
@@ -57,13 +58,15 @@ impl SleepPlanner {
         &mut self,
         endpoint: &Endpoint,
         replica: &Replica<impl StateMachine>,
-        acks_early: bool,
+        persistence: &Persistence,
         events: usize,
         retry_at: Option<Instant>,
     ) -> Option<(Duration, WakePolicy)> {
         let now = endpoint.now_ns();
-        let until_deadline = replica
-            .next_deadline()
+        let until_deadline = [replica.next_deadline(), persistence.delayed_until]
+            .into_iter()
+            .flatten()
+            .min()
             .map_or(SLEEP_MAX, |at| Duration::from_nanos(at.saturating_sub(now)).min(SLEEP_MAX));
         // L5: polls periodically, in case a wake-up is lost.
         let until_deadline = if endpoint.rounds_in_flight() > 0 {
@@ -73,7 +76,8 @@ impl SleepPlanner {
         };
         self.idle_polls = if events > 0 { 0 } else { self.idle_polls.saturating_add(1) };
         let config = replica.config();
-        let polls_on_timer = self.polls_on_timer(!acks_early, replica.is_storing());
+        let is_syncing = replica.is_storing() && persistence.delayed_until.is_none();
+        let polls_on_timer = self.polls_on_timer(!persistence.acks_early, is_syncing);
         let uses_kernel_log = !replica.is_leading() && endpoint.logs_in_kernel();
         let (timeout, wake_policy) = if uses_kernel_log && polls_on_timer && !replica.awaits_commit() {
             let until_poll =

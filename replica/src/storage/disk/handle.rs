@@ -33,7 +33,7 @@ use crate::storage::{Durability, Progress, Storage, StorageError, SyncPolicy, Sy
 use crate::util::lock;
 
 /// The limits of a [`ShortWrite`]: its payload, and the time that the previous group commit took.
-const SHORT_WRITE_BYTES_MAX: usize = 16 << 10;
+const SHORT_WRITE_BYTES_MAX: usize = 256 << 10;
 pub(crate) const SHORT_WRITE_TIME_MAX: Duration = Duration::from_millis(2);
 
 /// The storage for durability `disk` and `process`.
