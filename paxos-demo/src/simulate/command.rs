@@ -135,6 +135,7 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
         snapshots,
         played_back: replayed,
         elections: voter_changes,
+        ..
     } = summary.coverage;
     if has_operator {
         println!("{incarnations} incarnations, {views} views started, {voter_changes} membership changes");

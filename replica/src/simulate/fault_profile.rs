@@ -218,14 +218,16 @@ impl FaultProfile {
             0 => 0,
             _ => ms[rng.usize(0..ms.len())] * MS,
         };
-        // One seed in six has values that span several ops. Cloning the generator leaves the other draws unchanged.
-        let large = Rng::with_seed(!rng.clone().u64(..)).u8(0..6) == 0;
+        // One seed in six has values that span several ops. Another has values that fit one, and a window in which the
+        // leader can split them to fill its batches. Cloning the generator leaves the other draws unchanged.
+        let value_class = Rng::with_seed(!rng.clone().u64(..)).u8(0..6);
+        let (large, fills_batches) = (value_class == 0, value_class == 1);
         let rare_rng = &mut Rng::with_seed(rng.clone().u64(..).rotate_left(32));
         let rare = Self::draw_rare(rare_rng, [3, 3, 5][rng.usize(0..3)]);
         let size = members.unwrap_or(rare.members);
         // Without other drift, make one clock slow: only then can a leader's lease outlast the followers' grants.
         let slow_clock = (rare_rng.u8(0..3) > 0).then_some(rare_rng.usize(..) % size);
-        Self {
+        let mut profile = Self {
             times: Timeouts {
                 heartbeat_ns: 3 * MS,
                 resend_ns: 3 * MS,
@@ -278,7 +280,11 @@ impl FaultProfile {
             dns_fails: pick(rare_rng, &[0, 20, 3]),
             gate_race: pick(rare_rng, &[0, 4, 1]),
             ..rare
+        };
+        if fills_batches {
+            (profile.value_bytes_max, profile.quorum_window, profile.batch_one) = (150, 128, false);
         }
+        profile
     }
 
     pub(super) fn voters(&self) -> usize {

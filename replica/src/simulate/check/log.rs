@@ -12,6 +12,7 @@ use super::observed::batch_ops;
 use super::{Ack, Checked, Checker, Committed, LeaderLog};
 use crate::config::Durability;
 use crate::core::log::LogEntry;
+use crate::wire::batch;
 
 impl Checker {
     /// Records the ops of a batch and returns their hashes.
@@ -23,6 +24,20 @@ impl Checker {
             self.contents.entry(entry.value).or_insert(entry);
         }
         hashes
+    }
+
+    /// A command would have fit an empty batch if its second half is no longer than the entries before its first.
+    fn count_split_commands(&mut self, payload: &[u8]) {
+        let mut offset = 0;
+        let bytes_before = std::mem::take(&mut self.bytes_before_split);
+        for entry in batch::open(payload).into_iter().flat_map(|(_, entries)| entries.flatten()) {
+            match (entry.part, entry.parts) {
+                (0, 2) => self.bytes_before_split = offset,
+                (1, 2) if entry.command.len() <= bytes_before => self.coverage.split_commands += 1,
+                _ => {}
+            }
+            offset += entry.encoded_bytes();
+        }
     }
 
     /// Checks a batch that a follower appends to its log.
@@ -62,6 +77,7 @@ impl Checker {
 
     /// Checks a batch that a leader prepares.
     pub(in super::super) fn on_prepare(&mut self, node: usize, first: OpNumber, payload: &[u8]) -> Checked {
+        self.count_split_commands(payload);
         let hashes = self.record_batch(payload);
         let replica = &mut self.replicas[node];
         let view = replica.view;

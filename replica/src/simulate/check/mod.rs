@@ -136,6 +136,8 @@ pub struct Coverage {
     pub played_back: u64,
     /// Committed changes to the set of voters.
     pub elections: u64,
+    /// Commands that fit one op, and that a leader split to fill a batch.
+    pub split_commands: u64,
 }
 
 impl std::ops::AddAssign for Coverage {
@@ -146,6 +148,7 @@ impl std::ops::AddAssign for Coverage {
         self.snapshots += other.snapshots;
         self.played_back += other.played_back;
         self.elections += other.elections;
+        self.split_commands += other.split_commands;
     }
 }
 
@@ -163,6 +166,8 @@ pub(super) struct Checker {
     leader_logs: BTreeMap<View, LeaderLog>,
     /// The highest acknowledged op, by view and member.
     acks: BTreeMap<View, Vec<OpNumber>>,
+    /// If the last Prepare ended with the first half of a command, the bytes of the entries before it.
+    bytes_before_split: usize,
     /// The committed log, starting at op 1.
     pub committed: Vec<Committed>,
     /// Every op that was ever in a log, by hash.
