@@ -14,6 +14,8 @@
 //!
 //! [`GroupCommit`] is the leader's part, and [`SyncDelay`] the follower's.
 
+use electrode::types::OpNumber;
+
 use super::context::NEVER;
 use super::log::Log;
 use super::peers::WINDOW_DATAGRAMS_MIN;
@@ -137,33 +139,36 @@ impl GroupCommit {
 #[derive(Debug, Default)]
 pub(super) struct SyncDelay {
     until: u64,
-    logged_at: u64,
-    /// The time from the newest batch to the end of the last sync. It is short under a steady stream, which has no groups.
+    /// When the last batch arrived or the last sync ended. The next sync starts no earlier.
+    busy_at: u64,
+    /// The duration of the last sync, or 0 if it ended inside a command. A delay is then useless, because the
+    /// leader sends a steady stream or waits for acks.
     sync_ns: u64,
 }
 
 impl SyncDelay {
     /// Records a batch. `is_first` says that all earlier ones are synced. Only such a batch starts a delay.
     pub fn on_logged(&mut self, now: u64, is_first: bool) {
-        self.logged_at = now;
+        self.busy_at = now;
         if is_first {
             self.until = now + (self.sync_ns / 2).min(SYNC_DELAY_NS_MAX);
         }
     }
 
-    pub fn on_synced(&mut self, now: u64) {
-        (self.sync_ns, self.until) = (now.saturating_sub(self.logged_at), 0);
+    pub fn on_synced(&mut self, now: u64, log: &Log, op: OpNumber) {
+        let sync_ns = if ends_inside_short_command(log, op) { 0 } else { now.saturating_sub(self.busy_at) };
+        *self = Self { until: 0, busy_at: now, sync_ns };
     }
 
     /// Returns until when the sync of `log` should wait, or `None` if it should start.
     pub fn until(&self, now: u64, log: &Log) -> Option<u64> {
-        (now < self.until && ends_inside_short_command(&log.get(log.last_op())?.payload))
-            .then_some(self.until)
+        (now < self.until && ends_inside_short_command(log, log.last_op())).then_some(self.until)
     }
 }
 
+/// Returns whether the batch that ends at `op` leaves a short command incomplete.
 /// A longer command may exceed the congestion window even if it is the only write, and must not wait in each round trip.
-fn ends_inside_short_command(payload: &[u8]) -> bool {
-    let last = batch::open(payload).ok().and_then(|(_, entries)| entries.last()?.ok());
+fn ends_inside_short_command(log: &Log, op: OpNumber) -> bool {
+    let last = log.get(op).and_then(|entry| batch::open(&entry.payload).ok()?.1.last()?.ok());
     last.is_some_and(|entry| !entry.is_last_part() && u64::from(entry.parts) <= WINDOW_DATAGRAMS_MIN)
 }

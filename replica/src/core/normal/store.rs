@@ -108,7 +108,7 @@ impl<M: StateMachine> Replica<M> {
             self.state.mark_durable(op);
             match self.state.role() {
                 Role::Follower => {
-                    self.follower.sync_delay.on_synced(self.ctx.now);
+                    self.follower.sync_delay.on_synced(self.ctx.now, self.state.log(), op);
                     self.ctx.push(Action::Acknowledge { op });
                 }
                 Role::Leader => {

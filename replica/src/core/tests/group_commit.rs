@@ -168,7 +168,17 @@ fn follower_syncs_although_the_rest_never_arrives() {
         assert_eq!(log_fragment(&mut follower, until - 1, 1, 4), Some(until));
         assert_eq!(follower.sync_delayed_until(until), None);
         assert_eq!(log_fragment(&mut follower, until + 1, 2, 4), None);
+        follower.on_durable(until + sync_ns, op(4));
+        assert_eq!(log_fragment(&mut follower, until + sync_ns, 0, 2), None, "the last delay was in vain");
     }
+}
+
+#[test]
+fn group_that_took_two_syncs_delays_the_next_by_half_of_one() {
+    let mut follower = following_with(ReplicaConfig { durable: true, ..config(1, 3) });
+    assert_eq!([0, 1].map(|part| log_fragment(&mut follower, 0, part, 2)), [None; 2]);
+    (1..=2).for_each(|syncs| follower.on_durable(syncs * SYNC_NS, op(syncs)));
+    assert_eq!(log_fragment(&mut follower, 3 * MS, 0, 2), Some(3 * MS + SYNC_NS / 2));
 }
 
 #[test]
