@@ -29,7 +29,7 @@ use crate::machine::{
 ///
 /// Values are encoded as MessagePack, which has a single null: `Some(None)` and `Some(())` decode as `None`.
 /// A request can be nested up to 128 levels deep. By default, an encoded command of up to 1,316 bytes (1,296
-/// with IPv6) fits one op. The node splits a larger command into several ops, and applies it atomically.
+/// with IPv6) fits one packet. The node may split a command into several ops, and applies it atomically.
 ///
 /// # Examples
 ///

@@ -31,6 +31,10 @@ pub(crate) fn to_shared(value: &[u8]) -> Arc<[u8]> {
 
 /// Like `put_slice`.
 pub(crate) fn append(out: &mut impl BufMut, value: &[u8]) {
+    // A buffer that has to grow should do so only once.
+    if value.len() <= CHUNK_BYTES || out.chunk_mut().len() < value.len() {
+        return out.put_slice(value);
+    }
     value.chunks(CHUNK_BYTES).for_each(|chunk| out.put_slice(chunk));
 }
 
@@ -42,7 +46,7 @@ mod tests {
     fn copies_are_exact_around_the_chunk_size() {
         for length in [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES - 1] {
             let value: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
-            let (mut old, mut appended) = (vec![255; length], Vec::new());
+            let (mut old, mut appended) = (vec![255; length], Vec::with_capacity(2 * CHUNK_BYTES));
             overwrite(&mut old, &value);
             append(&mut appended, &value);
             assert_eq!([&old[..], &appended, &to_shared(&value)], [&value[..]; 3]);

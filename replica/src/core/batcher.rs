@@ -106,17 +106,27 @@ impl Batcher {
     /// # Panics
     /// If it needs more than 65535 ops.
     pub fn push_request(&mut self, client: u64, request: u64, command: &[u8]) {
-        self.push_filling(client, request, command, false);
+        self.push_filling(client, request, command, |_| false);
     }
 
-    /// Like [`Self::push_request`]. With `has_spare_op`, it may take one op more than [`Self::ops_of`] to fill the open batch.
+    /// Like [`Self::push_request`], but takes one op more than [`Self::ops_of`] to fill the open batch if `may_take`
+    /// accepts that number of ops.
     #[inline]
-    pub(super) fn push_filling(&mut self, client: u64, request: u64, command: &[u8], has_spare_op: bool) {
+    pub(super) fn push_filling(
+        &mut self,
+        client: u64,
+        request: u64,
+        command: &[u8],
+        may_take: impl FnOnce(u64) -> bool,
+    ) {
         let room = self.payload_bytes_max.saturating_sub(self.open.len() + ENTRY_HEADER_BYTES);
         let fills_open_batch = self.open_ops > 0
             && self.batching != Batching::One
-            && (has_spare_op && room >= FILL_BYTES_MIN
-                || room + (self.ops_of(command) - 1) * self.fragment_bytes() >= command.len());
+            && (command.len() <= room || {
+                let ops = self.ops_of(command);
+                room + (ops - 1) * self.fragment_bytes() >= command.len()
+                    || room >= FILL_BYTES_MIN && may_take(ops as u64 + 1)
+            });
         let first_bytes = if fills_open_batch { room } else { self.fragment_bytes() };
         if command.len() <= first_bytes {
             return self.push(BatchEntry::whole(client, request, command));

@@ -19,8 +19,8 @@ use crate::wire::cancellation::Cancellation;
 
 /// The capacity of the backlog, as a multiple of `window_ops`.
 const BACKLOG_WINDOWS: u64 = 16;
-/// Splitting a command to fill a batch takes an extra op. The leader does so only while it uses less than this
-/// fraction of the window, so that the window holds as many commands when it limits the throughput.
+/// Splitting a command to fill a batch takes an extra op. The leader does so only while it uses less than a
+/// quarter of the window, so that the window holds as many commands when it limits the throughput.
 const FILL_WINDOW_DIVISOR: u64 = 4;
 /// The initial and the largest size of the upload window.
 const UPLOAD_WINDOW_BYTES: RangeInclusive<usize> = 4 << 20..=64 << 20;
@@ -199,20 +199,16 @@ impl Pipeline {
         if caller.client == 0 {
             return self.batcher.push(Cancellation::entry(command));
         }
-        let ops = self.ops_ahead(state) + self.batcher.ops_of(command) as u64;
-        let spare_ops =
-            (ctx.config.window_ops / FILL_WINDOW_DIVISOR).min(self.unapplied_max).min(u16::MAX.into());
-        self.batcher.push_filling(
-            caller.client,
-            caller.request,
-            command,
-            ops < spare_ops && ctx.now >= self.fills_from,
-        );
+        let ahead = self.ops_ahead(state);
+        self.batcher.push_filling(caller.client, caller.request, command, |ops| {
+            let spare_ops = (ctx.config.window_ops / FILL_WINDOW_DIVISOR).min(self.unapplied_max);
+            ahead + ops <= spare_ops.min(u16::MAX.into()) && ctx.now >= self.fills_from
+        });
     }
 
     /// Returns whether the sent ops end between two commands. If not, stops filling batches for a while, because
     /// filled batches rarely end there and the caller would wait forever under load.
-    pub fn request_command_boundary(&mut self, ctx: &Context) -> bool {
+    pub fn poll_command_boundary(&mut self, ctx: &Context) -> bool {
         let is_cut = self.batcher.next_continues_command();
         if is_cut {
             self.fills_from = ctx.now + ctx.config.step_down_ns;

@@ -1,4 +1,4 @@
-//! MULTI and EXEC, which execute the queued commands atomically as one op (log entry).
+//! MULTI and EXEC, which execute the queued commands atomically as one command in the log.
 //!
 //! Nothing is sent to the group before EXEC, so a disconnect, DISCARD or an invalid command has no effect. A
 //! read-only transaction needs no op. The watched keys are sent along, and the store checks them when it

@@ -243,7 +243,7 @@ impl Group {
         self.command_bytes_max
     }
 
-    /// Returns the maximum length of a command that fits one datagram and one op.
+    /// Returns the maximum length of a command that fits one datagram.
     pub fn fragment_bytes_max(&self) -> usize {
         message::fragment_bytes_max(self.payload_bytes_max)
     }

@@ -213,8 +213,8 @@ impl Upload {
         for block in self.blocks.drain(..) {
             for offset in block.clone().step_by(fragment_bytes) {
                 let end = block.end.min(offset + fragment_bytes);
-                // The last fragment repeats a few bytes to reach the common length. Every release accepts that
-                // overlap. A probe stays one byte long.
+                // A short fragment starts earlier to reach the common length. Every release accepts that overlap.
+                // A probe stays one byte long.
                 let offset = if block.len() > 1 { end.saturating_sub(fragment_bytes) } else { offset };
                 let fragment = Fragment {
                     client,

@@ -393,7 +393,7 @@ impl Planner<'_> {
 
     /// Waits while only a part of a fragmented command has been sent, because its fragments must stay adjacent in the log.
     fn require_command_boundary(&mut self) -> Plan<()> {
-        wait_if(!self.pipeline.request_command_boundary(self.ctx), WaitReason::Other)
+        wait_if(!self.pipeline.poll_command_boundary(self.ctx), WaitReason::Other)
     }
 
     /// Returns the number of committed ops that a member lacks, not counting those that may be in transit.
