@@ -1,9 +1,12 @@
 # shellcheck shell=bash
 # The release builds of the benchmarks. Source this file at the root of the tree.
 
-# build PROGRAM...: the packages and features never vary, so all benchmarks measure the same binaries and none rebuilds them.
+# The packages and features never vary, so all benchmarks measure the same binaries and none rebuilds them.
+packages=(-p paxos-demo -p bench --features 'bench/etcd,bench/openraft')
+
+# build PROGRAM...
 build() {
-    cargo build --release -p paxos-demo -p bench --features bench/etcd,bench/openraft "${@/#/--bin=}"
+    cargo build --release "${packages[@]}" "${@/#/--bin=}"
 }
 
 # build_commit TREE COMMIT CARGO_OPTION...: checks out COMMIT in the clone TREE and builds it there.

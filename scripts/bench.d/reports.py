@@ -77,7 +77,7 @@ class Runs:
 class Series:
     """The reports in a directory. `steps.tsv` lists each step's name, commit and command.
 
-    All steps must share one commit, which the table `build` names.
+    All steps must share one commit, except `sizes`, whose figures appear in no other table. The table `build` names both.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -90,7 +90,7 @@ class Series:
             step, commit, command = line.split("\t")
             self.commands[step] = command
             self.commits[step] = commit
-        if len(set(self.commits.values())) > 1:
+        if len({commit for step, commit in self.commits.items() if step != "sizes"}) > 1:
             raise ReportError(f"all reports must be from one commit, but steps.tsv lists {self.commits}")
 
     def report(self, step: str) -> Json:

@@ -7,6 +7,7 @@ from pathlib import Path
 import deployments
 import hosts
 import matrix
+import sizes
 import systems
 from reports import COMPARISON, CPU, P50, P99, THROUGHPUT, ReportError, Rows, Runs, Series, comparison, median, ratio, udp_and_ebpf
 
@@ -15,9 +16,10 @@ SATURATED_BELOW = 0.98
 
 
 def build(series: Series) -> Rows:
-    host = series.report("replicas")["host"]
-    yield ["commit", "Linux", "CPUs"]
-    yield [f"`{host['commit']}`", host["kernel"], host["cpus"]]
+    yield ["steps", "commit", "Linux", "CPUs"]
+    for label, step in [("`sizes`", "sizes"), ("all others", "replicas")]:
+        host = series.report(step)["host"]
+        yield [label, f"`{host['commit']}`", host["kernel"], host["cpus"]]
 
 
 def backend_settings(series: Series) -> Iterator[tuple[tuple[object, ...], Runs]]:
@@ -116,6 +118,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "reads": (reads, ["reads"]),
     "failover": (failover, ["failover", "transfer"]),
     "durability": (deployments.durability, ["modes-local", "disk-shared"]),
+    "sizes": (sizes.table, ["sizes"]),
     "slow-syncs": (deployments.slow_syncs, deployments.SYNC_STEPS),
     "host-leader": (hosts.leader, list(hosts.CASES)),
     "host-headline": (hosts.headline, []),
