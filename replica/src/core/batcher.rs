@@ -106,38 +106,61 @@ impl Batcher {
     /// # Panics
     /// If it needs more than 65535 ops.
     pub fn push_request(&mut self, client: u64, request: u64, command: &[u8]) {
-        self.push_filling(client, request, command, |_| false);
+        self.push_filling(client, request, command, false, |_| false);
     }
 
-    /// Like [`Self::push_request`], but takes one op more than [`Self::ops_of`] to fill the open batch if `may_take`
-    /// accepts that number of ops.
+    /// Like [`Self::push_request`], but takes more ops than [`Self::ops_of`] to fill the open batch, if `may_take`
+    /// accepts their number.
+    ///
+    /// With `marks_group`, each batch of a group except the last ends inside a command, which tells the followers
+    /// that more follows. A command that would use up its batch then leaves its last byte to the next one.
     #[inline]
     pub(super) fn push_filling(
         &mut self,
         client: u64,
         request: u64,
         command: &[u8],
-        may_take: impl FnOnce(u64) -> bool,
+        marks_group: bool,
+        may_take: impl Fn(u64) -> bool,
     ) {
         let room = self.payload_bytes_max.saturating_sub(self.open.len() + ENTRY_HEADER_BYTES);
+        let is_batching = self.batching != Batching::One;
         let fills_open_batch = self.open_ops > 0
-            && self.batching != Batching::One
+            && is_batching
             && (command.len() <= room || {
                 let ops = self.ops_of(command);
                 room + (ops - 1) * self.fragment_bytes() >= command.len()
-                    || room >= FILL_BYTES_MIN && may_take(ops as u64 + 1)
+                    || room >= if marks_group { 1 } else { FILL_BYTES_MIN } && may_take(ops as u64 + 1)
             });
         let first_bytes = if fills_open_batch { room } else { self.fragment_bytes() };
-        if command.len() <= first_bytes {
+        if command.len() <= first_bytes && !marks_group {
             return self.push(BatchEntry::whole(client, request, command));
         }
-        let (first, rest) = command.split_at(first_bytes);
-        let fragment_count = 1 + rest.len().div_ceil(self.fragment_bytes());
-        let fragment_count = u16::try_from(fragment_count).expect("the leader bounds commands");
-        for (fragment_index, command) in
-            (0..fragment_count).zip(std::iter::once(first).chain(rest.chunks(self.fragment_bytes())))
+        let later_ops = command.len().saturating_sub(first_bytes).div_ceil(self.fragment_bytes());
+        let room_after = first_bytes + later_ops * self.fragment_bytes() - command.len();
+        // The first write of a group may stay alone, and must not take another packet then.
+        let defers_last_byte = marks_group
+            && is_batching
+            && self.queued_ops > 0
+            && room_after <= ENTRY_HEADER_BYTES
+            && command.len() > 1
+            && may_take(later_ops as u64 + 2);
+        let (body, last_byte) = command.split_at(command.len() - usize::from(defers_last_byte));
+        let (first, rest) = body.split_at(first_bytes.min(body.len()));
+        let parts = 1 + rest.len().div_ceil(self.fragment_bytes()) + last_byte.len();
+        if parts == 1 {
+            return self.push(BatchEntry::whole(client, request, command));
+        }
+        let parts = u16::try_from(parts).expect("the leader bounds commands");
+        for (part, command) in
+            (0..parts).zip(std::iter::once(first).chain(rest.chunks(self.fragment_bytes())))
         {
-            self.push(BatchEntry { client, request, command, part: fragment_index, parts: fragment_count });
+            self.push(BatchEntry { client, request, command, part, parts });
+        }
+        if defers_last_byte {
+            let batch = self.close();
+            self.closed.push_back(batch);
+            self.push(BatchEntry { client, request, command: last_byte, part: parts - 1, parts });
         }
     }
 
@@ -283,6 +306,31 @@ mod tests {
             }
             let sent: Vec<_> = sizes.iter().enumerate().map(|(r, size)| (r, command(r, *size))).collect();
             prop_assert_eq!(found, sent);
+        }
+
+        #[test]
+        fn marked_batches_end_inside_commands(sizes in proptest::collection::vec(2usize..500, 0..40)) {
+            const MAX: usize = 200;
+            let mut batcher = Batcher::new(Batching::Auto, MAX);
+            batcher.push(BatchEntry::NO_OP);
+            let commands: Vec<Vec<u8>> = sizes.iter().map(|size| (0..*size).map(|at| at as u8).collect()).collect();
+            for (request, command) in (1..).zip(&commands) {
+                let (before, granted) = (batcher.queued_ops(), std::cell::Cell::new(batcher.ops_of(command) as u64));
+                batcher.push_filling(1, request, command, true, |ops| {
+                    granted.set(granted.get().max(ops));
+                    true
+                });
+                prop_assert!(batcher.queued_ops() - before <= granted.get());
+            }
+            let (mut partial, mut found) = (Partial::default(), Vec::new());
+            while let Some(batch) = batcher.take(0) {
+                prop_assert!(batch.payload.len() <= MAX);
+                for entry in open(&batch.payload).unwrap().1 {
+                    found.extend(partial.join(&entry.unwrap()).map(<[u8]>::to_vec));
+                }
+                prop_assert_eq!(partial.is_waiting(), batcher.queued_ops() > 0);
+            }
+            prop_assert_eq!(&found[1..], &commands[..]);
         }
 
         #[test]

@@ -70,7 +70,7 @@ fn smooth(average: &mut u64, sample: u64) {
 }
 
 impl GroupCommit {
-    fn is_active(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.sync_ns > 0 && self.commit_ns <= COMMIT_SYNCS_MAX * self.sync_ns
     }
 
@@ -134,7 +134,8 @@ impl GroupCommit {
 /// Delays a follower's sync while the rest of a group is arriving.
 ///
 /// A large group takes several packets, and the first one wakes the follower. If that started the sync, the rest would
-/// wait for a second one. The leader fills its batches, so a log that ends inside a command shows that more is on its way.
+/// wait for a second one. The leader ends each batch of a group except the last inside a command, so a log that ends
+/// there shows that more is on its way.
 /// The delay is at most half a sync, because the rest may be lost, or may wait for an ack.
 #[derive(Debug, Default)]
 pub(super) struct SyncDelay {

@@ -22,6 +22,8 @@ const BACKLOG_WINDOWS: u64 = 16;
 /// Splitting a command to fill a batch takes an extra op. The leader does so only while it uses less than a
 /// quarter of the window, so that the window holds as many commands when it limits the throughput.
 const FILL_WINDOW_DIVISOR: u64 = 4;
+/// A longer command fills whole GSO batches by itself, and gains nothing from an extra op.
+const FILL_OPS_MAX: u64 = electrode::abi::GSO_SEGMENTS_MAX as u64;
 /// The initial and the largest size of the upload window.
 const UPLOAD_WINDOW_BYTES: RangeInclusive<usize> = 4 << 20..=64 << 20;
 
@@ -200,9 +202,9 @@ impl Pipeline {
             return self.batcher.push(Cancellation::entry(command));
         }
         let ahead = self.ops_ahead(state);
-        self.batcher.push_filling(caller.client, caller.request, command, |ops| {
+        self.batcher.push_filling(caller.client, caller.request, command, self.groups.is_active(), |ops| {
             let spare_ops = (ctx.config.window_ops / FILL_WINDOW_DIVISOR).min(self.unapplied_max);
-            ahead + ops <= spare_ops.min(u16::MAX.into()) && ctx.now >= self.fills_from
+            ops <= FILL_OPS_MAX && ahead + ops <= spare_ops && ctx.now >= self.fills_from
         });
     }
 
