@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
 """Measures throughput by value size: both backends, raft-rs and openraft, with three replicas and 32 clients that only write.
 
-Run it as root, with the programs of `scripts/bench --peers` in PATH.
+Run `scripts/bench --sizes` as root. It builds the programs, and installs gnuplot for the chart.
 """
 
 import argparse
 import json
+import math
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -25,7 +27,7 @@ MODES = {
     "disk": ("disk, one shared volume", ["--durability", "disk"]),
     "1ms": ("disk, syncs of 1 ms", ["--durability", "disk", "--sync-us", "1000"]),
 }
-TABLE_SIZES = [64, 1024, 2048, 4096, 32_768]
+TABLE_SIZES = [64, 1024, 1300, 2048, 4096, 10_000, 32_768]
 # The prefix of the systems that an earlier commit's programs run.
 OLD = "old-"
 
@@ -102,23 +104,25 @@ def table(series: Series) -> Rows:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/bench --sizes", description=__doc__)
-    parser.add_argument("--bytes", dest="sizes", metavar="SIZE", nargs="+", type=int, default=SIZES, help="value sizes")
-    parser.add_argument("--modes", nargs="+", choices=MODES, default=list(MODES))
+    parser.add_argument("--bytes", dest="sizes", metavar="SIZE", nargs="+", type=int, default=SIZES, help="value sizes, up to 32768 (default: %(default)s)")
+    parser.add_argument("--modes", nargs="+", choices=MODES, default=list(MODES), help="1ms is `disk` with emulated syncs of 1 ms")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
     parser.add_argument("--old", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--old-systems", nargs="+", choices=SYSTEMS, help="the systems of --against's commit (default: --systems)")
-    parser.add_argument("--seconds", type=float, default=0.5, help="duration of a run")
-    parser.add_argument("--repeat", type=int, default=MIN_PAIRS, help=f"runs per setting; a ratio needs {MIN_PAIRS}")
+    parser.add_argument("--seconds", type=float, default=0.5, help="duration of a run (default: %(default)s)")
+    parser.add_argument("--repeat", type=int, default=MIN_PAIRS, help=f"runs per setting; a ratio needs the default of {MIN_PAIRS}")
     parser.add_argument("--json", type=Path, help="write all runs to this file, and a chart beside it (needs gnuplot)")
     arguments = parser.parse_args()
-    if arguments.seconds <= 0 or arguments.repeat < 1:
+    if not 0 < arguments.seconds < math.inf or arguments.repeat < 1:
         parser.error("--seconds and --repeat must be positive")
     if not all(0 < size <= max(SIZES) for size in arguments.sizes):
         parser.error(f"--bytes takes sizes from 1 to {max(SIZES)}")
     if arguments.old_systems and not arguments.old:
         parser.error("--old-systems needs scripts/bench --against COMMIT")
-    if arguments.json and not arguments.json.parent.is_dir():
-        parser.error(f"--json: {arguments.json.parent} is not a directory")
+    if arguments.json and (arguments.json.is_dir() or not arguments.json.parent.is_dir()):
+        parser.error(f"--json: {arguments.json} is not a file in an existing directory")
+    if not shutil.which("peers"):
+        parser.error("the program `peers` is not in PATH; run scripts/bench --sizes, which builds it")
     for option in ("sizes", "modes", "systems", "old_systems"):
         setattr(arguments, option, list(dict.fromkeys(getattr(arguments, option) or [])))
     report = sweep(arguments)
