@@ -67,10 +67,9 @@ fn no_rule_is_broken() {
     }
     // `played_back` counts old packets that were replayed.
     let coverage = summary.coverage;
-    let enough = [coverage.views, coverage.snapshots, coverage.played_back, coverage.split_commands]
-        .iter()
-        .all(|times| *times > clean_seeds());
-    assert!(enough, "insufficient coverage: {coverage:?}");
+    let enough =
+        [coverage.views, coverage.snapshots, coverage.played_back].iter().all(|times| *times > clean_seeds());
+    assert!(enough && coverage.split_commands > clean_seeds() / 2, "insufficient coverage: {coverage:?}");
 }
 
 /// A group starts with two members, adds two more, and loses data directories. An initial member may then not

@@ -283,6 +283,8 @@ impl FaultProfile {
         };
         if fills_batches {
             (profile.value_bytes_max, profile.quorum_window, profile.batch_one) = (150, 128, false);
+            // Writes share a batch only if they queue up.
+            (profile.clients, profile.pipeline_batches) = (6, 1);
         }
         profile
     }
