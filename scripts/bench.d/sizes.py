@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/env -S python3 -B
 """Measures throughput by value size: both backends, raft-rs and openraft, with three replicas and 32 clients that only write.
 
 Run `scripts/bench --sizes` as root. It builds the programs, and installs gnuplot for the chart.
@@ -12,8 +12,6 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-
-sys.dont_write_bytecode = True
 
 from reports import MIN_PAIRS, THROUGHPUT, Json, ReportError, Rows, Runs, Series, median, ratio
 from systems import gain
