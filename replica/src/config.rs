@@ -4,6 +4,7 @@
 //! misspelt setting is not silently ignored.
 
 mod durability;
+mod durable_file;
 mod file;
 pub(crate) mod group;
 pub(crate) mod hosts;
@@ -24,6 +25,7 @@ use electrode::abi;
 use serde::{Deserialize, Serialize};
 
 pub use self::durability::Durability;
+pub use self::durable_file::{create_config, save_config};
 pub use self::hosts::HostNames;
 pub use electrode::config::Offloads as OffloadChoice;
 

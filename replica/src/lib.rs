@@ -74,4 +74,6 @@ pub use storage::StorageError;
 pub use wire::log_report::{LogReport, LogState};
 
 #[doc(hidden)]
+pub use self::config::{create_config, save_config};
+#[doc(hidden)]
 pub use crate::compat::root::*;

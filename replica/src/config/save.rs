@@ -4,14 +4,14 @@ use std::path::Path;
 
 use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, RawString, Table, TableLike, Value};
 
-use super::{ConfigError, file, hosts, read, text};
+use super::{ConfigError, file, hosts, read, save_config, text};
 
 /// Gives the file at `path` the settings of `generated`, which comes from [`file::write`].
 pub(super) fn save(path: &Path, generated: String) -> Result<(), ConfigError> {
     // Reading a pipe or a terminal would block.
     let old = path.is_file().then(|| read(path).ok()).flatten();
     let edited = old.and_then(|old| edit(text::decode(&old).ok()?, &generated));
-    std::fs::write(path, edited.unwrap_or(generated))
+    save_config(path, &edited.unwrap_or(generated))
         .map_err(|source| ConfigError::Write { path: path.to_owned(), source })
 }
 

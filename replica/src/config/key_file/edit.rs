@@ -1,14 +1,13 @@
 //! Key file creation and key rotation, for `paxos-demo key`. Each step replaces the file atomically.
 
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, fchown};
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::Path;
 
 use electrode::auth::SECRET_BYTES;
-use tempfile::NamedTempFile;
 use zeroize::Zeroizing;
 
 use super::{KeyFile, KeyFileError, KeyIds, Secret, new_key, open, parse};
+use crate::config::durable_file;
 
 #[doc(hidden)]
 pub use crate::compat::key_file_edit::*;
@@ -115,30 +114,6 @@ fn random_secret() -> Result<Secret, KeyFileError> {
 /// Replaces the file atomically and durably, without making it readable by more users. `old_metadata`
 /// describes the existing file. If it is `None`, the file must not exist.
 fn save(path: &Path, file: &KeyFile, old_metadata: Option<std::fs::Metadata>) -> Result<(), KeyFileError> {
-    let failed = |source| KeyFileError::Write { path: path.to_owned(), source };
-    let directory = match path.parent() {
-        Some(directory) if !directory.as_os_str().is_empty() => directory.to_owned(),
-        _ => PathBuf::from("."),
-    };
-    let write = || {
-        // Created with mode 0600.
-        let mut temporary = NamedTempFile::new_in(&directory)?;
-        temporary.write_all(parse::write(file).as_bytes())?;
-        if let Some(old) = &old_metadata {
-            // Preserve ownership and mode: root may be rotating the keys of a replica that runs as another
-            // user, or that relies on group read access.
-            if temporary.as_file().metadata()?.uid() != old.uid() || old.mode() & 0o040 != 0 {
-                fchown(temporary.as_file(), Some(old.uid()), Some(old.gid()))?;
-                temporary.as_file().set_permissions(old.permissions())?;
-            }
-        }
-        temporary.as_file().sync_all()?;
-        match old_metadata {
-            Some(_) => temporary.persist(path),
-            None => temporary.persist_noclobber(path),
-        }
-        .map_err(|error| error.error)?;
-        std::fs::File::open(&directory)?.sync_all()
-    };
-    write().map_err(failed)
+    durable_file::write(path, parse::write(file).as_bytes(), old_metadata.as_ref(), 0o600)
+        .map_err(|source| KeyFileError::Write { path: path.to_owned(), source })
 }

@@ -2,15 +2,15 @@
 //!
 //! The old file lists the initial voters, even if all were replaced since. The survivor's state has the actual membership.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use electrode::types::ReplicaId;
 use electrode_replica::ClusterConfig;
 use electrode_replica::Group;
 use electrode_replica::core::Voters;
+use electrode_replica::create_config;
 use electrode_replica::wire::address::MemberAddresses;
-use tempfile::NamedTempFile;
 use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 
 /// A member of the new group.
@@ -61,20 +61,16 @@ fn address(old: &ClusterConfig, addresses: &MemberAddresses, id: ReplicaId) -> O
 /// The new file, which is created atomically.
 pub(super) struct NextConfig<'a> {
     path: &'a Path,
-    file: NamedTempFile,
 }
 
 impl<'a> NextConfig<'a> {
+    /// Fails early if the file's directory cannot be written.
     pub fn create(path: &'a Path) -> io::Result<Self> {
-        let permissions = std::os::unix::fs::PermissionsExt::from_mode(0o666);
-        Ok(Self {
-            path,
-            file: tempfile::Builder::new().permissions(permissions).tempfile_in(directory(path)?)?,
-        })
+        tempfile::tempfile_in(directory(path)?).map(|_| Self { path })
     }
 
     /// Writes the settings of the old file with these members, and prints their new indexes.
-    pub fn write(mut self, old_path: &Path, old: &ClusterConfig, members: &[Member]) -> io::Result<()> {
+    pub fn write(self, old_path: &Path, old: &ClusterConfig, members: &[Member]) -> io::Result<()> {
         let mut document: DocumentMut =
             std::fs::read_to_string(old_path)?.parse().map_err(io::Error::other)?;
         document["group"] = value(i64::from(old.group.checked_add(1).unwrap_or(1)));
@@ -89,9 +85,7 @@ impl<'a> NextConfig<'a> {
                 }
             }
         }
-        self.file.write_all(document.to_string().as_bytes())?;
-        self.file.as_file().sync_all()?;
-        self.file.persist_noclobber(self.path)?;
+        create_config(self.path, &document.to_string())?;
         for (index, Member { old_index, address, is_voter }) in members.iter().enumerate() {
             let role = if *is_voter { "voter" } else { "learner" };
             eprintln!(

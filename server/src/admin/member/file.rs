@@ -1,28 +1,16 @@
 //! Updates member addresses in cluster.toml, preserving comments and formatting.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use electrode_replica::ClusterConfig;
+use electrode_replica::save_config;
 use toml_edit::{DocumentMut, Table, Value, value};
 
-/// Atomically writes `addresses` into the file from which `config` was loaded.
+/// Writes `addresses` into the file from which `config` was loaded.
 pub(super) fn save(path: &Path, config: &ClusterConfig, addresses: &[SocketAddr]) -> io::Result<()> {
-    let path = path.canonicalize()?;
-    let text = with_addresses(&std::fs::read_to_string(&path)?, config, addresses)?;
-    let mut new = tempfile::NamedTempFile::new_in(path.parent().expect("a file is in a directory"))?;
-    let old = path.metadata()?;
-    new.write_all(text.as_bytes())?;
-    fchown(new.as_file(), Some(old.uid()), None)?;
-    // This fails if the owner is not in the file's Unix group. The new file's group then gets only the old
-    // permissions for "other".
-    let keeps_group = fchown(new.as_file(), None, Some(old.gid())).is_ok();
-    let mode = if keeps_group { old.mode() } else { old.mode() & !0o070 | (old.mode() & 0o007) << 3 };
-    new.as_file().set_permissions(PermissionsExt::from_mode(mode))?;
-    new.as_file().sync_all()?;
-    Ok(new.persist(path).map(drop)?)
+    save_config(path, &with_addresses(&std::fs::read_to_string(path)?, config, addresses)?)
 }
 
 fn with_addresses(text: &str, config: &ClusterConfig, addresses: &[SocketAddr]) -> io::Result<String> {
