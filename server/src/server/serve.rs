@@ -124,6 +124,7 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
             .map_err(|e| ServeError::Netns { path: path.clone(), reason: e.to_string() })?;
     }
     privileges::prepare(args.user.as_deref())?;
+    log::start_writer().map_err(io_error("starting a thread"))?;
     // Open the files after switching users, so that permission errors show now. Open them before the endpoint
     // too: attaching the eBPF programs can reset the NIC, which would happen each time a supervisor retries a
     // failed start.
