@@ -20,8 +20,8 @@ pub trait ClientPrograms: Send {
     /// Returns the seed for hashing client addresses.
     fn seed(&self) -> u64;
 
-    /// Attaches the programs to this interface instead of the previous one.
-    fn attach(&mut self, interface: &Interface) -> Result<()>;
+    /// Directs the triggers to the programs' new interface, or repeats an attempt that has failed. It fails while that interface is down.
+    fn connect(&mut self, moved_to: Option<&Interface>) -> Result<()>;
 
     /// Returns the interface's address, or `None` while all packets must take the stack.
     fn own_mac(&self) -> Option<Mac>;

@@ -111,7 +111,20 @@ pub struct Wake {
     pub on_quorum: bool,
 }
 
-/// The result of an attempt to reattach the programs.
+/// Where the programs are after a change of the host's network.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Attachment {
+    /// A description of the cause and the outcome.
+    pub(crate) report: String,
+    /// The interface of the ingress program, if that is attached.
+    pub(crate) interface: Option<Interface>,
+    /// Whether all programs are where they should be.
+    pub(crate) is_complete: bool,
+}
+
+/// The result of methods that are kept for implementations written against earlier releases.
+#[cfg(feature = "simulation")]
 #[derive(Clone, Debug)]
 pub struct Reattached {
     /// A description of the cause and the outcome.
@@ -267,7 +280,20 @@ pub trait FastPath: Send {
         (0, 0)
     }
 
-    /// Reattaches the programs if they are no longer on the interface that has the endpoint's address.
+    /// Returns the memory that the kernel holds for the programs' maps.
+    #[doc(hidden)]
+    fn map_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Returns where the programs are, if that has changed since the last call. It does not wait for the kernel.
+    #[doc(hidden)]
+    fn take_attachment(&mut self) -> Option<Attachment> {
+        None
+    }
+
+    /// Never called. Kept for implementations written against earlier releases.
+    #[cfg(feature = "simulation")]
     fn attach_again(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
         None
     }

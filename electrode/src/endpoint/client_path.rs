@@ -93,10 +93,12 @@ impl ClientPath {
         }
     }
 
-    /// Follows the endpoint's other programs. If that fails, no admission completes, so the socket serves all clients.
-    pub fn move_to(&mut self, interface: &Interface) {
-        let _ = self.programs.attach(interface);
-        (0..CLIENTS as usize).for_each(|index| self.programs.revoke(index));
+    /// Follows the programs if they have moved. Until that succeeds, the socket sends all replies.
+    pub fn follow(&mut self, moved_to: Option<&Interface>) -> Result<()> {
+        if moved_to.is_some() {
+            (0..CLIENTS as usize).for_each(|index| self.programs.revoke(index));
+        }
+        self.programs.connect(moved_to)
     }
 
     /// Takes the next request from the ring. A damaged one is returned as empty.

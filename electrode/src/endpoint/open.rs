@@ -16,8 +16,6 @@ use crate::backend::udp::{Udp, multicast_group};
 use crate::clock::Clock;
 use crate::config::{Backend, EndpointConfig, UdpSend};
 use crate::error::{Error, Result};
-#[cfg(ebpf)]
-use crate::net::Netlink;
 use crate::net::multicast::set_multicast_options;
 use crate::net::socket::{BatchSocket, SyscallMode};
 use crate::net::{Interface, interfaces_with_address};
@@ -56,6 +54,12 @@ impl Endpoint {
     /// arrive on the socket and wake the process.
     pub fn logs_in_kernel(&self) -> bool {
         self.fast_path.appends()
+    }
+
+    /// Returns the memory that the kernel holds for this endpoint's maps. It counts towards the process's cgroup.
+    #[doc(hidden)]
+    pub fn map_bytes(&self) -> u64 {
+        self.fast_path.map_bytes()
     }
 
     /// Returns the peers that the broadcast offload currently reaches: those with a resolved next hop. Empty
@@ -223,28 +227,14 @@ impl Interface {
     ///
     /// See [`Self::find`].
     pub fn for_endpoint(config: &EndpointConfig) -> Result<Self> {
-        let ip = config.addr().ip();
-        match Self::find(ip, config.interface.as_deref())? {
-            // Hosts that announce their address by BGP often have it on a loopback or dummy device.
-            #[cfg(ebpf)]
-            lo if lo.is_host_local() && config.interface.is_none() && !ip.is_loopback() => {
-                Ok(egress_interface(config)?.unwrap_or(lo))
-            }
-            interface => Ok(interface),
+        let found = Self::find(config.addr().ip(), config.interface.as_deref())?;
+        #[cfg(ebpf)]
+        if config.interface.is_none() {
+            let peers = config.peers().iter().map(|peer| config.members[peer.index()]);
+            return found.or_uplink(config.addr(), peers, None);
         }
+        Ok(found)
     }
-}
-
-/// Returns the interface of the first route to a remote peer.
-#[cfg(ebpf)]
-fn egress_interface(config: &EndpointConfig) -> Result<Option<Interface>> {
-    let mut netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
-    let mut ifindexes = config.peers().iter().filter_map(|peer| {
-        let route = netlink.route(config.addr(), config.members[peer.index()]).ok()?;
-        (!route.local).then_some(route.ifindex)
-    });
-    let Some(index) = ifindexes.next() else { return Ok(None) };
-    Ok(Interface::all()?.into_iter().find(|interface| interface.index == index))
 }
 
 /// A build without eBPF cannot detect orphaned filters.
@@ -299,7 +289,7 @@ fn ebpf(
     socket: Option<&BatchSocket>,
     before_attach: impl FnOnce() -> Result<()>,
 ) -> Result<(Box<dyn FastPath>, Choice)> {
-    use crate::backend::ebpf::{Ebpf, template_address};
+    use crate::backend::ebpf::{Ebpf, awaits_route, template_address};
     use crate::config::{Hook, TcMechanism};
     use crate::net::is_local;
     use crate::probe::{TCX, kernel_at_least};
@@ -315,7 +305,12 @@ fn ebpf(
             "put members in separate network namespaces, or use backend udp",
         ));
     }
-    if !interface.ethernet {
+    let tc = match config.tc {
+        TcMechanism::Auto if kernel_at_least(TCX) => TcMechanism::Tcx,
+        TcMechanism::Auto => TcMechanism::Clsact,
+        chosen => chosen,
+    };
+    if !interface.ethernet && !awaits_route(config, interface, tc) {
         let reason = format!("{} is not an Ethernet interface", interface.name);
         return Err(unavailable(reason, "use an Ethernet-like interface, or backend udp"));
     }
@@ -328,11 +323,6 @@ fn ebpf(
         set_multicast_options(socket.socket(), config.addr().ip(), interface)?;
     }
     debug_assert!(template_address(config.addr()).ip().is_multicast());
-    let tc = match config.tc {
-        TcMechanism::Auto if kernel_at_least(TCX) => TcMechanism::Tcx,
-        TcMechanism::Auto => TcMechanism::Clsact,
-        chosen => chosen,
-    };
     let should_attach = || before_attach().map(|()| socket.is_some());
     let ebpf =
         Ebpf::open(config, interface, cookie, payload_bytes_max(config, interface), tc, should_attach)?;

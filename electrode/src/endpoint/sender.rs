@@ -320,7 +320,13 @@ impl Endpoint {
     /// with the fq qdisc. The library never installs fq. This queries the kernel in the calling thread's
     /// network namespace.
     pub fn can_pace(&self) -> bool {
-        self.fast_path.egress_ifindex().is_some_and(|ifindex| has_fq(ifindex).unwrap_or(false))
+        self.pacing_query().is_some_and(|query| query())
+    }
+
+    /// Returns the query of [`Self::can_pace`] for another thread, because its time grows with the host's interfaces.
+    #[doc(hidden)]
+    pub fn pacing_query(&self) -> Option<impl FnOnce() -> bool + Send + use<>> {
+        self.fast_path.egress_ifindex().map(|ifindex| move || has_fq(ifindex).unwrap_or(false))
     }
 
     /// Paces messages to the members that [broadcasts reach](Self::reached_by_broadcast) at `bytes_per_s`. `None` disables pacing.

@@ -7,6 +7,8 @@ mod ifaddrs;
 mod netlink;
 
 use std::net::IpAddr;
+#[cfg(ebpf)]
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,8 +16,13 @@ use serde::{Deserialize, Serialize};
 use self::ifaddrs as source;
 #[cfg(not(portable))]
 use self::netlink as source;
+#[cfg(ebpf)]
+pub(crate) use self::netlink::holder_of;
 pub(crate) use self::source::interfaces_with_address;
 use crate::error::{Error, Result};
+
+/// The loopback device is the first that a host or a namespace creates.
+const LOOPBACK_INDEX: u32 = 1;
 
 /// Where the XDP program runs.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,26 +101,43 @@ impl Interface {
     /// [`Error::Interface`] if `name` does not exist or `addr` is not local; [`Error::Io`] if a netlink
     /// request fails.
     pub fn find(addr: IpAddr, name: Option<&str>) -> Result<Self> {
+        Self::find_among(&interfaces_with_address(addr)?, addr, name)
+    }
+
+    /// Like [`Self::find`], given the indices of the interfaces that have `addr`.
+    pub(crate) fn find_among(holders: &[u32], addr: IpAddr, name: Option<&str>) -> Result<Self> {
         let fail = |reason: String| Error::Interface { addr, name: name.map(str::to_owned), reason };
-        let all = Self::all()?;
-        let mut indices = interfaces_with_address(addr)?;
-        if addr.is_loopback() {
-            // The loopback interface has all of 127.0.0.0/8, but lists only one address.
-            indices.extend(all.iter().filter(|i| i.loopback).map(|i| i.index));
-        }
-        let index = match name {
-            Some(name) => {
-                let Some(named) = all.iter().find(|i| i.name == name) else {
-                    let names: Vec<_> = all.iter().map(|i| i.name.as_str()).collect();
-                    return Err(fail(format!("it does not exist; available: {}", names.join(", "))));
-                };
-                if indices.is_empty() {
-                    return Err(fail("no interface of this host has the address".into()));
-                }
-                named.index
-            }
-            None => indices.first().copied().ok_or_else(|| fail("no interface has this address".into()))?,
+        // The loopback interface has all of 127.0.0.0/8, but lists only one address.
+        let holder = holders.first().copied().or(addr.is_loopback().then_some(LOOPBACK_INDEX));
+        let Some(name) = name else {
+            let index = holder.ok_or_else(|| fail("no interface has this address".into()))?;
+            return source::with_index(index)?.ok_or_else(|| fail("it has just disappeared".into()));
         };
-        all.into_iter().find(|i| i.index == index).ok_or_else(|| fail("it has just disappeared".into()))
+        let named = source::with_name(name)?.ok_or_else(|| {
+            let names: Vec<_> = Self::all().unwrap_or_default().into_iter().map(|it| it.name).collect();
+            fail(format!("it does not exist; available: {}", names.join(", ")))
+        })?;
+        holder.map(|_| named).ok_or_else(|| fail("no interface of this host has the address".into()))
+    }
+
+    /// Replaces a host-local device by the interface of a route to a remote peer, if there is one. That is the interface
+    /// `preferred` as long as any such route uses it.
+    ///
+    /// Hosts that announce their address by BGP often have it on a loopback or dummy device.
+    #[cfg(ebpf)]
+    pub(crate) fn or_uplink(
+        self,
+        own: SocketAddr,
+        peers: impl Iterator<Item = SocketAddr>,
+        preferred: Option<u32>,
+    ) -> Result<Self> {
+        if !self.is_host_local() || own.ip().is_loopback() {
+            return Ok(self);
+        }
+        let mut netlink = super::Netlink::open().map_err(Error::io("netlink socket"))?;
+        let routes = peers.filter_map(|peer| netlink.route(own, peer).ok());
+        let uplinks = routes.filter(|route| !route.local).map(|route| route.ifindex);
+        let Some(index) = uplinks.min_by_key(|index| Some(*index) != preferred) else { return Ok(self) };
+        Ok(source::with_index(index)?.unwrap_or(self))
     }
 }

@@ -17,7 +17,7 @@ use super::Netlink;
 
 /// The policies. They are updated from netlink notifications, because they cannot be listed again
 /// after privileges are dropped.
-pub(super) struct Policies {
+pub(crate) struct Policies {
     /// The socket for policy notifications, or `None` if this kernel has no IPsec.
     events: Option<Netlink<XfrmMessage>>,
     all: Vec<Policy>,
@@ -48,12 +48,12 @@ impl Policies {
     }
 
     /// Returns the descriptor to poll. Without IPsec it is -1, which `poll` ignores.
-    pub(super) fn as_raw_fd(&self) -> i32 {
+    pub(crate) fn as_raw_fd(&self) -> i32 {
         self.events.as_ref().map_or(-1, Netlink::as_raw_fd)
     }
 
     /// Applies the pending notifications.
-    pub(super) fn update(&mut self) {
+    pub(crate) fn update(&mut self) {
         match self.events.as_mut().map(Netlink::receive_notifications) {
             Some(Ok(Some(changes))) => changes.into_iter().for_each(|change| self.apply(change)),
             Some(Ok(None) | Err(_)) => self.is_stale = true,

@@ -41,12 +41,14 @@ pub use filters::Direction;
 pub(crate) use filters::{ClsactFilter, clsact_filters};
 #[cfg(target_os = "linux")]
 pub(crate) use fq::has_fq;
+#[cfg(ebpf)]
+pub(crate) use interface::holder_of;
 pub(crate) use interface::interfaces_with_address;
 pub use interface::{Interface, XdpMode, XdpProgram};
 #[cfg(target_os = "linux")]
 pub(crate) use netlink::Netlink;
 #[cfg(ebpf)]
-pub(crate) use next_hop::{NextHops, Watcher};
+pub(crate) use next_hop::{NextHopTable, NextHops};
 pub(crate) use path_mtu::PathMtu;
 #[cfg(ebpf)]
 pub(crate) use qdisc_lock::QdiscLock;

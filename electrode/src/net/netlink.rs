@@ -55,8 +55,9 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
     /// Sends a request and collects the responses. Repeats a dump if the table changed during it.
     pub(crate) fn request(&mut self, message: M, flags: u16) -> io::Result<Vec<M>> {
         for _ in 0..DUMPS_MAX {
-            if let Some(responses) = self.request_once(message.clone(), flags)? {
-                return Ok(responses);
+            let responses = self.request_once(message.clone(), flags)?;
+            if responses.is_consistent {
+                return Ok(responses.messages);
             }
         }
         Err(io::Error::new(
@@ -65,8 +66,20 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
         ))
     }
 
-    /// Returns `None` if the dump was interrupted.
-    fn request_once(&mut self, message: M, flags: u16) -> io::Result<Option<Vec<M>>> {
+    /// Returns the entries of a table that `select` picks. Changes to other entries cause no failure: they can only
+    /// make a dump skip an entry, so the dump is repeated only while it finds nothing.
+    pub(crate) fn search<T>(&mut self, message: M, select: impl Fn(M) -> Option<T>) -> io::Result<Vec<T>> {
+        for _ in 0..DUMPS_MAX {
+            let responses = self.request_once(message.clone(), NLM_F_DUMP)?;
+            let found: Vec<_> = responses.messages.into_iter().filter_map(&select).collect();
+            if responses.is_consistent || !found.is_empty() {
+                return Ok(found);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    fn request_once(&mut self, message: M, flags: u16) -> io::Result<Responses<M>> {
         self.sequence += 1;
         let mut header = NetlinkHeader::default();
         header.flags = NLM_F_REQUEST | flags;
@@ -83,7 +96,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
             let (datagram, _) = self.socket.recv_from_full()?;
             for message in split(&datagram)? {
                 if message.header.sequence_number == self.sequence && responses.push(message)? {
-                    return Ok(responses.is_consistent.then_some(responses.messages));
+                    return Ok(responses);
                 }
             }
         }
@@ -153,6 +166,7 @@ fn split<M: NetlinkDeserializable>(datagram: &[u8]) -> io::Result<Vec<NetlinkMes
     let mut rest = datagram;
     while !rest.is_empty() {
         let message = NetlinkMessage::<M>::deserialize(rest)
+            .or_else(|_| NetlinkMessage::deserialize(&simplify(rest)))
             .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, format!("netlink: {e}")))?;
         let bytes = (message.header.length as usize).next_multiple_of(4).min(rest.len());
         if bytes == 0 {
@@ -162,6 +176,36 @@ fn split<M: NetlinkDeserializable>(datagram: &[u8]) -> io::Result<Vec<NetlinkMes
         messages.push(message);
     }
     Ok(messages)
+}
+
+/// Returns a copy of the link or address at the start of `bytes` that the parser accepts. It rejects text that is not
+/// UTF-8, although Linux allows that in an interface's names and alias.
+fn simplify(bytes: &[u8]) -> Vec<u8> {
+    const HEADER_BYTES: usize = size_of::<libc::nlmsghdr>();
+    const UNKNOWN_ATTRIBUTE: u16 = 0x3fff;
+    let number = |bytes: &[u8], at: usize| Some(u16::from_ne_bytes(*bytes.get(at..)?.first_chunk()?));
+    let length = bytes.first_chunk().map_or(0, |length| u32::from_ne_bytes(*length) as usize);
+    let mut message = bytes[..length.min(bytes.len())].to_vec();
+    // The number 3 stands for both a link's name and an address's label.
+    let (mut at, texts): (_, &[u16]) = match number(&message, 4) {
+        Some(libc::RTM_NEWLINK | libc::RTM_DELLINK) => {
+            (HEADER_BYTES + 16, &[libc::IFLA_IFALIAS, libc::IFLA_PROP_LIST])
+        }
+        Some(libc::RTM_NEWADDR | libc::RTM_DELADDR) => (HEADER_BYTES + 8, &[]),
+        _ => return message,
+    };
+    while let Some((length, kind)) = number(&message, at).zip(number(&message, at + 2)) {
+        let Some(attribute) = message.get_mut(at..at + usize::from(length)).filter(|_| length >= 4) else {
+            break;
+        };
+        if kind == libc::IFLA_IFNAME {
+            attribute[4..].iter_mut().filter(|byte| !byte.is_ascii()).for_each(|byte| *byte = b'?');
+        } else if texts.contains(&(kind & libc::NLA_TYPE_MASK as u16)) {
+            attribute[2..4].copy_from_slice(&UNKNOWN_ATTRIBUTE.to_ne_bytes());
+        }
+        at += usize::from(length).next_multiple_of(4);
+    }
+    message
 }
 
 #[cfg(test)]

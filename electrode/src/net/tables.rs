@@ -86,15 +86,11 @@ impl Netlink {
         Ok(Route { local, ifindex, next_hop, is_encapsulated })
     }
 
-    /// Queries one interface. This avoids a dump, which changes to other interfaces could interrupt.
+    /// Returns how an interface addresses its frames.
     pub(crate) fn link_layer(&mut self, ifindex: u32) -> io::Result<LinkLayer> {
         let mut request = LinkMessage::default();
         request.header.index = ifindex;
-        let responses = match self.request(RouteNetlinkMessage::GetLink(request), 0) {
-            Err(e) if e.raw_os_error() == Some(libc::ENODEV) => return Ok(LinkLayer::default()),
-            responses => responses?,
-        };
-        let [RouteNetlinkMessage::NewLink(link)] = &responses[..] else { return Ok(LinkLayer::default()) };
+        let Some(link) = self.link(request)? else { return Ok(LinkLayer::default()) };
         let mac = link.attributes.iter().find_map(|attribute| match attribute {
             LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok(),
             _ => None,

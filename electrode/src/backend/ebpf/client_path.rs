@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::mem::MaybeUninit;
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -14,13 +14,12 @@ use libbpf_rs::skel::{OpenSkel, SkelBuilder};
 use libbpf_rs::{MapHandle, RingBuffer, RingBufferBuilder};
 use socket2::Socket;
 
+use super::hooks::{Point, Program};
 use super::memory::{Control, Mapping};
 use super::object::{address_bytes, dup, load_error};
 use super::template_address;
 use crate::abi::MAC_VALID;
-use crate::attach::{self, Attached};
 use crate::backend::client_path::{CLIENTS, ClientPrograms, FRAME_BYTES_MAX, Frame, Mac, REPLY_SLOTS};
-use crate::config::TcMechanism;
 use crate::error::{Error, Result};
 use crate::net::multicast::set_multicast_options;
 use crate::net::{Direction, Interface};
@@ -53,8 +52,9 @@ macro_rules! word {
 }
 
 pub(super) struct Programs {
-    links: Vec<Attached>,
-    programs: [(OwnedFd, Direction); 2],
+    pub to_attach: [Program; 2],
+    /// The interface to which the socket of the triggers has yet to be connected.
+    unconnected: Option<Interface>,
     mapping: Mapping,
     bell: MapHandle,
     notifications: RingBuffer<'static>,
@@ -94,10 +94,10 @@ impl Programs {
         Ok(Self {
             notifications: notifications.build().map_err(error)?,
             bell,
-            links: Vec::new(),
-            programs: [
-                (dup(skel.progs.elec_requests.as_fd())?, Direction::Ingress),
-                (dup(skel.progs.elec_replies.as_fd())?, Direction::Egress),
+            unconnected: None,
+            to_attach: [
+                Program::new(dup(skel.progs.elec_requests.as_fd())?, Point::Tc(Direction::Ingress)),
+                Program::new(dup(skel.progs.elec_replies.as_fd())?, Point::Tc(Direction::Egress)),
             ],
             mapping: Mapping::new(MapHandle::try_from(&skel.maps.bss).map_err(error)?)?,
             control,
@@ -137,17 +137,16 @@ impl ClientPrograms for Programs {
         self.seed
     }
 
-    fn attach(&mut self, interface: &Interface) -> Result<()> {
-        self.links.clear();
+    fn connect(&mut self, moved_to: Option<&Interface>) -> Result<()> {
+        self.unconnected = moved_to.cloned().or(self.unconnected.take());
+        let Some(interface) = &self.unconnected else { return Ok(()) };
         set_multicast_options(&self.trigger, self.own.ip(), interface)?;
         let mut to = template_address(self.own);
         if to.is_ipv6() {
             to.set_ip(TRIGGER_V6.into());
         }
         self.trigger.connect(&to.into()).map_err(Error::io("connecting the socket of the client path"))?;
-        for (program, direction) in &self.programs {
-            self.links.push(attach::tc(program.as_fd(), interface.index, *direction, TcMechanism::Tcx)?);
-        }
+        self.unconnected = None;
         Ok(())
     }
 
@@ -239,7 +238,9 @@ mod tests {
     use electrode_bpf::types::elec_control;
     use libbpf_rs::MapType;
 
+    use super::super::hooks::Hooks;
     use super::*;
+    use crate::config::TcMechanism;
     use crate::fabric::{self, Fabric, FabricConfig};
     use crate::net::frame;
 
@@ -267,7 +268,10 @@ mod tests {
         let [own, client] = [0, 1].map(|host| SocketAddr::new(fabric.host(host).addr(), 7100));
         let test = || {
             let mut programs = Programs::load(own, control()).unwrap();
-            programs.attach(&Interface::find(own.ip(), None).unwrap()).unwrap();
+            let interface = Interface::find(own.ip(), None).unwrap();
+            programs.connect(Some(&interface)).unwrap();
+            let _hooks =
+                Hooks::open(programs.to_attach.to_vec(), interface, TcMechanism::Tcx, false).unwrap();
             let buffer = programs.reply_buffer(0, frame::headers_bytes(client) + 8).unwrap();
             frame::write(buffer, [1, 0].map(|host| fabric.host(host).mac()), own, client, &[7; 8]);
             assert_eq!(programs.send(1), 1);

@@ -1,21 +1,19 @@
 //! The eBPF implementation of [`FastPath`], in terms of accesses to the shared maps.
 
 use std::net::SocketAddr;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::hooks::Hooks;
+use super::watcher::Watcher;
 use super::{Ebpf, LEASE_EXPIRY_NS, LEASE_NS, sum_counters};
 use crate::abi::{HOP_STACK_ONLY, MAC_VALID, Verdict};
 use crate::auth::Keys;
 use crate::backend::client_path::ClientPrograms;
 use crate::backend::{
-    CacheTable, FastPath, LeaderProgress, Logged, Opening, Reattached, RoundSlot, Wake, shared,
+    Attachment, CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake, shared,
 };
-use crate::config::Hook;
 use crate::error::Result;
-use crate::net::{Interface, Watcher};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::{self, GateState};
 
@@ -157,7 +155,9 @@ impl FastPath for Ebpf {
 
     /// Returns the targets whose next-hop MAC address is resolved.
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet {
-        if !self.broadcast {
+        // A template that meets no egress program would leave the host.
+        if !self.broadcast || self.watcher.as_ref().is_some_and(|watcher| watcher.egress_ifindex().is_none())
+        {
             return ReplicaSet::EMPTY;
         }
         targets
@@ -176,7 +176,7 @@ impl FastPath for Ebpf {
     }
 
     fn egress_ifindex(&self) -> Option<u32> {
-        self.hooks.as_ref()?.egress_ifindex()
+        self.watcher.as_ref()?.egress_ifindex()
     }
 
     fn set_pace(&mut self, kib_ns: u64) {
@@ -205,17 +205,27 @@ impl FastPath for Ebpf {
         Some(unsafe { BorrowedFd::borrow_raw(self.doorbell.epoll_fd()) })
     }
 
-    /// Returns the programs' run count and run time in nanoseconds.
+    /// Returns the programs' run count and run time in nanoseconds. The kernel counts while `kernel.bpf_stats_enabled` is 1.
     fn time_of_programs(&self) -> (u64, u64) {
-        self.hooks.as_ref().map_or((0, 0), Hooks::run_stats)
+        let mut total = (0, 0);
+        for program in &self.programs {
+            let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", program.fd.as_raw_fd()));
+            let info = info.unwrap_or_default();
+            let number = |name: &str| {
+                let value = info.lines().find_map(|line| line.strip_prefix(name));
+                value.and_then(|value| value.trim().parse::<u64>().ok()).unwrap_or(0)
+            };
+            total = (total.0 + number("run_cnt:"), total.1 + number("run_time_ns:"));
+        }
+        total
     }
 
-    fn attach_again(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
-        let reattached = self.hooks.as_mut()?.reattach(find)?;
-        if let (Some(interface), Some(watcher)) = (&reattached.to, &self.watcher) {
-            watcher.set_interface(interface.index);
-        }
-        Some(reattached)
+    fn map_bytes(&self) -> u64 {
+        self.map_bytes
+    }
+
+    fn take_attachment(&mut self) -> Option<Attachment> {
+        self.watcher.as_mut()?.take_attachment()
     }
 
     fn publish_bypass(&self, cause: u64) {
@@ -224,8 +234,7 @@ impl FastPath for Ebpf {
 
     /// Returns whether XDP may mistake a VLAN's frames for untagged ones.
     fn mistakes_vlans(&self) -> bool {
-        let is_at_xdp = self.hooks.as_ref().is_some_and(|hooks| hooks.hook != Hook::Tc);
-        is_at_xdp && self.watcher.as_ref().is_some_and(Watcher::has_vlans)
+        self.watcher.as_ref().is_some_and(Watcher::mistakes_vlans)
     }
 
     /// Returns the kernel read cache, if it is enabled.
@@ -235,9 +244,12 @@ impl FastPath for Ebpf {
 
     fn open_client_path(&self, own: SocketAddr) -> Result<Option<Box<dyn ClientPrograms>>> {
         // A clsact filter could outlive this process, and swallow the requests for the next one.
-        let Some(hooks) = self.hooks.as_ref().filter(|_| !self.leased) else { return Ok(None) };
+        let Some(watcher) = self.watcher.as_ref().filter(|_| !self.leased) else { return Ok(None) };
         let mut programs = super::client_path::Programs::load(own, self.control.clone())?;
-        programs.attach(&hooks.interface)?;
+        let mut hooks = watcher.hooks();
+        hooks.add(programs.to_attach.clone())?;
+        // After a failure, the endpoint's checks repeat this.
+        let _ = programs.connect(Some(&hooks.interface));
         Ok(Some(Box::new(programs)))
     }
 

@@ -12,6 +12,7 @@ pub(crate) mod pinned_log;
 mod read_cache;
 #[cfg(feature = "simulation")]
 pub(crate) mod test_run;
+mod watcher;
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -23,17 +24,18 @@ use electrode_bpf::types::{elec_config, elec_counters, elec_params};
 use libbpf_rs::{MapCore, MapFlags, MapHandle, RingBuffer, RingBufferBuilder};
 
 use self::grace::GracePeriod;
-use self::hooks::Hooks;
+use self::hooks::{Hooks, Point, Program};
 use self::memory::{Config, Control, KeySlots, Rounds, Slots};
 use self::object::{Maps, Object, address_bytes};
 pub(crate) use self::orphans::remove_orphaned_filters;
+use self::watcher::Watcher;
 use super::shared::{self, Log, Memory, Slot, WordId};
 use super::{FastPath, RoundSlot};
 use crate::abi::Verdict;
 use crate::auth::{Key, Keys};
 use crate::config::{Acks, EndpointConfig, Hook, TcMechanism};
 use crate::error::{Error, Result};
-use crate::net::{Interface, NextHops, TEMPLATE_ADDR_V4, Watcher};
+use crate::net::{Direction, Interface, NextHops, TEMPLATE_ADDR_V4};
 use crate::types::{OpNumber, ReplicaId, View};
 use crate::words::GateWord;
 
@@ -73,8 +75,10 @@ impl NextHops for NextHopSink {
 pub(crate) struct Ebpf {
     // Declared first, so that the programs are detached before the maps are dropped.
     /// None in a simulation.
-    hooks: Option<Hooks>,
     watcher: Option<Watcher>,
+    /// The ingress and egress programs.
+    programs: Vec<Program>,
+    map_bytes: u64,
     control: Arc<Control>,
     config: Config,
     key_slots: KeySlots,
@@ -101,8 +105,8 @@ pub(crate) struct Ebpf {
 impl Drop for Ebpf {
     fn drop(&mut self) {
         // Wipe the keys, unless the next process needs them to read the pinned log. A simulated process,
-        // which has no hooks, behaves as if killed and wipes nothing.
-        if self.hooks.take().is_some() && !self.leaves_unreleased_ops() {
+        // which attaches nothing, behaves as if killed and wipes nothing.
+        if self.watcher.take().is_some() && !self.leaves_unreleased_ops() {
             (0..2).for_each(|slot| self.key_slots.wipe(slot));
         }
     }
@@ -145,6 +149,13 @@ pub(crate) fn params(
     }
 }
 
+/// Returns whether the endpoint's address is on a host-local device from which no route leads to a peer yet, as before
+/// a routing daemon has started. The programs are then attached later, which needs BPF links.
+pub(crate) fn awaits_route(config: &EndpointConfig, interface: &Interface, tc: TcMechanism) -> bool {
+    let may_get_route = !config.addr().ip().is_loopback() && !config.peers().is_empty();
+    interface.is_host_local() && config.interface.is_none() && may_get_route && tc != TcMechanism::Clsact
+}
+
 /// Loads and closes the programs of an endpoint with the default settings.
 pub(crate) fn try_loading() -> Result<()> {
     let config = EndpointConfig::new(vec![([192, 0, 2, 1], 1).into()], ReplicaId(0));
@@ -152,7 +163,7 @@ pub(crate) fn try_loading() -> Result<()> {
 }
 
 impl Ebpf {
-    /// Loads the programs. If `should_attach` then agrees, attaches them and starts to follow the neighbour table.
+    /// Loads the programs. If `should_attach` then agrees, attaches them and starts to follow the host's network.
     pub(crate) fn open(
         config: &EndpointConfig,
         interface: &Interface,
@@ -173,21 +184,26 @@ impl Ebpf {
         params.cache_seed = RandomState::new().build_hasher().finish();
         let Object { tx, rx_tc, rx_xdp, maps } = Object::load(&params)?;
         let mut ebpf = Self::with_maps(config, maps, &params, crate::clock::monotonic_ns())?;
-        let tx = config.offloads.broadcast.then_some(tx);
         if !should_attach()? {
             return Ok(ebpf);
         }
-        let hooks = Hooks::attach(config.hook, interface, [rx_tc, rx_xdp], tx, tc)?;
-        let at_xdp = hooks.hook != Hook::Tc;
-        ebpf.hooks = Some(hooks);
-        let peers = config.peers().iter().map(|p| (p.index(), config.members[p.index()])).collect();
-        let sink = Arc::new(NextHopSink(Arc::clone(&ebpf.control)));
-        ebpf.watcher = Some(Watcher::start(interface.index, config.addr(), peers, sink, at_xdp)?);
+        ebpf.programs.push(match config.hook {
+            Hook::Auto | Hook::Tc => Program::new(rx_tc, Point::Tc(Direction::Ingress)),
+            Hook::Xdp | Hook::XdpGeneric => {
+                Program::new(rx_xdp, Point::Xdp { is_generic: config.hook == Hook::XdpGeneric })
+            }
+        });
+        ebpf.programs
+            .extend(config.offloads.broadcast.then(|| Program::new(tx, Point::Tc(Direction::Egress))));
+        let hooks =
+            Hooks::open(ebpf.programs.clone(), interface.clone(), tc, awaits_route(config, interface, tc))?;
+        ebpf.watcher = Some(Watcher::start(config, hooks, Box::new(NextHopSink(Arc::clone(&ebpf.control))))?);
         Ok(ebpf)
     }
 
     /// Creates the backend for programs that are loaded but not attached.
     fn with_maps(config: &EndpointConfig, maps: Maps, params: &elec_params, opened_ns: u64) -> Result<Self> {
+        let map_bytes = maps.bytes();
         let control = Arc::new(Control::new(maps.control)?);
         let now_ns = match params.virtual_clock {
             0 => |_: &Control| crate::clock::boot_ns(),
@@ -211,8 +227,9 @@ impl Ebpf {
         let doorbell = doorbell.build().map_err(doorbell_error)?;
 
         let mut ebpf = Self {
-            hooks: None,
             watcher: None,
+            programs: Vec::new(),
+            map_bytes,
             config: Config::new(maps.config)?,
             key_slots: KeySlots::new(maps.keys)?,
             keys: config.keys.clone(),

@@ -9,7 +9,7 @@ use std::sync::Once;
 
 use electrode_bpf::{ElectrodeSkel, ElectrodeSkelBuilder, types::elec_params};
 use libbpf_rs::skel::{OpenSkel, SkelBuilder};
-use libbpf_rs::{MapHandle, PrintLevel};
+use libbpf_rs::{MapCore, MapHandle, PrintLevel};
 
 use super::layout::SLOT_HEADER_BYTES;
 use crate::error::{Error, Result};
@@ -33,6 +33,15 @@ pub(crate) struct Maps {
     pub doorbell: MapHandle,
     pub cache_entries: MapHandle,
     pub cache_clients: MapHandle,
+}
+
+impl Maps {
+    /// Returns the size of the arrays that grow with the configuration. The other maps take a few pages.
+    pub fn bytes(&self) -> u64 {
+        let bytes =
+            |map: &MapHandle| u64::from(map.value_size().next_multiple_of(8)) * u64::from(map.max_entries());
+        [&self.rounds, &self.slots, &self.cache_entries, &self.cache_clients].into_iter().map(bytes).sum()
+    }
 }
 
 /// Returns the address as IPv6 or IPv4-mapped IPv6, so that one layout serves both families.

@@ -35,7 +35,7 @@ impl ClientPrograms for Model {
         0
     }
 
-    fn attach(&mut self, _: &Interface) -> Result<()> {
+    fn connect(&mut self, _: Option<&Interface>) -> Result<()> {
         Ok(())
     }
 

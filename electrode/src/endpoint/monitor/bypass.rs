@@ -1,4 +1,4 @@
-//! Reports why packets miss the kernel fast path, and reattaches the programs if that helps.
+//! Reports why packets miss the kernel fast path, and adapts the socket when the programs move.
 //!
 //! Packets bypass the program if it was detached, its interface was re-created, the address has moved, or an
 //! earlier program ends the TC chain. User space then handles all packets, correctly but more slowly.
@@ -9,9 +9,8 @@ use super::drops::DropMonitor;
 use super::fallback::Replies;
 use super::misses::{Counts, MissMonitor};
 use crate::abi::{Header, Kind, Verdict};
-use crate::backend::Reattached;
+use crate::backend::Attachment;
 use crate::config::Hook;
-use crate::net::Interface;
 use crate::net::multicast::set_multicast_options;
 use crate::words::GateState;
 
@@ -20,8 +19,12 @@ const UNICAST_CHECKS_MIN: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Bypass {
-    /// The report of the last attempt to reattach, and the ingress program's packet count at that time.
+    /// Why programs are not attached.
+    detached: Option<String>,
+    /// The report of the last reattachment, and the ingress program's packet count at that time.
     reattached: Option<(String, u64)>,
+    /// Why the client path cannot send.
+    client_path_failure: Option<String>,
     /// Consecutive checks in which the leader's broadcast program reached no peer.
     unicast_checks: u32,
     misses: MissMonitor,
@@ -44,8 +47,10 @@ impl Endpoint {
     /// infer that from your retransmissions ([`resend`](Self::resend), [`request_tails`](Self::request_tails)) and
     /// from clients' retries. They try the program again at least every 35 s, which costs one retransmission.
     pub fn bypassed(&self) -> Option<&str> {
-        let reattached = self.monitor.bypass.reattached.as_ref().map(|(report, _)| report.as_str());
-        reattached.or_else(|| self.bypass_cause().map(Cause::text))
+        let Bypass { detached, reattached, client_path_failure, .. } = &self.monitor.bypass;
+        let reattached = reattached.as_ref().map(|(report, _)| report);
+        let report = detached.as_ref().or(client_path_failure.as_ref()).or(reattached);
+        report.map(String::as_str).or_else(|| self.bypass_cause().map(Cause::text))
     }
 
     /// Returns whether the configuration enables any offload.
@@ -131,35 +136,31 @@ impl Endpoint {
         // Misses since the reattachment show that it did not help, and their cause is the more useful report.
         bypass.reattached.take_if(|(_, before)| processed > *before || bypass.misses.report().is_some());
         bypass.unicast_checks = if reaches_no_peer { bypass.unicast_checks.saturating_add(1) } else { 0 };
-        // If the address moves to a bridge, a bond or an ipvlan device, the program on the port still gets every
-        // packet. A follower then notices only that its leader is reached through another interface.
-        let is_degraded = bypass.misses.report().is_some()
-            || self.sender.loses_templates()
-            || reaches_no_peer
-            || leader_needs_stack;
-        if is_degraded && let Some(report) = self.reattach() {
-            self.monitor.bypass.reattached = Some((report, processed));
-            self.monitor.bypass.misses.restart(&counts);
-        }
+        self.follow_programs(&counts);
         self.fast_path.publish_bypass(self.bypass_cause().map_or(0, |cause| cause as u64));
     }
 
-    /// Reattaches the programs if they were detached or the address moved, and returns a report.
-    fn reattach(&mut self) -> Option<String> {
-        let config = &self.config;
-        let reattached = self.fast_path.attach_again(&|| Interface::for_endpoint(config))?;
-        Some(self.on_reattached(reattached))
-    }
-
-    /// Adapts the socket to the programs' new interface, and returns the report.
-    fn on_reattached(&mut self, reattached: Reattached) -> String {
-        if let Some(interface) = &reattached.to {
+    /// Adapts the sockets to where the programs are now.
+    fn follow_programs(&mut self, counts: &Counts) {
+        let mut moved_to = None;
+        if let Some(Attachment { report, interface, is_complete }) = self.fast_path.take_attachment() {
+            let bypass = &mut self.monitor.bypass;
+            (bypass.detached, bypass.reattached) = match is_complete {
+                true => (None, Some((report, counts.processed()))),
+                false => (Some(report), None),
+            };
+            bypass.misses.restart(counts);
+            bypass.unicast_checks = 0;
+            moved_to = interface;
+        }
+        if let Some(interface) = &moved_to {
             // If this fails, broadcast templates go to the old interface. The sender detects their loss.
             let _ = set_multicast_options(self.socket.socket(), self.config.addr().ip(), interface);
             self.sender.retry_templates();
             self.set_up_gro(interface);
-            self.client_path.iter_mut().for_each(|path| path.move_to(interface));
         }
-        reattached.reason
+        let failure = self.client_path.as_mut().and_then(|path| path.follow(moved_to.as_ref()).err());
+        self.monitor.bypass.client_path_failure =
+            failure.map(|error| format!("the client path waits for its interface to come up: {error}"));
     }
 }

@@ -34,6 +34,16 @@ pub(super) fn all() -> Result<Vec<Interface>> {
     Ok(interfaces.into_values().collect())
 }
 
+#[cfg(portable)]
+pub(super) fn with_index(index: u32) -> Result<Option<Interface>> {
+    Ok(all()?.into_iter().find(|interface| interface.index == index))
+}
+
+#[cfg(portable)]
+pub(super) fn with_name(name: &str) -> Result<Option<Interface>> {
+    Ok(all()?.into_iter().find(|interface| interface.name == name))
+}
+
 /// The indices of the interfaces that have `address`.
 pub(crate) fn interfaces_with_address(address: IpAddr) -> Result<Vec<u32>> {
     let mut indices = Vec::new();

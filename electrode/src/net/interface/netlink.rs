@@ -4,11 +4,11 @@ use std::io;
 use std::net::IpAddr;
 
 use netlink_packet_core::NLM_F_DUMP;
-use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{
     InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage, LinkXdp, XdpAttached,
 };
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::{Interface, XdpMode, XdpProgram};
 use crate::error::{Error, Result};
@@ -26,6 +26,23 @@ pub(super) fn all() -> Result<Vec<Interface>> {
             _ => None,
         })
         .collect())
+}
+
+pub(super) fn with_index(index: u32) -> Result<Option<Interface>> {
+    let mut request = LinkMessage::default();
+    request.header.index = index;
+    query(request)
+}
+
+pub(super) fn with_name(name: &str) -> Result<Option<Interface>> {
+    let mut request = LinkMessage::default();
+    request.attributes.push(LinkAttribute::IfName(name.into()));
+    if name.len() < libc::IFNAMSIZ { query(request) } else { Ok(None) }
+}
+
+fn query(request: LinkMessage) -> Result<Option<Interface>> {
+    let link = Netlink::open().and_then(|mut netlink| netlink.link(request));
+    Ok(link.map_err(Error::io("querying an interface"))?.map(from_link))
 }
 
 fn from_link(link: LinkMessage) -> Interface {
@@ -57,10 +74,19 @@ fn from_link(link: LinkMessage) -> Interface {
 }
 
 impl Netlink {
+    /// Queries one interface. This avoids a dump, which changes to other interfaces could interrupt.
+    pub(crate) fn link(&mut self, request: LinkMessage) -> io::Result<Option<LinkMessage>> {
+        match self.request(RouteNetlinkMessage::GetLink(request), 0).map(|mut responses| responses.pop()) {
+            Ok(Some(RouteNetlinkMessage::NewLink(link))) => Ok(Some(link)),
+            Err(error) if error.raw_os_error() != Some(libc::ENODEV) => Err(error),
+            _ => Ok(None),
+        }
+    }
+
     /// Returns whether the interface is the parent of a VLAN device.
     pub(crate) fn has_vlans(&mut self, ifindex: u32) -> io::Result<bool> {
-        let links = self.request(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP)?;
-        Ok(links.iter().any(|link| is_vlan_on(link, ifindex)))
+        let request = RouteNetlinkMessage::GetLink(LinkMessage::default());
+        Ok(!self.search(request, |link| is_vlan_on(&link, ifindex).then_some(()))?.is_empty())
     }
 }
 
@@ -75,19 +101,19 @@ fn is_vlan_on(message: &RouteNetlinkMessage, ifindex: u32) -> bool {
 /// Returns the indices of the interfaces that have `addr`.
 pub(crate) fn interfaces_with_address(addr: IpAddr) -> Result<Vec<u32>> {
     let mut netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
-    let responses = netlink
-        .request(RouteNetlinkMessage::GetAddress(AddressMessage::default()), NLM_F_DUMP)
-        .map_err(Error::io("listing addresses"))?;
-    Ok(responses
-        .into_iter()
-        .filter_map(|m| match m {
-            RouteNetlinkMessage::NewAddress(entry) => {
-                let forms = [AddressAttribute::Local(addr), AddressAttribute::Address(addr)];
-                forms.iter().any(|form| entry.attributes.contains(form)).then_some(entry.header.index)
-            }
-            _ => None,
-        })
-        .collect())
+    let mut request = AddressMessage::default();
+    request.header.family = if addr.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let holders = netlink.search(RouteNetlinkMessage::GetAddress(request), |entry| holder_of(&entry, addr));
+    holders.map_err(Error::io("listing addresses"))
+}
+
+/// Returns the interface that has or had `addr`, if the message is about that address.
+pub(crate) fn holder_of(message: &RouteNetlinkMessage, addr: IpAddr) -> Option<u32> {
+    let (RouteNetlinkMessage::NewAddress(entry) | RouteNetlinkMessage::DelAddress(entry)) = message else {
+        return None;
+    };
+    let forms = [AddressAttribute::Local(addr), AddressAttribute::Address(addr)];
+    forms.iter().any(|form| entry.attributes.contains(form)).then_some(entry.header.index)
 }
 
 /// Parses an IFLA_XDP attribute. If one program is attached, the attribute holds its mode and ID. If several

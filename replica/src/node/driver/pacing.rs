@@ -1,5 +1,7 @@
 //! Paces outgoing snapshots with the interface's fq qdisc, if it has one. Otherwise the replica paces them.
 
+use std::thread::{Builder, JoinHandle};
+
 use electrode::Endpoint;
 
 use super::events::Events;
@@ -10,6 +12,8 @@ use crate::machine::StateMachine;
 pub(super) struct SnapshotPacer {
     /// Whether the qdisc paces the current transfer. It is checked once per transfer, and is `None` between transfers.
     is_paced_by_qdisc: Option<bool>,
+    /// The check runs on a thread of its own, because the kernel lists the qdiscs of all interfaces.
+    query: Option<JoinHandle<bool>>,
 }
 
 impl SnapshotPacer {
@@ -25,9 +29,12 @@ impl SnapshotPacer {
                 replica.set_device_pacing(false);
             }
         } else if self.is_paced_by_qdisc.is_none() {
-            let can_pace = *self.is_paced_by_qdisc.insert(endpoint.can_pace());
-            replica.set_device_pacing(can_pace);
-            if can_pace {
+            let spawn = |query| Builder::new().name("qdisc-query".into()).spawn(query).ok();
+            (self.is_paced_by_qdisc, self.query) = (Some(false), endpoint.pacing_query().and_then(spawn));
+        } else if let Some(query) = self.query.take_if(|query| query.is_finished()) {
+            if query.join().unwrap_or(false) {
+                self.is_paced_by_qdisc = Some(true);
+                replica.set_device_pacing(true);
                 events.info("outgoing snapshots are paced by the interface's fq qdisc");
             }
         } else if self.is_paced_by_qdisc == Some(true) {
