@@ -147,7 +147,8 @@ impl<N> Builder<N> {
     }
 
     /// Overrides `state_bytes_max`, the state's memory limit. The default is a quarter of the available
-    /// memory, divided among the members at one IP address.
+    /// memory, divided among the members at one IP address. It is lower if the eBPF maps take more than an eighth
+    /// of that memory, and it follows a change of the memory limit.
     ///
     /// Once the state reaches any member's limit, writes that could grow it fail with
     /// [`Reason::Full`](crate::Reason::Full). The limit applies only if the state reports its size

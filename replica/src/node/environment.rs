@@ -63,8 +63,8 @@ pub(crate) trait Environment: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
     /// Runs work that may block, without holding up the caller.
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> io::Result<()>;
 
-    /// Returns the default limit on the state of each of the `members` that share this host's memory.
-    fn state_bytes_max(&self, members: usize) -> Option<u64>;
+    /// Returns the default limit on a member's state, and adds a warning if the eBPF maps lower it.
+    fn state_bytes_max(&self, sharing: memory::Sharing, warnings: &mut Vec<String>) -> Option<u64>;
 
     /// Lets a simulation choose a smaller reserve of disk space.
     fn reserve_piece_bytes(&self) -> u64 {
@@ -176,7 +176,9 @@ impl Environment for System {
         std::thread::Builder::new().name("electrode-names".into()).spawn(work).map(drop)
     }
 
-    fn state_bytes_max(&self, members: usize) -> Option<u64> {
-        memory::state_bytes_max(members)
+    fn state_bytes_max(&self, sharing: memory::Sharing, warnings: &mut Vec<String>) -> Option<u64> {
+        let memory_bytes = memory::available_bytes()?;
+        warnings.extend(sharing.warning(memory_bytes));
+        Some(sharing.state_bytes_max(memory_bytes))
     }
 }

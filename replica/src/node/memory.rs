@@ -8,11 +8,12 @@ mod limits;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-pub(super) use self::limits::{colocated_members, state_bytes_max};
+pub(crate) use self::limits::Sharing;
+pub(super) use self::limits::colocated_members;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Stands for a sample that was already taken.
@@ -27,6 +28,11 @@ pub(super) fn limit_bytes() -> Option<u64> {
     limits::memory_bytes(Path::new("/"))
 }
 
+/// Returns the memory from which the default state limit is derived, if it is known.
+pub(super) fn available_bytes() -> Option<u64> {
+    if electrode::sys::PORTABLE { crate::platform::physical_memory() } else { limit_bytes() }
+}
+
 /// Returns the state limit for a state of `state_bytes`, if the process can take another `free_bytes`.
 fn usable_limit(configured: u64, state_bytes: u64, free_bytes: i64) -> u64 {
     let usable = state_bytes.saturating_add_signed(free_bytes / GROWTH_DIVISOR);
@@ -38,27 +44,43 @@ fn usable_limit(configured: u64, state_bytes: u64, free_bytes: i64) -> u64 {
 pub(crate) struct MemoryWatch {
     /// The state limit while memory suffices.
     pub configured: u64,
+    /// Whether `configured` is the default, which follows the memory limit.
+    pub is_default: bool,
     sample: Arc<AtomicI64>,
+    /// The default state limit at the last sample, or 0 if it is unknown.
+    default_bytes: Arc<AtomicU64>,
     _shutdown: Sender<()>,
 }
 
 impl MemoryWatch {
-    pub fn start(configured: u64) -> io::Result<Self> {
+    pub fn start(configured: u64, is_default: bool, sharing: Sharing) -> io::Result<Self> {
         let (sample, (_shutdown, stopped)) = (Arc::new(AtomicI64::new(NO_SAMPLE)), channel());
-        let latest = Arc::clone(&sample);
+        let default_bytes = Arc::<AtomicU64>::default();
+        let (latest, latest_default) = (Arc::clone(&sample), Arc::clone(&default_bytes));
         std::thread::Builder::new().name("electrode-memory".into()).spawn(move || {
             while stopped.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                latest.store(limits::free_bytes(Path::new("/")).unwrap_or(NO_SAMPLE), Ordering::Relaxed);
+                let default = available_bytes().map_or(0, |memory| sharing.state_bytes_max(memory));
+                latest_default.store(default, Ordering::Relaxed);
+                let free_bytes =
+                    limits::free_bytes(Path::new("/"), sharing.members as u64 * sharing.map_bytes);
+                latest.store(free_bytes.unwrap_or(NO_SAMPLE), Ordering::Relaxed);
             }
         })?;
-        Ok(Self { configured, sample, _shutdown })
+        Ok(Self { configured, is_default, sample, default_bytes, _shutdown })
     }
 
     /// Takes the samples that a simulation stores in `sample`.
     #[cfg(feature = "simulation")]
     pub fn simulated(configured: u64, sample: Arc<AtomicI64>) -> Self {
         sample.store(NO_SAMPLE, Ordering::Relaxed);
-        Self { configured, sample, _shutdown: channel().0 }
+        Self { configured, is_default: false, sample, default_bytes: Arc::default(), _shutdown: channel().0 }
+    }
+
+    /// Lets the default follow a change of the memory limit, and returns it if it has changed.
+    pub fn follow_memory_limit(&mut self) -> Option<u64> {
+        let default = self.default_bytes.load(Ordering::Relaxed);
+        (self.is_default && default != 0 && std::mem::replace(&mut self.configured, default) != default)
+            .then_some(default)
     }
 
     /// Returns the state limit after each new sample.
@@ -73,6 +95,17 @@ impl MemoryWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_default_follows_the_memory_limit() {
+        for (is_default, expected) in [(true, 500), (false, 100)] {
+            let (sample, default_bytes) = (Arc::new(i64::MAX.into()), Arc::new(500.into()));
+            let mut watch =
+                MemoryWatch { configured: 100, is_default, sample, default_bytes, _shutdown: channel().0 };
+            assert_eq!(watch.follow_memory_limit(), is_default.then_some(500));
+            assert_eq!((watch.follow_memory_limit(), watch.poll(|| 0)), (None, Some(expected)));
+        }
+    }
 
     #[test]
     fn the_limit_falls_only_when_memory_runs_out() {

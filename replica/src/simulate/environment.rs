@@ -187,7 +187,7 @@ impl Environment for SimEnvironment {
         Ok(())
     }
 
-    fn state_bytes_max(&self, _: usize) -> Option<u64> {
+    fn state_bytes_max(&self, _: crate::node::memory::Sharing, _: &mut Vec<String>) -> Option<u64> {
         lock(&self.shared).clients.workload.state_bytes_max()
     }
 

@@ -62,9 +62,10 @@ pub(super) fn start(
     clients: session::Group,
 ) -> Result<RawNode, OpenError> {
     let (id, choice) = (opened.options.id, opened.choice().clone());
+    let (is_default, sharing) = (opened.has_default_limit, opened.sharing);
     let Assembled { mut driver, commands, admin, clients, transport, status, watch, watchdog, notice_thread } =
         assemble(factory, opened, options, clients)?;
-    driver.watch_memory(MemoryWatch::start);
+    driver.watch_memory(|limit| MemoryWatch::start(limit, is_default, sharing));
     let thread = std::thread::Builder::new().name(format!("standby-{id}"));
     let thread = thread
         .spawn(move || runtime::run(driver, commands, &status, watchdog, notice_thread))

@@ -27,15 +27,23 @@ impl<M: StateMachine> Driver<M> {
     }
 
     pub(super) fn configure_state_limit(&mut self, bytes: u64) {
-        if let Some(watch) = self.memory.as_mut().filter(|watch| watch.configured != bytes) {
-            watch.configured = bytes;
-            self.warn_if_limit_exceeds_memory();
+        if let Some(watch) = &mut self.memory {
+            watch.is_default = false;
+            if std::mem::replace(&mut watch.configured, bytes) != bytes {
+                self.warn_if_limit_exceeds_memory();
+            }
         }
         self.replica.set_state_bytes_max(bytes);
     }
 
     pub(super) fn poll_memory(&mut self) {
         let Self { memory: Some(watch), replica, inbox, .. } = self else { return };
+        if let Some(bytes) = watch.follow_memory_limit() {
+            inbox.events.info(&format!(
+                "the memory limit has changed, so the state may now take {} MiB",
+                bytes >> 20
+            ));
+        }
         let Some(limit) = watch.poll(|| replica.state_bytes()) else { return };
         if replica.own_state_bytes_max() != Some(limit) {
             replica.set_state_bytes_max(limit);

@@ -10,14 +10,42 @@ const MEMORY_DIVISOR: u64 = 4;
 /// This fraction of each limit is reserved for the kernel, the page cache and bursts.
 const RESERVE_DIVISOR: u64 = 8;
 
-/// Returns the state limit if `members` share this host, or `None` if the memory size is unknown.
-pub(crate) fn state_bytes_max(members: usize) -> Option<u64> {
-    let bytes = if electrode::sys::PORTABLE {
-        crate::platform::physical_memory()
-    } else {
-        memory_bytes(Path::new("/"))
-    }?;
-    Some(bytes / MEMORY_DIVISOR / members.max(1) as u64)
+/// The default state limit never falls below this.
+const STATE_BYTES_MIN: u64 = 1 << 20;
+
+/// What else a member's memory must hold.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct Sharing {
+    /// The members that share the host, including this one.
+    pub members: usize,
+    /// The size of each member's eBPF maps, which the kernel can neither reclaim nor swap.
+    pub map_bytes: u64,
+}
+
+impl Sharing {
+    /// Returns the default state limit. It falls as far as the maps exceed the share that is left to the kernel.
+    pub fn state_bytes_max(self, memory_bytes: u64) -> u64 {
+        let members = self.members.max(1) as u64;
+        let left = memory_bytes.saturating_sub(members * self.map_bytes);
+        let usable = memory_bytes.min(left.saturating_mul(RESERVE_DIVISOR) / (RESERVE_DIVISOR - 1));
+        (usable / MEMORY_DIVISOR / members).max(STATE_BYTES_MIN)
+    }
+
+    /// Returns a warning if the maps lower the default state limit.
+    pub fn warning(self, memory_bytes: u64) -> Option<String> {
+        let [lowered, usual] =
+            [self, Self { map_bytes: 0, ..self }].map(|it| it.state_bytes_max(memory_bytes));
+        (lowered < usual).then(|| {
+            format!(
+                "the eBPF maps take {} of this process's {} MiB of memory, so the state is limited to {} MiB instead \
+                 of {}: give it more memory, or lower `log_slots` or `mtu`",
+                (self.members as u64 * self.map_bytes) >> 20,
+                memory_bytes >> 20,
+                lowered >> 20,
+                usual >> 20
+            )
+        })
+    }
 }
 
 /// Counts the members on the host of member `id`, including itself, by their addresses.
@@ -41,10 +69,10 @@ pub(super) fn memory_bytes(root: &Path) -> Option<u64> {
 }
 
 /// Returns how much more memory this process can safely take. The result is negative if it uses the reserve.
-pub(super) fn free_bytes(root: &Path) -> Option<i64> {
+pub(super) fn free_bytes(root: &Path, map_bytes: u64) -> Option<i64> {
     let free = |Limit { bytes, usage: (file, field) }| {
         Some(
-            i64::try_from(bytes - bytes / RESERVE_DIVISOR).ok()?
+            i64::try_from(bytes.saturating_sub(map_bytes.max(bytes / RESERVE_DIVISOR))).ok()?
                 - i64::try_from(read_bytes(&file, field)?).ok()?,
         )
     };
@@ -154,8 +182,11 @@ mod tests {
             ("proc/self/status", "VmRSS:\t 3145728 kB\nRssAnon:\t 2097152 kB\n"),
             ("proc/self/cgroup", "4:memory:/a\n0::/a\n"),
         ];
-        let free_mib = |cgroup: &[_]| free_bytes(root_with(&[&host, cgroup].concat()).path()).unwrap() >> 20;
+        let free_mib =
+            |cgroup: &[_]| free_bytes(root_with(&[&host, cgroup].concat()).path(), 0).unwrap() >> 20;
         assert_eq!(free_mib(&[]), 5 << 10);
+        let beside_maps = [GIB, 3 * GIB].map(|bytes| free_bytes(root_with(&host).path(), bytes));
+        assert_eq!(beside_maps, [Some(5 << 30), Some(3 << 30)]);
         let v2 = [
             ("sys/fs/cgroup/a/memory.max", "1073741824\n"),
             ("sys/fs/cgroup/a/memory.stat", "anon 536870912\nfile 536870912\nanon_thp 0\n"),
@@ -169,6 +200,20 @@ mod tests {
             ("sys/fs/cgroup/memory/a/memory.stat", "total_rss_huge 0\ntotal_rss 536870912\n"),
         ];
         assert_eq!(free_mib(&v1), 384);
+    }
+
+    #[test]
+    fn default_falls_only_as_far_as_the_maps_exceed_the_share_of_the_kernel() {
+        let default_mib = |members, map_mib: u64, memory_mib: u64| {
+            let sharing = Sharing { members, map_bytes: map_mib << 20 };
+            (sharing.state_bytes_max(memory_mib << 20) >> 20, sharing.warning(memory_mib << 20).is_some())
+        };
+        assert_eq!([0, 29, 32].map(|maps| default_mib(1, maps, 256)), [(64, false); 3]);
+        assert_eq!(
+            [33, 147, 256, 999].map(|maps| default_mib(1, maps, 256)),
+            [63, 31, 1, 1].map(|it| (it, true))
+        );
+        assert_eq!([default_mib(3, 32, 768), default_mib(3, 147, 768)], [(64, false), (31, true)]);
     }
 
     #[test]

@@ -237,17 +237,28 @@ impl OpenOptions {
         let replicas = &self.group.replicas;
         let colocated =
             if self.one_machine { members } else { memory::colocated_members(replicas, id.index()) };
-        self.state_bytes_max = self
-            .state_bytes_max
-            .or(self.group.state_bytes_max)
-            .or_else(|| self.environment.state_bytes_max(colocated));
-        Ok(Opened { options: self, files, stored, restore, endpoint })
+        let sharing = memory::Sharing { members: colocated, map_bytes: endpoint.map_bytes() };
+        let explicit = self.state_bytes_max.or(self.group.state_bytes_max);
+        self.state_bytes_max =
+            explicit.or_else(|| self.environment.state_bytes_max(sharing, &mut stored.warnings));
+        Ok(Opened {
+            options: self,
+            sharing,
+            has_default_limit: explicit.is_none(),
+            files,
+            stored,
+            restore,
+            endpoint,
+        })
     }
 }
 
 /// A member whose directory is locked and whose endpoint is open. It needs no more privileges.
 pub struct Opened {
     pub(crate) options: OpenOptions,
+    pub(crate) sharing: memory::Sharing,
+    /// Whether the state limit is derived from the memory.
+    pub(crate) has_default_limit: bool,
     files: Option<Arc<RestoringFiles>>,
     stored: storage::Opened,
     restore: Option<Restore>,
@@ -277,7 +288,7 @@ impl Opened {
 
     /// Loads the stored state, and creates the driver.
     pub fn into_driver<M: StateMachine>(self, factory: Factory<M>) -> Result<Driver<M>, OpenError> {
-        let Self { options, files, mut stored, restore, mut endpoint } = self;
+        let Self { options, files, mut stored, restore, mut endpoint, .. } = self;
         let loss_window = options.loss_window();
         let OpenOptions { environment, group, id, waits_for_all, state_bytes_max, keys, data_dir, .. } =
             options;
