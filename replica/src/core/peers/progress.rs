@@ -333,6 +333,15 @@ impl Peers {
         reaches_all
     }
 
+    /// Shortens the backoff of the unresponsive followers, so that each is probed by `at`.
+    pub fn probe_by(&mut self, at: u64) {
+        for Activity { progress, .. } in self.activities() {
+            if progress.flow.timeouts() >= UNRESPONSIVE_TIMEOUTS && progress.probe_at != NEVER {
+                progress.probe_at = progress.probe_at.min(at);
+            }
+        }
+    }
+
     pub fn resend_deadline(&self) -> u64 {
         let progress = self.records.iter().map(|peer| &peer.activity.progress);
         progress.map(|progress| progress.probe_at.min(progress.send_at)).min().unwrap_or(NEVER)

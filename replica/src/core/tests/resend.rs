@@ -169,3 +169,30 @@ fn far_behind_follower_gets_two_ops_per_commit() {
     assert_eq!(burst(5 * MS, 848, 248), 32, "nothing commits any more");
     assert_eq!(burst(6 * MS, 906, 800), 32, "a nearly current follower is not paced");
 }
+
+#[test]
+fn follower_that_has_fetched_for_long_is_probed_before_the_leader_steps_down() {
+    for fetch_ms in (1000..3000).step_by(250) {
+        let mut replica = with_prepared(3, 1, |_| ());
+        let (heartbeat_ms, step_down_ms) =
+            (replica.config().heartbeat_ns / MS, replica.config().step_down_ns / MS);
+        let mut probed_ms = Vec::new();
+        let stepped_down_ms = (1..10_000).find(|&ms| {
+            if ms <= fetch_ms && ms % 50 == 0 {
+                replica.on_member_heard(ms * MS, id(1), incarnation_of(1));
+                let request = PeerMessage::GetState { view: View(0), after: op(0), upto: op(1) };
+                receive(&mut replica, ms * MS, 1, request);
+            }
+            if tick(&mut replica, ms * MS).iter().any(|(_, targets)| targets & 0b10 != 0) {
+                probed_ms.push(ms);
+            }
+            !replica.is_leading()
+        });
+        let next_probe_ms = probed_ms.into_iter().find(|ms| *ms > fetch_ms);
+        assert!(
+            next_probe_ms.is_some_and(|ms| ms <= fetch_ms + heartbeat_ms),
+            "{fetch_ms}: {next_probe_ms:?}"
+        );
+        assert_eq!(stepped_down_ms, Some(fetch_ms + step_down_ms), "no ack has arrived");
+    }
+}
