@@ -146,6 +146,9 @@ plants! {
     O29, "D28", "with --operator: a received snapshot that does not fit counts as damaged";
     O30, "M14", "with --operator: a client sends to all members through one socket";
     O31, "M15", "with --operator: a client uses a new address whatever its cluster ID is";
+    O32, "D17", "with --operator: a single claim of a conflicting member stops a group";
+    O33, "D17", "with --operator: a start discards the history that a crash has left on the parent timeline";
+    O34, "D27", "unit test only: a leader whose files are missing commits the log that it has installed";
 }
 
 impl PlantedBug {
@@ -164,6 +167,7 @@ impl PlantedBug {
             Self::J1
                 | Self::J2
                 | Self::O13
+                | Self::O34
                 | Self::W3
                 | Self::W5
                 | Self::W6

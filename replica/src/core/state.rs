@@ -202,12 +202,11 @@ impl State {
     /// way in which a replica forgets a commit (D13).
     pub fn enter_timeline(&mut self, ctx: &mut Context, timeline: Timeline) {
         if self.last_op() == OpNumber(0) {
-            // A replica with an empty log may have learnt its history and addresses from a member with a conflicting history.
-            self.history = History::default();
+            // A replica with an empty log may have learnt its addresses from a member with a conflicting history.
             self.meta.addresses.rewind(OpNumber(0));
         }
-        self.history.rewind(timeline.start);
-        (self.history.committed, self.reported_voters) = (timeline.start, None);
+        self.history.enter(timeline, self.last_op());
+        self.reported_voters = None;
         self.update_meta(ctx, |meta| meta.enter_timeline(timeline));
     }
 

@@ -417,6 +417,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Passes the kernel's events, and at most `datagrams` datagrams, to the replica.
     fn take_events(&mut self, now: u64, datagrams: usize) -> Result<usize, DriverError> {
+        self.replica.set_unlinked_files(self.has_unlinked_files());
         let Self { endpoint, replica, inbox, persistence, .. } = self;
         let mut sink = EventSink { replica, storage: &mut *persistence.storage, inbox, now, result: Ok(()) };
         let polled = endpoint.elec_poll_message(datagrams, &mut |event| sink.dispatch(&event));

@@ -107,6 +107,16 @@ impl History {
         })
     }
 
+    /// Converts the history of a member whose log ends at `last_op` to a new timeline.
+    pub fn enter(&mut self, timeline: Timeline, last_op: OpNumber) {
+        if last_op == OpNumber(0) {
+            // The member may have learnt it from a peer with a conflicting history.
+            *self = Self::default();
+        }
+        self.rewind(timeline.start);
+        self.committed = timeline.start;
+    }
+
     /// Discards the commits and view starts after `end`.
     pub fn rewind(&mut self, end: Position) {
         self.committed = self.committed.min(end);

@@ -67,7 +67,7 @@ pub struct Syncs {
     is_adaptive: bool,
     auto_recovers: bool,
     is_power_safe: bool,
-    has_unlinked_files: bool,
+    pub(super) has_unlinked_files: bool,
     /// This member acknowledges early until then. The deadline outlasts a view, so a leadership transfer needs no switch.
     early_until: u64,
     /// The batches with requests since the group was last idle, and when it becomes idle.
@@ -209,12 +209,20 @@ impl<M: StateMachine> Replica<M> {
         SyncPolicy { acks_after_sync, delay }
     }
 
+    /// Records whether files in use are deleted or replaced. The member then promises nothing about its log (D27).
+    pub(crate) fn set_unlinked_files(&mut self, are_unlinked: bool) {
+        let were_unlinked = std::mem::replace(&mut self.syncs.has_unlinked_files, are_unlinked);
+        if were_unlinked && !are_unlinked && self.state.is_leader() {
+            self.commit_as_leader();
+        }
+    }
+
     /// Handles the progress of the background sync.
     pub(crate) fn on_sync_status(&mut self, status: SyncStatus) {
         let before = self.state.synced_op();
         self.state.mark_synced(status.synced);
-        (self.syncs.is_power_safe, self.syncs.has_unlinked_files) =
-            (status.is_power_safe, status.has_unlinked_files);
+        self.syncs.is_power_safe = status.is_power_safe;
+        self.set_unlinked_files(status.has_unlinked_files);
         if before < self.state.synced_op().min(self.syncs.wanted) {
             if self.state.is_follower() {
                 report(&mut self.ctx, &self.state);

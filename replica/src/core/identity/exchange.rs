@@ -17,6 +17,7 @@
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::{ReplicaId, ReplicaSet};
 
+use super::rivals::Rivals;
 use super::verdict::{self, Verdict};
 use super::vote::Report;
 use crate::core::plant::PlantedBug;
@@ -33,6 +34,10 @@ use crate::wire::peer::{PeerMessage, Refusal};
 const STARTUP_WAIT: u64 = 2;
 /// How long the first election after a restart waits for the vote of the member with the best log, in leader timeouts.
 const BEST_LOG_WAIT: u64 = 6;
+/// How often a member asks a rival whether it still serves, per leader timeout.
+const HANDSHAKES_PER_TIMEOUT: u64 = 8;
+/// How many intervals of a leader's announcements may pass without one. This allows for the loss of one.
+const ANNOUNCEMENT_GAP: u64 = 3;
 
 #[derive(Debug)]
 pub struct Exchange {
@@ -46,6 +51,7 @@ pub struct Exchange {
     conflict_since: [Option<u64>; MEMBERS_MAX],
     /// For each peer, when it last showed another cluster ID or a conflicting history.
     conflict_at: [u64; MEMBERS_MAX],
+    rivals: Rivals,
     /// The peers whose conflict has been reported.
     reported_conflicts: ReplicaSet,
     announce_at: u64,
@@ -70,6 +76,7 @@ impl Exchange {
             unlisted_contact: (NEVER, 0),
             conflict_since: Default::default(),
             conflict_at: [NEVER; MEMBERS_MAX],
+            rivals: Rivals::default(),
             reported_conflicts: ReplicaSet::EMPTY,
             announce_at: if ctx.start_id == 0 { NEVER } else { ctx.now },
         }
@@ -352,6 +359,8 @@ impl<M: StateMachine> Replica<M> {
         if peer_serves && verdict::lasting_rank(own) < verdict::lasting_rank(theirs) {
             self.review_vote(Report::Conflict(theirs));
         }
+        let timeout_ns = self.ctx.config.leader_timeout_ns;
+        let keeps_serving = self.exchange.rivals.on_identity(&self.ctx, theirs, timeout_ns);
         let since = &mut self.exchange.conflict_since[theirs.member.index()];
         *since = (peer_serves && own.phase < Phase::Serving).then(|| since.unwrap_or(self.ctx.now));
         if since.is_some_and(|since| self.ctx.now >= since + self.ctx.config.lost_after_ns) {
@@ -360,7 +369,12 @@ impl<M: StateMachine> Replica<M> {
             && own.phase == Phase::Serving
             && verdict::precedence(own) < verdict::precedence(theirs)
         {
-            self.review_vote(Report::Rival(theirs));
+            if keeps_serving {
+                self.review_vote(Report::Rival(theirs));
+            } else {
+                // The next handshakes show whether the peer really serves.
+                self.handshake.schedule_hello(&self.ctx, timeout_ns / HANDSHAKES_PER_TIMEOUT);
+            }
         }
     }
 
@@ -403,16 +417,18 @@ impl<M: StateMachine> Replica<M> {
     /// Handles a message from a member that is not in this replica's configuration. This replica cannot
     /// respond to that member, so if their groups conflict, this replica is the one that stops.
     pub(crate) fn on_unlisted_message(&mut self, now: u64, message: &PeerMessage) {
+        self.ctx.advance(now);
         self.exchange.unlisted_contact = (now, self.ctx.config.member_count());
         let PeerMessage::Identity(theirs) = message else { return };
         let own = self.identity();
         let verdict = verdict::check_compatibility(&self.ctx, &own, theirs, None);
         let is_other_group = matches!(verdict, Verdict::OtherCluster | Verdict::Fenced | Verdict::Conflict)
             || own.timeline.number > theirs.timeline.number;
+        let gap_ns = ANNOUNCEMENT_GAP * self.ctx.config.hello_max_ns;
         if is_other_group
-            && own.phase >= Phase::Normal
-            && theirs.phase == Phase::Serving
             && !self.peers.contains(theirs.member)
+            && self.exchange.rivals.on_identity(&self.ctx, theirs, gap_ns)
+            && own.phase >= Phase::Normal
         {
             self.review_vote(Report::Rival(theirs));
         }

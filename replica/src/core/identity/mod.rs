@@ -7,11 +7,13 @@
 //! | `verdict` | decides whether two data directories are compatible, as pure functions |
 //! | `vote` | decides whether this member's log may vote |
 //! | `exchange` | runs the handshake between two members, and acts on its verdicts |
+//! | `rivals` | decides whether a member of a conflicting group really serves |
 //! | `coordinator`, `timeline` | the operator's and the member's side of `recover` |
 
 mod bootstrap_probe;
 mod coordinator;
 mod exchange;
+mod rivals;
 mod starts;
 mod timeline;
 mod verdict;

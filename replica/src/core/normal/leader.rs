@@ -234,6 +234,11 @@ impl<M: StateMachine> Replica<M> {
 
     pub(in crate::core) fn commit_as_leader(&mut self) {
         let Self { ctx, state, leader, peers, .. } = self;
+        // D27: the quorum counts this leader, but a restart would not find the log that it has installed.
+        // Planted bug O34: a leader whose files are missing commits the log that it has installed.
+        if self.syncs.has_unlinked_files && !ctx.planted(PlantedBug::O34) {
+            return;
+        }
         let mut op = leader.quorum_op.min(state.stored_op());
         if self.membership.commits_after_sync(ctx, state, peers) {
             op = op.min(peers.quorum_synced(state));
@@ -340,6 +345,14 @@ impl<M: StateMachine> Replica<M> {
         let Self { ctx, state, peers, leader, .. } = self;
         self.sessions.expire(now);
         peers.resend_due(ctx, state, leader.inherited_op);
+        if now >= self.pipeline.stalled_since().saturating_add(ctx.config.heartbeat_ns)
+            && leader.catching_up_at > 0
+            && now < leader.catching_up_at + timeout
+        {
+            // A follower ignores probes while it fetches a log or a snapshot, and is silent afterwards. The backoff
+            // that has built up meanwhile would outlast this leader's wait for its ack.
+            peers.probe_by(now + ctx.config.heartbeat_ns);
+        }
         if now >= leader.notice_at.min(leader.heartbeat_at) {
             leader.on_broadcast(ctx);
             leader.piggybacked_notices = 0;

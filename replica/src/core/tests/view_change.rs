@@ -334,3 +334,23 @@ fn slow_disks_extend_view_change_timeout() {
         );
     }
 }
+
+/// D27: the two members that know of the inherited op would leave only one copy of it.
+#[test]
+fn new_leader_commits_nothing_while_its_files_are_missing() {
+    for (plants, early_commit) in [(PlantedBugs::NONE, 0), (PlantedBug::O34.into(), 1)] {
+        let mut replica = connected(ReplicaConfig { durable: true, plants, ..config(1, 3) });
+        replica.on_logged(0, View(0), op(1), op(1), op(0), &payload(&[(1, 1, &set("v"))]));
+        replica.set_unlinked_files(true);
+        receive(&mut replica, MS, 2, PeerMessage::StartViewChange { view: View(1) });
+        replica.on_frozen(MS, 0);
+        let vote = Vote { last_normal_view: View(0), last_op: op(0), commit: op(0) };
+        receive(&mut replica, MS, 2, PeerMessage::DoViewChange { view: View(1), vote });
+        drain(&mut replica);
+        assert!(replica.is_leading());
+        replica.on_quorum(2 * MS, op(2));
+        assert_eq!(replica.commit(), op(early_commit));
+        replica.set_unlinked_files(false);
+        assert_eq!(replica.commit(), op(1));
+    }
+}

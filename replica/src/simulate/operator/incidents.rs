@@ -143,13 +143,15 @@ impl Operator {
         match self.rng.u8(..8) {
             0 | 1 => self.end_faults().and_then(|()| self.check_small_volumes()),
             2..5 => self.end_faults().and_then(|()| self.move_files_away_and_back()),
+            5 => self.end_faults().and_then(|()| self.check_resumed_member()),
+            6 => self.end_faults().and_then(|()| self.check_interrupted_recovery()),
             _ => Ok(()),
         }?;
         self.check_clients_of_copies()
     }
 
     /// Cancels the faults that have not struck yet, and repairs the group.
-    fn end_faults(&mut self) -> Checked {
+    pub(super) fn end_faults(&mut self) -> Checked {
         self.with(|_, world| {
             world.kills_in_recovery = 0;
             for machine in &mut world.nodes {

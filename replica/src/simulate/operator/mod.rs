@@ -16,6 +16,7 @@
 //! | `hosts` | starts, stops, moves and copies members |
 //! | `procedures` | the manual's procedures, and the repair that follows the messages (C17, C18) |
 //! | `backups` | backups of a group and of a directory (C25) |
+//! | `copies` | groups that serve from an older copy, and the return of a member that knows better (C17, C19) |
 //! | `divergence` | the alarm about a member whose state machine differs (C26) |
 //! | `disks` | changed bits, deleted and replaced files, the size of the log (C27), and slow volumes (C28) |
 //! | `space` | volumes that fill up (C28) |
@@ -27,6 +28,7 @@ mod backups;
 mod callers;
 mod clients;
 mod conflicts;
+mod copies;
 mod disks;
 mod divergence;
 mod hosts;

@@ -4,6 +4,9 @@
 //! It is one sector, which the writer overwrites: a magic number, the timeline ID, the [`History`] and a
 //! CRC-32C. Each disaster recovery starts a new timeline.
 
+use electrode::types::OpNumber;
+
+use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::storage::StorageError;
 use crate::storage::files::{FileWriter, Files, read_if_exists, write_atomic};
 use crate::wire::history::{History, Timeline};
@@ -44,11 +47,13 @@ impl HistoryRecord {
 pub(super) struct HistoryFile(Box<dyn FileWriter>);
 
 impl HistoryFile {
-    /// Opens the file, and returns it with the stored history. If that is missing, damaged or from another
-    /// timeline, the history is reset, and the replica relearns it from its peers.
+    /// Opens the file, and returns it with the history of the log that ends at `last_op`. If the stored one is missing,
+    /// damaged or from an unrelated timeline, the history is reset, and the replica relearns it from its peers.
     pub(super) fn open(
         files: &dyn Files,
         timeline: Timeline,
+        last_op: OpNumber,
+        plants: PlantedBugs,
         warnings: &mut Vec<String>,
     ) -> Result<(Self, History), StorageError> {
         let stored = read_if_exists(files, FILE)?.map(|bytes| HistoryRecord::parse(&bytes));
@@ -58,11 +63,16 @@ impl HistoryFile {
                 files.path(FILE).display()
             ));
         }
-        let record =
-            stored.flatten().filter(|record| record.timeline == timeline.id).unwrap_or(HistoryRecord {
-                timeline: timeline.id,
-                history: History { committed: timeline.start, ..History::default() },
-            });
+        let mut record = stored.flatten().unwrap_or_default();
+        if record.timeline != timeline.id {
+            // The timeline is stored before its history, so a crash can leave that of the parent.
+            // Planted bug O33: a start discards the history that a crash has left on the parent timeline.
+            if record.timeline != timeline.parent || plants.has(PlantedBug::O33) {
+                record.history = History::default();
+            }
+            record.history.enter(timeline, last_op);
+            record.timeline = timeline.id;
+        }
         Ok((Self(write_atomic(files, FILE, &[&record.encode()])?), record.history))
     }
 

@@ -232,7 +232,13 @@ pub(in crate::storage) fn open(
     let persisted = state.persisted().clone();
     let mut meta =
         meta_file::begin_incarnation(&*files, meta, last_incarnation, &persisted, options.entropy)?;
-    let (history_file, history) = HistoryFile::open(&*files, *meta.timeline, &mut warnings)?;
+    let (history_file, history) = HistoryFile::open(
+        &*files,
+        *meta.timeline,
+        journal.progress().durable,
+        options.plants,
+        &mut warnings,
+    )?;
     *meta.history = history;
     let watermark = Watermark::create(&*files, incarnation, journal.end())?;
     let mark = (mode == Durability::Process).then(|| create_mark([incarnation; 2])).transpose()?;
