@@ -74,6 +74,7 @@ pub use executor::MachineLoad;
 pub(crate) use executor::{Job, PinnedState, hang_timeout_ns};
 pub use membership::{ChangeProgress, ChangeRejection, WaitReason};
 pub use meta::{ReplicaMeta, is_replacement};
+pub(crate) use normal::LogClaim;
 pub use read::CacheFill;
 pub use start::{StartError, StoredState};
 

@@ -141,7 +141,7 @@ plants! {
     O24, "M13", "with --operator: a member stops waiting for its planned stop when a needed voter falls silent";
     O25, "D28", "with --operator: a snapshot that does not fit stops the replica";
     O26, "D27", "with --operator: any file with the right name counts as being in place";
-    O27, "D28", "with --operator: a member goes on appending although its reserve is exhausted";
+    O27, "D28", "with --operator: a member goes on appending although its allocated log is used up";
     O28, "D27", "with --operator: a member acknowledges although its state machine's files are missing";
     O29, "D28", "with --operator: a received snapshot that does not fit counts as damaged";
     O30, "M14", "with --operator: a client sends to all members through one socket";
@@ -149,6 +149,7 @@ plants! {
     O32, "D17", "with --operator: a single claim of a conflicting member stops a group";
     O33, "D17", "with --operator: a start discards the history that a crash has left on the parent timeline";
     O34, "D27", "unit test only: a leader whose files are missing commits the log that it has installed";
+    O35, "D28", "with --operator: cancellations use up the allocated log";
 }
 
 impl PlantedBug {

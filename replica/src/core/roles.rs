@@ -245,7 +245,9 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn adopt_fetched(&mut self, fetched: Fetched, view: View) -> Option<Action> {
         let Fetched { keep, snapshot, entries } = fetched;
         // The snapshot must fit beside the batches.
-        let _space = self.claim_space(&entries)?;
+        if !self.claim_space(&entries) {
+            return None;
+        }
         let snapshot = match snapshot.map(|snapshot| self.restore_fetched(snapshot)) {
             Some(None) => return None,
             restored => restored.flatten(),

@@ -269,7 +269,7 @@ impl<M: StateMachine> Driver<M> {
     /// already counted their quorum.
     fn local_step(&mut self) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
         self.begin_step();
-        self.poll_reserve();
+        self.poll_log_space();
         self.poll_local();
         work_and_send(self)?;
         let is_pending = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();

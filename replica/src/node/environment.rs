@@ -66,11 +66,6 @@ pub(crate) trait Environment: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
     /// Returns the default limit on a member's state, and adds a warning if the eBPF maps lower it.
     fn state_bytes_max(&self, sharing: memory::Sharing, warnings: &mut Vec<String>) -> Option<u64>;
 
-    /// Lets a simulation choose a smaller reserve of disk space.
-    fn reserve_piece_bytes(&self) -> u64 {
-        storage::reserve::PIECE_BYTES
-    }
-
     fn planted_bugs(&self) -> PlantedBugs {
         PlantedBugs::NONE
     }

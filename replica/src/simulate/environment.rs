@@ -20,7 +20,7 @@ use super::keys;
 use super::machine::{READ_CACHE_ENTRIES, new_kernel};
 use super::storage::{WatchedStorage, write_files};
 use super::transport::{SimSocket, SimTransport};
-use super::volume::{Confirmed, NoPinnedLog};
+use super::volume::{Confirmed, NoPinnedLog, OPERATOR_SEGMENT_BYTES, SEGMENT_BYTES};
 use super::watched_path::WatchedPath;
 use super::world::{Shared, World, lock};
 use crate::client::session;
@@ -110,7 +110,9 @@ impl Environment for SimEnvironment {
         };
         let pinned = pinned.map(|kernel| PinnedKernel(kernel, bugs));
         let pinned = pinned.as_ref().map_or(&NoPinnedLog as &dyn PinnedLog, |pinned| pinned);
-        let open = || settings.open_simulated(files, pinned, entropy, bugs);
+        let segment_bytes =
+            if lock(&shared).profile.has_operator { OPERATOR_SEGMENT_BYTES } else { SEGMENT_BYTES };
+        let open = || settings.open_simulated(files, pinned, entropy, bugs, segment_bytes);
         let (mut opened, stepper) = write_files(&shared, node, "opening the directory", open)?;
 
         let mut world = lock(&shared);
@@ -189,10 +191,6 @@ impl Environment for SimEnvironment {
 
     fn state_bytes_max(&self, _: crate::node::memory::Sharing, _: &mut Vec<String>) -> Option<u64> {
         lock(&self.shared).clients.workload.state_bytes_max()
-    }
-
-    fn reserve_piece_bytes(&self) -> u64 {
-        super::volume::PIECE_BYTES
     }
 
     fn planted_bugs(&self) -> PlantedBugs {

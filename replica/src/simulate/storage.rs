@@ -15,7 +15,7 @@ use super::world::{Shared, SimEvent, World, lock};
 use crate::core::snapshot::{Snapshot, Staging};
 use crate::core::stored_batches::StoredBatches;
 use crate::core::{ReplicaMeta, log::LogEntry};
-use crate::storage::disk::SHORT_WRITE_TIME_MAX;
+use crate::storage::disk::{LogSpace, SHORT_WRITE_TIME_MAX};
 use crate::storage::files::Fault;
 use crate::storage::{Durability, HistoryRecord, Progress, Storage, StorageError, SyncPolicy, SyncStatus};
 
@@ -281,6 +281,10 @@ impl Storage for WatchedStorage {
 
     fn has_obsolete_files(&self) -> bool {
         self.inner.has_obsolete_files()
+    }
+
+    fn log_space(&self) -> Option<LogSpace> {
+        self.inner.log_space()
     }
 
     fn set_space_low(&mut self, is_low: bool) {

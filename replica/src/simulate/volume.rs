@@ -13,8 +13,9 @@ use crate::storage::{self, IfEmpty, Opened, PinnedLog, STATE_FILE, StorageError}
 use crate::wire::batch::{self, BatchEntry};
 use crate::wire::history::Position;
 
-/// The size of a piece of the reserve. It suits the simulated segments and states.
-pub(super) const PIECE_BYTES: u64 = 2048;
+/// The size of a segment. The operator's volumes can fill up, so there a segment must hold the block that a recycled one starts with.
+pub(super) const SEGMENT_BYTES: u64 = 2048;
+pub(super) const OPERATOR_SEGMENT_BYTES: u64 = 4096;
 
 /// What the storage has confirmed to its process. A crash can leave more than this, but never less.
 #[derive(Clone, Debug, Default)]
@@ -103,8 +104,13 @@ impl Volume {
     /// Opens the directory for the simulator's own use.
     pub(super) fn open(files: &SimFiles, settings: storage::Settings) -> Result<Opened, StorageError> {
         let entropy = Entropy { unix_ms: 10, random: 0 };
-        let (opened, _) =
-            settings.open_simulated(Arc::new(files.clone()), &NoPinnedLog, entropy, PlantedBugs::NONE)?;
+        let (opened, _) = settings.open_simulated(
+            Arc::new(files.clone()),
+            &NoPinnedLog,
+            entropy,
+            PlantedBugs::NONE,
+            SEGMENT_BYTES,
+        )?;
         Ok(Opened { log: loaded_log(&opened), ..opened })
     }
 

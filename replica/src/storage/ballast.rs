@@ -1,59 +1,129 @@
-//! The ballast file, which reserves disk space for metadata, so that a full disk does not stop a replica in `memory` mode.
+//! The ballast file, which holds space for the metadata, so that a member on a full volume can still vote (D28).
+//!
+//! Freed blocks may go to another program, or to root. The new contents therefore overwrite the ballast, which then
+//! swaps names with the old file. That file has enough blocks to be the next ballast. Only if a file system cannot
+//! do this, or needs free space to change a directory, is the ballast removed.
+
+use std::io;
 
 use super::StorageError;
-use super::files::{Files, UNFINISHED, write_atomic};
+use super::files::{Access, Files, UNFINISHED, UnfinishedFile, read_if_exists};
 
 pub(super) const FILE: &str = "spare";
-const BYTES: usize = 64 << 10;
+/// Each metadata file holds this fraction of a [unit](Files::space_unit_bytes), 32 KiB, which exceeds its contents.
+const FILES_PER_UNIT: u64 = 128;
+const FILE_BYTES_MIN: u64 = 2048;
+/// A new ballast holds this fraction, 1 MiB. To create or rename a file, XFS wants a few hundred KiB to be free.
+const BALLASTS_PER_UNIT: u64 = 4;
 
-/// Creates the ballast file. Errors are ignored, because a later call tries again.
-pub(super) fn reserve(files: &dyn Files) {
-    if write_atomic(files, FILE, &[&[0x55; BYTES]]).is_err() {
+fn file_bytes(files: &dyn Files) -> u64 {
+    (files.space_unit_bytes() / FILES_PER_UNIT).max(FILE_BYTES_MIN)
+}
+
+/// Creates the ballast file if it is missing. Errors are ignored, because a later call tries again.
+pub(super) fn create(files: &dyn Files) {
+    if files.check_path().is_err() || files.id(FILE).is_ok() {
+        return;
+    }
+    let wanted_bytes = files.space_unit_bytes() / BALLASTS_PER_UNIT;
+    let held_bytes = wanted_bytes.min(files.free_bytes().unwrap_or(u64::MAX) / 2).max(file_bytes(files));
+    // The contents take the space where it cannot be allocated.
+    if write_new(files, FILE, &vec![b' '; file_bytes(files) as usize], held_bytes).is_err() {
         let _ = files.remove(&format!("{FILE}{UNFINISHED}"));
     }
 }
 
-/// Runs `write`. If that fails, frees the reserved space and retries once.
-pub(super) fn write<T>(
-    files: &dyn Files,
-    mut write: impl FnMut() -> Result<T, StorageError>,
-) -> Result<T, StorageError> {
-    let error = match write() {
-        Err(error) => error,
+/// Frees the ballast, and returns whether there was one.
+pub(super) fn release(files: &dyn Files) -> bool {
+    // After a mere removal, XFS would free the blocks in the background.
+    let _ = files.reopen(FILE, Access::Buffered).and_then(|mut file| file.truncate(0));
+    files.remove(FILE).and_then(|()| files.sync_dir()).is_ok()
+}
+
+/// Replaces a JSON file atomically and durably, if necessary in the space of the ballast.
+pub(super) fn write_json(files: &dyn Files, name: &str, json: &[u8]) -> Result<(), StorageError> {
+    let error = match write_new(files, name, json, file_bytes(files)) {
+        Err(error) if error.is_out_of_space() => error,
         written => return written,
     };
-    files.remove(FILE).and_then(|()| files.sync_dir()).map_err(|_| error)?;
-    let written = write();
-    reserve(files);
-    written
+    let _ = files.remove(&format!("{name}{UNFINISHED}"));
+    let sync_dir = || files.sync_dir().map_err(StorageError::io("syncing", files.path("")));
+    // Until the last exchange is durable, a crash can give the ballast its old name again.
+    sync_dir()?;
+    let Some(old) = read_if_exists(files, FILE)? else { return Err(error) };
+    if overwrite(files, json, old.len()).and_then(|()| files.exchange(FILE, name)).is_ok() {
+        return sync_dir();
+    }
+    release(files);
+    write_new(files, name, json, 0).inspect(|()| create(files))
+}
+
+fn write_new(files: &dyn Files, name: &str, bytes: &[u8], held_bytes: u64) -> Result<(), StorageError> {
+    let mut file = UnfinishedFile::create(files, name)?;
+    if held_bytes > 0 && !file.allocate(held_bytes) {
+        return Err(StorageError::io("writing", files.path(name))(io::ErrorKind::StorageFull.into()));
+    }
+    file.write(bytes)?;
+    file.finish().map(drop)
+}
+
+/// A truncation would free the blocks after the contents, so these are padded to the old length instead.
+fn overwrite(files: &dyn Files, json: &[u8], old_bytes: usize) -> io::Result<()> {
+    let mut padded = json.to_vec();
+    padded.resize(old_bytes.max(json.len()), b' ');
+    let mut file = files.reopen(FILE, Access::Buffered)?;
+    file.write_at(0, &padded)?;
+    file.sync()
 }
 
 #[cfg(test)]
 mod tests {
+    use fastrand::Rng;
+
     use super::*;
-    use crate::storage::files::RealFiles;
-    use std::cell::Cell;
+    use crate::storage::checked;
+    use crate::storage::files::{Fault, SimFiles};
+
+    fn full_volume(files: SimFiles) -> SimFiles {
+        ["short", "long"].iter().for_each(|name| checked::write(&files, name, 1, &"0").unwrap());
+        create(&files);
+        files.set_free_bytes(Some(0));
+        files
+    }
 
     #[test]
-    fn ballast_is_freed_and_recreated() {
-        let dir = tempfile::tempdir().unwrap();
-        let files = RealFiles::open(dir.path()).unwrap();
-        let full =
-            || Err(StorageError::io("writing", dir.path().into())(std::io::ErrorKind::StorageFull.into()));
-        let exists = || dir.path().join(FILE).exists();
-        reserve(&files);
-        assert!(exists());
+    fn metadata_is_written_for_ever_although_freed_space_is_lost() {
+        let files = full_volume(SimFiles::new());
+        files.overfill();
+        for (name, repeats) in [("short", 1), ("long", 200), ("short", 2)].into_iter().cycle().take(30) {
+            checked::write(&files, name, 1, &name.repeat(repeats)).unwrap();
+            assert_eq!(checked::read(&files, name, 1).unwrap(), Some(name.repeat(repeats)));
+        }
+    }
 
-        let tries = Cell::new(0);
-        let needs_space = || {
-            tries.set(tries.get() + 1);
-            if exists() { full() } else { Ok(()) }
-        };
-        write(&files, needs_space).unwrap();
-        assert!(exists() && tries.get() == 2);
-        assert!(write(&files, full).is_err() && exists());
-        std::fs::remove_file(dir.path().join(FILE)).unwrap();
-        write(&files, || Ok(())).unwrap();
-        assert!(write(&files, full).is_err());
+    #[test]
+    fn crash_at_any_step_leaves_the_old_or_the_new_contents() {
+        for (operations, seed) in (0..20).flat_map(|operations| (0..20).map(move |seed| (operations, seed))) {
+            let files = full_volume(SimFiles::new());
+            files.fault_at(files.operations() + operations, Fault::Stops);
+            let write = |version: &u8| checked::write(&files, "short", 1, &version.to_string());
+            let confirmed = (1..).take_while(|version| write(version).is_ok()).count() as u8;
+            // The next process writes another file before the power fails.
+            files.kill();
+            files.fault_at(files.operations() + seed % 7, Fault::Stops);
+            let _ = checked::write(&files, "long", 1, &"99");
+            files.lose_power(&mut Rng::with_seed(seed));
+            let found: String = checked::read(&files, "short", 1).unwrap().unwrap();
+            assert!([confirmed, confirmed + 1].contains(&found.parse().unwrap()), "{operations}, {seed}");
+        }
+    }
+
+    #[test]
+    fn ballast_is_freed_where_files_cannot_be_overwritten() {
+        let files = full_volume(SimFiles::append_only());
+        checked::write(&files, "short", 1, &"1").unwrap();
+        files.overfill();
+        assert!(checked::write(&files, "short", 1, &"2").unwrap_err().is_out_of_space());
+        assert_eq!(checked::read(&files, "short", 1).unwrap(), Some("1".to_owned()));
     }
 }

@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::StorageError;
-use super::files::{Files, read_if_exists, write_atomic};
+use super::files::{Files, read_if_exists};
+use super::{StorageError, ballast};
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -60,5 +60,5 @@ pub(super) fn write<T: Serialize>(
 ) -> Result<(), StorageError> {
     let contents = Contents { schema, crc32c: checksum(state), state };
     let bytes = serde_json::to_vec_pretty(&contents).expect("metadata serialises");
-    write_atomic(files, name, &[&bytes]).map(drop)
+    ballast::write_json(files, name, &bytes)
 }

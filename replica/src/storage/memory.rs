@@ -36,24 +36,11 @@ impl MemoryStorage {
             return Err(StorageError::OrphanLog { path: files.path("") });
         }
         let last_incarnation = found.as_ref().map_or(0, |found| found.persisted().incarnation);
-        let start = || {
-            StateFile::begin_incarnation(
-                &*files,
-                mode,
-                id,
-                config_hash,
-                found.clone(),
-                if_empty,
-                (&meta, entropy),
-            )
-        };
-        // If the disk is full, `ballast::write` frees reserved space and retries.
-        let (state, is_first_start) = ballast::write(&*files, start)?;
+        let (state, is_first_start) =
+            StateFile::begin_incarnation(&*files, mode, id, config_hash, found, if_empty, (&meta, entropy))?;
         let persisted = state.persisted().clone();
-        let meta = ballast::write(&*files, || {
-            meta_file::begin_incarnation(&*files, meta.clone(), last_incarnation, &persisted, entropy)
-        })?;
-        ballast::reserve(&*files);
+        let meta = meta_file::begin_incarnation(&*files, meta, last_incarnation, &persisted, entropy)?;
+        ballast::create(&*files);
         let storage = Self { directory: Some((files, state)) };
         Ok(Opened::new(Box::new(storage), is_first_start, persisted, meta))
     }
@@ -83,18 +70,18 @@ impl MemoryStorage {
 impl Storage for MemoryStorage {
     fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
         let Some((files, state)) = &mut self.directory else { return Ok(()) };
-        ballast::write(&**files, || state.save(&**files, view, last_normal_view))
+        state.save(&**files, view, last_normal_view)
     }
 
     fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError> {
         let Some((files, state)) = &mut self.directory else { return Ok(()) };
-        ballast::write(&**files, || state.save_peer(&**files, peer, storage_id))
+        state.save_peer(&**files, peer, storage_id)
     }
 
     /// Stores the metadata for rollback detection.
     fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         let Some((files, _)) = &self.directory else { return Ok(()) };
-        ballast::write(&**files, || meta_file::write(&**files, meta))
+        meta_file::write(&**files, meta)
     }
 
     fn append(&mut self, _entry: &LogEntry) -> Result<(), StorageError> {

@@ -21,7 +21,6 @@ mod memory;
 mod meta_file;
 mod process;
 mod reader;
-pub(crate) mod reserve;
 mod restoring;
 mod state_file;
 mod volume;
@@ -52,6 +51,7 @@ pub(crate) use reader::read_start_state;
 pub use reader::{Contents, read};
 pub(crate) use restoring::RestoringFiles;
 pub use state_file::FILE as STATE_FILE;
+pub(crate) use volume::GAIN_DIVISOR;
 pub use volume::VolumeReport;
 
 use crate::core::log::LogEntry;
@@ -154,7 +154,13 @@ pub trait Storage: Send {
         StoredBatches::default()
     }
 
-    /// Tells the storage whether its volume is so full that it should keep no files for reuse.
+    /// Returns the space that the log allocates in advance. Only a node's storage does that.
+    #[doc(hidden)]
+    fn log_space(&self) -> Option<disk::LogSpace> {
+        None
+    }
+
+    /// Tells the storage whether its volume is so full that it should keep no more files for reuse than it must.
     fn set_space_low(&mut self, _is_low: bool) {}
 
     /// Returns the staging area that stores incoming snapshots as they arrive. By default, they are collected
@@ -319,7 +325,7 @@ impl Settings {
     /// With these options, the storage only verifies the snapshot and the full segments. Their bytes come
     /// from [`Storage::open_snapshot`] and [`Storage::stored_batches`].
     fn options(self) -> Options {
-        let options = Options { leaves_data_on_disk: true, ..Options::new(self.mode) };
+        let options = Options { leaves_data_on_disk: true, holds_space: true, ..Options::new(self.mode) };
         match self.mode {
             Durability::Process => {
                 Options { loss_window: self.loss_window, acks_after_sync: self.acks_after_sync, ..options }
@@ -357,8 +363,9 @@ impl Settings {
         pinned_log: &dyn PinnedLog,
         entropy: crate::core::identity::Entropy,
         plants: crate::core::plant::PlantedBugs,
+        segment_bytes_max: u64,
     ) -> Result<(Opened, Option<disk::Stepper>), StorageError> {
-        let options = Options { stepped: true, segment_bytes_max: 2048, entropy, plants, ..self.options() };
+        let options = Options { stepped: true, segment_bytes_max, entropy, plants, ..self.options() };
         self.open_with(files, pinned_log, options)
     }
 }

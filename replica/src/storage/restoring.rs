@@ -2,7 +2,6 @@
 //!
 //! Writes to a deleted file succeed, but nothing of it outlasts the process. This wrapper keeps each file of the
 //! storage open, so that it can copy a deleted one back to its name and redirect its writer to the copy.
-//! Its writers get their space through the [`Reserve`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,17 +11,20 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use super::files::{Access, FileId, FileReader, FileWriter, Files, UNFINISHED, read_from};
-use super::reserve::{Priority, Reserve};
-use super::{STATE_FILE, StorageError, VolumeReport, disk, machine_file, process};
+use super::files::{
+    Access, FileId, FileReader, FileWriter, Files, GuardedWriter, UNFINISHED, allocate_beside, read_from,
+};
+use super::{STATE_FILE, StorageError, VolumeReport, ballast, disk, machine_file, process};
 use crate::core::plant::{PlantedBug, PlantedBugs};
+use crate::platform::is_out_of_space;
 use crate::util::lock;
 
 /// Only the newest log segments stay open, because each takes a descriptor. They hold 2 GiB.
 const OPEN_SEGMENTS_MAX: usize = 128;
 const COPY_BYTES: usize = 1 << 20;
 
-type Writer = Mutex<Box<dyn FileWriter>>;
+/// A file, and how much of it is allocated.
+type Writer = Mutex<(Box<dyn FileWriter>, u64)>;
 
 struct OpenFile {
     id: FileId,
@@ -34,8 +36,6 @@ type OpenFiles = BTreeMap<String, OpenFile>;
 
 pub(crate) struct RestoringFiles {
     inner: Arc<dyn Files>,
-    /// `None` in a directory without a log.
-    pub reserve: Option<Arc<Reserve>>,
     /// The files that must exist, and the unfinished ones that will replace them. Names change only under this lock.
     open: Mutex<OpenFiles>,
     has_unlinked_files: AtomicBool,
@@ -51,11 +51,7 @@ fn is_state_file(name: &str) -> bool {
 }
 
 impl RestoringFiles {
-    pub fn new(
-        inner: Arc<dyn Files>,
-        reserve: Option<Arc<Reserve>>,
-        plants: PlantedBugs,
-    ) -> Result<Self, StorageError> {
+    pub fn new(inner: Arc<dyn Files>, plants: PlantedBugs) -> Result<Self, StorageError> {
         let names = inner.list().map_err(StorageError::io("listing", inner.path("")))?;
         let files = Self {
             inner,
@@ -64,7 +60,6 @@ impl RestoringFiles {
             lacks_machine_files: false.into(),
             restored: Mutex::default(),
             displaced: Mutex::default(),
-            reserve,
             plants,
         };
         for name in names.iter().filter(|name| is_state_file(name)) {
@@ -83,20 +78,23 @@ impl RestoringFiles {
         self.lacks_machine_files.load(Ordering::Relaxed)
     }
 
+    /// Creates the ballast if it is missing.
+    pub fn create_ballast(&self) {
+        ballast::create(&*self.inner);
+    }
+
     fn is_restoring(&self) -> bool {
         self.has_unlinked_files.load(Ordering::Relaxed)
     }
 
-    /// Changes the directory, with space from the reserve if necessary.
-    fn change<T>(&self, change: impl Fn() -> io::Result<T>) -> io::Result<T> {
-        self.reserve.as_ref().map_or_else(&change, |reserve| reserve.draw(&change))
-    }
-
-    fn create_with(&self, name: &str, priority: Priority) -> io::Result<Box<dyn FileWriter>> {
-        let create = || self.inner.create(name);
-        let Some(reserve) = &self.reserve else { return create() };
-        let file = if priority == Priority::Log { reserve.draw(create) } else { create() }?;
-        Ok(reserve.guard(file, priority))
+    /// Renames a file. If the directory needs space for that, it gets the ballast.
+    fn rename_inner(&self, from: &str, to: &str) -> io::Result<()> {
+        match self.inner.rename(from, to) {
+            Err(error) if is_out_of_space(&error) && ballast::release(&*self.inner) => {
+                self.inner.rename(from, to)
+            }
+            renamed => renamed,
+        }
     }
 
     /// Returns whether `name` leads to nothing, or to another file than `file`.
@@ -116,7 +114,7 @@ impl RestoringFiles {
         self.inner.check_path()?;
         let mut names = (1..u64::MAX).map(|copy| format!("{name}.displaced-{copy}"));
         let free_name = names.find(|name| self.inner.id(name).is_err()).expect("a directory is finite");
-        self.change(|| self.inner.rename(name, &free_name))?;
+        self.rename_inner(name, &free_name)?;
         lock(&self.displaced).push(free_name);
         Ok(())
     }
@@ -138,7 +136,7 @@ impl RestoringFiles {
             return open_file();
         }
         let mut open = lock(&self.open);
-        let writer = Arc::new(Mutex::new(open_file()?));
+        let writer = Arc::new(Mutex::new((open_file()?, 0)));
         self.keep_open(&mut open, name, Arc::downgrade(&writer))?;
         Ok(Box::new(SharedWriter(writer)))
     }
@@ -183,13 +181,12 @@ impl RestoringFiles {
         // A file with the usual suffix may be in use for this name.
         let temporary = format!("{}{UNFINISHED}", disk::RESTORED_FILE);
         let (mut copy, mut contents, mut buffer) =
-            (self.create_with(&temporary, Priority::Copy)?, read_from(reader, 0), vec![0; COPY_BYTES]);
+            (self.inner.create(&temporary)?, read_from(reader, 0), vec![0; COPY_BYTES]);
         // A copy that cannot fit fails at once, because each probe repeats it.
-        let allocated = if self.reserve.is_some() {
-            reader.length().and_then(|length| copy.allocate(0..length))
-        } else {
-            Ok(())
-        };
+        let allocated = reader.length().and_then(|length| {
+            let allocated = allocate_beside(&*self.inner, &mut *copy, 0..length.max(1), 0);
+            allocated.or_else(|error| if is_out_of_space(&error) { Err(error) } else { Ok(()) })
+        });
         let mut write_copy = || loop {
             match contents.read(&mut buffer)? {
                 0 => return copy.sync(),
@@ -201,9 +198,14 @@ impl RestoringFiles {
         let reader = copied.inspect_err(|_| _ = self.inner.remove(&temporary))?;
         let id = reader.id()?;
         self.displace_other(name, Some(file))?;
-        self.change(|| self.inner.rename(&temporary, name))?;
+        self.rename_inner(&temporary, name)?;
         (file.id, file.reader) = (id, Some(reader));
-        writer.into_iter().zip([copy]).for_each(|(mut writer, copy)| *writer = copy);
+        if let Some(mut writer) = writer {
+            writer.0 = copy;
+            // The old file is closed now, so the copy can have the space that it held in advance.
+            let (copy, held_bytes) = &mut *writer;
+            let _ = (*held_bytes > 0).then(|| copy.allocate(0..*held_bytes));
+        }
         lock(&self.restored).push(name.into());
         self.inner.sync_dir()
     }
@@ -212,8 +214,13 @@ impl RestoringFiles {
 impl Drop for RestoringFiles {
     /// Stores the files that were unlinked since the last probe, because they end with the process.
     fn drop(&mut self) {
-        self.reserve.iter().for_each(|reserve| reserve.release_all());
-        let _ = self.restore_all(&mut lock(&self.open));
+        let restore_all = || self.restore_all(&mut lock(&self.open));
+        if restore_all().is_err_and(|error| is_out_of_space(&error)) {
+            let mut free_segments = self.list().unwrap_or_default();
+            free_segments.retain(|name| name.strip_suffix(UNFINISHED).is_some_and(disk::is_segment));
+            free_segments.iter().for_each(|name| _ = self.remove(name));
+            let _ = restore_all();
+        }
     }
 }
 
@@ -237,22 +244,47 @@ impl Files for RestoringFiles {
 
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
         let is_snapshot = disk::snapshot_number(name.trim_end_matches(UNFINISHED)).is_some();
-        let priority = if is_snapshot { Priority::Snapshot } else { Priority::Log };
-        self.open_writer(name, || self.create_with(name, priority))
+        let guard = |file| Box::new(GuardedWriter::new(file, Arc::clone(&self.inner)));
+        self.open_writer(name, || {
+            self.inner.create(name).map(|file| if is_snapshot { guard(file) } else { file })
+        })
     }
 
     fn reopen(&self, name: &str, access: Access) -> io::Result<Box<dyn FileWriter>> {
-        self.open_writer(name, || {
-            let file = self.inner.reopen(name, access)?;
-            let Some(reserve) = &self.reserve else { return Ok(file) };
-            Ok(reserve.guard(file, Priority::Log))
-        })
+        self.open_writer(name, || self.inner.reopen(name, access))
+    }
+
+    fn id(&self, name: &str) -> io::Result<FileId> {
+        self.inner.id(name)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.inner.free_bytes()
+    }
+
+    fn space_unit_bytes(&self) -> u64 {
+        self.inner.space_unit_bytes()
+    }
+
+    fn check_path(&self) -> io::Result<()> {
+        self.inner.check_path()
+    }
+
+    fn exchange(&self, first: &str, second: &str) -> io::Result<()> {
+        let mut open = lock(&self.open);
+        self.displace_other(second, open.get(second))?;
+        // Nothing may fail once the names have changed.
+        let reader = self.inner.open_reader(first)?;
+        let file = OpenFile { id: reader.id()?, reader: Some(reader), writer: Weak::new() };
+        self.inner.exchange(first, second)?;
+        open.insert(second.into(), file);
+        Ok(())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut open = lock(&self.open);
         [from, to].into_iter().try_for_each(|name| self.displace_other(name, open.get(name)))?;
-        let renamed = self.change(|| self.inner.rename(from, to));
+        let renamed = self.rename_inner(from, to);
         let is_deleted = open.contains_key(from)
             && renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound);
         if !is_deleted {
@@ -316,17 +348,14 @@ impl Files for RestoringFiles {
     }
 
     fn probe(&self) -> VolumeReport {
+        self.create_ballast();
         let restoring = self.restore_all(&mut lock(&self.open));
-        let unreserved_bytes = self.reserve.as_ref().map_or(0, |reserve| reserve.refill());
         let report =
             if self.inner.check_path().is_ok() { self.inner.probe() } else { VolumeReport::default() };
-        let is_covered =
-            report.is_full && self.reserve.as_ref().is_some_and(|reserve| !reserve.is_exhausted());
-        let failure =
-            restoring.err().map(|error| error.to_string()).or(report.failure.filter(|_| !is_covered));
+        let failure = restoring.err().map(|error| error.to_string()).or(report.failure);
         let [restored, displaced] =
             [&self.restored, &self.displaced].map(|names| std::mem::take(&mut *lock(names)));
-        VolumeReport { failure, restored, displaced, unreserved_bytes, ..report }
+        VolumeReport { failure, restored, displaced, ..report }
     }
 
     fn has_unlinked_files(&self) -> bool {
@@ -338,31 +367,32 @@ struct SharedWriter(Arc<Writer>);
 
 impl FileWriter for SharedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        lock(&self.0).write(bytes)
+        lock(&self.0).0.write(bytes)
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        lock(&self.0).sync()
+        lock(&self.0).0.sync()
     }
 
     fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()> {
-        lock(&self.0).overwrite(bytes)
+        lock(&self.0).0.overwrite(bytes)
     }
 
     fn supports_write_at(&self) -> bool {
-        lock(&self.0).supports_write_at()
+        lock(&self.0).0.supports_write_at()
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        lock(&self.0).write_at(offset, bytes)
+        lock(&self.0).0.write_at(offset, bytes)
     }
 
     fn allocate(&mut self, range: Range<u64>) -> io::Result<()> {
-        lock(&self.0).allocate(range)
+        let (file, held_bytes) = &mut *lock(&self.0);
+        file.allocate(range.clone()).inspect(|()| *held_bytes = range.end)
     }
 
     fn truncate(&mut self, length: u64) -> io::Result<()> {
-        lock(&self.0).truncate(length)
+        lock(&self.0).0.truncate(length)
     }
 }
 
@@ -375,7 +405,7 @@ mod tests {
     fn failed_restore_fails_no_sync_and_is_repeated() {
         let directory = SimFiles::new();
         directory.put(STATE_FILE, b"state".into());
-        let files = RestoringFiles::new(Arc::new(directory.clone()), None, PlantedBugs::NONE).unwrap();
+        let files = RestoringFiles::new(Arc::new(directory.clone()), PlantedBugs::NONE).unwrap();
         directory.take(STATE_FILE);
         directory.fault_at(directory.operations() + 1, Fault::Fails);
         files.sync_file(STATE_FILE).unwrap();

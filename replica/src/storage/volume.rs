@@ -8,6 +8,9 @@ use std::time::Duration;
 use super::files::UNFINISHED;
 use super::{ballast, disk};
 
+/// An early snapshot must free at least this fraction of its own size.
+pub(crate) const GAIN_DIVISOR: u64 = 4;
+
 /// The findings about the volume of a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -26,14 +29,16 @@ pub struct VolumeReport {
     pub(crate) displaced: Vec<String>,
     /// Whether the trial write found no space.
     pub(crate) is_full: bool,
-    /// The part of the reserve that is not allocated.
-    pub(crate) unreserved_bytes: u64,
+    /// Whether it is full, and no ballast holds space for the metadata.
+    pub(crate) lacks_ballast: bool,
+    /// By how much the log's free segments exceed what it must hold. That is negative if it lacks some.
+    pub(crate) log_surplus_bytes: i64,
     /// The size of the log, and of its last segment, which no snapshot frees.
     pub(crate) log_bytes: u64,
     pub(crate) last_segment_bytes: u64,
     /// The size of the newest snapshot.
     pub(crate) snapshot_bytes: u64,
-    /// The size of the files that are not needed for long: recycled segments, and all other snapshots.
+    /// The size of the files that are not needed for long: all other snapshots, and unfinished metadata.
     pub(crate) transient_bytes: u64,
 }
 
@@ -54,7 +59,10 @@ impl VolumeReport {
             has_ballast |= name == ballast::FILE;
             if let Some(number) = disk::snapshot_number(&name) {
                 newest = newest.max((Some(number), bytes));
-            } else if !name.strip_suffix(UNFINISHED).is_some_and(disk::is_state_file) {
+            } else if !name
+                .strip_suffix(UNFINISHED)
+                .is_some_and(|name| disk::is_state_file(name) && !disk::is_segment(name))
+            {
                 continue;
             }
             total += bytes;
@@ -68,12 +76,20 @@ impl VolumeReport {
             failure: error.filter(|_| !(is_full && has_ballast)).map(|error| error.to_string()),
             free_bytes: if is_full { Some(0) } else { free_bytes },
             is_full,
+            lacks_ballast: is_full && !has_ballast,
             log_bytes,
             last_segment_bytes: last_segment.1,
             snapshot_bytes: newest.1,
             transient_bytes: total - newest.1,
             ..Self::default()
         }
+    }
+
+    /// Returns the free space that a member needs for its next snapshot. Deletions and refusals are logged too, and the
+    /// snapshot must still fit when they have made it worthwhile. The log takes that space a segment at a time.
+    pub(crate) fn bytes_for_snapshot(&self, snapshot_bytes: u64, unit_bytes: u64) -> u64 {
+        let segment = disk::SEGMENT_UNITS * unit_bytes;
+        snapshot_bytes + (snapshot_bytes / GAIN_DIVISOR + segment).saturating_sub(self.log_bytes) + segment
     }
 }
 

@@ -343,6 +343,11 @@ pub enum PeerMessage {
         /// How many bytes of commands it can still store.
         bytes: u64,
     },
+    /// Whether the sender's log is using up the space that it has allocated (D28). It is repeated while that lasts.
+    LogLow {
+        /// False once the log can grow again.
+        is_low: bool,
+    },
 }
 
 /// The digest of a member's whole state after one op.

@@ -195,7 +195,8 @@ impl<M: StateMachine> Replica<M> {
     /// Returns the policy that the driver should apply now.
     pub(crate) fn sync_policy(&self) -> SyncPolicy {
         let Self { state, syncs, .. } = self;
-        let acks_after_sync = self.has_fallen_back();
+        // The kernel could acknowledge more than a log without further space holds (D28).
+        let acks_after_sync = self.has_fallen_back() || self.space.is_log_low();
         // A state machine on disk applies only synced ops (D15).
         let is_on_disk = self.executor.waits_for_storage();
         let delays_clients = is_on_disk && (state.is_leader() || self.awaits_commit());

@@ -136,8 +136,10 @@ impl<M: StateMachine> Replica<M> {
             Dedup::Duplicate => return,
             outcome => matches!(outcome, Dedup::UnknownSession),
         };
-        // The write may be among the unapplied ops from earlier views.
+        // The write may be among the unapplied ops from earlier views. A client takes any refusal here as final, so a
+        // leader without space for the cancellation also asks for a retry.
         if self.has_unapplied_inherited_ops()
+            || !self.quorum_has_log_space()
             || !self.pipeline.push_cancellation(&self.ctx, &self.state, caller, is_evicted)
         {
             return self.reply_try_again(caller);

@@ -19,6 +19,7 @@ pub use deferred::Deferred;
 pub use divergence::Divergence;
 pub use follower::Follower;
 pub use leader::Leader;
+pub(crate) use space::LogClaim;
 pub use space::Space;
 pub use state_check::StateCheck;
 pub use store::SnapshotTrigger;

@@ -3,6 +3,9 @@
 //! A member whose volume is nearly full reports its room to all members after each probe. Between two reports,
 //! each member subtracts what it has logged itself, because all of them store the same batches.
 
+use std::fmt::Debug;
+use std::sync::Arc;
+
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
@@ -23,6 +26,12 @@ const LARGE_COMMAND_BYTES: usize = 4 << 20;
 /// The pause after a state transfer that did not fit starts at one second, and doubles this many times.
 const TRANSFER_DOUBLINGS_MAX: u32 = 4;
 
+/// The storage's space for a fetched log.
+pub(crate) trait LogClaim: Debug + Send + Sync {
+    /// Returns whether the storage now holds the space for records of this size.
+    fn claim(&self, bytes: u64) -> bool;
+}
+
 #[derive(Copy, Clone, Debug, Default)]
 struct Report {
     /// The value of [`Space::logged`] at which the member has no room left.
@@ -39,8 +48,11 @@ pub struct Space {
     /// When the operator may next be told about refused writes.
     warn_at: u64,
     is_log_full: bool,
-    /// How much of a fetched log the reserve is sure to hold. A replica without a reserve stores any log.
-    install_bytes_max: Option<u64>,
+    /// Whether this member's log uses up the space that it has allocated, and until when that is known of the others.
+    is_log_low: bool,
+    low_until: [u64; MEMBERS_MAX],
+    /// A replica without this stores any log.
+    log_claim: Option<Arc<dyn LogClaim>>,
     /// The number of consecutive state transfers that did not fit, and when the next may begin.
     transfer_overflows: u32,
     transfer_at: u64,
@@ -65,6 +77,15 @@ impl Space {
 
     pub fn is_log_full(&self) -> bool {
         self.is_log_full
+    }
+
+    pub fn is_log_low(&self) -> bool {
+        self.is_log_low
+    }
+
+    pub fn on_log_low(&mut self, ctx: &Context, member: ReplicaId, is_low: bool) {
+        self.low_until[member.index()] =
+            if is_low { ctx.now + REPORT_SECONDS * ctx.config.second_ns() } else { 0 };
     }
 
     /// Returns whether a message would lead to writes for which there is no space. Ignoring it is as safe as losing it.
@@ -101,12 +122,22 @@ impl<M: StateMachine> Replica<M> {
         if bytes < AMPLE_BYTES || self.room().is_some() {
             self.ctx.broadcast(&PeerMessage::Room { bytes });
         }
+        if self.space.is_log_low {
+            self.ctx.broadcast(&PeerMessage::LogLow { is_low: true });
+        }
         self.space.on_report(&self.ctx, self.ctx.config.me, bytes);
+    }
+
+    /// Records whether this member's log can allocate no further space, and tells its peers of a change.
+    pub(crate) fn set_log_low(&mut self, is_low: bool) {
+        if std::mem::replace(&mut self.space.is_log_low, is_low) != is_low {
+            self.ctx.broadcast(&PeerMessage::LogLow { is_low });
+        }
     }
 
     /// Takes this member out of normal operation while its log `is_full`. It rejoins as it would after a restart.
     pub(crate) fn set_log_full(&mut self, is_full: bool) {
-        // Planted bug O27: a member goes on appending although its reserve is exhausted.
+        // Planted bug O27: a member goes on appending although its allocated log is used up.
         self.space.is_log_full = is_full && !self.ctx.planted(PlantedBug::O27);
         match self.state.role() {
             _ if !self.space.is_log_full => {}
@@ -116,23 +147,21 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(crate) fn set_install_bytes_max(&mut self, bytes: u64) {
-        self.space.install_bytes_max = Some(bytes);
+    pub(crate) fn set_log_claim(&mut self, claim: Arc<dyn LogClaim>) {
+        self.space.log_claim = Some(claim);
     }
 
-    /// Returns `None` if these fetched batches do not fit. For a large amount, the result holds their space until it is dropped.
-    pub(in crate::core) fn claim_space(&mut self, entries: &[LogEntry]) -> Option<impl Sized + use<M>> {
+    /// Returns whether the storage holds the space for these fetched batches.
+    pub(in crate::core) fn claim_space(&mut self, entries: &[LogEntry]) -> bool {
         if self.space.is_log_full {
-            return None;
+            return false;
         }
         let bytes = entries.iter().map(|entry| entry.payload.len() as u64 + RECORD_BYTES).sum();
-        let is_large = self.space.install_bytes_max.is_some_and(|max| bytes > max);
-        let mut placeholder = is_large.then(|| self.restorer.staging.begin());
-        if placeholder.as_mut().is_some_and(|file| !file.allocate(bytes)) {
+        let fits = self.space.log_claim.as_ref().is_none_or(|log| log.claim(bytes));
+        if !fits {
             self.space.on_transfer_overflow(&self.ctx);
-            return None;
         }
-        Some(placeholder)
+        fits
     }
 
     /// Returns for what this member lacks the space, if that keeps it from acknowledging.
@@ -154,16 +183,31 @@ impl<M: StateMachine> Replica<M> {
     /// Returns whether a quorum could store a command after the queued ops, or whether none is there to store anything.
     #[inline]
     pub(super) fn quorum_has_room(&self, command_bytes: usize) -> bool {
-        let Self { ctx, space, peers, .. } = self;
+        let Self { ctx, space, .. } = self;
         // Planted bug O20: the leader logs new data although no quorum has room.
         if ctx.now >= space.last_expiry || ctx.planted(PlantedBug::O20) {
             return true;
         }
         let needed = (self.pipeline.queued_bytes() + command_bytes) as u64;
-        let running = peers.matching(|peer| !peer.is_unreachable()).with(ctx.config.me);
-        let has_room = |member: &ReplicaId| space.room(ctx, *member).is_none_or(|room| room >= needed);
+        self.holds_for_quorum(|member| space.room(ctx, *member).is_none_or(|room| room >= needed))
+    }
+
+    /// Returns whether a quorum's logs can still grow. Otherwise their rest is kept for reads, deletions and elections.
+    pub(super) fn quorum_has_log_space(&self) -> bool {
+        let Self { ctx, space, .. } = self;
+        let is_low = |member: &ReplicaId| match *member == ctx.config.me {
+            true => space.is_log_low,
+            false => ctx.now < space.low_until[member.index()],
+        };
+        // Planted bug O35: cancellations use up the allocated log.
+        self.holds_for_quorum(|member| !is_low(member)) || ctx.planted(PlantedBug::O35)
+    }
+
+    /// Returns whether a condition holds for a quorum of the running voters, or whether too few are running to tell.
+    fn holds_for_quorum(&self, condition: impl Fn(&ReplicaId) -> bool) -> bool {
+        let running = self.peers.matching(|peer| !peer.is_unreachable()).with(self.ctx.config.me);
         let voters = self.state.voters();
-        voters.is_quorum(running.iter().filter(has_room).collect()) || !voters.is_quorum(running)
+        voters.is_quorum(running.iter().filter(condition).collect()) || !voters.is_quorum(running)
     }
 
     /// Returns whether this member leads, and lacks the room for even the shortest command.

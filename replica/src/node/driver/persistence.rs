@@ -138,7 +138,7 @@ impl Persistence {
 
     /// Writes metadata that must be durable before any later action, and returns whether that succeeded. In
     /// `memory` mode, the replica retries after an I/O error instead of stopping, because the group may need
-    /// its state.
+    /// its state. In the other modes, it retries only if the file did not fit and the log is unharmed (D5).
     pub fn save(
         &mut self,
         action: Action,
@@ -155,8 +155,10 @@ impl Persistence {
             Action::SaveMember { peer, born: storage_id } => self.storage.save_member(*peer, *storage_id),
             _ => Ok(()),
         };
+        let may_retry = !replica.config().durable
+            || saved.as_ref().is_err_and(StorageError::is_out_of_space) && self.storage.poll().is_ok();
         match saved {
-            Err(StorageError::Io { what, path, source }) if !replica.config().durable => {
+            Err(StorageError::Io { what, path, source }) if may_retry => {
                 if !std::mem::replace(&mut self.has_warned, true) {
                     events.warn(&format!(
                         "{what} {}: {source}. This replica keeps its state and waits until the write succeeds",

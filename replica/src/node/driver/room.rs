@@ -1,21 +1,19 @@
 //! Computes a member's room for new data, and schedules the snapshots that free space (D28).
 //!
 //! The sizes here are estimates. They keep a volume from filling up so far that only the operator can help. If they
-//! are wrong, a snapshot fails or the reserve runs low, and the member then has no room either.
+//! are wrong, a snapshot fails or the log cannot allocate its next segment, and the member then has no room either.
 
-use crate::storage::VolumeReport;
-use crate::storage::reserve::SEGMENT_PIECES;
+use crate::storage::disk::SEGMENT_UNITS;
+use crate::storage::{GAIN_DIVISOR, VolumeReport};
 
-/// An early snapshot must free at least this fraction of its own size.
-const GAIN_DIVISOR: u64 = 4;
-/// The pause between snapshots that may be futile doubles up to this many seconds, or one per piece of the snapshot.
+/// The pause between snapshots that may be futile doubles up to this many seconds, or one per unit of the snapshot.
 const PAUSE_SECONDS_MAX: u64 = 16;
 /// A snapshot that did not fit is retried at least this often, because nothing shows that a quota was raised.
 const RETRY_SECONDS_MAX: u64 = 120;
 
 #[derive(Default)]
 pub(super) struct Room {
-    piece_bytes: u64,
+    unit_bytes: u64,
     second_ns: u64,
     /// How many bytes of commands the member can still store.
     pub bytes: u64,
@@ -40,8 +38,8 @@ pub(super) struct Room {
 }
 
 impl Room {
-    pub fn new(piece_bytes: u64, second_ns: u64) -> Self {
-        Self { piece_bytes, second_ns, ..Self::default() }
+    pub fn new(unit_bytes: u64, second_ns: u64) -> Self {
+        Self { unit_bytes, second_ns, ..Self::default() }
     }
 
     pub fn on_snapshot_overflow(&mut self, now: u64) {
@@ -51,28 +49,27 @@ impl Room {
 
     /// Returns whether the log has grown so much since the last probe that the next one should not wait.
     pub fn is_outdated_by(&self, logged_bytes: u64) -> bool {
-        logged_bytes > self.bytes.max(self.piece_bytes) / 2
+        logged_bytes > self.bytes.max(self.unit_bytes) / 2
     }
 
     fn pause(&mut self, now: u64, limit: u64) {
-        let seconds_max = PAUSE_SECONDS_MAX.max(self.next_snapshot / self.piece_bytes).min(limit);
+        let seconds_max = PAUSE_SECONDS_MAX.max(self.next_snapshot / self.unit_bytes).min(limit);
         self.pause_seconds = (2 * self.pause_seconds).clamp(1, seconds_max);
         self.retry_at = now + self.pause_seconds * self.second_ns;
     }
 
     /// Evaluates a probe. `state_bytes` is the size of the next snapshot, if the state machine tells it.
-    pub fn update(&mut self, report: &VolumeReport, state_bytes: Option<u64>, has_reserve: bool) {
-        let segment = SEGMENT_PIECES * self.piece_bytes;
+    pub fn update(&mut self, report: &VolumeReport, state_bytes: Option<u64>, has_log_space: bool) {
+        let segment = SEGMENT_UNITS * self.unit_bytes;
         self.next_snapshot = state_bytes.unwrap_or(report.snapshot_bytes + report.log_bytes);
         let gain_min = self.next_snapshot / GAIN_DIVISOR;
-        // Deletions and refusals are logged too. The snapshot must still fit when they have made it worthwhile.
-        let needed = self.next_snapshot
-            + (gain_min + segment).saturating_sub(report.log_bytes)
-            + segment
-            + report.unreserved_bytes;
+        let needed = report.bytes_for_snapshot(self.next_snapshot, self.unit_bytes)
+            + report.log_surplus_bytes.min(0).unsigned_abs();
         let free = report.free_bytes.unwrap_or(u64::MAX);
-        let available = free.saturating_add(report.transient_bytes);
-        let has_failed = self.has_overflowed || !has_reserve;
+        let available = free
+            .saturating_add(report.transient_bytes)
+            .saturating_add_signed(report.log_surplus_bytes.max(0));
+        let has_failed = self.has_overflowed || !has_log_space;
         // New data needs space twice: in the log, and in the next snapshot.
         self.bytes = if has_failed { 0 } else { available.saturating_sub(needed) / 2 };
         self.shortfall = needed.saturating_sub(available);
@@ -88,20 +85,18 @@ impl Room {
     /// Decides whether the caller starts a snapshot now. `may_have_shrunk` is true if commands have changed a state of
     /// unknown size, whose deletions only a snapshot shows.
     pub fn starts_snapshot(&mut self, now: u64, logged_bytes: u64, may_have_shrunk: bool) -> bool {
-        let segment = SEGMENT_PIECES * self.piece_bytes;
+        let segment = SEGMENT_UNITS * self.unit_bytes;
         if self.has_overflowed {
             return now >= self.retry_at
                 || self.surplus > (self.surplus_at_overflow + i128::from(segment)).max(0);
         }
-        let gain_min = (self.next_snapshot / GAIN_DIVISOR).max(self.piece_bytes);
+        let gain_min = (self.next_snapshot / GAIN_DIVISOR).max(self.unit_bytes);
         let is_worthwhile = self.gain >= gain_min && self.bytes < segment + gain_min;
         // The gain may be one that the last snapshot has failed to bring, unless enough has changed since.
         let changed =
             logged_bytes - self.logged_at_start + self.size_at_start.saturating_sub(self.next_snapshot);
         if !(is_worthwhile && changed >= gain_min / 2) {
-            if now < self.retry_at
-                || self.bytes >= self.piece_bytes / 2
-                || !(is_worthwhile || may_have_shrunk)
+            if now < self.retry_at || self.bytes >= self.unit_bytes / 2 || !(is_worthwhile || may_have_shrunk)
             {
                 return false;
             }
@@ -117,11 +112,11 @@ impl Room {
 mod tests {
     use super::*;
 
-    const PIECE: u64 = 4;
+    const UNIT: u64 = 4;
     const STATE: u64 = 1000;
 
     fn report(free: u64, log_bytes: u64) -> VolumeReport {
-        let (free_bytes, last_segment_bytes) = (Some(free), log_bytes % (SEGMENT_PIECES * PIECE));
+        let (free_bytes, last_segment_bytes) = (Some(free), log_bytes % (SEGMENT_UNITS * UNIT));
         VolumeReport {
             free_bytes,
             log_bytes,
@@ -133,7 +128,7 @@ mod tests {
 
     #[test]
     fn early_snapshot_waits_for_a_quarter_of_its_size_and_still_fits() {
-        let mut room = Room::new(PIECE, 1);
+        let mut room = Room::new(UNIT, 1);
         room.update(&report(0, 0), Some(STATE), true);
         let free = room.shortfall;
         let log = (0..free)
@@ -147,7 +142,7 @@ mod tests {
 
     #[test]
     fn state_that_understates_its_size_causes_few_snapshots() {
-        let mut room = Room::new(PIECE, 1);
+        let mut room = Room::new(UNIT, 1);
         room.update(&report(0, 0), Some(STATE / 2), true);
         let starts: Vec<_> = (0..200).filter(|now| room.starts_snapshot(*now, 0, false)).collect();
         assert_eq!(starts, [0, 16, 48, 112]);
@@ -155,7 +150,7 @@ mod tests {
 
     #[test]
     fn overflow_overrules_the_reported_space_and_backs_off() {
-        let (mut room, mut attempts) = (Room::new(PIECE, 1), Vec::new());
+        let (mut room, mut attempts) = (Room::new(UNIT, 1), Vec::new());
         let ample = report(1 << 40, 0);
         room.update(&ample, Some(1), true);
         room.on_snapshot_overflow(0);

@@ -16,6 +16,7 @@ use crate::core::Replica;
 use crate::core::plant::PlantedBug;
 use crate::machine::StateMachine;
 use crate::machine::on_disk::Directories;
+use crate::storage::disk::LogSpace;
 use crate::storage::files::Files;
 use crate::storage::{RestoringFiles, VolumeReport};
 use crate::wire::progress::ProgressQuery;
@@ -58,6 +59,8 @@ impl VolumeFaults {
 
 pub(super) struct VolumeWatch {
     files: Arc<RestoringFiles>,
+    /// `None` in `memory` mode.
+    space: Option<LogSpace>,
     running: Option<(Receiver<VolumeReport>, Option<JoinHandle<()>>)>,
     started_at: Option<u64>,
     slow_probes: u32,
@@ -78,7 +81,7 @@ pub(super) struct VolumeWatch {
 
 impl VolumeWatch {
     fn start_probe(&mut self, now: u64, state_dirs: Option<Arc<Directories>>) {
-        let ((sender, result), files) = (channel(), Arc::clone(&self.files));
+        let ((sender, result), files, space) = (channel(), Arc::clone(&self.files), self.space.clone());
         let thread = thread::Builder::new().name("volume-probe".into());
         let probe = move || {
             let missing = state_dirs.and_then(|dirs| dirs.missing_file());
@@ -88,8 +91,9 @@ impl VolumeWatch {
                  restart this member if it was on another volume. If it is lost, replace this member",
                 path.display()
             ));
+            let log_surplus_bytes = space.inspect(LogSpace::check).map_or(0, |space| space.surplus_bytes());
             let report = files.probe();
-            VolumeReport { failure: failure.or(report.failure), ..report }
+            VolumeReport { failure: failure.or(report.failure), log_surplus_bytes, ..report }
         };
         // A process that is out of threads tries again a second later.
         let thread = ambient::spawn(thread, || (), move || _ = sender.send(probe()));
@@ -98,9 +102,11 @@ impl VolumeWatch {
 
     /// Whether the volume reports little space, or has turned out to have little.
     pub fn is_low(&self) -> bool {
-        self.faults.is_low
-            || self.room.has_overflowed
-            || self.files.reserve.as_ref().is_some_and(|reserve| !reserve.is_complete())
+        self.faults.is_low || self.room.has_overflowed || self.is_log_low()
+    }
+
+    fn is_log_low(&self) -> bool {
+        self.space.as_ref().is_some_and(LogSpace::is_low)
     }
 
     fn join_probe(&mut self) {
@@ -120,8 +126,7 @@ impl VolumeWatch {
             Some(_) => Some(report.snapshot_bytes),
             None => Some(replica.state_bytes()).filter(|bytes| *bytes > 0),
         };
-        let has_reserve = self.files.reserve.as_ref().is_some_and(|reserve| reserve.is_complete());
-        self.room.update(report, state_bytes, has_reserve && replica.lacks_space_for().is_none());
+        self.room.update(report, state_bytes, !self.is_log_low() && replica.lacks_space_for().is_none());
         // The log grows to the size of a snapshot before the next one.
         self.needed_bytes = 2 * state_bytes.unwrap_or(report.snapshot_bytes) + LOG_BYTES;
         replica.set_room(self.room.bytes);
@@ -236,14 +241,18 @@ impl Drop for VolumeWatch {
 }
 
 impl<M: StateMachine> Driver<M> {
-    pub(in crate::node) fn watch_volume(&mut self, files: Arc<RestoringFiles>) {
-        let room = files.reserve.as_ref().map_or_else(Room::default, |reserve| {
-            reserve.refill();
-            self.replica.set_install_bytes_max(reserve.piece_bytes);
-            Room::new(reserve.piece_bytes, self.replica.config().second_ns())
+    /// `kernel_log_bytes` is how much the kernel can acknowledge before this process has written it.
+    pub(in crate::node) fn watch_volume(&mut self, files: Arc<RestoringFiles>, kernel_log_bytes: u64) {
+        files.create_ballast();
+        let space = self.persistence.storage.log_space();
+        let room = space.as_ref().map_or_else(Room::default, |space| {
+            space.hold(kernel_log_bytes);
+            self.replica.set_log_claim(Arc::new(space.clone()));
+            Room::new(space.unit_bytes(), self.replica.config().second_ns())
         });
         self.volume = Some(Box::new(VolumeWatch {
             files,
+            space,
             running: None,
             started_at: None,
             slow_probes: 0,
@@ -256,21 +265,25 @@ impl<M: StateMachine> Driver<M> {
             report: VolumeReport::default(),
             faults: VolumeFaults::default(),
         }));
-        self.poll_reserve();
+        self.poll_log_space();
     }
 
-    /// Reacts to a reserve that runs low, without waiting for the next probe (D28).
-    pub(super) fn poll_reserve(&mut self) {
-        let Some(VolumeWatch { files, room, .. }) = self.volume.as_deref_mut() else { return };
-        let Some(reserve) = &files.reserve else { return };
-        if !reserve.is_complete() && std::mem::take(&mut room.bytes) > 0 {
+    /// Reacts to a log that runs out of space, without waiting for the next probe (D28).
+    pub(super) fn poll_log_space(&mut self) {
+        let Some(VolumeWatch { space: Some(space), room, report, .. }) = self.volume.as_deref_mut() else {
+            return;
+        };
+        // Without the ballast, the member could save no view, and perhaps name no further segment.
+        let is_full = space.is_full() || report.lacks_ballast;
+        if space.is_low() && std::mem::take(&mut room.bytes) > 0 {
             self.replica.set_room(0);
         }
-        self.replica.set_log_full(reserve.is_exhausted());
+        self.replica.set_log_low(space.is_low() || is_full);
+        self.replica.set_log_full(is_full);
     }
 
     pub(super) fn poll_volume(&mut self) {
-        self.poll_reserve();
+        self.poll_log_space();
         let Self { volume: Some(watch), replica, inbox, timer, bugs, persistence, .. } = self else { return };
         watch.poll_snapshot(timer.start_ns, replica, persistence, &mut inbox.events);
         let (now, config) = (timer.start_ns, replica.config());
@@ -289,7 +302,8 @@ impl<M: StateMachine> Driver<M> {
         if let Ok(mut report) = result.try_recv() {
             watch.join_probe();
             let keeps_log = config.durable;
-            if let Some(what) = replica.lacks_space_for().filter(|_| !watch.files.has_unlinked_files()) {
+            let has_other_cause = watch.files.has_unlinked_files() || report.lacks_ballast;
+            if let Some(what) = replica.lacks_space_for().filter(|_| !has_other_cause) {
                 report.failure = Some(format!("its volume has no space for {what}"));
             }
             if keeps_log {
@@ -324,6 +338,9 @@ impl<M: StateMachine> Driver<M> {
         let mut faults = Vec::from_iter(watch.faults.summary());
         if watch.room.has_overflowed {
             faults.push("its last snapshot did not fit".into());
+        }
+        if watch.is_log_low() && self.replica.lacks_space_for().is_none() {
+            faults.push("its log is using up the space that it has allocated".into());
         }
         if watch.room.shortfall > 0 {
             faults.push(format!("it lacks {} MiB for new data", watch.room.shortfall.div_ceil(1 << 20)));

@@ -15,7 +15,7 @@ use crate::backup::{BackupError, Restore};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{ClusterConfig, ConfigError, Durability};
+use crate::config::{ClusterConfig, ConfigError, Durability, slot_bytes};
 use crate::core::service::Service;
 use crate::core::snapshot::encoded::ReadChunks;
 use crate::core::{ReplicaConfig, StartError};
@@ -27,7 +27,6 @@ use crate::node::environment::{self, Environment};
 use crate::node::key_source::KeySource;
 use crate::node::memory;
 use crate::node::settings::apply_timing;
-use crate::storage::reserve::Reserve;
 use crate::storage::{self, IfEmpty, MemoryStorage, RestoringFiles, StorageError};
 
 /// Why a member cannot start.
@@ -188,9 +187,7 @@ impl OpenOptions {
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
         let open = |dir| {
             let files = self.environment.open_directory(dir)?;
-            let reserve = (durability != Durability::Memory)
-                .then(|| Reserve::new(Arc::clone(&files), self.environment.reserve_piece_bytes()));
-            RestoringFiles::new(files, reserve, self.environment.planted_bugs()).map(Arc::new)
+            RestoringFiles::new(files, self.environment.planted_bugs()).map(Arc::new)
         };
         let files = self.data_dir.as_deref().map(open).transpose()?;
         let mut stored = match &files {
@@ -355,6 +352,8 @@ impl Opened {
         if let Some(bytes) = state_bytes_max {
             replica.set_state_bytes_max(bytes);
         }
+        let slots = if endpoint.is_log_pinned() && endpoint.logs_in_kernel() { group.log_slots } else { 0 };
+        let kernel_log_bytes = u64::from(slots) * slot_bytes(group.prepare_bytes_max());
         let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
         if let Some(Err(error)) =
             files.as_ref().map(|files| storage::machine_file::record(&**files, machine_id))
@@ -363,7 +362,7 @@ impl Opened {
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
         driver.init_addresses(group.replicas.clone(), group.joins);
-        files.into_iter().for_each(|files| driver.watch_volume(files));
+        files.into_iter().for_each(|files| driver.watch_volume(files, kernel_log_bytes));
         driver.set_loss_window(loss_window);
         driver.set_key_source(keys);
         driver.manage_files(stored.kernel_log, state_dirs);

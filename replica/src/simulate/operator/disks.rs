@@ -5,13 +5,12 @@ use super::{Operator, SECOND_MS};
 use crate::config::Durability;
 use crate::simulate::fault_profile::MS;
 use crate::simulate::machine::{Machine, RestartMode};
+use crate::simulate::volume::OPERATOR_SEGMENT_BYTES;
 use crate::simulate::{Checked, Violation};
 use crate::storage::files::{Files, SimFiles};
 
 /// The number of leader changes after which the log's size is checked.
 const LEADER_CHANGES: usize = 60;
-/// The segment size of the simulated storage.
-const SEGMENT_BYTES: usize = 2048;
 /// The delay of a slow leader's syncs, at which it does not time out yet. Slow followers have three quarters of it.
 const SLOW_SYNC_MS: u64 = 25;
 
@@ -190,7 +189,8 @@ impl Operator {
                 };
                 let (log, snapshot) = (sizes("wal-").sum::<usize>(), sizes("snapshot-").max().unwrap_or(0));
                 // Record headers take more space than these small payloads.
-                if log <= 4 * world.profile.log_bytes_max.max(snapshot) + 4 * SEGMENT_BYTES {
+                if log <= 4 * world.profile.log_bytes_max.max(snapshot) + 4 * OPERATOR_SEGMENT_BYTES as usize
+                {
                     return Ok(());
                 }
                 Err(Violation::new(

@@ -145,7 +145,7 @@ impl Operator {
             2..5 => self.end_faults().and_then(|()| self.move_files_away_and_back()),
             5 => self.end_faults().and_then(|()| self.check_resumed_member()),
             6 => self.end_faults().and_then(|()| self.check_interrupted_recovery()),
-            _ => Ok(()),
+            _ => self.end_faults().and_then(|()| self.check_overfilled_volumes()),
         }?;
         self.check_clients_of_copies()
     }

@@ -238,7 +238,8 @@ impl Site {
             seat.started = (machine.starts, world.now);
             seat.forget_process();
         }
-        if self.has_small_volumes {
+        // A start may fail for lack of space. The supervisor repeats it.
+        if self.has_small_volumes && output.start_mode.is_none() {
             space::check_exit(member, output.error.as_deref())?;
         }
         if output.start_mode.is_some() {

@@ -8,7 +8,7 @@ use super::writes::{ADD_DATA, DELETE_DATA, TOUCH_DATA};
 use super::{Operator, SECOND_MS};
 use crate::client::queue::Mode;
 use crate::machine::RequestKind;
-use crate::simulate::volume::PIECE_BYTES;
+use crate::simulate::fault_profile::Odds;
 use crate::simulate::{Checked, Violation};
 use crate::storage::files::Files;
 
@@ -27,18 +27,21 @@ pub fn check_exit(member: usize, error: Option<&str>) -> Checked {
 }
 
 impl Operator {
-    /// Fills the voters' volumes up to their reserves, one after another. Writes must go on exactly while a quorum has room.
+    /// Fills the voters' volumes, one after another. Writes must go on exactly while a quorum has room.
     pub(super) fn check_full_volumes(&mut self) -> Checked {
         let Some(mut voters) = self.voters_and_leader() else { return Ok(()) };
         self.rng.shuffle(&mut voters);
         for (index, &voter) in voters.iter().enumerate() {
             // The free space stays the same, as if another program took what snapshots free.
             self.log(format_args!("the volume of r{voter} is nearly full"));
-            self.files(voter).report_free_bytes(Some(2 * PIECE_BYTES));
+            self.files(voter).report_free_bytes(Some(2 * self.files(voter).space_unit_bytes()));
             self.run(3 * SECOND_MS)?;
             let has_room = 2 * (voters.len() - index - 1) > voters.len();
-            let flaw =
-                if has_room { "refuses writes although a quorum has room" } else { "fills the reserve" };
+            let flaw = if has_room {
+                "refuses writes although a quorum has room"
+            } else {
+                "accepts writes although no quorum has room"
+            };
             Self::require(voter, self.acknowledges_within(5 * SECOND_MS)? == has_room, flaw)?;
         }
         voters.iter().for_each(|voter| self.files(*voter).report_free_bytes(None));
@@ -84,6 +87,33 @@ impl Operator {
             self.send_commands(command, ms)?;
             self.start(member);
         }
+        self.free_volumes()
+    }
+
+    /// Fills all volumes so that whatever a member frees is lost. Refused writes and leader changes must leave the
+    /// allocated log to the deletions, and its end must stop no member.
+    pub(super) fn check_overfilled_volumes(&mut self) -> Checked {
+        if self.with(|site, world| site.has_changed_bit || world.profile.is_on_disk) {
+            return Ok(());
+        }
+        self.with(|site, world| {
+            (site.has_small_volumes, site.is_reading, site.sync_every_ms) = (true, false, None);
+            world.set_network_faults(Odds::NEVER)
+        });
+        self.run(3 * SECOND_MS)?;
+        self.log(format_args!("root fills all volumes"));
+        self.members().into_iter().for_each(|member| self.files(member).overfill());
+        for _ in 0..3 {
+            self.run(30 * SECOND_MS)?;
+            self.command(SECOND_MS, |group| group.transfer_leadership(None))?;
+        }
+        let deletions = self.send_commands(DELETE_DATA, 10 * SECOND_MS)?;
+        Self::require(0, deletions > 0, "has used up its log without deletions")?;
+        self.free_volumes()
+    }
+
+    fn free_volumes(&mut self) -> Checked {
+        let members = self.members();
         members.iter().for_each(|member| self.set_free_bytes(*member, None));
         self.run(SECOND_MS)?;
         Self::require(
@@ -106,10 +136,10 @@ impl Operator {
         self.files(member).set_free_bytes(bytes);
     }
 
-    /// Lets the application beside the leader repeat a command for `ms`, one call at a time.
-    fn send_commands(&self, prefix: &[u8], ms: u64) -> Checked {
+    /// Lets the application beside the leader repeat a command for `ms`, one call at a time. Returns how many succeeded.
+    fn send_commands(&self, prefix: &[u8], ms: u64) -> Result<u64, Violation> {
         self.log(format_args!("clients {}", prefix.escape_ascii()));
-        let (mut command, mut pending) = (prefix.to_vec(), None);
+        let (mut command, mut pending, mut successes) = (prefix.to_vec(), None, 0);
         command.resize(COMMAND_BYTES, b' ');
         for _ in 0..ms / COMMAND_INTERVAL_MS {
             pending = pending.or_else(|| {
@@ -117,8 +147,12 @@ impl Operator {
                 admin.queue.enqueue(RequestKind::Write, command.clone(), Mode::Independent, None).ok()
             });
             self.run(COMMAND_INTERVAL_MS)?;
-            pending.take_if(|call| !matches!(call.try_recv(), Err(TryRecvError::Empty)));
+            pending.take_if(|call| {
+                let result = call.try_recv();
+                successes += u64::from(matches!(result, Ok((Ok(_), _))));
+                !matches!(result, Err(TryRecvError::Empty))
+            });
         }
-        Ok(())
+        Ok(successes)
     }
 }

@@ -13,10 +13,12 @@
 //! Durability `process` relies on the page cache and does not wait for syncs, so it uses plain appends in a new file.
 
 use std::io;
+use std::ops::Range;
 
 use super::Options;
 use super::segment::{self, PADDING};
 use crate::core::plant::PlantedBug;
+use crate::platform::is_out_of_space;
 use crate::storage::Durability;
 use crate::storage::files::{BLOCK_BYTES, FileWriter};
 
@@ -41,6 +43,8 @@ pub(super) struct Appender {
     committed: u64,
     /// Length of the file, with its padding.
     allocated: u64,
+    /// How much of the file has its blocks, if the log allocates them before it writes (D28).
+    held: Option<u64>,
     /// Whether the file has old contents after the padding.
     is_recycled: bool,
 }
@@ -58,15 +62,23 @@ impl Appender {
             written: end,
             committed: end,
             allocated: end,
+            held: options.holds_space.then_some(end),
             is_recycled: false,
         };
         appender.buffer_last_block(contents);
         appender
     }
 
-    /// Continues in a file that starts with `header`, and keeps the buffer's memory.
-    pub(super) fn switch_to(&mut self, file: Box<dyn FileWriter>, header: &[u8], is_recycled: bool) {
+    /// Continues in a file that starts with `header` and has blocks for `held` bytes. It keeps the buffer's memory.
+    pub(super) fn switch_to(
+        &mut self,
+        file: Box<dyn FileWriter>,
+        header: &[u8],
+        held: u64,
+        is_recycled: bool,
+    ) {
         let end = header.len() as u64;
+        self.held = self.held.map(|_| held);
         (self.file, self.is_recycled) = (file, is_recycled);
         (self.written, self.committed, self.allocated) = (end, end, end);
         self.buffer_last_block(header);
@@ -85,6 +97,31 @@ impl Appender {
 
     fn end(&self) -> u64 {
         self.offset + (self.buffer.len() - self.start) as u64
+    }
+
+    /// Returns how many bytes of records the segment still takes without further space.
+    pub(super) fn tail_bytes(&self) -> u64 {
+        self.held.unwrap_or(0).min(self.options.segment_bytes_max).saturating_sub(self.end())
+    }
+
+    /// Returns the length that further records of this size give the file, if it lacks the blocks for that.
+    pub(super) fn missing_length(&self, bytes: u64) -> Option<u64> {
+        let length =
+            if self.is_recycled { segment::padding_end(self.end() + bytes) } else { self.end() + bytes };
+        self.held.filter(|held| *held < length).map(|_| length)
+    }
+
+    /// Allocates the blocks for this length with `allocate`. If the file system cannot do that, the write has to show.
+    pub(super) fn hold(
+        &mut self,
+        length: u64,
+        allocate: impl FnOnce(&mut dyn FileWriter, Range<u64>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        match allocate(&mut *self.file, self.held.unwrap_or(0)..length) {
+            Err(error) if is_out_of_space(&error) => return Err(error),
+            _ => self.held = Some(length),
+        }
+        Ok(())
     }
 
     /// Returns the offset at which the last committed group ends.
@@ -124,10 +161,10 @@ impl Appender {
     /// Ends the group of written records, with a sync in `disk` mode. Returns whether there were any.
     pub(super) fn commit(&mut self) -> io::Result<bool> {
         let has_records = self.committed < self.written;
-        if has_records && self.is_recycled && self.is_full() {
+        if has_records && self.is_full() && (self.is_recycled || self.held > Some(self.written)) {
             // Every release rejects a full segment that has bytes after its records. All full segments end in about
             // the same block, so this rarely frees one.
-            self.file.truncate(self.written)?;
+            self.truncate()?;
         }
         if has_records && self.options.mode == Durability::Disk {
             self.file.sync()?;
@@ -136,13 +173,19 @@ impl Appender {
         Ok(has_records)
     }
 
-    /// Durably removes the old contents of a recycled file.
+    pub(super) fn is_recycled(&self) -> bool {
+        self.is_recycled
+    }
+
+    /// Durably removes the padding and the old contents that follow the records.
     pub(super) fn trim(&mut self) -> io::Result<()> {
-        if !self.is_recycled {
-            return Ok(());
-        }
-        self.file.truncate(self.written)?;
+        self.truncate()?;
         self.file.sync()
+    }
+
+    fn truncate(&mut self) -> io::Result<()> {
+        self.held = self.held.map(|_| self.written);
+        self.file.truncate(self.written)
     }
 
     fn writes_blocks(&self) -> bool {
@@ -164,7 +207,8 @@ impl Appender {
         let preallocates = end > self.allocated && end - self.committed <= SMALL_GROUP_BYTES;
         let wanted = if preallocates { end + PREALLOCATE_BYTES } else { end };
         // Padding stops at the size limit, because every release rejects a full segment that has padding.
-        wanted.next_multiple_of(BLOCK_BYTES as u64).min(self.options.segment_bytes_max).max(end)
+        let limit = self.options.segment_bytes_max.min(self.held.unwrap_or(u64::MAX));
+        wanted.next_multiple_of(BLOCK_BYTES as u64).min(limit).max(end)
     }
 
     /// Pads the buffered bytes to `length` and aligns them in memory for direct I/O. They move only if the

@@ -10,17 +10,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
 
-use super::free_segments::FreeSegments;
 use super::history::{HistoryFile, HistoryRecord};
 use super::journal::Journal;
 use super::queue::{Command, InstallRequest, QUEUED_BYTES_MAX, Queue, Shared};
 use super::snapshot_file::{self, SnapshotRef, Source};
+use super::space::LogSpace;
 use super::staging::StagingArea;
 use super::sync_mark::SyncMarkFile;
 use super::syncer::{Backlog, Syncer};
 use super::watermark::Watermark;
 use super::worker::{Housekeeper, Writer};
-use super::{FileNumbers, Options, Owner};
+use super::{FileNumbers, Options, Owner, record};
 use crate::ambient;
 use crate::core::ReplicaMeta;
 use crate::core::log::LogEntry;
@@ -43,7 +43,7 @@ pub(super) struct DiskStorage {
     shared: Arc<Shared>,
     workers: Workers,
     staging: StagingArea,
-    free_segments: FreeSegments,
+    space: LogSpace,
     owner: Owner,
     /// The snapshot with which the storage was opened.
     initial_snapshot: Option<SnapshotRef>,
@@ -181,7 +181,7 @@ impl DiskStorage {
             mark,
             synced: journal.end(),
         }));
-        let free_segments = journal.free_segments();
+        let space = journal.space();
         let writer = Arc::new(Mutex::new(Writer {
             shared: Arc::clone(&shared),
             journal,
@@ -197,7 +197,7 @@ impl DiskStorage {
             files: Arc::clone(&files),
             owner,
             numbers,
-            free_segments: free_segments.clone(),
+            space: space.clone(),
             plants: options.plants,
         };
         let thread = |name: &str, worker: Box<dyn FnOnce() + Send>| {
@@ -232,7 +232,7 @@ impl DiskStorage {
                 shared,
                 workers,
                 staging,
-                free_segments,
+                space,
                 owner,
                 initial_snapshot,
                 stored_batches: StoredBatches::default(),
@@ -297,6 +297,13 @@ impl DiskStorage {
         Ok(())
     }
 
+    /// Fails the storage, unless a node can repeat the write. Each attempt writes a whole new file (D5).
+    fn on_metadata_error(&self, error: &StorageError) {
+        if !error.is_out_of_space() || self.space.unit_bytes() == 0 {
+            self.shared.fail(error.clone());
+        }
+    }
+
     /// Waits for all commands that are queued now.
     fn flush(&self) -> Result<(), StorageError> {
         let queued = self.shared.lock().queued;
@@ -307,12 +314,12 @@ impl DiskStorage {
 impl Storage for DiskStorage {
     fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
         self.flush_to_disk()?;
-        self.state.save(&*self.files, view, last_normal_view).inspect_err(|e| self.shared.fail(e.clone()))
+        self.state.save(&*self.files, view, last_normal_view).inspect_err(|e| self.on_metadata_error(e))
     }
 
     fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError> {
         self.wait(|_| true)?;
-        self.state.save_peer(&*self.files, peer, storage_id).inspect_err(|e| self.shared.fail(e.clone()))
+        self.state.save_peer(&*self.files, peer, storage_id).inspect_err(|e| self.on_metadata_error(e))
     }
 
     /// Stores the metadata for rollback detection.
@@ -322,7 +329,7 @@ impl Storage for DiskStorage {
             // Sync the log first, so that a power loss cannot keep the cluster ID, voters or addresses but lose the ops that set them.
             self.flush_to_disk()?;
         }
-        meta_file::write(&*self.files, meta).inspect_err(|e| self.shared.fail(e.clone()))
+        meta_file::write(&*self.files, meta).inspect_err(|e| self.on_metadata_error(e))
     }
 
     fn save_history(&mut self, record: &HistoryRecord, sync: bool) {
@@ -363,6 +370,7 @@ impl Storage for DiskStorage {
             return Err(StorageError::NotContiguous { first, last, end: self.end });
         }
         let mut queue = self.lock_when(|queue| queue.bytes < QUEUED_BYTES_MAX)?;
+        self.space.on_queued(record::entry_bytes(entry));
         let was_empty = queue.commands.is_empty();
         queue.push(Command::Append(entry.clone()));
         drop(queue);
@@ -423,8 +431,12 @@ impl Storage for DiskStorage {
         queue.backlog.has_obsolete_files() || !queue.garbage.is_empty()
     }
 
+    fn log_space(&self) -> Option<LogSpace> {
+        Some(self.space.clone()).filter(|space| space.unit_bytes() > 0)
+    }
+
     fn set_space_low(&mut self, is_low: bool) {
-        let unused = self.free_segments.set_closed(is_low);
+        let unused = self.space.set_closed(is_low);
         self.shared.delete(&mut self.shared.lock(), unused);
     }
 

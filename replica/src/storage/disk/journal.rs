@@ -6,18 +6,18 @@ use std::sync::Arc;
 use electrode::types::{OpNumber, View};
 
 use super::appender::Appender;
-use super::free_segments::{FreeSegment, FreeSegments};
 use super::record::{self, Install};
 use super::replay::{Replayed, ReplayedBatch};
 use super::segment;
 use super::snapshot_file::{self, SnapshotRef};
+use super::space::{FreeSegment, LogSpace};
 use super::staging::Incoming;
 use super::wal_index::{Span, WalIndex};
 use super::watermark::Position;
 use super::{BatchLocation, FileNumbers, Options, Owner};
 use crate::core::log::LogEntry;
 use crate::core::plant::PlantedBug;
-use crate::storage::files::{Access, FileWriter, Files, Unsynced, write_atomic};
+use crate::storage::files::{Access, Files, Unsynced, allocate_beside, write_atomic};
 use crate::storage::{Durability, Progress, StorageError};
 
 pub(super) struct Journal {
@@ -27,7 +27,9 @@ pub(super) struct Journal {
     index: WalIndex<BatchLocation>,
     /// The consecutive numbers of all segments. The last one is being written.
     segments: VecDeque<u64>,
-    free: FreeSegments,
+    space: LogSpace,
+    /// The size of the batches that were appended since the last commit.
+    appended_bytes: u64,
     options: Options,
     appender: Appender,
     salt: u32,
@@ -66,13 +68,14 @@ impl Journal {
             log.push(entry);
         }
         let mut journal = Self {
+            space: LogSpace::new(&files, options, current),
+            appended_bytes: 0,
             files,
             owner,
             numbers,
             replay_bytes: replay_bytes(&locations),
             index: locations,
             segments,
-            free: FreeSegments::new(current),
             options,
             appender: Appender::new(file, &last.bytes[..last.valid_bytes], options),
             salt: last.salt,
@@ -96,8 +99,8 @@ impl Journal {
         self.snapshot.map(|(snapshot, _)| snapshot)
     }
 
-    pub(super) fn free_segments(&self) -> FreeSegments {
-        self.free.clone()
+    pub(super) fn space(&self) -> LogSpace {
+        self.space.clone()
     }
 
     /// See [`crate::storage::Storage::is_snapshot_premature`].
@@ -111,10 +114,8 @@ impl Journal {
     }
 
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        if self.appender.is_full() {
-            // Split the group, so that all segments have about the same length and can replace each other.
-            self.commit()?;
-        }
+        self.make_room(record::entry_bytes(entry))?;
+        self.appended_bytes += record::entry_bytes(entry);
         let location = BatchLocation::new(entry, self.current_segment());
         self.index.append(location)?;
         self.replay_bytes += location.replay_bytes;
@@ -131,9 +132,11 @@ impl Journal {
         entries: &[LogEntry],
     ) -> Result<(), StorageError> {
         let snapshot = snapshot.filter(|(op, _)| *op > self.index.base());
-        let (covered, segment) = (snapshot.as_ref().map(|(op, _)| *op), self.current_segment());
+        let covered = snapshot.as_ref().map(|(op, _)| *op);
         let base = covered.unwrap_or(self.index.base());
         let entries = || entries.iter().filter(|entry| entry.last > base);
+        self.make_room(record::CONTROL_BYTES_MAX + entries().map(record::entry_bytes).sum::<u64>())?;
+        let segment = self.current_segment();
         let locations = entries().map(|entry| BatchLocation::new(entry, segment));
         // A batch that straddles `keep` is dropped whole. The record stores the adjusted op, because that
         // batch's segment may be deleted before a replay.
@@ -168,6 +171,7 @@ impl Journal {
             self.garbage.push(snapshot_file::name(snapshot.number));
             return Ok(());
         }
+        self.make_room(record::CONTROL_BYTES_MAX)?;
         self.index.snapshot(snapshot.op);
         self.put(|to, salt, synced| record::put_snapshot(to, salt, synced, snapshot))?;
         self.set_snapshot(snapshot);
@@ -182,15 +186,44 @@ impl Journal {
             self.find_obsolete();
             self.garbage.append(&mut self.replaced);
         }
+        // Without a free segment, the next one waits for the next record, for which there must be space.
+        if self.appender.is_full() && (self.space.has_segment_for(0) || !self.space.is_low()) {
+            self.begin_segment()?;
+        }
+        self.space.on_written(std::mem::take(&mut self.appended_bytes), self.appender.tail_bytes());
+        Ok(self.progress())
+    }
+
+    /// Makes sure that the last segment has the blocks for records of this size, because a failed allocation may be
+    /// repeated and a failed write may not (D5, D28).
+    fn make_room(&mut self, bytes: u64) -> Result<(), StorageError> {
+        if self.appender.is_full() {
+            // Split the group, so that all segments have about the same length and can replace each other.
+            self.commit()?;
+        }
         if self.appender.is_full() {
             self.begin_segment()?;
         }
-        Ok(self.progress())
+        let Some(length) = self.appender.missing_length(bytes) else { return Ok(()) };
+        let whole = length.max(self.options.segment_bytes_max);
+        if self.appender.hold(whole, |file, range| allocate_beside(&*self.files, file, range, 0)).is_ok() {
+            return Ok(());
+        }
+        if self.space.has_segment_for(bytes) {
+            self.commit()?;
+            self.appender.trim().map_err(|e| self.io_error("truncating")(e))?;
+            self.begin_segment()?;
+        }
+        let Some(length) = self.appender.missing_length(bytes) else { return Ok(()) };
+        self.appender
+            .hold(length, |file, range| file.allocate(range))
+            .map_err(|e| self.io_error("allocating")(e))
     }
 
     /// Ends the last segment with its records, because older releases take a recycled file's old contents for a torn tail.
     pub(super) fn trim(&mut self) -> Result<(), StorageError> {
-        self.appender.trim().map_err(|e| self.io_error("truncating")(e))
+        let trimmed = if self.appender.is_recycled() { self.appender.trim() } else { Ok(()) };
+        trimmed.map_err(|e| self.io_error("truncating")(e))
     }
 
     /// Returns the position at which the committed records end.
@@ -208,7 +241,7 @@ impl Journal {
 
     fn set_snapshot(&mut self, snapshot: SnapshotRef) {
         self.replay_bytes = replay_bytes(&self.index);
-        self.free.set_needed(snapshot.bytes.div_ceil(self.options.segment_bytes_max.max(1)));
+        self.space.set_snapshot_bytes(snapshot.bytes);
         if let Some((old, _)) = self.snapshot.replace((snapshot, self.current_segment())) {
             self.replaced.push(snapshot_file::name(old.number));
         }
@@ -226,28 +259,35 @@ impl Journal {
         // D23: counting up from a random salt gives a recycled file another one than its old records have.
         // Planted bug S6 keeps the salt.
         self.salt = self.salt.wrapping_add((!self.options.plants.has(PlantedBug::S6)).into());
-        let free = self.free.take(&*self.files, if is_synced { Access::Direct } else { Access::Buffered })?;
-        let is_recycled = free.is_some();
+        let free =
+            self.space.take(&*self.files, if is_synced { Access::Direct } else { Access::Buffered })?;
+        let (held, is_recycled) = free.as_ref().map_or((0, false), |free| (free.bytes, free.is_recycled));
         let header = segment::header(self.owner, number, self.salt, self.index.end(), is_recycled);
         let file = match free {
-            Some(FreeSegment { name: free_name, mut file }) => {
-                let recycled = self.recycle(&mut *file, &free_name, &name, &header);
-                recycled.map(|()| file).map_err(StorageError::io("writing", self.files.path(&name)))?
+            Some(mut free) => {
+                let started = self.start_in(&mut free, &name, &header);
+                started.map(|()| free.file).map_err(StorageError::io("writing", self.files.path(&name)))?
             }
             None if is_synced => write_atomic(&*self.files, &name, &[&header])?,
             None => write_atomic(&Unsynced(Arc::clone(&self.files)), &name, &[&header])?,
         };
-        self.appender.switch_to(file, &header, is_recycled);
+        self.appender.switch_to(file, &header, held, is_recycled);
         self.segments.push_back(number);
+        self.space.refill();
         Ok(())
     }
 
     /// Turns a free segment into an empty one. In `disk` mode, the file gets its name only once its header is durable.
-    fn recycle(&self, file: &mut dyn FileWriter, from: &str, to: &str, header: &[u8]) -> std::io::Result<()> {
-        let is_synced = self.options.mode == Durability::Disk;
-        let mut block = header.to_vec();
-        block.resize(segment::padding_end(header.len() as u64) as usize, segment::PADDING);
-        file.write_at(0, &block)?;
+    fn start_in(&self, free: &mut FreeSegment, to: &str, header: &[u8]) -> std::io::Result<()> {
+        let (FreeSegment { name: from, file, is_recycled, .. }, is_synced) =
+            (free, self.options.mode == Durability::Disk);
+        if *is_recycled {
+            let mut block = header.to_vec();
+            block.resize(segment::padding_end(header.len() as u64) as usize, segment::PADDING);
+            file.write_at(0, &block)?;
+        } else {
+            file.write(header)?;
+        }
         if is_synced {
             file.sync()?;
         }

@@ -10,7 +10,7 @@
 //! | `history` | what is known to be committed (D17) |
 //! | `watermark` | how much of the log may have been acknowledged (D10) |
 //! | `sync-mark` | with `process`, how much of the log is synced, and whether acks wait for that (D19) |
-//! | `wal-N` | consecutive log segments; only the last one grows, up to 16 MiB |
+//! | `wal-N` | consecutive log segments; only the last one grows, up to about 16 MiB |
 //! | `snapshot-N` | the snapshot that the log last referred to |
 //! | `*.damaged-N` | unusable files, set aside for the operator |
 //! | `*.displaced-N` | files that somebody had put in the place of those in use (D27) |
@@ -40,10 +40,9 @@
 //! After a failed write or fsync, the contents of the disk are unknown, and a second fsync may succeed
 //! without writing anything. The storage therefore keeps returning the error, and the replica stops. For the
 //! same reason, the next start rewrites every segment that is not known to be synced, because reads may return data that is not on disk.
-//! A snapshot that does not fit is no such error, because nothing refers to its file yet (D28).
+//! A snapshot or a metadata file that does not fit is no such error, because nothing refers to its new file yet (D28).
 
 mod appender;
-mod free_segments;
 mod handle;
 mod history;
 mod journal;
@@ -53,6 +52,7 @@ mod record;
 mod replay;
 mod segment;
 mod snapshot_file;
+mod space;
 mod staging;
 mod stored_batches;
 mod sync_mark;
@@ -76,10 +76,12 @@ pub use handle::{ShortWrite, Stepper};
 pub use history::HistoryRecord;
 pub(super) use open::{FoundLog, open};
 pub(super) use snapshot_file::number as snapshot_number;
+#[doc(hidden)]
+pub use space::LogSpace;
+pub(crate) use space::{POOL_UNITS, SEGMENT_UNITS};
 pub(super) use sync_mark::SyncMark;
 
-use super::files::Files;
-use super::reserve::{PIECE_BYTES, SEGMENT_PIECES};
+use super::files::{Files, UNIT_BYTES};
 use super::{Durability, LOSS_WINDOW_DEFAULT, StorageError};
 use crate::core::identity::Entropy;
 use crate::core::log::LogEntry;
@@ -135,6 +137,8 @@ pub(super) struct Options {
     pub(super) stepped: bool,
     /// The segment size at which the writer starts a new segment.
     pub(super) segment_bytes_max: u64,
+    /// Whether the log allocates its space in advance (D28).
+    pub(super) holds_space: bool,
     /// How long a write may stay unsynced.
     pub(super) loss_window: Duration,
     /// Whether, in `process` mode, the host restarted while the log had unsynced writes. Any recent segment may then be damaged.
@@ -152,7 +156,8 @@ impl Options {
         Self {
             mode,
             stepped: false,
-            segment_bytes_max: SEGMENT_PIECES * PIECE_BYTES,
+            segment_bytes_max: SEGMENT_UNITS * UNIT_BYTES,
+            holds_space: false,
             loss_window: LOSS_WINDOW_DEFAULT,
             lost_power: false,
             acks_after_sync: false,

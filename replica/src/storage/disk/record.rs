@@ -59,6 +59,14 @@ struct SnapshotBody {
     crc: U32,
 }
 
+/// The most bytes of a record that is not a batch.
+pub(super) const CONTROL_BYTES_MAX: u64 = (HEADER_BYTES + size_of::<InstallBody>()) as u64;
+
+/// Returns the size of a batch's record.
+pub(super) fn entry_bytes(entry: &LogEntry) -> u64 {
+    (HEADER_BYTES + entry.payload.len()) as u64
+}
+
 /// The first record of an installation, which replaces the log's suffix.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) struct Install {

@@ -10,6 +10,7 @@ mod model;
 mod power;
 mod preallocation;
 mod recycling;
+mod space;
 mod staging;
 
 use electrode::types::{OpNumber, View};

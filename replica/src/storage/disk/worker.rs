@@ -7,11 +7,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::free_segments::FreeSegments;
 use super::history::HistoryFile;
 use super::journal::Journal;
 use super::queue::{Command, Shared};
 use super::snapshot_file::{self, SnapshotRef, SnapshotWriteError, Source};
+use super::space::LogSpace;
 use super::watermark::Watermark;
 use super::{FileNumbers, Owner};
 use crate::core::log::LogEntry;
@@ -124,7 +124,7 @@ pub(super) struct Housekeeper {
     pub(super) files: Arc<dyn Files>,
     pub(super) owner: Owner,
     pub(super) numbers: FileNumbers,
-    pub(super) free_segments: FreeSegments,
+    pub(super) space: LogSpace,
     pub(super) plants: PlantedBugs,
 }
 
@@ -139,7 +139,7 @@ impl Housekeeper {
             }
             (Vec::from(queue.garbage.clone()), queue.snapshot.take_if(|_| can_start))
         };
-        let retired = self.free_segments.retire(&*self.files, &garbage);
+        let retired = self.space.retire(&*self.files, &garbage);
         self.shared.lock().garbage.drain(..garbage.len());
         let written = retired
             .map_err(SnapshotWriteError::from)

@@ -1,10 +1,12 @@
 //! An abstraction of one flat directory. Tests and simulations substitute `SimFiles`, which loses, tears and fails writes.
 
+mod guarded;
 mod real;
 #[cfg(any(test, feature = "simulation"))]
 mod sim;
 mod unsynced;
 
+pub(crate) use guarded::{GuardedWriter, allocate_beside};
 pub use real::RealFiles;
 #[cfg(any(test, feature = "simulation"))]
 pub use sim::{Fault, SimFiles};
@@ -22,6 +24,9 @@ use crate::storage::{StorageError, VolumeReport};
 
 /// Suffix of a file that is not finished. Such files are removed at start.
 pub const UNFINISHED: &str = ".new";
+
+/// See [`Files::space_unit_bytes`].
+pub(crate) const UNIT_BYTES: u64 = 4 << 20;
 
 /// A large file is synced at this interval, because a single final sync could delay the log's syncs for seconds.
 const SYNC_EVERY_BYTES: usize = 8 << 20;
@@ -63,7 +68,8 @@ pub trait Files: Send + Sync {
     }
     /// Creates or truncates a file.
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>>;
-    /// Creates a file without a name, whose space is freed when it is closed. By default, this is unsupported.
+    /// Never called. Kept for implementations written against 0.1.5.
+    #[doc(hidden)]
     fn create_unnamed(&self) -> io::Result<Box<dyn FileWriter>> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -75,6 +81,11 @@ pub trait Files: Send + Sync {
     fn free_bytes(&self) -> Option<u64> {
         None
     }
+    /// Returns the unit of which all limits of space are multiples, so that a simulation can scale them.
+    #[doc(hidden)]
+    fn space_unit_bytes(&self) -> u64 {
+        UNIT_BYTES
+    }
     /// Opens an existing file to overwrite it with [`FileWriter::write_at`] and [`FileWriter::truncate`]. If this
     /// is unsupported, as by default, the storage removes the file and creates another.
     fn reopen(&self, _name: &str, _access: Access) -> io::Result<Box<dyn FileWriter>> {
@@ -82,6 +93,11 @@ pub trait Files: Send + Sync {
     }
     /// Renames a file, replacing any file named `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    /// Swaps the names of two files atomically, which frees no blocks. By default, this is unsupported.
+    #[doc(hidden)]
+    fn exchange(&self, _first: &str, _second: &str) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Makes creations, renames and removals durable.

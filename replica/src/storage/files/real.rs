@@ -115,14 +115,6 @@ impl Files for RealFiles {
         }))
     }
 
-    fn create_unnamed(&self) -> io::Result<Box<dyn FileWriter>> {
-        // Not all file systems have `O_TMPFILE`.
-        const NAME: &str = "reserve.new";
-        self.check_path()?;
-        let file = self.create(NAME)?;
-        self.remove(NAME).map(|()| file)
-    }
-
     fn id(&self, name: &str) -> io::Result<FileId> {
         fs::metadata(self.path.join(name)).map(|found| (found.dev(), found.ino()))
     }
@@ -144,6 +136,12 @@ impl Files for RealFiles {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.writable(from)?, self.path.join(to))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn exchange(&self, first: &str, second: &str) -> io::Result<()> {
+        use rustix::fs::{CWD, RenameFlags, renameat_with};
+        Ok(renameat_with(CWD, self.writable(first)?, CWD, self.path.join(second), RenameFlags::EXCHANGE)?)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {

@@ -87,7 +87,7 @@ struct Inode {
 #[derive(Clone, Debug)]
 struct Change {
     unlink: Option<String>,
-    link: Option<(String, usize)>,
+    links: Vec<(String, usize)>,
 }
 
 impl Change {
@@ -95,9 +95,7 @@ impl Change {
         if let Some(name) = self.unlink {
             names.remove(&name);
         }
-        if let Some((name, inode)) = self.link {
-            names.insert(name, inode);
-        }
+        names.extend(self.links);
     }
 }
 
@@ -164,6 +162,11 @@ impl SimFiles {
     pub(crate) fn set_free_bytes(&self, bytes: Option<u64>) {
         let disk = &mut *self.disk();
         disk.capacity = bytes.map(|bytes| disk.used_bytes() + bytes);
+    }
+
+    /// Fills the volume so that freed space does not come back, as when root has used its share of an ext4 volume.
+    pub(crate) fn overfill(&self) {
+        self.disk().capacity = Some(0);
     }
 
     /// Makes the volume report this much free space whatever it has, or the truth again.
@@ -400,7 +403,7 @@ impl Disk {
     #[cfg(feature = "simulation")]
     fn drop_unlinked(&mut self) {
         let (mut old, mut moved) = (std::mem::take(&mut self.inodes), BTreeMap::new());
-        let pending = self.changes.iter_mut().filter_map(|change| Some(&mut change.link.as_mut()?.1));
+        let pending = self.changes.iter_mut().flat_map(|change| &mut change.links).map(|(_, inode)| inode);
         for inode in self.names.values_mut().chain(self.synced_names.values_mut()).chain(pending) {
             *inode = *moved.entry(*inode).or_insert_with(|| {
                 self.inodes.push(std::mem::take(&mut old[*inode]));
@@ -448,15 +451,9 @@ impl Files for SimFiles {
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
         let disk = &mut *self.disk();
         let inode = disk.inodes.len();
-        disk.change(true, Change { unlink: None, link: Some((name.into(), inode)) })?;
+        disk.change(true, Change { unlink: None, links: vec![(name.into(), inode)] })?;
         disk.inodes.push(Inode::default());
         Ok(Box::new(self.writer(disk, inode)))
-    }
-
-    fn create_unnamed(&self) -> io::Result<Box<dyn FileWriter>> {
-        let disk = &mut *self.disk();
-        disk.inodes.push(Inode::default());
-        Ok(Box::new(self.writer(disk, disk.inodes.len() - 1)))
     }
 
     fn id(&self, name: &str) -> io::Result<FileId> {
@@ -465,6 +462,11 @@ impl Files for SimFiles {
 
     fn free_bytes(&self) -> Option<u64> {
         self.disk().reported_free_bytes()
+    }
+
+    /// This suits the simulated segments and states.
+    fn space_unit_bytes(&self) -> u64 {
+        2048
     }
 
     fn reopen(&self, name: &str, _: Access) -> io::Result<Box<dyn FileWriter>> {
@@ -478,13 +480,19 @@ impl Files for SimFiles {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let disk = &mut *self.disk();
         let inode = disk.inode(from)?;
-        disk.change(false, Change { unlink: Some(from.into()), link: Some((to.into(), inode)) })
+        disk.change(false, Change { unlink: Some(from.into()), links: vec![(to.into(), inode)] })
+    }
+
+    fn exchange(&self, first: &str, second: &str) -> io::Result<()> {
+        let disk = &mut *self.disk();
+        let links = vec![(first.into(), disk.inode(second)?), (second.into(), disk.inode(first)?)];
+        disk.change(false, Change { unlink: None, links })
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let disk = &mut *self.disk();
         disk.inode(name)?;
-        disk.change(false, Change { unlink: Some(name.into()), link: None })
+        disk.change(false, Change { unlink: Some(name.into()), links: Vec::new() })
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -524,6 +532,10 @@ struct SimReader {
 impl FileReader for SimReader {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.files.disk().inodes[*self.inode].bytes.read_at(offset, buffer)
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        Ok(self.files.disk().inodes[*self.inode].bytes.len() as u64)
     }
 
     fn sync(&self) -> io::Result<()> {

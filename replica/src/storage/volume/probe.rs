@@ -2,11 +2,14 @@
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Instant;
 
 use super::VolumeReport;
 use crate::config::Durability;
+use crate::storage::disk::{POOL_UNITS, SEGMENT_UNITS};
+use crate::storage::files::UNIT_BYTES;
 
 impl VolumeReport {
     /// Writes and syncs a temporary file in `dir`. The directory may be in use.
@@ -18,6 +21,30 @@ impl VolumeReport {
         let free_bytes = size.map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize));
         let volatile = crate::platform::volatile_file_system(dir);
         Self { sync_time, volatile, ..Self::new(written, free_bytes, file_sizes(dir)) }
+    }
+
+    /// Returns a warning if a replica in `dir`, on which this is the report, would lack the space for new data.
+    #[doc(hidden)]
+    pub fn space_warning(&self, dir: &Path, durability: Durability) -> Option<String> {
+        let free_bytes = self.free_bytes.filter(|_| durability != Durability::Memory)?;
+        // A running replica holds its last segment and the free ones already.
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        let segments = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("wal-"));
+        let log_bytes: u64 =
+            segments.filter_map(|entry| entry.metadata().ok()).map(|it| it.blocks() * 512).sum();
+        let held_bytes = ((POOL_UNITS + SEGMENT_UNITS) * UNIT_BYTES + self.log_bytes
+            - self.last_segment_bytes)
+            .saturating_sub(log_bytes);
+        let needed_bytes =
+            held_bytes + self.bytes_for_snapshot(self.snapshot_bytes, UNIT_BYTES) + UNIT_BYTES / 2;
+        (free_bytes < needed_bytes).then(|| {
+            format!(
+                "the volume has too little space: {} MiB are free, but with durability `{durability}` a replica needs \
+                 {} MiB for its log and its next snapshot, and has no room for new data until then",
+                free_bytes >> 20,
+                needed_bytes.div_ceil(1 << 20)
+            )
+        })
     }
 
     /// Returns a warning if a replica in `dir` must recognise a new mount of its volume, but cannot.

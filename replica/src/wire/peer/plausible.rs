@@ -94,6 +94,7 @@ impl PeerMessage {
             | Self::Trains
             | Self::Stopped
             | Self::Room { .. }
+            | Self::LogLow { .. }
             | Self::AutoRecovery(_)
             | Self::Challenge { .. }
             | Self::Places { .. }

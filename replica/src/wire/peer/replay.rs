@@ -29,6 +29,7 @@ impl PeerMessage {
             | Self::NeedPrepares { .. }
             | Self::Backlog { .. }
             | Self::Room { .. }
+            | Self::LogLow { .. }
             | Self::Nack { .. }
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }

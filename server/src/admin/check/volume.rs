@@ -27,8 +27,8 @@ pub(crate) fn check(dir: &Path, config: &Path) -> Result<(), String> {
     if existing.metadata().is_ok_and(|metadata| metadata.permissions().readonly()) {
         return Err(format!("{} cannot be written: its mode forbids that", existing.display()));
     }
-    let (report, dir) = (VolumeReport::probe(existing), dir.display());
-    match (report.failure, report.free_bytes) {
+    let (report, path, dir) = (VolumeReport::probe(existing), dir, dir.display());
+    match (&report.failure, report.free_bytes) {
         (Some(cause), _) => return Err(format!("the data directory {dir} cannot be written: {cause}")),
         (None, Some(0)) => return Err(format!("the volume of the data directory {dir} is full")),
         (None, free) => println!(
@@ -43,9 +43,11 @@ pub(crate) fn check(dir: &Path, config: &Path) -> Result<(), String> {
     // The main check reports an invalid file. It must be the only reader of a pipe.
     if config.is_file()
         && let Ok(group) = Group::load_unresolved(config)
-        && let Some(warning) = VolumeReport::remount_warning(existing, group.durability)
     {
-        println!("warning: {warning}");
+        let remount = VolumeReport::remount_warning(existing, group.durability).map(String::from);
+        for warning in remount.into_iter().chain(report.space_warning(path, group.durability)) {
+            println!("warning: {warning}");
+        }
     }
     Ok(())
 }

@@ -91,7 +91,7 @@ fn run_with_deletion(change: i64, replaces: bool) -> Result<bool, StorageError> 
         replaces,
         replaced: 0.into(),
     });
-    let files = Arc::new(RestoringFiles::new(directory.clone(), None, PlantedBugs::NONE)?);
+    let files = Arc::new(RestoringFiles::new(directory.clone(), PlantedBugs::NONE)?);
     let (mut opened, stepper) = open_stepped(files.clone(), ID, HASH, true, SEGMENT_BYTES)?;
     directory.changes_left.store(change, Ordering::Relaxed);
     let (storage, mut model, mut snapshots) = (&mut opened.storage, LogModel::default(), Vec::new());
