@@ -203,15 +203,18 @@ fn child_fills_one_disk() {
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     let value = |cluster: &Cluster| cluster.client().unwrap().get(b"k");
 
-    // The failover needs replica 2 to persist a new view. Its ballast file (`spare`) reserves the disk space for that.
+    // The failover needs replica 2 to persist a new view. Its ballast file (`spare`) holds the disk space for that.
     fill();
     cluster.kill(0).unwrap();
     assert_eq!(value(&cluster).unwrap().as_deref(), Some(&b"v"[..]));
     restart(&mut cluster, 0);
 
     // Without the ballast file, replica 2 cannot persist the next view, and the quorum needs it.
-    std::fs::remove_file(full.join("spare")).unwrap();
-    fill();
+    wait_until("the end of the ballast, which a probe may create again", || {
+        let had_ballast = std::fs::remove_file(full.join("spare")).is_ok();
+        fill();
+        !had_ballast
+    });
     cluster.kill(1).unwrap();
     wait_until("the logged reason", || cluster.log_tail(2).unwrap().contains("No space left on device"));
     assert!(value(&cluster).is_err());

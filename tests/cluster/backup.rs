@@ -109,7 +109,7 @@ fn backup_reads_a_stopped_replicas_directory() {
         std::fs::read_dir(&dir).unwrap().map(Result::unwrap).filter(|e| e.file_type().unwrap().is_file())
     {
         let mut bytes = std::fs::read(entry.path()).unwrap();
-        if entry.file_name().to_string_lossy().starts_with("wal-") {
+        if entry.file_name().to_string_lossy().starts_with("wal-") && !bytes.is_empty() {
             let half = crate::storage::unpadded(&bytes).len() / 2;
             bytes[half..half + 64].fill(0xff);
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::common::capture::inject;
 use crate::common::foreign::{ForeignProgram, command};
 use crate::common::group::{Recorder, open_follower};
-use crate::common::hosts::{DEADLINE, fabric};
+use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::raw::set_option;
 use electrode::Endpoint;
@@ -197,6 +197,55 @@ fn pair_with_address_on_lo(fabric: &Fabric) -> Pair<'_> {
     let mut pair = Pair::new(fabric);
     pair.replicate_until("the fast path", |follower| follower.stats().unwrap().logged_by_kernel > 0);
     pair
+}
+
+#[test]
+fn programs_are_attached_once_a_route_appears() {
+    require!(root, tcx);
+    let fabric = fabric(2, Family::V4);
+    let (netns, addr) = (fabric.host(1).netns(), fabric.host(1).addr());
+    command(netns, &format!("ip addr add {addr}/32 dev lo"));
+    command(netns, &format!("ip addr del {addr}/24 dev eth0"));
+    let mut pair = Pair::new(&fabric);
+    wait_until("the report", || {
+        pair.seen.poll(&mut pair.follower);
+        pair.follower.bypassed().is_some_and(|report| report.contains("started without a route"))
+    });
+    command(netns, &format!("ip route add {} dev eth0", fabric.host(0).addr()));
+    pair.replicate_until("acks from the kernel", |follower| {
+        follower.stats().unwrap().kernel(Verdict::TxAck) > 0
+    });
+    pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
+}
+
+#[test]
+fn names_that_are_not_utf8_and_changing_interfaces_fail_no_start() {
+    require!(root);
+    let fabric = fabric(2, Family::V4);
+    let (netns, batch) = (fabric.host(1).netns(), tempfile::NamedTempFile::new().unwrap());
+    let mut lines = b"link add \xff type veth peer name other\nlink set eth0 alias \xff\n\
+        link property add dev eth0 altname \xfe\naddr add 10.200.0.1/32 dev \xff\n"
+        .to_vec();
+    lines.extend(
+        (0..3000)
+            .flat_map(|n| format!("addr add 10.201.{}.{}/32 dev other\n", n / 250, n % 250).into_bytes()),
+    );
+    std::fs::write(&batch, lines).unwrap();
+    command(netns, &format!("ip -batch {}", batch.path().display()));
+    assert_eq!(
+        netns.run(electrode::Interface::all).unwrap().unwrap().iter().filter(|it| it.name == "?").count(),
+        1
+    );
+
+    std::fs::write(
+        &batch,
+        "addr add 10.202.0.1/32 dev other\naddr del 10.202.0.1/32 dev other\n".repeat(50_000),
+    )
+    .unwrap();
+    let mut changes = netns.command("ip").arg("-batch").arg(batch.path()).spawn().unwrap();
+    let pair = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| Pair::new(&fabric)));
+    changes.kill().and_then(|()| changes.wait()).unwrap();
+    pair.unwrap().replicate_until("the fast path", |follower| follower.stats().unwrap().logged_by_kernel > 0);
 }
 
 #[test]

@@ -326,8 +326,34 @@ fn socket_sends_the_replies_of_a_lost_trigger() {
     wait_until("a trigger", || echo.round(0)[1] == 0 && echo.stats().triggers > 0);
     echo.run(0, "nft flush ruleset");
     echo.await_client_path();
+    // The socket sends the replies until the program is attached again.
     detach_tcx(echo.fabric.host(0).netns(), ForeignHook::TcxEgress);
-    assert_eq!(echo.round(0)[1], 0);
+    echo.await_client_path();
+}
+
+#[test]
+fn path_returns_on_an_interface_that_comes_up_late() {
+    require!(root, tcx);
+    let mut echo = Echo::new();
+    echo.await_client_path();
+    let (host, port) = (echo.fabric.host(0), echo.fabric.port_name(0));
+    let (mac, switch) = (host.mac().map(|byte| format!("{byte:02x}")).join(":"), echo.fabric.switch());
+    echo.run(0, "ip link delete eth0");
+    echo.run(
+        0,
+        &format!(
+            "ip link add eth0 address {mac} type veth peer name {port} netns {}",
+            switch.path().display()
+        ),
+    );
+    command(switch, &format!("ip link set {port} master {} up", echo.fabric.bridge_name()));
+    echo.run(0, &format!("ip address add {}/24 dev eth0", host.addr()));
+    wait_until("the report", || {
+        serve(&mut echo.server);
+        echo.server.bypassed().is_some_and(|report| report.contains("waits for its interface to come up"))
+    });
+    echo.run(0, "ip link set eth0 up");
+    echo.await_client_path();
 }
 
 #[test]

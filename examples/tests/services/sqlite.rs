@@ -128,7 +128,7 @@ fn full_volumes_accept_deletions_and_then_new_rows() {
     if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success()) {
         return electrode_testkit::skip("full volumes", "it needs root");
     }
-    let cluster = Cluster::with_volumes(PROGRAM, Some("80m"));
+    let cluster = Cluster::with_volumes(PROGRAM, Some("96m"));
     sql(&cluster, "execute", json!([["CREATE TABLE t (b)"]]));
     sql(&cluster, "execute", json!([["INSERT INTO t VALUES (zeroblob(12e6)), (zeroblob(5e6))"]]));
     let insert = json!([["INSERT INTO t VALUES (1)"]]);

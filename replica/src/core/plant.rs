@@ -258,7 +258,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 106);
+        assert_eq!(PlantedBug::ALL.len(), 110);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

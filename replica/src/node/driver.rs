@@ -152,6 +152,8 @@ impl<M: StateMachine> Driver<M> {
                 acks_early = false;
             }
         }
+        let mut persistence = Persistence::new(storage, acks_early);
+        persistence.stored_timeline = replica.config().past.timeline.id;
         let mut inbox = Inbox::default();
         inbox.events.replica = replica.config().me.0;
         inbox.path_mtu.schedule_probe(replica.peers());
@@ -169,7 +171,7 @@ impl<M: StateMachine> Driver<M> {
             replica,
             cpu_yields: 0,
             unflushed_broadcasts: Vec::new(),
-            persistence: Persistence::new(storage, acks_early),
+            persistence,
             encoder: Box::new(ThreadEncoder::default()),
             background: Default::default(),
             inbox,

@@ -60,9 +60,7 @@ pub(super) fn write_json(files: &dyn Files, name: &str, json: &[u8]) -> Result<(
 
 fn write_new(files: &dyn Files, name: &str, bytes: &[u8], held_bytes: u64) -> Result<(), StorageError> {
     let mut file = UnfinishedFile::create(files, name)?;
-    if held_bytes > 0 && !file.allocate(held_bytes) {
-        return Err(StorageError::io("writing", files.path(name))(io::ErrorKind::StorageFull.into()));
-    }
+    file.allocate(held_bytes.max(bytes.len() as u64))?;
     file.write(bytes)?;
     file.finish().map(drop)
 }

@@ -201,3 +201,22 @@ fn leader_leaves_a_throttled_volume() {
         testbed.assert_no_data_loss();
     }
 }
+
+#[test]
+fn log_file_that_hangs_stops_no_write() {
+    for mut testbed in testbeds(&[Disk]) {
+        // Replica 0 logs to the volume of replica 2, which is down.
+        testbed.kill(&[0, 2]);
+        fs::remove_file(testbed.log(0)).unwrap();
+        std::os::unix::fs::symlink(testbed.hosts[2].disk().join("output"), testbed.log(0)).unwrap();
+        testbed.start(&[0], &[]);
+        testbed.write(1);
+        testbed.hosts[2].with_frozen_volume(|| {
+            for leader in ["0", "1", "0"] {
+                testbed.succeed(1, &["transfer-leader", leader]);
+                testbed.client(TIMEOUT).put(b"key", b"value").unwrap();
+            }
+        });
+        testbed.await_log(0, "leads view");
+    }
+}

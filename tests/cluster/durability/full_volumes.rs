@@ -34,18 +34,18 @@ fn member_with_a_full_volume_stays_up_restarts_and_resumes() {
                 statuses.last_volume_faults()[full].as_ref().is_some_and(|it| it.contains("has no space for"))
             });
         };
+        // The free segments that a start removes make room for it.
         testbed.hosts[full].leave_free(1 << 20);
-        overwrite(&testbed, 14);
-        await_fault(&testbed);
-        testbed.write(5);
         testbed.kill(&[full]);
         testbed.start(&[full], &[]);
+        testbed.assert_no_data_loss();
+        overwrite(&testbed, 45);
         await_fault(&testbed);
+        testbed.write(5);
 
-        // Another program takes the reserve while the member is down.
         testbed.kill(&[full]);
         free_space(&testbed, full);
-        testbed.hosts[full].leave_free(1 << 20);
+        testbed.hosts[full].overfill();
         testbed.start(&[full], &[]);
         testbed.await_log(full, "starts once 34 MiB are free");
         testbed.stop_gracefully(full);
@@ -55,6 +55,46 @@ fn member_with_a_full_volume_stays_up_restarts_and_resumes() {
         free_space(&testbed, full);
         wait_until("the listener", || TcpStream::connect(REDIS).is_ok());
         testbed.assert_no_data_loss();
+    }
+}
+
+#[test]
+fn volumes_that_root_has_filled_take_deletions_and_leader_changes() {
+    for mut testbed in testbeds(by_tier(&[Disk][..], &[Disk, Process])) {
+        testbed.hosts.iter().for_each(|host| host.overfill());
+        let mut client = testbed.client(TIMEOUT);
+        // Each round takes 6 MiB of log, so the last ones are in a segment that was allocated in advance.
+        for _ in 0..4 {
+            assert!((0..100).all(|_| !client.delete(&[b'k'; KEY_BYTES]).unwrap()));
+            let successor = (testbed.leader() + 1) % ALL.len();
+            testbed.succeed(0, &["transfer-leader", &successor.to_string()]);
+        }
+        assert!(testbed.succeed(0, &["client", "status"]).contains("its log is using up the space"));
+        let check = Command::new(program())
+            .arg("check")
+            .arg(testbed.dir.path().join("cluster.toml"))
+            .arg("--data-dir")
+            .arg(testbed.data(0))
+            .output();
+        assert_exit(&check.unwrap(), 1, "is full");
+        ALL.iter().for_each(|id| free_space(&testbed, *id));
+        testbed.assert_no_data_loss();
+    }
+}
+
+#[test]
+fn check_warns_of_a_volume_without_room_for_new_data() {
+    for testbed in testbeds(&[Disk]) {
+        for (dir, free_mib, warns) in
+            [("data", 30, true), ("data", 40, false), ("new", 80, true), ("new", 84, false)]
+        {
+            testbed.hosts[0].leave_free(free_mib << 20);
+            let mut check = Command::new(program());
+            check.arg("check").arg(testbed.dir.path().join("cluster.toml"));
+            let output = check.arg("--data-dir").arg(testbed.hosts[0].disk().join(dir)).output().unwrap();
+            assert_eq!(stdout(&output).contains("too little space"), warns, "{dir}, {free_mib} MiB");
+            free_space(&testbed, 0);
+        }
     }
 }
 

@@ -32,7 +32,7 @@ impl Host {
         File::create(dir.join("image")).unwrap().set_len(1 << 30).unwrap();
         succeed(
             Command::new("mkfs.ext4")
-                .args(["-q", "-E", "lazy_journal_init=1", "-m", "0"])
+                .args(["-q", "-E", "lazy_journal_init=1", "-m", "5"])
                 .arg(dir.join("image")),
         );
         let host = Self { dir };
@@ -115,12 +115,28 @@ impl Host {
         resize(2 << 30);
     }
 
-    /// Fills the volume with a file until only `bytes` are free, also for root.
+    /// Fills the volume with a file until only `bytes` are free for the replica.
     pub fn leave_free(&self, bytes: u64) {
         let stat = rustix::fs::statvfs(self.disk()).unwrap();
         let (filler, length) =
             (File::create(self.disk().join("filler")).unwrap(), stat.f_bavail * stat.f_frsize - bytes);
         rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, length).unwrap();
+    }
+
+    /// Also fills root's share of the volume, so that the replica does not get back what it frees.
+    pub fn overfill(&self) {
+        let filler = File::create(self.disk().join("filler")).unwrap();
+        let error =
+            rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, 1 << 30).unwrap_err();
+        assert_eq!(error, rustix::io::Errno::NOSPC);
+    }
+
+    /// Runs `action` while every write to the volume hangs.
+    pub fn with_frozen_volume<T>(&self, action: impl FnOnce() -> T) -> T {
+        succeed(Command::new("fsfreeze").arg("--freeze").arg(self.disk()));
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(action));
+        succeed(Command::new("fsfreeze").arg("--unfreeze").arg(self.disk()));
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     pub fn remount(&self, option: &str) {
@@ -136,7 +152,8 @@ impl Host {
     fn mount(&self) {
         succeed(
             Command::new("mount")
-                .args(["-o", "loop,noinit_itable"])
+                // Root's share goes to another user, so that the replicas are treated like any ordinary user.
+                .args(["-o", "loop,noinit_itable,resuid=1,resgid=1"])
                 .arg(self.dir.join("image"))
                 .arg(self.disk()),
         );

@@ -180,7 +180,7 @@ impl Testbed {
         paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
     }
 
-    fn log(&self, id: usize) -> PathBuf {
+    pub fn log(&self, id: usize) -> PathBuf {
         self.dir.path().join(format!("{id}.log"))
     }
 

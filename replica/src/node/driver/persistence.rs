@@ -61,6 +61,8 @@ pub(super) struct Persistence {
     has_warned: bool,
     /// The last commit-history record that was saved.
     history: HistoryRecord,
+    /// The ID of the timeline that the stored metadata names.
+    pub stored_timeline: u64,
     /// The earliest time at which the next commit-history record may be written.
     next_history_write_at: u64,
     /// The minimum number of log bytes between two snapshots. It is `None` if the snapshot interval is fixed,
@@ -94,6 +96,7 @@ impl Persistence {
             pending: None,
             has_warned: false,
             history: HistoryRecord::default(),
+            stored_timeline: 0,
             next_history_write_at: 0,
             snapshot_bytes_min: None,
             suspends_snapshots: false,
@@ -169,6 +172,9 @@ impl Persistence {
                 Ok(false)
             }
             saved => {
+                if let (Action::SavePast(meta), Ok(())) = (&action, &saved) {
+                    self.stored_timeline = meta.timeline.id;
+                }
                 self.has_warned = false;
                 replica.on_saved(endpoint.now_ns());
                 Ok(saved.map(|()| true)?)
@@ -177,7 +183,12 @@ impl Persistence {
     }
 
     pub fn save_history(&mut self, replica: &Replica<impl StateMachine>, now: u64, sync: bool) {
-        let ((timeline, history), saved) = (replica.history(), &mut self.history);
+        // A start would discard the record of a timeline that is not stored yet, whereas it converts the parent's (D13).
+        let (timeline, (current_timeline, history), saved) =
+            (self.stored_timeline, replica.history(), &mut self.history);
+        if timeline != current_timeline && !sync {
+            return;
+        }
         if replica.config().durable && (sync || (timeline, history) != (saved.timeline, &saved.history)) {
             *saved = HistoryRecord { timeline, history: history.clone() };
             self.storage.save_history(saved, sync);

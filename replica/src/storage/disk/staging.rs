@@ -115,7 +115,7 @@ impl StagedFile {
 impl StagedSnapshot for StagedFile {
     fn allocate(&mut self, bytes: u64) -> bool {
         let length = bytes.saturating_add(size_of::<Header>() as u64);
-        self.fits &= self.file.as_mut().is_none_or(|file| file.allocate(length));
+        self.fits &= self.file.as_mut().is_none_or(|file| file.allocate(length).is_ok());
         self.fits
     }
 

@@ -238,9 +238,14 @@ impl<F: Deref<Target: Files>> UnfinishedFile<F> {
         self.file.write_at(0, bytes).map_err(StorageError::io("writing", self.files.path(&self.name)))
     }
 
-    /// Returns false if the file certainly cannot grow to this length.
-    pub(crate) fn allocate(&mut self, bytes: u64) -> bool {
-        !self.file.allocate(0..bytes).is_err_and(|error| is_out_of_space(&error))
+    /// Fails only if the file certainly cannot grow to this length.
+    pub(crate) fn allocate(&mut self, bytes: u64) -> Result<(), StorageError> {
+        match self.file.allocate(0..bytes) {
+            Err(error) if is_out_of_space(&error) => {
+                Err(StorageError::io("writing", self.files.path(&self.name))(error))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
