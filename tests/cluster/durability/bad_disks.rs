@@ -207,8 +207,9 @@ fn log_file_that_hangs_stops_no_write() {
     for mut testbed in testbeds(&[Disk]) {
         // Replica 0 logs to the volume of replica 2, which is down.
         testbed.kill(&[0, 2]);
-        fs::remove_file(testbed.log(0)).unwrap();
-        std::os::unix::fs::symlink(testbed.hosts[2].disk().join("output"), testbed.log(0)).unwrap();
+        let (output, log) = (testbed.hosts[2].disk().join("output"), testbed.log(0));
+        fs::write(&output, "").unwrap();
+        succeed(Command::new("mount").arg("--bind").args([&output, &log]));
         testbed.start(&[0], &[]);
         testbed.write(1);
         testbed.hosts[2].with_frozen_volume(|| {
@@ -218,5 +219,6 @@ fn log_file_that_hangs_stops_no_write() {
             }
         });
         testbed.await_log(0, "leads view");
+        succeed(Command::new("umount").arg("--lazy").arg(log));
     }
 }
