@@ -8,6 +8,7 @@ use std::io;
 
 use super::StorageError;
 use super::files::{Access, Files, UNFINISHED, UnfinishedFile, read_if_exists};
+use crate::util::lock;
 
 pub(super) const FILE: &str = "spare";
 /// Each metadata file holds this fraction of a [unit](Files::space_unit_bytes), 32 KiB, which exceeds its contents.
@@ -20,13 +21,18 @@ fn file_bytes(files: &dyn Files) -> u64 {
     (files.space_unit_bytes() / FILES_PER_UNIT).max(FILE_BYTES_MIN)
 }
 
-/// Creates the ballast file if it is missing. Errors are ignored, because a later call tries again.
+/// Creates the ballast file, or enlarges one that was a metadata file. Errors are ignored, because a later call tries
+/// again. Like [`release`], this needs the [lock](Files::ballast_lock).
 pub(super) fn create(files: &dyn Files) {
-    if files.check_path().is_err() || files.id(FILE).is_ok() {
+    if files.check_path().is_err() {
         return;
     }
     let wanted_bytes = files.space_unit_bytes() / BALLASTS_PER_UNIT;
     let held_bytes = wanted_bytes.min(files.free_bytes().unwrap_or(u64::MAX) / 2).max(file_bytes(files));
+    if files.id(FILE).is_ok() {
+        let _ = files.reopen(FILE, Access::Buffered).and_then(|mut file| file.allocate(0..held_bytes));
+        return;
+    }
     // The contents take the space where it cannot be allocated.
     if write_new(files, FILE, &vec![b' '; file_bytes(files) as usize], held_bytes).is_err() {
         let _ = files.remove(&format!("{FILE}{UNFINISHED}"));
@@ -48,6 +54,7 @@ pub(super) fn write_json(files: &dyn Files, name: &str, json: &[u8]) -> Result<(
     };
     let _ = files.remove(&format!("{name}{UNFINISHED}"));
     let sync_dir = || files.sync_dir().map_err(StorageError::io("syncing", files.path("")));
+    let _guard = files.ballast_lock().map(lock);
     // Until the last exchange is durable, a crash can give the ballast its old name again.
     sync_dir()?;
     let Some(old) = read_if_exists(files, FILE)? else { return Err(error) };

@@ -40,6 +40,7 @@ pub(crate) struct RestoringFiles {
     open: Mutex<OpenFiles>,
     has_unlinked_files: AtomicBool,
     lacks_machine_files: AtomicBool,
+    ballast: Mutex<()>,
     restored: Mutex<Vec<String>>,
     displaced: Mutex<Vec<String>>,
     plants: PlantedBugs,
@@ -58,6 +59,7 @@ impl RestoringFiles {
             open: Mutex::default(),
             has_unlinked_files: false.into(),
             lacks_machine_files: false.into(),
+            ballast: Mutex::default(),
             restored: Mutex::default(),
             displaced: Mutex::default(),
             plants,
@@ -80,6 +82,7 @@ impl RestoringFiles {
 
     /// Creates the ballast if it is missing.
     pub fn create_ballast(&self) {
+        let _guard = lock(&self.ballast);
         ballast::create(&*self.inner);
     }
 
@@ -89,10 +92,10 @@ impl RestoringFiles {
 
     /// Renames a file. If the directory needs space for that, it gets the ballast.
     fn rename_inner(&self, from: &str, to: &str) -> io::Result<()> {
+        // The lock's holder may be waiting for `open`, which the caller holds.
+        let release = || self.ballast.try_lock().is_ok_and(|_guard| ballast::release(&*self.inner));
         match self.inner.rename(from, to) {
-            Err(error) if is_out_of_space(&error) && ballast::release(&*self.inner) => {
-                self.inner.rename(from, to)
-            }
+            Err(error) if is_out_of_space(&error) && release() => self.inner.rename(from, to),
             renamed => renamed,
         }
     }
@@ -268,6 +271,10 @@ impl Files for RestoringFiles {
 
     fn check_path(&self) -> io::Result<()> {
         self.inner.check_path()
+    }
+
+    fn ballast_lock(&self) -> Option<&Mutex<()>> {
+        Some(&self.ballast)
     }
 
     fn exchange(&self, first: &str, second: &str) -> io::Result<()> {

@@ -236,7 +236,7 @@ impl<M: StateMachine> Replica<M> {
         let Self { ctx, state, leader, peers, .. } = self;
         // D27: the quorum counts this leader, but a restart would not find the log that it has installed.
         // Planted bug O34: a leader whose files are missing commits the log that it has installed.
-        if self.syncs.has_unlinked_files && !ctx.planted(PlantedBug::O34) {
+        if self.syncs.has_unlinked_files && ctx.config.durable && !ctx.planted(PlantedBug::O34) {
             return;
         }
         let mut op = leader.quorum_op.min(state.stored_op());

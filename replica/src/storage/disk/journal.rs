@@ -17,7 +17,7 @@ use super::watermark::Position;
 use super::{BatchLocation, FileNumbers, Options, Owner};
 use crate::core::log::LogEntry;
 use crate::core::plant::PlantedBug;
-use crate::storage::files::{Access, Files, Unsynced, allocate_beside, write_atomic};
+use crate::storage::files::{Access, FileWriter, Files, Unsynced, allocate_beside, write_atomic};
 use crate::storage::{Durability, Progress, StorageError};
 
 pub(super) struct Journal {
@@ -206,7 +206,10 @@ impl Journal {
         }
         let Some(length) = self.appender.missing_length(bytes) else { return Ok(()) };
         let whole = length.max(self.options.segment_bytes_max);
-        if self.appender.hold(whole, |file, range| allocate_beside(&*self.files, file, range, 0)).is_ok() {
+        // A long fetched log has claimed a file, and must not take its space twice.
+        let is_claimed = bytes > self.options.segment_bytes_max && self.space.has_segment_for(bytes);
+        let grow = |file: &mut dyn FileWriter, range| allocate_beside(&*self.files, file, range, 0);
+        if !is_claimed && self.appender.hold(whole, grow).is_ok() {
             return Ok(());
         }
         if self.space.has_segment_for(bytes) {
@@ -279,13 +282,15 @@ impl Journal {
 
     /// Turns a free segment into an empty one. In `disk` mode, the file gets its name only once its header is durable.
     fn start_in(&self, free: &mut FreeSegment, to: &str, header: &[u8]) -> std::io::Result<()> {
-        let (FreeSegment { name: from, file, is_recycled, .. }, is_synced) =
+        let (FreeSegment { name: from, file, bytes, is_recycled }, is_synced) =
             (free, self.options.mode == Durability::Disk);
         if *is_recycled {
             let mut block = header.to_vec();
             block.resize(segment::padding_end(header.len() as u64) as usize, segment::PADDING);
             file.write_at(0, &block)?;
         } else {
+            // The blocks are there. This only tells a copy of the file how many it needs (D27).
+            let _ = file.allocate(0..*bytes);
             file.write(header)?;
         }
         if is_synced {

@@ -15,7 +15,7 @@ pub(crate) use unsynced::Unsynced;
 use std::io;
 use std::ops::{Deref, Range};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
@@ -97,6 +97,11 @@ pub trait Files: Send + Sync {
     #[doc(hidden)]
     fn exchange(&self, _first: &str, _second: &str) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Returns the lock that the users of the ballast take, if several threads share this directory.
+    #[doc(hidden)]
+    fn ballast_lock(&self) -> Option<&Mutex<()>> {
+        None
     }
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;

@@ -1,6 +1,7 @@
 //! A directory wrapper that skips syncs, for files that need to survive only a process crash.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -51,5 +52,13 @@ impl FileWriter for UnsyncedWriter {
 
     fn sync(&mut self) -> io::Result<()> {
         Ok(())
+    }
+
+    fn allocate(&mut self, range: Range<u64>) -> io::Result<()> {
+        self.0.allocate(range)
+    }
+
+    fn truncate(&mut self, length: u64) -> io::Result<()> {
+        self.0.truncate(length)
     }
 }
