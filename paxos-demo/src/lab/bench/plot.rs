@@ -158,7 +158,7 @@ fn charts(reports: &[Report]) -> Vec<(String, Plot)> {
         ("cpu-replicas", &REPLICAS, "machine CPU per request, us", &[("", CPU)], Scale::Linear),
         ("throughput-payload", &PAYLOAD, "requests/s", &[("", THROUGHPUT)], Scale::Linear),
         ("throughput-slots", &LOG_SLOTS, "requests/s", &[("", THROUGHPUT)], Scale::Linear),
-        ("latency-rate", &RATE, "latency, us", &[(" p50", P50), (" p99", P99)], Scale::Logarithmic),
+        ("latency-rate", &RATE, "latency", &[(" p50", P50), (" p99", P99)], Scale::Latency),
     ];
     for (name, axis, label, metrics, scale) in lines {
         if let Some(chart) = line_chart(reports, axis, label, metrics, scale) {
@@ -340,7 +340,7 @@ fn latency_by_throughput(reports: &[Report], replicas: usize) -> Option<Plot> {
     let clients: BTreeSet<usize> = runs.iter().map(|run| run.setting.clients).collect();
     let clients = clients.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
     let title = format!("{}; points: {clients} clients", describe_without_clients(&setting));
-    let chart = Plot::curves(title, ["requests/s", "latency, us"], Scale::Logarithmic, curves)
+    let chart = Plot::curves(title, ["requests/s", "latency"], Scale::Latency, curves)
         .with_runs(runs_in_curves(&runs));
     (!chart.runs.is_empty()).then_some(chart)
 }

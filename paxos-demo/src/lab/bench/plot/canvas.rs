@@ -33,7 +33,8 @@ const X_LABEL_HEIGHT: u32 = 46;
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Scale {
     Linear,
-    Logarithmic,
+    /// Logarithmic, for values in microseconds. Each tick names its unit.
+    Latency,
 }
 
 /// A median with its quartiles.
@@ -156,7 +157,7 @@ impl Plot {
                         Scale::Linear => {
                             draw_curves(self.axes(&inner, 0.0..right, 0.0..top, Some(x_label))?, curves)
                         }
-                        Scale::Logarithmic => {
+                        Scale::Latency => {
                             let range = (bottom * 0.8).max(f64::MIN_POSITIVE)..top * 1.2;
                             let range = range.log_scale();
                             draw_curves(self.axes(&inner, 0.0..right, range, Some(x_label))?, curves)
@@ -188,10 +189,14 @@ impl Plot {
             .build_cartesian_2d(x, y)
             .map_err(error_text)?;
         let number = |value: &f64| format_tick(*value);
+        let y_tick = |value: &f64| match self.content {
+            Content::Curves { scale: Scale::Latency, .. } => format_latency(*value),
+            _ => format_tick(*value),
+        };
         let mut mesh = chart.configure_mesh();
         mesh.y_desc(&self.y_label)
             .x_label_formatter(&number)
-            .y_label_formatter(&number)
+            .y_label_formatter(&y_tick)
             .light_line_style(WHITE)
             .label_style((FONT, 12))
             .axis_desc_style((FONT, 13));
@@ -263,6 +268,14 @@ where
 fn style_of(curve: &Curve) -> ShapeStyle {
     let (opacity, width) = if curve.thin { (0.55, 1) } else { (1.0, 2) };
     ShapeStyle::from(&COLOURS[curve.colour % COLOURS.len()].mix(opacity)).stroke_width(width)
+}
+
+fn format_latency(microseconds: f64) -> String {
+    match microseconds.round() {
+        1e6.. => format!("{} s", format_tick(microseconds.round() / 1e6)),
+        1e3.. => format!("{} ms", format_tick(microseconds.round() / 1e3)),
+        _ => format!("{} us", format_tick(microseconds)),
+    }
 }
 
 fn format_tick(value: f64) -> String {

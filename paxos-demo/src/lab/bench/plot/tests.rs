@@ -72,6 +72,19 @@ fn chart_has_labels_and_footer() {
 }
 
 #[test]
+fn latency_ticks_name_their_unit() {
+    let runs = sweep_runs(|run, step| {
+        run.setting.clients = step;
+        run.latency_us.p50 = 90.0;
+        run.latency_us.p99 = 2e6;
+    });
+    let (_, svg) = render_charts(runs).swap_remove(0);
+    for tick in ["100 us", "1 ms", "10 ms", "1 s"] {
+        assert!(svg.lines().any(|line| line == tick), "{tick}: {svg}");
+    }
+}
+
+#[test]
 fn points_are_medians_with_quartiles() {
     let runs = sweep_runs(|run, step| run.setting.replicas = 2 * step + 1);
     let first = series(&runs)[0];
