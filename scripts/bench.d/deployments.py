@@ -6,19 +6,6 @@ SYNC_STEPS = ["modes-sync", "modes-failed"]
 EMBEDDED_STEPS = [f"embedded-{durability}" for durability in ("memory", "process", "disk")]
 
 
-def headline(series: Series) -> Rows:
-    yield ["durability", "replicas", "batching", "throughput, all on one machine"]
-    for step, durability, replicas, batch in [
-        ("replicas", "memory", 5, 1),
-        ("modes-local", "memory", 3, "auto"),
-        ("modes-local", "process", 3, "auto"),
-        ("modes-local", "disk", 3, "auto"),
-    ]:
-        setting = {"durability": durability, "replicas": replicas, "batch": batch, "clients": 16}
-        udp, ebpf = udp_and_ebpf(series.runs(step).where(**setting))
-        yield [f"`{durability}`", replicas, "off" if batch == 1 else "on", ratio(ebpf, udp)]
-
-
 def durability(series: Series) -> Rows:
     yield ["replicas", "clients", "durability", *COMPARISON, "eBPF, relative to `memory`"]
     for step in ["modes-local", "disk-shared"]:

@@ -34,10 +34,11 @@ def client_path_ratio(runs: Runs) -> str:
 
 
 def headline(series: Series) -> Rows:
-    yield ["requests per CPU second", "a follower's host", "the leader's host", "the leader's, with the opt-in `client_path`"]
-    for step in ["host-batched", "host-conntrack", "host-xdp"]:
-        runs = host_runs(series, step).where(clients=16)
-        yield [CASES[step], host_ratio(runs, FOLLOWER_CPU), host_ratio(runs), client_path_ratio(runs)]
+    yield ["host", "writes per CPU second, eBPF / UDP"]
+    runs = host_runs(series, "host-batched").where(clients=16)
+    yield ["follower", host_ratio(runs, FOLLOWER_CPU)]
+    yield ["leader", host_ratio(runs)]
+    yield ["leader with `client_path`", client_path_ratio(runs)]
 
 
 def latency(series: Series) -> Rows:

@@ -31,7 +31,7 @@ def link_metrics(runs: list[Json]) -> Iterator[str]:
         if metric not in TOTALS:
             yield f"{metric}: {number(statistics.median(values))}"
         elif any(values):
-            yield f"**{metric}: {sum(values):,}**"
+            yield f"*{metric}: {sum(values):,}*"
 
 
 def links(series: Series) -> Rows:

@@ -77,7 +77,7 @@ class Runs:
 class Series:
     """The reports in a directory. `steps.tsv` lists each step's name, commit and command.
 
-    All steps must share one commit, except `sizes`, whose figures appear in no other table. The table `build` names both.
+    All steps must share one commit, except `sizes`, whose runs are compared only with each other. The table `build` names both.
     """
 
     def __init__(self, directory: Path) -> None:

@@ -25,7 +25,7 @@ MODES = {
     "disk": ("disk, one shared volume", ["--durability", "disk"]),
     "1ms": ("disk, syncs of 1 ms", ["--durability", "disk", "--sync-us", "1000"]),
 }
-TABLE_SIZES = [64, 1024, 1300, 2048, 4096, 10_000, 32_768]
+TABLE_SIZES = [64, 512, 1024, 1300, 2048, 4096, 10_000, 32_768]
 # The prefix of the systems that an earlier commit's programs run.
 OLD = "old-"
 

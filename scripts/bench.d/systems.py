@@ -43,10 +43,10 @@ def synced_peers(series: Series) -> Rows:
 
 
 def gain(ours: Runs, theirs: Runs, unit: str, field: str) -> str:
-    """The factor by which our rate is higher or our latency lower. A loss is bold."""
+    """The factor by which our rate is higher or our latency lower. A loss is in italics."""
     dividend, divisor = (ours, theirs) if unit.endswith("/s") else (theirs, ours)
     text = ratio(dividend, divisor, field)
-    return f"**{text}**" if round(dividend.ratio_quartiles(divisor, field)[1], 2) < 1 else text
+    return f"*{text}*" if round(dividend.ratio_quartiles(divisor, field)[1], 2) < 1 else text
 
 
 def peers(series: Series) -> Rows:

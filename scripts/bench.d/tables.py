@@ -7,6 +7,7 @@ from pathlib import Path
 import deployments
 import hosts
 import matrix
+import overview
 import sizes
 import systems
 from reports import COMPARISON, CPU, P50, P99, THROUGHPUT, ReportError, Rows, Runs, Series, comparison, median, ratio, udp_and_ebpf
@@ -106,7 +107,7 @@ def failover(series: Series) -> Rows:
 # Marker name: the table, if there is one, and the steps whose commands follow it.
 TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "build": (build, []),
-    "headline": (deployments.headline, []),
+    "headline": (overview.headline, []),
     "backends": (backends, ["replicas", "auto"]),
     "costs": (costs, []),
     "curves": (None, ["curves"]),
@@ -122,8 +123,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "slow-syncs": (deployments.slow_syncs, deployments.SYNC_STEPS),
     "host-leader": (hosts.leader, list(hosts.CASES)),
     "host-headline": (hosts.headline, []),
-    "host-latency": (hosts.latency, []),
-    "host-latency-commands": (None, list(hosts.ROUND_TRIPS)),
+    "host-latency": (hosts.latency, list(hosts.ROUND_TRIPS)),
     "host-sendto": (hosts.sendto, []),
     "host-check": (hosts.check, ["host-check"]),
     "embedded": (deployments.embedded, deployments.EMBEDDED_STEPS),
