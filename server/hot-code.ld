@@ -20,8 +20,6 @@ SECTIONS {
     *(.text._ZN117_$LT$electrode_replica..storage..files..real..RealWriter$u20$as$u20$electrode_replica..storage..files..FileWriter$GT$8write_at17h*)
     *(.text._ZN117_$LT$electrode_replica..storage..restoring..SharedWriter$u20$as$u20$electrode_replica..storage..files..FileWriter$GT$5write17h*)
     *(.text._ZN117_$LT$electrode_replica..storage..restoring..SharedWriter$u20$as$u20$electrode_replica..storage..files..FileWriter$GT$9overwrite17h*)
-    *(.text._ZN119_$LT$electrode_replica..storage..reserve..AllocatingWriter$u20$as$u20$electrode_replica..storage..files..FileWriter$GT$5write17h*)
-    *(.text._ZN119_$LT$electrode_replica..storage..reserve..AllocatingWriter$u20$as$u20$electrode_replica..storage..files..FileWriter$GT$9overwrite17h*)
     *(.text._ZN130_$LT$electrode_replica..node..driver..run..DriverLock$LT$D$GT$$u20$as$u20$electrode_replica..node..driver..work..Host$LT$M$GT$$GT$6driver17h*)
     *(.text._ZN15electrode_store10replicated102_$LT$impl$u20$electrode_replica..machine..StateMachine$u20$for$u20$electrode_store..pairs..KvStore$GT$11reclaim_ops17h*)
     *(.text._ZN15electrode_store10replicated102_$LT$impl$u20$electrode_replica..machine..StateMachine$u20$for$u20$electrode_store..pairs..KvStore$GT$16is_version_gated17h*)

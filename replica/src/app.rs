@@ -74,10 +74,12 @@ use crate::machine::{
 ///
 /// # Rolling upgrades
 ///
-/// Members can run different releases during an upgrade. A new field needs `#[serde(default)]`. Send a new
-/// command field or variant only once every member knows it. A member that meets an unknown one stops and
-/// names it, to avoid diverging. A new command layout therefore takes two releases: one that reads it, then
-/// one that sends it.
+/// Members run different releases during an upgrade, and one that meets an unknown command field or variant stops and names
+/// it, to avoid diverging. So when you add one, raise [`Self::FEATURE_LEVEL`] and return that level from
+/// [`Self::required_feature_level`]. The leader then refuses the command until all members are upgraded.
+///
+/// A new field needs `#[serde(default)]`, and `skip_serializing_if` to keep it out of the commands that do not use it.
+/// Snapshots are not gated, so a new field of the state must be skipped too until a new command has set it.
 ///
 /// **Never change what an existing command does to the state**, not even to a new field: members would apply it differently. Add a
 /// command instead, or one that switches the new behaviour on.
@@ -99,7 +101,7 @@ use crate::machine::{
 /// | when | your code | after a panic or an error | during a hang |
 /// |---|---|---|---|
 /// | in the caller | `Serialize` of a request, `Deserialize` of a response | The request fails. | That caller blocks. |
-/// | admitting a request | its `Deserialize` and `Drop`, `grows` | The leader refuses the request. | `Unresponsive` |
+/// | admitting a request | its `Deserialize` and `Drop`, `grows`, `required_feature_level` | The leader refuses the request. | `Unresponsive` |
 /// | changing the state | `apply`, `on_timer`, `Drop` of a replaced state | The member stops. | `Hung` |
 /// | describing the state | `next_timer_ms`, `state_bytes` | The member stops. | `Unresponsive` or `Hung` |
 /// | reading | `read`, the closures of `inspect` and `wait_until` | That call fails. | `Hung` |
@@ -125,6 +127,10 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// The layout version of the state and commands. Snapshots and commands carry the version that wrote them. A
     /// member that meets another version calls [`Self::upgrade`] or [`Self::upgrade_command`].
     const VERSION: u32 = 0;
+    /// The highest feature level whose commands this build can apply. Raise it in each release that adds a command or a command
+    /// field. Members announce it, and [`Status::not_upgraded`](crate::Status::not_upgraded) names those that are behind.
+    const FEATURE_LEVEL: u32 = 0;
+
     /// The name that data directories, snapshots and backups record. A member refuses data with another name, so never change it.
     ///
     /// An application that had no name can be given one. Applications without a name are not told apart from each other.
@@ -161,6 +167,57 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
 
     /// Runs a query on one member, without logging it.
     fn read(&self, query: Self::Query) -> Self::Answer;
+
+    /// Returns the [feature level](Self::FEATURE_LEVEL) that all members, including learners, must have announced before the leader
+    /// accepts this command. Until then, it fails with [`Reason::NotUpgraded`](crate::Reason::NotUpgraded), or with
+    /// [`Reason::Refused`](crate::Reason::Refused) if the leader itself lacks that level.
+    ///
+    /// Return 0 once the state shows that the feature is in use. Otherwise its commands fail whenever the leader has
+    /// not heard from some member since its own start.
+    ///
+    /// **After the first such command, a member cannot go back to an older build**: it would stop at that command.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use electrode_replica::{App, At};
+    /// # use serde::{Deserialize, Serialize};
+    /// #[derive(Serialize, Deserialize)]
+    /// enum Command {
+    ///     Add(u64),
+    ///     Reset, // New in this release.
+    /// }
+    ///
+    /// #[derive(Clone, Default, Serialize, Deserialize)]
+    /// struct Counter {
+    ///     total: u64,
+    ///     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    ///     was_reset: bool,
+    /// }
+    ///
+    /// impl App for Counter {
+    /// #   type Command = Command;
+    /// #   type Query = ();
+    /// #   type Answer = u64;
+    /// #   fn read(&self, _: ()) -> u64 { self.total }
+    ///     const FEATURE_LEVEL: u32 = 1;
+    ///
+    ///     fn required_feature_level(&self, command: &Command) -> u32 {
+    ///         u32::from(matches!(command, Command::Reset) && !self.was_reset)
+    ///     }
+    ///     fn apply(&mut self, command: Command, _: At) -> u64 {
+    ///         match command {
+    ///             Command::Add(amount) => self.total += amount,
+    ///             Command::Reset => (self.total, self.was_reset) = (0, true),
+    ///         }
+    ///         self.total
+    ///     }
+    /// }
+    /// ```
+    #[doc(alias = "machine_version", alias = "cluster_version")]
+    fn required_feature_level(&self, _command: &Self::Command) -> u32 {
+        0
+    }
 
     /// Returns the cluster time of the earliest timer, which must depend only on the state. It is called for every op, so keep the
     /// deadlines sorted.
@@ -346,7 +403,15 @@ impl<A: App> StateMachine for Typed<A> {
     }
 
     fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
-        api::check::<A>(request, kind)
+        api::check::<A>(request, kind, |command| self.0.required_feature_level(&command) <= A::FEATURE_LEVEL)
+    }
+
+    fn feature_level(&self) -> u32 {
+        A::FEATURE_LEVEL
+    }
+
+    fn required_feature_level(&self, command: &[u8]) -> u32 {
+        api::decode_command::<A>(command).map_or(0, |command| self.0.required_feature_level(&command))
     }
 
     fn grows(&self, command: &[u8]) -> bool {

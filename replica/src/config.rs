@@ -392,21 +392,26 @@ impl ClusterConfig {
     /// directories record it. It excludes the key file, unlike [`Self::wire_hash`], so that a group can
     /// enable authentication and keep its data.
     pub fn config_hash(&self) -> u64 {
-        let mut hash = fnv1a(FNV_OFFSET, b"electrode cluster configuration 1\n");
-        let mut field = |name: &str, value: String| {
-            hash = fnv1a(hash, format!("{name}={value}\n").as_bytes());
-        };
-        field("group", self.group.to_string());
-        field("durability", self.durability.to_string());
-        field("log_slots", self.log_slots.to_string());
-        field("payload_bytes_max", self.payload_bytes_max.to_string());
-        // Learners are excluded, so that they can be added and removed.
-        for index in 0..self.voters() {
-            field("replica", format!("{index} {}", self.identity(index)));
-        }
+        let hash = self
+            .hashed_settings()
+            .fold(fnv1a(FNV_OFFSET, b"electrode cluster configuration 1\n"), |hash, setting| {
+                fnv1a(hash, format!("{setting}\n").as_bytes())
+            });
         // FNV mixes the last bytes poorly. Zero is reserved for "no hash".
         let mixed = (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (mixed ^ mixed >> 29).max(1)
+    }
+
+    /// Returns the lines that [`Self::config_hash`] covers. Learners are excluded, so that they can be added and removed.
+    pub(crate) fn hashed_settings(&self) -> impl Iterator<Item = String> {
+        let settings = [
+            format!("group={}", self.group),
+            format!("durability={}", self.durability),
+            format!("log_slots={}", self.log_slots),
+            format!("payload_bytes_max={}", self.payload_bytes_max),
+        ];
+        let voters = (0..self.voters()).map(|index| format!("replica={index} {}", self.identity(index)));
+        settings.into_iter().chain(voters)
     }
 }
 

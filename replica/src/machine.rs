@@ -173,6 +173,18 @@ pub trait StateMachine: Any + Send {
         1
     }
 
+    /// Returns the highest feature level whose commands this build can apply. It must be constant. See
+    /// [`App::FEATURE_LEVEL`](crate::App::FEATURE_LEVEL).
+    fn feature_level(&self) -> u32 {
+        0
+    }
+
+    /// Returns the level that all members must have before the leader accepts this write. It has no effect above
+    /// [`Self::feature_level`]. See [`App::required_feature_level`](crate::App::required_feature_level).
+    fn required_feature_level(&self, _command: &[u8]) -> u32 {
+        0
+    }
+
     /// Returns whether a write could grow the state. The leader refuses such writes once [`Stats::bytes`]
     /// reaches a member's limit, or no quorum has room on its volumes. Return `false` for deletions.
     fn grows(&self, _command: &[u8]) -> bool {

@@ -7,6 +7,7 @@ pub mod commands;
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::admin::{
@@ -74,7 +75,15 @@ pub fn run(program: clap::Command, execute: impl FnOnce(&ArgMatches) -> u8) -> u
         .mut_subcommand("replica", |command| command.arg(join_flag()))
         .mut_subcommand("check", |command| command.arg(check::volume::option()))
         .mut_subcommand("key", key::augment);
-    let matches = program.get_matches_mut();
+    let matches = program.try_get_matches_from_mut(std::env::args_os()).unwrap_or_else(|mut error| {
+        if let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
+            && std::env::args_os().nth(1).is_some_and(|first| first == **name)
+            && program.find_subcommand("client").is_some_and(|client| client.find_subcommand(name).is_some())
+        {
+            error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(format!("client {name}")));
+        }
+        error.exit()
+    });
     if let Some(member) = matches.subcommand_matches("member")
         && let Ok(request) = member::ExtraRequest::from_arg_matches(member)
     {

@@ -7,6 +7,8 @@ mod calls;
 mod diverge;
 mod encryption;
 mod example;
+mod features;
+mod first_start;
 mod identity;
 #[cfg(feature = "ebpf")]
 mod kernel;
@@ -23,8 +25,10 @@ mod simulation;
 mod slow_machine;
 mod snapshots;
 mod sync;
+mod tutorial;
 mod unknown_fields;
 mod upgrades;
+mod watching;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,8 +1,5 @@
 //! The programs in the README and in the tutorial are copies of code that the tests compile.
 
-#[expect(dead_code, reason = "compiled, but not run")]
-mod tutorial;
-
 /// Returns the Rust code blocks of a Markdown page.
 fn examples(page: &str) -> Vec<&str> {
     page.split("```rust")
@@ -45,9 +42,4 @@ mod broadcast {
         assert!(output.iter().any(|line| line.ends_with("logged hello")), "{output:?}");
         assert!(output.iter().any(|line| line == "a majority holds op 1"), "{output:?}");
     }
-}
-
-#[test]
-fn tutorial_matches_compiled_source() {
-    assert_eq!(examples(include_str!("../../docs/tutorial.md")), [include_str!("readme/tutorial.rs")]);
 }

@@ -108,3 +108,23 @@ fn sync_with_disk_reports_a_recovery_and_needs_no_quorum() {
     nodes[0].write("later".into()).wait().unwrap();
     assert_eq!((synced.sync().wait(), nodes[0].sync().wait()), (Ok(()), Ok(())));
 }
+
+#[test]
+fn sync_fails_after_the_group_was_created_again() {
+    let testbed = TestGroup::new(3, Durability::Process);
+    let (nodes, client) = (start_all(&testbed), Client::<Visits>::connect(&testbed.group).unwrap());
+    client.write("home".into()).wait().unwrap();
+    eventually(|| client.sync().wait());
+    client.write("home".into()).wait().unwrap();
+    drop(nodes);
+    (0..3).for_each(|id| testbed.wipe(id));
+    let _nodes = start_all(&testbed);
+    eventually(|| match client.sync().wait() {
+        Err(Reason::WritesLost) => Ok(()),
+        Ok(()) => panic!("it vouches for a lost write"),
+        Err(other) => Err(other),
+    });
+    client.reset_sync().wait().unwrap();
+    eventually(|| client.write("home".into()).wait());
+    assert_eq!(client.sync().wait(), Ok(()));
+}

@@ -103,14 +103,19 @@ pub(crate) fn decode_response<A: Api>(bytes: &[u8]) -> io::Result<A::Response> {
     }
 }
 
-/// Accepts a request that decodes. An empty command opens a session.
+/// Accepts a request that decodes, unless it is a command that this build does not claim to support. An empty command opens
+/// a session.
 #[inline]
-pub(crate) fn check<A: Api>(request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+pub(crate) fn check<A: Api>(
+    request: &[u8],
+    kind: RequestKind,
+    is_supported: impl FnOnce(A::Command) -> bool,
+) -> Option<RequestKind> {
     // The JSON parser limits the depth itself.
     let decodes = (A::ENCODING == Encoding::Json || is_shallow(request))
         && match kind {
             RequestKind::Read => decode::<A, A::Query>(request).is_ok(),
-            RequestKind::Write => request.is_empty() || decode_strictly::<A>(request).is_ok(),
+            RequestKind::Write => request.is_empty() || decode_strictly::<A>(request).is_ok_and(is_supported),
         };
     decodes.then_some(kind)
 }

@@ -37,6 +37,9 @@ pub trait DiskApp: Api + Send + Sized {
     /// See [`App::RESPONSE_BYTES_MAX`](crate::App::RESPONSE_BYTES_MAX).
     const RESPONSE_BYTES_MAX: usize = RESPONSE_BYTES_MAX;
 
+    /// See [`App::FEATURE_LEVEL`](crate::App::FEATURE_LEVEL).
+    const FEATURE_LEVEL: u32 = 0;
+
     /// See [`DiskStateMachine::permanent_files`].
     const PERMANENT_FILES: &'static [&'static str] = &[];
 
@@ -65,6 +68,11 @@ pub trait DiskApp: Api + Send + Sized {
     /// Pins the committed state for the background divergence check, or returns `None` to turn that off. An error fails only this
     /// check. If equal states have equal snapshots, return `Ok(Some(StateDigest::of_snapshot(self.snapshot()?)))`.
     fn state_digest(&self) -> Result<Option<StateDigest>, MachineError>;
+
+    /// See [`App::required_feature_level`](crate::App::required_feature_level).
+    fn required_feature_level(&self, _command: &Self::Command) -> u32 {
+        0
+    }
 
     /// See [`DiskStateMachine::grows`].
     fn grows(&self, _command: &Self::Command) -> bool {
@@ -152,7 +160,15 @@ impl<A: DiskApp> DiskStateMachine for TypedDisk<A> {
     }
 
     fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
-        api::check::<A>(request, kind)
+        api::check::<A>(request, kind, |command| self.0.required_feature_level(&command) <= A::FEATURE_LEVEL)
+    }
+
+    fn feature_level(&self) -> u32 {
+        A::FEATURE_LEVEL
+    }
+
+    fn required_feature_level(&self, command: &[u8]) -> u32 {
+        api::decode_strictly::<A>(command).map_or(0, |command| self.0.required_feature_level(&command))
     }
 
     fn grows(&self, command: &[u8]) -> bool {

@@ -38,7 +38,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 /// ```no_run
 /// use electrode_replica::{BackupSource, Group};
 ///
-/// let info = BackupSource::group(&Group::load("cluster.toml")?)?.save("orders.backup")?;
+/// let info = BackupSource::group(&Group::load_partial("cluster.toml")?)?.save("orders.backup")?;
 /// println!("{} bytes, up to op {}", info.bytes, info.op);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

@@ -37,6 +37,8 @@ struct Slot {
     syncs: Vec<Request>,
     /// For a sync request, the number of writes that it covers.
     writes: u64,
+    /// Why the leader has refused the call, if its reply says so. A write keeps this until its refusal is final (W3).
+    refusal: Option<Reason>,
     /// The slots of the same writer's previous and next write, while those are in flight.
     predecessor: Option<usize>,
     successor: Option<usize>,
@@ -71,6 +73,8 @@ pub(crate) struct Calls {
     /// Set when a call is still waiting after its first retry, or times out.
     pub has_stalled: bool,
     cluster_changes: ClusterChanges,
+    /// The cluster that has acknowledged the recent writes, or 0 if it is unknown.
+    pub cluster_id: u64,
 }
 
 impl Calls {
@@ -93,6 +97,7 @@ impl Calls {
             ready_syncs: VecDeque::new(),
             has_stalled: false,
             cluster_changes: ClusterChanges::default(),
+            cluster_id: 0,
         }
     }
 
@@ -104,6 +109,10 @@ impl Calls {
         let Some(since) = self.waiting.oldest_queued_at() else { return self.next_timer };
         let at = if self.has_room() { since } else { since + self.queue_timeout() };
         Some(self.next_timer.map_or(at, |next_timer| next_timer.min(at)))
+    }
+
+    pub fn has_written(&self) -> bool {
+        self.unsynced.count() > 0
     }
 
     fn has_room(&self) -> bool {
@@ -165,6 +174,7 @@ impl Calls {
                 call: None,
                 syncs: Vec::new(),
                 writes: 0,
+                refusal: None,
                 predecessor: None,
                 successor: None,
             });
@@ -185,11 +195,14 @@ impl Calls {
         if let Mode::Sync(sequence) = &call.mode {
             slot.writes =
                 sequence.as_ref().map_or(self.unsynced.count(), |sequence| lock(sequence).unsynced.count());
-            slot.session.begin_sync(&self.group, SyncRequest::SYNCED, now);
+            // A member's own process does not outlive its cluster.
+            let is_remote = self.in_process.is_none();
+            let request = if is_remote { SyncRequest::SYNCED_WITH_CLUSTER_ID } else { SyncRequest::SYNCED };
+            slot.session.begin_sync(&self.group, request, now);
         } else {
             slot.session.begin_as(&self.group, call.kind, &call.bytes, now);
         }
-        slot.call = Some(call);
+        (slot.call, slot.refusal) = (Some(call), None);
         self.send(index);
     }
 
@@ -258,8 +271,7 @@ impl Calls {
             _ => return false,
         };
         let Some(&index) = self.by_session.get(&session) else { return false };
-        let Slot { session, call, .. } = &mut self.slots[index];
-        let mut read_failure = None;
+        let Slot { session, call, refusal, .. } = &mut self.slots[index];
         if let (Packet::Reply(reply), Some(call)) = (packet, call)
             && reply.request == session.request()
         {
@@ -275,7 +287,11 @@ impl Calls {
                     return true;
                 }
                 (_, ReplyStatus::BadRequest) => {
-                    read_failure = reply.result.strip_prefix(ClientReply::READ_FAILED);
+                    if let Some(cause) = reply.result.strip_prefix(ClientReply::READ_FAILED) {
+                        *refusal = Some(Reason::ReadFailed(String::from_utf8_lossy(cause).into()));
+                    } else if let Some(members) = reply.result.strip_prefix(ClientReply::NOT_UPGRADED) {
+                        *refusal = Some(Reason::NotUpgraded { members: members.to_vec() });
+                    }
                 }
                 _ => {}
             }
@@ -289,8 +305,7 @@ impl Calls {
                 self.finish(index, Ok(result));
             }
             Step::Failed(error) => {
-                let reason =
-                    read_failure.map(|cause| Reason::ReadFailed(String::from_utf8_lossy(cause).into()));
+                let reason = refusal.take().filter(|_| error == RequestError::Refused);
                 self.finish(index, Err(reason.map_or(error.into(), WriteError::NotApplied)))
             }
         }
@@ -382,10 +397,13 @@ impl Calls {
         let ends_session = match &call.mode {
             Mode::Independent | Mode::Placeholder | Mode::ResetSync => false,
             Mode::Sync(sequence) => {
+                let writes = slot.writes;
+                let timeline = self.synced_timeline(result);
                 let mut sequence = sequence.as_deref().map(lock);
                 let unsynced =
                     sequence.as_mut().map_or(&mut self.unsynced, |sequence| &mut sequence.unsynced);
-                result = sync::outcome(result, unsynced, slot.writes, self.cluster_changes);
+                let synced = timeline.and_then(|timeline| unsynced.on_synced(writes, timeline));
+                result = synced.map(|()| Vec::new()).map_err(WriteError::Unknown);
                 false
             }
             // The session belongs to the ticket's holder.
@@ -409,6 +427,7 @@ impl Calls {
             }
         };
         if ends_session {
+            let slot = &mut self.slots[index];
             slot.session = Session::new(self.target).with_discovery().with_response_times_of(&slot.session);
             let old = std::mem::take(&mut slot.id);
             self.unmap_session(old, index);

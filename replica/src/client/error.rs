@@ -85,8 +85,8 @@ pub enum Reason {
         /// The time waited, in milliseconds.
         waited_ms: u64,
     },
-    /// The response is too large or cannot be serialised.
-    #[error("the response is too large to return")]
+    /// The response is too large or cannot be serialised. [`App::RESPONSE_BYTES_MAX`](crate::App::RESPONSE_BYTES_MAX) sets the limit.
+    #[error("the response is too large to return; for a write, raise the application's RESPONSE_BYTES_MAX")]
     AnswerTooLong,
     /// The response cannot be decoded: it is from a different release or application.
     #[error("the response cannot be decoded: {0}")]
@@ -116,9 +116,9 @@ pub enum Reason {
     /// The group cannot [sync](crate::Client::sync) its writes.
     #[error("cannot wait for a sync: {0}")]
     SyncUnavailable(&'static str),
-    /// The group was recovered after earlier writes were acknowledged, and before a [sync](crate::Client::sync) covered them.
+    /// The group was recovered or created again after earlier writes were acknowledged, and before a [sync](crate::Client::sync) covered them.
     #[error(
-        "earlier writes may be lost, because the group was recovered before they were known to be synced: check or repeat them"
+        "earlier writes may be lost, because the group was recovered or created again before they were known to be synced: check or repeat them"
     )]
     WritesLost,
     /// The client has left its cluster, because the members' host names now lead to another.
@@ -127,6 +127,13 @@ pub enum Reason {
          the group was created again"
     )]
     OtherCluster,
+    /// The command needs a [feature level](crate::App::required_feature_level) that some members have not announced.
+    #[error("the command needs upgraded members: upgrade or start replicas {members:?}, or remove them")]
+    #[non_exhaustive]
+    NotUpgraded {
+        /// The IDs of those members.
+        members: Vec<u8>,
+    },
 }
 
 impl From<RequestError> for WriteError {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::session::random_id;
 use crate::config::lookups::{Lookups, PendingLookups};
-use crate::config::{ClusterConfig, hosts};
+use crate::config::{ClusterConfig, Durability, hosts};
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus};
 
@@ -27,6 +27,14 @@ pub(super) enum Relocation {
     SameCluster(Vec<SocketAddr>),
     /// No earlier request may be sent to these addresses.
     OtherCluster(Vec<SocketAddr>),
+}
+
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+enum Family {
+    V4,
+    V6,
+    /// No name resolved at the start, so the socket reaches both.
+    Any,
 }
 
 #[derive(Debug)]
@@ -47,10 +55,11 @@ impl Member {
         send(self.resolved, &RecoveryRequest { nonce: self.nonce, resume: None }.encode());
     }
 
-    /// Records the result of a lookup, and returns whether it is new. The client's socket fixes the address family.
-    fn resolve_to(&mut self, ips: &[IpAddr]) -> bool {
-        let usable = ips.iter().filter(|ip| ip.is_ipv4() == self.resolved.is_ipv4());
-        let chosen = hosts::choose(&[usable.map(|ip| (*ip, self.resolved.port()).into()).collect()]).pop();
+    /// Records the result of a lookup, and returns whether it is new. The client's socket may fix the address family.
+    fn resolve_to(&mut self, ips: &[IpAddr], family: Family) -> bool {
+        let is_usable = |ip: &&IpAddr| family == Family::Any || ip.is_ipv4() == (family == Family::V4);
+        let usable = ips.iter().filter(is_usable).map(|ip| (*ip, self.resolved.port()).into());
+        let chosen = hosts::choose(&[usable.collect()]).pop();
         chosen.is_some_and(|address| std::mem::replace(&mut self.resolved, address) != address)
     }
 
@@ -70,6 +79,11 @@ impl Member {
 pub(crate) struct Locator {
     members: Vec<Member>,
     voters: usize,
+    family: Family,
+    /// Without names, the client only learns its cluster ID. It follows the addresses that the group reports.
+    has_names: bool,
+    /// Whether a write has completed, which proves that the group has an ID.
+    has_written: bool,
     retry: Duration,
     /// The cluster at the addresses in use.
     cluster_id: u64,
@@ -85,7 +99,7 @@ pub(crate) struct Locator {
 }
 
 impl Locator {
-    /// Returns `None` if no member has a host name.
+    /// Returns `None` if no member has a host name, and no sync needs the cluster ID.
     pub fn new(config: &ClusterConfig, bugs: PlantedBugs, now: Instant) -> Option<Self> {
         let names = &config.host_names.addresses;
         let member = |(index, address): (usize, &SocketAddr)| Member {
@@ -95,7 +109,11 @@ impl Locator {
             nonce: random_id(),
             cluster_id: None,
         };
-        (!names.is_empty()).then(|| Self {
+        let known = config.replicas.iter().find(|address| !address.ip().is_unspecified());
+        (!names.is_empty() || config.durability == Durability::Process).then(|| Self {
+            family: known.map_or(Family::Any, |known| if known.is_ipv4() { Family::V4 } else { Family::V6 }),
+            has_names: !names.is_empty(),
+            has_written: false,
             members: config.replicas.iter().enumerate().map(member).collect(),
             voters: config.voters(),
             retry: config.timeouts.client_retry(),
@@ -111,7 +129,24 @@ impl Locator {
     }
 
     pub(super) fn on_timeout(&mut self) {
-        self.needs_lookups = true;
+        self.needs_lookups = self.has_names;
+    }
+
+    /// Asks for an unknown ID at once after the first write, because a sync can vouch for that write only with the ID.
+    pub(super) fn on_write(&mut self, now: Instant) {
+        if !std::mem::replace(&mut self.has_written, true) && self.cluster_id == UNKNOWN {
+            (self.needs_cluster_id, self.round_at) = (true, now);
+        }
+    }
+
+    pub(super) fn cluster_id(&self) -> u64 {
+        self.cluster_id
+    }
+
+    /// Records the ID in the response to a sync request, for which a quorum at the addresses in use has vouched.
+    pub(super) fn set_cluster_id(&mut self, cluster_id: u64) {
+        self.cluster_id = cluster_id;
+        self.members.iter_mut().for_each(|member| (member.nonce, member.cluster_id) = (random_id(), None));
     }
 
     /// Handles the payload of any datagram from the group.
@@ -131,6 +166,9 @@ impl Locator {
         };
         if self.cluster_id == UNKNOWN && cluster_id != UNKNOWN && member.resolved == member.in_use {
             (self.cluster_id, self.needs_cluster_id) = (cluster_id, false);
+        }
+        if !self.has_names {
+            return;
         }
         // Planted bug O31: a client uses a new address whatever its cluster ID is.
         member.cluster_id = Some(if self.bugs.has(PlantedBug::O31) { self.cluster_id } else { cluster_id });
@@ -165,8 +203,12 @@ impl Locator {
         for (host, result) in self.lookups.take_results() {
             // A name that stops resolving keeps its address.
             let ips = result.unwrap_or_default();
+            // As the members do, use IPv6 for all of them if one has no IPv4 address.
+            if self.family == Family::Any && !ips.is_empty() && ips.iter().all(IpAddr::is_ipv6) {
+                self.family = Family::V6;
+            }
             for member in &mut self.members {
-                if member.host.as_ref() == Some(&host) && member.resolve_to(&ips) {
+                if member.host.as_ref() == Some(&host) && member.resolve_to(&ips, self.family) {
                     member.query(&mut send);
                 }
             }
@@ -220,6 +262,10 @@ impl Locator {
 
     /// Also gives up the addresses that have not confirmed the new ID, so that no later write reaches both clusters.
     fn change_cluster(&mut self, cluster_id: u64) -> Relocation {
+        // A client that has never had an address has sent nothing, so its calls can go on.
+        let is_first = self.cluster_id == UNKNOWN
+            && !self.has_written
+            && self.members.iter().all(|member| member.in_use.ip().is_unspecified());
         self.cluster_id = cluster_id;
         for member in &mut self.members {
             member.in_use = member.resolved;
@@ -227,7 +273,11 @@ impl Locator {
                 member.give_up_address();
             }
         }
-        Relocation::OtherCluster(self.addresses())
+        if is_first {
+            Relocation::SameCluster(self.addresses())
+        } else {
+            Relocation::OtherCluster(self.addresses())
+        }
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {

@@ -42,7 +42,9 @@ pub enum MembershipError {
     #[error("the membership change timed out: {0}. It may still complete; repeat the request to find out")]
     TimedOut(String),
     /// No leader that supports membership changes responded.
-    #[error("no leader responded: the group may lack a quorum, or run a version without this operation")]
+    #[error(
+        "no leader responded: the group may lack a quorum, have full volumes, or run a version without this operation"
+    )]
     NoLeader,
     /// The socket failed.
     #[error("socket: {0}")]
@@ -88,7 +90,7 @@ pub enum Change {
 ///
 /// ```no_run
 /// # use electrode_replica::{Group, Membership};
-/// let group = Group::load("cluster.toml")?;
+/// let group = Group::load_partial("cluster.toml")?;
 /// let mut members = Membership::connect(&group)?.progress(|status| eprintln!("{status}"));
 /// members.add_learner(3, "10.0.0.4:7100".parse()?)?; // Then start it at that address.
 /// members.promote(3)?;

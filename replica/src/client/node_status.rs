@@ -95,6 +95,9 @@ pub struct GroupStatus {
     /// The voters that this member does not reach, although its peers do.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreached_voters: Vec<ReplicaId>,
+    /// The members whose application has a lower feature level than another's.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_upgraded: Vec<ReplicaId>,
 }
 
 impl GroupStatus {

@@ -23,7 +23,8 @@ use crate::machine::RequestKind;
 ///
 /// The handle can be cloned and shared. Dropping the last one stops its background thread.
 ///
-/// If members have host names, the client resolves them again when requests time out. If the names then lead to
+/// If members have host names, load the group with [`Group::load_partial`], so that the client starts although some or all names
+/// do not resolve. It resolves them again when requests time out. If the names then lead to
 /// another cluster, the writes in flight fail as [`WriteError::Unknown`], and later calls go to that cluster.
 ///
 /// # Examples
@@ -40,7 +41,7 @@ use crate::machine::RequestKind;
 /// # }
 /// use electrode_replica::{Client, Group};
 ///
-/// let client = Client::<Counter>::connect(&Group::load("cluster.toml")?)?;
+/// let client = Client::<Counter>::connect(&Group::load_partial("cluster.toml")?)?;
 /// let total = client.write(5).wait()?;
 /// assert!(client.read(()).wait()? >= total);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -118,7 +119,7 @@ impl<A: Api> Client<A> {
     ///
     /// # Errors
     ///
-    /// - [`Reason::WritesLost`] if the group was recovered after a write that no sync had covered. Every later
+    /// - [`Reason::WritesLost`] if the group was recovered or created again after a write that no sync had covered. Every later
     ///   call fails too, until [`Self::reset_sync`], so that each task that shares this client learns of it.
     /// - [`Reason::SyncUnavailable`] with durability `memory`, or while a voter runs an older release.
     /// - Otherwise as for a read. It is always safe to retry or cancel the call.

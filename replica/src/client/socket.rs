@@ -11,6 +11,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::{Duration, Instant};
 
 use super::session::Group;
+use crate::config::PAYLOAD_BYTES_MAX_IPV6;
 
 #[doc(hidden)]
 pub use crate::compat::client_socket::*;
@@ -71,12 +72,23 @@ pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
     };
     // Binding fails while an IPv6 address is tentative.
     let source = group.from().and_then(|source| UdpSocket::bind((source, 0)).ok());
+    let has_family = group.members().iter().any(|address| !address.ip().is_unspecified());
+    let source = if has_family { source } else { bind_both_families().ok() };
     let socket = source.map_or_else(|| UdpSocket::bind(any), Ok)?;
     electrode::sys::socket::Buffer::Receive.grow(&socket, RECEIVE_BUFFER_BYTES)?;
     let from = socket.local_addr()?.ip();
     let paths = group.members().iter().filter_map(|to| electrode::diagnostics::path_payload_bytes(from, *to));
-    group.set_path_payload_bytes(paths.min().unwrap_or(usize::MAX));
+    let bytes = if has_family { paths.min().unwrap_or(usize::MAX) } else { PAYLOAD_BYTES_MAX_IPV6 as usize };
+    group.set_path_payload_bytes(bytes);
     Ok(socket)
+}
+
+/// Opens a socket for a group none of whose names has resolved yet.
+fn bind_both_families() -> io::Result<UdpSocket> {
+    let socket = socket2::Socket::new(socket2::Domain::IPV6, socket2::Type::DGRAM, None)?;
+    socket.set_only_v6(false)?;
+    socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into())?;
+    Ok(socket.into())
 }
 
 /// Receives a datagram and returns its length, or `None` if none arrives by `deadline`.

@@ -85,7 +85,11 @@ impl<S: Transmit + Receive> Worker<S> {
         let (requests, _) = self.consumer.take();
         let has_requests = requests.len() > 0;
         requests.for_each(|request| self.calls.submit(request, ambient::now()));
+        let cluster_id = self.calls.cluster_id;
         let has_received = self.receive()?;
+        if let Some(locator) = self.locator.as_mut().filter(|_| self.calls.cluster_id != cluster_id) {
+            locator.set_cluster_id(self.calls.cluster_id);
+        }
         self.calls.on_time(ambient::now());
         self.send_requests();
         self.locate_members(look_up);
@@ -129,6 +133,9 @@ impl<S: Transmit + Receive> Worker<S> {
         if std::mem::take(&mut self.calls.has_stalled) {
             locator.on_timeout();
         }
+        if self.calls.has_written() {
+            locator.on_write(ambient::now());
+        }
         let send = |to, payload: &[u8]| {
             self.group.encode_payload(payload, &mut self.outgoing);
             send(&self.sockets, &self.outgoing, to);
@@ -143,13 +150,11 @@ impl<S: Transmit + Receive> Worker<S> {
             }
             None => {}
         }
+        self.calls.cluster_id = locator.cluster_id();
     }
 }
 
 fn send(sockets: &SocketSet<impl Transmit>, datagram: &[u8], to: SocketAddr) {
-    // The kernel would deliver a datagram for the unspecified address to this host.
-    if !to.ip().is_unspecified() {
-        // A failed send is treated as packet loss, which the retry timers handle.
-        _ = sockets.send(datagram, to);
-    }
+    // A failed send is treated as packet loss, which the retry timers handle.
+    _ = sockets.send(datagram, to);
 }

@@ -71,12 +71,25 @@ impl RawReplica {
     }
 }
 
+/// Returns the unknown field of a table that an error names, if that field belongs to the top level.
+fn misplaced_key(error: &str) -> Option<&str> {
+    let key = error.strip_prefix("unknown field `")?.split('`').next()?;
+    let at_top = toml::from_str::<RawConfig>(&format!("{key} = 0")).err()?;
+    let is_key = key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+    (is_key && !key.is_empty() && !at_top.message().starts_with("unknown field")).then_some(key)
+}
+
 pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, ConfigError> {
     let raw: RawConfig = toml::from_str(text).map_err(|error| {
         if let Some((line, reason)) = find_invisible(text) {
             return ConfigError::Line { path: None, line, reason };
         }
-        let reason = error.message().replace('\n', "; ");
+        let mut reason = error.message().replace('\n', "; ");
+        if let Some(key) = misplaced_key(&reason) {
+            reason = format!(
+                "`{key}` is a setting of the whole group: move it above the first line that starts with `[`"
+            );
+        }
         ConfigError::at(text, error.span().unwrap_or(0..0), reason)
     })?;
     let rule = format!("at least {STATE_BYTES_MIN}");

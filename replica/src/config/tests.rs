@@ -51,6 +51,7 @@ fn replicas_are_ordered_by_index_and_defaults_fill_the_rest() {
 #[test]
 fn unknown_keys_are_rejected() {
     assert_rejected(&VALID.replace("group = 7", "group = 7\ngroop = 8"), 3, "unknown field `groop`");
+    assert_rejected(&VALID.replace("index = 2", "index = 2\ndurability = 'disk'"), 15, "move it above");
     assert_rejected(&VALID.replace("index = 2", "index = 2\nweight = 1"), 15, "unknown field `weight`");
     assert_rejected(
         &format!("{VALID}\n[timeouts]\nresend_timeout = 3\n"),

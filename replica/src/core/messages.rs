@@ -237,6 +237,7 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::Backlog { view, limit, delay_ns } => self.on_backlog(from, view, limit, delay_ns),
             PeerMessage::Room { bytes } => self.space.on_report(ctx, from, bytes),
             PeerMessage::LogLow { is_low } => self.space.on_log_low(ctx, from, is_low),
+            PeerMessage::FeatureLevel { level } => self.on_feature_level(from, level),
             PeerMessage::Stable { op, .. } if from_leader => self.on_stable(op),
             PeerMessage::Fingerprint { op, fingerprint, oldest } if from_leader => {
                 self.on_fingerprint(from, op, fingerprint, oldest)

@@ -124,6 +124,7 @@ pub struct Replica<M> {
     snapshot_trigger: normal::SnapshotTrigger,
     quota: normal::Quota,
     space: normal::Space,
+    features: normal::Features,
     /// How often this process has given up leadership because of its disk.
     slow_disk_handovers: u32,
     latencies: stages::Stages,
@@ -192,8 +193,10 @@ impl<M: StateMachine> Replica<M> {
         let any_role =
             self.handshake.deadline().min(self.donor.deadline()).min(self.membership.deadline(&self.state));
         let machine = if self.has_inline_reads() { self.ctx.now } else { self.backlog.deadline() };
-        Some(role.min(any_role).min(machine).min(self.syncs.deadline(&self.ctx)))
-            .filter(|deadline| *deadline != NEVER)
+        Some(
+            role.min(any_role).min(machine).min(self.syncs.deadline(&self.ctx)).min(self.features_deadline()),
+        )
+        .filter(|deadline| *deadline != NEVER)
     }
 
     /// Fires the timers that are due. Calling it early or often does no harm.
@@ -205,6 +208,7 @@ impl<M: StateMachine> Replica<M> {
         self.handshake.tick(&mut self.ctx, &self.state, &self.peers);
         self.identity_tick();
         self.sync_tick();
+        self.features_tick();
         self.try_finish_bootstrap();
         if self.has_inline_reads() {
             self.run_reads();

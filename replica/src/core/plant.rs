@@ -150,6 +150,9 @@ plants! {
     O33, "D17", "with --operator: a start discards the history that a crash has left on the parent timeline";
     O34, "D27", "unit test only: a leader whose files are missing commits the log that it has installed";
     O35, "D28", "with --operator: cancellations use up the allocated log";
+    O36, "M16", "with --operator: the leader logs a command that a member does not know";
+    O37, "D30", "with --operator: a bootstrap resets a mismatching directory because its log is empty";
+    O38, "M15", "with --operator: the response to a sync request does not name its cluster";
 }
 
 impl PlantedBug {
@@ -258,7 +261,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 110);
+        assert_eq!(PlantedBug::ALL.len(), 113);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -161,6 +161,7 @@ impl<M: StateMachine> Replica<M> {
             donor: Default::default(),
             snapshot_trigger: Default::default(),
             space: Default::default(),
+            features: Default::default(),
             slow_disk_handovers: 0,
             quota: Default::default(),
             latencies: Default::default(),

@@ -58,6 +58,8 @@ impl StateMachine for Box<dyn StateMachine> {
     forward!(fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind>);
     forward!(fn is_version_gated(&self, command: &[u8]) -> bool);
     forward!(fn required_protocol_version(&self, request: &[u8]) -> u8);
+    forward!(fn feature_level(&self) -> u32);
+    forward!(fn required_feature_level(&self, command: &[u8]) -> u32);
     forward!(fn grows(&self, command: &[u8]) -> bool);
     forward!(fn read_at_time(&self, query: &[u8], time_ms: u64, response: &mut Vec<u8>));
     forward!(fn has_room_for(&self, command: &[u8], pending_bytes: usize) -> bool);

@@ -72,8 +72,10 @@ impl<N> Builder<N> {
         self
     }
 
-    /// Sets the directory for persistent state. Each member needs its own. A member without one cannot
-    /// restart.
+    /// Sets the member's directory. Each member needs its own, and cannot restart without one.
+    ///
+    /// **With the default durability, `memory`, it holds the member's votes but no data.** Choose `disk` or `process` with
+    /// [`Group::set_durability`], or in cluster.toml.
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.open.data_dir = Some(dir.into());
@@ -83,6 +85,8 @@ impl<N> Builder<N> {
     /// Marks this member's very first start, which allows an empty data directory. At a later start, an empty
     /// directory means that the member lost its votes and acknowledged writes, so never derive this flag from
     /// a missing directory.
+    ///
+    /// It also resets a directory that a start with a wrong ID or configuration has left, if that member has met no peer.
     #[must_use]
     pub fn bootstrap(mut self, first_start: bool) -> Self {
         self.open.if_empty = if first_start { IfEmpty::New } else { self.open.if_empty };

@@ -191,6 +191,8 @@ pub(super) struct Machine {
     /// The latest sample of the free memory, in bytes.
     pub free_memory: Arc<AtomicI64>,
     pub defect: Arc<Mutex<Option<Defect>>>,
+    /// The feature level of the application that its next process runs.
+    pub feature_level: u32,
     pub output: Output,
     pub restart: RestartMode,
     /// The host lost power since the process last ran, which loses the kernel log and possibly unsynced files.
@@ -253,6 +255,7 @@ impl Machine {
             watchdog: None,
             free_memory: Arc::default(),
             defect: Arc::default(),
+            feature_level: 0,
             output: Output::default(),
             starts: 0,
             backup: None,

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use crate::storage::Durability;
 use electrode::types::{OpNumber, ReplicaId};
 
+const NEVER_SERVED: &str = "If the group has never served, stop all its members, empty their data directories, and bootstrap them again";
+
 /// A storage failure. With durability `disk`, every error except [`StorageError::NotContiguous`] is
 /// permanent: all later calls return it too (D5).
 #[derive(Clone, Debug, thiserror::Error)]
@@ -77,7 +79,10 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// The directory of another replica.
-    #[error("{} belongs to replica {found}, but this is replica {expected}: check the ID and the data directory", path.display())]
+    #[error(
+        "{} belongs to replica {found}, but this is replica {expected}: check the ID and the data directory. \
+         {NEVER_SERVED}", path.display()
+    )]
     WrongReplica {
         /// The file with the mismatch.
         path: PathBuf,
@@ -88,10 +93,10 @@ pub enum StorageError {
     },
     /// The directory belongs to another group, or was written under a different configuration of this group.
     #[error(
-        "{} was written under a different configuration (hash {found:016x}, now {expected:016x}): start \
-         with the original configuration file. If only a replica's address changed, keep the old one as \
+        "{} was written under a different configuration (hash {found:016x}, now {expected:016x}): `group`, \
+         `durability`, `log_slots`, `payload_bytes_max` or a first voter's address differs. Start with the original configuration file. If only a replica's address changed, keep the old one as \
          `first_address`. If the group was re-created, keep the new file: move this obsolete \
-         directory aside, and bootstrap with an empty one", path.display()
+         directory aside, and bootstrap with an empty one. {NEVER_SERVED}", path.display()
     )]
     WrongConfig {
         /// The file with the mismatch.
@@ -104,7 +109,7 @@ pub enum StorageError {
     /// A directory of another durability mode.
     #[error(
         "{} was created with durability {found}, not {expected}: a group's durability cannot change; use \
-         the original mode or another directory", path.display()
+         the original mode or another directory. {NEVER_SERVED}", path.display()
     )]
     WrongDurability {
         /// The file with the mismatch.

@@ -23,6 +23,7 @@ mod process;
 mod reader;
 mod restoring;
 mod state_file;
+mod unused;
 mod volume;
 
 use std::io::{Read, Take};
@@ -60,6 +61,7 @@ use crate::core::stored_batches::StoredBatches;
 use crate::core::{LogState, ReplicaConfig, ReplicaMeta, StoredState};
 use disk::{FoundLog, Options, Owner};
 use files::{Files, RealFiles};
+pub(crate) use unused::reset_if_unused;
 
 #[doc(hidden)]
 pub use crate::compat::storage::*;

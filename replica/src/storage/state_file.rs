@@ -155,7 +155,7 @@ impl StateFile {
     }
 
     /// Checks that the file belongs to this replica and configuration.
-    fn check(
+    pub(super) fn check(
         &self,
         files: &dyn Files,
         durability: Durability,
@@ -175,6 +175,10 @@ impl StateFile {
             return Err(StorageError::WrongConfig { path, found: found.config_hash, expected: config_hash });
         }
         Ok(())
+    }
+
+    pub(super) fn durability(&self) -> Durability {
+        self.durability
     }
 
     pub(super) fn has_saved_view(&self) -> bool {

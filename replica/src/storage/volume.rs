@@ -29,6 +29,9 @@ pub struct VolumeReport {
     pub(crate) displaced: Vec<String>,
     /// Whether the trial write found no space.
     pub(crate) is_full: bool,
+    /// Whether it is full because the file system has no free inode.
+    #[doc(hidden)]
+    pub lacks_inodes: bool,
     /// Whether it is full, and no ballast holds space for the metadata.
     pub(crate) lacks_ballast: bool,
     /// By how much the log's free segments exceed what it must hold. That is negative if it lacks some.

@@ -278,6 +278,9 @@ impl<'a> ClientReply<'a> {
     /// In a `BadRequest`: the write's view has ended, and no copy of the write was or will be applied.
     pub(crate) const FENCED: &'static [u8] = b"fenced";
 
+    /// In a `BadRequest`, followed by their IDs: some members do not know the command yet.
+    pub(crate) const NOT_UPGRADED: &'static [u8] = b"upgrade: ";
+
     /// In a `BadRequest`, followed by the cause: the state machine could not run the query.
     pub(crate) const READ_FAILED: &'static [u8] = b"failed: ";
     /// In a `TryAgain`: too many requests are in flight.

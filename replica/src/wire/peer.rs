@@ -348,6 +348,11 @@ pub enum PeerMessage {
         /// False once the log can grow again.
         is_low: bool,
     },
+    /// The feature level of the sender's application (M16). It is repeated, and never sent for level 0.
+    FeatureLevel {
+        /// The highest level whose commands the sender can apply.
+        level: u32,
+    },
 }
 
 /// The digest of a member's whole state after one op.

@@ -3,7 +3,7 @@
 //! It travels as a read whose request number has the bit `SYNC`. An older leader passes it to the state
 //! machine, so the response has a prefix that no query result is mistaken for.
 
-use electrode::types::{ReplicaId, ReplicaSet};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +48,11 @@ impl SyncRequest {
     /// Waits only until the writes are replicated.
     pub const REPLICATED: Self = Self { needs_sync: false, position: None };
 
+    /// Like [`Self::SYNCED`], but the leader appends its cluster ID to the response. No view has this position, so an older
+    /// leader ignores it.
+    pub(crate) const SYNCED_WITH_CLUSTER_ID: Self =
+        Self { needs_sync: true, position: Some(Position { view: View(u64::MAX), op: OpNumber(0) }) };
+
     /// Returns a request about the same writes as `response`, to learn of further members that have them.
     #[must_use]
     pub fn repeat(self, response: &SyncResponse) -> Self {
@@ -82,6 +87,16 @@ impl SyncResponse {
 
     pub(crate) fn encode(self) -> Vec<u8> {
         encode(self)
+    }
+
+    pub(crate) fn encode_with_cluster_id(self, cluster_id: u64) -> Vec<u8> {
+        encode((self, cluster_id))
+    }
+
+    /// Like [`Self::parse`], but also returns the cluster ID if the leader has appended it.
+    pub(crate) fn parse_with_cluster_id(result: &[u8]) -> Option<(Self, Option<u64>)> {
+        let with_id = parse(result).map(|(response, cluster_id)| (response, Some(cluster_id)));
+        with_id.or_else(|| Some((parse(result)?, None)))
     }
 
     /// Parses a result. Returns `None` if it comes from a leader that does not know sync requests.

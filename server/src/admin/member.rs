@@ -182,7 +182,7 @@ pub enum MemberError {
         source: MembershipError,
     },
     /// The group has stored the change, but cluster.toml could not be updated.
-    #[error("cannot write the addresses to {}: {source}. The group has stored them; retry with `member save`", path.display())]
+    #[error("cannot write the addresses to {}: {source}. The group has stored them; once the file is writable, run `member save`", path.display())]
     Save { path: PathBuf, source: io::Error },
 }
 

@@ -177,9 +177,10 @@ fn print(
     let faults = volume_faults.iter().enumerate();
     let faults: String =
         faults.filter_map(|(id, fault)| Some(format!("; replica {id}: {}", fault.as_ref()?))).collect();
+    let voters = voters(statuses, config.voters());
     let group_faults: String =
-        group_faults::describe(statuses, groups).iter().map(|fault| format!("; {fault}")).collect();
-    eprintln!("{}{group_faults}{faults}", summarize(statuses, &voters(statuses, config.voters()), removed));
+        group_faults::describe(statuses, groups, &voters).iter().map(|fault| format!("; {fault}")).collect();
+    eprintln!("{}{group_faults}{faults}", summarize(statuses, &voters, removed));
 }
 
 /// Summarises the state of the whole group in one line.

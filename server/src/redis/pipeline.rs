@@ -386,7 +386,11 @@ fn command_range(slots: &VecDeque<Slot>, count: usize) -> Range<usize> {
 
 fn error_text(error: &RequestError, remote: &Remote) -> String {
     // A request times out once the logs are full too, and a deletion can then no longer help.
-    let cause = if remote.volumes_full() { ". The group's volumes are full: enlarge them." } else { "" };
+    let cause = if remote.volumes_full() {
+        ". The group's volumes are full: free space on them, or enlarge them."
+    } else {
+        ""
+    };
     match error {
         RequestError::TryAgain { .. } => format!("TRYAGAIN {error}{cause}"),
         RequestError::Unknown { .. } => format!("UNKNOWN {error}{cause}"),

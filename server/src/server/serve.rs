@@ -164,7 +164,9 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
                 let (path, mebibytes) = (dir.display(), RESTART_BYTES >> 20);
                 report_wait(
                     &phase,
-                    &format!("{path}: {source}. This replica starts once {mebibytes} MiB are free"),
+                    &format!(
+                        "{path}: {source}. This replica starts once {mebibytes} MiB and some inodes are free"
+                    ),
                 );
                 if !wait_for_space(dir, || signals::is_stop_pending(&mut signals, &mut wants_reload)) {
                     return Ok(());

@@ -60,7 +60,7 @@ fn member_with_a_full_volume_stays_up_restarts_and_resumes() {
 
 #[test]
 fn volumes_that_root_has_filled_take_deletions_and_leader_changes() {
-    for mut testbed in testbeds(by_tier(&[Disk][..], &[Disk, Process])) {
+    for testbed in testbeds(by_tier(&[Disk][..], &[Disk, Process])) {
         testbed.hosts.iter().for_each(|host| host.overfill());
         let mut client = testbed.client(TIMEOUT);
         // Each round takes 6 MiB of log, so the last ones are in a segment that was allocated in advance.

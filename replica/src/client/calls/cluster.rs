@@ -33,6 +33,18 @@ impl Calls {
             self.slots[index].session = Session::new(self.target).with_discovery();
         }
         self.outgoing.clear();
+        self.count_cluster_change();
+    }
+
+    /// Handles the cluster ID in the response to a sync request. A new group may have none yet.
+    pub(super) fn on_cluster_id(&mut self, cluster_id: u64) {
+        let former = std::mem::replace(&mut self.cluster_id, cluster_id);
+        if former != 0 && former != cluster_id {
+            self.count_cluster_change();
+        }
+    }
+
+    fn count_cluster_change(&mut self) {
         self.cluster_changes.0 = self.cluster_changes.0.wrapping_add(1);
         self.write_timeline = self.cluster_changes.qualify(TimelineTag::default());
     }

@@ -2,14 +2,14 @@
 
 use std::time::Instant;
 
-use super::{Calls, ClusterChanges};
+use super::Calls;
 use crate::client::completions::Outcome;
 use crate::client::queue::{Mode, Request};
 use crate::client::sync::UnsyncedWrites;
 use crate::client::{Reason, WriteError};
 use crate::config::Durability;
 use crate::util::lock;
-use crate::wire::sync::SyncResponse;
+use crate::wire::sync::{SyncResponse, TimelineTag};
 
 const NO_LOG: Reason = Reason::SyncUnavailable("durability memory keeps no log on disk; use process or disk");
 const OLD_RELEASE: Reason = Reason::SyncUnavailable("a voter runs an older release; upgrade all members");
@@ -55,19 +55,17 @@ impl Calls {
             }
         }
     }
-}
 
-/// Interprets the result of a sync request that was sent after `count` of the `unsynced` writes.
-pub(super) fn outcome(
-    result: Outcome,
-    unsynced: &mut UnsyncedWrites,
-    count: u64,
-    changes: ClusterChanges,
-) -> Outcome {
-    let synced = match result.map(|bytes| SyncResponse::parse(&bytes)).map_err(WriteError::into_reason) {
-        Ok(Some(response)) => unsynced.on_synced(count, changes.qualify(response.timeline)),
-        Ok(None) | Err(Reason::Refused | Reason::ReadFailed(_)) => Err(OLD_RELEASE),
-        Err(reason) => Err(reason),
-    };
-    synced.map(|()| Vec::new()).map_err(WriteError::Unknown)
+    /// Returns the timeline for which the response to a sync request vouches.
+    pub(super) fn synced_timeline(&mut self, result: Outcome) -> Result<TimelineTag, Reason> {
+        match result.map(|bytes| SyncResponse::parse_with_cluster_id(&bytes)).map_err(WriteError::into_reason)
+        {
+            Ok(Some((response, cluster_id))) => {
+                cluster_id.into_iter().for_each(|cluster_id| self.on_cluster_id(cluster_id));
+                Ok(self.cluster_changes.qualify(response.timeline))
+            }
+            Ok(None) | Err(Reason::Refused | Reason::ReadFailed(_)) => Err(OLD_RELEASE),
+            Err(reason) => Err(reason),
+        }
+    }
 }

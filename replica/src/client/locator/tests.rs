@@ -85,3 +85,20 @@ fn address_that_another_cluster_has_taken_gets_no_requests() {
     assert_eq!(round(&mut locator, [1, 2, 3], [Some(8), None, None]), Some(SameCluster(at([0, 2, 3]))));
     assert_eq!(round(&mut locator, [1, 2, 3], [Some(7); 3]), Some(SameCluster(at([1, 2, 3]))));
 }
+
+#[test]
+fn client_without_any_address_takes_the_family_of_the_names_and_keeps_its_calls() {
+    let mut config = ClusterConfig::new(1, at([0, 0, 0]));
+    config.host_names.addresses = (0..3).map(|member| (member, format!("db{member}:7100"))).collect();
+    let mut locator = Locator::new(&config, PlantedBugs::NONE, Instant::now()).unwrap();
+    let ips = [1, 2, 3].map(|host| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, host]));
+    let look_up = |names: Vec<String>, results: &Lookups| {
+        lock(results).extend(names.into_iter().zip(ips.map(|ip| Ok(vec![ip]))));
+    };
+    let now = locator.round_at;
+    locator.on_timeout();
+    assert_eq!(locator.poll(now, look_up, |_, _| ()), None);
+    (0..3).for_each(|member| locator.on_cluster_id(member, locator.members[member].nonce, 7, now));
+    let addresses = ips.map(|ip| (ip, 7100).into()).into();
+    assert_eq!(locator.poll(now + locator.retry, |_, _| (), |_, _| ()), Some(SameCluster(addresses)));
+}

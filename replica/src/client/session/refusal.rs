@@ -17,6 +17,9 @@ impl<C> Session<C> {
         let (refusal, reason) = match reply.is_full() {
             true => (RequestError::Full, "its memory or its volumes are full"),
             false if is_evicted => (RequestError::SessionLost, "the session is unknown"),
+            false if reply.result.starts_with(ClientReply::NOT_UPGRADED) => {
+                (RequestError::Refused, "not all members are upgraded")
+            }
             false => (RequestError::Refused, "it cannot decode the request"),
         };
         self.attempts.on_refused(reply.attempt, reason);

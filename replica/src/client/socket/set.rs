@@ -55,6 +55,10 @@ impl<S: Transmit> SocketSet<S> {
 
     /// Sends a datagram without blocking. A [transient error](super::is_transient) is only counted.
     pub fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
+        // This is a member whose name has not resolved. The kernel would deliver the datagram to this host.
+        if to.ip().is_unspecified() {
+            return Ok(());
+        }
         let sent = self.try_send(datagram, to);
         if sent.is_err() {
             FAILED_SENDS.fetch_add(1, Ordering::Relaxed);

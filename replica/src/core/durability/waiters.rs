@@ -19,8 +19,8 @@ const WAITERS_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
 pub struct Waiters {
-    /// The callers that wait for a commit and for a sync, by op and request.
-    queues: [BTreeMap<(OpNumber, RequestId), Caller>; 2],
+    /// The callers that wait for a commit and for a sync, by op and request, and whether each wants the cluster ID.
+    queues: [BTreeMap<(OpNumber, RequestId), (Caller, bool)>; 2],
     requests: BTreeSet<RequestId>,
 }
 
@@ -31,7 +31,7 @@ impl Waiters {
         self.queues[usize::from(needs_sync)].last_key_value().map_or(OpNumber(0), |((op, _), _)| *op)
     }
 
-    fn pop(&mut self, needs_sync: bool, upto: OpNumber) -> Option<(OpNumber, Caller)> {
+    fn pop(&mut self, needs_sync: bool, upto: OpNumber) -> Option<(OpNumber, (Caller, bool))> {
         let first =
             self.queues[usize::from(needs_sync)].first_entry().filter(|first| first.key().0 <= upto)?;
         let ((op, id), caller) = first.remove_entry();
@@ -61,7 +61,8 @@ impl<M: StateMachine> Replica<M> {
         }
         if syncs.waiters.requests.insert(caller.id()) {
             let op = earlier.map_or(state.last_op().next(), |position| position.op);
-            syncs.waiters.queues[usize::from(request.needs_sync)].insert((op, caller.id()), caller);
+            let waiter = (caller, request == SyncRequest::SYNCED_WITH_CLUSTER_ID);
+            syncs.waiters.queues[usize::from(request.needs_sync)].insert((op, caller.id()), waiter);
         }
     }
 
@@ -91,7 +92,7 @@ impl<M: StateMachine> Replica<M> {
             let awaits_reports = needs_sync && state.syncs_in_background() && !ctx.planted(PlantedBug::W6);
             let upto =
                 if awaits_reports { peers.quorum_synced(state).min(state.commit()) } else { state.commit() };
-            while let Some((op, caller)) = syncs.waiters.pop(needs_sync, upto) {
+            while let Some((op, (caller, wants_cluster_id))) = syncs.waiters.pop(needs_sync, upto) {
                 let reached = |member| {
                     if needs_sync { peers.synced(state, member) } else { peers.confirmed(state, member) }
                 };
@@ -108,7 +109,12 @@ impl<M: StateMachine> Replica<M> {
                     members: members.mask(),
                     position: Position { view: state.view(), op },
                 };
-                caller.reply(ctx, state, ReplyStatus::Ok, &response.encode());
+                // Planted bug O38: the response to a sync request does not name its cluster.
+                let result = match wants_cluster_id && !ctx.planted(PlantedBug::O38) {
+                    true => response.encode_with_cluster_id(state.meta().cluster_id()),
+                    false => response.encode(),
+                };
+                caller.reply(ctx, state, ReplyStatus::Ok, &result);
             }
         }
     }

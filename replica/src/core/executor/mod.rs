@@ -32,6 +32,7 @@ const BATCHES_MAX: usize = 1024;
 #[derive(Copy, Clone, Debug, Default)]
 pub struct Summary {
     pub clock_ms: u64,
+    feature_level: u32,
     pub digest: Digest,
     pub keys: u64,
     pub state_bytes: u64,
@@ -44,6 +45,7 @@ impl Summary {
         Self {
             last_change: service.last_change,
             clock_ms: service.clock_ms(),
+            feature_level: service.machine().feature_level(),
             digest: service.digest(),
             keys: service.keys() as u64,
             state_bytes: service.state_bytes(),
@@ -132,6 +134,10 @@ impl<M: StateMachine> Executor<M> {
 
     pub fn clock_ms(&self) -> u64 {
         self.service().map_or(self.summary.clock_ms, Service::clock_ms)
+    }
+
+    pub fn feature_level(&self) -> u32 {
+        self.service().map_or(self.summary.feature_level, |service| service.machine().feature_level())
     }
 
     /// Returns the read queue and the state machine, or `None` while a job is running.

@@ -63,6 +63,9 @@ impl<M: StateMachine> Replica<M> {
         {
             return unmet;
         }
+        if !self.is_known_to_members(caller, command) {
+            return Admission::Dropped;
+        }
         let has_time =
             self.time.confirm(&mut self.ctx, &self.state, &mut self.peers, self.executor.clock_ms());
         if has_time && !self.is_within_quota(caller, command) {
@@ -233,7 +236,7 @@ impl<M: StateMachine> Replica<M> {
             && !self.ctx.planted(PlantedBug::W7)
     }
 
-    fn has_unapplied_inherited_ops(&self) -> bool {
+    pub(super) fn has_unapplied_inherited_ops(&self) -> bool {
         self.state.applied() < self.leader.view_start(&self.state).length
     }
 }

@@ -39,6 +39,7 @@ pub(super) struct Capabilities {
     lease_grant_ns: u64,
     accepts_gso: bool,
     members: u8,
+    feature_level: u32,
 }
 
 impl Host {
@@ -80,6 +81,15 @@ impl Peer {
     /// Returns whether the peer knows that `member` exists.
     pub fn knows(&self, member: ReplicaId) -> bool {
         member.index() < usize::from(self.admitted.capabilities.members)
+    }
+
+    /// The feature level that the member's application has announced (M16).
+    pub fn feature_level(&self) -> u32 {
+        self.admitted.capabilities.feature_level
+    }
+
+    pub fn raise_feature_level(&mut self, level: u32) {
+        self.admitted.capabilities.feature_level = level.max(self.feature_level());
     }
 
     pub fn supports(&self, version: Version) -> bool {
@@ -149,6 +159,7 @@ impl Peers {
             lease_grant_ns: known.lease_grant_ns.max(info.lease_grant_ns),
             accepts_gso: known.accepts_gso || info.accepts_gso,
             members: info.voters.map_or(known.members, |(_, members)| members),
+            feature_level: known.feature_level,
         };
         if let Some((unix_ms, state_bytes)) = info.host {
             host.set_clock(ctx.now, unix_ms);

@@ -341,6 +341,14 @@ impl StateMachine for OnDisk {
         self.machine()?.check(request, kind)
     }
 
+    fn feature_level(&self) -> u32 {
+        self.machine().map_or(0, DiskStateMachine::feature_level)
+    }
+
+    fn required_feature_level(&self, command: &[u8]) -> u32 {
+        self.machine().map_or(0, |machine| machine.required_feature_level(command))
+    }
+
     fn grows(&self, command: &[u8]) -> bool {
         self.machine().is_none_or(|machine| machine.grows(command))
     }

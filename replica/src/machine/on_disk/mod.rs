@@ -104,6 +104,16 @@ pub trait DiskStateMachine: Any + Send {
         Some(kind)
     }
 
+    /// See [`StateMachine::feature_level`](crate::StateMachine::feature_level).
+    fn feature_level(&self) -> u32 {
+        0
+    }
+
+    /// See [`StateMachine::required_feature_level`](crate::StateMachine::required_feature_level). It runs between batches.
+    fn required_feature_level(&self, _command: &[u8]) -> u32 {
+        0
+    }
+
     /// Returns whether a command could make the files larger. The leader refuses such commands while no quorum has
     /// room on its volumes. Return `false` for deletions that need at most a few MiB of temporary space.
     fn grows(&self, _command: &[u8]) -> bool {

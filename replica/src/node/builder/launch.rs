@@ -102,6 +102,7 @@ pub(crate) fn assemble(
         && !address.ip().is_loopback()
     {
         tracing::warn!("replica {id} on {address}: {choice}");
+        warnings.push(format!("this replica runs without the fast path: {choice}"));
     } else {
         tracing::info!("replica {id} on {address}: {choice}");
     }

@@ -117,8 +117,9 @@ impl Addresses {
 
 impl<M: StateMachine> Driver<M> {
     /// Initialises a new driver with the configured member addresses, before their translation for the endpoint.
-    pub(in crate::node) fn init_addresses(&mut self, members: Vec<SocketAddr>, joins: bool) {
-        self.addresses = Addresses { joins, ..Addresses::new(members) };
+    pub(in crate::node) fn init_addresses(&mut self, group: &crate::Group) {
+        self.addresses = Addresses { joins: group.joins, ..Addresses::new(group.replicas.clone()) };
+        self.inbox.hashed_settings = group.hashed_settings().collect::<Vec<_>>().join(", ");
     }
 
     /// Applies the addresses from cluster.toml to the endpoint, the replica and the local clients, and

@@ -61,6 +61,8 @@ pub(super) struct Inbox {
     pub retries: Vec<SocketAddr>,
     pub path_mtu: PathProber,
     warned_at: u64,
+    /// This member's values of the settings on which all must agree.
+    pub hashed_settings: String,
     pub observer: Option<Box<dyn Observer>>,
     pub events: Events,
     /// The clients in this process.
@@ -192,8 +194,10 @@ impl Inbox {
                 } else {
                     format!(
                         "ignoring {from}: it has a different configuration (hash {config_hash:#018x}); \
-                         give every member the same cluster.toml. If the group was re-created, use the new file, and \
-                         bootstrap replicas of the old group with an empty directory"
+                         give every member the same cluster.toml. The hash covers these settings, which here are: {}. \
+                         If the group was re-created, use the new file, and \
+                         bootstrap replicas of the old group with an empty directory",
+                        self.hashed_settings
                     )
                 };
                 self.events.warn_about(EventFields::default().at(from), &text);

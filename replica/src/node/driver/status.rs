@@ -76,6 +76,7 @@ impl<M: StateMachine> Driver<M> {
             auto_recovered_s: self.replica.auto_recovered_ns_ago().map(|ns| ns / 1_000_000_000),
             conflicts: self.replica.conflicting_members().iter().collect(),
             unreached_voters: self.unreached_voters().iter().collect(),
+            not_upgraded: self.replica.not_upgraded().iter().collect(),
         }
     }
 

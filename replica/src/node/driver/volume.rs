@@ -204,8 +204,11 @@ impl VolumeWatch {
         let consequences = [
             "This replica is not ready, because it cannot vote or store writes".into(),
             match self.report.is_full {
-                true => "The volume or its quota has run out of blocks or inodes: free some, or enlarge the volume".into(),
-                false => format!("Only {free_mib} of the recommended {needed_mib} MiB are free: delete data, or enlarge the volume"),
+                true if self.report.lacks_inodes => "The volume has run out of inodes: delete files".into(),
+                true => "The volume or its quota is full: free some space, or enlarge the volume".into(),
+                false => format!(
+                    "Only {free_mib} of the recommended {needed_mib} MiB are free: delete data, or enlarge the volume"
+                ),
             },
             "That delays writes and elections".into(),
             "Acknowledged writes can be lost with it: use a persistent volume".into(),
@@ -342,7 +345,9 @@ impl<M: StateMachine> Driver<M> {
         if watch.is_log_low() && self.replica.lacks_space_for().is_none() {
             faults.push("its log is using up the space that it has allocated".into());
         }
-        if watch.room.shortfall > 0 {
+        if watch.report.lacks_inodes {
+            faults.push("its volume has run out of inodes".into());
+        } else if watch.room.shortfall > 0 {
             faults.push(format!("it lacks {} MiB for new data", watch.room.shortfall.div_ceil(1 << 20)));
         }
         if self.replica.refuses_new_data() {

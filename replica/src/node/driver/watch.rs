@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use electrode::types::ReplicaSet;
 use tokio::sync::watch;
 
 use super::DriverError;
@@ -33,6 +34,8 @@ pub struct Status {
     /// Whether no quorum of voters has room on its volumes for a large write. If a write fails with
     /// [`Reason::Full`](crate::Reason::Full) while this is false, the state has reached its limit in memory.
     pub volumes_full: bool,
+    /// The members that have not announced the highest [feature level](crate::App::FEATURE_LEVEL) that this member knows of.
+    pub not_upgraded: Vec<u8>,
     /// The error that stopped the node, if any.
     pub stopped: Option<Arc<Stopped>>,
 }
@@ -65,8 +68,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits until the role, view, leader, quorum contact, protocol version or `volumes_full` changes. It always delivers the latest status,
-    /// but may skip intermediate ones. Returns `None` once the node has stopped.
+    /// Waits until the role, view, leader, quorum contact, protocol version, `volumes_full` or `not_upgraded` changes. It always
+    /// delivers the latest status, but may skip intermediate ones. Returns `None` once the node has stopped.
     ///
     /// # Cancel safety
     ///
@@ -96,7 +99,7 @@ pub(crate) struct StatusPublisher {
     sender: Weak<watch::Sender<Status>>,
     applied: Arc<AtomicU64>,
     /// The published fields, to compare without locking the channel.
-    published: (u64, Role, bool, u8, bool),
+    published: ((u64, Role, bool, u8, bool), ReplicaSet),
 }
 
 impl StatusPublisher {
@@ -112,12 +115,17 @@ impl StatusPublisher {
             applied: 0,
             protocol_version,
             volumes_full,
+            not_upgraded: Vec::new(),
             stopped: None,
         };
         let ((sender, status), applied) = (watch::channel(first), Arc::default());
         let sender = Arc::new(sender);
         (
-            Self { sender: Arc::downgrade(&sender), applied: Arc::clone(&applied), published },
+            Self {
+                sender: Arc::downgrade(&sender),
+                applied: Arc::clone(&applied),
+                published: (published, ReplicaSet::default()),
+            },
             sender,
             Watch { status, applied },
         )
@@ -132,12 +140,14 @@ impl StatusPublisher {
             replica.protocol_version(),
             replica.has_full_volumes(),
         );
-        if std::mem::replace(&mut self.published, current) != current
+        let not_upgraded = replica.not_upgraded();
+        if std::mem::replace(&mut self.published, (current, not_upgraded)) != (current, not_upgraded)
             && let Some(sender) = self.sender.upgrade()
         {
             sender.send_modify(|status| {
                 (status.view, status.role, status.quorum, status.protocol_version, status.volumes_full) =
                     current;
+                status.not_upgraded = not_upgraded.iter().map(|member| member.0).collect();
                 status.leader = replica.is_normal().then(|| replica.leader().0);
             });
         }

@@ -103,6 +103,10 @@ impl OpenError {
 }
 
 const READ_CACHE_ENTRIES: u32 = 4096;
+const RESET_WARNING: &str =
+    "the data directory was created for another ID or configuration, but was never used, so it was reset";
+const BOOTSTRAP_WARNING: &str = "this replica has run before, so `bootstrap` has no effect. Remove it from the start \
+     command: if the data directory is ever lost, it would start empty, and the group could lose acknowledged writes";
 
 type ChangeEndpoint = dyn FnOnce(&mut EndpointConfig) + Send;
 
@@ -190,6 +194,17 @@ impl OpenOptions {
             RestoringFiles::new(files, self.environment.planted_bugs()).map(Arc::new)
         };
         let files = self.data_dir.as_deref().map(open).transpose()?;
+        let is_bootstrap = self.if_empty == IfEmpty::New && restore.is_none() && !self.group.joins;
+        let plants = self.environment.planted_bugs();
+        let reset =
+            |files: &RestoringFiles| storage::reset_if_unused(files, durability, id, config_hash, plants);
+        let former_mode = files.as_deref().filter(|_| is_bootstrap).map(reset).transpose()?.flatten();
+        if let (Some(Durability::Process), Some(dir)) = (former_mode, &self.data_dir)
+            && durability != Durability::Process
+        {
+            // No later start would free the pinned log.
+            let _ = storage::KernelLog::forget(dir, &self.kernel_logs);
+        }
         let mut stored = match &files {
             Some(files) => {
                 let settings = storage::Settings {
@@ -205,6 +220,11 @@ impl OpenOptions {
             None if durability == Durability::Memory => MemoryStorage::without_directory(id, config_hash),
             None => return Err(OpenError::NoDirectory(durability)),
         };
+        if former_mode.is_some() {
+            stored.warnings.push(RESET_WARNING.into());
+        } else if is_bootstrap && !stored.first_life {
+            stored.warnings.push(BOOTSTRAP_WARNING.into());
+        }
         if let Some(restore) = &restore {
             restore.claim(&mut stored)?;
         } else if stored.first_life && stored.past.is_restored() {
@@ -361,7 +381,7 @@ impl Opened {
             // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
-        driver.init_addresses(group.replicas.clone(), group.joins);
+        driver.init_addresses(&group);
         files.into_iter().for_each(|files| driver.watch_volume(files, kernel_log_bytes));
         driver.set_loss_window(loss_window);
         driver.set_key_source(keys);

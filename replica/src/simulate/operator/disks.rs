@@ -1,11 +1,15 @@
 //! The faults of a disk, and the checks of what a member keeps on it (C27) and of how the group copes with it (C28).
 
+use electrode::types::ReplicaId;
+
 use super::site::Site;
 use super::{Operator, SECOND_MS};
 use crate::config::Durability;
 use crate::simulate::fault_profile::MS;
 use crate::simulate::machine::{Machine, RestartMode};
+use crate::simulate::volume::Confirmed;
 use crate::simulate::volume::OPERATOR_SEGMENT_BYTES;
+use crate::simulate::world::World;
 use crate::simulate::{Checked, Violation};
 use crate::storage::files::{Files, SimFiles};
 
@@ -29,6 +33,31 @@ pub fn check_opened(member: usize, machine: &Machine) -> Checked {
     names
         .first()
         .map_or(Ok(()), |name| Err(Violation::new("C27", member, format!("{name} is not on the device"))))
+}
+
+/// Bootstraps a copy of a directory with a wrong configuration, after each change while its log is empty. That may reset only
+/// a directory on which nothing depends, and must leave any other as it is (C27).
+pub fn check_mistyped_bootstrap(member: usize, world: &mut World, host: usize) -> Checked {
+    let (volume, mode) = (&mut world.nodes[host].volume, world.profile.durability);
+    let operations = volume.files.operations();
+    if volume.confirmed.durable.0 > 0
+        || std::mem::replace(&mut volume.reset_tried_at, operations) == operations
+    {
+        return Ok(());
+    }
+    let (copy, Confirmed { views, peer_storage_ids, meta, .. }) = (volume.files.fork(), &volume.confirmed);
+    let before = copy.operations();
+    let reset = crate::storage::reset_if_unused(&copy, mode, ReplicaId(member as u8), 1, world.bugs);
+    let is_used = volume.has_promised
+        || views.is_some()
+        || peer_storage_ids.iter().any(|storage_id| *storage_id != 0)
+        || meta.needs_recovery();
+    let flaw = match reset {
+        Ok(Some(_)) if is_used => "a mistyped bootstrap resets a directory that is in use",
+        Ok(None) if copy.operations() > before => "a mistyped bootstrap changes a directory that it refuses",
+        _ => return Ok(()),
+    };
+    Err(Violation::new("C27", member, flaw))
 }
 
 impl Operator {

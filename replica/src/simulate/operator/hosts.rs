@@ -198,9 +198,12 @@ impl Site {
     }
 
     /// Bootstraps another cluster with the names of the initial voters, on hosts with their own DNS. Returns those hosts.
-    pub fn run_other_cluster(&mut self, world: &mut World) -> Vec<usize> {
+    pub fn run_other_cluster(&mut self, world: &mut World, keeps_addresses: bool) -> Vec<usize> {
         let (mut config, voters) = (world.config.clone(), world.config.voters());
-        config.replicas = (0..voters).map(|_| self.new_address()).collect();
+        config.replicas.truncate(voters);
+        if !keeps_addresses {
+            config.replicas.fill_with(|| self.new_address());
+        }
         config.host_names.addresses.retain(|member, _| *member < voters);
         config.observers = 0;
         let start = |member| {

@@ -147,7 +147,10 @@ impl Operator {
             6 => self.end_faults().and_then(|()| self.check_interrupted_recovery()),
             _ => self.end_faults().and_then(|()| self.check_overfilled_volumes()),
         }?;
-        self.check_clients_of_copies()
+        match self.rng.u8(..4) {
+            0 => self.end_faults().and_then(|()| self.check_application_upgrade()),
+            _ => self.check_clients_of_copies(),
+        }
     }
 
     /// Cancels the faults that have not struck yet, and repairs the group.

@@ -4,7 +4,6 @@
 use tokio::sync::oneshot::Receiver;
 
 use super::hosts::DNS_LAG_MS_MAX;
-use super::site::Site;
 use super::writes::{Write, Writes};
 use super::{Operator, SECOND_MS};
 use crate::ambient;
@@ -14,6 +13,7 @@ use crate::client::locator::Locator;
 use crate::client::queue::Mode;
 use crate::client::worker::Worker;
 use crate::client::{WriteError, session};
+use crate::config::Durability;
 use crate::machine::RequestKind;
 use crate::simulate::dns::Record;
 use crate::simulate::environment::SimEnvironment;
@@ -50,11 +50,14 @@ impl Operator {
             self.with(|site, world| (site.client.host, world.config.clone(), world.bugs));
         let (sockets, locator) =
             (SimSocket::bind(&self.shared, host, 0), Locator::new(&config, bugs, ambient::now()));
-        let has_names = locator.is_some();
+        let has_names = !config.host_names.addresses.is_empty();
         let worker =
             Worker::new(session::Group::new(&config), sockets, locator).expect("a descriptor is free");
         let client = &mut Client { host, worker };
         self.check_dead_host(client)?;
+        if config.durability == Durability::Process && (!has_names || self.rng.bool()) {
+            return self.check_recreated_cluster(client);
+        }
         if !has_names {
             return Ok(());
         }
@@ -151,10 +154,35 @@ impl Operator {
         )
     }
 
+    /// While the client is idle, its group is lost and bootstrapped again at the same addresses.
+    fn check_recreated_cluster(&mut self, client: &mut Client) -> Checked {
+        let sync = |client: &mut Client| {
+            let call = client.submit(RequestKind::Read, &[], Mode::Sync(None));
+            self.await_call(client, call).map(|outcome| outcome.err().map(WriteError::into_reason))
+        };
+        self.write_until_served(client)?;
+        require(sync(client)? != Some(Reason::WritesLost), "a sync takes its own cluster for another")?;
+        self.write_until_served(client)?;
+        (0..10).try_for_each(|_| self.step_client(client))?;
+        self.log(format_args!("the group is created again"));
+        let had_id = self.with(|site, world| {
+            let leader = site.leader(world).and_then(|leader| site.replica(world, leader));
+            let had_id = leader.is_some_and(|leader| leader.identity().cluster_id != 0);
+            for member in 0..site.seats.len() {
+                site.kill(world, member);
+                world.nodes[site.seats[member].host].addr = site.new_address();
+            }
+            site.run_other_cluster(world, true);
+            had_id
+        });
+        self.run(10 * SECOND_MS)?;
+        require(!had_id || sync(client)?.is_some(), "a sync vouches for the writes of a lost cluster")
+    }
+
     /// The names lead to another cluster, while the old one applies writes whose responses are lost.
     fn check_other_cluster(&mut self, client: &mut Client) -> Checked {
         self.log(format_args!("the client's DNS leads to another cluster"));
-        let hosts = self.with(Site::run_other_cluster);
+        let hosts = self.with(|site, world| site.run_other_cluster(world, false));
         self.run_up_to(3 * SECOND_MS)?;
         self.with(|site, world| {
             for (member, seat) in site.seats.iter().enumerate() {

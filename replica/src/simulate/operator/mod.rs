@@ -20,6 +20,7 @@
 //! | `divergence` | the alarm about a member whose state machine differs (C26) |
 //! | `disks` | changed bits, deleted and replaced files, the size of the log (C27), and slow volumes (C28) |
 //! | `space` | volumes that fill up (C28) |
+//! | `upgrades` | a rolling upgrade that adds a command (C30) |
 //! | `incidents` | draws the history and the faults of a seed |
 //! | `outages` | the power cuts and stops that a `process` group must survive (C21) |
 //! | `maintenance` | planned stops and rolling updates (C23) |
@@ -44,6 +45,7 @@ mod procedures;
 mod site;
 mod space;
 mod typed_calls;
+mod upgrades;
 mod writes;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -126,8 +128,11 @@ impl Operator {
 
 /// Returns the factory for the state machines of a host.
 pub(super) fn machines_on(host: &Machine, profile: &FaultProfile) -> Factory<Box<dyn StateMachine>> {
-    let empty =
-        Writes { defect: profile.tests_applications.then(|| host.defect.clone()), ..Writes::default() };
+    let empty = Writes {
+        defect: profile.tests_applications.then(|| host.defect.clone()),
+        feature_level: host.feature_level,
+        ..Writes::default()
+    };
     match profile.is_on_disk {
         true => on_disk::machines_on_disk(&host.volume.files, empty),
         false => Factory::boxed(move || empty.clone()),

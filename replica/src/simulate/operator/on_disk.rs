@@ -15,7 +15,7 @@ use crate::machine::on_disk::{
     Batch, Directories, DiskStateMachine, FileSystem, Lifetime, MachineError, OnDisk,
 };
 use crate::machine::state_digest::StateDigest;
-use crate::machine::{At, Factory, Image, StateMachine};
+use crate::machine::{At, Factory, Image, RequestKind, StateMachine};
 use crate::storage::files::{FileId, FileWriter, Files, SimFiles};
 
 /// Returns a factory for machines that keep their state in `files`, and behave like `empty`.
@@ -170,6 +170,18 @@ impl DiskStateMachine for Journal {
 
     fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
         Ok(self.state.state_digest())
+    }
+
+    fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        self.state.check(request, kind)
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.state.feature_level
+    }
+
+    fn required_feature_level(&self, command: &[u8]) -> u32 {
+        self.state.required_feature_level(command)
     }
 
     fn inner(&self) -> Option<&dyn Any> {

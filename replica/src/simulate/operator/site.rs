@@ -11,7 +11,7 @@ use super::callers::{Caller, RemoteClient};
 use super::oracle::{Oracle, check_retained};
 use super::outcomes::Outcomes;
 use super::typed_calls::TypedCaller;
-use super::writes::{FROM_COPY, Write, Writes};
+use super::writes::{FROM_COPY, NEW_FEATURE, Write, Writes};
 use super::{conflicts, disks, space};
 use crate::client::session;
 use crate::config::group::Group;
@@ -278,6 +278,7 @@ impl Site {
         if world.nodes[seat.host].is_dead() {
             seat.forget_process();
         }
+        disks::check_mistyped_bootstrap(member, world, seat.host)?;
         // Kernel programs acknowledge ops before their process has them.
         self.check_state(world, member, world.profile.udp_only || output.start_mode.is_some())
     }
@@ -316,7 +317,7 @@ impl Site {
             return Err(Violation::new("C22", member, "applies a write that was sent to a copy"));
         }
         self.outcomes.on_applied(member, state, seat.applied.len())?;
-        let serves = replica.is_normal() && new.iter().any(|write| *write > seat.started.1);
+        let serves = replica.is_normal() && new.iter().any(|write| write & !NEW_FEATURE > seat.started.1);
         seat.applied.clone_from(state);
         if serves { check_retained(member, &volume.known_committed, state) } else { Ok(()) }
     }
@@ -337,9 +338,9 @@ impl Site {
         if !is_typed {
             machine.volume.acked = Position { view: reply.view, op: OpNumber(op) }.max(machine.volume.acked);
         }
-        machine
-            .replica()
-            .map_or(Ok(()), |replica| self.oracle.check_leader(member, write, Writes::applied_by(replica)))
+        machine.replica().map_or(Ok(()), |replica| {
+            self.oracle.check_leader(member, write & !NEW_FEATURE, Writes::applied_by(replica))
+        })
     }
 
     /// C22: a member admits no process to which its configuration does not lead.

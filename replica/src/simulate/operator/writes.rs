@@ -21,6 +21,9 @@ pub type Write = u64;
 /// Marks the writes of an application that runs beside a copy of a member.
 pub const FROM_COPY: Write = 1 << 62;
 
+/// Marks the writes that only a build of feature level 1 knows. The first one switches the feature on.
+pub const NEW_FEATURE: Write = 1 << 61;
+
 /// The prefixes of the commands that add their own length to the bulk data, delete all of it, and leave it unchanged.
 pub const ADD_DATA: &[u8] = b"add the data";
 pub const DELETE_DATA: &[u8] = b"delete the data";
@@ -32,6 +35,7 @@ pub struct Writes {
     pub applied: Vec<Write>,
     /// The size of the bulk data, which only takes space in snapshots.
     pub data_bytes: u32,
+    pub feature_level: u32,
     /// The defect of its host. Only a machine that can have one reports its size and digest.
     pub defect: Option<Arc<Mutex<Option<Defect>>>>,
 }
@@ -89,6 +93,14 @@ impl Writes {
         Some((write?, op?, true))
     }
 
+    fn is_new(command: &[u8]) -> bool {
+        command.try_into().is_ok_and(|bytes| Write::from_le_bytes(bytes) & NEW_FEATURE != 0)
+    }
+
+    fn knows(&self, command: &[u8]) -> bool {
+        self.feature_level > 0 || !Self::is_new(command)
+    }
+
     fn has(&self, defect: Defect) -> bool {
         self.defect.as_ref().is_some_and(|current| *lock(current) == Some(defect))
     }
@@ -113,6 +125,7 @@ impl StateMachine for Writes {
             return Ok(());
         }
         let write = Self::parse_command(command).ok_or_else(|| Halt("not a write".into()))?;
+        assert!(self.knows(command), "a member has to apply a command that its build does not know");
         self.applied.push(write);
         if command.len() == size_of::<Write>() {
             let tag = if self.has(Defect::DifferentResponses) { b"W" } else { b"w" };
@@ -151,6 +164,18 @@ impl StateMachine for Writes {
                 .map(|_| size_of_val(&self.applied[..]) as u64 + u64::from(self.data_bytes)),
             ..Stats::default()
         }
+    }
+
+    fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        (kind == RequestKind::Read || self.knows(request)).then_some(kind)
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.feature_level
+    }
+
+    fn required_feature_level(&self, command: &[u8]) -> u32 {
+        u32::from(Self::is_new(command) && self.applied.iter().all(|write| write & NEW_FEATURE == 0))
     }
 
     fn grows(&self, command: &[u8]) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use electrode::types::OpNumber;
+use electrode::types::{OpNumber, View};
 
 use super::handle::{DiskStorage, Stepper};
 use super::history::HistoryFile;
@@ -98,6 +98,11 @@ impl FoundLog {
         let end = newer_snapshot.as_ref().map_or(end, |(op, _)| *op);
         let warning = format!("{damage}; the log is readable only up to op {end}");
         Ok(Self { replayed: prefix, newer_snapshot, state: LogState::Incomplete, warnings: vec![warning] })
+    }
+
+    /// Returns the last view that the log has installed, if it holds no op and no snapshot.
+    pub(in crate::storage) fn installed_view_if_empty(&self) -> Option<View> {
+        self.replayed.as_ref().filter(|log| log.is_empty()).map(|log| log.installed_view)
     }
 
     pub(in crate::storage) fn into_log(

@@ -18,9 +18,11 @@ impl VolumeReport {
         let sync_time = started.elapsed();
         // Some file systems report no size.
         let size = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0);
+        let has_no_inode = size.as_ref().is_some_and(|stat| stat.f_files > 0 && stat.f_favail == 0);
         let free_bytes = size.map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize));
         let volatile = crate::platform::volatile_file_system(dir);
-        Self { sync_time, volatile, ..Self::new(written, free_bytes, file_sizes(dir)) }
+        let report = Self::new(written, free_bytes, file_sizes(dir));
+        Self { sync_time, volatile, lacks_inodes: report.is_full && has_no_inode, ..report }
     }
 
     /// Returns a warning if a replica in `dir`, on which this is the report, would lack the space for new data.
@@ -40,7 +42,7 @@ impl VolumeReport {
         (free_bytes < needed_bytes).then(|| {
             format!(
                 "the volume has too little space: {} MiB are free, but with durability `{durability}` a replica needs \
-                 {} MiB for its log and its next snapshot, and has no room for new data until then",
+                 {} MiB for its log and its next snapshot, or it refuses new data and may not serve at all",
                 free_bytes >> 20,
                 needed_bytes.div_ceil(1 << 20)
             )

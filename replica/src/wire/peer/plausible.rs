@@ -95,6 +95,7 @@ impl PeerMessage {
             | Self::Stopped
             | Self::Room { .. }
             | Self::LogLow { .. }
+            | Self::FeatureLevel { .. }
             | Self::AutoRecovery(_)
             | Self::Challenge { .. }
             | Self::Places { .. }

@@ -30,6 +30,7 @@ impl PeerMessage {
             | Self::Backlog { .. }
             | Self::Room { .. }
             | Self::LogLow { .. }
+            | Self::FeatureLevel { .. }
             | Self::Nack { .. }
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }

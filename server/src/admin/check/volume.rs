@@ -30,6 +30,9 @@ pub(crate) fn check(dir: &Path, config: &Path) -> Result<(), String> {
     let (report, path, dir) = (VolumeReport::probe(existing), dir, dir.display());
     match (&report.failure, report.free_bytes) {
         (Some(cause), _) => return Err(format!("the data directory {dir} cannot be written: {cause}")),
+        _ if report.lacks_inodes => {
+            return Err(format!("the volume of the data directory {dir} has run out of inodes"));
+        }
         (None, Some(0)) => return Err(format!("the volume of the data directory {dir} is full")),
         (None, free) => println!(
             "data directory {dir}: a write and its sync took {:.1} ms{}",

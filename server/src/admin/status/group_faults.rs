@@ -6,7 +6,11 @@ use electrode_replica::client::node_status::{GroupStatus, NodeStatus};
 use electrode_replica::core::status::{PendingRecovery, RoleName};
 
 /// Returns one clause per finding, the most urgent first.
-pub(super) fn describe(statuses: &[Option<NodeStatus>], groups: &[GroupStatus]) -> Vec<String> {
+pub(super) fn describe(
+    statuses: &[Option<NodeStatus>],
+    groups: &[GroupStatus],
+    voters: &[usize],
+) -> Vec<String> {
     let serving = |role| {
         let serving =
             statuses.iter().flatten().filter(|status| !status.node.cut_off).map(|status| &status.replica);
@@ -38,6 +42,13 @@ pub(super) fn describe(statuses: &[Option<NodeStatus>], groups: &[GroupStatus]) 
             faults.push(format!("replica {id} does not reach replica {other}, which other members reach"));
         }
     }
+    let forming = statuses.iter().flatten().filter(|status| status.replica.role == RoleName::Forming).count();
+    let silent: Vec<_> = voters.iter().filter(|id| statuses.get(**id).is_none_or(Option::is_none)).collect();
+    let is_new = statuses.iter().flatten().all(|status| status.replica.view.0 == 0);
+    if is_new && forming > 0 && forming == statuses.iter().flatten().count() && !silent.is_empty() {
+        let ids: Vec<_> = silent.iter().map(ToString::to_string).collect();
+        faults.push(format!("a new group waits for all its voters: start replica {}", ids.join(", ")));
+    }
     // While a leader serves, a member that waits only lacks contact with it.
     let has_leader = serving(RoleName::Leader).chain(serving(RoleName::Follower)).next().is_some();
     let is_pending = |kind| !has_leader && groups.iter().any(|group| group.recovery == Some(kind));
@@ -50,6 +61,13 @@ pub(super) fn describe(statuses: &[Option<NodeStatus>], groups: &[GroupStatus]) 
         );
     } else if is_pending(PendingRecovery::Automatic) {
         faults.push("too few logs are intact, and the group is recovering automatically".into());
+    }
+    // The leader decides, and a member of an older release reports nothing.
+    let leader = serving(RoleName::Leader).max_by_key(|leader| leader.view);
+    let reports = leader.and_then(|leader| groups.get(leader.id.index())).into_iter().chain(groups);
+    if let Some(members) = reports.map(|group| &group.not_upgraded).find(|members| !members.is_empty()) {
+        let ids: Vec<_> = members.iter().map(ToString::to_string).collect();
+        faults.push(format!("the application is not upgraded on replica {}", ids.join(", ")));
     }
     let automatic = groups.iter().filter_map(|group| group.auto_recovered_s.zip(group.recovered_op)).min();
     faults.extend(automatic.map(|(seconds, op)| {
@@ -68,7 +86,7 @@ mod tests {
 
     fn describe_group(roles: [Option<RoleName>; 3], groups: serde_json::Value) -> Vec<String> {
         let groups: Vec<GroupStatus> = serde_json::from_value(groups).unwrap();
-        describe(&statuses(roles.map(|role| Some((role?, false)))), &groups)
+        describe(&statuses(roles.map(|role| Some((role?, false)))), &groups, &[0, 1, 2])
     }
 
     #[test]
@@ -86,6 +104,14 @@ mod tests {
     }
 
     #[test]
+    fn members_that_an_upgrade_waits_for_are_named() {
+        let [leader, follower] = [RoleName::Leader, RoleName::Follower].map(Some);
+        let groups = json!([{}, {}, { "not_upgraded": [0, 1] }]);
+        let faults = describe_group([follower, leader, follower], groups);
+        assert_eq!(faults, ["the application is not upgraded on replica 0, 1"]);
+    }
+
+    #[test]
     fn two_leaders_with_followers_are_a_split() {
         let side = || statuses([Some((RoleName::Follower, false)), Some((RoleName::Leader, false)), None]);
         let mut other = side();
@@ -94,7 +120,7 @@ mod tests {
             status.replica.leader.0 += 3;
         }
         assert_eq!(
-            describe(&[side(), other].concat(), &[]),
+            describe(&[side(), other].concat(), &[], &[]),
             ["the group is split: replicas 1 and 4 each lead"]
         );
     }

@@ -5,28 +5,35 @@ use electrode_replica::{App, At, Group, Membership, Node};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Visits(BTreeMap<String, u64>);
+struct Visits {
+    counts: BTreeMap<String, u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Visit(String),
+}
 
 impl App for Visits {
-    type Command = String;
+    type Command = Command;
     type Query = String;
     type Answer = u64;
 
-    fn apply(&mut self, page: String, _: At) -> u64 {
-        let count = self.0.entry(page).or_default();
-        *count += 1;
-        *count
+    fn apply(&mut self, command: Command, _: At) -> u64 {
+        match command {
+            Command::Visit(page) => *self.counts.entry(page).and_modify(|count| *count += 1).or_insert(1),
+        }
     }
 
     fn read(&self, page: String) -> u64 {
-        self.0.get(&page).copied().unwrap_or(0)
+        self.counts.get(&page).copied().unwrap_or(0)
     }
 }
 
 fn execute(node: &Node<Visits>, group: &Group, line: &str) -> Result<(), Box<dyn Error>> {
     let members = || Membership::connect(group);
     match line.split_whitespace().collect::<Vec<_>>()[..] {
-        ["visit", page] => println!("{}", node.write(page.into()).wait()?),
+        ["visit", page] => println!("{}", node.write(Command::Visit(page.into())).wait()?),
         ["count", page] => println!("{}", node.read(page.into()).wait()?),
         ["role"] => println!("{:?}", node.status().role),
         ["learner", id, address] => println!("{:?}", members()?.add_learner(id.parse()?, address.parse()?)?),
