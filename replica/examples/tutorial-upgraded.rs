@@ -1,3 +1,5 @@
+//! A replicated page counter.
+
 use std::collections::BTreeMap;
 use std::error::Error;
 

@@ -25,7 +25,7 @@ impl<const LEVEL: u32> Build<LEVEL> {
     }
 
     fn start(testbed: &TestGroup, id: u8, is_first: bool) -> RawNode {
-        let open = |dir: &Path| Self::open(dir).map(TypedDisk);
+        let open = |dir: &Path| Self::open(dir).map(TypedDisk::new);
         RawNode::on_disk(testbed.group.clone(), id, open)
             .data_dir(testbed.path(id))
             .bootstrap(is_first)

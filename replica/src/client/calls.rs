@@ -75,6 +75,7 @@ pub(crate) struct Calls {
     cluster_changes: ClusterChanges,
     /// The cluster that has acknowledged the recent writes, or 0 if it is unknown.
     pub cluster_id: u64,
+    pub has_written: bool,
 }
 
 impl Calls {
@@ -98,6 +99,7 @@ impl Calls {
             has_stalled: false,
             cluster_changes: ClusterChanges::default(),
             cluster_id: 0,
+            has_written: false,
         }
     }
 
@@ -109,10 +111,6 @@ impl Calls {
         let Some(since) = self.waiting.oldest_queued_at() else { return self.next_timer };
         let at = if self.has_room() { since } else { since + self.queue_timeout() };
         Some(self.next_timer.map_or(at, |next_timer| next_timer.min(at)))
-    }
-
-    pub fn has_written(&self) -> bool {
-        self.unsynced.count() > 0
     }
 
     fn has_room(&self) -> bool {
@@ -302,7 +300,12 @@ impl Calls {
             Step::Done => {
                 self.target = session.target();
                 let result = session.take_result(packet);
+                let changes = self.cluster_changes;
                 self.finish(index, Ok(result));
+                if self.cluster_changes != changes {
+                    // A sync has found another cluster.
+                    self.end_sessions();
+                }
             }
             Step::Failed(error) => {
                 let reason = refusal.take().filter(|_| error == RequestError::Refused);
@@ -389,7 +392,7 @@ impl Calls {
         let applied_in = slot.session.applied_in().map(|tag| self.cluster_changes.qualify(tag));
         if let Some(timeline) = applied_in {
             self.unsynced.on_write(timeline);
-            self.write_timeline = timeline;
+            (self.write_timeline, self.has_written) = (timeline, true);
             result = result.map_err(|error| WriteError::Applied(error.into_reason()));
         }
         let has_failed = result.is_err() && applied_in.is_none();

@@ -43,6 +43,7 @@ struct Member {
     in_use: SocketAddr,
     /// Where the name led in the last successful lookup.
     resolved: SocketAddr,
+    has_only_ipv6: bool,
     /// Identifies the last query to `resolved`, because NAT can rewrite the source of the response.
     nonce: u64,
     /// The response to that query.
@@ -106,6 +107,7 @@ impl Locator {
             host: names.get(&index).map(|name| hosts::split(name).0.to_owned()),
             in_use: *address,
             resolved: *address,
+            has_only_ipv6: false,
             nonce: random_id(),
             cluster_id: None,
         };
@@ -144,9 +146,11 @@ impl Locator {
     }
 
     /// Records the ID in the response to a sync request, for which a quorum at the addresses in use has vouched.
-    pub(super) fn set_cluster_id(&mut self, cluster_id: u64) {
-        self.cluster_id = cluster_id;
+    /// Returns the addresses that replace those which an earlier cluster has reported.
+    pub(super) fn set_cluster_id(&mut self, cluster_id: u64) -> Option<Vec<SocketAddr>> {
+        let former = std::mem::replace(&mut self.cluster_id, cluster_id);
         self.members.iter_mut().for_each(|member| (member.nonce, member.cluster_id) = (random_id(), None));
+        (former != UNKNOWN && self.has_names).then(|| self.addresses())
     }
 
     /// Handles the payload of any datagram from the group.
@@ -203,12 +207,16 @@ impl Locator {
         for (host, result) in self.lookups.take_results() {
             // A name that stops resolving keeps its address.
             let ips = result.unwrap_or_default();
-            // As the members do, use IPv6 for all of them if one has no IPv4 address.
-            if self.family == Family::Any && !ips.is_empty() && ips.iter().all(IpAddr::is_ipv6) {
-                self.family = Family::V6;
+            let is_named = |member: &&mut Member| member.host.as_ref() == Some(&host) && !ips.is_empty();
+            for member in self.members.iter_mut().filter(is_named) {
+                member.has_only_ipv6 = ips.iter().all(IpAddr::is_ipv6);
             }
-            for member in &mut self.members {
-                if member.host.as_ref() == Some(&host) && member.resolve_to(&ips, self.family) {
+            // As the members do, use IPv6 for all of them if one has no IPv4 address.
+            let needs_ipv6 =
+                self.family == Family::Any && self.members.iter().any(|member| member.has_only_ipv6);
+            let family = if needs_ipv6 && ips.iter().any(IpAddr::is_ipv6) { Family::V6 } else { self.family };
+            for member in self.members.iter_mut().filter(is_named) {
+                if member.resolve_to(&ips, family) {
                     member.query(&mut send);
                 }
             }

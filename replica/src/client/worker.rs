@@ -88,7 +88,8 @@ impl<S: Transmit + Receive> Worker<S> {
         let cluster_id = self.calls.cluster_id;
         let has_received = self.receive()?;
         if let Some(locator) = self.locator.as_mut().filter(|_| self.calls.cluster_id != cluster_id) {
-            locator.set_cluster_id(self.calls.cluster_id);
+            let addresses = locator.set_cluster_id(self.calls.cluster_id);
+            addresses.into_iter().for_each(|addresses| self.group.replace_cluster(&addresses));
         }
         self.calls.on_time(ambient::now());
         self.send_requests();
@@ -133,7 +134,7 @@ impl<S: Transmit + Receive> Worker<S> {
         if std::mem::take(&mut self.calls.has_stalled) {
             locator.on_timeout();
         }
-        if self.calls.has_written() {
+        if self.calls.has_written {
             locator.on_write(ambient::now());
         }
         let send = |to, payload: &[u8]| {

@@ -140,9 +140,15 @@ impl<M: StateMachine> Replica<M> {
                 peers.on_info(ctx, state, from, incarnation, info);
                 self.on_peer_info_changed();
             }
+            PeerMessage::FeatureLevel { level } => self.on_feature_level(from, incarnation, level),
             _ if is_admitted && ctx.awaits_peers_until.is_some() && message.view().is_some() => ctx.ignore(),
             _ if is_admitted => {
-                handshake.observe(message.view(), !matches!(message, PeerMessage::AskStartView { .. }));
+                // D6: a member also sends these before its group has started.
+                let proves_nothing = matches!(
+                    message,
+                    PeerMessage::AskStartView { .. } | PeerMessage::Room { .. } | PeerMessage::LogLow { .. }
+                );
+                handshake.observe(message.view(), !proves_nothing);
                 self.on_admitted_message(from, message);
             }
             _ => peers.on_unknown_incarnation(ctx, from),
@@ -188,6 +194,7 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn on_admitted(&mut self, from: ReplicaId, has_restarted: bool) {
         self.on_peer_info_changed();
+        self.announce_feature_level();
         if has_restarted {
             // The peer's own lease has ended, and it may have forgotten its lease grant (L12).
             self.on_member_left(from, View(u64::MAX));
@@ -237,7 +244,6 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::Backlog { view, limit, delay_ns } => self.on_backlog(from, view, limit, delay_ns),
             PeerMessage::Room { bytes } => self.space.on_report(ctx, from, bytes),
             PeerMessage::LogLow { is_low } => self.space.on_log_low(ctx, from, is_low),
-            PeerMessage::FeatureLevel { level } => self.on_feature_level(from, level),
             PeerMessage::Stable { op, .. } if from_leader => self.on_stable(op),
             PeerMessage::Fingerprint { op, fingerprint, oldest } if from_leader => {
                 self.on_fingerprint(from, op, fingerprint, oldest)

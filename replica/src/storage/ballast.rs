@@ -21,20 +21,28 @@ fn file_bytes(files: &dyn Files) -> u64 {
     (files.space_unit_bytes() / FILES_PER_UNIT).max(FILE_BYTES_MIN)
 }
 
-/// Creates the ballast file, or enlarges one that was a metadata file. Errors are ignored, because a later call tries
-/// again. Like [`release`], this needs the [lock](Files::ballast_lock).
-pub(super) fn create(files: &dyn Files) {
-    if files.check_path().is_err() {
-        return;
-    }
+fn held_bytes(files: &dyn Files) -> u64 {
     let wanted_bytes = files.space_unit_bytes() / BALLASTS_PER_UNIT;
-    let held_bytes = wanted_bytes.min(files.free_bytes().unwrap_or(u64::MAX) / 2).max(file_bytes(files));
-    if files.id(FILE).is_ok() {
-        let _ = files.reopen(FILE, Access::Buffered).and_then(|mut file| file.allocate(0..held_bytes));
+    wanted_bytes.min(files.free_bytes().unwrap_or(u64::MAX) / 2).max(file_bytes(files))
+}
+
+/// Gives the ballast its full size again after it was a metadata file. Returns whether it exists.
+pub(super) fn enlarge(files: &dyn Files) -> bool {
+    let exists = files.id(FILE).is_ok();
+    if exists {
+        let _ = files.reopen(FILE, Access::Buffered).and_then(|mut file| file.allocate(0..held_bytes(files)));
+    }
+    exists
+}
+
+/// Creates the ballast file if it is missing. Errors are ignored, because a later call tries again. Like [`release`], this
+/// needs the [lock](Files::ballast_lock).
+pub(super) fn create(files: &dyn Files) {
+    if files.check_path().is_err() || files.id(FILE).is_ok() {
         return;
     }
     // The contents take the space where it cannot be allocated.
-    if write_new(files, FILE, &vec![b' '; file_bytes(files) as usize], held_bytes).is_err() {
+    if write_new(files, FILE, &vec![b' '; file_bytes(files) as usize], held_bytes(files)).is_err() {
         let _ = files.remove(&format!("{FILE}{UNFINISHED}"));
     }
 }

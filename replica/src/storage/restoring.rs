@@ -82,8 +82,10 @@ impl RestoringFiles {
 
     /// Creates the ballast if it is missing.
     pub fn create_ballast(&self) {
-        let _guard = lock(&self.ballast);
-        ballast::create(&*self.inner);
+        if self.inner.check_path().is_ok() && !ballast::enlarge(&*self.inner) {
+            let _guard = lock(&self.ballast);
+            ballast::create(&*self.inner);
+        }
     }
 
     fn is_restoring(&self) -> bool {

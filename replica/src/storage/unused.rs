@@ -3,7 +3,7 @@
 use electrode::types::{ReplicaId, View};
 
 use super::disk::{self, FoundLog, Owner};
-use super::files::{Files, remove_in_order};
+use super::files::{Files, UNFINISHED, remove_in_order};
 use super::state_file::{self, StateFile};
 use super::{Durability, StorageError, meta_file, process};
 use crate::core::plant::{PlantedBug, PlantedBugs};
@@ -25,7 +25,10 @@ pub(crate) fn reset_if_unused(
     if !is_unused(files, &state, &names, plants).unwrap_or(false) {
         return Ok(None);
     }
-    names.retain(|name| disk::is_state_file(name) || [process::FILE, process::MOUNT_FILE].contains(&&**name));
+    names.retain(|name| {
+        disk::is_state_file(name.trim_end_matches(UNFINISHED))
+            || [process::FILE, process::MOUNT_FILE].contains(&&**name)
+    });
     // Without the state file, what a crash leaves would count as an empty directory.
     names.sort_by_key(|name| (name == state_file::FILE, disk::is_segment(name)));
     remove_in_order(files, &names)?;

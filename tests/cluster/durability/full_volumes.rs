@@ -47,10 +47,10 @@ fn member_with_a_full_volume_stays_up_restarts_and_resumes() {
         free_space(&testbed, full);
         testbed.hosts[full].overfill();
         testbed.start(&[full], &[]);
-        testbed.await_log(full, "starts once 34 MiB are free");
+        testbed.await_log(full, "starts once 34 MiB");
         testbed.stop_gracefully(full);
         testbed.start(&[full], &["--resp", REDIS]);
-        testbed.await_log(full, "starts once 34 MiB are free");
+        testbed.await_log(full, "starts once 34 MiB");
         assert!(TcpStream::connect(REDIS).is_err(), "clients must try another member");
         free_space(&testbed, full);
         wait_until("the listener", || TcpStream::connect(REDIS).is_ok());

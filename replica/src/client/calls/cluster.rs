@@ -7,7 +7,7 @@ use crate::client::{Reason, WriteError};
 use crate::wire::sync::TimelineTag;
 
 /// Counts how often a client has changed its cluster.
-#[derive(Copy, Clone, Debug, Default)]
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClusterChanges(u16);
 
 impl ClusterChanges {
@@ -27,16 +27,20 @@ impl ClusterChanges {
 impl Calls {
     /// Fails the calls in flight and ends all sessions. Queued calls have never been sent, so they stay.
     pub fn leave_cluster(&mut self) {
+        self.end_sessions();
+        self.count_cluster_change();
+    }
+
+    pub(super) fn end_sessions(&mut self) {
         self.target = 0;
         for index in 0..self.slots.len() {
             self.finish(index, Err(WriteError::Unknown(Reason::OtherCluster)));
             self.slots[index].session = Session::new(self.target).with_discovery();
         }
         self.outgoing.clear();
-        self.count_cluster_change();
     }
 
-    /// Handles the cluster ID in the response to a sync request. A new group may have none yet.
+    /// Handles the cluster ID in the response to a sync request.
     pub(super) fn on_cluster_id(&mut self, cluster_id: u64) {
         let former = std::mem::replace(&mut self.cluster_id, cluster_id);
         if former != 0 && former != cluster_id {

@@ -26,7 +26,9 @@ pub fn transmit(socket: &impl AsFd, datagram: &[u8], to: SocketAddr) -> io::Resu
 pub fn open_dedicated(original: &impl AsFd) -> io::Result<UdpSocket> {
     let mut address = SockRef::from(original).local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?;
     address.set_port(0);
-    let socket = UdpSocket::bind(address)?;
+    let has_both_families =
+        address.is_ipv6() && address.ip().is_unspecified() && !SockRef::from(original).only_v6()?;
+    let socket = if has_both_families { super::bind_both_families() } else { UdpSocket::bind(address) }?;
     #[cfg(target_os = "linux")]
     if namespace_cookie(&socket) != namespace_cookie(original) {
         return Err(io::Error::other("the socket belongs to another network namespace"));

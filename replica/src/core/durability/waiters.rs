@@ -92,6 +92,9 @@ impl<M: StateMachine> Replica<M> {
             let awaits_reports = needs_sync && state.syncs_in_background() && !ctx.planted(PlantedBug::W6);
             let upto =
                 if awaits_reports { peers.quorum_synced(state).min(state.commit()) } else { state.commit() };
+            // A new group has its ID once it has applied an op.
+            let cluster_id = state.meta().cluster_id();
+            let upto = if cluster_id == 0 { upto.min(state.applied()) } else { upto };
             while let Some((op, (caller, wants_cluster_id))) = syncs.waiters.pop(needs_sync, upto) {
                 let reached = |member| {
                     if needs_sync { peers.synced(state, member) } else { peers.confirmed(state, member) }
@@ -110,8 +113,8 @@ impl<M: StateMachine> Replica<M> {
                     position: Position { view: state.view(), op },
                 };
                 // Planted bug O38: the response to a sync request does not name its cluster.
-                let result = match wants_cluster_id && !ctx.planted(PlantedBug::O38) {
-                    true => response.encode_with_cluster_id(state.meta().cluster_id()),
+                let result = match wants_cluster_id && cluster_id != 0 && !ctx.planted(PlantedBug::O38) {
+                    true => response.encode_with_cluster_id(cluster_id),
                     false => response.encode(),
                 };
                 caller.reply(ctx, state, ReplyStatus::Ok, &result);

@@ -24,19 +24,25 @@ impl<M: StateMachine> Replica<M> {
         if self.executor.feature_level() > 0 { self.features.announce_at } else { NEVER }
     }
 
-    /// Announces this member's level once per leader timeout, so that a new leader already knows all levels.
+    /// Repeats the announcement once per leader timeout, so that a new leader already knows all levels.
     pub(in crate::core) fn features_tick(&mut self) {
         if self.ctx.now >= self.features_deadline() {
-            let level = self.executor.feature_level();
+            self.announce_feature_level();
+        }
+    }
+
+    pub(in crate::core) fn announce_feature_level(&mut self) {
+        let level = self.executor.feature_level();
+        if level > 0 {
             self.features.announce_at = self.ctx.now + self.ctx.config.leader_timeout_ns;
-            self.on_feature_level(self.ctx.config.me, level);
+            self.on_feature_level(self.ctx.config.me, self.ctx.config.incarnation, level);
             self.ctx.broadcast(&PeerMessage::FeatureLevel { level });
         }
     }
 
-    pub(in crate::core) fn on_feature_level(&mut self, member: ReplicaId, level: u32) {
+    pub(in crate::core) fn on_feature_level(&mut self, member: ReplicaId, incarnation: u32, level: u32) {
         self.features.is_used = true;
-        self.peers[member].raise_feature_level(level);
+        self.peers[member].raise_feature_level(incarnation, level);
     }
 
     /// Returns the members that have not announced the highest level that any member has.

@@ -88,8 +88,11 @@ impl Peer {
         self.admitted.capabilities.feature_level
     }
 
-    pub fn raise_feature_level(&mut self, level: u32) {
-        self.admitted.capabilities.feature_level = level.max(self.feature_level());
+    /// The level of an incarnation that is not admitted yet takes effect with its admission.
+    pub fn raise_feature_level(&mut self, incarnation: u32, level: u32) {
+        if let Some(Incarnation { capabilities, .. }) = self.recent_reports(incarnation) {
+            capabilities.feature_level = level.max(capabilities.feature_level);
+        }
     }
 
     pub fn supports(&self, version: Version) -> bool {

@@ -342,6 +342,10 @@ fn bootstrap_waits_for_all_voters_unless_group_exists() {
     let strict = |me| ReplicaConfig { begins_with_all: true, ..config(me, 3) };
     let mut leader = Replica::new(0, strict(0)).unwrap();
     deliver_welcome(&mut leader, 0, 1);
+    // A peer also sends these while it waits itself.
+    deliver(&mut leader, 0, 1, PeerMessage::Room { bytes: 0 });
+    deliver(&mut leader, 0, 1, PeerMessage::LogLow { is_low: true });
+    deliver(&mut leader, 0, 1, PeerMessage::FeatureLevel { level: 1 });
     assert_waits(&mut leader);
     deliver_welcome(&mut leader, 20_000 * MS, 2);
     assert!(leader.is_leading());
