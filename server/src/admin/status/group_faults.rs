@@ -67,7 +67,10 @@ pub(super) fn describe(
     let reports = leader.and_then(|leader| groups.get(leader.id.index())).into_iter().chain(groups);
     if let Some(members) = reports.map(|group| &group.not_upgraded).find(|members| !members.is_empty()) {
         let ids: Vec<_> = members.iter().map(ToString::to_string).collect();
-        faults.push(format!("the application is not upgraded on replica {}", ids.join(", ")));
+        faults.push(format!(
+            "the application's newest feature level is not announced by replica {}, which is old or down",
+            ids.join(", ")
+        ));
     }
     let automatic = groups.iter().filter_map(|group| group.auto_recovered_s.zip(group.recovered_op)).min();
     faults.extend(automatic.map(|(seconds, op)| {
@@ -108,7 +111,10 @@ mod tests {
         let [leader, follower] = [RoleName::Leader, RoleName::Follower].map(Some);
         let groups = json!([{}, {}, { "not_upgraded": [0, 1] }]);
         let faults = describe_group([follower, leader, follower], groups);
-        assert_eq!(faults, ["the application is not upgraded on replica 0, 1"]);
+        assert_eq!(
+            faults,
+            ["the application's newest feature level is not announced by replica 0, 1, which is old or down"]
+        );
     }
 
     #[test]
