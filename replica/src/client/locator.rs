@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::session::random_id;
 use crate::config::lookups::{Lookups, PendingLookups};
-use crate::config::{ClusterConfig, Durability, hosts};
+use crate::config::{ClusterConfig, Durability, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, hosts};
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus};
 
@@ -81,6 +81,8 @@ pub(crate) struct Locator {
     members: Vec<Member>,
     voters: usize,
     family: Family,
+    /// With [`Family::Any`], the configuration's hashes for IPv4 and IPv6, which differ in their default payload size.
+    pub(super) wire_hashes: Option<[u64; 2]>,
     /// Without names, the client only learns its cluster ID. It follows the addresses that the group reports.
     has_names: bool,
     /// Whether a write has completed, which proves that the group has an ID.
@@ -114,6 +116,13 @@ impl Locator {
         let known = config.replicas.iter().find(|address| !address.ip().is_unspecified());
         (!names.is_empty() || config.durability == Durability::Process).then(|| Self {
             family: known.map_or(Family::Any, |known| if known.is_ipv4() { Family::V4 } else { Family::V6 }),
+            wire_hashes: known.is_none().then(|| {
+                let mut ipv6 = config.clone();
+                if ipv6.payload_bytes_max == PAYLOAD_BYTES_MAX_DEFAULT {
+                    ipv6.payload_bytes_max = PAYLOAD_BYTES_MAX_IPV6;
+                }
+                [config.wire_hash(), ipv6.wire_hash()]
+            }),
             has_names: !names.is_empty(),
             has_written: false,
             members: config.replicas.iter().enumerate().map(member).collect(),

@@ -137,7 +137,11 @@ impl<S: Transmit + Receive> Worker<S> {
         if self.calls.has_written {
             locator.on_write(ambient::now());
         }
-        let send = |to, payload: &[u8]| {
+        let wire_hashes = locator.wire_hashes;
+        let send = |to: SocketAddr, payload: &[u8]| {
+            if let Some(hashes) = wire_hashes.filter(|_| !to.ip().is_unspecified()) {
+                self.group.set_wire_hash(hashes[usize::from(to.is_ipv6())]);
+            }
             self.group.encode_payload(payload, &mut self.outgoing);
             send(&self.sockets, &self.outgoing, to);
         };

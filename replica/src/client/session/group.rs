@@ -210,6 +210,11 @@ impl Group {
         self.mark_removed(log.removed());
     }
 
+    /// Sets the configuration hash in the datagrams of this clone.
+    pub(crate) fn set_wire_hash(&mut self, hash: u64) {
+        self.origin.config_hash = hash;
+    }
+
     /// Sets the addresses of another cluster, and forgets the log and the leader of the previous one.
     pub(crate) fn replace_cluster(&self, configured: &[SocketAddr]) {
         *self.sources.lock().unwrap_or_else(PoisonError::into_inner) =

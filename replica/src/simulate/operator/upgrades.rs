@@ -20,6 +20,10 @@ fn require(holds: bool, flaw: &str) -> Checked {
 
 impl Operator {
     pub(super) fn check_application_upgrade(&mut self) -> Checked {
+        // A changed bit may still keep a member from restarting.
+        if self.with(|site, _| site.has_changed_bit) {
+            return Ok(());
+        }
         let odds = Odds([0, 33][self.rng.usize(..2)]);
         self.with(|site, world| {
             [Stray::Copy, Stray::Replaced].into_iter().for_each(|kind| site.switch_off_strays(world, kind));
