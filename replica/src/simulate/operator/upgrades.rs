@@ -3,13 +3,14 @@
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::hosts::DNS_LAG_MS_MAX;
-use super::site::Stray;
+use super::site::{Site, Stray};
 use super::writes::{NEW_FEATURE, Write, Writes};
 use super::{Operator, SECOND_MS};
 use crate::client::WriteError;
 use crate::client::queue::Mode;
 use crate::machine::RequestKind;
 use crate::simulate::fault_profile::{MS, Odds};
+use crate::simulate::world::World;
 use crate::simulate::{Checked, Violation};
 
 const PATIENCE_MS: u64 = 6 * DNS_LAG_MS_MAX;
@@ -20,8 +21,15 @@ fn require(holds: bool, flaw: &str) -> Checked {
 
 impl Operator {
     pub(super) fn check_application_upgrade(&mut self) -> Checked {
-        // A changed bit may still keep a member from restarting.
-        if self.with(|site, _| site.has_changed_bit) {
+        // A changed bit may still keep a member from restarting. A retired member holds the upgrade back if a recovery has
+        // given up its removal.
+        let awaits_retired = |site: &Site, world: &World| {
+            site.members().into_iter().filter_map(|member| site.replica(world, member)).any(|replica| {
+                let removed = replica.addresses().removed().iter().count();
+                replica.config().member_count() > site.members().len() + removed
+            })
+        };
+        if self.with(|site, world| site.has_changed_bit || awaits_retired(site, world)) {
             return Ok(());
         }
         let odds = Odds([0, 33][self.rng.usize(..2)]);
