@@ -109,9 +109,10 @@ fn bypassed_fast_path_is_reported() {
         wait_for_log(&cluster, follower, "the kernel fast path is in use again");
 
         tc(&["qdisc", "del", "dev", "eth0", "clsact"]);
-        let reason = await_bypassed(true);
-        assert!(reason.contains("detached the eBPF programs from eth0"), "{reason}");
-        wait_for_log(&cluster, follower, "the kernel fast path is not in use");
+        // The status may show the missed packets up to a second before the thread that follows the network finds their cause.
+        await_bypassed(true);
+        let warning = "so replication is slower: another process detached the eBPF programs from eth0";
+        wait_for_log(&cluster, follower, warning);
 
         // On a leader, the first symptom of detached programs is that its broadcasts are no longer cloned.
         let leader = leader(&cluster);
