@@ -15,6 +15,7 @@ use self::probe::MemberProbe;
 use super::session::{Group, random_id};
 use super::socket::{Socket, SocketSet, open_socket};
 use super::status_client::{StatusClient, leader};
+use super::status_report::node_statuses;
 use crate::ambient;
 use crate::config::ClusterConfig;
 pub use crate::core::identity::{Recovery, RecoveryError};
@@ -304,12 +305,8 @@ impl Membership {
         self.list()?;
         let client = StatusClient::with_socket(Arc::clone(&self.socket), self.group.clone());
         let find_leader = || {
-            let statuses = client.statuses_with(
-                RESPONSE_TIMEOUT,
-                random_id(),
-                |all| leader(all).is_some(),
-                |_, _| (),
-            )?;
+            let statuses =
+                node_statuses(&client.reports(RESPONSE_TIMEOUT, random_id(), |all| leader(all).is_some())?);
             leader(&statuses).map(|leader| (leader.view, leader.id.index())).ok_or(MembershipError::NoLeader)
         };
         if !self.dry_run {

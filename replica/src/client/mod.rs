@@ -19,6 +19,7 @@ pub(crate) mod roles;
 pub mod session;
 pub mod socket;
 pub mod status_client;
+pub(crate) mod status_report;
 pub mod sync;
 mod ticket;
 mod waiting;

@@ -8,13 +8,12 @@ use electrode::types::ReplicaId;
 use electrode::{Endpoint, Traffic};
 use serde::{Deserialize, Serialize};
 
-use crate::client::session::MIN_MTU_PAYLOAD_BYTES;
+use super::status_report::{StatusReport, known_variant};
 use crate::config::key_file::KeyIds;
 use crate::core::SyncStatus;
 use crate::core::status::{PendingRecovery, Status};
-use crate::wire::message;
 
-/// The JSON of a status reply.
+/// The fields that every status reply has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     /// The replica's protocol state.
@@ -64,15 +63,6 @@ impl AckStatus {
             log_syncs,
         }
     }
-
-    /// Returns the text to insert before the closing brace of a status.
-    pub(crate) fn json_members(self) -> String {
-        let numbers = [("unsynced_ms", self.unsynced_ms), ("log_syncs", self.log_syncs)];
-        let numbers = numbers.iter().filter(|(_, number)| *number > 0);
-        numbers.fold(format!(r#","acks":{}"#, serde_json::json!(self.acks)), |json, (name, number)| {
-            format!(r#"{json},"{name}":{number}"#)
-        })
-    }
 }
 
 /// The fields of a status reply that concern the whole group. A healthy group has none of them, unless it was recovered.
@@ -81,7 +71,7 @@ impl AckStatus {
 #[non_exhaustive]
 pub struct GroupStatus {
     /// What the group waits for, if too few logs are intact.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "known_variant")]
     pub recovery: Option<PendingRecovery>,
     /// The last op that the group's latest recovery kept. Acknowledged writes after it may have been lost.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,17 +88,6 @@ pub struct GroupStatus {
     /// The members whose application has a lower feature level than another's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_upgraded: Vec<ReplicaId>,
-}
-
-impl GroupStatus {
-    /// Returns the text to insert before the closing brace of a status.
-    pub(crate) fn json_members(&self) -> String {
-        let json = serde_json::to_string(self).expect("a status serialises");
-        match &json[1..json.len() - 1] {
-            "" => String::new(),
-            members => format!(",{members}"),
-        }
-    }
 }
 
 /// A member's announcement that it is about to stop. It prevents two members from stopping at once if that
@@ -263,44 +242,9 @@ impl Node {
 impl NodeStatus {
     /// Encodes the status reply, omitting counters as needed to fit `bytes_max` (`elecctl status` also shows
     /// them). Returns `None` if it still does not fit.
-    pub fn into_reply(mut self, nonce: u64, bytes_max: usize) -> Option<Vec<u8>> {
-        let encode = |status: &Self| {
-            let json = sparse_json(status);
-            let mut datagram = Vec::with_capacity(bytes_max);
-            message::encode_status_reply(nonce, &json, &mut datagram);
-            (datagram.len() <= bytes_max).then_some(datagram)
-        };
-        encode(&self)
-            .or_else(|| {
-                self.node.endpoint.retain(|name, _| name.starts_with("client_"));
-                // Do not flag the reply to a minimum-size request: the client also sends a full-size request,
-                // whose reply may be complete.
-                self.node.is_short = bytes_max > MIN_MTU_PAYLOAD_BYTES;
-                encode(&self)
-            })
-            .or_else(|| {
-                self.node.endpoint.clear();
-                encode(&self)
-            })
-            .or_else(|| {
-                self.node.verdicts.clear();
-                encode(&self)
-            })
-            .or_else(|| {
-                self.node.reloads.as_mut()?.said.clear();
-                encode(&self)
-            })
+    pub fn into_reply(self, nonce: u64, bytes_max: usize) -> Option<Vec<u8>> {
+        StatusReport::new(self, None).into_reply(nonce, bytes_max)
     }
-}
-
-/// Encodes the status as JSON. Zero counters are omitted to leave room in the datagram for large ones;
-/// missing counters decode as zero.
-fn sparse_json(status: &NodeStatus) -> Vec<u8> {
-    let mut json = serde_json::to_value(status).expect("a status serialises");
-    if let Some(counters) = json.get_mut("counters").and_then(serde_json::Value::as_object_mut) {
-        counters.retain(|_, count| count.as_u64() != Some(0));
-    }
-    serde_json::to_vec(&json).expect("a JSON value serialises")
 }
 
 /// Pairs the datagram counts with their names in the status.
@@ -350,11 +294,7 @@ mod tests {
             (None, AckMode::AfterSync, 0),
         ] {
             let status = AckStatus::new(sync, 7, since + std::time::Duration::from_micros(7500));
-            let json = format!(r#"{{"id":0{}}}"#, status.json_members());
-            assert_eq!(
-                serde_json::from_str::<AckStatus>(&json).unwrap(),
-                AckStatus { acks, unsynced_ms, log_syncs: 7 }
-            );
+            assert_eq!(status, AckStatus { acks, unsynced_ms, log_syncs: 7 });
         }
     }
 
@@ -409,9 +349,8 @@ mod tests {
             ..Node::default()
         };
         let status = NodeStatus { replica, node };
-        let acks =
-            AckStatus { acks: AckMode::AfterSync, unsynced_ms: 1000, log_syncs: large / 100 }.json_members();
-        let reply = status.clone().into_reply(9, 1372 - acks.len()).expect("it fits");
+        let acks = AckStatus { acks: AckMode::AfterSync, unsynced_ms: 1000, log_syncs: large / 100 };
+        let reply = StatusReport::new(status.clone(), Some(acks)).into_reply(9, 1372).expect("it fits");
         let Ok(Packet::StatusReply { json, .. }) = Packet::parse(&reply) else { panic!("{reply:?}") };
         assert_eq!(serde_json::from_slice::<NodeStatus>(json).unwrap(), status, "with all counters");
 

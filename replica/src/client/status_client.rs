@@ -8,6 +8,7 @@ use std::time::Duration;
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::node_status::{AckStatus, GroupStatus, NodeStatus};
+use super::status_report::{StatusReport, node_statuses};
 use crate::ambient;
 use crate::client::session::{Group, random_id};
 use crate::client::socket::{Socket, SocketSet, open_socket};
@@ -24,42 +25,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a reply with counters after one without.
 const COUNTERS_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The status field with the mask of removed members. It is absent if there are none.
-#[derive(serde::Deserialize)]
-struct Removals {
-    removed: u32,
-}
-
-/// The status field with the most serious fault of a member's volume. It is absent if there is none.
-#[derive(serde::Deserialize)]
-struct VolumeFault {
-    volume: String,
-}
-
-/// The fields of a status reply that [`NodeStatus`] cannot take without breaking its API.
-#[derive(Clone, Debug, Default)]
-struct Details {
-    acks: Option<AckStatus>,
-    volume_fault: Option<String>,
-    group: GroupStatus,
-}
-
-impl Details {
-    fn parse(json: &[u8]) -> Self {
-        Self {
-            acks: serde_json::from_slice(json).ok(),
-            volume_fault: serde_json::from_slice(json).ok().map(|VolumeFault { volume }| volume),
-            group: serde_json::from_slice(json).unwrap_or_default(),
-        }
-    }
-}
-
 /// Sends status requests, one round at a time.
 #[derive(Debug)]
 pub struct StatusClient {
     socket: Mutex<Arc<dyn Socket>>,
     /// By member, from the last round.
-    details: Mutex<Vec<Details>>,
+    last_reports: Mutex<Vec<Option<StatusReport>>>,
     pub(crate) group: Group,
 }
 
@@ -76,44 +47,46 @@ impl StatusClient {
     }
 
     pub(crate) fn with_socket(socket: Arc<dyn Socket>, group: Group) -> Self {
-        Self { socket: Mutex::new(socket), details: Mutex::default(), group }
+        Self { socket: Mutex::new(socket), last_reports: Mutex::default(), group }
     }
 
     /// Returns the status of each member, or `None` for one that does not respond within `timeout`.
     pub fn statuses(&self, timeout: Duration) -> io::Result<Vec<Option<NodeStatus>>> {
-        self.statuses_with(timeout, random_id(), |_| false, |_, _| ())
+        Ok(node_statuses(&self.reports(timeout, random_id(), |_| false)?))
     }
 
     /// Returns how each member acknowledges, according to the last round. The entry is `None` for a member that
     /// did not respond, runs an older release or has durability `memory`.
     pub fn last_acks(&self) -> Vec<Option<AckStatus>> {
-        lock(&self.details).iter().map(|details| details.acks).collect()
+        self.view_last(StatusReport::ack_status)
     }
 
     /// Returns the most serious fault of each member's volume, according to the last round.
     pub fn last_volume_faults(&self) -> Vec<Option<String>> {
-        lock(&self.details).iter().map(|details| details.volume_fault.clone()).collect()
+        self.view_last(|report| report.volume.clone())
     }
 
     /// Returns what each member has said about the group in the last round. Older releases say nothing.
     pub fn last_group_statuses(&self) -> Vec<GroupStatus> {
-        lock(&self.details).iter().map(|details| details.group.clone()).collect()
+        self.view_last(|report| report.group.clone())
     }
 
-    /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
+    fn view_last<T: Default>(&self, view: impl Fn(&StatusReport) -> T) -> Vec<T> {
+        lock(&self.last_reports).iter().map(|report| report.as_ref().map(&view).unwrap_or_default()).collect()
+    }
+
+    /// Like [`Self::statuses`], but takes the caller's nonce and returns the whole reports.
     /// Once `sufficient` returns true for the statuses so far, the remaining members get only a short grace period.
-    pub(crate) fn statuses_with(
+    pub(crate) fn reports(
         &self,
         timeout: Duration,
         nonce: u64,
         sufficient: impl Fn(&[Option<NodeStatus>]) -> bool,
-        mut inspect: impl FnMut(&NodeStatus, &[u8]),
-    ) -> io::Result<Vec<Option<NodeStatus>>> {
+    ) -> io::Result<Vec<Option<StatusReport>>> {
         let members = self.group.members().to_vec();
         // The nonce identifies the round and the member, because NAT can rewrite source addresses.
         let base = nonce & !0xff;
-        let mut found: Vec<Option<NodeStatus>> = vec![None; members.len()];
-        let mut details = vec![Details::default(); members.len()];
+        let mut found: Vec<Option<StatusReport>> = vec![None; members.len()];
         let (socket, mut packet, mut buffer) = (lock(&self.socket), Vec::new(), [0; 2048]);
         let deadline = ambient::now() + timeout;
         let (mut send_at, mut attempts) = (ambient::now(), 0);
@@ -123,15 +96,18 @@ impl StatusClient {
         loop {
             let now = ambient::now();
             // `is_short` means that the counters did not fit even in a full-size reply.
-            let is_complete = |status: &NodeStatus| {
+            let is_complete = |StatusReport { status, .. }: &StatusReport| {
                 status.node.has_counters() || status.node.is_short || now >= counters_deadline
             };
             let is_missing = |index: &usize| {
-                found.get(*index).is_some_and(|status| !status.as_ref().is_some_and(is_complete))
+                found.get(*index).is_some_and(|report| !report.as_ref().is_some_and(is_complete))
             };
             let missing: Vec<_> =
                 self.group.active().iter().map(ReplicaId::index).filter(is_missing).collect();
-            if now >= deadline || missing.is_empty() || now >= counters_deadline && sufficient(&found) {
+            if now >= deadline
+                || missing.is_empty()
+                || now >= counters_deadline && sufficient(&node_statuses(&found))
+            {
                 break;
             }
             if now >= send_at {
@@ -154,22 +130,21 @@ impl StatusClient {
                 && nonce & !0xff == base
                 && let Some(slot) = found.get_mut((nonce & 0xff) as usize)
             {
-                let status: NodeStatus = serde_json::from_slice(json).map_err(|error| {
+                let report = StatusReport::parse(json).map_err(|error| {
                     io::Error::new(io::ErrorKind::InvalidData, format!("status reply: {error}"))
                 })?;
+                let status = &report.status;
                 // Another member may have moved to that address.
                 let is_expected = u64::from(status.replica.id.0) == nonce & 0xff;
                 if is_expected && (slot.is_none() || status.node.has_counters() || status.node.is_short) {
-                    inspect(&status, json);
-                    if let Ok(Removals { removed }) = serde_json::from_slice(json) {
-                        self.group.mark_removed(ReplicaSet::from_mask(removed));
+                    if report.removed != 0 {
+                        self.group.mark_removed(ReplicaSet::from_mask(report.removed));
                     }
-                    details[status.replica.id.index()] = Details::parse(json);
-                    *slot = Some(status);
+                    *slot = Some(report);
                 }
             }
         }
-        *lock(&self.details) = details;
+        lock(&self.last_reports).clone_from(&found);
         Ok(found)
     }
 }

@@ -40,6 +40,10 @@ pub struct ProgressReport {
 }
 
 impl ProgressReport {
+    pub(crate) fn new(last_op: OpNumber, unacked: BTreeMap<u8, u64>) -> Self {
+        Self { last_op, unacked }
+    }
+
     /// Reads the JSON of a status reply. Returns `None` if it is from a follower or from an earlier release.
     pub fn parse(json: &[u8]) -> Option<Self> {
         serde_json::from_slice(json).ok()
@@ -49,15 +53,5 @@ impl ProgressReport {
     pub fn behind(&self, op: OpNumber) -> impl Iterator<Item = ReplicaId> {
         let behind = self.unacked.iter().filter(move |(_, ops)| self.last_op.0.saturating_sub(**ops) < op.0);
         behind.map(|(voter, _)| ReplicaId(*voter))
-    }
-
-    /// Returns the text to insert before the closing brace of a status whose log ends at `last_op`.
-    pub(crate) fn json_member(
-        last_op: OpNumber,
-        acked: impl Iterator<Item = (ReplicaId, OpNumber)>,
-    ) -> String {
-        let unacked: BTreeMap<_, _> =
-            acked.filter(|(_, op)| *op < last_op).map(|(voter, op)| (voter.0, last_op.0 - op.0)).collect();
-        format!(r#","unacked":{}"#, serde_json::json!(unacked))
     }
 }

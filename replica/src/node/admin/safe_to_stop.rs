@@ -14,8 +14,8 @@ use crate::ambient;
 use crate::client::node_status::{Leaving, NodeStatus};
 use crate::client::session::random_id;
 use crate::client::status_client::{RESPONSE_TIMEOUT, StatusClient, leader, voters};
+use crate::client::status_report::{StatusReport, node_statuses};
 use crate::core::status::{RoleName, Status};
-use crate::wire::progress::ProgressReport;
 
 /// The pause between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
@@ -73,17 +73,6 @@ pub struct StopCheck {
     stalled: Vec<usize>,
 }
 
-/// The status fields about what a member needs for an election: its paths to the others, as masks, and its disk.
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-struct Fitness {
-    /// The members that it reaches. Releases before 0.1.4 do not report this.
-    reached: Option<u32>,
-    /// The voters that it does not reach, although its peers do.
-    unreached: u32,
-    unwritable: bool,
-}
-
 /// The statuses collected in a round, and the reason if a stop is unsafe.
 pub type Round = (Vec<Option<NodeStatus>>, Option<NotSafe>);
 
@@ -91,8 +80,7 @@ impl StopCheck {
     /// Runs one round of the check for replica `leaving`, or for an arbitrary replica if it is `None`.
     /// Confirming that a stop is safe takes at least two rounds.
     pub fn round(&mut self, client: &StatusClient, leaving: Option<usize>) -> io::Result<Round> {
-        let (query, mut reports) = (self.progress.query(), BTreeMap::new());
-        let mut fitness = BTreeMap::new();
+        let query = self.progress.query();
         let initial_voters = client.group.voters();
         // Wait only for the voters and the stopping member. Removed members stay in the configuration, and
         // may never respond again.
@@ -100,27 +88,25 @@ impl StopCheck {
             let mut needed = voters(statuses, initial_voters).into_iter().chain(leaving);
             leader(statuses).is_some() && needed.all(|id| statuses.get(id).is_some_and(Option::is_some))
         };
-        let statuses =
-            client.statuses_with(RESPONSE_TIMEOUT, query.mark(random_id()), sufficient, |status, json| {
-                reports.insert(status.replica.id, ProgressReport::parse(json));
-                fitness.insert(status.replica.id, serde_json::from_slice(json).unwrap_or_default());
-            })?;
-        let stalled = match leader(&statuses).and_then(|leader| Some((leader, reports.remove(&leader.id)??)))
-        {
-            Some((leader, report)) => self.progress.stalled(query, leader.view, leader.last_op, &report),
-            // No replica leads, or the leader runs a release that reports no progress.
-            None => Some(Vec::new()),
-        };
+        let reports = client.reports(RESPONSE_TIMEOUT, query.mark(random_id()), sufficient)?;
+        let statuses = node_statuses(&reports);
+        let reports: BTreeMap<_, _> =
+            reports.into_iter().flatten().map(|report| (report.status.replica.id, report)).collect();
+        let stalled =
+            match leader(&statuses).and_then(|leader| Some((leader, reports.get(&leader.id)?.progress()?))) {
+                Some((leader, report)) => self.progress.stalled(query, leader.view, leader.last_op, &report),
+                // No replica leads, or the leader runs a release that reports no progress.
+                None => Some(Vec::new()),
+            };
         // A learner may always stop.
         let voters = voters(&statuses, initial_voters);
         let reason = match leaving {
             Some(leaving) if !voters.contains(&leaving) => None,
             _ => {
                 // Of two voters without a path between them, only one counts.
-                let cut = disconnected(&fitness, &voters, leaving);
-                let is_unwritable =
-                    |id: &ReplicaId| fitness.get(id).is_some_and(|it: &Fitness| it.unwritable);
-                let unfit = fitness
+                let cut = disconnected(&reports, &voters, leaving);
+                let is_unwritable = |id: &ReplicaId| reports.get(id).is_some_and(|report| report.unwritable);
+                let unfit = reports
                     .keys()
                     .filter(|id| is_unwritable(id) || cut.contains_key(id))
                     .map(|id| id.index());
@@ -174,7 +160,7 @@ impl StopCheck {
 
 /// Returns voters without which the remaining ones all reach each other, each with a voter that it does not reach.
 fn disconnected(
-    fitness: &BTreeMap<ReplicaId, Fitness>,
+    reports: &BTreeMap<ReplicaId, StatusReport>,
     voters: &[usize],
     leaving: Option<usize>,
 ) -> BTreeMap<ReplicaId, ReplicaId> {
@@ -182,8 +168,8 @@ fn disconnected(
         voters.iter().filter(|id| Some(**id) != leaving).map(|id| ReplicaId(*id as u8)).collect();
     let mut excluded = BTreeMap::new();
     let reporting: ReplicaSet =
-        fitness.iter().filter(|(_, fitness)| fitness.reached.is_some()).map(|(id, _)| *id).collect();
-    for (member, Fitness { reached, unreached, .. }) in fitness {
+        reports.iter().filter(|(_, report)| report.reached.is_some()).map(|(id, _)| *id).collect();
+    for (member, StatusReport { reached, unreached, .. }) in reports {
         // Peers report a member only after a while, so `unreached` can miss one that has just started.
         let unconfirmed = reached.map_or(0, |reached| reporting.without(*member).mask() & !reached);
         let others = ReplicaSet::from_mask(unreached | unconfirmed);
@@ -413,13 +399,17 @@ mod tests {
 
     #[test]
     fn one_of_two_disconnected_voters_counts() {
-        let older = [(1, 0b100), (2, 0b010)]
-            .map(|(id, unreached)| (ReplicaId(id), Fitness { reached: None, unreached, unwritable: false }));
-        let newer = [(0, 0b110), (1, 0b001), (2, 0b001)]
-            .map(|(id, mask)| (ReplicaId(id), Fitness { reached: Some(mask), ..Fitness::default() }));
-        for fitness in [BTreeMap::from(older), BTreeMap::from(newer)] {
-            assert_eq!(disconnected(&fitness, &[0, 1, 2], Some(0)), [(ReplicaId(1), ReplicaId(2))].into());
-            assert!(disconnected(&fitness, &[0, 1, 2], Some(2)).is_empty(), "either of them may stop");
+        let report = |id: u8, reached, unreached| {
+            let mut report =
+                StatusReport::new(group(&[RoleName::Follower; 3])[usize::from(id)].take().unwrap(), None);
+            (report.reached, report.unreached) = (reached, unreached);
+            (ReplicaId(id), report)
+        };
+        let older = [(1, 0b100), (2, 0b010)].map(|(id, unreached)| report(id, None, unreached));
+        let newer = [(0, 0b110), (1, 0b001), (2, 0b001)].map(|(id, reached)| report(id, Some(reached), 0));
+        for reports in [BTreeMap::from(older), BTreeMap::from(newer)] {
+            assert_eq!(disconnected(&reports, &[0, 1, 2], Some(0)), [(ReplicaId(1), ReplicaId(2))].into());
+            assert!(disconnected(&reports, &[0, 1, 2], Some(2)).is_empty(), "either of them may stop");
         }
     }
 

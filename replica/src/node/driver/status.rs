@@ -1,66 +1,51 @@
 //! Responds to status requests from the network and from the local monitor.
 
+use std::collections::BTreeMap;
+
 use electrode::types::ReplicaId;
 
 use super::inbox::StatusRequest;
 use super::{Driver, DriverError};
 use crate::ambient;
 use crate::client::node_status::{AckStatus, GroupStatus, Node, NodeStatus};
+use crate::client::status_report::StatusReport;
 use crate::core::stages::Stages;
 use crate::machine::StateMachine;
 use crate::node::metrics::{Details, GroupDetails, Metrics, VolumeDetails};
 use crate::storage::VolumeReport;
 use crate::util::lock;
-use crate::wire::progress::{ProgressQuery, ProgressReport};
+use crate::wire::progress::ProgressQuery;
 
 impl<M: StateMachine> Driver<M> {
     pub(super) fn serve_status_requests(&mut self) -> Result<(), DriverError> {
         while let Some(StatusRequest { from, nonce, bytes_max }) = self.inbox.status_requests.pop_front() {
             let bytes_max = bytes_max.min(self.replica.config().payload_bytes_max);
-            let (mut report, removed) = (self.progress_report(nonce), self.replica.addresses().removed());
-            if !removed.is_empty() {
-                report += &format!(",\"removed\":{}", removed.mask());
-            }
-            if let Some(reachability) = &self.reachability {
-                report += &format!(",\"reached\":{}", reachability.reached(self.timer.start_ns).mask());
-            }
-            if !self.unreached_voters().is_empty() {
-                report += &format!(",\"unreached\":{}", self.unreached_voters().mask());
-            }
-            if self.volume_failure().is_some() {
-                report += ",\"unwritable\":true";
-            }
-            let status = self.status()?;
-            let encode = |fields: &str| {
-                let mut reply = status.clone().into_reply(nonce, bytes_max.saturating_sub(fields.len()))?;
-                let closing_brace = reply.len() - 1;
-                reply.splice(closing_brace..closing_brace, fields.bytes());
-                Some(reply)
-            };
-            let mut details = self.ack_status().map(|acks| acks.json_members()).unwrap_or_default();
-            if let Some(fault) = self.volume_fault() {
-                details += &format!(",\"volume\":{}", serde_json::Value::from(fault));
-            }
-            // A reply without the details is better than none.
-            let (group, details) = (self.group_status().json_members(), details + &report);
-            let reply = encode(&(group + &details)).or_else(|| encode(&details)).or_else(|| encode(&report));
-            if let Some(reply) = reply {
+            let unacked = self.unacked_ops(nonce);
+            let mut report = StatusReport::new(self.status()?, self.ack_status());
+            report.group = self.group_status();
+            report.volume = self.volume_fault();
+            report.unacked = unacked;
+            report.removed = self.replica.addresses().removed().mask();
+            report.reached =
+                self.reachability.as_ref().map(|paths| paths.reached(self.timer.start_ns).mask());
+            report.unreached = self.unreached_voters().mask();
+            report.unwritable = self.volume_failure().is_some();
+            if let Some(reply) = report.into_reply(nonce, bytes_max) {
                 self.endpoint.send_message(from, &reply)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the JSON field with the voters' progress if this is the leader and the request asks for it, or
-    /// else an empty string.
-    fn progress_report(&mut self, nonce: u64) -> String {
+    /// Returns how many ops each lagging voter has not acknowledged, if this is the leader and the request asks for that.
+    fn unacked_ops(&mut self, nonce: u64) -> Option<BTreeMap<u8, u64>> {
         if ProgressQuery::from_nonce(nonce).is_none() || !self.replica.is_leading() {
-            return String::new();
+            return None;
         }
         self.count_acks();
-        let acked =
-            self.replica.voters().voters().iter().map(|voter| (voter, self.replica.confirmed_op(voter)));
-        ProgressReport::json_member(self.replica.log().last_op(), acked)
+        let last_op = self.replica.log().last_op();
+        let lag = |voter: ReplicaId| (voter.0, last_op.0.saturating_sub(self.replica.confirmed_op(voter).0));
+        Some(self.replica.voters().voters().iter().map(lag).filter(|(_, ops)| *ops > 0).collect())
     }
 
     fn ack_status(&self) -> Option<AckStatus> {
