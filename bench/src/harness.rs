@@ -4,24 +4,33 @@
 mod frontend;
 mod transfers;
 
-use std::error::Error;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::Parser;
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::types::ReplicaId;
 use electrode_replica::ClusterConfig;
-use paxos_demo::cli::{BackendChoice, Cli, Command, EXIT_USAGE, ReplicaArgs};
-use paxos_demo::lab::sync_delay;
+use microbench::node::Result;
+use paxos_demo::cli::{BackendChoice, EXIT_USAGE, ReplicaArgs};
+use paxos_demo::lab::sync_delay::SyncDelay;
 
-pub(crate) use self::frontend::{Frontend, Progress};
+pub(crate) use self::frontend::StoreFrontend;
 
-/// The result of a node's operations.
-pub type Result<T> = std::result::Result<T, Box<dyn Error>>;
+#[derive(Parser)]
+enum Command {
+    Replica {
+        #[command(flatten)]
+        args: Box<ReplicaArgs>,
+        #[command(flatten)]
+        sync_delay: SyncDelay,
+    },
+    #[command(external_subcommand)]
+    Other(#[expect(dead_code, reason = "clap needs the field")] Vec<String>),
+}
 
 /// The settings of a node's process.
 pub struct Process {
@@ -67,9 +76,7 @@ pub fn main(run: impl FnOnce(Process) -> Result<()>) -> ExitCode {
         eprintln!("error: {reason}");
         ExitCode::from(EXIT_USAGE)
     };
-    let matches =
-        Cli::command().mut_subcommand("replica", |replica| replica.arg(sync_delay::option())).get_matches();
-    let Ok(Command::Replica(args)) = Cli::from_arg_matches(&matches).map(|cli| cli.command) else {
+    let Command::Replica { args, sync_delay } = Command::parse() else {
         return refuse("this program supports only the `replica` command");
     };
     let backend = match args.backend {
@@ -82,32 +89,5 @@ pub fn main(run: impl FnOnce(Process) -> Result<()>) -> ExitCode {
             );
         }
     };
-    let sync_us = matches.subcommand().and_then(|(_, replica)| replica.get_one::<u32>(sync_delay::OPTION));
-    let sync_delay = Duration::from_micros(sync_us.map_or(0, |us| (*us).into()));
-    crate::exit(Process::start(&args, backend, sync_delay).and_then(run).map(|()| 0))
-}
-
-/// Waits for an emulated disk, exactly as Electrode's replicas do.
-pub(crate) fn delay_sync(delay: Duration) {
-    if !delay.is_zero() {
-        // The default timer slack would add up to 50 us.
-        let _ = rustix::thread::set_current_timer_slack(Some(std::num::NonZeroU64::MIN));
-        std::thread::sleep(delay);
-    }
-}
-
-/// Converts a node ID of OmniPaxos or raft-rs, which start at 1, to a replica ID, which starts at 0.
-pub(crate) fn member_of(id: u64) -> Option<ReplicaId> {
-    id.checked_sub(1).and_then(|index| u8::try_from(index).ok()).map(ReplicaId)
-}
-
-/// Sends a consensus library's message without reordering it.
-///
-/// Messages normally travel as unacknowledged datagrams. Large ones use the reliable stream, and so do later
-/// messages until that stream has drained.
-pub(crate) fn send_in_order(transport: &mut electrode::transport::Transport, to: ReplicaId, message: &[u8]) {
-    match transport.queued_bytes(to) {
-        0 => transport.send_unreliable(to, message),
-        _ => transport.send(to, message),
-    };
+    crate::exit(Process::start(&args, backend, sync_delay.duration()).and_then(run).map(|()| 0))
 }

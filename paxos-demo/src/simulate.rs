@@ -12,8 +12,8 @@ mod seeds;
 mod tests;
 mod workload;
 
+pub(crate) use command::simulate_with;
 pub use command::{SimulateArgs, SimulateError, simulate};
-pub(crate) use command::{operator_flag, simulate_with};
 pub use electrode_replica::simulate::{Coverage, Outcome, Programs, Setting, Violation};
 pub use seeds::run_seed;
 

@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2034 # the scripts that source this file use its variables
 # Cargo options for builds that several scripts make.
 
-# Everything that builds without eBPF. The crate `bench` does not.
+# Everything that builds without eBPF. The benchmarks do not.
 without_ebpf=(-p electrode -p electrode-raft -p electrode-replica -p electrode-store -p electrode-server -p paxos-demo
     -p electrode-fuzz -p electrode-specification -p electrode-tests --no-default-features --features electrode-tests/program)
 

@@ -20,6 +20,7 @@ pub mod status;
 pub mod stop;
 pub mod transfer_leader;
 
+use std::error::Error;
 use std::io;
 
 use electrode_replica::ConfigError;
@@ -54,6 +55,15 @@ pub enum AdminError {
     Reach(#[from] connect::NamespaceError),
     #[error("cannot {action}: {source}")]
     System { action: &'static str, source: io::Error },
+    /// An error of a subcommand or an option that the released argument types cannot express.
+    #[error("{0}")]
+    Other(Box<dyn Error>),
+}
+
+impl AdminError {
+    pub(crate) fn other(error: impl Into<Box<dyn Error>>) -> Self {
+        Self::Other(error.into())
+    }
 }
 
 pub fn system_error(action: &'static str) -> impl FnOnce(io::Error) -> AdminError {

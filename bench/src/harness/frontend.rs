@@ -17,21 +17,11 @@ use electrode_replica::wire::batch::BatchEntry;
 use electrode_replica::wire::message::{
     ClientReply, ClientRequest, Fragment, Packet, ReplyStatus, fragment_bytes_max,
 };
+use microbench::node::{Frontend, Progress, Result, Write};
 use paxos_demo::store::session::READ;
 use paxos_demo::store::{Command, KvStore};
 
-use super::Result;
 use super::transfers::Transfers;
-
-/// The consensus library's current view, leader and log indexes.
-#[derive(Copy, Clone, Default)]
-pub struct Progress {
-    pub view: u64,
-    pub leader: Option<ReplicaId>,
-    pub first: u64,
-    pub last: u64,
-    pub commit: u64,
-}
 
 /// A pending read. It is not logged, but waits until the first entry proposed after its arrival has been applied.
 struct Read {
@@ -55,7 +45,7 @@ impl Replies {
     }
 }
 
-pub struct Frontend {
+pub struct StoreFrontend {
     me: ReplicaId,
     datagram_bytes_max: usize,
     progress: Progress,
@@ -69,8 +59,8 @@ pub struct Frontend {
     status_requests: Vec<(SocketAddr, u64, usize)>,
 }
 
-impl Frontend {
-    pub fn new(me: ReplicaId, datagram_bytes_max: usize) -> Self {
+impl Frontend for StoreFrontend {
+    fn new(me: ReplicaId, datagram_bytes_max: usize) -> Self {
         let (progress, applied, in_flight, reads, replies, status_requests) = Default::default();
         let service = Service::new(CLIENT_SESSIONS_MAX);
         Self {
@@ -87,26 +77,19 @@ impl Frontend {
         }
     }
 
-    pub fn applied(&self) -> u64 {
+    fn applied(&self) -> u64 {
         self.applied
     }
 
-    pub fn is_leader(&self) -> bool {
-        self.progress.leader == Some(self.me)
-    }
-
-    /// Records the library's state. Call this before applying entries and after proposing them.
-    ///
     /// A change of view or leader drops the pending requests, which their clients will retry.
-    pub fn set_progress(&mut self, progress: Progress) {
+    fn set_progress(&mut self, progress: Progress) {
         if (progress.view, progress.leader) != (self.progress.view, self.progress.leader) {
             (self.in_flight, self.reads) = Default::default();
         }
         self.progress = progress;
     }
 
-    /// Handles a client's datagram. Calls `propose` if it completes a new write.
-    pub fn on_datagram(&mut self, from: SocketAddr, payload: &[u8], propose: impl FnOnce(ClientRequest<'_>)) {
+    fn on_datagram(&mut self, from: SocketAddr, payload: &[u8], propose: impl FnOnce(Write<'_>)) {
         match Packet::parse(payload) {
             Ok(Packet::Request(request)) => self.on_request(from, request, propose),
             Ok(Packet::Part(fragment)) => {
@@ -121,14 +104,69 @@ impl Frontend {
         }
     }
 
-    fn on_request(
-        &mut self,
-        from: SocketAddr,
-        request: ClientRequest<'_>,
-        propose: impl FnOnce(ClientRequest<'_>),
-    ) {
+    fn needs_entry(&self, last: u64) -> bool {
+        self.reads.back().is_some_and(|read| read.index > last)
+    }
+
+    /// Applies the next entry, and answers the reads that waited for it.
+    fn apply(&mut self, Write { client, request, command }: Write<'_>) {
+        self.applied += 1;
+        let result =
+            self.service.apply(OpNumber(self.applied), 0, BatchEntry::whole(client, request, command));
+        if let Some((result, to)) = result.zip(self.in_flight.complete(client, request)) {
+            self.replies.push(to, |out| ok_reply(self.me, (client, request), result).encode(out));
+        }
+        let due = self.reads.partition_point(|read| read.index <= self.applied);
+        for read in self.reads.drain(..due) {
+            let mut result = Vec::new();
+            self.service.read(&read.command, &mut result);
+            let mut status = ReplyStatus::Ok;
+            if result.len() > fragment_bytes_max(self.datagram_bytes_max) {
+                (status, result) = (ReplyStatus::Large, self.transfers.keep_result(read.to, read.id, result));
+            }
+            let reply = ClientReply { status, ..ok_reply(self.me, read.id, &result) };
+            self.replies.push(read.to, |out| reply.encode(out));
+        }
+    }
+
+    fn snapshot(&self) -> Bytes {
+        self.service.snapshot(OpNumber(self.applied)).encode()
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<()> {
+        (self.service, OpNumber(self.applied)) = Service::restore(snapshot, CLIENT_SESSIONS_MAX)?;
+        Ok(())
+    }
+
+    fn answer_status_requests(&mut self, endpoint: &Endpoint) -> Result<()> {
+        while let Some((to, nonce, bytes_max)) = self.status_requests.pop() {
+            let status =
+                NodeStatus { replica: self.status(), node: Node { incarnation: 1, ..Node::of(endpoint)? } };
+            if let Some(reply) = status.into_reply(nonce, bytes_max.min(self.datagram_bytes_max)) {
+                self.replies.push(to, |out| out.extend(reply));
+            }
+        }
+        Ok(())
+    }
+
+    fn send_replies(&mut self, mut send: impl FnMut(SocketAddr, &[u8]) -> Result<()>) -> Result<()> {
+        let Replies { bytes, ranges } = &mut self.replies;
+        ranges.drain(..).try_for_each(|(to, reply)| send(to, &bytes[reply]))?;
+        bytes.clear();
+        Ok(())
+    }
+}
+
+impl StoreFrontend {
+    pub fn is_leader(&self) -> bool {
+        self.progress.leader == Some(self.me)
+    }
+
+    fn on_request(&mut self, from: SocketAddr, request: ClientRequest<'_>, propose: impl FnOnce(Write<'_>)) {
         match self.admit(from, &request) {
-            Ok(true) => propose(request),
+            Ok(true) => {
+                propose(Write { client: request.client, request: request.request, command: request.command })
+            }
             Ok(false) => {}
             Err((status, result)) => {
                 let leader = self.progress.leader.unwrap_or(self.me);
@@ -175,59 +213,6 @@ impl Frontend {
         }
         self.in_flight.insert(client, number, from);
         Ok(true)
-    }
-
-    /// Returns whether a read waits for an entry beyond `last`. If so, the caller must propose an empty entry.
-    pub fn needs_entry(&self, last: u64) -> bool {
-        self.reads.back().is_some_and(|read| read.index > last)
-    }
-
-    /// Applies the next entry, and answers the reads that waited for it. Client 0 marks an empty entry.
-    pub fn apply(&mut self, client: u64, request: u64, command: &[u8]) {
-        self.applied += 1;
-        let result =
-            self.service.apply(OpNumber(self.applied), 0, BatchEntry::whole(client, request, command));
-        if let Some((result, to)) = result.zip(self.in_flight.complete(client, request)) {
-            self.replies.push(to, |out| ok_reply(self.me, (client, request), result).encode(out));
-        }
-        let due = self.reads.partition_point(|read| read.index <= self.applied);
-        for read in self.reads.drain(..due) {
-            let mut result = Vec::new();
-            self.service.read(&read.command, &mut result);
-            let mut status = ReplyStatus::Ok;
-            if result.len() > fragment_bytes_max(self.datagram_bytes_max) {
-                (status, result) = (ReplyStatus::Large, self.transfers.keep_result(read.to, read.id, result));
-            }
-            let reply = ClientReply { status, ..ok_reply(self.me, read.id, &result) };
-            self.replies.push(read.to, |out| reply.encode(out));
-        }
-    }
-
-    pub fn snapshot(&self) -> Bytes {
-        self.service.snapshot(OpNumber(self.applied)).encode()
-    }
-
-    pub fn restore(&mut self, snapshot: &[u8]) -> Result<()> {
-        (self.service, OpNumber(self.applied)) = Service::restore(snapshot, CLIENT_SESSIONS_MAX)?;
-        Ok(())
-    }
-
-    pub fn answer_status_requests(&mut self, endpoint: &Endpoint) -> Result<()> {
-        while let Some((to, nonce, bytes_max)) = self.status_requests.pop() {
-            let status =
-                NodeStatus { replica: self.status(), node: Node { incarnation: 1, ..Node::of(endpoint)? } };
-            if let Some(reply) = status.into_reply(nonce, bytes_max.min(self.datagram_bytes_max)) {
-                self.replies.push(to, |out| out.extend(reply));
-            }
-        }
-        Ok(())
-    }
-
-    pub fn send_replies(&mut self, mut send: impl FnMut(SocketAddr, &[u8]) -> Result<()>) -> Result<()> {
-        let Replies { bytes, ranges } = &mut self.replies;
-        ranges.drain(..).try_for_each(|(to, reply)| send(to, &bytes[reply]))?;
-        bytes.clear();
-        Ok(())
     }
 
     fn status(&self) -> Status {

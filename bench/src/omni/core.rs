@@ -16,7 +16,8 @@ use omnipaxos_storage::memory_storage::MemoryStorage;
 
 use super::fast::{FastPath, Paxos};
 use super::{CODEC, Op};
-use crate::harness::{Frontend, Progress, Result, member_of, send_in_order};
+use crate::harness::StoreFrontend;
+use microbench::node::{Frontend, Progress, Result, Write, member_of, send_in_order};
 
 /// Size of a message without its entries: node IDs, ballot, indexes and the list's length.
 const MESSAGE_OVERHEAD_BYTES: usize = 80;
@@ -33,7 +34,7 @@ const BATCH_DATAGRAMS: u64 = 64;
 pub struct Core {
     paxos: Paxos,
     transport: Transport,
-    frontend: Frontend,
+    frontend: StoreFrontend,
     fast_path: Option<FastPath>,
     /// Yields the CPU periodically. Set only on a follower that is not lagging.
     cpu_yield: Option<CpuYield>,
@@ -64,7 +65,7 @@ impl Core {
         let fast_path = (endpoint.backend == Backend::Ebpf).then(|| FastPath::new(endpoint.peers()));
         config.durability = Durability::Memory;
         let transport = Transport::open(config)?;
-        let frontend = Frontend::new(me, transport.endpoint().payload_bytes_max());
+        let frontend = StoreFrontend::new(me, transport.endpoint().payload_bytes_max());
         let (cpu_yield, proposals, incoming, outgoing) = Default::default();
         Ok(Self {
             paxos,
@@ -192,7 +193,7 @@ impl Core {
             let LogEntry::Decided(op) = entry else {
                 unreachable!("expected a decided entry, got {entry:?}")
             };
-            frontend.apply(op.client, op.request, &op.command);
+            frontend.apply(Write { client: op.client, request: op.request, command: &op.command });
         }
     }
 

@@ -22,7 +22,7 @@ use omnipaxos::util::{LogEntry, SequenceNumber};
 use omnipaxos_storage::memory_storage::MemoryStorage;
 
 use super::{CODEC, Op};
-use crate::harness::member_of;
+use microbench::node::member_of;
 
 /// The library's node.
 pub type Paxos = OmniPaxos<Op, MemoryStorage<Op>>;

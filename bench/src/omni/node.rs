@@ -6,7 +6,8 @@ use electrode::config::{Backend, UdpSend};
 use electrode::transport::Config;
 
 use super::core::Core;
-use crate::harness::{Process, Result};
+use crate::harness::Process;
+use microbench::node::Result;
 
 /// Maximum datagrams received per iteration.
 const POLL_BUDGET: usize = 256;

@@ -1,4 +1,4 @@
-//! The visit counter service on openraft ([`crate::raft`]), with all members in this process.
+//! The visit counter service on openraft ([`crate::openraft_adapter`]), with all members in this process.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -14,10 +14,10 @@ use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
 
 use super::{Service, Spec, System, Visits, VisitsError};
-use crate::raft::log::Log;
-use crate::raft::network::{self, Network, PORT};
-use crate::raft::state::{Machine, State};
-use crate::raft::{Command, Member, config};
+use crate::openraft_adapter::log::Log;
+use crate::openraft_adapter::network::{self, Network, PORT};
+use crate::openraft_adapter::state::{Machine, State};
+use crate::openraft_adapter::{Command, Member, config};
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKLOG: u32 = 64;

@@ -26,15 +26,12 @@ pub fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
 
 #[track_caller]
 pub fn eventually<T>(cluster: &mut Cluster, mut attempt: impl FnMut(&Cluster) -> Option<T>) -> T {
-    let since = Instant::now();
-    loop {
+    let started = Instant::now();
+    electrode_testkit::retry(TIMEOUT, || {
         cluster.check_alive().unwrap_or_else(|error| panic!("{error}"));
-        if let Some(result) = attempt(cluster) {
-            return result;
-        }
-        assert!(since.elapsed() < TIMEOUT, "{:?}", statuses(cluster));
-        std::thread::sleep(Duration::from_millis(5));
-    }
+        // Only the error after the timeout is printed, so only that one queries the statuses.
+        attempt(cluster).ok_or_else(|| (started.elapsed() >= TIMEOUT).then(|| statuses(cluster)))
+    })
 }
 
 pub fn leader(cluster: &mut Cluster) -> usize {

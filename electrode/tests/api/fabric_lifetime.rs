@@ -7,6 +7,9 @@ use std::process::{Child, Command, Stdio};
 
 use crate::common::hosts::{fabric, has_interface, interfaces, wait_until};
 use electrode::fabric::{Fabric, Family, NetNs, netns};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo, LinkMessage};
 use netlink_sys::protocols::NETLINK_ROUTE;
 
 #[test]
@@ -106,16 +109,24 @@ const OBSERVER_LINK: &str = "plug";
 
 /// Connects `observer` to the switch by a veth pair, which disappears together with the switch.
 fn connect_observer(fabric: &Fabric, observer: &NetNs) {
-    let create_veth = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
-        runtime.block_on(async {
-            let (connection, handle, _) = rtnetlink::new_connection().unwrap();
-            tokio::spawn(connection);
-            let veth =
-                rtnetlink::LinkVeth::new(OBSERVER_LINK, "socket").setns_by_fd(observer.as_fd().as_raw_fd());
-            handle.link().add(veth.build()).execute().await.unwrap();
-        });
-    };
+    let mut peer = LinkMessage::default();
+    peer.attributes.push(LinkAttribute::IfName("socket".into()));
+    let mut link = LinkMessage::default();
+    link.attributes = vec![
+        LinkAttribute::IfName(OBSERVER_LINK.into()),
+        LinkAttribute::NetNsFd(observer.as_fd().as_raw_fd()),
+        LinkAttribute::LinkInfo(vec![
+            LinkInfo::Kind(InfoKind::Veth),
+            LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
+        ]),
+    ];
+    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewLink(link));
+    request.header.flags = NLM_F_REQUEST | NLM_F_CREATE;
+    request.finalize();
+    let mut bytes = vec![0; request.buffer_len()];
+    request.serialize(&mut bytes);
+    // The kernel executes the request before `send` returns.
+    let create_veth = || netlink_sys::Socket::new(NETLINK_ROUTE).unwrap().send(&bytes, 0).unwrap();
     fabric.switch().run(create_veth).unwrap();
     assert!(has_interface(observer, OBSERVER_LINK));
 }

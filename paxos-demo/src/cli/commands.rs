@@ -2,16 +2,15 @@
 
 use std::io;
 
-use clap::ArgMatches;
 use electrode_replica::ConfigError;
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_server::cli::{Command as ServerCommand, commands as server_commands};
 
-use super::{ClusterArgs, Command};
+use super::{ClusterArgs, Command, Experiment, Invocation, program};
 use crate::admin::stop::StopError;
 use crate::admin::{AdminError, adopt, backup, check, connect, member, reload, restore, system_error};
 use crate::exit::EXIT_DONE;
-use crate::lab::{self, cluster::supervise, testbed};
+use crate::lab::{self, cluster::supervise};
 use crate::server::serve::ServeError;
 use crate::store::client::ClientError;
 
@@ -77,67 +76,65 @@ impl From<AdminError> for CommandError {
             AdminError::KeyFile(error) => error.into(),
             AdminError::Reach(error) => error.into(),
             AdminError::System { action, source } => Self::System { action, source },
+            AdminError::Other(error) => {
+                Self::System { action: "run the command", source: io::Error::other(error.to_string()) }
+            }
         }
     }
 }
 
 /// Runs a subcommand to completion and returns the exit code.
 pub fn run(command: Command) -> Result<u8, CommandError> {
-    dispatch(command, None, |command| Ok(server_commands::dispatch(command, None)?))
+    dispatch(command.into(), |command| Ok(server_commands::dispatch(command, program)?))
 }
 
 /// Like [`run`], but prints the error and returns its exit code.
 pub fn run_and_report(command: Command) -> u8 {
-    execute(command, None)
+    execute(command.into())
 }
 
 /// Calls [`dispatch`], prints its error and returns the exit code.
-pub(super) fn execute(command: Command, extra: Option<&ArgMatches>) -> u8 {
-    let result = dispatch(command, extra, |command| Ok(server_commands::execute(command, extra)));
+pub(super) fn execute(invocation: Invocation) -> u8 {
+    let result = dispatch(invocation, |command| Ok(server_commands::execute(command, program)));
     server_commands::exit_code(result, None)
 }
 
-/// Runs a subcommand of the lab or the simulator, and passes any other to `server`. `extra` has the options that cannot
-/// be added to the subcommand's argument type without breaking the public API.
+/// Runs an experiment, and passes any other subcommand to `server`.
 fn dispatch(
-    command: Command,
-    extra: Option<&ArgMatches>,
+    invocation: Invocation,
     server: impl FnOnce(ServerCommand) -> Result<u8, CommandError>,
 ) -> Result<u8, CommandError> {
-    // Only the lab commands use this handler. The others keep the default signal action or install their own handlers.
-    let on_signals = || lab::stop::Stop::on_signals().map_err(system_error("handle signals"));
-    Ok(match command {
-        Command::Replica(args) => {
-            lab::sync_delay::apply(extra, args.data_dir.as_deref())
+    match invocation {
+        Invocation::Replica { replica, sync_delay } => {
+            sync_delay
+                .apply(replica.args.data_dir.as_deref())
                 .map_err(system_error("emulate a sync time"))?;
-            server(ServerCommand::Replica(args))?
+            server(ServerCommand::Replica(replica))
         }
-        Command::Check(args) => server(ServerCommand::Check(args))?,
-        Command::Client(args) => server(ServerCommand::Client(args))?,
-        Command::Stop(args) => server(ServerCommand::Stop(args))?,
-        Command::Reload(args) => server(ServerCommand::Reload(args))?,
-        Command::Key(args) => server(ServerCommand::Key(args))?,
-        Command::Member(args) => server(ServerCommand::Member(args))?,
-        Command::Backup(args) => server(ServerCommand::Backup(args))?,
-        Command::Adopt(args) => server(ServerCommand::Adopt(args))?,
-        Command::Restore(args) => server(ServerCommand::Restore(args))?,
-        Command::Simulate(args) => {
-            crate::simulate::simulate_with(&args, extra.is_some_and(|extra| extra.get_flag("operator")))?
+        Invocation::Admin(command) => server(ServerCommand::Admin(command)),
+        Invocation::Experiment(experiment) => run_experiment(*experiment),
+    }
+}
+
+fn run_experiment(experiment: Experiment) -> Result<u8, CommandError> {
+    // The experiments without this handler keep the default signal action.
+    let on_signals = || lab::stop::Stop::on_signals().map_err(system_error("handle signals"));
+    Ok(match experiment {
+        Experiment::Simulate { args, operator } => crate::simulate::simulate_with(&args, operator)?,
+        Experiment::Cluster {
+            args: ClusterArgs { rolling_restart: true, data_dir: Some(dir), .. }, ..
+        } => supervise::rolling_restart(&dir).map(|()| EXIT_DONE)?,
+        Experiment::Cluster { args, testbed } => {
+            supervise::run_on(args, &testbed, &on_signals()?).map(|()| EXIT_DONE)?
         }
-        Command::Cluster(ClusterArgs { rolling_restart: true, data_dir: Some(dir), .. }) => {
-            supervise::rolling_restart(&dir).map(|()| EXIT_DONE)?
-        }
-        Command::Cluster(args) => {
-            supervise::run_on(args, &testbed::parse(extra), &on_signals()?).map(|()| EXIT_DONE)?
-        }
-        Command::Plot(args) => lab::bench::draw(&args)?,
-        Command::Bench(args) => lab::bench::run_on(&args, &testbed::parse(extra), &on_signals()?)?,
-        Command::Load(args) => lab::load::run(&args, &on_signals()?)?,
-        Command::Rejoin(args) => lab::rejoin::run_with(&args, &testbed::parse(extra), &on_signals()?)?,
-        Command::Regroup(args) => lab::regroup::run(&args, &on_signals()?)?,
-        Command::Failover(args) => lab::failover::run(&args, &on_signals()?)?,
-        Command::Groups(args) => lab::groups::run(&args, &on_signals()?)?,
-        Command::Soak(args) => lab::soak::run(&args, &on_signals()?)?,
-        Command::Demo(args) => lab::demo::run(&args, &on_signals()?)?,
+        Experiment::Plot(args) => lab::bench::draw(&args)?,
+        Experiment::Bench { args, options } => lab::bench::run_on(&args, &options, &on_signals()?)?,
+        Experiment::Rejoin { args, options } => lab::rejoin::run_with(&args, &options, &on_signals()?)?,
+        Experiment::Load(args) => lab::load::run(&args, &on_signals()?)?,
+        Experiment::Regroup(args) => lab::regroup::run(&args, &on_signals()?)?,
+        Experiment::Failover(args) => lab::failover::run(&args, &on_signals()?)?,
+        Experiment::Groups(args) => lab::groups::run(&args, &on_signals()?)?,
+        Experiment::Soak(args) => lab::soak::run(&args, &on_signals()?)?,
+        Experiment::Demo(args) => lab::demo::run(&args, &on_signals()?)?,
     })
 }

@@ -7,12 +7,19 @@ use electrode_replica::node::config::{Batching, OffloadChoice};
 use std::path::Path;
 
 fn parse(line: &str) -> Result<Command, clap::Error> {
-    Cli::try_parse_from(std::iter::once("paxos-demo").chain(line.split_whitespace())).map(|cli| cli.command)
+    let words = || std::iter::once("paxos-demo").chain(line.split_whitespace());
+    let released = Cli::try_parse_from(words()).map(|cli| Invocation::from(cli.command));
+    let describe =
+        |parsed: Result<Invocation, clap::Error>| format!("{:?}", parsed.map_err(|error| error.kind()));
+    assert_eq!(describe(released), describe(Invocation::try_parse_from(words())), "both parsers agree");
+    Cli::try_parse_from(words()).map(|cli| cli.command)
 }
 
 #[test]
 fn definition_is_consistent() {
     Cli::command().debug_assert();
+    program().debug_assert();
+    electrode_server::cli::Command::command().debug_assert();
 }
 
 #[test]

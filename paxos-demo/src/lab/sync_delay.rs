@@ -7,24 +7,32 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use clap::{Arg, ArgMatches};
+use clap::Args;
 use electrode_replica::storage::files::RealFiles;
 
 /// The hidden option of `replica`.
 pub const OPTION: &str = "bench-sync-us";
 
-/// Returns the definition of [`OPTION`].
-pub fn option() -> Arg {
-    Arg::new(OPTION).long(OPTION).hide(true).requires("data_dir").value_parser(clap::value_parser!(u32))
+// A doc comment would replace the help text of `replica`.
+#[derive(Copy, Clone, Debug, Default, Args)]
+pub struct SyncDelay {
+    #[arg(long = OPTION, value_name = "US", hide = true, requires = "data_dir")]
+    micros: Option<u32>,
 }
 
-/// Delays this process's syncs if the option is present.
-pub(crate) fn apply(matches: Option<&ArgMatches>, data_dir: Option<&Path>) -> io::Result<()> {
-    let micros = matches.and_then(|matches| matches.get_one::<u32>(OPTION));
-    let Some((micros, dir)) = micros.zip(data_dir) else { return Ok(()) };
-    if !matches!(rustix::fs::statfs(dir)?.f_type as _, libc::TMPFS_MAGIC) {
-        return Err(io::Error::other(format!("{} is not on tmpfs", dir.display())));
+impl SyncDelay {
+    /// Returns how much longer each sync takes.
+    pub fn duration(self) -> Duration {
+        Duration::from_micros(self.micros.unwrap_or(0).into())
     }
-    RealFiles::delay_syncs(Duration::from_micros((*micros).into()));
-    Ok(())
+
+    /// Delays this process's syncs if the option is present.
+    pub(crate) fn apply(self, data_dir: Option<&Path>) -> io::Result<()> {
+        let Some(dir) = self.micros.and(data_dir) else { return Ok(()) };
+        if !matches!(rustix::fs::statfs(dir)?.f_type as _, libc::TMPFS_MAGIC) {
+            return Err(io::Error::other(format!("{} is not on tmpfs", dir.display())));
+        }
+        RealFiles::delay_syncs(self.duration());
+        Ok(())
+    }
 }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, FromArgMatches};
+use clap::Args;
 use electrode::fabric::{EmulatedLinks, Fabric, FabricError, LinkProfile};
 use serde::Serialize;
 
@@ -97,6 +97,12 @@ pub(crate) struct Testbed {
     pub links: LinkArgs,
 }
 
+impl Testbed {
+    /// The IDs of all its options.
+    pub const OPTIONS: [&str; 7] =
+        ["program", "rtt_ms", "loss_percent", "link_mbit", "queue_kb", "reorder_percent", "alternate_rtt_ms"];
+}
+
 #[derive(Debug, Default, Args)]
 pub(crate) struct BenchOptions {
     /// Emulate a separate disk for each replica: keep the data in /dev/shm, and make every sync take this many
@@ -172,35 +178,6 @@ pub(crate) struct RejoinOptions {
     pub idle: bool,
     #[command(flatten)]
     pub testbed: Testbed,
-}
-
-/// Adds the options to a subcommand that takes them.
-pub(crate) fn augment(command: clap::Command) -> clap::Command {
-    // Save the command's description, because the derived `augment_args` overwrites it with the type's documentation.
-    let about = command.get_about().cloned().unwrap_or_default();
-    match command.get_name() {
-        "replica" => command.arg(super::sync_delay::option()),
-        "bench" => BenchOptions::augment_args(command).about(about),
-        "rejoin" => RejoinOptions::augment_args(command).about(about),
-        "cluster" => Testbed::augment_args(command).about(about).mut_arg("rolling_restart", |arg| {
-            arg.conflicts_with_all([
-                "program",
-                "rtt_ms",
-                "loss_percent",
-                "link_mbit",
-                "queue_kb",
-                "reorder_percent",
-                "alternate_rtt_ms",
-            ])
-        }),
-        _ => command,
-    }
-}
-
-/// Returns the options that [`augment`] added, or their defaults.
-pub(crate) fn parse<O: FromArgMatches + Default>(matches: Option<&ArgMatches>) -> O {
-    matches
-        .map_or_else(O::default, |matches| O::from_arg_matches(matches).unwrap_or_else(|error| error.exit()))
 }
 
 fn number_in_range(text: &str, range: RangeInclusive<f64>) -> Result<f64, String> {

@@ -73,15 +73,6 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
     simulate_with(args, false)
 }
 
-/// Returns the `--operator` flag. A new field in [`SimulateArgs`] would break the public API.
-pub(crate) fn operator_flag() -> clap::Arg {
-    clap::Arg::new("operator")
-        .long("operator")
-        .action(clap::ArgAction::SetTrue)
-        .conflicts_with_all(["fast_path", "storm_ms"])
-        .help("Simulate an operator, who grows a group of 1 to 3 initial voters (or --replicas), replaces and restores its disks, and recovers it")
-}
-
 pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u8, SimulateError> {
     if has_operator && args.durability == Some(Durability::Memory) {
         eprintln!("error: --operator needs durability process or disk");

@@ -35,6 +35,23 @@ pub struct CheckArgs {
     pub config: PathBuf,
 }
 
+// All options of `check`. The released `CheckArgs` cannot gain fields, and supplies the help text.
+#[derive(Debug, Args)]
+pub struct CheckCommand {
+    #[command(flatten)]
+    pub(crate) args: CheckArgs,
+    /// Also write and sync a temporary file in this data directory, and show the volume's free space.
+    /// The directory may be in use
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+}
+
+impl From<CheckArgs> for CheckCommand {
+    fn from(args: CheckArgs) -> Self {
+        Self { args, data_dir: None }
+    }
+}
+
 /// The reason why no replica could start on this host.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {

@@ -2,9 +2,12 @@
 
 use std::path::PathBuf;
 
-use clap::{Arg, ArgAction, ArgMatches, Subcommand};
+use clap::Subcommand;
 use electrode_replica::node::key_file::edit::{self, Step};
 use electrode_replica::node::key_file::{KeyFile, KeyFileError};
+
+const ENCRYPT_HELP: &str =
+    "Encrypt with the new key, between members and to UDP clients. Requires client_key_file";
 
 /// Create and rotate a group's keys for authentication and encryption.
 ///
@@ -22,16 +25,24 @@ use electrode_replica::node::key_file::{KeyFile, KeyFileError};
 /// To enable encryption, begin a rotation with `key add --encrypt`.
 #[derive(Clone, Debug, Subcommand)]
 #[command(verbatim_doc_comment)]
-pub enum KeyArgs {
+#[non_exhaustive]
+pub enum KeyCommand {
     /// Create a key file with a new key, ID 1.
     New {
         /// The key file, which must not exist yet.
         file: PathBuf,
+        #[arg(long, help = ENCRYPT_HELP)]
+        encrypt: bool,
     },
     /// Add a new key, which is accepted but not yet used for sending.
     Add {
         /// The key file.
         file: PathBuf,
+        #[arg(long, help = ENCRYPT_HELP)]
+        encrypt: bool,
+        /// Only authenticate with the new key. Without either flag, it encrypts if the current key does
+        #[arg(long, conflicts_with = "encrypt")]
+        no_encrypt: bool,
     },
     /// Send with this key from now on.
     Send {
@@ -56,45 +67,30 @@ pub enum KeyArgs {
     },
 }
 
-/// Adds `--encrypt` and `--no-encrypt`. New fields in [`KeyArgs`] would break the public API.
-pub(crate) fn augment(command: clap::Command) -> clap::Command {
-    let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
-    let encrypt = flag("encrypt")
-        .help("Encrypt with the new key, between members and to UDP clients. Requires client_key_file");
-    let no_encrypt = flag("no-encrypt")
-        .conflicts_with("encrypt")
-        .help("Only authenticate with the new key. Without either flag, it encrypts if the current key does");
-    command
-        .mut_subcommand("new", |new| new.arg(&encrypt))
-        .mut_subcommand("add", |add| add.args([&encrypt, &no_encrypt]))
-}
-
-/// Returns the value of the flags that [`augment`] added.
-pub(crate) fn encrypt_flag(matches: &ArgMatches) -> Option<bool> {
-    let (_, step) = matches.subcommand()?;
-    let is_set = |name| matches!(step.try_get_one(name), Ok(Some(true)));
-    is_set("encrypt").then_some(true).or(is_set("no-encrypt").then_some(false))
-}
-
 /// Applies one rotation step to a key file and prints the next step.
-pub(crate) fn run(args: &KeyArgs, encrypt: Option<bool>) -> Result<(), KeyFileError> {
-    let (file, step, next) = match args {
-        KeyArgs::New { file } if encrypt == Some(true) => (
+pub(crate) fn run(command: &KeyCommand) -> Result<(), KeyFileError> {
+    let encrypt = match command {
+        KeyCommand::New { encrypt: true, .. } | KeyCommand::Add { encrypt: true, .. } => Some(true),
+        KeyCommand::Add { no_encrypt: true, .. } => Some(false),
+        _ => None,
+    };
+    let (file, step, next) = match command {
+        KeyCommand::New { file, encrypt: true } => (
             file,
             Step::New,
             "run `key client`, copy both files to every member, and set key_file and client_key_file",
         ),
-        KeyArgs::New { file } => (file, Step::New, "copy it to every member and set key_file"),
-        KeyArgs::Add { file } => {
+        KeyCommand::New { file, .. } => (file, Step::New, "copy it to every member and set key_file"),
+        KeyCommand::Add { file, .. } => {
             (file, Step::Add, "once every member has reloaded it, run `key send` with the new key")
         }
-        KeyArgs::Send { file, id } => (
+        KeyCommand::Send { file, id } => (
             file,
             Step::Send(*id),
             "once every member has reloaded it and any client keys are renewed, run `key drop` with the old key",
         ),
-        KeyArgs::Drop { file, id } => (file, Step::Drop(*id), "reload it on every member"),
-        KeyArgs::Client { file, clients } => {
+        KeyCommand::Drop { file, id } => (file, Step::Drop(*id), "reload it on every member"),
+        KeyCommand::Client { file, clients } => {
             edit::write_client_keys(file, clients)?;
             let keys = KeyFile::load(clients)?;
             println!(

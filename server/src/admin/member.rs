@@ -7,11 +7,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgMatches, Args, Subcommand};
+use clap::{Args, Subcommand};
 use electrode_replica::client::membership::{Change, Member, Membership, MembershipError};
 use electrode_replica::core::status::RoleName;
 use electrode_replica::{ClusterConfig, ConfigError};
 
+use super::AdminError;
 use super::connect::{self, NamespaceError};
 use super::progress::{self, CatchUpDisplay};
 use crate::store::client::Client;
@@ -26,7 +27,7 @@ use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, leader, voters}
 /// A change of addresses updates only the local cluster.toml, and takes effect even if that file is read-only. Run
 /// `member save` on the other hosts. It needs one running member that the file already lists.
 #[derive(Debug, Args)]
-pub struct MemberArgs {
+pub struct MemberCommand<R: Subcommand = MemberRequest> {
     /// The group's cluster.toml.
     #[arg(long, global = true, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
@@ -41,7 +42,16 @@ pub struct MemberArgs {
     pub netns: Option<PathBuf>,
     /// The operation.
     #[command(subcommand)]
-    pub request: MemberRequestArgs,
+    pub request: R,
+}
+
+/// The released form of the command. Neither it nor [`MemberRequestArgs`] can gain fields or variants.
+pub type MemberArgs = MemberCommand<MemberRequestArgs>;
+
+impl From<MemberArgs> for MemberCommand {
+    fn from(MemberArgs { config, dry_run, timeout_s, netns, request }: MemberArgs) -> Self {
+        Self { config, dry_run, timeout_s, netns, request: MemberRequest::Released(request) }
+    }
 }
 
 /// Requests of `member`.
@@ -92,9 +102,12 @@ pub enum MemberRequestArgs {
     Save,
 }
 
-// Further subcommands. New variants in `MemberRequestArgs` would break the public API.
+// All requests of `member`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum ExtraRequest {
+#[non_exhaustive]
+pub enum MemberRequest {
+    #[command(flatten)]
+    Released(MemberRequestArgs),
     /// Remove replica N for good. It gets no more traffic, and its ID and address cannot be used again.
     Forget {
         /// Replica index.
@@ -103,44 +116,6 @@ pub(crate) enum ExtraRequest {
     },
     /// Move the group to the newest protocol version. Older releases can then no longer run in it.
     Upgrade,
-}
-
-impl ExtraRequest {
-    /// Runs the request. `matches` holds the options of `member`.
-    pub(crate) fn run(self, matches: &ArgMatches) -> Result<(), Box<dyn std::error::Error>> {
-        let args = MemberArgs {
-            config: matches.get_one::<PathBuf>("config").expect("it has a default").clone(),
-            dry_run: matches.get_flag("dry_run"),
-            timeout_s: *matches.get_one("timeout_s").expect("it has a default"),
-            netns: matches.get_one("netns").cloned(),
-            request: MemberRequestArgs::List,
-        };
-        let mut connection = Connection::connect(&args)?;
-        match self {
-            Self::Forget { id } => {
-                // `answers` is true for the members that responded.
-                if connection.members.iter().all(|member| member.protocol_version < Some(3))
-                    && connection.members.iter().any(|member| member.answers)
-                {
-                    return Err("this needs protocol version 3: run `paxos-demo member upgrade` first".into());
-                }
-                let id = connection.check_id(id)?;
-                let change = connection.group.forget(id);
-                let change = change.map_err(|source| MemberError::Unchanged {
-                    id,
-                    what: "was not removed",
-                    source,
-                })?;
-                connection.print_change(id, change, "is removed for good");
-                connection.warn_of_few_voters(id)?;
-            }
-            Self::Upgrade => match connection.group.upgrade()? {
-                Change::Done => println!("The group runs protocol version 3, the newest."),
-                Change::Possible => println!("Dry run: the group can move to the newest protocol version."),
-            },
-        }
-        Ok(())
-    }
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -187,9 +162,23 @@ pub enum MemberError {
 }
 
 /// Runs the request and waits until the change is complete.
-pub(crate) fn run(args: &MemberArgs) -> Result<(), MemberError> {
+pub(crate) fn run(args: &MemberCommand) -> Result<(), AdminError> {
     let mut connection = Connection::connect(args)?;
-    match args.request {
+    match &args.request {
+        MemberRequest::Released(request) => Ok(run_released(&mut connection, request)?),
+        MemberRequest::Forget { id } => connection.forget(*id).map_err(AdminError::Other),
+        MemberRequest::Upgrade => {
+            match connection.group.upgrade().map_err(AdminError::other)? {
+                Change::Done => println!("The group runs protocol version 3, the newest."),
+                Change::Possible => println!("Dry run: the group can move to the newest protocol version."),
+            }
+            Ok(())
+        }
+    }
+}
+
+fn run_released(connection: &mut Connection<'_>, request: &MemberRequestArgs) -> Result<(), MemberError> {
+    match *request {
         MemberRequestArgs::List => connection.list(),
         MemberRequestArgs::Save => connection.save(None),
         MemberRequestArgs::Add { id, address, no_vote } => connection.add(id, address, !no_vote).map(drop),
@@ -211,14 +200,14 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), MemberError> {
 
 /// A connection to the group, and its member list.
 struct Connection<'a> {
-    args: &'a MemberArgs,
+    args: &'a MemberCommand,
     config: ClusterConfig,
     group: Membership,
     members: Vec<Member>,
 }
 
 impl<'a> Connection<'a> {
-    fn connect(args: &'a MemberArgs) -> Result<Self, MemberError> {
+    fn connect(args: &'a MemberCommand) -> Result<Self, MemberError> {
         let config = ClusterConfig::clone(&*connect::load(&args.config)?);
         connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
         let mut group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
@@ -253,6 +242,20 @@ impl<'a> Connection<'a> {
             }
             change => Ok(change),
         }
+    }
+
+    fn forget(&mut self, id: usize) -> Result<(), Box<dyn std::error::Error>> {
+        // `answers` is true for the members that responded.
+        if self.members.iter().all(|member| member.protocol_version < Some(3))
+            && self.members.iter().any(|member| member.answers)
+        {
+            return Err("this needs protocol version 3: run `paxos-demo member upgrade` first".into());
+        }
+        let id = self.check_id(id)?;
+        let unchanged = |source| MemberError::Unchanged { id, what: "was not removed", source };
+        let change = self.group.forget(id).map_err(unchanged)?;
+        self.print_change(id, change, "is removed for good");
+        Ok(self.warn_of_few_voters(id)?)
     }
 
     fn set_address(&mut self, id: usize, address: SocketAddr) -> Result<Change, MemberError> {

@@ -11,7 +11,7 @@ use electrode_replica::{Membership, Recovery, RecoveryError};
 use super::connect::{self, NamespaceError};
 
 #[derive(Debug, Args)]
-pub(crate) struct RecoverArgs {
+pub struct RecoverArgs {
     /// The group's cluster.toml.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub(crate) config: PathBuf,

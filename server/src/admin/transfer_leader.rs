@@ -10,7 +10,7 @@ use electrode_replica::Membership;
 use super::connect;
 
 #[derive(Debug, Args)]
-pub(crate) struct TransferLeaderArgs {
+pub struct TransferLeaderArgs {
     /// Index of the new leader [default: any voter that is up to date].
     #[arg(value_name = "N")]
     to: Option<usize>,

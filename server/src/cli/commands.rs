@@ -1,43 +1,54 @@
 //! Runs the server's subcommands and maps their results to exit codes.
 
 use std::error::Error;
+use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-use clap::ArgMatches;
 use electrode_replica::{MembershipError, Reason, RecoveryError};
 
-use super::Command;
+use super::{AdminCommand, Command};
 use crate::admin::stop::{self, StopError};
-use crate::admin::{AdminError, adopt, backup, check, client, client_key, key, member, reload, restore};
+use crate::admin::{
+    AdminError, adopt, backup, check, client, client_key, key, member, recover, reload, restore,
+    system_error, transfer_leader,
+};
 use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::server::{log, serve};
 use crate::store::client::ClientError;
 use crate::store::session::RequestError;
 
-/// Calls [`dispatch`], prints its error and returns the exit code.
-pub fn execute(command: Command, extra: Option<&ArgMatches>) -> u8 {
-    let log = if let Command::Replica(args) = &command { Some(args.log) } else { None };
-    let config = match &command {
-        Command::Client(args) => args.config.clone(),
-        Command::Member(args) => args.config.clone(),
-        Command::Backup(args) => args.config.clone(),
-        Command::Restore(args) => args.config.clone(),
-        Command::Reload(args) => args.config.clone(),
-        Command::Stop(args) => args.config.clone(),
-        _ => return exit_code(dispatch(command, extra), log),
-    };
-    client_exit_code(dispatch(command, extra).map_err(Into::into), &config)
-}
+/// Returns the definition of the whole program, which completion scripts describe.
+pub type Program = fn() -> clap::Command;
 
-/// Like [`exit_code`], for a command that sends requests to the group in `config`. If no member responded,
-/// also prints a hint that the client key may be wrong.
-pub(super) fn client_exit_code(result: Result<u8, Box<dyn Error>>, config: &Path) -> u8 {
-    let unanswered = result.as_ref().is_err_and(|error| is_unanswered(error.as_ref()));
-    let code = exit_code(result, None);
-    if unanswered && let Ok(config) = electrode_replica::Group::load_unresolved(config) {
+/// Calls [`dispatch`], prints its error and returns the exit code. If no member responded to the subcommand's
+/// requests, also prints a hint that the client key may be wrong.
+pub fn execute(command: Command, program: Program) -> u8 {
+    let (log, config) = match &command {
+        Command::Replica(replica) => (Some(replica.args.log), None),
+        Command::Admin(command) => (None, contacted_group(command).map(Path::to_owned)),
+    };
+    let result = dispatch(command, program);
+    let config = config.filter(|_| result.as_ref().is_err_and(|error| is_unanswered(error)));
+    let code = exit_code(result, log);
+    if let Some(Ok(config)) = config.as_deref().map(electrode_replica::Group::load_unresolved) {
         client_key::print_hint(&config);
     }
     code
+}
+
+/// Returns the cluster.toml of the group to which a subcommand sends requests.
+fn contacted_group(command: &AdminCommand) -> Option<&Path> {
+    Some(match command {
+        AdminCommand::Client(args) => &args.config,
+        AdminCommand::Member(args) => &args.config,
+        AdminCommand::Backup(args) => &args.config,
+        AdminCommand::Restore(args) => &args.config,
+        AdminCommand::Reload(args) => &args.config,
+        AdminCommand::Stop(args) => &args.config,
+        AdminCommand::Recover(args) => &args.config,
+        AdminCommand::TransferLeader(args) => &args.config,
+        _ => return None,
+    })
 }
 
 /// Returns whether this error could result from members dropping every request. `Silent` and `Nobody` mean
@@ -58,6 +69,7 @@ fn is_unanswered(error: &(dyn Error + 'static)) -> bool {
         )
     ) || matches!(error.downcast_ref(), Some(MembershipError::NoLeader))
         || matches!(error.downcast_ref(), Some(RecoveryError::Unreachable))
+        || matches!(error.downcast_ref(), Some(AdminError::Other(inner)) if is_unanswered(inner.as_ref()))
         || error.source().is_some_and(is_unanswered)
 }
 
@@ -79,19 +91,42 @@ pub fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<log::Lo
     }
 }
 
-/// Runs a subcommand. `extra` has the options that cannot be added to its argument type without breaking the public API.
-pub fn dispatch(command: Command, extra: Option<&ArgMatches>) -> Result<u8, AdminError> {
+/// Runs a subcommand and returns its exit code.
+pub fn dispatch(command: Command, program: Program) -> Result<u8, AdminError> {
+    let command = match command {
+        Command::Replica(replica) => return Ok(serve::run(&replica.args, replica.join).map(|()| EXIT_DONE)?),
+        Command::Admin(command) => command,
+    };
     match command {
-        Command::Replica(args) => serve::run(&args, extra.is_some_and(|extra| extra.get_flag("join")))?,
-        Command::Check(args) => check::check(&args)?,
-        Command::Client(args) => return client::run(&args),
-        Command::Stop(args) => stop::stop(&args)?,
-        Command::Reload(args) => return reload::reload(&args),
-        Command::Key(args) => key::run(&args, extra.and_then(key::encrypt_flag))?,
-        Command::Member(args) => member::run(&args)?,
-        Command::Backup(args) => backup::backup(&args)?,
-        Command::Adopt(args) => adopt::adopt(&args)?,
-        Command::Restore(args) => restore::restore(&args)?,
+        AdminCommand::Check(check::CheckCommand { args, data_dir }) => {
+            if let Some(dir) = data_dir {
+                check::volume::check(&dir, &args.config).map_err(AdminError::other)?;
+            }
+            check::check(&args)?;
+        }
+        AdminCommand::Client(args) => return client::run(&args),
+        AdminCommand::Stop(args) => stop::stop(&args)?,
+        AdminCommand::Reload(args) => return reload::reload(&args),
+        AdminCommand::Key(args) => key::run(&args)?,
+        AdminCommand::Member(args) => member::run(&args)?,
+        AdminCommand::Backup(args) => backup::backup(&args)?,
+        AdminCommand::Adopt(args) => adopt::adopt(&args)?,
+        AdminCommand::Restore(args) => restore::restore(&args)?,
+        AdminCommand::Recover(args) => recover::recover(&args).map_err(AdminError::other)?,
+        AdminCommand::TransferLeader(args) => transfer_leader::run(&args).map_err(AdminError::Other)?,
+        AdminCommand::Completions { shell } => print_completions(shell, program())?,
     }
     Ok(EXIT_DONE)
+}
+
+fn print_completions(shell: clap_complete::Shell, mut program: clap::Command) -> Result<(), AdminError> {
+    // The generator would panic if the reader closed the pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut program, "paxos-demo", &mut script);
+    // For bash, clap_complete 4.6 escapes the hyphen in the program's name in two ways, so no subcommand would match.
+    let script = String::from_utf8_lossy(&script).replace("paxos__subcmd__demo", "paxos__demo");
+    match std::io::stdout().write_all(script.as_bytes()) {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        written => written.map_err(system_error("write the completion script")),
+    }
 }

@@ -11,17 +11,22 @@ use crate::redis::wire::ARGUMENT_BYTES_MAX;
 use crate::redis::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use electrode_replica::Durability;
 
-/// Returns the `--join` flag. A new field in [`ReplicaArgs`] would break the public API.
-pub(crate) fn join_flag() -> clap::Arg {
-    clap::Arg::new("join")
-        .long("join")
-        .action(clap::ArgAction::SetTrue)
-        .requires("data_dir")
-        .conflicts_with_all(["bootstrap", "replace", "without_missing"])
-        .help(
-            "If the data directory is empty, ask the other replicas: recover from them if any has state, and bootstrap \
-             only if all report that they have none. Meant for a command line that a supervisor repeats",
-        )
+// All options of `replica`. The released `ReplicaArgs` cannot gain fields, and supplies the help text.
+#[derive(Debug, Args)]
+#[non_exhaustive]
+pub struct ReplicaCommand {
+    #[command(flatten)]
+    pub args: ReplicaArgs,
+    /// If the data directory is empty, ask the other replicas: recover from them if any has state, and bootstrap
+    /// only if all report that they have none. Meant for a command line that a supervisor repeats
+    #[arg(long, requires = "data_dir", conflicts_with_all = ["bootstrap", "replace", "without_missing"])]
+    pub join: bool,
+}
+
+impl From<ReplicaArgs> for ReplicaCommand {
+    fn from(args: ReplicaArgs) -> Self {
+        Self { args, join: false }
+    }
 }
 
 /// Run one replica of a group.

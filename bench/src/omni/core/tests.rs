@@ -7,7 +7,7 @@ use electrode::transport::PeerState;
 use electrode::types::ReplicaId;
 
 use super::*;
-use crate::testbed::Testbed;
+use microbench::Testbed;
 
 const MEMBERS: usize = 3;
 

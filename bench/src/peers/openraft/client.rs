@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{CLIENT_PORT, ClientError, Request, Response};
-use crate::raft::frames;
+use crate::openraft_adapter::frames;
 
 /// A connection without any response for this long has failed.
 const TIMEOUT: Duration = Duration::from_secs(10);

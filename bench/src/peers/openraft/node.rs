@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{CLIENT_PORT, ClientError, Request, Response};
-use crate::raft::log::Log;
-use crate::raft::network::{self, Network, PORT};
-use crate::raft::state::{Machine, State};
-use crate::raft::{self, Member, frames};
+use crate::openraft_adapter::log::Log;
+use crate::openraft_adapter::network::{self, Network, PORT};
+use crate::openraft_adapter::state::{Machine, State};
+use crate::openraft_adapter::{self, Member, frames};
 
 /// Run one member of the openraft group of `scripts/bench --peers`.
 #[derive(Debug, clap::Parser)]
@@ -54,7 +54,7 @@ pub fn run(
     let config = Config {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
         max_in_snapshot_log_to_keep: snapshot_entries,
-        ..raft::config()
+        ..openraft_adapter::config()
     };
     let log =
         wal.map(|path| Log::on_disk(&path, Duration::from_micros(sync_us))).transpose()?.unwrap_or_default();
@@ -122,7 +122,7 @@ impl Node {
             Request::Digest => Ok(Bytes::copy_from_slice(&self.state.read(Store::digest).to_le_bytes())),
             Request::Execute(command) => match Command::parse(&command) {
                 Ok(Command::Get { key }) => Box::pin(self.get(key)).await,
-                _ => Ok(self.member.client_write(raft::Command(command.clone())).await?.data),
+                _ => Ok(self.member.client_write(openraft_adapter::Command(command.clone())).await?.data),
             },
         }
     }

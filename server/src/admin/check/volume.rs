@@ -1,20 +1,9 @@
 //! `check --data-dir`: tries out the volume that a replica would use.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use electrode_replica::Group;
 use electrode_replica::storage::VolumeReport;
-
-/// The ID of the option.
-pub(crate) const OPTION: &str = "data-dir";
-
-/// Returns the option. A new field in [`CheckArgs`](super::CheckArgs) would break the public API.
-pub(crate) fn option() -> clap::Arg {
-    clap::Arg::new(OPTION).long(OPTION).value_name("DIR").value_parser(clap::value_parser!(PathBuf)).help(
-        "Also write and sync a temporary file in this data directory, and show the volume's free space. \
-         The directory may be in use",
-    )
-}
 
 /// Prints the findings about a data directory's volume, or returns why no replica could use it.
 pub(crate) fn check(dir: &Path, config: &Path) -> Result<(), String> {

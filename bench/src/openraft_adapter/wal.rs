@@ -102,7 +102,7 @@ impl Writer {
         self.buffer.truncate(start + length);
         self.buffer.drain(start..start + complete);
         self.offset += complete;
-        crate::harness::delay_sync(self.sync_delay);
+        microbench::node::delay_sync(self.sync_delay);
         self.file.sync_data()
     }
 }
@@ -113,8 +113,8 @@ mod tests {
     use openraft::{Entry, EntryPayload};
 
     use super::*;
-    use crate::raft::Command;
-    use crate::raft::frames::decode;
+    use crate::openraft_adapter::Command;
+    use crate::openraft_adapter::frames::decode;
 
     fn commands(mut file: &[u8]) -> Vec<Bytes> {
         let mut commands = Vec::new();

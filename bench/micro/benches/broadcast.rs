@@ -4,9 +4,9 @@
 
 use std::time::{Duration, Instant};
 
-use bench::{Comparison, Effort, Group, Testbed};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
+use microbench::{Comparison, Effort, Group, Testbed};
 
 /// Number of broadcasts sent before the peers' sockets are drained. It is small enough that all copies fit
 /// into those sockets and the kernel's queue.

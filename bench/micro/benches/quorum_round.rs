@@ -3,9 +3,9 @@
 //! The result includes the followers' work. With sockets they receive and acknowledge every Prepare. With
 //! eBPF they drain their log every 64 ops.
 
-use bench::{Comparison, Effort, Group, Testbed};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
+use microbench::{Comparison, Effort, Group, Testbed};
 
 fn quorum_round(criterion: &mut Criterion) {
     for members in [3, 5, 7] {

@@ -1,12 +1,11 @@
 //! The hosts of a benchmark's endpoints: virtual hosts if available, and otherwise loopback.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use electrode::Endpoint;
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::fabric::{Fabric, FabricConfig, FabricError};
 use electrode::types::ReplicaId;
-use electrode_replica::Group;
 
 const PORT: u16 = 7000;
 
@@ -72,7 +71,7 @@ impl Testbed {
     pub fn members(&self) -> Vec<SocketAddr> {
         match &self.fabric {
             Some(fabric) => fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect(),
-            None => Group::loopback(self.hosts as u8).expect("ports on loopback").replicas.clone(),
+            None => loopback_addresses(self.hosts),
         }
     }
 
@@ -92,6 +91,19 @@ impl Testbed {
             None => work(),
         }
     }
+}
+
+/// Returns addresses on loopback whose ports are free for both UDP and TCP.
+fn loopback_addresses(count: usize) -> Vec<SocketAddr> {
+    // Each process has its own IP address, so no other one takes a port before the members bind it.
+    let [_, x, y, z] = std::process::id().to_be_bytes();
+    let candidates =
+        (PORT..PORT + 1000).map(|port| SocketAddr::from((Ipv4Addr::new(127, x | 0x80, y, z), port)));
+    let is_free =
+        |address: &SocketAddr| UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok();
+    let addresses: Vec<_> = candidates.filter(is_free).take(count).collect();
+    assert_eq!(addresses.len(), count, "too few ports on loopback are free");
+    addresses
 }
 
 /// Creates a fabric with static neighbour entries, so that ARP cannot disturb a measurement.

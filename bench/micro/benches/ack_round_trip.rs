@@ -1,8 +1,8 @@
 //! Benchmarks the shortest round: one Prepare to one follower, and its ack.
 
-use bench::{Comparison, Effort, Group, Testbed};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
+use microbench::{Comparison, Effort, Group, Testbed};
 
 fn ack_round_trip(criterion: &mut Criterion) {
     let testbed = Testbed::new(2);

@@ -15,7 +15,7 @@ use raft::eraftpb::Message;
 
 use super::storage::Log;
 use super::tcp::Mesh;
-use crate::harness::{Result, member_of, send_in_order};
+use crate::node::{Result, member_of, send_in_order};
 
 pub struct SocketNode {
     raw: RawNode<Log>,

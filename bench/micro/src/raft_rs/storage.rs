@@ -7,12 +7,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use electrode_replica::Durability;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState, Message, Snapshot};
 use raft::{GetEntriesContext, RaftState, Ready, Storage, StorageError};
 
-use crate::harness::Result;
+use super::Durability;
+use crate::node::{Result, delay_sync};
 
 /// The interval between snapshots, and the number of applied entries that stay in memory.
 const SNAPSHOT_ENTRIES: u64 = 8192;
@@ -87,7 +87,7 @@ impl Log {
             put_frame(&mut frame, &change.write_to_bytes()?);
             file.write_all(&frame)?;
             if self.sync_writes {
-                crate::harness::delay_sync(self.sync_delay);
+                delay_sync(self.sync_delay);
                 file.sync_data()?;
             }
         }

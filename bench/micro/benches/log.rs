@@ -6,9 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use bench::{Comparison, Effort, Group, Testbed};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
+use microbench::{Comparison, Effort, Group, Testbed};
 
 const FOLLOWER: usize = 1;
 

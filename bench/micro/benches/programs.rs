@@ -7,13 +7,13 @@ use std::cell::Cell;
 use std::io;
 use std::time::Duration;
 
-use bench::frames::{self, Checksum, FOLLOWER, LEADER};
-use bench::programs::{Hook, Programs};
-use bench::run_stats::{AttachedProgram, Direction, RunCounters, RunStats};
-use bench::{Comparison, Effort, Group, GroupConfig, Testbed, report_skipped};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, Offloads};
+use microbench::frames::{self, Checksum, FOLLOWER, LEADER};
+use microbench::programs::{Hook, Programs};
+use microbench::run_stats::{AttachedProgram, Direction, RunCounters, RunStats};
+use microbench::{Comparison, Effort, Group, GroupConfig, Testbed, report_skipped};
 
 const INGRESS: [Hook; 2] = [Hook::Tc, Hook::Xdp];
 const CHECKSUMS: [(&str, Checksum); 2] = [("partial", Checksum::Partial), ("full", Checksum::Full)];

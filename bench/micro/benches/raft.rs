@@ -5,17 +5,45 @@
 
 use std::time::{Duration, Instant};
 
-use bench::raft_rs::{Member, Network};
-use bench::{Comparison, Effort, Testbed};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::types::ReplicaId;
-use electrode_replica::Durability;
+use microbench::node::{Frontend, Result, Write};
+use microbench::raft_rs::{self, Durability, Network};
+use microbench::{Comparison, Effort, Testbed};
 use raft::StateRole;
 
 const MEMBERS: u8 = 5;
 const SOCKETS: Backend = Backend::Udp(UdpSend::Mmsg);
+
+type Member = raft_rs::Member<EntryCounter>;
+
+/// The benchmark proposes only empty entries, so its state is their number.
+struct EntryCounter(u64);
+
+impl Frontend for EntryCounter {
+    fn new(_me: ReplicaId, _datagram_bytes_max: usize) -> Self {
+        Self(0)
+    }
+
+    fn apply(&mut self, _write: Write<'_>) {
+        self.0 += 1;
+    }
+
+    fn applied(&self) -> u64 {
+        self.0
+    }
+
+    fn snapshot(&self) -> Bytes {
+        Bytes::copy_from_slice(&self.0.to_le_bytes())
+    }
+
+    fn restore(&mut self, mut snapshot: &[u8]) -> Result<()> {
+        self.0 = snapshot.try_get_u64_le()?;
+        Ok(())
+    }
+}
 
 fn step(members: &mut [Member]) {
     members.iter_mut().for_each(|member| member.step(Duration::ZERO).unwrap());
