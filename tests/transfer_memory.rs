@@ -3,7 +3,7 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use electrode_replica::{App, At, BackupSource, Durability, Group, Node};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -69,12 +69,9 @@ impl App for Pages {
     fn read(&self, (): ()) {}
 }
 
+#[track_caller]
 fn wait_until(what: &str, is_done: impl Fn() -> bool) {
-    let started = Instant::now();
-    while !is_done() {
-        assert!(started.elapsed() < TIMEOUT, "waiting for {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    electrode_testkit::wait_for(what, TIMEOUT, || is_done().then_some(()));
 }
 
 /// Replaces a member, and returns by how much the heap grew meanwhile.

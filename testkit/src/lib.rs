@@ -1,14 +1,15 @@
-//! Test tiers, skips and process isolation for the tests of this workspace. See `CONTRIBUTING.md`.
+//! Test tiers, skips, waits and process isolation for the tests of this workspace. See `CONTRIBUTING.md`.
 //!
 //! The default tier is the quick test run. The release tier (`scripts/test --full`) adds slow tests and uses larger sizes.
 
 use std::env;
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 /// Set to 1 by `scripts/test --full`.
 const FULL: &str = "ELECTRODE_TEST_FULL";
@@ -50,6 +51,31 @@ pub fn seeds(default: u64, full: u64) -> Range<u64> {
 /// Whether [`seeds`] returns random seeds. Unlike the fixed ones, they need not reach every case that a test expects.
 pub fn is_search() -> bool {
     env::var_os(FIRST_SEED).is_some()
+}
+
+/// Calls `poll` until it returns a value.
+///
+/// # Panics
+///
+/// After `timeout`.
+#[track_caller]
+pub fn wait_for<T>(what: &str, timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> T {
+    retry(timeout, || poll().ok_or(what))
+}
+
+/// Like [`wait_for`], but the panic shows the last error of `attempt`.
+#[track_caller]
+pub fn retry<T, E: Debug>(timeout: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> T {
+    // A short wait ends promptly, and a long one takes little CPU time from other tests.
+    let (started, mut pause) = (Instant::now(), Duration::from_micros(250));
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(error) => assert!(started.elapsed() < timeout, "still waiting after {timeout:?}: {error:?}"),
+        }
+        std::thread::sleep(pause);
+        pause = (pause * 2).min(Duration::from_millis(10));
+    }
 }
 
 /// Reports that this machine cannot run `test`.

@@ -10,6 +10,8 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::core::status::RoleName;
 use electrode_testkit::by_tier;
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::lab::cluster::{Cluster, Spec};
@@ -91,15 +93,20 @@ pub fn free_ports(count: u16) -> u16 {
     panic!("no {count} free ports in a row");
 }
 
-pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(start.elapsed() < TIMEOUT, "still waiting for {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+#[track_caller]
+pub fn wait_for<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
+    electrode_testkit::wait_for(what, TIMEOUT, poll)
+}
+
+/// Returns whether these replicas follow one of them in one view, and have applied the same whole log with the same result.
+pub fn have_converged(statuses: &[NodeStatus]) -> bool {
+    let (first, mut replicas) = (&statuses[0].replica, statuses.iter().map(|status| &status.replica));
+    replicas.clone().any(|replica| replica.id == first.leader)
+        && replicas.all(|replica| {
+            let role = if replica.id == first.leader { RoleName::Leader } else { RoleName::Follower };
+            (replica.role, replica.view, replica.digest) == (role, first.view, first.digest)
+                && [replica.last_op, replica.applied] == [first.last_op; 2]
+        })
 }
 
 /// Sets a stop flag on drop, so that scoped threads end even if the test panics.

@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command as Program;
 use std::time::{Duration, Instant};
 
-use crate::common::{Redis, TIMEOUT, wait_for};
+use crate::common::{Redis, TIMEOUT, have_converged, wait_for};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode_replica::Membership;
 use electrode_replica::client::node_status::{AckMode, NodeStatus};
-use electrode_replica::core::status::RoleName;
 use electrode_replica::{ClusterConfig, Durability};
 use paxos_demo::batch;
 use paxos_demo::lab::cluster::process::ReplicaProcess;
@@ -120,13 +119,7 @@ impl Fixture {
             }
             let all = client.statuses(Duration::from_secs(1)).unwrap();
             let all: Vec<_> = all.into_iter().collect::<Option<_>>()?;
-            let first = all[0].replica.clone();
-            let agrees = |NodeStatus { replica, .. }: &NodeStatus| {
-                let role = if replica.id == first.leader { RoleName::Leader } else { RoleName::Follower };
-                (replica.role, replica.view, replica.digest) == (role, first.view, first.digest)
-                    && replica.applied == replica.last_op
-            };
-            all.iter().all(agrees).then_some(all)
+            have_converged(&all).then_some(all)
         })
     }
 }
@@ -280,10 +273,9 @@ fn memory_mode_keeps_persisted_view() {
     for id in 0..3 {
         let persisted = fixture.open(id).persisted;
         assert!(persisted.id == ReplicaId(id as u8) && persisted.view > View(0));
-        // `born` is the replica's storage ID, and `met` holds the storage IDs of its peers.
-        assert!(persisted.born > 0 && persisted.incarnation > persisted.born);
+        assert!(persisted.storage_id() > 0 && persisted.incarnation > persisted.storage_id());
         assert_eq!(
-            persisted.met.iter().filter(|storage_id| **storage_id > 0).count(),
+            persisted.peer_storage_ids().iter().filter(|storage_id| **storage_id > 0).count(),
             2,
             "both peers are recorded"
         );

@@ -33,7 +33,7 @@ mod watching;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use electrode_replica::{App, At, Builder, Client, Durability, Group, Node, Notice, RawNode, Role, Status};
 use serde::{Deserialize, Serialize};
@@ -142,15 +142,8 @@ fn metric(node: &RawNode, name: &str) -> f64 {
 
 /// Repeats `attempt` until it succeeds.
 #[track_caller]
-fn eventually<T, E: std::fmt::Debug>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
-    let started = Instant::now();
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(error) => assert!(started.elapsed() < WAIT_LIMIT, "{error:?}"),
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
+fn eventually<T, E: std::fmt::Debug>(attempt: impl FnMut() -> Result<T, E>) -> T {
+    electrode_testkit::retry(WAIT_LIMIT, attempt)
 }
 
 /// Waits until a node's status satisfies a predicate.

@@ -1,4 +1,4 @@
-//! Scripted protocol scenarios (`tests/scripts/*.txt`). Each must pass, and must fail with the planted bug that it names.
+//! Scripted protocol scenarios (`tests/simulation/scenarios/*.txt`). Each must pass, and must fail with the planted bug that it names.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use electrode_testkit::by_tier;
 use paxos_demo::simulate::scenario::Scenario;
 
 fn scenarios() -> Vec<(String, Scenario)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("simulation/scenarios");
     let entries = fs::read_dir(&folder).expect("the scenario directory");
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
     paths.retain(|path| path.extension().is_some_and(|end| end == "txt"));

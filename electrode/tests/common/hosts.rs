@@ -1,7 +1,7 @@
 //! Helpers for tests on virtual hosts.
 
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use electrode::fabric::{Fabric, FabricConfig, Family, NetNs};
 
@@ -40,12 +40,9 @@ pub fn has_interface(namespace: &NetNs, name: &str) -> bool {
 }
 
 /// Polls `is_done`, and panics after [`DEADLINE`].
+#[track_caller]
 pub fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !is_done() {
-        assert!(started.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    electrode_testkit::wait_for(what, DEADLINE, || is_done().then_some(()));
 }
 
 /// Attaches an XDP program that passes every packet to each bridge port, as native XDP on veth requires.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, thread};
 
 use electrode_replica::{Durability, Group};
@@ -137,13 +137,6 @@ impl Drop for Cluster {
 }
 
 #[track_caller]
-fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + timeout();
-    while Instant::now() < deadline {
-        match attempt() {
-            Some(value) => return value,
-            None => thread::sleep(Duration::from_millis(5)),
-        }
-    }
-    panic!("timed out");
+fn eventually<T>(attempt: impl FnMut() -> Option<T>) -> T {
+    electrode_testkit::wait_for("the condition", timeout(), attempt)
 }

@@ -34,9 +34,8 @@ fn seeds() -> Vec<Vec<u8>> {
     let vote = Vote { last_normal_view: View(6), last_op: op, commit: OpNumber(3) };
     let voters = Voters::initial(5);
     let messages = [
-        // `born` is the sender's storage ID.
-        PeerMessage::Hello { config_hash: u64::MAX, born: 3 },
-        PeerMessage::Welcome { config_hash: 1, incarnation: u32::MAX, born: 0 },
+        PeerMessage::hello(u64::MAX, 3),
+        PeerMessage::welcome(1, u32::MAX, 0),
         PeerMessage::Refused { incarnation: 3, reason: Refusal::Restarted { known: 2 } },
         PeerMessage::Refused {
             incarnation: 3,

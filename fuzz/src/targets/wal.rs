@@ -184,8 +184,10 @@ fn run(input: &[u8]) {
     assert_eq!(reopened.snapshot, snapshot);
     let expected: Vec<LogEntry> = log.into_iter().chain(appended.then_some(next)).collect();
     assert_eq!(reopened.log, expected);
-    // `met` holds the storage IDs of the peers.
-    assert_eq!((reopened.persisted.view, reopened.persisted.met), (state.view, state.met));
+    assert_eq!(
+        (reopened.persisted.view, reopened.persisted.peer_storage_ids()),
+        (state.view, state.peer_storage_ids())
+    );
     assert_eq!(reopened.persisted.last_normal_view, state.last_normal_view);
     assert_ne!(reopened.persisted.incarnation, state.incarnation, "each start has a new incarnation");
 }

@@ -1,4 +1,4 @@
-//! Runs scripted scenarios with the store. `tests/scripts/` has one for each known defect.
+//! Runs scripted scenarios with the store. `tests/simulation/scenarios/` has one for each known defect.
 
 use super::workload::StoreWorkload;
 use crate::store::Command;

@@ -53,10 +53,10 @@ impl Restore {
 
     /// Repeats the check now that the directory is locked, and marks it as restored.
     pub fn claim(&self, stored: &mut Opened) -> Result<(), BackupError> {
-        // `first_life` is true until the member has joined a view, and `past` is its persistent metadata.
-        self.check_unused(stored.first_life, &stored.past)?;
-        stored.past.mark_restored();
-        Ok(stored.storage.save_past(&stored.past)?)
+        // `first_life` is true until the member has joined a view.
+        self.check_unused(stored.first_life, stored.meta())?;
+        stored.meta_mut().mark_restored();
+        Ok(stored.save_meta()?)
     }
 
     /// Loads the backup into `machine` and, if the log is `durable`, into the storage. The old group's membership is left out.
@@ -69,8 +69,8 @@ impl Restore {
         let Backup { path, file, summary } = &self.backup;
         let (mut service, op) = (self.backup.load_service(machine)?, OpNumber(summary.op));
         let (op, membership) = (service.skip_replay(op), service.take_membership());
-        stored.past.set_cluster_id(self.cluster_id());
-        stored.storage.save_past(&stored.past)?;
+        stored.meta_mut().set_cluster_id(self.cluster_id());
+        stored.save_meta()?;
         if let Some(machine) = service.durable_machine() {
             machine.keep_files();
             let checkpoint = service.checkpoint(op).map_err(std::io::Error::other);

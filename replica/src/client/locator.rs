@@ -183,8 +183,11 @@ impl Locator {
         if !self.has_names {
             return;
         }
-        // Planted bug O31: a client uses a new address whatever its cluster ID is.
-        member.cluster_id = Some(if self.bugs.has(PlantedBug::O31) { self.cluster_id } else { cluster_id });
+        member.cluster_id = Some(if self.bugs.has(PlantedBug::NEW_ADDRESS_OF_ANY_CLUSTER) {
+            self.cluster_id
+        } else {
+            cluster_id
+        });
         self.verdict_at.get_or_insert(now + self.retry);
     }
 

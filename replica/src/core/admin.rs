@@ -231,8 +231,7 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.advance(now);
         if !matches!(self.state.role(), Role::Freezing | Role::ViewChange) {
             let successor = self.successor_view(None);
-            // Planted bug V2: a leadership transfer picks its target by old acknowledgements.
-            if successor.is_some() && !self.ctx.planted(PlantedBug::V2) {
+            if successor.is_some() && !self.ctx.planted(PlantedBug::TRANSFER_TRUSTS_OLD_ACKS) {
                 // Once the probe commits, only members that acknowledged it qualify as the successor.
                 self.probe_if_idle();
             }

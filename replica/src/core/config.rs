@@ -141,6 +141,44 @@ pub enum ReplicaConfigError {
 /// The headers plus a minimal useful command.
 const PAYLOAD_BYTES_MIN: usize = COMMAND_OVERHEAD + 70;
 
+// The fields `born`, `met` and `past` keep their released names. Other code uses these methods.
+impl ReplicaConfig {
+    /// Returns the storage ID of the data directory (D6).
+    pub fn storage_id(&self) -> u32 {
+        self.born
+    }
+
+    /// Returns the storage ID of each peer, by index. 0 or a missing element means that the peer is unknown.
+    pub fn peer_storage_ids(&self) -> &[u32] {
+        &self.met
+    }
+
+    /// Returns the stored metadata, which includes the incarnation history (D7).
+    pub fn meta(&self) -> &ReplicaMeta {
+        &self.past
+    }
+
+    #[cfg(test)]
+    pub(crate) fn meta_mut(&mut self) -> &mut ReplicaMeta {
+        &mut self.past
+    }
+
+    #[cfg(test)]
+    pub(crate) fn with_storage_id(self, storage_id: u32) -> Self {
+        Self { born: storage_id, ..self }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn with_peer_storage_ids(self, peer_storage_ids: Vec<u32>) -> Self {
+        Self { met: peer_storage_ids, ..self }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn with_meta(self, meta: ReplicaMeta) -> Self {
+        Self { past: meta, ..self }
+    }
+}
+
 impl ReplicaConfig {
     /// Returns the unit of the node's slow timers, such as those of beacons and lookups. It is a second, except in a simulation.
     pub(crate) fn second_ns(&self) -> u64 {

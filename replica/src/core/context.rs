@@ -59,10 +59,9 @@ pub struct Context {
 impl Context {
     pub fn new(now: u64, config: ReplicaConfig) -> Self {
         let (counters, responses, payloads, output) = Default::default();
-        // `past` is the replica's stored metadata.
-        let removed = config.past.addresses.removed().without(config.me);
+        let removed = config.meta().addresses.removed().without(config.me);
         Self {
-            start_id: config.past.starts.current(),
+            start_id: config.meta().starts.current(),
             admitted: ReplicaSet::EMPTY,
             awaits_peers_until: None,
             config,
@@ -134,9 +133,8 @@ impl Context {
         let MemberAddress { member, address, .. } = *entry;
         !self.admitted.with(self.config.me).contains(member)
             && !self.removed.contains(member)
-            && self.config.past.addresses.get(member).is_some_and(|stored| stored.address == address)
-            // Planted bug O23: a member tells clients every address in its data directory.
-            && !self.planted(PlantedBug::O23)
+            && self.config.meta().addresses.get(member).is_some_and(|stored| stored.address == address)
+            && !self.planted(PlantedBug::ALL_STORED_ADDRESSES_ADVERTISED)
     }
 
     /// Encodes as many logged addresses as fit any reply to a client.
@@ -158,10 +156,10 @@ impl Context {
         self.config.others().iter().for_each(|to| self.send(to, message.clone()));
     }
 
-    /// Sends a Hello with the configuration hash and storage ID (`born`). It also serves as a ping, and makes
+    /// Sends a Hello with the configuration hash and storage ID. It also serves as a ping, and makes
     /// the peer resend its info message.
     pub fn send_hello(&mut self, to: ReplicaId) {
-        self.send(to, PeerMessage::Hello { config_hash: self.config.config_hash, born: self.config.born });
+        self.send(to, PeerMessage::hello(self.config.config_hash, self.config.storage_id()));
     }
 
     /// Queues a datagram of at most `bytes_max` for a client.

@@ -2,16 +2,14 @@
 
 use electrode::types::{OpNumber, ReplicaId, View};
 
-use super::identity::Report;
 use super::log::LogEntry;
 use super::membership::Membership;
-use super::peers::{Greeting, Missing};
+use super::peers::Missing;
 use super::plant::PlantedBug;
 use super::transfer::{Chunk, Donor, Download, Fetch, Restorer};
 use super::{Action, Context, Intent, Replica, Role, ViewChangeReason, hang_timeout_ns};
 use crate::machine::StateMachine;
 use crate::wire::compat;
-use crate::wire::identity::{Expectation, KnownStart};
 use crate::wire::peer::{PeerMessage, Refusal, ViewStart};
 
 impl<M: StateMachine> Replica<M> {
@@ -63,20 +61,12 @@ impl<M: StateMachine> Replica<M> {
         let message = compat::modernize(message, ctx.config.members);
         let (own_incarnation, is_admitted) =
             (ctx.config.incarnation, peers[from].incarnation() == Some(incarnation));
-        let greeting = |config_hash, storage_id, is_welcome| Greeting {
-            from,
-            incarnation,
-            config_hash,
-            storage_id,
-            is_welcome,
-        };
         if compat::starts_legacy_handshake(&message, own_incarnation, state.meta().cluster_id()) {
             peers[from].mark_legacy(incarnation);
         }
-        // Planted bug K2: a replayed Hello counts as proof that its sender is alive.
         let is_legacy = ctx.start_id == 0
             || peers[from].is_legacy(incarnation)
-            || ctx.planted(PlantedBug::K2) && !is_admitted;
+            || ctx.planted(PlantedBug::REPLAYED_HELLO_COUNTS_AS_ALIVE) && !is_admitted;
         match message {
             // These handshake messages were meant for an earlier incarnation of this replica.
             PeerMessage::Welcome { incarnation, .. }
@@ -97,45 +87,13 @@ impl<M: StateMachine> Replica<M> {
                 peers.send_info(ctx, state, from);
                 self.send_identity(from);
             }
-            PeerMessage::Hello { config_hash, born: peer_storage_id } if is_legacy => {
-                self.on_greeting(greeting(config_hash, peer_storage_id, false))
+            PeerMessage::Hello { .. } | PeerMessage::Welcome { .. } if is_legacy => {
+                self.on_legacy_handshake(from, incarnation, &message)
             }
-            PeerMessage::Welcome { config_hash, born: peer_storage_id, .. } if is_legacy => {
-                self.on_greeting(greeting(config_hash, peer_storage_id, true))
+            PeerMessage::Met { .. } | PeerMessage::Remembers { .. } | PeerMessage::Founding { .. } => {
+                self.on_legacy_handshake(from, incarnation, &message)
             }
             PeerMessage::Refused { reason, .. } => peers.on_refused(ctx, state, from, incarnation, reason),
-            PeerMessage::Met { life: known_incarnation, in_view, held: acked_op, .. } => {
-                // With `Met`, a peer of an older release reports what it remembers of this replica, and
-                // `Remembers` confirms the rollback check. Such a peer knows only the first timeline.
-                let start = KnownStart { incarnation: known_incarnation, ..Default::default() };
-                let expectation = Expectation { start, held: acked_op, view: in_view, ..Default::default() };
-                self.review_vote(Report::Memory(expectation, 0));
-                self.ctx.send(from, PeerMessage::Remembers { life: known_incarnation });
-                self.ctx.send_hello(from);
-            }
-            PeerMessage::Remembers { life: known_incarnation } => {
-                peers.on_rollback_checked(ctx, state, from, incarnation, known_incarnation)
-            }
-            // The legacy cluster ID exchange.
-            PeerMessage::Founding {
-                number: cluster_id,
-                answers: target_incarnation,
-                asks: wants_response,
-            } => {
-                peers.on_cluster_id(from, incarnation, cluster_id, target_incarnation == own_incarnation);
-                let from_leader = is_admitted && state.follows(from, state.view());
-                handshake.adopt_cluster_id(ctx, state, peers, if from_leader { cluster_id } else { 0 });
-                if wants_response {
-                    ctx.send(
-                        from,
-                        PeerMessage::Founding {
-                            number: state.meta().cluster_id(),
-                            answers: incarnation,
-                            asks: false,
-                        },
-                    );
-                }
-            }
             PeerMessage::Info(info) => {
                 peers.on_info(ctx, state, from, incarnation, info);
                 self.on_peer_info_changed();
@@ -143,12 +101,10 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::FeatureLevel { level } => self.on_feature_level(from, incarnation, level),
             _ if is_admitted && ctx.awaits_peers_until.is_some() && message.view().is_some() => ctx.ignore(),
             _ if is_admitted => {
-                // D6: a member also sends these before its group has started.
-                let proves_nothing = matches!(
-                    message,
-                    PeerMessage::AskStartView { .. } | PeerMessage::Room { .. } | PeerMessage::LogLow { .. }
-                );
-                handshake.observe(message.view(), !proves_nothing);
+                // D6: a member that still waits for its group asks for a StartView, and sends nothing else that names a view.
+                let proves_start =
+                    message.view().is_some() && !matches!(message, PeerMessage::AskStartView { .. });
+                handshake.observe(message.view(), proves_start);
                 self.on_admitted_message(from, message);
             }
             _ => peers.on_unknown_incarnation(ctx, from),
@@ -159,27 +115,6 @@ impl<M: StateMachine> Replica<M> {
         if self.state.is_leader() {
             self.time.report_wrong_clocks(&mut self.ctx, &mut self.peers, self.state.voters().voters());
             self.update_batch_limit();
-        }
-    }
-
-    fn on_greeting(&mut self, greeting: Greeting) {
-        let Greeting { from, incarnation, is_welcome, .. } = greeting;
-        if !self.handshake.check(&mut self.ctx, &mut self.state, &mut self.peers, greeting) {
-            return;
-        }
-        if is_welcome || self.ctx.planted(PlantedBug::K2) {
-            if self.peers[from].incarnation() != Some(incarnation) {
-                let (has_restarted, start) =
-                    (self.peers[from].is_admitted(), KnownStart { incarnation, ..Default::default() });
-                self.peers.admit(&mut self.ctx, &mut self.state, from, (greeting.storage_id, start), false);
-                self.on_admitted(from, has_restarted);
-                self.identity_tick();
-            }
-            self.handshake.on_peer_responded(&mut self.ctx, &mut self.peers, from);
-            self.try_finish_bootstrap();
-        }
-        if !is_welcome && self.handshake.welcome(&mut self.ctx, &self.state, &mut self.peers, greeting) {
-            self.repeat_requests(from);
         }
     }
 
@@ -200,9 +135,8 @@ impl<M: StateMachine> Replica<M> {
             self.on_member_left(from, View(u64::MAX));
             self.lose_lease();
         }
-        // Planted bug P11: a restarted leader resumes its view.
-        // Planted bug A17: a restarted process starts at op 0, as if it were new.
-        let resumes = self.ctx.planted(PlantedBug::P11) || self.ctx.planted(PlantedBug::A17);
+        let resumes = self.ctx.planted(PlantedBug::RESTARTED_LEADER_RESUMES_VIEW)
+            || self.ctx.planted(PlantedBug::RESTART_AS_NEW_MEMBER);
         // A learner outside elections waits for the next StartView, because no voter would follow it to a later view.
         let may_leave = self.state.takes_part_in_elections() && !resumes;
         if has_restarted && may_leave && self.state.follows(from, self.state.view()) {
@@ -298,8 +232,9 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::GetSnapshotRange { op, offset, end } if role != Role::Recovering => {
                 self.on_get_snapshot(from, (op, offset, Some(end)));
             }
-            // Planted bug P5: an outdated state transfer truncates the log.
-            PeerMessage::NewState { view, last, .. } if from_leader && ctx.planted(PlantedBug::P5) => {
+            PeerMessage::NewState { view, last, .. }
+                if from_leader && ctx.planted(PlantedBug::SHORT_NEW_STATE_TRUNCATES_LOG) =>
+            {
                 let start = ViewStart { origin: view, length: last, last_op: last, commit: state.commit() };
                 self.freeze_for(Intent::EnterView { view, start });
             }

@@ -199,8 +199,9 @@ impl<M: StateMachine> Replica<M> {
             && let Some((view, Some(start))) = peers[leader].activity.recovery_response
             && view == highest
         {
-            // Planted bug O2: members do not compare their histories.
-            if state.loses_committed_op(view, start.position()) && !ctx.planted(PlantedBug::O2) {
+            if state.loses_committed_op(view, start.position())
+                && !ctx.planted(PlantedBug::HISTORIES_NOT_COMPARED)
+            {
                 return self.stop_on_conflict(leader);
             }
             (recovery.target, recovery.copy) = (Some((view, start)), None);

@@ -96,8 +96,7 @@ impl<M: StateMachine> Replica<M> {
     /// Carries out `intent`, after freezing the gate if it is open.
     pub(super) fn freeze_for(&mut self, intent: Intent) {
         match self.state.role() {
-            // Planted bug A4: the kernel keeps acknowledging in the old view after a vote for a new one.
-            Role::Leader | Role::Follower if !self.ctx.planted(PlantedBug::A4) => {
+            Role::Leader | Role::Follower if !self.ctx.planted(PlantedBug::GATE_OPEN_AFTER_VOTE) => {
                 self.enter(Role::Freezing);
                 self.intent = Some(intent);
                 self.ctx.push(Action::Freeze);
@@ -107,9 +106,9 @@ impl<M: StateMachine> Replica<M> {
             }
             Role::Freezing => {}
             // A recovering replica takes no part in view changes (U5).
-            // Planted bug B3: a recovering replica takes part in view changes.
             Role::Recovering
-                if !matches!(intent, Intent::Recover { .. }) && !self.ctx.planted(PlantedBug::B3) =>
+                if !matches!(intent, Intent::Recover { .. })
+                    && !self.ctx.planted(PlantedBug::RECOVERING_REPLICA_VOTES) =>
             {
                 self.ctx.ignore()
             }
@@ -197,8 +196,11 @@ impl<M: StateMachine> Replica<M> {
     /// Replaces a follower's log with a newer snapshot. If the snapshot is unusable, the follower still lacks
     /// ops and requests them again.
     fn catch_up(&mut self, snapshot: IncomingSnapshot) {
-        // Planted bug P5: an outdated state transfer truncates the log.
-        let end = if self.ctx.planted(PlantedBug::P5) { self.state.applied() } else { self.state.last_op() };
+        let end = if self.ctx.planted(PlantedBug::SHORT_NEW_STATE_TRUNCATES_LOG) {
+            self.state.applied()
+        } else {
+            self.state.last_op()
+        };
         if snapshot.op() > end
             && let Some((op, bytes)) = self.restore_fetched(snapshot)
         {
@@ -217,9 +219,10 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn replace_log(&mut self, fetched: Fetched, view: View, start: ViewStart) -> bool {
         // Check again, because the replica may have learnt of further commits during the fetch (D17).
         let is_unsafe = self.state.is_obsolete(view) || self.state.loses_committed_op(view, start.position());
-        // Planted bug O1: a view starts from a log that lacks an op which a voter knows to be committed.
-        // Planted bug O2: members do not compare their histories.
-        if is_unsafe && !self.ctx.planted(PlantedBug::O1) && !self.ctx.planted(PlantedBug::O2) {
+        if is_unsafe
+            && !self.ctx.planted(PlantedBug::VIEW_STARTS_WITHOUT_COMMITTED_OP)
+            && !self.ctx.planted(PlantedBug::HISTORIES_NOT_COMPARED)
+        {
             return false;
         }
         let Some(install) = self.adopt_fetched(fetched, view) else { return false };
@@ -230,8 +233,7 @@ impl<M: StateMachine> Replica<M> {
         self.advance_view(view);
         self.state.set_last_normal_view(view);
         self.state.record_start(&self.ctx, start.position());
-        // Planted bug P6: the last normal view is durable before its log.
-        if self.ctx.planted(PlantedBug::P6) {
+        if self.ctx.planted(PlantedBug::NORMAL_VIEW_DURABLE_BEFORE_LOG) {
             self.state.save_views(&mut self.ctx);
         }
         self.store_installed_log(install);
@@ -321,8 +323,10 @@ impl<M: StateMachine> Replica<M> {
                 self.space.on_transfer_stored();
                 return Some((op, bytes));
             }
-            // Planted bug O29: a received snapshot that does not fit counts as damaged.
-            Some(Err(_)) if snapshot.lacks_space() && !self.ctx.planted(PlantedBug::O29) => {
+            Some(Err(_))
+                if snapshot.lacks_space()
+                    && !self.ctx.planted(PlantedBug::UNFITTING_SNAPSHOT_COUNTS_AS_DAMAGED) =>
+            {
                 self.space.on_transfer_overflow(&self.ctx);
                 return None;
             }

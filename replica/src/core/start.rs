@@ -115,22 +115,21 @@ impl<M: StateMachine> Replica<M> {
         batches: StoredBatches,
     ) -> Result<Self, StartError> {
         config.validate()?;
-        // Planted bug A17: a restarted process starts at op 0, as if it were new.
-        let stored = if config.plants.has(PlantedBug::A17) { StoredState::Nothing } else { stored };
+        let stored =
+            if config.plants.has(PlantedBug::RESTART_AS_NEW_MEMBER) { StoredState::Nothing } else { stored };
         let views = match stored {
             StoredState::View { view, last_normal_view }
             | StoredState::Log { view, last_normal_view, .. } => Some((view, last_normal_view)),
-            // If the metadata (`past`) requires recovery, this replica replaces a lost data directory, which
+            // If the metadata requires recovery, this replica replaces a lost data directory, which
             // counts as a restart (D9).
-            StoredState::Nothing => {
-                // Planted bug P17: a replacement for a lost directory is treated as a new member.
-                (config.past.needs_recovery() && !config.plants.has(PlantedBug::P17)).then(Default::default)
-            }
+            StoredState::Nothing => (config.meta().needs_recovery()
+                && !config.plants.has(PlantedBug::REPLACEMENT_TREATED_AS_NEW))
+            .then(Default::default),
         };
         let state = State::new(
             &config,
             views.map(|(view, normal)| {
-                (config.past.recovery_view(view).max(config.past.timeline.view), normal)
+                (config.meta().recovery_view(view).max(config.meta().timeline.view), normal)
             }),
         );
         let mut ctx = Context::new(now, config);
@@ -177,8 +176,9 @@ impl<M: StateMachine> Replica<M> {
             ctx,
         };
         replica.pre_vote.restart(now, replica.ctx.config.formation_timeout_ns);
-        // Planted bug P24: a restarted member uses the addresses in its configuration file, not the replicated ones.
-        if !replica.addresses().is_empty() && !replica.ctx.planted(PlantedBug::P24) {
+        if !replica.addresses().is_empty()
+            && !replica.ctx.planted(PlantedBug::RESTART_USES_CONFIGURED_ADDRESSES)
+        {
             // Pass the stored member addresses to the endpoint.
             replica.ctx.push(Action::FollowPlaces);
         }
@@ -210,8 +210,7 @@ impl<M: StateMachine> Replica<M> {
                 .try_for_each(|entry| self.state.append(entry))?;
             self.on_log_stored();
         }
-        // Planted bug P11: a restarted leader resumes its view.
-        if self.state.is_own_view() && self.ctx.planted(PlantedBug::P11) {
+        if self.state.is_own_view() && self.ctx.planted(PlantedBug::RESTARTED_LEADER_RESUMES_VIEW) {
             self.open_gate();
         } else if !is_intact {
             self.ctx.report(ReplicaEvent::Recovers { view: self.state.view() });

@@ -64,7 +64,7 @@ pub struct State {
 
 /// Transitions.
 impl State {
-    /// Creates the state from the stored metadata (`config.past`). `views` holds the stored view and last normal view, if any.
+    /// Creates the state from the stored metadata. `views` holds the stored view and last normal view, if any.
     pub fn new(config: &ReplicaConfig, views: Option<(View, View)>) -> Self {
         let (view, last_normal_view) = views.unwrap_or_default();
         Self {
@@ -83,8 +83,8 @@ impl State {
             load_target: views.is_none().then_some(OpNumber(0)),
             committed_voters: None,
             reported_voters: None,
-            meta: config.past.clone(),
-            history: History::clone(&config.past.history),
+            meta: config.meta().clone(),
+            history: History::clone(&config.meta().history),
         }
     }
 
@@ -370,8 +370,11 @@ impl State {
     /// Returns the commit number that a leader sends. It covers only applied ops, so that no follower exposes
     /// a write that reads at the leader would miss (L18).
     pub fn announced_commit(&self, ctx: &Context) -> OpNumber {
-        // Planted bug J1: the leader announces commits that it has not applied.
-        if ctx.planted(PlantedBug::J1) { self.commit } else { self.last_applied_batch() }
+        if ctx.planted(PlantedBug::UNAPPLIED_COMMITS_ANNOUNCED) {
+            self.commit
+        } else {
+            self.last_applied_batch()
+        }
     }
 
     /// Returns the last op of the last fully applied batch. Logs are truncated and extended only at batch boundaries.

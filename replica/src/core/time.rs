@@ -83,8 +83,7 @@ impl ClusterTime {
 
     /// Returns the timestamp for the next batch.
     pub fn now_ms(&mut self, ctx: &Context, state: &State, peers: &mut Peers, applied_ms: u64) -> u64 {
-        // Planted bug P25: a leader stamps batches with its own clock, not cluster time.
-        if ctx.planted(PlantedBug::P25) {
+        if ctx.planted(PlantedBug::BATCHES_STAMPED_WITH_LOCAL_CLOCK) {
             return ctx.wall_clock_ms;
         }
         let time_ms =
@@ -117,8 +116,7 @@ impl ClusterTime {
         };
         let time =
             self.leading.get_or_insert(LeaderTime { started_at: now, at: now, ms: 0, is_confirmed: false });
-        // Planted bug T1: a new leader stamps writes with the time of the last batch, however old.
-        time.is_confirmed |= ctx.planted(PlantedBug::T1) && applied_ms >= MIN_VALID_MS;
+        time.is_confirmed |= ctx.planted(PlantedBug::NEW_LEADER_KEEPS_OLD_TIME) && applied_ms >= MIN_VALID_MS;
         time.ms = time.ms.max(applied_ms);
         // Advance in whole steps of 2 ms and carry over the remainder. Otherwise frequent calls would round
         // all progress down to 0.
@@ -147,7 +145,7 @@ impl ClusterTime {
     pub fn confirm(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, applied_ms: u64) -> bool {
         if self.is_confirmed()
             || ctx.wall_clock_ms.max(applied_ms) < MIN_VALID_MS
-            || ctx.planted(PlantedBug::P25)
+            || ctx.planted(PlantedBug::BATCHES_STAMPED_WITH_LOCAL_CLOCK)
         {
             return true;
         }

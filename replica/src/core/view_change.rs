@@ -88,15 +88,18 @@ impl Election {
     /// Estimates how long the remaining disk syncs will take, from the time elapsed so far. A replica neither
     /// sends nor receives while it syncs (D3).
     fn sync_time(&self, ctx: &Context) -> u64 {
-        // Planted bug S4: the view-change timer runs while the view is being persisted.
-        let elapsed = if ctx.planted(PlantedBug::S4) { 0 } else { ctx.now.saturating_sub(self.since) };
+        let elapsed = if ctx.planted(PlantedBug::VIEW_TIMER_RUNS_DURING_SYNC) {
+            0
+        } else {
+            ctx.now.saturating_sub(self.since)
+        };
         (REMAINING_SYNCS * elapsed).min(SYNC_TIMEOUTS_MAX * ctx.config.view_change_timeout_ns)
     }
 }
 
 fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
-    // Planted bug B1: the last normal view is taken from the last log entry.
-    let last_entry = state.log().get(state.last_op()).filter(|_| ctx.planted(PlantedBug::B1));
+    let last_entry =
+        state.log().get(state.last_op()).filter(|_| ctx.planted(PlantedBug::VIEW_FROM_LAST_ENTRY));
     let last_normal_view = last_entry.map_or(state.last_normal_view(), |entry| entry.view);
     (
         Vote { last_normal_view, last_op: state.last_op(), commit: state.commit() },
@@ -109,11 +112,11 @@ fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
 /// log. A log from any other view is known to agree only as far as it is committed.
 fn common_prefix(ctx: &Context, state: &State, start: ViewStart) -> OpNumber {
     let limit = match state.last_normal_view() {
-        // Planted bug B2: state transfer keeps an uncommitted tail and acknowledges it in a later view.
-        _ if ctx.planted(PlantedBug::B2) => start.length,
-        // Planted bug P4: a duplicate StartView installs the log again.
-        // Planted bug P5: an outdated state transfer truncates the log.
-        view if view == state.view() && (ctx.planted(PlantedBug::P4) || ctx.planted(PlantedBug::P5)) => {
+        _ if ctx.planted(PlantedBug::TRANSFER_KEEPS_UNCOMMITTED_TAIL) => start.length,
+        view if view == state.view()
+            && (ctx.planted(PlantedBug::DUPLICATE_START_VIEW_REINSTALLS_LOG)
+                || ctx.planted(PlantedBug::SHORT_NEW_STATE_TRUNCATES_LOG)) =>
+        {
             start.last_op
         }
         // The replica was in this view before a restart, and the leader's message may be old.
@@ -181,8 +184,7 @@ impl<M: StateMachine> Replica<M> {
         self.advance_view(view);
         self.ctx.counters.view_changes += 1;
         self.await_view(true);
-        // Planted bug P3: the view is not persisted before it is voted for.
-        if !self.ctx.planted(PlantedBug::P3) {
+        if !self.ctx.planted(PlantedBug::VOTE_BEFORE_VIEW_IS_PERSISTED) {
             self.state.save_views(&mut self.ctx);
         }
         self.ctx.broadcast(&announcement(&self.state));
@@ -275,7 +277,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Records the end of a disk sync, whose duration does not count towards the view change timeout.
     pub(crate) fn on_saved(&mut self, now: u64) {
-        if !self.ctx.planted(PlantedBug::S4) {
+        if !self.ctx.planted(PlantedBug::VIEW_TIMER_RUNS_DURING_SYNC) {
             self.election.timeout_at += now.saturating_sub(self.ctx.now);
         }
         self.ctx.advance(now);
@@ -343,8 +345,7 @@ impl<M: StateMachine> Replica<M> {
                 (donor, best, voters) = (member, vote, member_voters);
             }
         }
-        // Planted bug P21: view-change votes are counted against the initial voters, not those of the best log.
-        if ctx.planted(PlantedBug::P21) {
+        if ctx.planted(PlantedBug::VOTES_COUNTED_AMONG_INITIAL_VOTERS) {
             voters = Voters::initial(ctx.config.members);
         }
         if self.election.is_decided()
@@ -356,9 +357,8 @@ impl<M: StateMachine> Replica<M> {
         // restored or recovered (D17).
         let (log, committed) =
             (Position { view: best.last_normal_view, op: best.last_op }, state.history().committed);
-        // Planted bug O1: a view starts from a log that lacks an op which a voter knows to be committed.
         if !(log.covers(committed) && log.op >= commit && state.is_view_unused()
-            || ctx.planted(PlantedBug::O1))
+            || ctx.planted(PlantedBug::VIEW_STARTS_WITHOUT_COMMITTED_OP))
         {
             self.election.missing_commit = Some(committed.op.max(commit));
             return;
@@ -419,9 +419,8 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_start_view(&mut self, from: ReplicaId, view: View, start: ViewStart) {
         match view.cmp(&self.state.view()) {
             _ if self.state.leader_of(view) != from || self.state.is_obsolete(view) => self.ctx.ignore(),
-            // Planted bug O2: members do not compare their histories.
             _ if self.state.loses_committed_op(view, start.position())
-                && !self.ctx.planted(PlantedBug::O2) =>
+                && !self.ctx.planted(PlantedBug::HISTORIES_NOT_COMPARED) =>
             {
                 self.stop_on_conflict(from)
             }
@@ -429,7 +428,10 @@ impl<M: StateMachine> Replica<M> {
             Ordering::Equal if self.is_changing_view() && !self.election.is_decided() => {
                 self.fetch_log(from, start)
             }
-            Ordering::Equal if self.ctx.planted(PlantedBug::P4) && self.state.is_follower() => {
+            Ordering::Equal
+                if self.ctx.planted(PlantedBug::DUPLICATE_START_VIEW_REINSTALLS_LOG)
+                    && self.state.is_follower() =>
+            {
                 self.freeze_for(Intent::EnterView { view, start })
             }
             // Ignore a duplicate StartView, because this follower may have logged more ops since the view started (U6).
@@ -439,8 +441,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn fetch_log(&mut self, donor: ReplicaId, start: ViewStart) {
         let keep = common_prefix(&self.ctx, &self.state, start);
-        // Planted bug P7: the log is truncated before its replacement is fetched.
-        if self.ctx.planted(PlantedBug::P7) {
+        if self.ctx.planted(PlantedBug::TRUNCATE_BEFORE_FETCH) {
             let _ = self.state.truncate(keep);
         }
         self.election.start = Some(start);
@@ -534,8 +535,11 @@ impl<M: StateMachine> Replica<M> {
             ctx.report(ReplicaEvent::AwaitsCommitted { op });
         }
         // A member that has not announced the view recently may have moved on.
-        // Planted bug S1: a member that once waited for a view counts as waiting forever.
-        let window = if ctx.planted(PlantedBug::S1) { NEVER } else { ctx.config.view_change_timeout_ns };
+        let window = if ctx.planted(PlantedBug::PEER_AWAITS_VIEW_FOREVER) {
+            NEVER
+        } else {
+            ctx.config.view_change_timeout_ns
+        };
         let waiting =
             peers.matching(|peer| ctx.is_within(peer.activity.waiting_at, window)).with(ctx.config.me);
         let may_start =

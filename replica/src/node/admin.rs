@@ -83,9 +83,8 @@ impl Admin {
         let group = &self.probes.client.group;
         let (started, mut is_last_round) = (ambient::now(), false);
         let is_pointless = |statuses: &[_]| {
-            // Planted bug O24: a member stops waiting for its planned stop when a needed voter falls silent.
-            let is_delayed =
-                ambient::elapsed(started) >= RESPONSE_TIMEOUT && !self.plants.has(PlantedBug::O24);
+            let is_delayed = ambient::elapsed(started) >= RESPONSE_TIMEOUT
+                && !self.plants.has(PlantedBug::PLANNED_STOP_IGNORES_SILENT_VOTER);
             let mut staying = lock(&self.staying);
             staying.record(statuses, is_delayed, ambient::now());
             group.durability() != Durability::Memory

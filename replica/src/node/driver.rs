@@ -153,7 +153,7 @@ impl<M: StateMachine> Driver<M> {
             }
         }
         let mut persistence = Persistence::new(storage, acks_early);
-        persistence.stored_timeline = replica.config().past.timeline.id;
+        persistence.stored_timeline = replica.config().meta().timeline.id;
         let mut inbox = Inbox::default();
         inbox.events.replica = replica.config().me.0;
         inbox.path_mtu.schedule_probe(replica.peers());
@@ -491,7 +491,7 @@ fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, W
     }
     let driver = host.driver();
     // Planted bug: updates the read cache only after the replies were sent.
-    if driver.bugs.has(PlantedBug::P23) {
+    if driver.bugs.has(PlantedBug::REPLY_BEFORE_CACHE_INVALIDATION) {
         driver.read_cache.update(&mut driver.endpoint, &mut driver.replica, driver.timer.start_ns);
     }
     driver.apply_sync_policy()?;

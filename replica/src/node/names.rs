@@ -13,10 +13,9 @@ use crate::config::group::Group;
 use crate::config::lookups::PendingLookups;
 use crate::config::{ConfigError, hosts};
 use crate::node::environment::{self, Environment};
+use crate::storage::layout::HOSTS_FILE;
 use crate::util::lock;
 
-/// The file in the data directory that caches the resolved addresses.
-const FILE: &str = "hosts.json";
 /// The seconds between two lookups of a name. It is one second while any address is in doubt.
 const REFRESH_SECONDS: u64 = 5;
 /// For how many seconds in a row DNS must contradict an address at which a member responds, before that address is given
@@ -64,7 +63,7 @@ fn write_cached(environment: &dyn Environment, mut cached: HostAddresses, data_d
         return Ok(());
     }
     // The write need not be atomic, because a truncated file is ignored.
-    environment.write_file(data_dir, FILE, &serde_json::to_vec(&cached)?)
+    environment.write_file(data_dir, HOSTS_FILE, &serde_json::to_vec(&cached)?)
 }
 
 /// Returns whether the answer `ips` for `host` would take the address in use from one of `members`.
@@ -86,7 +85,7 @@ pub(super) fn displaces(group: &Group, members: ReplicaSet, host: &str, ips: &[I
 }
 
 fn read_cached(environment: &dyn Environment, data_dir: Option<&Path>) -> HostAddresses {
-    let bytes = data_dir.and_then(|dir| environment.read_file(dir, FILE).ok());
+    let bytes = data_dir.and_then(|dir| environment.read_file(dir, HOSTS_FILE).ok());
     bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
@@ -354,10 +353,10 @@ mod tests {
         assert!(group.replicas[0].ip().is_loopback());
         remember(&group, dir.path()).unwrap();
 
-        let cached = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
+        let cached = std::fs::read_to_string(dir.path().join(HOSTS_FILE)).unwrap();
         // Names under `.invalid` never resolve.
         let gone = |text: &str| text.replace("localhost", "gone.invalid");
-        std::fs::write(dir.path().join(FILE), gone(&cached)).unwrap();
+        std::fs::write(dir.path().join(HOSTS_FILE), gone(&cached)).unwrap();
         std::fs::write(&file, gone(NAMED)).unwrap();
         assert_eq!(load(&file, Some(dir.path()), |text| panic!("{text}")).unwrap().replicas, group.replicas);
     }

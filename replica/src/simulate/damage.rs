@@ -8,6 +8,7 @@ use super::world::World;
 use crate::config::Durability;
 use crate::core::identity::Coordinator;
 use crate::storage::files::{Fault, Files};
+use crate::storage::layout;
 use crate::storage::{self, IfEmpty};
 use crate::wire::recovery::{Datagram, RecoveryRequest};
 
@@ -66,7 +67,7 @@ impl World {
         let log = read_log(files.fork());
         let [earlier @ .., last] = &log[..] else { return false };
         let mut segments = files.list().unwrap_or_default();
-        segments.retain(|name| name.starts_with("wal-") && !name.contains('.'));
+        segments.retain(|name| name.starts_with(layout::SEGMENT_PREFIX) && !name.contains('.'));
         let corrupted = segments.iter().rev().find_map(|name| {
             let mut bytes = files.read(name).ok()?;
             let at = bytes.windows(last.payload.len()).rposition(|window| window == last.payload)?;
@@ -88,7 +89,7 @@ impl World {
     pub(super) fn tear_last_batch(&mut self, node: usize) -> bool {
         let is_torn = self.corrupt_last_batch(node);
         if is_torn {
-            self.nodes[node].volume.files.take("watermark");
+            self.nodes[node].volume.files.take(layout::WATERMARK_FILE);
             self.nodes[node].volume.has_lost_synced_data = true;
         }
         is_torn

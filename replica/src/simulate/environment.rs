@@ -54,7 +54,7 @@ impl fmt::Debug for SimEnvironment {
     }
 }
 
-/// The kernel log that a dead process has pinned. Planted bug P14 ignores its entries.
+/// The kernel log that a dead process has pinned. The planted bug ignores its entries.
 pub(super) struct PinnedKernel(pub Kernel, pub PlantedBugs);
 
 impl PinnedLog for PinnedKernel {
@@ -63,7 +63,11 @@ impl PinnedLog for PinnedKernel {
     }
 
     fn entries_after(&self, end: OpNumber, view: View) -> Result<Option<Vec<LogEntry>>, StorageError> {
-        Ok(if self.1.has(PlantedBug::P14) { Some(Vec::new()) } else { read_pinned_log(&self.0, end, view) })
+        Ok(if self.1.has(PlantedBug::PINNED_LOG_IGNORED) {
+            Some(Vec::new())
+        } else {
+            read_pinned_log(&self.0, end, view)
+        })
     }
 }
 
@@ -117,7 +121,7 @@ impl Environment for SimEnvironment {
 
         let mut world = lock(&shared);
         if world.uses_legacy_handshake(node) {
-            *opened.past.starts = Default::default();
+            *opened.meta_mut().starts = Default::default();
         }
         let machine = &mut world.nodes[node];
         (machine.stepper, machine.pinned_log, machine.lost_power) = (stepper, None, false);
@@ -292,10 +296,10 @@ fn attach_programs(
 /// Selects the endpoint's planted bugs. Each field names the defect that the bug's ID stands for.
 fn endpoint_bugs(bugs: PlantedBugs) -> EndpointPlants {
     EndpointPlants {
-        append_beside_kernel: bugs.has(PlantedBug::A5),
-        single_vote_commits: bugs.has(PlantedBug::A6),
-        count_by_bits: bugs.has(PlantedBug::A8) || bugs.has(PlantedBug::P13),
-        no_scan: bugs.has(PlantedBug::A9),
-        same_epoch: bugs.has(PlantedBug::P2),
+        append_beside_kernel: bugs.has(PlantedBug::APPEND_WHILE_GATE_OPEN),
+        single_vote_commits: bugs.has(PlantedBug::COMMIT_ON_SINGLE_ACK),
+        count_by_bits: bugs.has(PlantedBug::ACK_BITS_IGNORE_ROUND) || bugs.has(PlantedBug::UNTAGGED_MAXIMA),
+        no_scan: bugs.has(PlantedBug::QUORUM_WITHOUT_RECOUNT),
+        same_epoch: bugs.has(PlantedBug::GATE_REOPENS_WITH_OLD_EPOCH),
     }
 }

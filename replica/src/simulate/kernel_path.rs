@@ -127,8 +127,8 @@ impl FastPath for SimKernel {
 
     fn drain(&mut self, from: OpNumber, sink: &mut dyn FnMut(Logged<'_>)) -> OpNumber {
         let gate = self.step("draining", |kernel| kernel.gate());
-        // Planted bug P1 omits the last slot from the drain.
-        let skips_last_slot = self.has_bug(PlantedBug::P1);
+        // The planted bug omits the last slot from the drain.
+        let skips_last_slot = self.has_bug(PlantedBug::DRAIN_OMITS_LAST_BATCH);
         let mut at = from;
         while at < gate.op {
             let slot = self.atomic(|kernel| kernel.slot(at.next()).clone());
@@ -160,8 +160,8 @@ impl FastPath for SimKernel {
         if frozen.state != GateState::Frozen {
             self.abort("C6", format!("the gate is opened over {frozen:?}"));
         }
-        // Planted bug P12 reopens the gate while a program is still appending.
-        if !self.has_bug(PlantedBug::P12) {
+        // The planted bug reopens the gate while a program is still appending.
+        if !self.has_bug(PlantedBug::GATE_OPENS_WHILE_BUSY) {
             self.wait_for_writers();
         }
         let frozen = self.atomic(|kernel| kernel.gate());
@@ -169,8 +169,8 @@ impl FastPath for SimKernel {
             let mut world = lock(&self.shared);
             trace!(world, "r{} opens over a busy log", self.node);
         }
-        // Planted bug P13 keeps the match indexes of the previous epoch.
-        let ignores_epoch = self.has_bug(PlantedBug::P13);
+        // The planted bug keeps the match indexes of the previous epoch.
+        let ignores_epoch = self.has_bug(PlantedBug::UNTAGGED_MAXIMA);
         self.step("releasing all", |kernel| {
             kernel.control.released = opening.tail.0;
             kernel.control.commit = 0;
@@ -224,8 +224,8 @@ impl FastPath for SimKernel {
     fn begin_round(&mut self, round: &RoundSlot) {
         *lock(&self.shared).nodes[self.node].missed_at(round.op) =
             FailedClones { op: round.op, view: round.view, peers: 0 };
-        // Planted bug A8 skips the invalidation, so a reader can see fields of different rounds.
-        if !self.has_bug(PlantedBug::A8) {
+        // The planted bug skips the invalidation, so a reader can see fields of different rounds.
+        if !self.has_bug(PlantedBug::ACK_BITS_IGNORE_ROUND) {
             self.step("invalidating a round", |kernel| kernel.round_mut(round.op).vote = 0);
         }
         self.step("filling a round", |kernel| {

@@ -380,21 +380,21 @@ pub(super) fn new_kernel(config: &EndpointConfig, bugs: PlantedBugs) -> Kernel {
     kernel.config.members.resize(electrode::abi::MEMBERS_MAX, ([0u8; 16], 0).into());
     config.keys.iter().for_each(|keys| kernel.keys = keys.slots());
     kernel.control.own_mac = mac_word(Some(MAC));
-    kernel.ignores_socket_requests = bugs.has(PlantedBug::P29);
+    kernel.ignores_socket_requests = bugs.has(PlantedBug::PROGRAM_REPLIES_INSTEAD_OF_SOCKET);
     // Enable the planted bugs of the kernel model. Each field names the defect that the bug's ID stands for.
     kernel.plants = KernelPlants {
-        tag_unchecked: bugs.has(PlantedBug::K1),
-        publish_before_fill: bugs.has(PlantedBug::A1),
-        stale_scratch: bugs.has(PlantedBug::A2),
-        shared_scratch: bugs.has(PlantedBug::A3),
-        source_unchecked: bugs.has(PlantedBug::A7),
-        vote_by_or: bugs.has(PlantedBug::A8) || bugs.has(PlantedBug::P13),
-        untagged_maxima: bugs.has(PlantedBug::P13),
-        reuse_unreleased: bugs.has(PlantedBug::A11),
-        duplicate_unchecked: bugs.has(PlantedBug::P8),
-        torn_gate: bugs.has(PlantedBug::P8),
-        clock_unchecked: bugs.has(PlantedBug::P22),
-        durable_ignored: bugs.has(PlantedBug::P10),
+        tag_unchecked: bugs.has(PlantedBug::ANY_TAG_ACCEPTED),
+        publish_before_fill: bugs.has(PlantedBug::TAIL_BEFORE_SLOT),
+        stale_scratch: bugs.has(PlantedBug::ACK_FROM_STALE_SCRATCH),
+        shared_scratch: bugs.has(PlantedBug::SCRATCH_SHARED_BY_CPUS),
+        source_unchecked: bugs.has(PlantedBug::SOURCE_UNCHECKED),
+        vote_by_or: bugs.has(PlantedBug::ACK_BITS_IGNORE_ROUND) || bugs.has(PlantedBug::UNTAGGED_MAXIMA),
+        untagged_maxima: bugs.has(PlantedBug::UNTAGGED_MAXIMA),
+        reuse_unreleased: bugs.has(PlantedBug::SLOT_REUSED_BEFORE_RELEASE),
+        duplicate_unchecked: bugs.has(PlantedBug::DUPLICATE_ACK_SKIPS_GATE),
+        torn_gate: bugs.has(PlantedBug::DUPLICATE_ACK_SKIPS_GATE),
+        clock_unchecked: bugs.has(PlantedBug::READ_CACHE_IGNORES_EXPIRY),
+        durable_ignored: bugs.has(PlantedBug::DUPLICATE_ACKED_BEFORE_DURABLE),
     };
     kernel
 }

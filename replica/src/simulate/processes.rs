@@ -72,8 +72,11 @@ impl World {
     fn on_death(&mut self, node: usize) {
         let machine = &mut self.nodes[node];
         machine.close_files();
-        // Planted bugs P9 and A17 leave the dead process's programs running.
-        if machine.attached && (self.bugs.has(PlantedBug::P9) || self.bugs.has(PlantedBug::A17)) {
+        // The planted bugs leave the dead process's programs running.
+        if machine.attached
+            && (self.bugs.has(PlantedBug::OLD_PROGRAMS_ACK_DURING_RECOVERY)
+                || self.bugs.has(PlantedBug::RESTART_AS_NEW_MEMBER))
+        {
             machine.leaked_programs.push(machine.kernel.clone());
             machine.attached = false;
         }

@@ -1,4 +1,4 @@
-//! Scripted scenarios, one for each known protocol defect (`tests/scripts/`).
+//! Scripted scenarios, one for each known protocol defect (`tests/simulation/scenarios/`).
 //!
 //! A scenario runs in the simulator without random faults. It runs twice: it must pass on the correct code,
 //! and fail with the planted bug that it names, which proves that it tests that rule.

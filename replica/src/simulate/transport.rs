@@ -95,8 +95,7 @@ impl Transmit for SimUdp {
     }
 
     fn open_dedicated(&self) -> io::Result<Self> {
-        // Planted bug O30: a client sends to all members through one socket.
-        if lock(&self.shared).bugs.has(PlantedBug::O30) {
+        if lock(&self.shared).bugs.has(PlantedBug::ONE_SOCKET_FOR_ALL_MEMBERS) {
             return Err(io::ErrorKind::Unsupported.into());
         }
         Ok(Self::bind(&self.shared, self.node, 0))

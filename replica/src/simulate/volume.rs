@@ -39,8 +39,8 @@ impl Confirmed {
         Self {
             incarnation: persisted.incarnation,
             views: (!opened.first_life).then_some((persisted.view, persisted.last_normal_view)),
-            meta: opened.past.clone(),
-            peer_storage_ids: persisted.met.clone(),
+            meta: opened.meta().clone(),
+            peer_storage_ids: persisted.peer_storage_ids().to_vec(),
             durable: opened.log.last().map(|entry| entry.last).max(snapshot).unwrap_or_default(),
             ack_limit: None,
         }

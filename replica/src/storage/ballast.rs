@@ -8,9 +8,9 @@ use std::io;
 
 use super::StorageError;
 use super::files::{Access, Files, UNFINISHED, UnfinishedFile, read_if_exists};
+use crate::storage::layout::BALLAST_FILE;
 use crate::util::lock;
 
-pub(super) const FILE: &str = "spare";
 /// Each metadata file holds this fraction of a [unit](Files::space_unit_bytes), 32 KiB, which exceeds its contents.
 const FILES_PER_UNIT: u64 = 128;
 const FILE_BYTES_MIN: u64 = 2048;
@@ -28,9 +28,11 @@ fn held_bytes(files: &dyn Files) -> u64 {
 
 /// Gives the ballast its full size again after it was a metadata file. Returns whether it exists.
 pub(super) fn enlarge(files: &dyn Files) -> bool {
-    let exists = files.id(FILE).is_ok();
+    let exists = files.id(BALLAST_FILE).is_ok();
     if exists {
-        let _ = files.reopen(FILE, Access::Buffered).and_then(|mut file| file.allocate(0..held_bytes(files)));
+        let _ = files
+            .reopen(BALLAST_FILE, Access::Buffered)
+            .and_then(|mut file| file.allocate(0..held_bytes(files)));
     }
     exists
 }
@@ -38,20 +40,20 @@ pub(super) fn enlarge(files: &dyn Files) -> bool {
 /// Creates the ballast file if it is missing. Errors are ignored, because a later call tries again. Like [`release`], this
 /// needs the [lock](Files::ballast_lock).
 pub(super) fn create(files: &dyn Files) {
-    if files.check_path().is_err() || files.id(FILE).is_ok() {
+    if files.check_path().is_err() || files.id(BALLAST_FILE).is_ok() {
         return;
     }
     // The contents take the space where it cannot be allocated.
-    if write_new(files, FILE, &vec![b' '; file_bytes(files) as usize], held_bytes(files)).is_err() {
-        let _ = files.remove(&format!("{FILE}{UNFINISHED}"));
+    if write_new(files, BALLAST_FILE, &vec![b' '; file_bytes(files) as usize], held_bytes(files)).is_err() {
+        let _ = files.remove(&format!("{BALLAST_FILE}{UNFINISHED}"));
     }
 }
 
 /// Frees the ballast, and returns whether there was one.
 pub(super) fn release(files: &dyn Files) -> bool {
     // After a mere removal, XFS would free the blocks in the background.
-    let _ = files.reopen(FILE, Access::Buffered).and_then(|mut file| file.truncate(0));
-    files.remove(FILE).and_then(|()| files.sync_dir()).is_ok()
+    let _ = files.reopen(BALLAST_FILE, Access::Buffered).and_then(|mut file| file.truncate(0));
+    files.remove(BALLAST_FILE).and_then(|()| files.sync_dir()).is_ok()
 }
 
 /// Replaces a JSON file atomically and durably, if necessary in the space of the ballast.
@@ -65,8 +67,8 @@ pub(super) fn write_json(files: &dyn Files, name: &str, json: &[u8]) -> Result<(
     let _guard = files.ballast_lock().map(lock);
     // Until the last exchange is durable, a crash can give the ballast its old name again.
     sync_dir()?;
-    let Some(old) = read_if_exists(files, FILE)? else { return Err(error) };
-    if overwrite(files, json, old.len()).and_then(|()| files.exchange(FILE, name)).is_ok() {
+    let Some(old) = read_if_exists(files, BALLAST_FILE)? else { return Err(error) };
+    if overwrite(files, json, old.len()).and_then(|()| files.exchange(BALLAST_FILE, name)).is_ok() {
         return sync_dir();
     }
     release(files);
@@ -84,7 +86,7 @@ fn write_new(files: &dyn Files, name: &str, bytes: &[u8], held_bytes: u64) -> Re
 fn overwrite(files: &dyn Files, json: &[u8], old_bytes: usize) -> io::Result<()> {
     let mut padded = json.to_vec();
     padded.resize(old_bytes.max(json.len()), b' ');
-    let mut file = files.reopen(FILE, Access::Buffered)?;
+    let mut file = files.reopen(BALLAST_FILE, Access::Buffered)?;
     file.write_at(0, &padded)?;
     file.sync()
 }

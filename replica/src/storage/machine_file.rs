@@ -14,9 +14,9 @@ use crate::core::large::Partial;
 use crate::core::log::LogEntry;
 use crate::machine::StateMachine;
 use crate::machine_id;
+use crate::storage::layout::MACHINE_FILE;
 use crate::wire::batch;
 
-pub(super) const FILE: &str = "machine.json";
 /// The number of commands that are sampled to decide whether a log belongs to a state machine.
 pub(crate) const SAMPLE_COMMANDS: usize = 1000;
 
@@ -28,7 +28,7 @@ struct Contents {
 
 /// Checks that the directory `dir`, which holds `log`, belongs to `machine`. Writes nothing.
 pub fn check_machine(dir: &Path, machine: &impl StateMachine, log: &[LogEntry]) -> Result<(), StorageError> {
-    check_recorded(dir, parse(dir, std::fs::read(dir.join(FILE)))?, machine, log)
+    check_recorded(dir, parse(dir, std::fs::read(dir.join(MACHINE_FILE)))?, machine, log)
 }
 
 /// Like [`check_machine`], for a directory that is open.
@@ -38,7 +38,7 @@ pub(crate) fn check(
     log: &[LogEntry],
 ) -> Result<(), StorageError> {
     let dir: PathBuf = files.path("").components().collect();
-    check_recorded(&dir, parse(&dir, files.read(FILE))?, machine, log)
+    check_recorded(&dir, parse(&dir, files.read(MACHINE_FILE))?, machine, log)
 }
 
 fn check_recorded(
@@ -51,7 +51,7 @@ fn check_recorded(
     let evidence = match recorded {
         Some(recorded) if recorded == expected => return Ok(()),
         Some(recorded) if !machine_id::is_unnamed_predecessor(&recorded, &expected) => {
-            format!("{FILE} names `{recorded}`")
+            format!("{MACHINE_FILE} names `{recorded}`")
         }
         _ if recognizes(machine, log) => return Ok(()),
         _ => "the commands in its log have a different format".into(),
@@ -61,17 +61,17 @@ fn check_recorded(
 
 /// Records the machine durably, unless it is recorded already.
 pub(crate) fn record(files: &dyn Files, machine: String) -> Result<(), StorageError> {
-    let bytes = files.read(FILE);
+    let bytes = files.read(MACHINE_FILE);
     let exists = bytes.is_ok();
     match parse(&files.path(""), bytes) {
         Ok(Some(recorded)) if recorded == machine => return Ok(()),
         Ok(None) if exists => files
-            .rename(FILE, &format!("{FILE}.damaged"))
-            .map_err(StorageError::io("renaming", files.path(FILE)))?,
+            .rename(MACHINE_FILE, &format!("{MACHINE_FILE}.damaged"))
+            .map_err(StorageError::io("renaming", files.path(MACHINE_FILE)))?,
         _ => {}
     }
     let bytes = serde_json::to_vec_pretty(&Contents { machine }).expect("a string serialises");
-    write_atomic(files, FILE, &[&bytes]).map(drop)
+    write_atomic(files, MACHINE_FILE, &[&bytes]).map(drop)
 }
 
 fn parse(dir: &Path, contents: io::Result<Vec<u8>>) -> Result<Option<String>, StorageError> {
@@ -80,7 +80,7 @@ fn parse(dir: &Path, contents: io::Result<Vec<u8>>) -> Result<Option<String>, St
         // snapshot still identify the machine.
         Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok().map(|Contents { machine }| machine)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StorageError::io("reading", dir.join(FILE))(error)),
+        Err(error) => Err(StorageError::io("reading", dir.join(MACHINE_FILE))(error)),
     }
 }
 

@@ -5,14 +5,12 @@ use super::files::Files;
 use super::{Persisted, StorageError, checked};
 use crate::core::identity::{Entropy, Starts};
 use crate::core::{ReplicaMeta, is_replacement};
-
-pub(super) const FILE: &str = "past.json";
-pub(super) const STARTS_FILE: &str = "starts.json";
+use crate::storage::layout::{META_FILE, STARTS_FILE};
 
 const SCHEMA: u32 = 1;
 
 pub(super) fn read(files: &dyn Files) -> Result<ReplicaMeta, StorageError> {
-    let Some(mut meta) = checked::read::<ReplicaMeta>(files, FILE, SCHEMA)? else {
+    let Some(mut meta) = checked::read::<ReplicaMeta>(files, META_FILE, SCHEMA)? else {
         return Ok(ReplicaMeta::default());
     };
     meta.starts = checked::read(files, STARTS_FILE, SCHEMA)?.unwrap_or_default();
@@ -27,12 +25,12 @@ pub(super) fn begin_incarnation(
     persisted: &Persisted,
     entropy: Entropy,
 ) -> Result<ReplicaMeta, StorageError> {
-    // The storage ID (`born`) shows whether this directory replaces a lost one. A replacement that crashed
+    // The storage ID shows whether this directory replaces a lost one. A replacement that crashed
     // before writing this file has not marked its log as incomplete yet, so treat this as its first start
     // (D9).
     let previous =
-        if is_replacement(persisted.born) && meta == ReplicaMeta::default() { 0 } else { previous };
-    if previous == 0 && is_replacement(persisted.born) {
+        if is_replacement(persisted.storage_id()) && meta == ReplicaMeta::default() { 0 } else { previous };
+    if previous == 0 && is_replacement(persisted.storage_id()) {
         // Discards the state of an interrupted first start.
         meta = ReplicaMeta::default();
         meta.mark_log_incomplete();
@@ -53,7 +51,7 @@ pub(super) fn record_unsynced_loss(files: &dyn Files, meta: &mut ReplicaMeta) ->
 
 pub(super) fn write(files: &dyn Files, meta: &ReplicaMeta) -> Result<(), StorageError> {
     // The order matters: `starts.json` may mark a rollback as handled only once `past.json` records it.
-    checked::write(files, FILE, SCHEMA, meta)?;
+    checked::write(files, META_FILE, SCHEMA, meta)?;
     match checked::read::<Starts>(files, STARTS_FILE, SCHEMA) {
         Ok(Some(stored)) if stored == *meta.starts => Ok(()),
         _ => checked::write(files, STARTS_FILE, SCHEMA, &meta.starts),

@@ -16,6 +16,7 @@ pub mod disk;
 pub mod encoder;
 mod error;
 pub mod files;
+pub(crate) mod layout;
 pub(crate) mod machine_file;
 mod memory;
 mod meta_file;
@@ -41,6 +42,7 @@ pub use crate::config::Durability;
 pub use crate::core::{SyncPolicy, SyncStatus};
 pub use disk::{HistoryRecord, ShortWrite};
 pub use error::StorageError;
+pub use layout::STATE_FILE;
 pub use machine_file::check_machine;
 pub use memory::MemoryStorage;
 #[cfg(feature = "simulation")]
@@ -51,7 +53,6 @@ pub(crate) use reader::read_files;
 pub(crate) use reader::read_start_state;
 pub use reader::{Contents, read};
 pub(crate) use restoring::RestoringFiles;
-pub use state_file::FILE as STATE_FILE;
 pub(crate) use volume::GAIN_DIVISOR;
 pub use volume::VolumeReport;
 
@@ -86,6 +87,18 @@ pub struct Persisted {
     pub config_hash: u64,
     /// Each peer's storage ID, by index. It is 0 or absent before the first handshake (D6).
     pub met: Vec<u32>,
+}
+
+impl Persisted {
+    /// Returns the storage ID of the data directory (D6).
+    pub fn storage_id(&self) -> u32 {
+        self.born
+    }
+
+    /// Returns the storage ID of each peer, by index. 0 or a missing element means that the peer is unknown.
+    pub fn peer_storage_ids(&self) -> &[u32] {
+        &self.met
+    }
 }
 
 /// How much of the log is durable. With durability `process`, a write to the page cache counts as durable
@@ -267,6 +280,20 @@ pub struct Opened {
 }
 
 impl Opened {
+    /// Returns the stored metadata, which includes the incarnation history (D7).
+    pub fn meta(&self) -> &ReplicaMeta {
+        &self.past
+    }
+
+    pub(crate) fn meta_mut(&mut self) -> &mut ReplicaMeta {
+        &mut self.past
+    }
+
+    /// Makes the metadata durable.
+    pub(crate) fn save_meta(&mut self) -> Result<(), StorageError> {
+        self.storage.save_past(&self.past)
+    }
+
     /// Moves the storage IDs and the rollback-detection metadata into `config`, and returns the stored views and log.
     pub(crate) fn load_into(&mut self, config: &mut ReplicaConfig) -> StoredState {
         let Persisted { born: storage_id, view, last_normal_view, .. } = self.persisted;

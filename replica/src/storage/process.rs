@@ -22,9 +22,8 @@ use super::files::{Files, RealFiles};
 use super::state_file::StateFile;
 use super::{Durability, IfEmpty, Opened, StorageError, SyncPolicy, checked, meta_file};
 use crate::core::log::LogEntry;
+use crate::storage::layout::{MOUNT_FILE, PROCESS_FILE};
 
-pub(super) const FILE: &str = "process.json";
-pub(super) const MOUNT_FILE: &str = "mount.json";
 const SCHEMA: u32 = 1;
 
 /// The mount on which the log was written.
@@ -68,7 +67,7 @@ impl ShutdownRecord {
     }
 
     fn write(&self, files: &dyn Files) -> Result<(), StorageError> {
-        checked::write(files, FILE, SCHEMA, self)
+        checked::write(files, PROCESS_FILE, SCHEMA, self)
     }
 }
 
@@ -174,7 +173,7 @@ pub(super) fn open_files(
     options: Options,
 ) -> Result<(Opened, Option<Stepper>), StorageError> {
     let (dir, mount) = (files.path(""), Mount::of(&*files)?);
-    let shutdown: Option<ShutdownRecord> = checked::read(&*files, FILE, SCHEMA)?;
+    let shutdown: Option<ShutdownRecord> = checked::read(&*files, PROCESS_FILE, SCHEMA)?;
     let lost_power = shutdown.map_or(Ok(false), |shutdown| shutdown.lost_page_cache(&*files))?;
     let stored = StateFile::find(&*files, options.mode, owner.id, owner.config_hash, if_empty)?;
     let mark = SyncMark::read(&*files, stored.map_or(0, |stored| stored.persisted().incarnation))?;
@@ -182,9 +181,9 @@ pub(super) fn open_files(
         disk::open(Arc::clone(&files), owner, if_empty, Options { lost_power, ..options })?;
     let end = last_op(opened.snapshot.as_ref(), &opened.log);
     match read_tail(&*files, pinned_log, end, opened.persisted.last_normal_view)? {
-        // The metadata (`past`) marks the WAL as damaged. Ignore the pinned log, because its entries may
+        // The metadata marks the WAL as damaged. Ignore the pinned log, because its entries may
         // belong to a later view than the end of that WAL.
-        Some(_) if opened.past.needs_recovery() => {}
+        Some(_) if opened.meta().needs_recovery() => {}
         Some(tail) => {
             tail.iter().try_for_each(|entry| opened.storage.append(entry))?;
             opened.storage.poll()?;
@@ -195,10 +194,10 @@ pub(super) fn open_files(
         None if mark.is_some_and(|mark| mark.acks_after_sync) => {}
         None => {
             if mark.is_some() {
-                meta_file::record_unsynced_loss(&*files, &mut opened.past)?;
+                meta_file::record_unsynced_loss(&*files, opened.meta_mut())?;
             } else {
-                opened.past.mark_log_incomplete();
-                meta_file::write(&*files, &opened.past)?;
+                opened.meta_mut().mark_log_incomplete();
+                meta_file::write(&*files, opened.meta())?;
             }
             opened.warnings.push(lost_tail_warning(&dir));
         }
@@ -207,7 +206,7 @@ pub(super) fn open_files(
         .storage
         .set_sync_policy(SyncPolicy { acks_after_sync: options.acks_after_sync, ..Default::default() })?;
     // This also syncs the entries from the pinned log, and then the flag.
-    opened.storage.save_past(&opened.past)?;
+    opened.save_meta()?;
     opened.storage.poll()?;
     checked::write(&*files, MOUNT_FILE, SCHEMA, &mount)?;
     let shutdown = ShutdownRecord { boot: mount.boot, in_kernel: false, synced: false };
@@ -226,7 +225,7 @@ pub(super) fn read_tail(
     end: OpNumber,
     view: View,
 ) -> Result<Option<Vec<LogEntry>>, StorageError> {
-    match checked::read::<ShutdownRecord>(files, FILE, SCHEMA)? {
+    match checked::read::<ShutdownRecord>(files, PROCESS_FILE, SCHEMA)? {
         Some(shutdown) if shutdown.lost_page_cache(files)? => Ok(None),
         Some(shutdown) if shutdown.in_kernel => pinned_log.entries_after(end, view),
         Some(_) => Ok(Some(Vec::new())),

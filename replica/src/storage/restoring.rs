@@ -14,9 +14,10 @@ use std::sync::{Arc, Mutex, Weak};
 use super::files::{
     Access, FileId, FileReader, FileWriter, Files, GuardedWriter, UNFINISHED, allocate_beside, read_from,
 };
-use super::{STATE_FILE, StorageError, VolumeReport, ballast, disk, machine_file, process};
+use super::{StorageError, VolumeReport, ballast};
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::platform::is_out_of_space;
+use crate::storage::layout::{self, DISPLACED, STATE_FILE};
 use crate::util::lock;
 
 /// Only the newest log segments stay open, because each takes a descriptor. They hold 2 GiB.
@@ -46,11 +47,6 @@ pub(crate) struct RestoringFiles {
     plants: PlantedBugs,
 }
 
-/// Returns whether a restart reads this file. The directory may also hold files of the operator.
-fn is_state_file(name: &str) -> bool {
-    disk::is_state_file(name) || [process::FILE, process::MOUNT_FILE, machine_file::FILE].contains(&name)
-}
-
 impl RestoringFiles {
     pub fn new(inner: Arc<dyn Files>, plants: PlantedBugs) -> Result<Self, StorageError> {
         let names = inner.list().map_err(StorageError::io("listing", inner.path("")))?;
@@ -64,7 +60,7 @@ impl RestoringFiles {
             displaced: Mutex::default(),
             plants,
         };
-        for name in names.iter().filter(|name| is_state_file(name)) {
+        for name in names.iter().filter(|name| layout::is_protected(name)) {
             let kept = files.keep_open(&mut lock(&files.open), name, Weak::new());
             kept.map_err(StorageError::io("opening", files.path(name)))?;
         }
@@ -105,8 +101,7 @@ impl RestoringFiles {
     /// Returns whether `name` leads to nothing, or to another file than `file`.
     fn is_unlinked(&self, name: &str, file: &OpenFile) -> bool {
         match self.inner.id(name) {
-            // Planted bug O26: any file with the right name counts as being in place.
-            Ok(id) => id != file.id && !self.plants.has(PlantedBug::O26),
+            Ok(id) => id != file.id && !self.plants.has(PlantedBug::FILES_CHECKED_BY_NAME_ONLY),
             Err(error) => error.kind() == ErrorKind::NotFound,
         }
     }
@@ -117,7 +112,7 @@ impl RestoringFiles {
             return Ok(());
         }
         self.inner.check_path()?;
-        let mut names = (1..u64::MAX).map(|copy| format!("{name}.displaced-{copy}"));
+        let mut names = (1..u64::MAX).map(|copy| format!("{name}{DISPLACED}{copy}"));
         let free_name = names.find(|name| self.inner.id(name).is_err()).expect("a directory is finite");
         self.rename_inner(name, &free_name)?;
         lock(&self.displaced).push(free_name);
@@ -127,7 +122,7 @@ impl RestoringFiles {
     fn keep_open(&self, open: &mut OpenFiles, name: &str, writer: Weak<Writer>) -> io::Result<()> {
         let reader = self.inner.open_reader(name)?;
         open.insert(name.into(), OpenFile { id: reader.id()?, reader: Some(reader), writer });
-        let segments = open.iter_mut().rev().filter(|(name, _)| disk::is_segment(name));
+        let segments = open.iter_mut().rev().filter(|(name, _)| layout::is_segment(name));
         segments.skip(OPEN_SEGMENTS_MAX).for_each(|(_, file)| file.reader = None);
         Ok(())
     }
@@ -137,7 +132,7 @@ impl RestoringFiles {
         name: &str,
         open_file: impl FnOnce() -> io::Result<Box<dyn FileWriter>>,
     ) -> io::Result<Box<dyn FileWriter>> {
-        if !is_state_file(name.trim_end_matches(UNFINISHED)) {
+        if !layout::is_protected(name.trim_end_matches(UNFINISHED)) {
             return open_file();
         }
         let mut open = lock(&self.open);
@@ -156,7 +151,7 @@ impl RestoringFiles {
         }
         let mut deleted: Vec<_> = open
             .iter_mut()
-            .filter(|(name, file)| is_state_file(name) && self.is_unlinked(name, file))
+            .filter(|(name, file)| layout::is_protected(name) && self.is_unlinked(name, file))
             .collect();
         deleted.sort_by_key(|(name, _)| (*name == STATE_FILE, Reverse(name.to_owned())));
         let was_restoring = self.has_unlinked_files.fetch_or(!deleted.is_empty(), Ordering::Relaxed);
@@ -184,7 +179,7 @@ impl RestoringFiles {
         let shared = file.writer.upgrade();
         let writer = shared.as_deref().map(lock);
         // A file with the usual suffix may be in use for this name.
-        let temporary = format!("{}{UNFINISHED}", disk::RESTORED_FILE);
+        let temporary = format!("{}{UNFINISHED}", layout::RESTORED_FILE);
         let (mut copy, mut contents, mut buffer) =
             (self.inner.create(&temporary)?, read_from(reader, 0), vec![0; COPY_BYTES]);
         // A copy that cannot fit fails at once, because each probe repeats it.
@@ -222,7 +217,7 @@ impl Drop for RestoringFiles {
         let restore_all = || self.restore_all(&mut lock(&self.open));
         if restore_all().is_err_and(|error| is_out_of_space(&error)) {
             let mut free_segments = self.list().unwrap_or_default();
-            free_segments.retain(|name| name.strip_suffix(UNFINISHED).is_some_and(disk::is_segment));
+            free_segments.retain(|name| name.strip_suffix(UNFINISHED).is_some_and(layout::is_segment));
             free_segments.iter().for_each(|name| _ = self.remove(name));
             let _ = restore_all();
         }
@@ -248,7 +243,7 @@ impl Files for RestoringFiles {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
-        let is_snapshot = disk::snapshot_number(name.trim_end_matches(UNFINISHED)).is_some();
+        let is_snapshot = layout::snapshot_number(name.trim_end_matches(UNFINISHED)).is_some();
         let guard = |file| Box::new(GuardedWriter::new(file, Arc::clone(&self.inner)));
         self.open_writer(name, || {
             self.inner.create(name).map(|file| if is_snapshot { guard(file) } else { file })
@@ -299,7 +294,7 @@ impl Files for RestoringFiles {
         if !is_deleted {
             renamed?;
         }
-        let Some(mut file) = open.remove(from).filter(|_| is_state_file(to)) else { return Ok(()) };
+        let Some(mut file) = open.remove(from).filter(|_| layout::is_protected(to)) else { return Ok(()) };
         if is_deleted {
             open.remove(to);
             self.inner.check_path()?;

@@ -10,11 +10,9 @@ use super::{IfEmpty, Persisted, StorageError, checked, meta_file};
 use crate::core::identity::Entropy;
 use crate::core::{ReplicaMeta, is_replacement};
 use crate::storage::Durability;
+use crate::storage::layout::STATE_FILE;
 use crate::util::random_id;
 use crate::wire::compat;
-
-/// The name of the state file.
-pub const FILE: &str = "replica.json";
 
 /// Schema 3 added the storage IDs.
 const SCHEMA: u32 = 3;
@@ -73,7 +71,7 @@ impl StateFile {
         match &found {
             Some(state) => state.check(files, durability, id, config_hash)?,
             None if if_empty == IfEmpty::Wrong => {
-                return Err(StorageError::NoState { id, path: files.path(FILE) });
+                return Err(StorageError::NoState { id, path: files.path(STATE_FILE) });
             }
             None => {}
         }
@@ -120,7 +118,7 @@ impl StateFile {
     /// Returns whether the directory is a replacement that has recorded its need to recover (D9). It may hold a
     /// log without a saved view, because the log is installed first (D3).
     fn is_recovering_replacement(&self, meta: &ReplicaMeta) -> bool {
-        is_replacement(self.persisted.born) && meta.needs_recovery()
+        is_replacement(self.persisted.storage_id()) && meta.needs_recovery()
     }
 
     pub(super) fn next_incarnation(&self, meta: &ReplicaMeta, entropy: Entropy) -> u32 {
@@ -128,7 +126,8 @@ impl StateFile {
     }
 
     pub(super) fn read(files: &dyn Files) -> Result<Option<Self>, StorageError> {
-        let Some(state) = checked::read_one_of::<State>(files, FILE, SCHEMA..=SCHEMA_DYNAMIC_VOTERS)? else {
+        let Some(state) = checked::read_one_of::<State>(files, STATE_FILE, SCHEMA..=SCHEMA_DYNAMIC_VOTERS)?
+        else {
             return Ok(None);
         };
         let State {
@@ -162,7 +161,7 @@ impl StateFile {
         id: ReplicaId,
         config_hash: u64,
     ) -> Result<(), StorageError> {
-        let path = files.path(FILE);
+        let path = files.path(STATE_FILE);
         let found = &self.persisted;
         if found.id != id {
             return Err(StorageError::WrongReplica { path, found: found.id, expected: id });
@@ -241,7 +240,7 @@ impl StateFile {
         };
         let schema =
             if compat::version_of(state.view).has_dynamic_voters() { SCHEMA_DYNAMIC_VOTERS } else { SCHEMA };
-        checked::write(files, FILE, schema, &state)
+        checked::write(files, STATE_FILE, schema, &state)
     }
 }
 
@@ -266,12 +265,15 @@ mod tests {
                 let log = [LogEntry { view, first: OpNumber(1), last: OpNumber(1), payload: "batch".into() }];
                 let mut first = start(IfEmpty::Lost);
                 first.storage.install(view, OpNumber(0), None, &log).unwrap();
-                let storage_id = first.persisted.born;
+                let storage_id = first.persisted.storage_id();
                 drop(first);
 
                 let second = start(if_empty);
-                assert!(second.past.needs_recovery() && !second.first_life);
-                assert_eq!((second.persisted.born, second.persisted.last_normal_view), (storage_id, view));
+                assert!(second.meta().needs_recovery() && !second.first_life);
+                assert_eq!(
+                    (second.persisted.storage_id(), second.persisted.last_normal_view),
+                    (storage_id, view)
+                );
                 assert_eq!(second.log, log);
             }
         }
@@ -286,7 +288,9 @@ mod tests {
             drop(start(config_hash, if_empty));
             let second = start(7, IfEmpty::Lost);
             assert!(
-                second.first_life && second.past.needs_recovery() && is_replacement(second.persisted.born)
+                second.first_life
+                    && second.meta().needs_recovery()
+                    && is_replacement(second.persisted.storage_id())
             );
         }
     }

@@ -1,6 +1,7 @@
 //! Tests of the metadata files and the directory lock.
 
 use super::*;
+use crate::storage::layout;
 use files::RealFiles;
 
 const ID: ReplicaId = ReplicaId(1);
@@ -48,7 +49,7 @@ fn restart_keeps_views_and_increases_incarnation() {
 fn storage_ids_survive_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut opened = open_memory(dir.path(), true).unwrap();
-    let storage_id = opened.persisted.born;
+    let storage_id = opened.persisted.storage_id();
     assert_eq!(storage_id, opened.persisted.incarnation);
     opened.storage.save_member(ReplicaId(2), 7).unwrap();
     drop(opened);
@@ -59,8 +60,10 @@ fn storage_ids_survive_restart() {
     drop(opened);
     let opened = open_memory(dir.path(), false).unwrap();
     assert!(!opened.first_life && opened.persisted.incarnation > storage_id);
-    // `met` holds the peers' storage IDs.
-    assert_eq!((opened.persisted.born, opened.persisted.met), (storage_id, vec![5, 0, 7]));
+    assert_eq!(
+        (opened.persisted.storage_id(), opened.persisted.peer_storage_ids()),
+        (storage_id, &[5, 0, 7][..])
+    );
 }
 
 #[test]
@@ -116,8 +119,8 @@ fn interrupted_replacement_still_recovers() {
     for mode in [Durability::Memory, Durability::Disk] {
         let dir = tempfile::tempdir().unwrap();
         drop(open(dir.path(), mode, ID, HASH, IfEmpty::Lost).unwrap());
-        std::fs::remove_file(dir.path().join(meta_file::FILE)).unwrap();
-        // Restart normally (`Wrong` rejects an empty directory). The stored metadata (`past`) must still require a recovery.
-        assert!(open(dir.path(), mode, ID, HASH, IfEmpty::Wrong).unwrap().past.needs_recovery(), "{mode}");
+        std::fs::remove_file(dir.path().join(layout::META_FILE)).unwrap();
+        // Restart normally (`Wrong` rejects an empty directory). The stored metadata must still require a recovery.
+        assert!(open(dir.path(), mode, ID, HASH, IfEmpty::Wrong).unwrap().meta().needs_recovery(), "{mode}");
     }
 }

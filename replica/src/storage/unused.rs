@@ -2,12 +2,13 @@
 
 use electrode::types::{ReplicaId, View};
 
-use super::disk::{self, FoundLog, Owner};
+use super::disk::{FoundLog, Owner};
 use super::files::{Files, UNFINISHED, remove_in_order};
-use super::state_file::{self, StateFile};
-use super::{Durability, StorageError, meta_file, process};
+use super::state_file::StateFile;
+use super::{Durability, StorageError, meta_file};
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::{LogState, is_replacement};
+use crate::storage::layout;
 
 /// Empties a directory of another member or configuration, if its member has provably never taken part in a group.
 /// Returns the durability that it had in that case. Any other directory stays unchanged.
@@ -26,11 +27,11 @@ pub(crate) fn reset_if_unused(
         return Ok(None);
     }
     names.retain(|name| {
-        disk::is_state_file(name.trim_end_matches(UNFINISHED))
-            || [process::FILE, process::MOUNT_FILE].contains(&&**name)
+        layout::is_state_file(name.trim_end_matches(UNFINISHED))
+            || [layout::PROCESS_FILE, layout::MOUNT_FILE].contains(&&**name)
     });
     // Without the state file, what a crash leaves would count as an empty directory.
-    names.sort_by_key(|name| (name == state_file::FILE, disk::is_segment(name)));
+    names.sort_by_key(|name| (name == layout::STATE_FILE, layout::is_segment(name)));
     remove_in_order(files, &names)?;
     Ok(Some(state.durability()))
 }
@@ -42,12 +43,13 @@ fn is_unused(
     plants: PlantedBugs,
 ) -> Result<bool, StorageError> {
     let (stored, meta) = (state.persisted(), meta_file::read(files)?);
-    // Planted bug O37: an empty log counts as proof that a member has promised nothing.
-    let has_taken_part = (state.has_saved_view() || stored.met.iter().any(|storage_id| *storage_id != 0))
-        && !plants.has(PlantedBug::O37);
-    let has_other_data = |name: &String| disk::snapshot_number(name).is_some() || name.contains(".damaged-");
+    let has_taken_part = (state.has_saved_view()
+        || stored.peer_storage_ids().iter().any(|storage_id| *storage_id != 0))
+        && !plants.has(PlantedBug::EMPTY_LOG_ALLOWS_RESET);
+    let has_other_data =
+        |name: &String| layout::snapshot_number(name).is_some() || name.contains(layout::DAMAGED);
     if has_taken_part
-        || is_replacement(stored.born)
+        || is_replacement(stored.storage_id())
         || meta.is_restored()
         || meta.needs_recovery()
         || names.iter().any(has_other_data)
@@ -55,7 +57,7 @@ fn is_unused(
         return Ok(false);
     }
     if state.durability() == Durability::Memory {
-        return Ok(!names.iter().any(|name| disk::is_segment(name)));
+        return Ok(!names.iter().any(|name| layout::is_segment(name)));
     }
     // A log can be stored before its view (D3).
     let owner = Owner { id: stored.id, config_hash: stored.config_hash };

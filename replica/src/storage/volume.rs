@@ -5,8 +5,9 @@ mod probe;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use super::disk;
 use super::files::UNFINISHED;
-use super::{ballast, disk};
+use crate::storage::layout;
 
 /// An early snapshot must free at least this fraction of its own size.
 pub(crate) const GAIN_DIVISOR: u64 = 4;
@@ -55,16 +56,16 @@ impl VolumeReport {
         let (mut newest, mut total, mut has_ballast) = ((None, 0), 0, false);
         let (mut log_bytes, mut last_segment) = (0, (String::new(), 0));
         for (name, bytes) in files {
-            if disk::is_segment(&name) {
+            if layout::is_segment(&name) {
                 (log_bytes, last_segment) = (log_bytes + bytes, last_segment.max((name, bytes)));
                 continue;
             }
-            has_ballast |= name == ballast::FILE;
-            if let Some(number) = disk::snapshot_number(&name) {
+            has_ballast |= name == layout::BALLAST_FILE;
+            if let Some(number) = layout::snapshot_number(&name) {
                 newest = newest.max((Some(number), bytes));
             } else if !name
                 .strip_suffix(UNFINISHED)
-                .is_some_and(|name| disk::is_state_file(name) && !disk::is_segment(name))
+                .is_some_and(|name| layout::is_state_file(name) && !layout::is_segment(name))
             {
                 continue;
             }
@@ -106,8 +107,8 @@ mod tests {
             let report = VolumeReport::new(Err(kind.into()), Some(9), [(name.to_owned(), 1)].into_iter());
             (report.failure.is_some(), report.free_bytes)
         };
-        assert_eq!(report(ErrorKind::QuotaExceeded, ballast::FILE), (false, Some(0)));
+        assert_eq!(report(ErrorKind::QuotaExceeded, layout::BALLAST_FILE), (false, Some(0)));
         assert_eq!(report(ErrorKind::StorageFull, "other"), (true, Some(0)));
-        assert_eq!(report(ErrorKind::ReadOnlyFilesystem, ballast::FILE), (true, Some(9)));
+        assert_eq!(report(ErrorKind::ReadOnlyFilesystem, layout::BALLAST_FILE), (true, Some(9)));
     }
 }

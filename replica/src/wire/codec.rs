@@ -56,12 +56,12 @@ mod tests {
     use electrode::types::{OpNumber, ReplicaId, View};
     use proptest::prelude::*;
 
-    /// Returns sample messages. In their fields, `born` is a storage ID, `life` an incarnation, `have` the
+    /// Returns sample messages. In their fields, `life` is an incarnation, `have` the
     /// sender's last op, and `who` the set of voters.
     fn messages() -> Vec<PeerMessage> {
         vec![
-            PeerMessage::Hello { config_hash: u64::MAX, born: u32::MAX },
-            PeerMessage::Welcome { config_hash: 1, incarnation: u32::MAX, born: 0 },
+            PeerMessage::hello(u64::MAX, u32::MAX),
+            PeerMessage::welcome(1, u32::MAX, 0),
             PeerMessage::Refused { incarnation: 3, reason: Refusal::Restarted { known: 2 } },
             PeerMessage::Refused {
                 incarnation: 3,

@@ -393,6 +393,18 @@ pub struct ViewStart {
     pub commit: OpNumber,
 }
 
+impl PeerMessage {
+    /// Returns a Hello from the member with this storage ID.
+    pub fn hello(config_hash: u64, storage_id: u32) -> Self {
+        Self::Hello { config_hash, born: storage_id }
+    }
+
+    /// Returns the response of the member with this storage ID to a Hello of `incarnation`.
+    pub fn welcome(config_hash: u64, incarnation: u32, storage_id: u32) -> Self {
+        Self::Welcome { config_hash, incarnation, born: storage_id }
+    }
+}
+
 impl ViewStart {
     /// Returns the end of the log with which the view started.
     pub(crate) fn position(&self) -> Position {

@@ -187,7 +187,7 @@ impl Forger {
 
 /// Builds a message of the given kind, with values that would be harmful if it were accepted.
 ///
-/// `victim` is the receiver's incarnation. In the messages, `born` is a storage ID, `life` is an incarnation,
+/// `victim` is the receiver's incarnation. In the messages, `life` is an incarnation,
 /// `origin` is the view that a log comes from, and `have` and `held` are last op numbers. `Met` and
 /// `Remembers` belong to the handshake, and `Suspect` is a pre-vote.
 fn forged_message(kind: usize, view: View, op: OpNumber, victim: u32, config_hash: u64) -> PeerMessage {
@@ -196,8 +196,8 @@ fn forged_message(kind: usize, view: View, op: OpNumber, victim: u32, config_has
     let nonce = u64::from(victim) << 32 | 1;
     let (offset, total_bytes, bytes) = (0, 10, Bytes::from_static(b"forged"));
     match kind {
-        0 => PeerMessage::Hello { config_hash, born: victim },
-        1 => PeerMessage::Welcome { config_hash, incarnation: victim, born: victim + 1 },
+        0 => PeerMessage::hello(config_hash, victim),
+        1 => PeerMessage::welcome(config_hash, victim, victim + 1),
         2 => PeerMessage::Refused { incarnation: victim, reason: Refusal::Restarted { known: 1 } },
         3 => PeerMessage::NeedPrepares { view, have: OpNumber(0), upto: op },
         4 => PeerMessage::Stable { view, op },

@@ -215,12 +215,7 @@ pub fn await_serving(cluster: &mut Cluster, condition: impl Fn(&[NodeStatus]) ->
 
 /// Waits until there is one leader, and all replicas have applied the whole log with the same result.
 pub fn await_agreement(cluster: &mut Cluster) {
-    await_serving(cluster, |all| {
-        let (first, mut replicas) = (&all[0].replica, all.iter().map(|status| &status.replica));
-        let expected = (first.last_op, first.last_op, first.digest);
-        replicas.clone().filter(|replica| replica.role == RoleName::Leader).count() == 1
-            && replicas.all(|replica| (replica.last_op, replica.applied, replica.digest) == expected)
-    });
+    await_serving(cluster, have_converged);
 }
 
 /// Returns a replica's counter by name. It looks first among the kernel programs' per-packet counters

@@ -7,7 +7,7 @@ mod features;
 mod hazards;
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -128,9 +128,9 @@ const ALL: &[u64] = &[1, 2, 3];
 impl Group {
     fn over_udp(acks: Acks) -> Self {
         // Each group has a loopback address of its own, so that no other test takes the port of a stopped member.
+        // The ports are not ephemeral, because the kernel could give those to a socket on the wildcard address.
         let [a, b, ..] = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ()).to_le_bytes();
-        let sockets = [(); HOSTS].map(|()| UdpSocket::bind(SocketAddr::from(([127, a, b, 2], 0))).unwrap());
-        Self::new(acks, sockets.map(|socket| socket.local_addr().unwrap()).into(), None)
+        Self::new(acks, (1050..).take(HOSTS).map(|port| ([127, a, b, 2], port).into()).collect(), None)
     }
 
     fn over_ebpf(acks: Acks) -> Option<Self> {

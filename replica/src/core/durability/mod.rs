@@ -249,8 +249,8 @@ impl<M: StateMachine> Replica<M> {
     /// Whether the log holds everything that this member has synced, and another power loss would take no
     /// acknowledged op (D20).
     pub(super) fn has_synced_log(&self) -> bool {
-        // Planted bug O9: a replaced or rolled-back log counts as one that only lost power.
-        let is_own = !self.state.meta().may_lack_synced_ops() || self.ctx.planted(PlantedBug::O9);
+        let is_own = !self.state.meta().may_lack_synced_ops()
+            || self.ctx.planted(PlantedBug::REPLACED_LOG_COUNTS_AS_POWER_LOSS);
         is_own && self.syncs.is_power_safe && self.adapts_syncs()
     }
 

@@ -88,8 +88,9 @@ impl<M: StateMachine> Replica<M> {
         syncs.request(ctx, state, peers, syncs.waiters.last_op(true).min(state.last_op()));
         for needs_sync in [false, true] {
             // In `disk` mode, a commit implies the syncs.
-            // Planted bug W6: a sync request completes when its op commits.
-            let awaits_reports = needs_sync && state.syncs_in_background() && !ctx.planted(PlantedBug::W6);
+            let awaits_reports = needs_sync
+                && state.syncs_in_background()
+                && !ctx.planted(PlantedBug::SYNC_COMPLETES_AT_COMMIT);
             let upto =
                 if awaits_reports { peers.quorum_synced(state).min(state.commit()) } else { state.commit() };
             // A new group has its ID once it has applied an op.
@@ -102,8 +103,7 @@ impl<M: StateMachine> Replica<M> {
                 let members: ReplicaSet =
                     peers.iter().map(|(member, _)| member).filter(|member| reached(*member) >= op).collect();
                 let response = SyncResponse {
-                    // Planted bug O10: the response to a sync request hides a recovery.
-                    timeline: if ctx.planted(PlantedBug::O10) {
+                    timeline: if ctx.planted(PlantedBug::SYNC_HIDES_RECOVERY) {
                         TimelineTag::default()
                     } else {
                         TimelineTag::new(&state.meta().timeline)
@@ -112,8 +112,10 @@ impl<M: StateMachine> Replica<M> {
                     members: members.mask(),
                     position: Position { view: state.view(), op },
                 };
-                // Planted bug O38: the response to a sync request does not name its cluster.
-                let result = match wants_cluster_id && cluster_id != 0 && !ctx.planted(PlantedBug::O38) {
+                let result = match wants_cluster_id
+                    && cluster_id != 0
+                    && !ctx.planted(PlantedBug::SYNC_OMITS_CLUSTER_ID)
+                {
                     true => response.encode_with_cluster_id(cluster_id),
                     false => response.encode(),
                 };

@@ -75,8 +75,7 @@ impl<M: StateMachine> Executor<M> {
         let is_on_disk = service.durable_machine().is_some();
         // An on-disk state machine needs checkpoints, which only driver-run jobs can take.
         ctx.external_jobs |= is_on_disk;
-        // Planted bug J3: a state machine on disk applies ops that its member has not stored.
-        let waits_for_storage = is_on_disk && !ctx.planted(PlantedBug::J3);
+        let waits_for_storage = is_on_disk && !ctx.planted(PlantedBug::APPLY_BEFORE_STORED);
         let job = Box::new(Job::new(service, ctx.stored_batches.clone()));
         let (summary, snapshots, replacement) = Default::default();
         Self {

@@ -74,8 +74,7 @@ impl BootstrapProbe {
     /// Records that `sender` sent a datagram for this group. The datagram need not be authenticated, because
     /// a forged one can only delay a bootstrap.
     pub fn on_contact(&mut self, now: u64, sender: ReplicaId, members: usize) {
-        // Planted bug O5: an empty member bootstraps although a running group contacts it.
-        if sender.index() >= members && !self.planted_bugs.has(PlantedBug::O5) {
+        if sender.index() >= members && !self.planted_bugs.has(PlantedBug::BOOTSTRAP_DESPITE_CONTACT) {
             self.unlisted_contact =
                 Some((self.unlisted_contact.map_or(sender, |(earlier, _)| earlier.max(sender)), now));
         }
@@ -85,7 +84,6 @@ impl BootstrapProbe {
     /// number of members in cluster.toml.
     pub fn result(&self, now: u64, members: usize) -> BootstrapProbeResult {
         let missing = ReplicaSet::all(members).difference(self.empty);
-        // Planted bug R2: an empty member bootstraps once a majority reports no state.
         if self.group_has_run {
             BootstrapProbeResult::ExistingGroup
         } else if let Some((sender, at)) = self.unlisted_contact
@@ -94,7 +92,8 @@ impl BootstrapProbe {
         {
             BootstrapProbeResult::Unlisted(sender)
         } else if !(missing.is_empty()
-            || self.planted_bugs.has(PlantedBug::R2) && 2 * self.empty.len() > members)
+            || self.planted_bugs.has(PlantedBug::BOOTSTRAP_ON_EMPTY_MAJORITY)
+                && 2 * self.empty.len() > members)
         {
             BootstrapProbeResult::Missing(missing)
         } else if now < self.listen_ns {

@@ -64,13 +64,15 @@ pub struct Exchange {
 
 impl Exchange {
     pub fn new(ctx: &mut Context, is_restart: bool) -> Self {
-        // Planted bug O4: a restarted member votes before its handshakes have completed.
-        if is_restart && ctx.config.durable && ctx.start_id != 0 && !ctx.planted(PlantedBug::O4) {
+        if is_restart
+            && ctx.config.durable
+            && ctx.start_id != 0
+            && !ctx.planted(PlantedBug::VOTE_BEFORE_MEETING_PEERS)
+        {
             ctx.awaits_peers_until = Some(ctx.now + STARTUP_WAIT * ctx.config.leader_timeout_ns);
         }
         Self {
-            // `past` is the replica's stored metadata.
-            was_incomplete: ctx.config.past.needs_recovery(),
+            was_incomplete: ctx.config.meta().needs_recovery(),
             resumed_timeline: 0,
             best_log_seen: Default::default(),
             unlisted_contact: (NEVER, 0),
@@ -113,8 +115,8 @@ impl<M: StateMachine> Replica<M> {
         Identity {
             member: ctx.config.me,
             start_id: ctx.start_id,
-            storage_id: ctx.config.born,
-            is_replacement: is_replacement(ctx.config.born),
+            storage_id: ctx.config.storage_id(),
+            is_replacement: is_replacement(ctx.config.storage_id()),
             is_from_backup: state.meta().is_restored(),
             cluster_id: state.meta().cluster_id(),
             timeline: *state.meta().timeline,
@@ -224,8 +226,8 @@ impl<M: StateMachine> Replica<M> {
     fn admit(&mut self, from: ReplicaId, incarnation: u32, theirs: &Identity) {
         let previous_incarnation = self.peers[from].incarnation();
         let start = KnownStart { incarnation, id: theirs.start_id, view: theirs.view };
-        // Planted bug R3: a replacement supersedes the old directory before it has recovered.
-        let is_provisional = theirs.log.state == LogState::Incomplete && !self.ctx.planted(PlantedBug::R3);
+        let is_provisional = theirs.log.state == LogState::Incomplete
+            && !self.ctx.planted(PlantedBug::REPLACEMENT_SUPERSEDES_BEFORE_RECOVERY);
         if previous_incarnation != Some(incarnation) {
             self.peers.admit(
                 &mut self.ctx,
@@ -322,9 +324,11 @@ impl<M: StateMachine> Replica<M> {
         self.exchange.conflict_since[theirs.member.index()] = None;
         self.exchange.conflict_at[theirs.member.index()] = NEVER;
         self.exchange.reported_conflicts = self.exchange.reported_conflicts.without(theirs.member);
-        // Planted bug P17: a replacement for a lost directory is treated as a new member.
-        // Planted bug P15: a rolled-back data directory is accepted as current.
-        let bug = if is_replacement(self.ctx.config.born) { PlantedBug::P17 } else { PlantedBug::P15 };
+        let bug = if is_replacement(self.ctx.config.storage_id()) {
+            PlantedBug::REPLACEMENT_TREATED_AS_NEW
+        } else {
+            PlantedBug::ROLLBACK_ACCEPTED
+        };
         if let Some(expectation) = expectation.filter(|_| !self.ctx.planted(bug)) {
             self.review_vote(Report::Memory(expectation, theirs.timeline.number));
         }

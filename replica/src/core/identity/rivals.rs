@@ -33,7 +33,6 @@ impl Rivals {
         let series = Claims { start_id: theirs.start_id, first_at, last_at: ctx.now };
         *claims = (theirs.phase == Phase::Serving).then_some(series);
         let is_lasting = ctx.now >= first_at + CLAIM_TIMEOUTS * ctx.config.leader_timeout_ns;
-        // Planted bug O32: a single claim of a conflicting member stops a group.
-        claims.is_some() && (is_lasting || ctx.planted(PlantedBug::O32))
+        claims.is_some() && (is_lasting || ctx.planted(PlantedBug::SINGLE_CLAIM_STOPS_GROUP))
     }
 }

@@ -40,29 +40,27 @@ pub fn check_compatibility(
             && fencer.timeline.fences(other.member)
             && fencer.timeline.number > other.timeline.number
     };
-    // Planted bug P16: a data directory with a different cluster ID is accepted.
-    let checks_cluster = !(fences(member, peer) || fences(peer, member) || ctx.planted(PlantedBug::P16));
+    let checks_cluster = !(fences(member, peer)
+        || fences(peer, member)
+        || ctx.planted(PlantedBug::FOREIGN_CLUSTER_ID_ACCEPTED));
     let is_same_cluster = member.cluster_id == peer.cluster_id || peer.is_replacement && peer.is_blank();
     let has_run = member.is_replacement || checks_cluster && member.cluster_id != 0 && is_same_cluster;
     let has_other_storage =
         expectation.is_some_and(|expectation| ![0, member.storage_id].contains(&expectation.storage_id));
-    // Planted bug R1: a restored member admits an initial voter that lacks the backup.
-    // Planted bug A17: a restarted process starts at op 0, as if it were new.
-    // Planted bug O3: members of different timelines work together.
-    // Planted bug O2: members do not compare their histories.
     if checks_cluster && member.is_foreign_to(peer.cluster_id) {
         Verdict::OtherCluster
     } else if !has_run
         && peer.is_from_backup
         && ctx.config.votes(member.member)
-        && !ctx.planted(PlantedBug::R1)
+        && !ctx.planted(PlantedBug::ADMITS_VOTER_WITHOUT_BACKUP)
     {
         Verdict::LacksBackup
-    } else if !has_run && has_other_storage && !ctx.planted(PlantedBug::A17) {
+    } else if !has_run && has_other_storage && !ctx.planted(PlantedBug::RESTART_AS_NEW_MEMBER) {
         Verdict::BootstrappedAgain
-    } else if member.timeline.id != peer.timeline.id && !ctx.planted(PlantedBug::O3) {
+    } else if member.timeline.id != peer.timeline.id && !ctx.planted(PlantedBug::TIMELINES_MIX) {
         check_timeline(ctx, member, peer)
-    } else if member.history.conflicts_with(&peer.history) && !ctx.planted(PlantedBug::O2) {
+    } else if member.history.conflicts_with(&peer.history) && !ctx.planted(PlantedBug::HISTORIES_NOT_COMPARED)
+    {
         Verdict::Conflict
     } else {
         Verdict::Compatible
@@ -87,8 +85,7 @@ fn check_timeline(ctx: &Context, member: &Identity, peer: &Identity) -> Verdict 
         Verdict::Fenced
     } else if member.log.position() > timeline.start || history.conflicts_with(&peer.history) {
         Verdict::Conflict
-    } else if can_check_commits(member, peer) || ctx.planted(PlantedBug::P30) {
-        // Planted bug P30: a member enters the timeline of a peer that cannot check its commits.
+    } else if can_check_commits(member, peer) || ctx.planted(PlantedBug::ENTERS_UNCHECKED_TIMELINE) {
         Verdict::MissedRecovery
     } else {
         Verdict::Undecided

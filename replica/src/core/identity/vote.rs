@@ -100,8 +100,11 @@ impl<M: StateMachine> Replica<M> {
                 self.freeze_for(Intent::Recover { view: self.state.view() });
             }
             Decision::Stop { by, is_lasting } => {
-                // Planted bug O22: the stop is not stored. An in-memory log is incomplete after any restart.
-                if is_lasting && self.ctx.config.durable && !self.ctx.planted(PlantedBug::O22) {
+                // The planted bug does not store the stop. An in-memory log is incomplete after any restart.
+                if is_lasting
+                    && self.ctx.config.durable
+                    && !self.ctx.planted(PlantedBug::STOPPED_MEMBER_SERVES_AFTER_RESTART)
+                {
                     self.state.update_meta(&mut self.ctx, ReplicaMeta::mark_log_incomplete);
                 }
                 self.stop_on_conflict(by);
@@ -164,8 +167,10 @@ impl<M: StateMachine> Replica<M> {
                 } else if theirs.phase == Phase::Serving {
                     // This member will probably stop because of the conflict.
                     Some(Decision::Postpone)
-                } else if is_superseded && !has_lost_race && !self.ctx.planted(PlantedBug::O13) {
-                    // Planted bug O13: a peer on a superseded timeline makes a log incomplete.
+                } else if is_superseded
+                    && !has_lost_race
+                    && !self.ctx.planted(PlantedBug::SUPERSEDED_TIMELINE_MARKS_LOG_INCOMPLETE)
+                {
                     None
                 } else {
                     (!meta.may_lack_synced_ops()).then_some(Decision::Distrust)
@@ -213,9 +218,9 @@ impl<M: StateMachine> Replica<M> {
             Some(true) if start.id == meta.starts.current() => return None,
             Some(is_known) => is_known && start.view <= state.view(),
             // A peer that never met this replica has no evidence of a rollback. A replacement, which is recognised
-            // by its storage ID (`born`), still needs that peer's view until it has a log of its own.
+            // by its storage ID, still needs that peer's view until it has a log of its own.
             None if start.incarnation == 0
-                && !(meta.may_lack_synced_ops() && is_replacement(ctx.config.born)) =>
+                && !(meta.may_lack_synced_ops() && is_replacement(ctx.config.storage_id())) =>
             {
                 return None;
             }
@@ -250,12 +255,14 @@ impl<M: StateMachine> Replica<M> {
         let may_auto_recover = have_own_disks && self.auto_recovers();
         if logs.is_quorum(voters.difference(not_intact)) {
             // An interrupted recovery can leave a quorum that votes, but lacks the log from which its timeline starts.
-            // Planted bug O14: an interrupted automatic recovery is not repeated.
             let timeline = &self.state.meta().timeline;
             let is_interrupted = !timeline.is_first()
                 && self.state.history().committed == timeline.start
                 && !logs.can_elect(logs.intact(), timeline.start);
-            if !is_interrupted || !may_auto_recover || self.ctx.planted(PlantedBug::O14) {
+            if !is_interrupted
+                || !may_auto_recover
+                || self.ctx.planted(PlantedBug::AUTO_RECOVERY_NOT_REPEATED)
+            {
                 return None;
             }
             // A voter takes precedence, because every member has the reports of all voters.
@@ -266,14 +273,13 @@ impl<M: StateMachine> Replica<M> {
             return Some(Decision::Recover { voters: not_intact.with(coordinator), coordinator });
         }
         let missing = not_intact.difference(logs.reported());
-        // Planted bug S5: a replica with an uncertain log tail votes before all voters have reported.
-        if !missing.is_empty() && !self.ctx.planted(PlantedBug::S5) {
+        if !missing.is_empty() && !self.ctx.planted(PlantedBug::UNCERTAIN_TAIL_VOTES_EARLY) {
             return Some(Decision::Wait(ReplicaEvent::AwaitsLogs { members: missing }));
         }
         let (next, log) = logs.best(not_intact)?;
-        // Planted bug O8: members that lost unsynced ops resume even if no complete log holds every commit.
         let is_lossless = have_own_disks
-            && (logs.hold_all_commits(|view| self.state.leader_of(view)) || self.ctx.planted(PlantedBug::O8));
+            && (logs.hold_all_commits(|view| self.state.leader_of(view))
+                || self.ctx.planted(PlantedBug::RESUME_WITHOUT_COMPLETE_LOG));
         if log.state == LogState::Incomplete && !is_lossless {
             return Some(match may_auto_recover {
                 true => Decision::Recover { voters: not_intact, coordinator: next },
@@ -281,10 +287,9 @@ impl<M: StateMachine> Replica<M> {
             });
         }
         let (donor, best) = logs.best(voters).filter(|_| next == me)?;
-        // Planted bug R4: a member that lost unsynced ops resumes with its own log.
         let needs_copy = own_log.state == LogState::Incomplete
             && best.position() > own_log.position()
-            && !self.ctx.planted(PlantedBug::R4);
+            && !self.ctx.planted(PlantedBug::RESUME_WITH_OWN_LOG);
         let donor = if needs_copy { Some((donor, round.synced[donor.index()]?)) } else { None };
         Some(Decision::Resume { best, donor })
     }

@@ -62,10 +62,9 @@ impl Membership {
     /// Whether a leader in `process` mode commits only synced ops, because of a change (D22).
     pub fn commits_after_sync(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
         let (time, op) = self.syncs_until;
-        // Planted bug V5: a membership change commits before it is synced.
         (ctx.now < time || state.commit() < op)
             && peers.report_syncs(ctx, state)
-            && !ctx.planted(PlantedBug::V5)
+            && !ctx.planted(PlantedBug::CHANGE_COMMITS_BEFORE_SYNC)
     }
 
     pub fn deadline(&self, state: &State) -> u64 {
@@ -218,8 +217,9 @@ impl Planner<'_> {
             ChangeRejection::OldVersion(self.state.version().0),
         )?;
         let voters = self.state.voters();
-        // Planted bug V3: a voter is removed for good without being demoted first.
-        if (voters.has(member) || voters.since > self.state.applied()) && !self.ctx.planted(PlantedBug::V3) {
+        if (voters.has(member) || voters.since > self.state.applied())
+            && !self.ctx.planted(PlantedBug::VOTER_REMOVED_WITHOUT_DEMOTION)
+        {
             return self.set_vote(member, false);
         }
         if self.ctx.removed.contains(member) {
@@ -363,8 +363,8 @@ impl Planner<'_> {
             probes.remove(&purpose);
         }
         let has_acked = |member: &ReplicaId| {
-            // Planted bug V1: a membership change counts voters that respond but acknowledge nothing.
-            self.peers.confirmed(self.state, *member) >= op || self.ctx.planted(PlantedBug::V1)
+            self.peers.confirmed(self.state, *member) >= op
+                || self.ctx.planted(PlantedBug::CHANGE_COUNTS_STALLED_VOTERS)
         };
         (self.responsive().iter().filter(has_acked).collect(), now >= deadline)
     }

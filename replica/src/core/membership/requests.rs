@@ -29,8 +29,7 @@ impl Requests {
     ) -> bool {
         let voters = state.voters();
         let changed_at = match request.1 {
-            // Planted bug V4: a membership request counts however old it is.
-            _ if ctx.planted(PlantedBug::V4) => return false,
+            _ if ctx.planted(PlantedBug::OLD_MEMBERSHIP_REQUEST_COUNTS) => return false,
             Step::Vote { member, votes, .. } => (voters.has(member) != votes).then_some(voters.since),
             Step::Remove { member, .. } => voters.has(member).then_some(voters.since),
             Step::Move { member, .. } => state.meta().addresses.get(member).map(|address| address.since),

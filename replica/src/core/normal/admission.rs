@@ -88,15 +88,13 @@ impl<M: StateMachine> Replica<M> {
         conditions: Conditions,
     ) -> Option<Admission> {
         let Self { ctx, state, sessions, .. } = self;
-        // Planted bug W2: a write that is bound to one view is admitted in any view.
-        if let Some(view) =
-            conditions.view.filter(|view| *view != state.view() && !ctx.planted(PlantedBug::W2))
-        {
+        if let Some(view) = conditions.view.filter(|view| {
+            *view != state.view() && !ctx.planted(PlantedBug::FENCED_WRITE_ADMITTED_IN_ANY_VIEW)
+        }) {
             // Until an op of this view is applied, an earlier transmission of the write that the old leader
             // accepted can still take effect.
-            // Planted bug W3: a write is reported as fenced before the new view has applied an op.
-            let is_final =
-                state.applied() > self.leader.view_start(state).length || ctx.planted(PlantedBug::W3);
+            let is_final = state.applied() > self.leader.view_start(state).length
+                || ctx.planted(PlantedBug::FENCE_REPORTED_EARLY);
             if view < state.view() && is_final {
                 caller.reply(ctx, state, ReplyStatus::BadRequest, ClientReply::FENCED);
                 return Some(Admission::Dropped);
@@ -105,8 +103,8 @@ impl<M: StateMachine> Replica<M> {
             return Some(Admission::Postponed);
         }
         let missing = conditions.after.filter(|after| {
-            // Planted bug W1: an ordered write is admitted before its predecessor.
-            !sessions.is_ordered(self.executor.idle_service(), *after) && !ctx.planted(PlantedBug::W1)
+            !sessions.is_ordered(self.executor.idle_service(), *after)
+                && !ctx.planted(PlantedBug::ORDERED_WRITE_OVERTAKES)
         })?;
         let write = EarlyWrite { caller, command: command.to_vec(), conditions };
         if let Some(older_copy) = sessions.reorder_buffer.insert(ctx.now, missing, write) {
@@ -232,8 +230,7 @@ impl<M: StateMachine> Replica<M> {
     fn may_outlive_session(&self) -> bool {
         self.has_unapplied_inherited_ops()
             && self.pipeline.ops_ahead(&self.state) > self.ctx.config.client_sessions_max as u64
-            // Planted bug W7: a new leader logs a retry so late that its session is evicted in between.
-            && !self.ctx.planted(PlantedBug::W7)
+            && !self.ctx.planted(PlantedBug::RETRY_LOGGED_AFTER_EVICTION)
     }
 
     pub(super) fn has_unapplied_inherited_ops(&self) -> bool {

@@ -72,8 +72,9 @@ impl<M: StateMachine> Replica<M> {
             _ => self.members_below(machine.required_feature_level(command)),
         };
         match crate::machine::catch_app_panic(find_lacking) {
-            // Planted bug O36: the leader logs a command that a member does not know.
-            Ok(lacking) if lacking.is_empty() || self.ctx.planted(PlantedBug::O36) => return true,
+            Ok(lacking) if lacking.is_empty() || self.ctx.planted(PlantedBug::UNKNOWN_COMMAND_LOGGED) => {
+                return true;
+            }
             // An op of an earlier view may be about to switch the feature on.
             Ok(_) if self.has_unapplied_inherited_ops() => self.reply_try_again(caller),
             Ok(lacking) => {

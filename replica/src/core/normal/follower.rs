@@ -214,9 +214,9 @@ impl<M: StateMachine> Replica<M> {
                 follower.reset_backoff(ctx);
                 follower.request_missing(ctx, state);
             }
-            // Planted bug P5: an outdated state transfer truncates the log.
             Some(ChunkResult::Complete(snapshot))
-                if snapshot.op() > state.last_op() || ctx.planted(PlantedBug::P5) =>
+                if snapshot.op() > state.last_op()
+                    || ctx.planted(PlantedBug::SHORT_NEW_STATE_TRUNCATES_LOG) =>
             {
                 follower.download = None;
                 self.freeze_for(Intent::CatchUp { snapshot });

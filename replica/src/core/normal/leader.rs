@@ -186,8 +186,10 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn reclaim_ops(&self, time_ms: u64) -> u64 {
-        // Planted bug T2: only client traffic reclaims expired keys.
-        let service = self.executor.service().filter(|_| !self.ctx.planted(PlantedBug::T2));
+        let service = self
+            .executor
+            .service()
+            .filter(|_| !self.ctx.planted(PlantedBug::ONLY_TRAFFIC_RECLAIMS_EXPIRED_KEYS));
         service.map_or(0, |service| service.machine().reclaim_ops(time_ms))
     }
 
@@ -235,8 +237,10 @@ impl<M: StateMachine> Replica<M> {
     pub(in crate::core) fn commit_as_leader(&mut self) {
         let Self { ctx, state, leader, peers, .. } = self;
         // D27: the quorum counts this leader, but a restart would not find the log that it has installed.
-        // Planted bug O34: a leader whose files are missing commits the log that it has installed.
-        if self.syncs.has_unlinked_files && ctx.config.durable && !ctx.planted(PlantedBug::O34) {
+        if self.syncs.has_unlinked_files
+            && ctx.config.durable
+            && !ctx.planted(PlantedBug::COMMIT_DESPITE_MISSING_FILES)
+        {
             return;
         }
         let mut op = leader.quorum_op.min(state.stored_op());
@@ -400,9 +404,9 @@ impl<M: StateMachine> Replica<M> {
             return has_waited(self.pipeline.stalled_since(), 1);
         }
         // If no follower suspects this leader, the delay may come from slow disks. A new leader would not help, so wait longer.
-        // Planted bug S2: a leader times out slow disks as quickly as unreachable members.
-        let may_be_syncing =
-            ctx.config.durable && !ctx.planted(PlantedBug::S2) && self.peers.suspecting(ctx).is_empty();
+        let may_be_syncing = ctx.config.durable
+            && !ctx.planted(PlantedBug::SLOW_DISK_COUNTS_AS_UNREACHABLE)
+            && self.peers.suspecting(ctx).is_empty();
         has_waited(
             self.pipeline.stalled_since().max(leader.catching_up_at),
             if may_be_syncing { SYNC_TIMEOUT_FACTOR } else { 1 },

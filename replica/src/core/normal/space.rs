@@ -137,8 +137,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Takes this member out of normal operation while its log `is_full`. It rejoins as it would after a restart.
     pub(crate) fn set_log_full(&mut self, is_full: bool) {
-        // Planted bug O27: a member goes on appending although its allocated log is used up.
-        self.space.is_log_full = is_full && !self.ctx.planted(PlantedBug::O27);
+        self.space.is_log_full = is_full && !self.ctx.planted(PlantedBug::APPEND_BEYOND_ALLOCATED_LOG);
         match self.state.role() {
             _ if !self.space.is_log_full => {}
             Role::Leader => self.change_view_to(self.state.next_view(), ViewChangeReason::Handover),
@@ -184,8 +183,7 @@ impl<M: StateMachine> Replica<M> {
     #[inline]
     pub(super) fn quorum_has_room(&self, command_bytes: usize) -> bool {
         let Self { ctx, space, .. } = self;
-        // Planted bug O20: the leader logs new data although no quorum has room.
-        if ctx.now >= space.last_expiry || ctx.planted(PlantedBug::O20) {
+        if ctx.now >= space.last_expiry || ctx.planted(PlantedBug::WRITES_WITHOUT_ROOM) {
             return true;
         }
         let needed = (self.pipeline.queued_bytes() + command_bytes) as u64;
@@ -199,8 +197,7 @@ impl<M: StateMachine> Replica<M> {
             true => space.is_log_low,
             false => ctx.now < space.low_until[member.index()],
         };
-        // Planted bug O35: cancellations use up the allocated log.
-        self.holds_for_quorum(|member| !is_low(member)) || ctx.planted(PlantedBug::O35)
+        self.holds_for_quorum(|member| !is_low(member)) || ctx.planted(PlantedBug::CANCELLATIONS_USE_UP_LOG)
     }
 
     /// Returns whether a condition holds for a quorum of the running voters, or whether too few are running to tell.

@@ -77,8 +77,9 @@ impl<M: StateMachine> Replica<M> {
     /// batches, which may have left memory long ago, so they still count towards the next snapshot (D26).
     pub(in crate::core) fn store_installed_log(&mut self, install: Action) {
         match &install {
-            // Planted bug O17: a view change restarts the count.
-            Action::InstallLog { snapshot: None, entries, .. } if !self.ctx.planted(PlantedBug::O17) => {
+            Action::InstallLog { snapshot: None, entries, .. }
+                if !self.ctx.planted(PlantedBug::VIEW_CHANGE_RESETS_SNAPSHOT_COUNT) =>
+            {
                 self.state.mark_log_stored();
                 self.snapshot_trigger.bytes +=
                     entries.iter().map(|entry| entry.payload.len() as u64).sum::<u64>();

@@ -16,24 +16,28 @@
 use electrode::types::ReplicaId;
 
 use super::{Handshake, Peer, Peers};
+use crate::core::Replica;
 use crate::core::action::Warning;
 use crate::core::context::Context;
 use crate::core::events::ReplicaEvent;
+use crate::core::identity::Report;
 use crate::core::meta::is_replacement;
 use crate::core::plant::PlantedBug;
 use crate::core::state::State;
+use crate::machine::StateMachine;
 use crate::wire::compat::{self, QUERIES_MAX};
+use crate::wire::identity::{Expectation, KnownStart};
 use crate::wire::info::Version;
 use crate::wire::peer::{PeerMessage, Refusal};
 
 /// A Hello or a Welcome.
 #[derive(Copy, Clone, Debug)]
-pub struct Greeting {
-    pub from: ReplicaId,
-    pub incarnation: u32,
-    pub config_hash: u64,
-    pub storage_id: u32,
-    pub is_welcome: bool,
+struct Greeting {
+    from: ReplicaId,
+    incarnation: u32,
+    config_hash: u64,
+    storage_id: u32,
+    is_welcome: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -84,9 +88,88 @@ impl Peer {
     }
 }
 
+impl<M: StateMachine> Replica<M> {
+    /// Handles a message of the legacy handshake.
+    pub(in crate::core) fn on_legacy_handshake(
+        &mut self,
+        from: ReplicaId,
+        incarnation: u32,
+        message: &PeerMessage,
+    ) {
+        let Self { ctx, state, peers, handshake, .. } = self;
+        let greeting = |config_hash, storage_id, is_welcome| Greeting {
+            from,
+            incarnation,
+            config_hash,
+            storage_id,
+            is_welcome,
+        };
+        match *message {
+            PeerMessage::Hello { config_hash, born: storage_id } => {
+                self.on_greeting(greeting(config_hash, storage_id, false))
+            }
+            PeerMessage::Welcome { config_hash, born: storage_id, .. } => {
+                self.on_greeting(greeting(config_hash, storage_id, true))
+            }
+            PeerMessage::Met { life: known_incarnation, in_view, held: acked_op, .. } => {
+                // A peer of an older release knows only the first timeline.
+                let start = KnownStart { incarnation: known_incarnation, ..Default::default() };
+                let expectation = Expectation { start, held: acked_op, view: in_view, ..Default::default() };
+                self.review_vote(Report::Memory(expectation, 0));
+                self.ctx.send(from, PeerMessage::Remembers { life: known_incarnation });
+                self.ctx.send_hello(from);
+            }
+            PeerMessage::Remembers { life: known_incarnation } => {
+                peers.on_rollback_checked(ctx, state, from, incarnation, known_incarnation)
+            }
+            PeerMessage::Founding {
+                number: cluster_id,
+                answers: target_incarnation,
+                asks: wants_response,
+            } => {
+                let is_admitted = peers[from].incarnation() == Some(incarnation);
+                peers.on_cluster_id(
+                    from,
+                    incarnation,
+                    cluster_id,
+                    target_incarnation == ctx.config.incarnation,
+                );
+                let from_leader = is_admitted && state.follows(from, state.view());
+                handshake.adopt_cluster_id(ctx, state, peers, if from_leader { cluster_id } else { 0 });
+                if wants_response {
+                    let number = state.meta().cluster_id();
+                    ctx.send(from, PeerMessage::Founding { number, answers: incarnation, asks: false });
+                }
+            }
+            _ => ctx.ignore(),
+        }
+    }
+
+    fn on_greeting(&mut self, greeting: Greeting) {
+        let Greeting { from, incarnation, is_welcome, .. } = greeting;
+        if !self.handshake.check(&mut self.ctx, &mut self.state, &mut self.peers, greeting) {
+            return;
+        }
+        if is_welcome || self.ctx.planted(PlantedBug::REPLAYED_HELLO_COUNTS_AS_ALIVE) {
+            if self.peers[from].incarnation() != Some(incarnation) {
+                let (has_restarted, start) =
+                    (self.peers[from].is_admitted(), KnownStart { incarnation, ..Default::default() });
+                self.peers.admit(&mut self.ctx, &mut self.state, from, (greeting.storage_id, start), false);
+                self.on_admitted(from, has_restarted);
+                self.identity_tick();
+            }
+            self.handshake.on_peer_responded(&mut self.ctx, &mut self.peers, from);
+            self.try_finish_bootstrap();
+        }
+        if !is_welcome && self.handshake.welcome(&mut self.ctx, &self.state, &mut self.peers, greeting) {
+            self.repeat_requests(from);
+        }
+    }
+}
+
 impl Handshake {
     /// Returns whether the sender of a greeting is acceptable. If not, sends it a refusal or a query.
-    pub fn check(&self, ctx: &mut Context, state: &mut State, peers: &mut Peers, greeting: Greeting) -> bool {
+    fn check(&self, ctx: &mut Context, state: &mut State, peers: &mut Peers, greeting: Greeting) -> bool {
         let Greeting { from, incarnation, storage_id, .. } = greeting;
         let (ours, theirs) = (ctx.config.config_hash, greeting.config_hash);
         let (stored, admitted) = (peers[from].admission.storage_id, peers[from].incarnation());
@@ -106,9 +189,10 @@ impl Handshake {
         {
             return false;
         } else {
-            // Planted bug A17: a restarted process starts at op 0, as if it were new.
-            let has_other_storage =
-                stored != 0 && storage_id != stored && !is_new_replacement && !ctx.planted(PlantedBug::A17);
+            let has_other_storage = stored != 0
+                && storage_id != stored
+                && !is_new_replacement
+                && !ctx.planted(PlantedBug::RESTART_AS_NEW_MEMBER);
             let is_unverified =
                 (stored == 0 || has_other_storage || is_new_replacement) && Some(incarnation) >= admitted;
             if is_unverified && !self.check_cluster_id(ctx, state, peers, greeting) {
@@ -152,8 +236,7 @@ impl Handshake {
         greeting: Greeting,
     ) -> bool {
         let Greeting { from, incarnation, .. } = greeting;
-        // Planted bug P16: a data directory with a different cluster ID is accepted.
-        if state.meta().cluster_id() == 0 || ctx.planted(PlantedBug::P16) {
+        if state.meta().cluster_id() == 0 || ctx.planted(PlantedBug::FOREIGN_CLUSTER_ID_ACCEPTED) {
             return true;
         }
         let version = self.sender_version(ctx, state, peers, greeting);
@@ -171,12 +254,11 @@ impl Handshake {
             return false;
         }
         // An initial voter that did not start from the backup would reuse the backup's op numbers for different ops (D14).
-        // Planted bug R1: a restored member admits an initial voter that lacks the backup.
         if state.meta().is_restored()
             && ctx.config.votes(from)
             && !is_replacement(greeting.storage_id)
             && peers[from].reports(incarnation).queries.cluster.response == Some(0)
-            && !ctx.planted(PlantedBug::R1)
+            && !ctx.planted(PlantedBug::ADMITS_VOTER_WITHOUT_BACKUP)
         {
             ctx.send(from, PeerMessage::Refused { incarnation, reason: Refusal::NOT_RESTORED });
             return false;
@@ -198,11 +280,13 @@ impl Handshake {
     ) -> bool {
         let Greeting { from, incarnation, .. } = greeting;
         let last_incarnation = state.meta().peer_incarnation(from);
-        // Planted bug P17: a replacement for a lost directory is treated as a new member.
-        // Planted bug P15: a rolled-back data directory is accepted as current.
         if (last_incarnation == 0 && !is_new_replacement)
             || last_incarnation == incarnation
-            || ctx.planted(if is_new_replacement { PlantedBug::P17 } else { PlantedBug::P15 })
+            || ctx.planted(if is_new_replacement {
+                PlantedBug::REPLACEMENT_TREATED_AS_NEW
+            } else {
+                PlantedBug::ROLLBACK_ACCEPTED
+            })
         {
             return true;
         }
@@ -229,19 +313,12 @@ impl Handshake {
     }
 
     /// Responds to an acceptable Hello. Returns whether it is the first Hello from the sender's incarnation.
-    pub fn welcome(
-        &mut self,
-        ctx: &mut Context,
-        state: &State,
-        peers: &mut Peers,
-        greeting: Greeting,
-    ) -> bool {
+    fn welcome(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, greeting: Greeting) -> bool {
         let Greeting { from, incarnation, config_hash, .. } = greeting;
         // Send the info first, because a new leader may start its view as soon as the Welcome arrives.
         let version = peers[from].recent_reports(incarnation).map(|reports| reports.capabilities.supported);
         peers.send_info_as(ctx, state, from, version.unwrap_or_default());
-        // `born` is this replica's storage ID.
-        ctx.send(from, PeerMessage::Welcome { config_hash, incarnation, born: ctx.config.born });
+        ctx.send(from, PeerMessage::welcome(config_hash, incarnation, ctx.config.storage_id()));
         // A Hello can be replayed, so send a Hello in return only once per incarnation. The Hello timer handles retries.
         if incarnation <= peers[from].admission.announced_incarnation {
             return false;
@@ -274,7 +351,7 @@ impl Peers {
 
     /// Records a peer's cluster ID. A non-zero ID is always valid, because it never changes. An ID of 0 (none
     /// yet) may be outdated, so it is accepted only in a response to this incarnation's query.
-    pub fn on_cluster_id(&mut self, from: ReplicaId, incarnation: u32, id: u64, is_response: bool) {
+    fn on_cluster_id(&mut self, from: ReplicaId, incarnation: u32, id: u64, is_response: bool) {
         let Some(reports) = self[from].recent_reports(incarnation) else { return };
         let known = &mut reports.queries.cluster.response;
         if id != 0 || (is_response && known.is_none()) {
@@ -282,7 +359,7 @@ impl Peers {
         }
     }
 
-    pub fn on_rollback_checked(
+    fn on_rollback_checked(
         &mut self,
         ctx: &mut Context,
         state: &State,

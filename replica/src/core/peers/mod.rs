@@ -24,7 +24,6 @@ use crate::wire::peer::{ViewStart, Vote};
 use crate::wire::voters::Voters;
 pub use handshake::Handshake;
 pub use info::UNBOUNDED;
-pub use legacy::Greeting;
 pub(super) use progress::WINDOW_DATAGRAMS_MIN;
 pub use progress::{Missing, Progress, resend};
 
@@ -100,8 +99,9 @@ impl Activity {
 impl Peer {
     fn new(ctx: &Context, index: usize) -> Self {
         let mut peer = Self {
-            // `met` holds the persisted storage ID of each peer.
-            admission: handshake::Admission::new(ctx.config.met.get(index).copied().unwrap_or(0)),
+            admission: handshake::Admission::new(
+                ctx.config.peer_storage_ids().get(index).copied().unwrap_or(0),
+            ),
             liveness: liveness::Liveness::new(ctx.now),
             is_removed: ctx.removed.iter().any(|member| member.index() == index),
             admitted: Incarnation::default(),

@@ -55,8 +55,7 @@ impl LeaseGrant {
     }
 
     pub fn has_expired(&self, ctx: &Context) -> bool {
-        // Planted bug P19: a member votes before its lease grant has expired.
-        ctx.now >= self.until || ctx.planted(PlantedBug::P19)
+        ctx.now >= self.until || ctx.planted(PlantedBug::VOTE_BEFORE_GRANT_EXPIRES)
     }
 
     /// Records that `member` has left all views before `view`. Returns whether this ends the grant early,
@@ -116,9 +115,12 @@ impl Lease {
     /// Returns the renewal op and its send time once that op is applied. Only then does the state include
     /// everything that earlier leaders committed (L18).
     pub fn applied_renewal(&self, ctx: &Context, state: &State) -> Option<(OpNumber, u64)> {
-        // Planted bug J2: a lease starts before the inherited ops are applied.
         self.renewal.filter(|(op, _)| {
-            *op <= if ctx.planted(PlantedBug::J2) { state.commit() } else { state.applied() }
+            *op <= if ctx.planted(PlantedBug::LEASE_BEFORE_INHERITED_OPS_APPLY) {
+                state.commit()
+            } else {
+                state.applied()
+            }
         })
     }
 
@@ -131,11 +133,12 @@ impl Lease {
         };
         let grant = peers.quorum_value(state.voters(), grant).unwrap_or(longest);
         if grant > 0 {
-            // Planted bug P18: a lease starts when its acks are seen, not when the op was sent.
-            let start = if ctx.planted(PlantedBug::P18) { ctx.now } else { sent_at };
-            // Planted bug P26: a lease lasts as long as its grants, with no margin for clock drift.
-            let length =
-                if ctx.planted(PlantedBug::P26) { grant } else { grant - grant / DRIFT_MARGIN_DIVISOR };
+            let start = if ctx.planted(PlantedBug::LEASE_STARTS_AT_ACK) { ctx.now } else { sent_at };
+            let length = if ctx.planted(PlantedBug::LEASE_WITHOUT_DRIFT_MARGIN) {
+                grant
+            } else {
+                grant - grant / DRIFT_MARGIN_DIVISOR
+            };
             *self = Self {
                 until: self.until.max(start + length),
                 renew_at: sent_at + length / 2,

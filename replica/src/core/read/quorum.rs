@@ -99,8 +99,8 @@ impl QuorumReads {
                 super::is_query(machine, state, query) && machine.expires_at_ms(query).is_none()
             }) == Some(true);
         if accepts {
-            // Planted bug P28: a read reuses a quorum read that started before it arrived.
-            let sent = self.in_flight.as_mut().filter(|_| ctx.planted(PlantedBug::P28));
+            let sent =
+                self.in_flight.as_mut().filter(|_| ctx.planted(PlantedBug::READ_REUSES_EARLIER_QUORUM_READ));
             sent.map_or(&mut self.queued, |in_flight| &mut in_flight.reads)
                 .push((caller, ctx.payloads.copy(query)));
             self.count += 1;
@@ -117,8 +117,8 @@ impl QuorumReads {
         };
         (in_flight.responded, in_flight.highest_op) =
             (in_flight.responded.with(from), in_flight.highest_op.max(last));
-        // Planted bug P27: a quorum read asks one member too few.
-        if in_flight.responded.len() + usize::from(ctx.planted(PlantedBug::P27)) >= in_flight.voters.quorum()
+        if in_flight.responded.len() + usize::from(ctx.planted(PlantedBug::QUORUM_READ_ASKS_TOO_FEW))
+            >= in_flight.voters.quorum()
         {
             let queried_at = in_flight
                 .widened_at

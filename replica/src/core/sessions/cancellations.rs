@@ -18,8 +18,7 @@ impl Cancellations {
     /// Collects the unapplied cancellations in a new leader's log. The leader needs them because it admits
     /// writes before it has applied that log.
     pub fn inherited(ctx: &mut Context, state: &State) -> Self {
-        // Planted bug W5: a new leader overlooks the cancellations that it has not applied.
-        if !state.is_leader() || ctx.planted(PlantedBug::W5) {
+        if !state.is_leader() || ctx.planted(PlantedBug::UNAPPLIED_CANCELLATIONS_OVERLOOKED) {
             return Self::default();
         }
         let mut inherited = Self::default();

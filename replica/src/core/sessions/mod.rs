@@ -45,7 +45,7 @@ pub struct Sessions {
     pub reorder_buffer: ReorderBuffer,
     pub cancellations: Cancellations,
     pub transfers: Transfers,
-    /// The last accepted request of each session. Only for [`PlantedBug::B4`], which treats retries of uncommitted
+    /// The last accepted request of each session. Only for [`PlantedBug::REMEMBERS_UNCOMMITTED_REQUESTS`], which treats retries of uncommitted
     /// requests as duplicates.
     accepted: BTreeMap<u64, u64>,
 }
@@ -74,7 +74,9 @@ impl Sessions {
         is_conditional: bool,
     ) -> Dedup {
         let Caller { address, client, request, .. } = caller;
-        if ctx.planted(PlantedBug::B4) && self.accepted.get(&client) >= Some(&request) {
+        if ctx.planted(PlantedBug::REMEMBERS_UNCOMMITTED_REQUESTS)
+            && self.accepted.get(&client) >= Some(&request)
+        {
             return Dedup::Duplicate;
         }
         // Writes in flight are newer than the client table.
@@ -88,20 +90,21 @@ impl Sessions {
             }
         };
         let is_unapplied = matches!(lookup, Lookup::New | Lookup::Unknown);
-        // Planted bug W4: a leader admits a duplicate of a cancelled write.
-        let lookup =
-            match service.cancellation(client).filter(|_| is_unapplied && !ctx.planted(PlantedBug::W4)) {
-                Some(last) if request == last.request => {
-                    cancellations::confirm(ctx, state, caller, last);
-                    return Dedup::Duplicate;
-                }
-                Some(last) if request < last.request => Lookup::Stale,
-                _ if is_unapplied && self.cancellations.register_waiter(caller) => return Dedup::Duplicate,
-                // The cancellation is still in the table, so any later write of the session would be too, as
-                // eviction is oldest first. The write is therefore new.
-                Some(last) if !last.is_evicted => Lookup::New,
-                _ => lookup,
-            };
+        let lookup = match service
+            .cancellation(client)
+            .filter(|_| is_unapplied && !ctx.planted(PlantedBug::CANCELLED_WRITE_ADMITTED))
+        {
+            Some(last) if request == last.request => {
+                cancellations::confirm(ctx, state, caller, last);
+                return Dedup::Duplicate;
+            }
+            Some(last) if request < last.request => Lookup::Stale,
+            _ if is_unapplied && self.cancellations.register_waiter(caller) => return Dedup::Duplicate,
+            // The cancellation is still in the table, so any later write of the session would be too, as
+            // eviction is oldest first. The write is therefore new.
+            Some(last) if !last.is_evicted => Lookup::New,
+            _ => lookup,
+        };
         match lookup {
             Lookup::Unknown if request != 1 || service.was_evicted(client) => return Dedup::UnknownSession,
             Lookup::New | Lookup::Unknown => return Dedup::New,
@@ -133,7 +136,7 @@ impl Sessions {
         }
         ctx.counters.requests_accepted += 1;
         self.in_flight.insert(caller.client, caller.request, caller.address);
-        if ctx.planted(PlantedBug::B4) {
+        if ctx.planted(PlantedBug::REMEMBERS_UNCOMMITTED_REQUESTS) {
             self.accepted.insert(caller.client, caller.request);
         }
     }

@@ -1,7 +1,6 @@
 //! Tests of cluster IDs, which distinguish the data directories of separately bootstrapped clusters (D8).
 //!
-//! In released names, `Founding` stands for the cluster ID, `born` for a storage ID, `met` for the peers'
-//! storage IDs and `past` for the stored metadata.
+//! The released message `Founding` carries the cluster ID.
 
 use super::*;
 
@@ -26,13 +25,10 @@ fn from_old_cluster(me: u8, durable: bool) -> Replica {
     meta.set_cluster_id(77);
     let peer_storage_ids =
         (0..3).map(|member| if member == me { 0 } else { old_incarnation(member) }).collect();
-    let config = ReplicaConfig {
-        born: old_incarnation(me),
-        met: peer_storage_ids,
-        past: meta,
-        durable,
-        ..config(me, 3)
-    };
+    let config = ReplicaConfig { durable, ..config(me, 3) }
+        .with_storage_id(old_incarnation(me))
+        .with_peer_storage_ids(peer_storage_ids)
+        .with_meta(meta);
     Replica::start(0, config, stored_log(4, Vec::new())).unwrap()
 }
 
@@ -183,13 +179,10 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
         meta.set_voters(Voters::new(op(9), ids(&[1, 3])));
         let peer_storage_ids =
             (0..members).map(|member| if member == 1 { 0 } else { old_incarnation(member) }).collect();
-        let config = ReplicaConfig {
-            born: old_incarnation(1),
-            met: peer_storage_ids,
-            past: meta,
-            durable: true,
-            ..config(1, members.into())
-        };
+        let config = ReplicaConfig { durable: true, ..config(1, members.into()) }
+            .with_storage_id(old_incarnation(1))
+            .with_peer_storage_ids(peer_storage_ids)
+            .with_meta(meta);
         let stored = stored_log(RECONFIGURABLE.0, Vec::new());
         let mut replica = Replica::start(0, config, stored).unwrap();
         for (foreign, stops) in foreign_members {
@@ -210,8 +203,8 @@ fn restored_member_rejects_leader_without_backup() {
     for (planted_bugs, follows) in [(PlantedBugs::NONE, false), (PlantedBug::R1.into(), true)] {
         let restored = |me| {
             let mut config = ReplicaConfig { plants: planted_bugs, ..config(me, 3) };
-            config.past.mark_restored();
-            config.past.set_cluster_id(77);
+            config.meta_mut().mark_restored();
+            config.meta_mut().set_cluster_id(77);
             let loaded = Some((service::Service::new(8), op(9)));
             Replica::start_loaded(
                 0,

@@ -13,7 +13,7 @@ fn group(voters: usize, old: &[u8], plants: PlantedBugs) -> Network {
     for (me, replica) in (0..).zip(&mut group.replicas) {
         let mut config = ReplicaConfig { plants, ..replica.config().clone() };
         if !old.contains(&me) {
-            config.past.starts.record_start(Entropy { unix_ms: 0, random: u64::from(me + 1) << 32 });
+            config.meta_mut().starts.record_start(Entropy { unix_ms: 0, random: u64::from(me + 1) << 32 });
         }
         *replica = Replica::new(0, config).unwrap();
         replica.configure_syncs(true, false);

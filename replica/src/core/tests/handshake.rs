@@ -1,6 +1,6 @@
 //! Tests of bootstrap and of the legacy handshake.
 //!
-//! In released names, `born` is a storage ID, `met` holds the peers' storage IDs, and `TurnedAway` means rejected by a peer.
+//! The released name `TurnedAway` means rejected by a peer.
 
 use super::*;
 
@@ -189,7 +189,7 @@ fn wiped_member_stays_rejected_after_restarts() {
     let mut leader = leading(3);
     let storage_id = incarnation_of(2) + 1;
     for incarnation in [storage_id, storage_id + 1, storage_id + 2] {
-        let config = ReplicaConfig { incarnation, born: storage_id, ..config(2, 3) };
+        let config = ReplicaConfig { incarnation, ..config(2, 3) }.with_storage_id(storage_id);
         let mut restarted = Replica::start(0, config, StoredState::Nothing).unwrap();
         let hello =
             select!(drain(&mut restarted), Action::Send { to, message } if to == id(0) => message).next();
@@ -219,12 +219,9 @@ fn wiped_member_is_rejected_despite_clock_rollback() {
 #[test]
 fn storage_ids_survive_restart() {
     let peer_storage_ids = vec![incarnation_of(0), 0, incarnation_of(2)];
-    let restart_config = ReplicaConfig {
-        incarnation: incarnation_of(1) + 1,
-        born: incarnation_of(1),
-        met: peer_storage_ids,
-        ..config(1, 3)
-    };
+    let restart_config = ReplicaConfig { incarnation: incarnation_of(1) + 1, ..config(1, 3) }
+        .with_storage_id(incarnation_of(1))
+        .with_peer_storage_ids(peer_storage_ids);
     let stored = stored_view(4);
     let mut replica = started_with(restart_config, stored);
     let storage_id = incarnation_of(2) + 7;
@@ -247,8 +244,8 @@ fn rejection_by_any_voter_is_fatal() {
 /// An incarnation that never joined a view has sent no votes or acks, so it may start afresh.
 #[test]
 fn aborted_first_start_can_be_repeated() {
-    let restart_config =
-        ReplicaConfig { incarnation: incarnation_of(2) + 1, born: incarnation_of(2), ..config(2, 3) };
+    let restart_config = ReplicaConfig { incarnation: incarnation_of(2) + 1, ..config(2, 3) }
+        .with_storage_id(incarnation_of(2));
     let mut second = Replica::start(0, restart_config, StoredState::Nothing).unwrap();
     assert_eq!(second.role(), RoleName::Forming);
     let actions = drain(&mut second);
@@ -259,7 +256,7 @@ fn aborted_first_start_can_be_repeated() {
     rejoin(&mut leader, 0, 2, incarnation);
     drain(&mut leader);
     leader.on_peer_message(0, id(2), incarnation, message.clone());
-    let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation, born: incarnation_of(0) };
+    let welcome = PeerMessage::welcome(HASH, incarnation, incarnation_of(0));
     assert_eq!(drain(&mut leader), [send_to(2, welcome)]);
     // A late Hello does not revive the old incarnation.
     hello(&mut leader, 0, 2);
@@ -269,7 +266,7 @@ fn aborted_first_start_can_be_repeated() {
 #[test]
 fn config_mismatch_is_rejected_with_both_hashes() {
     let mut leader = leading(3);
-    let hello = PeerMessage::Hello { config_hash: 0xbad, born: incarnation_of(1) };
+    let hello = PeerMessage::hello(0xbad, incarnation_of(1));
     for warnings in [1, 0] {
         receive(&mut leader, 0, 1, hello.clone());
         let actions = drain(&mut leader);
@@ -346,6 +343,7 @@ fn bootstrap_waits_for_all_voters_unless_group_exists() {
     deliver(&mut leader, 0, 1, PeerMessage::Room { bytes: 0 });
     deliver(&mut leader, 0, 1, PeerMessage::LogLow { is_low: true });
     deliver(&mut leader, 0, 1, PeerMessage::FeatureLevel { level: 1 });
+    deliver(&mut leader, 0, 1, PeerMessage::Places { sum: 1 });
     assert_waits(&mut leader);
     deliver_welcome(&mut leader, 20_000 * MS, 2);
     assert!(leader.is_leading());

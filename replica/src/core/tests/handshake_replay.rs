@@ -30,15 +30,11 @@ fn admits_peer(actions: &[Action]) -> bool {
         .any(|action| matches!(action, Action::ExpectIncarnation { .. } | Action::SaveMember { .. }))
 }
 
-/// Restarts replica 2 of three in `disk` mode, in a view that replica 1 led. `born` is its storage ID.
+/// Restarts replica 2 of three in `disk` mode, in a view that replica 1 led.
 fn restarted(peer_storage_ids: Vec<u32>) -> Replica {
-    let config = ReplicaConfig {
-        incarnation: INCARNATION,
-        born: incarnation_of(2),
-        met: peer_storage_ids,
-        durable: true,
-        ..config(2, 3)
-    };
+    let config = ReplicaConfig { incarnation: INCARNATION, durable: true, ..config(2, 3) }
+        .with_storage_id(incarnation_of(2))
+        .with_peer_storage_ids(peer_storage_ids);
     started_with(config, stored_log(1, Vec::new()))
 }
 

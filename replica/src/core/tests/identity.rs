@@ -11,11 +11,11 @@ fn log_position(view: u64, last: u64) -> Position {
     Position { view: View(view), op: op(last) }
 }
 
-/// Starts a member of a three-member group with `meta` as its stored metadata (`past`), and ops 1 to 3 of view 0 in its log.
+/// Starts a member of a three-member group with `meta` as its stored metadata, and ops 1 to 3 of view 0 in its log.
 fn start(me: u8, mut meta: ReplicaMeta, incarnation: u32, random: u64) -> Replica {
     meta.record_incarnation(0, incarnation);
     meta.starts.record_start(Entropy { unix_ms: 0, random: random << 32 });
-    let config = ReplicaConfig { past: meta, incarnation, durable: true, ..config(me, 3) };
+    let config = ReplicaConfig { incarnation, durable: true, ..config(me, 3) }.with_meta(meta);
 
     Replica::start(0, config, stored_log(0, entries(0, 3))).unwrap()
 }
@@ -130,7 +130,7 @@ fn snapshot_of_a_damaged_log_ranks_by_the_view_starts_that_it_contains() {
         meta.history.add(StartedView { view: View(view), origin, id: 0 });
     }
     let stored = StoredState::Log { view: View(3), last_normal_view: View(3), snapshot, log: Vec::new() };
-    let replica = started_with(ReplicaConfig { past: meta, durable: true, ..config(1, 3) }, stored);
+    let replica = started_with(ReplicaConfig { durable: true, ..config(1, 3) }.with_meta(meta), stored);
     assert_eq!(replica.log_report().position(), log_position(1, 1));
 }
 

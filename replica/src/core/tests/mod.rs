@@ -165,12 +165,12 @@ fn report_no_cluster_id(replica: &mut Replica, now: u64, from: u8, incarnation: 
 }
 
 fn hello_message(storage_id: u32) -> PeerMessage {
-    PeerMessage::Hello { config_hash: HASH, born: storage_id }
+    PeerMessage::hello(HASH, storage_id)
 }
 
 /// Returns the Welcome that member `from` sends to `incarnation`.
 fn welcome_message(incarnation: u32, from: u8) -> PeerMessage {
-    PeerMessage::Welcome { config_hash: HASH, incarnation, born: incarnation_of(from) }
+    PeerMessage::welcome(HASH, incarnation, incarnation_of(from))
 }
 
 fn hello(replica: &mut Replica, now: u64, from: u8) {

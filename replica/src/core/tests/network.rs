@@ -28,13 +28,15 @@ impl Network {
         &mut self.replicas[leader.expect("a leader").index()]
     }
 
-    /// Restarts a member with everything that it has stored, including its metadata (`past`) and its peers' storage IDs (`met`).
+    /// Restarts a member with everything that it has stored, including its metadata and its peers' storage IDs.
     pub fn restart(&mut self, member: u8) {
         let old = &self.replicas[usize::from(member)];
         let (mut meta, incarnation) = (old.state.meta().clone(), old.config().incarnation + 100);
         meta.record_incarnation(old.config().incarnation, incarnation);
         let peer_storage_ids = (0..self.replicas.len() as u8).map(incarnation_of).collect();
-        let config = ReplicaConfig { past: meta, met: peer_storage_ids, incarnation, ..old.config().clone() };
+        let config = ReplicaConfig { incarnation, ..old.config().clone() }
+            .with_meta(meta)
+            .with_peer_storage_ids(peer_storage_ids);
         let snapshot =
             (old.applied() > op(0)).then(|| (old.applied(), old.service().snapshot(old.applied()).encode()));
         let log = old.log().entries_from(op(1)).cloned().collect();

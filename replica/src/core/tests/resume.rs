@@ -23,8 +23,7 @@ struct Group {
 }
 
 impl Group {
-    /// Starts one replica for each `(log state, op count)`. `past` is its stored metadata, and `met` holds
-    /// its peers' storage IDs.
+    /// Starts one replica for each `(log state, op count)`.
     fn new(logs: &[(LogState, u64)], seed: u64) -> Self {
         let members = logs.len();
         let start = |(me, &(state, ops)): (u8, &(LogState, u64))| {
@@ -32,8 +31,9 @@ impl Group {
             meta.degrade_log(state);
             meta.starts.record_start(Entropy { unix_ms: 0, random: u64::from(incarnation_of(me)) << 16 });
             let peer_storage_ids = (0..members as u8).map(incarnation_of).collect();
-            let config =
-                ReplicaConfig { past: meta, met: peer_storage_ids, durable: true, ..config(me, members) };
+            let config = ReplicaConfig { durable: true, ..config(me, members) }
+                .with_meta(meta)
+                .with_peer_storage_ids(peer_storage_ids);
 
             // A damaged log may have lost all ops of its stored last normal view.
             let last_normal_view = View(4 + u64::from(state == Incomplete && me == 0));
@@ -224,7 +224,7 @@ fn after_power_cut(logs: [(LogState, u64); 3], damaged: &[u8], plants: PlantedBu
     let mut group = Group::new(&logs, 1);
     for (me, replica) in (0..).zip(&mut group.replicas) {
         let mut config = ReplicaConfig { plants, ..replica.config().clone() };
-        config.past.starts.lost_only_unsynced = !damaged.contains(&me);
+        config.meta_mut().starts.lost_only_unsynced = !damaged.contains(&me);
         *replica = Replica::start(0, config, stored_log(4, entries(4, logs[usize::from(me)].1))).unwrap();
         replica.configure_syncs(true, false);
         replica.on_sync_status(SyncStatus { is_power_safe: true, ..SyncStatus::default() });

@@ -1,9 +1,7 @@
 //! Tests of rollback detection and replacement in the legacy handshake (D7, D9).
 //!
 //! `Met` is the rollback query. It carries the last incarnation (`life`) and acknowledged op (`held`) that
-//! the sender remembers. `Remembers` is its response, and `Forgot` the rollback warning. In the
-//! configuration, `born` is the storage ID, `met` holds the peers' storage IDs, and `past` is the stored
-//! metadata.
+//! the sender remembers. `Remembers` is its response, and `Forgot` the rollback warning.
 
 use super::*;
 
@@ -19,14 +17,10 @@ fn rollback_query(known: u32, held: u64) -> PeerMessage {
 
 /// Restarts replica 2 of three in mode `disk`, with ops 1 to 3 of view 4 and the given incarnation history.
 fn restarted(incarnations: &[u32]) -> Replica {
-    let config = ReplicaConfig {
-        incarnation: INCARNATION,
-        born: incarnations[0],
-        past: meta_with(incarnations),
-        met: vec![incarnation_of(0), incarnation_of(1), 0],
-        durable: true,
-        ..config(2, 3)
-    };
+    let config = ReplicaConfig { incarnation: INCARNATION, durable: true, ..config(2, 3) }
+        .with_storage_id(incarnations[0])
+        .with_meta(meta_with(incarnations))
+        .with_peer_storage_ids(vec![incarnation_of(0), incarnation_of(1), 0]);
 
     started_with(config, stored_log(4, entries(4, 3)))
 }
@@ -106,7 +100,8 @@ fn rollback_is_persisted_and_skips_views() {
 
         // The rollback is remembered across a restart during recovery.
         let meta = saved_meta_in(&actions);
-        let again = ReplicaConfig { incarnation: INCARNATION + 1, past: meta, durable: true, ..config(2, 3) };
+        let again =
+            ReplicaConfig { incarnation: INCARNATION + 1, durable: true, ..config(2, 3) }.with_meta(meta);
         let stored = StoredState::Log {
             view,
             last_normal_view: View(4),
@@ -163,13 +158,9 @@ const REPLACEMENT: u32 = 1 << 31 | 5;
 
 /// Starts a replacement for replica 2 of three, whose directory is lost (D9).
 fn replacement(meta: ReplicaMeta) -> Replica {
-    let config = ReplicaConfig {
-        incarnation: INCARNATION,
-        born: REPLACEMENT,
-        past: meta,
-        durable: true,
-        ..config(2, 3)
-    };
+    let config = ReplicaConfig { incarnation: INCARNATION, durable: true, ..config(2, 3) }
+        .with_storage_id(REPLACEMENT)
+        .with_meta(meta);
     Replica::start(0, config, StoredState::Nothing).unwrap()
 }
 
@@ -233,8 +224,7 @@ fn replacement_with_reused_incarnation_is_rejected() {
     };
     exchange(REPLACEMENT, hello_message(REPLACEMENT));
     exchange(REPLACEMENT, PeerMessage::Remembers { life: incarnation_of(2) });
-    let welcome =
-        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: REPLACEMENT };
+    let welcome = PeerMessage::welcome(HASH, incarnation_of(0), REPLACEMENT);
     assert!(matches!(exchange(REPLACEMENT, welcome)[0], PeerMessage::Welcome { .. }));
     let refused =
         PeerMessage::Refused { incarnation: INCARNATION, reason: Refusal::Restarted { known: INCARNATION } };

@@ -27,10 +27,14 @@ impl<M: StateMachine> Driver<M> {
             commit,
             tag: 0,
             targets: self.peers,
-            // Planted bug P20 counts the acks of learners too.
-            voters: if self.bugs.has(PlantedBug::P20) { self.peers } else { voters },
-            // The threshold excludes the leader (L4). Planted bug A6 commits after a single ack.
-            threshold: if self.bugs.has(PlantedBug::A6) { 1 } else { all_voters.quorum() as u32 - 1 },
+            // The planted bug counts the acks of learners too.
+            voters: if self.bugs.has(PlantedBug::LEARNER_ACKS_COUNT) { self.peers } else { voters },
+            // The threshold excludes the leader (L4). The planted bug commits after a single ack.
+            threshold: if self.bugs.has(PlantedBug::COMMIT_ON_SINGLE_ACK) {
+                1
+            } else {
+                all_voters.quorum() as u32 - 1
+            },
             independent: false,
         }
     }
@@ -54,8 +58,8 @@ impl<M: StateMachine> Driver<M> {
             if !follows_batch {
                 self.send_calls()?;
             }
-            // Planted bug P23 delays this update until the replies have been sent.
-            if !self.bugs.has(PlantedBug::P23) {
+            // The planted bug delays this update until the replies have been sent.
+            if !self.bugs.has(PlantedBug::REPLY_BEFORE_CACHE_INVALIDATION) {
                 self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
             }
             let Self { replica, endpoint, inbox: Inbox { observer, local, .. }, .. } = self;
@@ -114,8 +118,8 @@ impl<M: StateMachine> Driver<M> {
                         // Once the gate is open, the kernel's acks cover the whole log, so it must be written first.
                         self.persistence.storage.poll()?;
                     }
-                    // Planted bug A4 skipped the freeze before the view change, so the gate may still be open.
-                    if self.bugs.has(PlantedBug::A4) {
+                    // The planted bug skipped the freeze before the view change, so the gate may still be open.
+                    if self.bugs.has(PlantedBug::GATE_OPEN_AFTER_VOTE) {
                         self.endpoint.gate().freeze(&mut |_| {})?;
                     }
                     match role {

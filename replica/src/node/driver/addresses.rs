@@ -140,8 +140,7 @@ impl<M: StateMachine> Driver<M> {
     /// Returns the members to which this process may forward a client's request. A copy of a member knows the
     /// addresses of the group, but completes no handshake with it (M12).
     pub(super) fn forwarding_targets(&self) -> ReplicaSet {
-        // Planted bug O12: a member forwards requests to members that have not admitted it.
-        match self.replica.config().plants.has(PlantedBug::O12) {
+        match self.replica.config().plants.has(PlantedBug::FORWARD_BEFORE_ADMISSION) {
             true => self.replica.config().others(),
             false => self.replica.admitted().difference(self.addresses.moved),
         }
@@ -176,7 +175,7 @@ impl<M: StateMachine> Driver<M> {
         if self.addresses.admitted.replace(targets) != Some(targets) {
             self.addresses.clients.iter().for_each(|clients| clients.restrict_requests(targets));
         }
-        // Planted bug O11: a member moves a peer to the address from which a key holder sends in its name.
+        // Only a planted bug sets `claimed_address`.
         if let Some((member, address)) = self.inbox.claimed_address.take() {
             let mut configured = self.addresses.configured.clone();
             configured.get_mut(member.index()).into_iter().for_each(|at| *at = address);

@@ -112,7 +112,9 @@ impl Inbox {
             Event::NewerView { view, .. } => replica.on_newer_view(now, view),
             // Port 0 is reserved for local clients, and cannot receive a reply.
             Event::Message { from, .. } if from.port() == 0 => {}
-            Event::Misaddressed { from, sender, .. } if replica.config().plants.has(PlantedBug::O11) => {
+            Event::Misaddressed { from, sender, .. }
+                if replica.config().plants.has(PlantedBug::PEER_MOVED_TO_SENDER_ADDRESS) =>
+            {
                 self.claimed_address = Some((sender, from));
             }
             // `fresh` is false if the message may be a replay.
@@ -242,8 +244,7 @@ mod tests {
 
     #[test]
     fn peer_messages_from_non_members_are_ignored() {
-        // `born` is the sender's storage ID.
-        let hello = PeerMessage::Hello { config_hash: HASH, born: 7 };
+        let hello = PeerMessage::hello(HASH, 7);
         for sender in [None, Some(0), Some(3), Some(255)] {
             assert_eq!(deliver(&mut replica(), sender, true, &hello), [], "{sender:?}");
         }
@@ -253,8 +254,8 @@ mod tests {
     #[test]
     fn replayed_request_gets_no_response() {
         let mut replica = replica();
-        deliver(&mut replica, Some(1), true, &PeerMessage::Hello { config_hash: HASH, born: 7 });
-        let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation: 1, born: 7 };
+        deliver(&mut replica, Some(1), true, &PeerMessage::hello(HASH, 7));
+        let welcome = PeerMessage::welcome(HASH, 1, 7);
         deliver(&mut replica, Some(1), true, &welcome);
         replica.on_tick(u64::MAX / 2);
         while replica.next_action().is_some() {}

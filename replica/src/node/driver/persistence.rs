@@ -309,9 +309,10 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn apply_sync_policy(&mut self) -> Result<(), DriverError> {
         let Some(status) = self.persistence.storage.sync_status() else { return Ok(()) };
         let policy = self.replica.sync_policy();
-        // Planted bug O6 never stops the early acks, and O7 resumes them before the flag is cleared.
-        let acks_early = !policy.acks_after_sync && (status.acks_early || self.bugs.has(PlantedBug::O7))
-            || self.bugs.has(PlantedBug::O6);
+        // One planted bug never stops the early acks, and the other resumes them before the flag is cleared.
+        let acks_early = !policy.acks_after_sync
+            && (status.acks_early || self.bugs.has(PlantedBug::EARLY_ACKS_BEFORE_FLAG_IS_CLEARED))
+            || self.bugs.has(PlantedBug::EARLY_ACKS_NEVER_STOP);
         if acks_early != self.persistence.acks_early {
             self.switch_acks(acks_early)?;
             // This queues the drained ops, so that the sync before the flag covers them.

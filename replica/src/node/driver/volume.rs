@@ -294,12 +294,17 @@ impl<M: StateMachine> Driver<M> {
             || inbox.status_requests.iter().any(|request| ProgressQuery::from_nonce(request.nonce).is_some());
         let interval = config.second_ns() / if is_urgent { URGENT_PROBES } else { 1 };
         let waited = watch.started_at.map_or(u64::MAX, |at| now.saturating_sub(at));
-        // Planted bug O19: deleted files are not stored again.
-        if watch.running.is_none() && waited >= interval && !bugs.has(PlantedBug::O19) {
+        if watch.running.is_none() && waited >= interval && !bugs.has(PlantedBug::DELETED_FILES_NOT_RESTORED)
+        {
             watch.logged_bytes = replica.logged_bytes();
             watch.counts_obsolete_files = persistence.storage.has_obsolete_files();
-            // Planted bug O28: a member acknowledges although its state machine's files are missing.
-            watch.start_probe(now, persistence.state_dirs.clone().filter(|_| !bugs.has(PlantedBug::O28)));
+            watch.start_probe(
+                now,
+                persistence
+                    .state_dirs
+                    .clone()
+                    .filter(|_| !bugs.has(PlantedBug::ACK_DESPITE_MISSING_STATE_FILES)),
+            );
         }
         let Some((result, _)) = &watch.running else { return };
         if let Ok(mut report) = result.try_recv() {
@@ -364,7 +369,10 @@ impl<M: StateMachine> Driver<M> {
     /// Returns why this member can neither vote nor store writes.
     pub(super) fn volume_failure(&self) -> Option<String> {
         let faults = &self.volume.as_ref()?.faults;
-        // Planted bug O18: a voter that cannot write counts for safe-to-stop.
-        faults.failure.as_ref().filter(|_| !self.bugs.has(PlantedBug::O18)).and(faults.summary())
+        faults
+            .failure
+            .as_ref()
+            .filter(|_| !self.bugs.has(PlantedBug::UNWRITABLE_VOTER_COUNTS_FOR_STOP))
+            .and(faults.summary())
     }
 }

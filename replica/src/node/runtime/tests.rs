@@ -167,12 +167,9 @@ impl Drop for Member {
     }
 }
 
+#[track_caller]
 fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !is_done() {
-        assert!(start.elapsed() < WAIT_LIMIT, "still waiting for {what}");
-        thread::sleep(MS / 4);
-    }
+    electrode_testkit::wait_for(what, WAIT_LIMIT, || is_done().then_some(()));
 }
 
 /// Polls the call, which also sends it.

@@ -227,8 +227,8 @@ impl OpenOptions {
         }
         if let Some(restore) = &restore {
             restore.claim(&mut stored)?;
-        } else if stored.first_life && stored.past.is_restored() {
-            // The metadata (`past`) records a restore, but the member has not completed its first start (`first_life`).
+        } else if stored.first_life && stored.meta().is_restored() {
+            // The metadata records a restore, but the member has not completed its first start (`first_life`).
             return Err(BackupError::Unfinished(self.data_dir.unwrap_or_default()).into());
         }
         let mut config = endpoint_config(&self.group, id, bound, self.read_cache);

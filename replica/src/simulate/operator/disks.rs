@@ -12,6 +12,7 @@ use crate::simulate::volume::OPERATOR_SEGMENT_BYTES;
 use crate::simulate::world::World;
 use crate::simulate::{Checked, Violation};
 use crate::storage::files::{Files, SimFiles};
+use crate::storage::layout;
 
 /// The number of leader changes after which the log's size is checked.
 const LEADER_CHANGES: usize = 60;
@@ -28,7 +29,8 @@ pub(super) fn files_in_use(files: &SimFiles, prefix: &str) -> Vec<String> {
 /// Whatever a new process has found counts as synced, so it must be on the device.
 pub fn check_opened(member: usize, machine: &Machine) -> Checked {
     let files = &machine.volume.files;
-    let mut names = [files_in_use(files, "wal-"), files_in_use(files, "snapshot-")].concat();
+    let mut names =
+        [files_in_use(files, layout::SEGMENT_PREFIX), files_in_use(files, layout::SNAPSHOT_PREFIX)].concat();
     names.retain(|name| machine.replica().is_some() && files.has_unwritten_data(name));
     names
         .first()
@@ -71,9 +73,9 @@ impl Operator {
         }
         self.with(|site, world| {
             let files = site.machine(world, member).volume.files.clone();
-            let mut names = files_in_use(&files, "wal-");
+            let mut names = files_in_use(&files, layout::SEGMENT_PREFIX);
             names.pop();
-            names.extend(files_in_use(&files, "snapshot-"));
+            names.extend(files_in_use(&files, layout::SNAPSHOT_PREFIX));
             if let Some(name) = world.rng.choice(names) {
                 trace!(world, "> a bit of {name} of r{member} changes");
                 files.flip_bit(&name, &mut world.rng);
@@ -96,7 +98,8 @@ impl Operator {
             }
             let mut names = machine.volume.files.list().expect("listing cannot fail");
             names.retain(|name| {
-                name.starts_with("wal-") || !only_log && !name.starts_with("state") && !name.ends_with(".new")
+                name.starts_with(layout::SEGMENT_PREFIX)
+                    || !only_log && !name.starts_with("state") && !name.ends_with(layout::UNFINISHED)
             });
             names.iter().for_each(|name| machine.volume.files.take(name));
             Some(std::mem::replace(&mut machine.restart, RestartMode::Never))
@@ -111,7 +114,9 @@ impl Operator {
                 return Ok(());
             }
             machine.restart = restart;
-            if machine.volume.has_state() && !files_in_use(&machine.volume.files, "wal-").is_empty() {
+            if machine.volume.has_state()
+                && !files_in_use(&machine.volume.files, layout::SEGMENT_PREFIX).is_empty()
+            {
                 return Ok(());
             }
             Err(Violation::new("C27", member, "goes on with deleted files"))
@@ -128,7 +133,7 @@ impl Operator {
         self.log(format_args!("the files are moved away; only the log: {only_log}"));
         for files in members.iter().map(|member| self.files(*member)) {
             for name in files.list().expect("listing cannot fail") {
-                if name.starts_with("wal-") || !only_log && !name.starts_with("state") {
+                if name.starts_with(layout::SEGMENT_PREFIX) || !only_log && !name.starts_with("state") {
                     moved.push((files.clone(), files.read(&name).expect("it was just listed"), name.clone()));
                     files.take(&name);
                 }
@@ -216,7 +221,10 @@ impl Operator {
                         .into_iter()
                         .map(|name| files.read(&name).map_or(0, |it| it.len()))
                 };
-                let (log, snapshot) = (sizes("wal-").sum::<usize>(), sizes("snapshot-").max().unwrap_or(0));
+                let (log, snapshot) = (
+                    sizes(layout::SEGMENT_PREFIX).sum::<usize>(),
+                    sizes(layout::SNAPSHOT_PREFIX).max().unwrap_or(0),
+                );
                 // Record headers take more space than these small payloads.
                 if log <= 4 * world.profile.log_bytes_max.max(snapshot) + 4 * OPERATOR_SEGMENT_BYTES as usize
                 {

@@ -7,6 +7,7 @@ use super::{Operator, SECOND_MS};
 use crate::config::Durability;
 use crate::node::Health;
 use crate::simulate::{Checked, Violation};
+use crate::storage::layout;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 enum Fault {
@@ -53,7 +54,7 @@ impl Operator {
                 files_in_use(&directory, "state-").iter().for_each(|name| directory.take(name))
             }
             Fault::LostLog => {
-                files_in_use(&directory, "wal-").iter().for_each(|name| directory.take(name));
+                files_in_use(&directory, layout::SEGMENT_PREFIX).iter().for_each(|name| directory.take(name));
                 directory.set_read_only(true);
             }
         }

@@ -53,7 +53,7 @@ fn fault_free_profile(rng: &mut Rng, scenario: &Scenario) -> FaultProfile {
     }
 }
 
-/// The timeouts that scripts rely on, as listed in `tests/scripts/README.md`.
+/// The timeouts that scripts rely on, as listed in `tests/simulation/scenarios/README.md`.
 const TIMEOUTS: Timeouts = Timeouts {
     heartbeat_ns: 10 * MS,
     resend_ns: 4 * MS,

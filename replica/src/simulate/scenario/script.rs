@@ -1,4 +1,4 @@
-//! The parser for scenario scripts. `tests/scripts/README.md` describes the language.
+//! The parser for scenario scripts. `tests/simulation/scenarios/README.md` describes the language.
 
 use super::{ParseError, Scenario};
 use crate::Role;
@@ -88,7 +88,7 @@ pub(super) fn parse(text: &str) -> Result<Scenario, ParseError> {
     let mut bug = None;
     let mut scenario = Scenario {
         // A placeholder, which the script's mandatory `plant:` line replaces.
-        planted_bug: PlantedBug::A1,
+        planted_bug: PlantedBug::TAIL_BEFORE_SLOT,
         replicas: 3,
         disk: false,
         keys: false,

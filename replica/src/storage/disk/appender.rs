@@ -201,8 +201,11 @@ impl Appender {
     /// Returns the end offset, including padding, of a write whose records end at `end`.
     fn padded(&self, end: u64) -> u64 {
         if self.is_recycled {
-            // Planted bug S7: the old contents follow the records directly.
-            return if self.options.plants.has(PlantedBug::S7) { end } else { segment::padding_end(end) };
+            return if self.options.plants.has(PlantedBug::RECYCLED_SEGMENT_UNPADDED) {
+                end
+            } else {
+                segment::padding_end(end)
+            };
         }
         let preallocates = end > self.allocated && end - self.committed <= SMALL_GROUP_BYTES;
         let wanted = if preallocates { end + PREALLOCATE_BYTES } else { end };

@@ -9,9 +9,9 @@ use electrode::types::OpNumber;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::storage::StorageError;
 use crate::storage::files::{FileWriter, Files, read_if_exists, write_atomic};
+use crate::storage::layout::HISTORY_FILE;
 use crate::wire::history::{History, Timeline};
 
-pub(super) const FILE: &str = "history";
 const MAGIC: [u8; 8] = *b"elechi1\n";
 const BODY_BYTES: usize = 508;
 
@@ -56,24 +56,23 @@ impl HistoryFile {
         plants: PlantedBugs,
         warnings: &mut Vec<String>,
     ) -> Result<(Self, History), StorageError> {
-        let stored = read_if_exists(files, FILE)?.map(|bytes| HistoryRecord::parse(&bytes));
+        let stored = read_if_exists(files, HISTORY_FILE)?.map(|bytes| HistoryRecord::parse(&bytes));
         if stored == Some(None) {
             warnings.push(format!(
                 "{} is damaged, and will be rebuilt from the other replicas",
-                files.path(FILE).display()
+                files.path(HISTORY_FILE).display()
             ));
         }
         let mut record = stored.flatten().unwrap_or_default();
         if record.timeline != timeline.id {
             // The timeline is stored before its history, so a crash can leave that of the parent.
-            // Planted bug O33: a start discards the history that a crash has left on the parent timeline.
-            if record.timeline != timeline.parent || plants.has(PlantedBug::O33) {
+            if record.timeline != timeline.parent || plants.has(PlantedBug::PARENT_HISTORY_DISCARDED) {
                 record.history = History::default();
             }
             record.history.enter(timeline, last_op);
             record.timeline = timeline.id;
         }
-        Ok((Self(write_atomic(files, FILE, &[&record.encode()])?), record.history))
+        Ok((Self(write_atomic(files, HISTORY_FILE, &[&record.encode()])?), record.history))
     }
 
     pub(super) fn write(
@@ -84,6 +83,6 @@ impl HistoryFile {
     ) -> Result<(), StorageError> {
         let written =
             self.0.overwrite(&record.encode()).and_then(|()| if sync { self.0.sync() } else { Ok(()) });
-        written.map_err(|error| StorageError::io("writing", files.path(FILE))(error))
+        written.map_err(|error| StorageError::io("writing", files.path(HISTORY_FILE))(error))
     }
 }

@@ -18,6 +18,7 @@ use super::{BatchLocation, FileNumbers, Options, Owner};
 use crate::core::log::LogEntry;
 use crate::core::plant::PlantedBug;
 use crate::storage::files::{Access, FileWriter, Files, Unsynced, allocate_beside, write_atomic};
+use crate::storage::layout;
 use crate::storage::{Durability, Progress, StorageError};
 
 pub(super) struct Journal {
@@ -46,7 +47,7 @@ impl Journal {
     /// Creates the first segment of a new log.
     pub(super) fn create(files: &dyn Files, owner: Owner) -> Result<(), StorageError> {
         let header = segment::header(owner, 1, fastrand::u32(..), OpNumber(0), false);
-        write_atomic(files, &segment::name(1), &[&header]).map(drop)
+        write_atomic(files, &layout::segment_name(1), &[&header]).map(drop)
     }
 
     /// Continues a replayed log. This rewrites the last segment, because after a failed fsync the page cache
@@ -60,7 +61,7 @@ impl Journal {
     ) -> Result<(Self, Vec<LogEntry>), StorageError> {
         let Replayed { segments, last, index, snapshot, .. } = replayed;
         let current = *segments.back().expect("a log has a segment");
-        let file = write_atomic(&*files, &segment::name(current), &[&last.bytes[..last.valid_bytes]])?;
+        let file = write_atomic(&*files, &layout::segment_name(current), &[&last.bytes[..last.valid_bytes]])?;
         let mut locations = WalIndex::after_snapshot(index.base());
         let mut log = Vec::new();
         for ReplayedBatch { entry, location, .. } in index.into_spans() {
@@ -168,7 +169,7 @@ impl Journal {
     pub(super) fn record_snapshot(&mut self, snapshot: SnapshotRef) -> Result<(), StorageError> {
         if snapshot.op <= self.index.base() || self.index.end() < snapshot.op {
             // The log was replaced while the snapshot was being written, so the snapshot is obsolete.
-            self.garbage.push(snapshot_file::name(snapshot.number));
+            self.garbage.push(layout::snapshot_name(snapshot.number));
             return Ok(());
         }
         self.make_room(record::CONTROL_BYTES_MAX)?;
@@ -239,14 +240,14 @@ impl Journal {
     }
 
     fn io_error(&self, what: &'static str) -> impl FnOnce(std::io::Error) -> StorageError + use<> {
-        StorageError::io(what, self.files.path(&segment::name(self.current_segment())))
+        StorageError::io(what, self.files.path(&layout::segment_name(self.current_segment())))
     }
 
     fn set_snapshot(&mut self, snapshot: SnapshotRef) {
         self.replay_bytes = replay_bytes(&self.index);
         self.space.set_snapshot_bytes(snapshot.bytes);
         if let Some((old, _)) = self.snapshot.replace((snapshot, self.current_segment())) {
-            self.replaced.push(snapshot_file::name(old.number));
+            self.replaced.push(layout::snapshot_name(old.number));
         }
     }
 
@@ -258,10 +259,12 @@ impl Journal {
 
     fn begin_segment(&mut self) -> Result<(), StorageError> {
         let number = self.current_segment() + 1;
-        let (name, is_synced) = (segment::name(number), self.options.mode == Durability::Disk);
+        let (name, is_synced) = (layout::segment_name(number), self.options.mode == Durability::Disk);
         // D23: counting up from a random salt gives a recycled file another one than its old records have.
-        // Planted bug S6 keeps the salt.
-        self.salt = self.salt.wrapping_add((!self.options.plants.has(PlantedBug::S6)).into());
+        // The planted bug keeps the salt.
+        self.salt = self
+            .salt
+            .wrapping_add((!self.options.plants.has(PlantedBug::RECYCLED_SEGMENT_KEEPS_SALT)).into());
         let free =
             self.space.take(&*self.files, if is_synced { Access::Direct } else { Access::Buffered })?;
         let (held, is_recycled) = free.as_ref().map_or((0, false), |free| (free.bytes, free.is_recycled));
@@ -305,7 +308,7 @@ impl Journal {
         let log_segment = self.index.front().map_or(self.current_segment(), |location| location.segment);
         let snapshot_segment = self.snapshot.map_or(self.current_segment(), |(_, segment)| segment);
         while self.segments.front().is_some_and(|&oldest| oldest < log_segment.min(snapshot_segment)) {
-            self.garbage.extend(self.segments.pop_front().map(segment::name));
+            self.garbage.extend(self.segments.pop_front().map(layout::segment_name));
         }
     }
 }

@@ -75,7 +75,6 @@ pub(crate) use handle::SHORT_WRITE_TIME_MAX;
 pub use handle::{ShortWrite, Stepper};
 pub use history::HistoryRecord;
 pub(super) use open::{FoundLog, open};
-pub(super) use snapshot_file::number as snapshot_number;
 #[doc(hidden)]
 pub use space::LogSpace;
 pub(crate) use space::{POOL_UNITS, SEGMENT_UNITS};
@@ -86,6 +85,7 @@ use super::{Durability, LOSS_WINDOW_DEFAULT, StorageError};
 use crate::core::identity::Entropy;
 use crate::core::log::LogEntry;
 use crate::core::plant::PlantedBugs;
+use crate::storage::layout;
 
 /// The replica and configuration that the files belong to.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -171,23 +171,5 @@ impl Options {
 /// Returns whether the directory has a WAL segment.
 pub(super) fn has_log(files: &dyn Files) -> Result<bool, StorageError> {
     let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
-    Ok(names.iter().any(|name| is_segment(name)))
-}
-
-/// The name, before its suffix, under which a deleted file is stored again.
-pub(super) const RESTORED_FILE: &str = "restored";
-
-pub(super) fn is_segment(name: &str) -> bool {
-    segment::number(name).is_some()
-}
-
-/// Returns whether opening a log reads this file.
-pub(super) fn is_state_file(name: &str) -> bool {
-    use super::{meta_file, state_file};
-    let metadata =
-        [state_file::FILE, meta_file::FILE, meta_file::STARTS_FILE, history::FILE, sync_mark::FILE];
-    metadata.contains(&name)
-        || [watermark::FILE, watermark::LEGACY_FILE].contains(&name)
-        || is_segment(name)
-        || snapshot_file::number(name).is_some()
+    Ok(names.iter().any(|name| layout::is_segment(name)))
 }

@@ -12,12 +12,11 @@ use super::replay::{self, Replayed};
 use super::staging::Incoming;
 use super::sync_mark::{SyncMark, SyncMarkFile};
 use super::watermark::{self, Watermark};
-use super::{
-    FileNumbers, Options, Owner, RESTORED_FILE, is_state_file, segment, snapshot_file, stored_batches, syncer,
-};
+use super::{FileNumbers, Options, Owner, segment, snapshot_file, stored_batches, syncer};
 use crate::core::LogState;
 use crate::core::plant::PlantedBug;
 use crate::storage::files::{Files, UNFINISHED, remove_in_order, write_atomic};
+use crate::storage::layout::{self, DAMAGED};
 use crate::storage::state_file::StateFile;
 use crate::storage::{Durability, IfEmpty, Opened, Persisted, Salvaged, StorageError, meta_file};
 
@@ -75,7 +74,7 @@ impl FoundLog {
             }
             (LogState::Incomplete, _) => Some("acknowledged entries after it are damaged or missing".into()),
         };
-        let path = files.path(&segment::name(end.segment));
+        let path = files.path(&layout::segment_name(end.segment));
         let warning = problem
             .map(|problem| format!("{}: the log ends at byte {}: {problem}", path.display(), end.bytes));
         Ok(Self {
@@ -144,8 +143,7 @@ pub(in crate::storage) fn open(
     let mark = SyncMark::read(&*files, last_incarnation)?;
     let (log_state, lost_only_unsynced) = match options.lost_power {
         true => classify_after_power_loss(&*files, replayed.as_ref(), mark)?,
-        // Planted bug S3: a damaged log tail is treated as a torn write.
-        false if options.plants.has(PlantedBug::S3) => (LogState::Intact, false),
+        false if options.plants.has(PlantedBug::DAMAGED_TAIL_TREATED_AS_TORN) => (LogState::Intact, false),
         false => (log_state, false),
     };
     if options.lost_power && log_state == LogState::Intact {
@@ -162,7 +160,7 @@ pub(in crate::storage) fn open(
             meta_file::write(&*files, &meta)?;
         }
     }
-    let first_segment = list(&*files)?.iter().filter_map(|name| segment::number(name)).min();
+    let first_segment = list(&*files)?.iter().filter_map(|name| layout::segment_number(name)).min();
     if log_state != LogState::Intact
         || replayed.as_ref().is_none_or(|log| Some(log.segments[0]) != first_segment)
     {
@@ -177,8 +175,7 @@ pub(in crate::storage) fn open(
     }
     let replayed = replayed.map_or_else(|| create_log(&*files, owner), Ok)?;
     if mode == Durability::Process {
-        // Planted bug O16: after a failed sync, a start rewrites only the last segment.
-        if !options.plants.has(PlantedBug::O16) {
+        if !options.plants.has(PlantedBug::REWRITES_ONLY_LAST_SEGMENT) {
             rewrite_unsynced_segments(&*files, owner, &replayed, mark)?;
         }
         syncer::sync_segments(&*files, replayed.segments[0], replayed.end().segment)?;
@@ -191,13 +188,13 @@ pub(in crate::storage) fn open(
     };
     let current = replayed.snapshot.map(|(snapshot, _)| snapshot.number);
     let numbers = FileNumbers::after(
-        list(&*files)?.iter().filter_map(|name| snapshot_file::number(name)).max().unwrap_or(0),
+        list(&*files)?.iter().filter_map(|name| layout::snapshot_number(name)).max().unwrap_or(0),
     );
     let (mut journal, mut log) =
         Journal::resume(Arc::clone(&files), owner, numbers.clone(), replayed, options)?;
     // D11: delete the other snapshots only now that the record that refers to the current one is known to be durable.
     remove_matching(&*files, |name| {
-        snapshot_file::number(name).is_some_and(|number| Some(number) != current)
+        layout::snapshot_number(name).is_some_and(|number| Some(number) != current)
     })?;
     if newer_snapshot.is_some() {
         let first = journal.end().segment;
@@ -264,7 +261,7 @@ fn rewrite_unsynced_segments(
 ) -> Result<(), StorageError> {
     for number in mark.map_or(0, |mark| mark.synced.segment).max(log.segments[0])..log.end().segment {
         let verified = segment::scan(files, owner, number, segment::Tolerance::Strict)?;
-        write_atomic(files, &segment::name(number), &[&verified.bytes])?;
+        write_atomic(files, &layout::segment_name(number), &[&verified.bytes])?;
     }
     Ok(())
 }
@@ -282,7 +279,8 @@ fn classify_after_power_loss(
     if !mark.acks_after_sync {
         return Ok((LogState::Incomplete, true));
     }
-    let has_later_segment = list(files)?.iter().any(|name| segment::number(name) > Some(log.end().segment));
+    let has_later_segment =
+        list(files)?.iter().any(|name| layout::segment_number(name) > Some(log.end().segment));
     Ok((
         if log.last.torn.is_some() || has_later_segment { LogState::Uncertain } else { LogState::Intact },
         false,
@@ -299,14 +297,14 @@ fn set_aside(files: &dyn Files, usable_log: Option<&Replayed>) -> Result<Vec<Str
     let mut names = list(files)?;
     names.sort_unstable();
     let free_name = |name: &str| {
-        let mut candidates = (1..=names.len() + 1).map(|copy| format!("{name}.damaged-{copy}"));
+        let mut candidates = (1..=names.len() + 1).map(|copy| format!("{name}{DAMAGED}{copy}"));
         candidates.find(|candidate| !names.contains(candidate)).expect("there are more candidates than files")
     };
     let snapshot = usable_log.and_then(|usable_log| usable_log.snapshot).map(|(snapshot, _)| snapshot.number);
     let is_unused = |name: &&String| {
-        segment::number(name)
+        layout::segment_number(name)
             .is_some_and(|number| usable_log.is_none_or(|log| !log.segments.contains(&number)))
-            || snapshot_file::number(name).is_some_and(|number| Some(number) != snapshot)
+            || layout::snapshot_number(name).is_some_and(|number| Some(number) != snapshot)
     };
     let mut preserved = Vec::new();
     // The newest segment goes first, so that a crash leaves no gap.
@@ -317,7 +315,7 @@ fn set_aside(files: &dyn Files, usable_log: Option<&Replayed>) -> Result<Vec<Str
         preserved.push(new_name);
     }
     if let Some(usable_log) = usable_log.filter(|usable_log| usable_log.last.torn.is_some()) {
-        let copy = free_name(&segment::name(usable_log.end().segment));
+        let copy = free_name(&layout::segment_name(usable_log.end().segment));
         write_atomic(files, &copy, &[&usable_log.last.bytes])?;
         preserved.push(copy);
     }
@@ -325,7 +323,8 @@ fn set_aside(files: &dyn Files, usable_log: Option<&Replayed>) -> Result<Vec<Str
 }
 
 fn is_unfinished(name: &str) -> bool {
-    name.strip_suffix(UNFINISHED).is_some_and(|base| is_state_file(base) || base == RESTORED_FILE)
+    name.strip_suffix(UNFINISHED)
+        .is_some_and(|base| layout::is_state_file(base) || base == layout::RESTORED_FILE)
 }
 
 fn remove_matching(files: &dyn Files, matches: impl Fn(&str) -> bool) -> Result<(), StorageError> {

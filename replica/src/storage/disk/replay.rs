@@ -16,6 +16,7 @@ use crate::core::log::LogEntry;
 use crate::core::stored_batches::placeholder;
 use crate::storage::StorageError;
 use crate::storage::files::Files;
+use crate::storage::layout;
 
 /// The result of a replay.
 pub(super) struct Replayed {
@@ -110,7 +111,7 @@ fn replay_past_leftovers(
 
 fn segment_numbers(files: &dyn Files) -> Result<Vec<u64>, StorageError> {
     let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
+    let mut numbers: Vec<u64> = names.iter().filter_map(|name| layout::segment_number(name)).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }
@@ -167,7 +168,7 @@ fn replay_between(
     if let Some(missing) = (first..=last).zip(&numbers).find_map(|(n, actual)| (n != *actual).then_some(n)) {
         *damage = start_of(missing);
         return Err(StorageError::Damaged {
-            path: files.path(&segment::name(missing)),
+            path: files.path(&layout::segment_name(missing)),
             offset: 0,
             reason: "the segment is missing".into(),
         });
@@ -188,7 +189,7 @@ fn replay_between(
         let state = state.get_or_insert_with(|| State::new(scan.end));
         if state.index.end() != scan.end {
             let (path, reason) =
-                (files.path(&segment::name(number)), "the segment does not continue the previous one");
+                (files.path(&layout::segment_name(number)), "the segment does not continue the previous one");
             return Err(StorageError::Damaged { path, offset: 0, reason: reason.into() });
         }
         state.apply_all(files, number, &scan, leaves_payloads && number < last)?;
@@ -210,7 +211,7 @@ fn replay_between(
     let State { index, snapshot, installed_view, .. } = state.expect("there is a segment");
     if index.has_hole() {
         return Err(StorageError::Damaged {
-            path: files.path(&segment::name(first)),
+            path: files.path(&layout::segment_name(first)),
             offset: 0,
             reason: "earlier segments are missing, and no snapshot covers them".into(),
         });
@@ -251,7 +252,7 @@ impl State {
         for (at, record) in &scan.records {
             self.apply(Position { segment: number, bytes: *at as u64 }, record, leaves_payloads).map_err(
                 |reason| StorageError::Damaged {
-                    path: files.path(&segment::name(number)),
+                    path: files.path(&layout::segment_name(number)),
                     offset: *at as u64,
                     reason,
                 },

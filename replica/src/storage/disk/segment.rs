@@ -13,6 +13,7 @@ use super::Owner;
 use super::record::{self, Record};
 use crate::storage::StorageError;
 use crate::storage::files::{BLOCK_BYTES, Files};
+use crate::storage::layout;
 
 const MAGIC: [u8; 8] = *b"elecwal\n";
 const VERSION: u32 = 1;
@@ -46,17 +47,6 @@ pub(super) const HEADER_BYTES: usize = size_of::<Header>();
 /// record header, so that damage to a record cannot easily imitate it.
 pub(super) fn padding_end(records_end: u64) -> u64 {
     (records_end + record::HEADER_BYTES as u64).next_multiple_of(BLOCK_BYTES as u64)
-}
-
-/// Returns the file name of a segment.
-pub(super) fn name(number: u64) -> String {
-    format!("wal-{number:012}")
-}
-
-/// Parses the number from a segment's file name.
-pub(super) fn number(file: &str) -> Option<u64> {
-    let number = file.strip_prefix("wal-")?.parse().ok()?;
-    (name(number) == file && number < 1_000_000_000_000).then_some(number)
 }
 
 /// Encodes a segment's header.
@@ -126,7 +116,7 @@ pub(super) fn scan(
     number: u64,
     tolerance: Tolerance,
 ) -> Result<Scan, StorageError> {
-    let name = name(number);
+    let name = layout::segment_name(number);
     let damaged = |offset: usize, reason: String| StorageError::Damaged {
         path: files.path(&name),
         offset: offset as u64,
@@ -182,7 +172,7 @@ fn is_clean_end(header: &Header, bytes: &[u8], at: usize) -> bool {
 }
 
 fn check_header(files: &dyn Files, owner: Owner, number: u64, bytes: &[u8]) -> Result<Header, StorageError> {
-    let path = || files.path(&name(number));
+    let path = || files.path(&layout::segment_name(number));
     let damaged = |reason: &str| StorageError::Damaged { path: path(), offset: 0, reason: reason.into() };
     let (header, _) = Header::read_from_prefix(bytes).map_err(|_| damaged("truncated header"))?;
     if header.magic != MAGIC || header.crc.get() != header.checksum() {

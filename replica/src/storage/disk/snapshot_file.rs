@@ -13,6 +13,7 @@ use crate::core::snapshot::encoded::ReadChunks;
 use crate::core::snapshot::{Measurement, Snapshot};
 use crate::storage::StorageError;
 use crate::storage::files::{Files, UNFINISHED, UnfinishedFile, read_if_exists, write_atomic};
+use crate::storage::layout;
 
 const MAGIC: [u8; 8] = *b"elecsnap";
 const VERSION: u32 = 1;
@@ -39,17 +40,6 @@ pub(super) struct SnapshotRef {
     pub(super) op: OpNumber,
     pub(super) bytes: u64,
     pub(super) crc: u32,
-}
-
-/// Returns the name of a snapshot file.
-pub(super) fn name(number: u64) -> String {
-    format!("snapshot-{number:012}")
-}
-
-/// Parses the number from a snapshot file's name.
-pub fn number(file: &str) -> Option<u64> {
-    let number = file.strip_prefix("snapshot-")?.parse().ok()?;
-    (name(number) == file && number < 1_000_000_000_000).then_some(number)
 }
 
 /// A snapshot to write.
@@ -81,7 +71,7 @@ impl From<StorageError> for SnapshotWriteError {
 
 /// Removes an unfinished snapshot file.
 pub(super) fn discard(files: &dyn Files, number: u64) -> Result<(), StorageError> {
-    let unfinished = format!("{}{UNFINISHED}", name(number));
+    let unfinished = format!("{}{UNFINISHED}", layout::snapshot_name(number));
     match files.remove(&unfinished) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => {
             Err(StorageError::io("removing", files.path(&unfinished))(e))
@@ -99,7 +89,7 @@ pub(super) fn write_state(
     state: Snapshot,
     check_cancelled: impl Fn() -> io::Result<()>,
 ) -> Result<SnapshotRef, SnapshotWriteError> {
-    let (name, op) = (name(number), state.op());
+    let (name, op) = (layout::snapshot_name(number), state.op());
     let reference =
         |measured: &Measurement| SnapshotRef { number, op, bytes: measured.total_bytes, crc: measured.crc() };
     let headers =
@@ -179,7 +169,7 @@ pub(super) fn write(
     bytes: &[u8],
 ) -> Result<SnapshotRef, StorageError> {
     let snapshot = SnapshotRef { number, op, bytes: bytes.len() as u64, crc: crc32c::crc32c(bytes) };
-    write_atomic(files, &name(number), &[header(owner, snapshot).as_bytes(), bytes])?;
+    write_atomic(files, &layout::snapshot_name(number), &[header(owner, snapshot).as_bytes(), bytes])?;
     Ok(snapshot)
 }
 
@@ -189,7 +179,7 @@ pub(super) fn open(
     owner: Owner,
     snapshot: SnapshotRef,
 ) -> Result<Box<dyn Read>, StorageError> {
-    let (name, mut found) = (name(snapshot.number), [0; size_of::<Header>()]);
+    let (name, mut found) = (layout::snapshot_name(snapshot.number), [0; size_of::<Header>()]);
     let reason = match files.reader(&name).and_then(|mut file| file.read_exact(&mut found).map(|()| file)) {
         Ok(file) if found == header(owner, snapshot).as_bytes() => return Ok(file),
         Err(e) if e.kind() == io::ErrorKind::NotFound => "the snapshot that the log refers to is missing",
@@ -208,7 +198,8 @@ pub(super) fn scan(
     snapshot: SnapshotRef,
     mut consume: impl FnMut(&[u8]),
 ) -> Result<(), StorageError> {
-    let (mut file, mut crc, path) = (open(files, owner, snapshot)?, 0, files.path(&name(snapshot.number)));
+    let (mut file, mut crc, path) =
+        (open(files, owner, snapshot)?, 0, files.path(&layout::snapshot_name(snapshot.number)));
     let read = ReadChunks::new(&mut file, snapshot.bytes).drain(|chunk| {
         crc = crc32c::crc32c_append(crc, chunk);
         consume(chunk);
@@ -237,8 +228,8 @@ pub(super) fn read(files: &dyn Files, owner: Owner, snapshot: SnapshotRef) -> Re
 pub(super) fn newest(files: &dyn Files, owner: Owner) -> Result<Option<(OpNumber, Bytes)>, StorageError> {
     let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
     let mut found = Vec::new();
-    for number in names.iter().filter_map(|name| number(name)) {
-        let file = read_if_exists(files, &name(number))?.unwrap_or_default();
+    for number in names.iter().filter_map(|name| layout::snapshot_number(name)) {
+        let file = read_if_exists(files, &layout::snapshot_name(number))?.unwrap_or_default();
         if let Ok((Header { op, bytes, crc, .. }, _)) = Header::read_from_prefix(&file) {
             found.push(SnapshotRef { number, op: OpNumber(op.get()), bytes: bytes.get(), crc: crc.get() });
         }
@@ -324,7 +315,7 @@ mod tests {
             let owner = Owner { id: ReplicaId(0), config_hash: 1 };
             let written = write_state(&files, owner, 1, snapshot(), || Ok(()));
             assert_eq!(matches!(written, Err(SnapshotWriteError::State(_))), decoded_bytes != BYTES);
-            assert_eq!(dir.path().join(name(1)).exists(), decoded_bytes == BYTES);
+            assert_eq!(dir.path().join(layout::snapshot_name(1)).exists(), decoded_bytes == BYTES);
             assert_eq!(snapshot().encode_verified().is_ok(), decoded_bytes == BYTES);
         }
     }

@@ -18,6 +18,7 @@ use crate::storage::StorageError;
 use crate::storage::files::{
     Access, BLOCK_BYTES, FileWriter, Files, UNFINISHED, UNIT_BYTES, allocate_beside, remove_in_order,
 };
+use crate::storage::layout;
 use crate::util::lock;
 
 /// The size of a segment, in [units](Files::space_unit_bytes).
@@ -189,7 +190,7 @@ impl LogSpace {
         let files = self.0.files.upgrade().ok_or(io::ErrorKind::NotFound)?;
         files.check_path()?;
         *allocations += 1;
-        let name = segment::name(FIRST_NUMBER + *allocations) + UNFINISHED;
+        let name = layout::segment_name(FIRST_NUMBER + *allocations) + UNFINISHED;
         let allocated = files
             .create(&name)
             .and_then(|mut file| allocate_beside(&*files, &mut *file, 0..bytes, self.unit_bytes()));
@@ -239,7 +240,7 @@ impl LogSpace {
     /// `names`. Each rename is durable before the file can be overwritten.
     pub(super) fn retire(&self, files: &dyn Files, names: &[String]) -> Result<(), StorageError> {
         for name in names {
-            let is_wanted = segment::number(name) >= Some(self.0.first_recyclable) && self.has_room();
+            let is_wanted = layout::segment_number(name) >= Some(self.0.first_recyclable) && self.has_room();
             let length =
                 is_wanted.then(|| files.open_reader(name).and_then(|file| file.length()).ok()).flatten();
             let free_name = format!("{name}{UNFINISHED}");
@@ -291,7 +292,8 @@ impl LogSpace {
         while let Some((name, bytes)) = self.update(pop) {
             match files.reopen(&name, access) {
                 Ok(file) => {
-                    let is_recycled = segment::number(name.trim_end_matches(UNFINISHED)) < Some(FIRST_NUMBER);
+                    let is_recycled =
+                        layout::segment_number(name.trim_end_matches(UNFINISHED)) < Some(FIRST_NUMBER);
                     return Ok(Some(FreeSegment { name, file, bytes, is_recycled }));
                 }
                 Err(error)

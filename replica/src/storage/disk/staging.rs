@@ -14,6 +14,7 @@ use super::{FileNumbers, Owner};
 use crate::core::snapshot::{StagedSnapshot, Staging};
 use crate::storage::StorageError;
 use crate::storage::files::{Files, UnfinishedFile};
+use crate::storage::layout;
 
 /// A received snapshot that is ready to be installed, in memory or in a temporary file.
 pub(super) enum Incoming {
@@ -42,7 +43,7 @@ impl StagingArea {
         Staging::new(move || {
             let Some(files) = files.upgrade() else { return Box::new(io::sink()) };
             let snapshot = SnapshotRef { number: numbers.next(), op: OpNumber(0), bytes: 0, crc: 0 };
-            let file = UnfinishedFile::create(Arc::clone(&files), &snapshot_file::name(snapshot.number));
+            let file = UnfinishedFile::create(Arc::clone(&files), &layout::snapshot_name(snapshot.number));
             let is_append_only = file.as_ref().is_ok_and(|file| !file.can_rewrite());
             let mut staged = StagedFile {
                 files,

@@ -12,12 +12,12 @@ use electrode::types::OpNumber;
 
 use super::record::{self, Record};
 use super::replay::{Replayed, ReplayedBatch};
-use super::segment;
 use crate::core::log::LogEntry;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::stored_batches::{BatchSource, StoredBatches, is_placeholder};
 use crate::storage::StorageError;
 use crate::storage::files::{FileReader, Files, read_from};
+use crate::storage::layout;
 use crate::util::lock;
 
 /// A read takes consecutive records until it has this many bytes.
@@ -72,7 +72,7 @@ pub(super) fn open(
             }
             Some(run) => Arc::clone(&run.segment),
             None => {
-                let name = segment::name(number);
+                let name = layout::segment_name(number);
                 let file =
                     (log.end().segment - number <= OPEN_SEGMENTS_MAX).then(|| files.open_reader(&name));
                 let file = file.transpose().map_err(StorageError::io("opening", files.path(&name)))?;
@@ -90,7 +90,7 @@ pub(super) fn open(
 
 impl Source {
     fn read(&self, Run { segment, bytes: range, .. }: &Run) -> Result<Vec<LogEntry>, StorageError> {
-        let name = segment::name(segment.number);
+        let name = layout::segment_name(segment.number);
         let damaged = |at: usize, reason: &str| StorageError::Damaged {
             path: self.dir.join(&name),
             offset: range.start + at as u64,
@@ -107,8 +107,7 @@ impl Source {
         }
         let (bytes, mut at, mut batches) = (Bytes::from(bytes), 0, Vec::new());
         while at < bytes.len() {
-            // Planted bug O15: a batch that is read from disk again is not verified.
-            let verifies = !self.plants.has(PlantedBug::O15);
+            let verifies = !self.plants.has(PlantedBug::REREAD_BATCH_UNVERIFIED);
             match record::get_in_part(&bytes, range.start, at, segment.salt, verifies) {
                 Ok((Record::Entry(entry) | Record::Staged(entry), next)) => {
                     batches.push(entry);

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::watermark::Position;
 use crate::storage::StorageError;
 use crate::storage::files::{FileWriter, Files, read_if_exists, write_atomic};
+use crate::storage::layout::SYNC_MARK_FILE;
 
-pub(super) const FILE: &str = "sync-mark";
 const MAGIC: [u8; 8] = *b"elecsm1\n";
 
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ impl SyncMark {
     }
 
     pub(super) fn read_any(files: &dyn Files) -> Result<Option<Self>, StorageError> {
-        let bytes = read_if_exists(files, FILE)?.unwrap_or_default();
+        let bytes = read_if_exists(files, SYNC_MARK_FILE)?.unwrap_or_default();
         let body = bytes.strip_prefix(&MAGIC).unwrap_or_default();
         let decoded = bincode::serde::decode_from_slice::<Self, _>(body, bincode::config::legacy());
         Ok(decoded.ok().map(|(mark, _)| mark).filter(|mark| mark.encode() == bytes))
@@ -48,7 +48,7 @@ pub(super) struct SyncMarkFile {
 
 impl SyncMarkFile {
     pub fn create(files: &dyn Files, mark: SyncMark) -> Result<Self, StorageError> {
-        Ok(Self { file: write_atomic(files, FILE, &[&mark.encode()])?, mark })
+        Ok(Self { file: write_atomic(files, SYNC_MARK_FILE, &[&mark.encode()])?, mark })
     }
 
     /// Replaces the mark durably.
@@ -60,6 +60,6 @@ impl SyncMarkFile {
     ) -> Result<(), StorageError> {
         self.mark = SyncMark { synced, acks_after_sync, ..self.mark };
         let written = self.file.overwrite(&self.mark.encode()).and_then(|()| self.file.sync());
-        written.map_err(|error| StorageError::io("writing", files.path(FILE))(error))
+        written.map_err(|error| StorageError::io("writing", files.path(SYNC_MARK_FILE))(error))
     }
 }

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use super::queue::Shared;
 use super::sync_mark::SyncMarkFile;
-use super::watermark::{self, Position};
-use super::{history, segment};
+use super::watermark::Position;
 use crate::ambient;
 use crate::storage::files::Files;
+use crate::storage::layout;
 use crate::storage::{Progress, StorageError, SyncPolicy, SyncStatus};
 
 /// The number of syncs per loss window, which is the longest time that a write may stay unsynced. Starting
@@ -155,10 +155,10 @@ impl Syncer {
         drop(queue);
 
         if syncs_metadata {
-            sync_file(&*self.files, history::FILE)?;
+            sync_file(&*self.files, layout::HISTORY_FILE)?;
             match &mut self.mark {
                 Some(mark) => mark.write(&*self.files, end, flag)?,
-                None => sync_file(&*self.files, watermark::FILE)?,
+                None => sync_file(&*self.files, layout::WATERMARK_FILE)?,
             }
         }
         if changes_flag {
@@ -172,7 +172,7 @@ impl Syncer {
 
 /// Syncs the segments `first..=last`, and also the directory if segments were created after `first`.
 pub(super) fn sync_segments(files: &dyn Files, first: u64, last: u64) -> Result<(), StorageError> {
-    (first..=last).try_for_each(|number| sync_file(files, &segment::name(number)))?;
+    (first..=last).try_for_each(|number| sync_file(files, &layout::segment_name(number)))?;
     if first < last {
         files.sync_dir().map_err(StorageError::io("syncing", files.path("")))?;
     }

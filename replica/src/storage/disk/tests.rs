@@ -15,9 +15,9 @@ mod staging;
 
 use electrode::types::{OpNumber, View};
 
-use super::segment;
 use crate::core::log::LogEntry;
 use crate::storage::files::{Files, SimFiles};
+use crate::storage::layout;
 
 /// U6: `install` replaces the log's suffix for a new view. That view must survive a restart even without a
 /// later `save_state`, and even after its WAL record is deleted.
@@ -37,7 +37,7 @@ fn install_persists_its_view() {
     let (op, bytes) = model::state_at(99, 1);
     opened.storage.snapshot(op, bytes).unwrap();
     while stepper.run_housekeeping() || stepper.write() {}
-    assert!(!files.list().unwrap().contains(&segment::name(1)), "the record is still there");
+    assert!(!files.list().unwrap().contains(&layout::segment_name(1)), "the record is still there");
     drop(opened);
     let (opened, _) = model::open(&files).unwrap();
     assert_eq!((opened.persisted.view, opened.persisted.last_normal_view), (View(7), View(7)));

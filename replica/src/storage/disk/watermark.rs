@@ -10,11 +10,9 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::core::LogState;
 use crate::storage::files::{FileWriter, Files, read_if_exists, remove_in_order, write_atomic};
+use crate::storage::layout::{LEGACY_WATERMARK_FILE, WATERMARK_FILE};
 use crate::storage::{StorageError, checked};
 
-pub(super) const FILE: &str = "watermark";
-/// Version 0.1.1 writes a [`Position`] to this file when the log is idle.
-pub(super) const LEGACY_FILE: &str = "synced.json";
 const LEGACY_SCHEMA: u32 = 1;
 const MAGIC: [u8; 8] = *b"elecwm1\n";
 
@@ -63,7 +61,10 @@ fn boot_and_mount_hash(files: &dyn Files) -> Option<u32> {
 
 /// Returns the segment in which the watermark lies, if it is readable.
 pub(super) fn segment(files: &dyn Files) -> Result<Option<u64>, StorageError> {
-    Ok(read_if_exists(files, FILE)?.as_deref().and_then(Record::parse).map(|record| record.segment.get()))
+    Ok(read_if_exists(files, WATERMARK_FILE)?
+        .as_deref()
+        .and_then(Record::parse)
+        .map(|record| record.segment.get()))
 }
 
 /// Determines whether the log that `incarnation` wrote may have lost acknowledged entries. Its valid records
@@ -74,8 +75,8 @@ pub(super) fn classify(
     end: Position,
     is_torn: bool,
 ) -> Result<LogState, StorageError> {
-    let legacy: Option<Position> = checked::read(files, LEGACY_FILE, LEGACY_SCHEMA).ok().flatten();
-    let bytes = read_if_exists(files, FILE)?;
+    let legacy: Option<Position> = checked::read(files, LEGACY_WATERMARK_FILE, LEGACY_SCHEMA).ok().flatten();
+    let bytes = read_if_exists(files, WATERMARK_FILE)?;
     let record = bytes.as_deref().and_then(Record::parse);
     let watermark =
         record.map(|record| Position { segment: record.segment.get(), bytes: record.bytes.get() });
@@ -113,9 +114,9 @@ impl Watermark {
             crc: 0.into(),
         };
         record.set(end);
-        let file = write_atomic(files, FILE, &[record.as_bytes()])?;
-        if read_if_exists(files, LEGACY_FILE)?.is_some() {
-            remove_in_order(files, &[LEGACY_FILE.into()])?;
+        let file = write_atomic(files, WATERMARK_FILE, &[record.as_bytes()])?;
+        if read_if_exists(files, LEGACY_WATERMARK_FILE)?.is_some() {
+            remove_in_order(files, &[LEGACY_WATERMARK_FILE.into()])?;
         }
         Ok(Self { file, record })
     }
@@ -125,6 +126,6 @@ impl Watermark {
         self.record.set(end);
         self.file
             .overwrite(self.record.as_bytes())
-            .map_err(|e| StorageError::io("writing", files.path(FILE))(e))
+            .map_err(|e| StorageError::io("writing", files.path(WATERMARK_FILE))(e))
     }
 }

@@ -157,9 +157,8 @@ impl Housekeeper {
                 self.shared.signal(&mut queue);
                 true
             }
-            // Planted bug O25: a snapshot that does not fit stops the replica.
             Err(SnapshotWriteError::Storage(error))
-                if error.is_out_of_space() && !self.plants.has(PlantedBug::O25) =>
+                if error.is_out_of_space() && !self.plants.has(PlantedBug::UNFITTING_SNAPSHOT_IS_FATAL) =>
             {
                 let mut queue = self.shared.lock();
                 queue.has_snapshot_overflow = true;

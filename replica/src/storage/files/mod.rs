@@ -22,8 +22,7 @@ use bytes::Bytes;
 use crate::platform::is_out_of_space;
 use crate::storage::{StorageError, VolumeReport};
 
-/// Suffix of a file that is not finished. Such files are removed at start.
-pub const UNFINISHED: &str = ".new";
+pub use crate::storage::layout::UNFINISHED;
 
 /// See [`Files::space_unit_bytes`].
 pub(crate) const UNIT_BYTES: u64 = 4 << 20;

@@ -10,6 +10,7 @@ use super::VolumeReport;
 use crate::config::Durability;
 use crate::storage::disk::{POOL_UNITS, SEGMENT_UNITS};
 use crate::storage::files::UNIT_BYTES;
+use crate::storage::layout;
 
 impl VolumeReport {
     /// Writes and syncs a temporary file in `dir`. The directory may be in use.
@@ -31,7 +32,8 @@ impl VolumeReport {
         let free_bytes = self.free_bytes.filter(|_| durability != Durability::Memory)?;
         // A running replica holds its last segment and the free ones already.
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        let segments = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("wal-"));
+        let segments =
+            entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(layout::SEGMENT_PREFIX));
         let log_bytes: u64 =
             segments.filter_map(|entry| entry.metadata().ok()).map(|it| it.blocks() * 512).sum();
         let held_bytes = ((POOL_UNITS + SEGMENT_UNITS) * UNIT_BYTES + self.log_bytes

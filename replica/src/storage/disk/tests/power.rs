@@ -12,9 +12,10 @@ use fastrand::Rng;
 
 use super::model::{self, HASH, ID, SEGMENT_BYTES, batch, state_at, unpadded};
 use crate::core::LogState;
-use crate::storage::disk::watermark::{self, Position};
+use crate::storage::disk::watermark::Position;
 use crate::storage::disk::{Options, Owner, Stepper, segment};
 use crate::storage::files::{Fault, FileWriter, Files, SimFiles};
+use crate::storage::layout;
 use crate::storage::{Durability, IfEmpty, Opened, StorageError, checked, process};
 
 fn open_process(files: Arc<dyn Files>, loss_window: Duration) -> Result<(Opened, Stepper), StorageError> {
@@ -163,10 +164,10 @@ fn obsolete_files_stay_until_the_snapshot_record_is_synced() {
     let (op, bytes) = state_at(30, 0);
     opened.storage.snapshot(op, bytes).unwrap();
     while stepper.run_housekeeping() || stepper.write() {}
-    assert!(files.read(&segment::name(1)).is_ok());
+    assert!(files.read(&layout::segment_name(1)).is_ok());
     stepper.sync_background();
     stepper.run_housekeeping();
-    assert!(files.read(&segment::name(1)).is_err());
+    assert!(files.read(&layout::segment_name(1)).is_err());
 
     // The snapshot is recovered even if every segment is then destroyed.
     files.lose_power(&mut Rng::with_seed(0));
@@ -174,7 +175,7 @@ fn obsolete_files_stay_until_the_snapshot_record_is_synced() {
         .list()
         .unwrap()
         .iter()
-        .filter(|name| segment::number(name).is_some())
+        .filter(|name| layout::segment_number(name).is_some())
         .for_each(|name| files.put(name, vec![0; 9]));
     for _ in 0..2 {
         assert_eq!(last_op(&open(&files, Durability::Process).0), 30);
@@ -186,13 +187,13 @@ fn damaged_files_are_set_aside_and_the_valid_prefix_is_kept() {
     let files = killed_after(30, Durability::Process);
     drop(open(&files, Durability::Process));
     files.lose_power(&mut Rng::with_seed(0));
-    let [mut second, third] = [2, 3].map(|number| files.read(&segment::name(number)).unwrap());
+    let [mut second, third] = [2, 3].map(|number| files.read(&layout::segment_name(number)).unwrap());
     second[700] ^= 1;
-    files.put(&segment::name(2), second.clone());
+    files.put(&layout::segment_name(2), second.clone());
     let (opened, _) = open(&files, Durability::Process);
     assert!((8..14).contains(&last_op(&opened)), "{}", last_op(&opened));
     for (number, bytes) in [(2, second), (3, third)] {
-        let name = format!("{}.damaged-1", segment::name(number));
+        let name = format!("{}.damaged-1", layout::segment_name(number));
         assert_eq!(files.read(&name).unwrap(), bytes);
         assert!(opened.warnings.iter().any(|warning| warning.contains(&name)), "{:?}", opened.warnings);
     }
@@ -213,9 +214,8 @@ fn commits_wait_while_a_sync_is_overdue() {
 #[test]
 fn truncation_is_detected_despite_interrupted_repair() {
     for mode in [Durability::Disk, Durability::Process] {
-        let (good, last) = (killed_after(11, mode), segment::name(2));
-        // `past` is the replica's persistent metadata.
-        assert_eq!(open(&good.fork(), mode).0.past.log_state(), LogState::Intact);
+        let (good, last) = (killed_after(11, mode), layout::segment_name(2));
+        assert_eq!(open(&good.fork(), mode).0.meta().log_state(), LogState::Intact);
         let bytes = good.read(&last).unwrap();
         for length in segment::HEADER_BYTES - 1..unpadded(&bytes).len() {
             let files = good.fork();
@@ -228,16 +228,20 @@ fn truncation_is_detected_despite_interrupted_repair() {
                 drop(model::open(&files));
                 files.kill();
             }
-            assert_eq!(open(&files, mode).0.past.log_state(), LogState::Incomplete, "{mode}, {length} bytes");
+            assert_eq!(
+                open(&files, mode).0.meta().log_state(),
+                LogState::Incomplete,
+                "{mode}, {length} bytes"
+            );
         }
     }
 }
 
 #[test]
 fn a_torn_tail_is_harmless_after_a_kill_and_uncertain_after_a_power_loss() {
-    let (files, name) = (killed_after(3, Durability::Disk), segment::name(1));
+    let (files, name) = (killed_after(3, Durability::Disk), layout::segment_name(1));
     let torn = [files.read(&name).unwrap(), vec![7; 20]].concat();
-    let state = |files: &SimFiles| open(files, Durability::Disk).0.past.log_state();
+    let state = |files: &SimFiles| open(files, Durability::Disk).0.meta().log_state();
     let killed = files.fork();
     killed.put(&name, torn.clone());
     assert_eq!(state(&killed), LogState::Intact);
@@ -250,12 +254,12 @@ fn a_torn_tail_is_harmless_after_a_kill_and_uncertain_after_a_power_loss() {
 #[test]
 fn legacy_watermark_is_honoured() {
     let files = killed_after(3, Durability::Disk);
-    files.take(watermark::FILE);
-    let length = unpadded(&files.read(&segment::name(1)).unwrap()).len() as u64;
+    files.take(layout::WATERMARK_FILE);
+    let length = unpadded(&files.read(&layout::segment_name(1)).unwrap()).len() as u64;
     for (bytes, state) in [(length, LogState::Intact), (length + 1, LogState::Incomplete)] {
         let files = files.fork();
-        checked::write(&files, watermark::LEGACY_FILE, 1, &Position { segment: 1, bytes }).unwrap();
-        assert_eq!(open(&files, Durability::Disk).0.past.log_state(), state);
+        checked::write(&files, layout::LEGACY_WATERMARK_FILE, 1, &Position { segment: 1, bytes }).unwrap();
+        assert_eq!(open(&files, Durability::Disk).0.meta().log_state(), state);
     }
 }
 

@@ -11,8 +11,9 @@ use crate::core::LogState;
 use crate::core::log::LogEntry;
 use crate::storage::disk::appender::{PREALLOCATE_BYTES, SMALL_GROUP_BYTES};
 use crate::storage::disk::segment::{self, PADDING};
-use crate::storage::disk::{Stepper, record, watermark};
+use crate::storage::disk::{Stepper, record};
 use crate::storage::files::{BLOCK_BYTES, Fault, Files, RealFiles, SimFiles};
+use crate::storage::layout;
 use crate::storage::{Opened, StorageError, open_stepped};
 
 const SEGMENT_BYTES: u64 = 2 * PREALLOCATE_BYTES;
@@ -46,7 +47,7 @@ impl Wal {
 fn only_small_groups_preallocate() {
     let files = SimFiles::new();
     let mut wal = Wal::open(files.clone()).unwrap();
-    let read = || files.read(&segment::name(1)).unwrap();
+    let read = || files.read(&layout::segment_name(1)).unwrap();
     wal.commit(&[SMALL_GROUP_BYTES as usize]);
     assert_eq!(read().len(), unpadded(&read()).len().next_multiple_of(BLOCK_BYTES));
     wal.commit(&[BLOCK_BYTES]);
@@ -59,12 +60,12 @@ fn only_small_groups_preallocate() {
 fn a_full_segment_must_have_no_padding() {
     let files = SimFiles::new();
     let mut wal = Wal::open(files.clone()).unwrap();
-    while files.read(&segment::name(2)).is_err() {
+    while files.read(&layout::segment_name(2)).is_err() {
         wal.commit(&[10_000]);
     }
-    let full = files.read(&segment::name(1)).unwrap();
+    let full = files.read(&layout::segment_name(1)).unwrap();
     assert_eq!(unpadded(&full).len(), full.len());
-    files.put(&segment::name(1), [full, vec![PADDING]].concat());
+    files.put(&layout::segment_name(1), [full, vec![PADDING]].concat());
     assert!(matches!(Wal::open(files), Err(StorageError::Damaged { .. })));
 }
 
@@ -73,22 +74,21 @@ fn padding_does_not_hide_lost_records() {
     const RECORD_BYTES: usize = record::HEADER_BYTES + 100;
     let files = SimFiles::new();
     let mut wal = Wal::open(files.clone()).unwrap();
-    let stale_watermark = files.read(watermark::FILE).unwrap();
+    let stale_watermark = files.read(layout::WATERMARK_FILE).unwrap();
     assert!(wal.commit(&[100]) && wal.commit(&[100]));
     wal.stepper.sync_background();
     files.lose_power(&mut Rng::with_seed(0));
     let state_with = |record: usize, length: usize, byte: u8| {
-        let (files, name) = (files.fork(), segment::name(1));
+        let (files, name) = (files.fork(), layout::segment_name(1));
         let mut bytes = files.read(&name).unwrap();
         let from = segment::HEADER_BYTES + record * RECORD_BYTES;
         bytes[from..].iter_mut().take(length).for_each(|old| *old = byte);
         files.put(&name, bytes);
-        // `past` is the replica's persistent metadata.
-        Wal::open(files).map(|wal| wal.opened.past.log_state())
+        Wal::open(files).map(|wal| wal.opened.meta().log_state())
     };
     assert_eq!(state_with(1, RECORD_BYTES, PADDING).unwrap(), LogState::Incomplete);
 
-    files.put(watermark::FILE, stale_watermark);
+    files.put(layout::WATERMARK_FILE, stale_watermark);
     assert_eq!(state_with(0, 0, 0).unwrap(), LogState::Intact);
     assert!(matches!(state_with(0, RECORD_BYTES, PADDING), Err(StorageError::Damaged { .. })));
     for (length, byte) in [(usize::MAX, 0), (usize::MAX, 0xff), (record::HEADER_BYTES, PADDING)] {
@@ -107,7 +107,7 @@ fn append_only_files_get_no_padding_and_survive_a_power_loss() {
     let mut wal = Wal::open(files.clone()).unwrap();
     assert!(wal.commit(&[100]) && wal.commit(&[100]));
     assert_eq!(
-        files.read(&segment::name(1)).unwrap().len(),
+        files.read(&layout::segment_name(1)).unwrap().len(),
         segment::HEADER_BYTES + 2 * (record::HEADER_BYTES + 100)
     );
     survive_faults(SimFiles::append_only);
@@ -130,7 +130,7 @@ fn survive_faults(directory: fn() -> SimFiles) {
                 wal.opened.log.len() >= committed && appended.starts_with(&wal.opened.log),
                 "seed {seed}"
             );
-            assert_ne!(wal.opened.past.log_state(), LogState::Incomplete, "seed {seed}");
+            assert_ne!(wal.opened.meta().log_state(), LogState::Incomplete, "seed {seed}");
         }
     }
 }

@@ -13,8 +13,9 @@ use super::model::{HASH, ID, batch, state_at};
 use crate::core::log::LogEntry;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::{LogState, SyncPolicy};
-use crate::storage::disk::{self, Options, Owner, Stepper, record, segment, watermark};
+use crate::storage::disk::{self, Options, Owner, Stepper, record, segment};
 use crate::storage::files::{BLOCK_BYTES, Fault, Files, RealFiles, SimFiles, UNFINISHED};
+use crate::storage::layout;
 use crate::storage::{Durability, IfEmpty, Opened, StorageError, process};
 
 const OWNER: Owner = Owner { id: ID, config_hash: HASH };
@@ -101,7 +102,7 @@ impl Wal {
 }
 
 fn last_segment(files: &dyn Files) -> String {
-    files.list().unwrap().into_iter().filter(|name| segment::number(name).is_some()).max().unwrap()
+    files.list().unwrap().into_iter().filter(|name| layout::segment_number(name).is_some()).max().unwrap()
 }
 
 fn free_segments(files: &dyn Files) -> usize {
@@ -130,7 +131,7 @@ fn ends_cleanly(mode: Durability, plants: PlantedBugs) -> bool {
             let cut = files.fork();
             cut.lose_power(&mut rng);
             let is_clean = Wal::open(cut, mode, PlantedBugs::NONE).is_ok_and(|found| {
-                (found.last_op, found.opened.past.log_state()) == (wal.last_op, LogState::Intact)
+                (found.last_op, found.opened.meta().log_state()) == (wal.last_op, LogState::Intact)
                     && found.opened.warnings.is_empty()
             });
             wal.commit(&[if seed == 0 { UNIFORM_PAYLOAD_BYTES } else { rng.usize(..2000) }]).unwrap();
@@ -156,7 +157,7 @@ fn clean_stop_removes_old_contents_for_older_releases() {
         let (Opened { mut storage, .. }, _) = open(files.clone(), mode, PlantedBugs::NONE, false).unwrap();
         storage.set_sync_policy(SyncPolicy { acks_after_sync: true, delay: Duration::ZERO }).unwrap();
         let scan = |tolerance| {
-            segment::scan(&files, OWNER, segment::number(&last_segment(&files)).unwrap(), tolerance)
+            segment::scan(&files, OWNER, layout::segment_number(&last_segment(&files)).unwrap(), tolerance)
         };
         let mut commit = |op| {
             storage.append(&entry(op, UNIFORM_PAYLOAD_BYTES)).unwrap();
@@ -187,7 +188,7 @@ fn clean_stop_removes_old_contents_for_older_releases() {
 fn old_contents_do_not_hide_damage() {
     const RECORD_BYTES: usize = record::HEADER_BYTES + 3000;
     let (files, mut wal) = recycled(Durability::Disk, PlantedBugs::NONE);
-    let (name, stale_watermark) = (last_segment(&files), files.read(watermark::FILE).unwrap());
+    let (name, stale_watermark) = (last_segment(&files), files.read(layout::WATERMARK_FILE).unwrap());
     (0..3).for_each(|_| wal.commit(&[3000]).unwrap());
     files.lose_power(&mut Rng::with_seed(0));
     let state_with = |record: usize, length: usize, byte: u8| {
@@ -195,11 +196,11 @@ fn old_contents_do_not_hide_damage() {
         let mut bytes = files.read(&name).unwrap();
         bytes[from..].iter_mut().take(length).for_each(|old| *old = byte);
         files.put(&name, bytes);
-        Wal::open(files, Durability::Disk, PlantedBugs::NONE).map(|wal| wal.opened.past.log_state())
+        Wal::open(files, Durability::Disk, PlantedBugs::NONE).map(|wal| wal.opened.meta().log_state())
     };
     assert_eq!(state_with(2, RECORD_BYTES, segment::PADDING).unwrap(), LogState::Incomplete);
 
-    files.put(watermark::FILE, stale_watermark);
+    files.put(layout::WATERMARK_FILE, stale_watermark);
     assert_eq!(state_with(0, 0, 0).unwrap(), LogState::Intact);
     assert!(matches!(state_with(0, 2 * RECORD_BYTES, segment::PADDING), Err(StorageError::Damaged { .. })));
     for (length, byte) in [(usize::MAX, 0), (1, 0xff), (record::HEADER_BYTES, segment::PADDING)] {
@@ -236,7 +237,7 @@ fn synced_groups_survive_faults_at_every_step_of_recycling() {
             let appended = wal.last_op;
             wal = Wal::open(files.clone(), mode, PlantedBugs::NONE).unwrap();
             assert!((synced..=appended).contains(&wal.last_op), "seed {seed}");
-            assert!(mode == Durability::Process || wal.opened.past.log_state() != LogState::Incomplete);
+            assert!(mode == Durability::Process || wal.opened.meta().log_state() != LogState::Incomplete);
         }
     }
     assert!(recycling_runs > 300 || is_search(), "{recycling_runs}");
@@ -284,13 +285,13 @@ fn a_deleted_or_hard_linked_segment_is_not_recycled() {
         Wal::open(RealFiles::open(dir.path()).unwrap(), Durability::Disk, PlantedBugs::NONE).unwrap();
     wal.fill(3);
     let link = copy.path().join("link");
-    std::fs::hard_link(dir.path().join(segment::name(1)), &link).unwrap();
+    std::fs::hard_link(dir.path().join(layout::segment_name(1)), &link).unwrap();
     let before = std::fs::read(&link).unwrap();
     wal.compact().unwrap();
-    std::fs::remove_file(dir.path().join(segment::name(2) + UNFINISHED)).unwrap();
+    std::fs::remove_file(dir.path().join(layout::segment_name(2) + UNFINISHED)).unwrap();
     wal.fill(5);
     assert!(std::fs::read(&link).unwrap() == before);
-    assert!(!dir.path().join(segment::name(1) + UNFINISHED).exists());
+    assert!(!dir.path().join(layout::segment_name(1) + UNFINISHED).exists());
 }
 
 #[test]
@@ -311,7 +312,7 @@ fn batches_left_on_disk_outlive_their_segments() {
         wal.compact().unwrap();
         wal.fill(5);
     }
-    assert!(!dir.path().join(segment::name(1)).exists());
+    assert!(!dir.path().join(layout::segment_name(1)).exists());
     let mut stored = wal.opened.storage.stored_batches();
     for (op, found) in (1..).zip(&wal.opened.log) {
         assert_eq!(*stored.load(found).unwrap(), entry(op, UNIFORM_PAYLOAD_BYTES));

@@ -10,8 +10,9 @@ use fastrand::Rng;
 use super::model::{HASH, ID, batch};
 use crate::core::log::LogEntry;
 use crate::core::{LogClaim, LogState};
-use crate::storage::disk::{self, LogSpace, Options, Owner, POOL_UNITS, SEGMENT_UNITS, Stepper, segment};
+use crate::storage::disk::{self, LogSpace, Options, Owner, POOL_UNITS, SEGMENT_UNITS, Stepper};
 use crate::storage::files::{Fault, Files, SimFiles, UNFINISHED};
+use crate::storage::layout;
 use crate::storage::{Durability, IfEmpty, Opened, StorageError, ballast, process};
 
 struct Wal {
@@ -68,7 +69,7 @@ impl Wal {
 
 fn free_segments(files: &SimFiles) -> Vec<String> {
     let mut names = files.list().unwrap();
-    names.retain(|name| name.strip_suffix(UNFINISHED).and_then(segment::number).is_some());
+    names.retain(|name| name.strip_suffix(UNFINISHED).and_then(layout::segment_number).is_some());
     names
 }
 
@@ -101,7 +102,7 @@ fn log_on_a_full_volume_takes_what_it_holds_and_survives_a_crash() {
         files.set_free_bytes(None);
         let found = Wal::open(&files, mode).unwrap().opened;
         assert!(found.log.len() >= committed && wal.opened.log.starts_with(&found.log), "seed {seed}");
-        assert!(mode == Durability::Process || found.past.log_state() != LogState::Incomplete);
+        assert!(mode == Durability::Process || found.meta().log_state() != LogState::Incomplete);
     }
 }
 
@@ -167,7 +168,7 @@ fn metadata_that_does_not_fit_can_be_written_later() {
     let files = SimFiles::new();
     let mut wal = Wal::open(&files, Durability::Disk).unwrap();
     files.overfill();
-    files.take(ballast::FILE);
+    files.take(layout::BALLAST_FILE);
     assert!(wal.opened.storage.save_state(View(1), View(0)).unwrap_err().is_out_of_space());
     wal.commit(&[500]).unwrap();
     files.set_free_bytes(None);
