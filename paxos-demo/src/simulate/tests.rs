@@ -78,8 +78,8 @@ fn no_rule_is_broken() {
 fn member_without_known_peers_asks_for_new_config() {
     let mut config_updates = 0;
     // In seed 28, a member that was wrongly bootstrapped again catches up from a replacement, and meets the others.
-    // Seed 114 needs a new cluster.toml.
-    for seed in by_tier(&[28, 114][..], &[]).iter().copied().chain(0..300) {
+    // Seed 16 needs a new cluster.toml.
+    for seed in by_tier(&[28, 16][..], &[]).iter().copied().chain(0..300) {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, Some(4), Some(Durability::Process));
         // Two learners (`observers`) join through the log. Voters change, members are lost and disks are restored frequently.
@@ -173,7 +173,9 @@ fn planted_bugs_are_detected() {
 
 fn first_exposing_seed(run_seed: fn(u64, &Setting) -> Outcome, from: u64, bug: PlantedBug) -> u64 {
     let setting = Setting { plants: bug.into(), ..Setting::default() };
-    let outcome = run_seeds(run_seed, from, SEEDS_PER_BUG, &setting, None).violation;
+    // The first seed usually suffices. It runs alone, because a search keeps the other CPUs busy with later seeds.
+    let search = |seeds| run_seeds(run_seed, from, seeds, &setting, None).violation;
+    let outcome = search(1).or_else(|| search(SEEDS_PER_BUG));
     outcome
         .unwrap_or_else(|| panic!("{bug} ({}) went unnoticed in {SEEDS_PER_BUG} seeds", bug.describe()))
         .seed
