@@ -170,6 +170,7 @@ impl SimFiles {
     }
 
     /// Makes the volume report this much free space whatever it has, or the truth again.
+    #[cfg(feature = "simulation")]
     pub(crate) fn report_free_bytes(&self, bytes: Option<u64>) {
         self.disk().reported_free_bytes = bytes;
     }
