@@ -69,7 +69,15 @@ fn no_rule_is_broken() {
     let coverage = summary.coverage;
     let enough =
         [coverage.views, coverage.snapshots, coverage.played_back].iter().all(|times| *times > clean_seeds());
-    assert!(enough && coverage.split_commands > clean_seeds() / 2, "insufficient coverage: {coverage:?}");
+    assert!(enough, "insufficient coverage: {coverage:?}");
+    let mut split_commands = 0;
+    let splits_enough = (0..clean_seeds()).any(|seed| {
+        let lines = run_seed(seed, &Setting { trace: true, ..Setting::default() }).lines;
+        let count = lines.last().and_then(|line| line.split_once("split to fill a batch: "));
+        split_commands += count.map_or(0, |(_, count)| count.parse().unwrap());
+        split_commands > clean_seeds() / 2
+    });
+    assert!(splits_enough, "only {split_commands} commands were split");
 }
 
 /// A group starts with two members, adds two more, and loses data directories. An initial member may then not

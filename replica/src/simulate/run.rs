@@ -149,6 +149,10 @@ impl World {
     }
 
     pub(super) fn take_outcome(&mut self, ops: u64, responses: u64) -> Outcome {
+        let split_commands = self.checker.split_commands;
+        if split_commands > 0 && self.violation.is_none() {
+            trace!(self, "commands that were split to fill a batch: {split_commands}");
+        }
         Outcome {
             seed: self.seed,
             violation: self.violation.take(),

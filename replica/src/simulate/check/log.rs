@@ -33,7 +33,7 @@ impl Checker {
         for entry in batch::open(payload).into_iter().flat_map(|(_, entries)| entries.flatten()) {
             match (entry.part, entry.parts) {
                 (0, 2) => self.bytes_before_split = offset,
-                (1, 2) if entry.command.len() <= bytes_before => self.coverage.split_commands += 1,
+                (1, 2) if entry.command.len() <= bytes_before => self.split_commands += 1,
                 _ => {}
             }
             offset += entry.encoded_bytes();

@@ -136,8 +136,6 @@ pub struct Coverage {
     pub played_back: u64,
     /// Committed changes to the set of voters.
     pub elections: u64,
-    /// Commands that fit one op, and that a leader split to fill a batch.
-    pub split_commands: u64,
 }
 
 impl std::ops::AddAssign for Coverage {
@@ -148,7 +146,6 @@ impl std::ops::AddAssign for Coverage {
         self.snapshots += other.snapshots;
         self.played_back += other.played_back;
         self.elections += other.elections;
-        self.split_commands += other.split_commands;
     }
 }
 
@@ -156,6 +153,8 @@ impl std::ops::AddAssign for Coverage {
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     pub coverage: Coverage,
+    /// Commands that fit one op, and that a leader split to fill a batch. The released [`Coverage`] cannot gain a field.
+    pub split_commands: u64,
     members: usize,
     /// The number of initial voters, which have the lowest indexes.
     initial_voters: usize,
