@@ -212,6 +212,13 @@ fn recovery_is_judged_by_the_log_of_its_coordinator() {
     assert_eq!(violation.map(|violation| violation.to_string()), None);
 }
 
+/// A write succeeds just before the group is created again with empty directories, and the new group answers its read.
+#[test]
+fn recreated_group_need_not_have_earlier_writes() {
+    let violation = operator::run_seed(139_999_281_096, &Setting::default()).violation;
+    assert_eq!(violation.map(|violation| violation.to_string()), None);
+}
+
 #[test]
 fn operator_exposes_planted_bugs() {
     for bug in PlantedBug::ALL.iter().filter(|bug| bug.needs_operator()) {

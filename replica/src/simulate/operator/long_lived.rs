@@ -173,6 +173,7 @@ impl Operator {
                 world.nodes[site.seats[member].host].addr = site.new_address();
             }
             site.run_other_cluster(world, true);
+            site.outcomes.valid_since = world.now;
             had_id
         });
         self.run(10 * SECOND_MS)?;
