@@ -9,7 +9,8 @@
 //! Times are monotonic nanoseconds. RTT estimation, loss thresholds and probe timeouts follow
 //! [RFC 9002](https://www.rfc-editor.org/rfc/rfc9002), with these differences:
 //!
-//! - A retransmission keeps its number, so it gives no RTT sample (Karn's algorithm, RFC 6298).
+//! - A retransmission keeps its number, so it gives no RTT sample (Karn's algorithm, RFC 6298). A gap report gives one
+//!   only if the estimate is far too high.
 //! - If all losses were only reordering, the congestion response is undone. A packet is then lost only after 3/2 of a
 //!   round trip, until real losses recur.
 //! - Three timeouts in a row mean that the peer was unreachable. Congestion control then starts afresh, as on a

@@ -10,6 +10,8 @@ use super::{Limits, PERSISTENT_TIMEOUTS, RETAINED_BACKOFF_MAX, Rtt};
 
 /// Lost retransmissions are repaired one gap at a time for at most this many round trips.
 const GAP_ROUNDS_MAX: u64 = 6;
+/// An RTT estimate is inflated if it exceeds the minimum timeout, and this many times the round trip of a gap report.
+const INFLATED_RTT_FACTOR: u64 = 4;
 
 #[derive(Clone, Debug)]
 struct Packet {
@@ -193,6 +195,7 @@ impl Sender {
         let indexes = self.indexes(numbers.clone());
         if !indexes.is_empty() {
             self.highest_received = self.highest_received.max(numbers.end().saturating_add(1));
+            self.correct_inflated_rtt(now, indexes.end);
         }
         for index in indexes {
             let Packet { number, is_resent, .. } = self.packets[index];
@@ -203,6 +206,20 @@ impl Sender {
             }
         }
         self.detect_losses(now);
+    }
+
+    /// Takes an RTT sample from the report that the packet at `index` has arrived, if the estimate is far above it.
+    ///
+    /// Acks give no sample while a gap is open. An estimate that a pause has inflated delays each repair until the next
+    /// gap has opened, and so would never fall. A report does not wait for the peer's disk as an ack does, so it must
+    /// not lower a plausible estimate.
+    fn correct_inflated_rtt(&mut self, now: u64, index: usize) {
+        let Some(packet) = self.packets.get(index) else { return };
+        let sample = now.saturating_sub(packet.first.sent_at);
+        let plausible_max = sample.saturating_mul(INFLATED_RTT_FACTOR).max(self.limits.timeout_min);
+        if self.rtt.smoothed_ns() > Some(plausible_max) {
+            self.rtt.record(sample);
+        }
     }
 
     fn detect_losses(&mut self, now: u64) {

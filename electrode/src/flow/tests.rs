@@ -255,6 +255,26 @@ fn an_overtaken_packet_is_lost_at_either_threshold() {
 }
 
 #[test]
+fn gap_reports_lower_only_an_inflated_rtt() {
+    // (the round trip of the only ack, that of the gap reports, the final estimate), in milliseconds.
+    for (ack_ms, report_ms, expected_ms) in
+        [(500, 1, 4..=5), (500, 30, 105..=120), (5, 1, 5..=5), (100, 30, 100..=100)]
+    {
+        let (mut sender, mut now) = (Sender::new(limits()), ack_ms * MS);
+        sender.on_sent(0, 1, BYTES);
+        sender.on_ack(now, 1);
+        for lost in (2..100).step_by(2) {
+            sender.on_sent(now, lost, BYTES);
+            sender.on_sent(now, lost + 1, BYTES);
+            now += report_ms * MS;
+            sender.on_overtaken(now, lost..=lost);
+        }
+        let estimate_ms = sender.rtt().smoothed_ns().unwrap() / MS;
+        assert!(expected_ms.contains(&estimate_ms), "{estimate_ms} ms after {ack_ms} and {report_ms} ms");
+    }
+}
+
+#[test]
 fn timeout_adapts_to_longer_rtt() {
     let mut sender = warm_sender();
     [8, 18].into_iter().for_each(|ms| sender.on_timeout(ms * MS));
