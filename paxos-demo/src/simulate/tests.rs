@@ -34,15 +34,15 @@ const SCHEDULES_PER_BUG: u64 = 300;
 const RECORDED_SEEDS: &[(PlantedBug, u64, u64)] = {
     use PlantedBug::*;
     &[
-        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3), (A8, 177, 5),
-        (A9, 0, 1), (A11, 0, 95), (A17, 0, 0), (B1, 0, 2), (B2, 3, 1), (B3, 0, 0), (B4, 5, 19), (P1, 0, 0),
-        (P2, 169, 221), (P3, 0, 0), (P4, 8, 25), (P5, 0, 1), (P6, 14, 84), (P7, 0, 0), (P8, 120, 10),
-        (P9, 0, 0), (P10, 1, 0), (P11, 1, 0), (P12, 112, 180), (P13, 177, 20), (P14, 53, 2), (P15, 80, 264),
-        (P16, 25, 2), (P17, 6, 1), (P18, 28, 8), (P20, 0, 0), (P21, 26, 0), (P22, 0, 4), (P23, 59, 0),
+        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3), (A8, 177, 7),
+        (A9, 0, 1), (A11, 0, 95), (A17, 0, 0), (B1, 0, 2), (B2, 3, 2), (B3, 0, 0), (B4, 5, 21), (P1, 0, 0),
+        (P2, 169, 235), (P3, 0, 0), (P4, 8, 25), (P5, 0, 1), (P6, 14, 84), (P7, 0, 0), (P8, 120, 10),
+        (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 185), (P13, 177, 22), (P14, 53, 3), (P15, 80, 264),
+        (P16, 25, 2), (P17, 6, 2), (P18, 28, 8), (P20, 0, 0), (P21, 26, 0), (P22, 0, 4), (P23, 59, 0),
         (P24, 38, 1), (P25, 19, 0), (P26, 115, 22), (P27, 3, 2), (P28, 36, 1), (P29, 4, 6), (K1, 12, 1),
         (K2, 55, 0), (T1, 71, 6), (T2, 15, 0), (W4, 15, 0), (W1, 0, 0), (W2, 1, 0), (O1, 4, 0), (O2, 24, 0),
         (O3, 6, 0), (O4, 4, 0), (O5, 5, 0), (O6, 709, 0), (O7, 1255, 0), (O8, 52, 0), (O9, 52, 0),
-        (O10, 2966, 0), (O11, 5, 0), (O12, 21, 0), (O14, 251, 0), (O15, 820, 0), (O16, 524, 0),
+        (O10, 2966, 0), (O11, 5, 0), (O12, 21, 0), (O14, 251, 0), (O15, 820, 0), (O16, 591, 0),
         (O17, 51, 0), (O18, 25, 0), (O19, 8, 0), (O20, 30, 0), (O21, 57, 0), (O22, 4218232844123, 0),
         (O23, 1, 0), (O24, 25, 0), (O25, 3, 0), (O26, 149, 0), (O27, 3, 0), (O28, 60, 0), (O29, 24, 0),
         (O30, 25, 0), (O31, 73, 0), (O32, 8, 0), (O33, 95, 0), (O35, 1, 0), (O36, 7, 0), (O37, 0, 0), (O38, 25, 0),
@@ -205,18 +205,20 @@ fn operator_loses_no_write_and_repairs_group() {
     assert!(summary.coverage.elections > summary.seeds, "the groups did not grow");
 }
 
-/// The only voter starts an automatic recovery and dies in the same step. No running member knows that it is the only one.
 #[test]
-fn recovery_is_judged_by_the_log_of_its_coordinator() {
-    let violation = operator::run_seed(3_942_272_637_027, &Setting::default()).violation;
-    assert_eq!(violation.map(|violation| violation.to_string()), None);
-}
-
-/// A write succeeds just before the group is created again with empty directories, and the new group answers its read.
-#[test]
-fn recreated_group_need_not_have_earlier_writes() {
-    let violation = operator::run_seed(139_999_281_096, &Setting::default()).violation;
-    assert_eq!(violation.map(|violation| violation.to_string()), None);
+fn operator_passes_rare_histories() {
+    let seeds = [
+        // The only voter starts an automatic recovery and dies in the same step. No running member knows that it is the only one.
+        3_942_272_637_027,
+        // A write succeeds just before the group is created again with empty directories, and the new group answers its read.
+        139_999_281_096,
+        // A restored cluster.toml has an outdated address of a follower, which later becomes the leader.
+        406_139_420_078,
+    ];
+    for seed in seeds {
+        let violation = operator::run_seed(seed, &Setting::default()).violation;
+        assert_eq!(violation.map(|violation| violation.to_string()), None, "seed {seed}");
+    }
 }
 
 #[test]
