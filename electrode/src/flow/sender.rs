@@ -211,8 +211,10 @@ impl Sender {
     /// Takes an RTT sample from the report that the packet at `index` has arrived, if the estimate is far above it.
     ///
     /// Acks give no sample while a gap is open. An estimate that a pause has inflated delays each repair until the next
-    /// gap has opened, and so would never fall. A report does not wait for the peer's disk as an ack does, so it must
-    /// not lower a plausible estimate.
+    /// gap has opened, and so would never fall.
+    ///
+    /// A report does not wait for the peer's disk as an ack does, so it must not lower an estimate that is only a little
+    /// higher. A very slow disk looks like a pause, and may get needless probes until an ack raises the estimate again.
     fn correct_inflated_rtt(&mut self, now: u64, index: usize) {
         let Some(packet) = self.packets.get(index) else { return };
         let sample = now.saturating_sub(packet.first.sent_at);
