@@ -91,6 +91,24 @@ impl Site {
         world.links.iter_mut().flatten().for_each(|link| link.blocked = false);
     }
 
+    /// Returns whether a member cannot reach another because of an address in its cluster.toml that the log has never
+    /// recorded, and so does not override (M7). Only the operator can correct that.
+    pub fn lists_unlogged_address(&self, world: &World) -> bool {
+        let members = self.members();
+        let is_overridden = |member: usize, listed| {
+            let logs = members.iter().filter_map(|other| self.replica(world, *other));
+            logs.flat_map(|replica| replica.addresses().iter())
+                .any(|entry| entry.member.index() == member && entry.overrules(listed))
+        };
+        members.iter().any(|&from| {
+            let config = world.config_of(self.seats[from].host);
+            members.iter().any(|&to| {
+                let outdated = config.replicas.get(to).filter(|at| **at != self.machine(world, to).addr);
+                outdated.is_some_and(|at| !is_overridden(to, *at)) && !self.reaches(world, from, to)
+            })
+        })
+    }
+
     /// Gives every seat a current cluster.toml, and reloads it. Returns whether any file was outdated.
     pub fn update_config_files(&mut self, world: &mut World) -> bool {
         let mut has_changed = false;

@@ -165,13 +165,9 @@ impl Operator {
         // A disk that has already failed may stop its member only now.
         self.run(SECOND_MS)?;
         self.repair()?;
-        // A restored cluster.toml can have an address that the log has never recorded, and so does not override (M7).
-        // If that is a follower's address, a message advises an update only at the next view change.
-        let members = self.members();
-        let has_updated = self.with(|site, world| {
-            let reaches_all = |from: &usize| members.iter().all(|to| site.reaches(world, *from, *to));
-            !members.iter().all(reaches_all) && site.update_config_files(world)
-        });
+        // The repair ends once the group serves, even if a follower cannot reach another follower.
+        let has_updated =
+            self.with(|site, world| site.lists_unlogged_address(world) && site.update_config_files(world));
         if has_updated { self.repair() } else { Ok(()) }
     }
 
