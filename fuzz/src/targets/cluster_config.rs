@@ -77,8 +77,8 @@ fn seeds() -> Vec<Vec<u8>> {
 fn run(input: &[u8]) {
     // Invalid UTF-8 is rejected when the file is read, before parsing.
     let text = String::from_utf8_lossy(input);
-    // The allocation limit is large because a TOML value of two bytes takes a few hundred bytes in the parsed document.
-    match bounded(512 * text.len() + 65536, || ClusterConfig::parse(&text)) {
+    // The allocation limit is large because each dot in a TOML key opens a table, which takes about a kilobyte.
+    match bounded(2048 * text.len() + 65536, || ClusterConfig::parse(&text)) {
         Ok(config) => check(&config),
         Err(ConfigError::Line { path, line, reason }) => {
             assert_eq!(path, None);
