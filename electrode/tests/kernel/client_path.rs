@@ -8,6 +8,7 @@ use electrode::abi::HEADER_BYTES;
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism, UdpSend};
 use electrode::fabric::{Fabric, Family};
 use electrode::{ClientPathStats, Endpoint, Error, Event, WakePolicy};
+use electrode_testkit::skip_on_this_kernel;
 
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::{ForeignHook, command, detach_tcx, tcx_programs};
@@ -106,6 +107,13 @@ impl Echo {
         wait_until("the client path", || self.round(0).iter().all(|count| *count >= most));
     }
 
+    /// Returns whether only the replies take the client path, on a kernel that may have the defect of generic XDP that
+    /// paper-notes/kernel-facts.md describes.
+    fn lacks_ethernet_headers(&mut self) -> bool {
+        wait_until("replies on the client path", || self.round(0)[1] > 0);
+        self.stats().requests == 0 && electrode::probe::kernel_version() < Some((7, 3))
+    }
+
     fn assert_socket_serves(&mut self) {
         assert_eq!([self.round(0), self.round(0), self.round(0)], [[0; 2]; 3]);
     }
@@ -124,6 +132,10 @@ fn each_client_gets_exactly_its_own_reply() {
         let _stubs = (hook == Hook::Xdp).then(|| attach_xdp_stubs(&fabric));
         let mut echo = Echo::on(fabric, 100, &|config| config.hook = hook);
         assert_eq!(echo.round(0), [0, 0], "the first request and reply take the stack");
+        if hook == Hook::XdpGeneric && echo.lacks_ethernet_headers() {
+            skip_on_this_kernel("generic XDP hides the Ethernet header from TC on this kernel");
+            continue;
+        }
         echo.await_client_path();
         echo.clients.truncate(8);
         let wire = Capture::new(echo.fabric.switch(), "port1", Tap::Wire);
