@@ -96,7 +96,11 @@ impl Progress {
         let mut acked = self.acked.lock().unwrap();
         let highest = acked.entry(view).or_default();
         *highest = op.max(*highest);
-        // Ignore acks of older views.
+        self.skip_to(view, op);
+    }
+
+    /// Lets the senders continue after `op`, unless `view` has ended.
+    pub fn skip_to(&self, view: u64, op: u64) {
         let is_current = |word: &u64| word >> Self::OP_BITS == view;
         let raise = |word| is_current(&word).then(|| word.max(view << Self::OP_BITS | op));
         let _ = self.word.fetch_update(Ordering::SeqCst, Ordering::SeqCst, raise);

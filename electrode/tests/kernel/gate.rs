@@ -100,22 +100,25 @@ fn two_appenders_never_overlap() {
     with_loaded_follower(|load, follower| {
         let mut drained = LogChecker::default();
         follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
-        let mut user_appends = 0;
         load.run_under_load(true, || {
-            while user_appends < 100 || drained.last < 1000 {
-                let (started, before) = (Instant::now(), (user_appends, drained.last));
-                while (user_appends, drained.last) == before {
-                    assert!(
-                        started.elapsed() < DEADLINE,
-                        "only {} ops: {:?}",
-                        drained.last,
-                        follower.stats()
-                    );
-                    for _ in 0..64 {
-                        follower.elec_poll_message(256, &mut |event| drained.record(&event)).unwrap();
-                    }
-                    // `taken_over` counts how often user space paused the program to append ops itself.
-                    user_appends = follower.stats().unwrap().taken_over;
+            // While the sender without reordering runs, the kernel closes each gap before user space sees it.
+            pin_to_cpu(0);
+            let (mut taken_over, mut taken_over_at) = (0, Instant::now());
+            while taken_over < 100 || drained.last < 1000 {
+                assert!(
+                    taken_over_at.elapsed() < DEADLINE,
+                    "user space appends nothing: {:?}",
+                    follower.stats()
+                );
+                for _ in 0..64 {
+                    follower.elec_poll_message(256, &mut |event| drained.record(&event)).unwrap();
+                    // On a slow machine the acks queue up, and senders that went by them would send only duplicates.
+                    load.progress.skip_to(0, drained.last);
+                }
+                // This counts how often user space paused the program to append ops itself.
+                let count = follower.stats().unwrap().taken_over;
+                if std::mem::replace(&mut taken_over, count) < count {
+                    taken_over_at = Instant::now();
                 }
             }
         });
