@@ -107,7 +107,8 @@ def main() -> None:
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
     parser.add_argument("--old", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--old-systems", nargs="+", choices=SYSTEMS, help="the systems of --against's commit (default: --systems)")
-    parser.add_argument("--seconds", type=float, default=0.5, help="duration of a run (default: %(default)s)")
+    # Shorter runs can understate openraft with large values by half, because they end while its memory still grows.
+    parser.add_argument("--seconds", type=float, default=2, help="duration of a run (default: %(default)s)")
     parser.add_argument("--repeat", type=int, default=MIN_PAIRS, help=f"runs per setting; a ratio needs the default of {MIN_PAIRS}")
     parser.add_argument("--json", type=Path, help="write all runs to this file, and a chart beside it (needs gnuplot)")
     arguments = parser.parse_args()
