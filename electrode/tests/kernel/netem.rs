@@ -51,6 +51,26 @@ fn commit_all(endpoints: &mut [Endpoint], seen: &mut [Recorder]) {
     }
 }
 
+/// Retransmits until every follower has the ops up to `last`.
+fn catch_up(endpoints: &mut [Endpoint], seen: &mut [Recorder], last: u64) {
+    let started = Instant::now();
+    loop {
+        poll_all(endpoints, seen);
+        let held = seen[1..].iter().map(|s| s.log.len() as u64).min().unwrap();
+        if held >= last {
+            return;
+        }
+        assert!(started.elapsed() < DEADLINE, "a follower holds {held} of {last} ops");
+        resend(&mut endpoints[0], held + 1);
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// Returns how many new ops each follower's kernel has acknowledged.
+fn kernel_acks(endpoints: &[Endpoint]) -> Vec<u64> {
+    endpoints[1..].iter().map(|follower| follower.stats().unwrap().kernel(Verdict::TxAck)).collect()
+}
+
 #[test]
 #[ignore = "needs sch_netem and sch_fq: scripts/kernels runs it"]
 fn netem_and_fq_lose_nothing() {
@@ -66,25 +86,22 @@ fn netem_and_fq_lose_nothing() {
         let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
         let mut seen = vec![Recorder::default(); N];
         commit_all(&mut endpoints, &mut seen);
-        // Retransmit until every follower has all ops.
-        let started = Instant::now();
-        while seen[1..].iter().any(|s| s.log.len() < OPS as usize) {
-            assert!(
-                started.elapsed() < DEADLINE,
-                "followers hold {:?}",
-                seen.iter().map(|s| s.log.len()).collect::<Vec<_>>()
-            );
-            let next = seen[1..].iter().map(|s| s.log.len() as u64 + 1).min().unwrap();
-            resend(&mut endpoints[0], next.min(OPS));
-            std::thread::sleep(Duration::from_millis(5));
-            poll_all(&mut endpoints, &mut seen);
+        catch_up(&mut endpoints, &mut seen, OPS);
+        // So far, each Prepare may have followed a gap or asked for an ack from the socket (F13), so single ops follow.
+        let (before, started, mut last) = (kernel_acks(&endpoints), Instant::now(), OPS);
+        while kernel_acks(&endpoints).iter().zip(&before).any(|(now, before)| now == before) {
+            assert!(started.elapsed() < DEADLINE, "a follower's kernel acks none of {} ops", last - OPS);
+            last += 1;
+            endpoints[0].elec_broadcast(&round(N, last, last - 1, 1), &payload(last)).unwrap();
+            endpoints[0].wait(RESEND, WakePolicy::Eager).unwrap();
+            catch_up(&mut endpoints, &mut seen, last);
         }
         let expected: Vec<_> =
-            (1..=OPS).map(|op| Entry { first: op, last: op, payload: payload(op) }).collect();
+            (1..=last).map(|op| Entry { first: op, last: op, payload: payload(op) }).collect();
         for (follower, seen) in endpoints[1..].iter().zip(&seen[1..]) {
             assert_eq!(seen.log, expected);
             let stats = follower.stats().unwrap();
-            assert!(stats.kernel(Verdict::TxAck) > 0 && stats.kernel(Verdict::PassGap) > 0, "{stats:?}");
+            assert!(stats.kernel(Verdict::PassGap) > 0, "{stats:?}");
         }
     }
 }
