@@ -214,6 +214,8 @@ fn operator_passes_rare_histories() {
         139_999_281_096,
         // A restored cluster.toml has an outdated address of a follower, which later becomes the leader.
         406_139_420_078,
+        // A member loses its state machine's files, and a state transfer replaces them before the next probe.
+        2_746_490_680_088,
     ];
     for seed in seeds {
         let violation = operator::run_seed(seed, &Setting::default()).violation;

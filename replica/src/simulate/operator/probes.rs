@@ -46,13 +46,12 @@ impl Operator {
     fn check_unusable_directory(&mut self, member: usize, fault: Fault) -> Checked {
         self.log(format_args!("the directory of r{member} is {fault:?}"));
         let directory = self.files(member);
+        let old_states = files_in_use(&directory, "state-");
         match fault {
             Fault::Moved => directory.set_path_error(Some(ErrorKind::Other)),
             Fault::Deleted => directory.set_path_error(Some(ErrorKind::NotFound)),
             Fault::Full => directory.set_free_bytes(Some(0)),
-            Fault::LostState => {
-                files_in_use(&directory, "state-").iter().for_each(|name| directory.take(name))
-            }
+            Fault::LostState => old_states.iter().for_each(|name| directory.take(name)),
             Fault::LostLog => {
                 files_in_use(&directory, layout::SEGMENT_PREFIX).iter().for_each(|name| directory.take(name));
                 directory.set_read_only(true);
@@ -75,6 +74,10 @@ impl Operator {
         self.run(SECOND_MS)?;
         let after = acked(self);
         if is_lost && after.0 == before.0 && after.1 > before.1 {
+            let states = files_in_use(&directory, "state-");
+            if fault == Fault::LostState && states.iter().any(|name| !old_states.contains(name)) {
+                return self.check_fetched_state(member);
+            }
             return Err(Violation::new("C27", member, "acknowledges writes to deleted files"));
         }
         let ignores_failure = self.with(|site, world| {
@@ -93,6 +96,14 @@ impl Operator {
             self.files(member).set_free_bytes(None);
         }
         self.repair()?;
+        self.await_ready(member)
+    }
+
+    /// A state transfer has replaced the lost files, so the member may acknowledge again. A restart must find those ops.
+    fn check_fetched_state(&mut self, member: usize) -> Checked {
+        self.log(format_args!("r{member} has fetched a new state, and restarts with it"));
+        self.with(|site, world| site.kill(world, member));
+        self.start(member);
         self.await_ready(member)
     }
 
