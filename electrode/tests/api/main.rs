@@ -26,18 +26,24 @@ use std::net::UdpSocket;
 
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::types::{OpNumber, ReplicaId};
-use electrode::{Endpoint, Round};
+use electrode::{Endpoint, Error, Round};
 
 /// Opens a group with the UDP backend on free loopback ports.
 fn loopback_group<const N: usize>(configure: impl Fn(&mut EndpointConfig)) -> [Endpoint; N] {
-    let sockets = [(); N].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-    let members = sockets.map(|socket| socket.local_addr().unwrap());
-    std::array::from_fn(|me| {
-        let mut config = EndpointConfig::new(members.to_vec(), ReplicaId(me as u8));
-        config.backend = Backend::Udp(UdpSend::Mmsg);
-        configure(&mut config);
-        Endpoint::open(config).unwrap()
-    })
+    let open_group = || {
+        let sockets = [(); N].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+        let members = sockets.map(|socket| socket.local_addr().unwrap());
+        std::array::from_fn(|me| {
+            let mut config = EndpointConfig::new(members.to_vec(), ReplicaId(me as u8));
+            config.backend = Backend::Udp(UdpSend::Mmsg);
+            configure(&mut config);
+            Endpoint::open(config)
+        })
+    };
+    // A parallel test can take a port between its choice and its use.
+    let has_all_ports =
+        |group: &[_; N]| !group.iter().any(|member| matches!(member, Err(Error::Bind { .. })));
+    (0..5).map(|_| open_group()).find(has_all_ports).unwrap_or_else(open_group).map(Result::unwrap)
 }
 
 /// Returns a broadcast of the ops `first..=last` from member 0 in a group of two.
