@@ -8,6 +8,7 @@ releases=(
     c4d90048 # 0.1.3, whose programs print 0.1.2
     034d666d # 0.1.4
     09c2914a # 0.1.5
+    bea93fac # 0.1.6
 )
 release_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
 
