@@ -1,4 +1,4 @@
-# Three replicas of paxos-demo. docs/containers.md explains how to build the image and create the secret `electrode`.
+# Three replicas of paxos-demo. docs/containers.md explains how to build the image, create the secret `electrode` and form the group.
 # This variant of kubernetes.yaml has durability `process`, which pins each replica's kernel log on its node.
 apiVersion: v1
 kind: ConfigMap
@@ -8,9 +8,10 @@ data:
   cluster.toml: |
     group = 1
     durability = "process"
-    # Set this to false once the group runs. Otherwise, losing all volumes at once starts a new, empty group.
-    auto_bootstrap = true
     protected = true
+    read_leases = false
+    # The pods form a group only after `paxos-demo bootstrap`, so the loss of all volumes never starts an empty one.
+    auto_bootstrap = false
     key_file = "keys.toml"
     client_key_file = "clients.toml"
 
@@ -41,7 +42,7 @@ spec:
     - { name: peers, port: 7100, protocol: UDP }
     - { name: metrics, port: 9100 }
 ---
-# Sends Redis clients to any ready pod.
+# Sends Redis clients, which must use TLS, to any ready pod.
 apiVersion: v1
 kind: Service
 metadata:
@@ -130,7 +131,9 @@ spec:
             - --data-dir=/var/lib/electrode
             - --kernel-logs=/run/kernel-logs
             - --join
-            - --resp=0.0.0.0:6379
+            - --resp-tls=0.0.0.0:6379
+            - --resp-cert=/etc/electrode/tls.crt
+            - --resp-key=/etc/electrode/tls.key
             - --resp-passwords=/etc/electrode/passwords
             - --metrics=0.0.0.0:9100
           ports:

@@ -72,7 +72,7 @@ async fn serve<N: From<RawNode>>(
         None => {
             let addresses = (first_port..first_port + 3).map(|port| ([127, 0, 0, 1], port).into());
             let mut group = Group::new(first_port.into(), addresses.collect());
-            group.durability = Durability::Disk;
+            group.set_durability(Durability::Disk);
             // Inferring a first start is safe only because one directory holds the whole group.
             (group, 0..=2, (0..3).all(|id| !options.dir.join(id.to_string()).exists()))
         }

@@ -59,6 +59,7 @@ impl Process {
             backend,
             payload_bytes_max: Some(cluster.prepare_bytes_max() as usize),
             busy_poll: Duration::from_micros(cluster.timeouts.busy_poll_us),
+            protected: cluster.protected,
             ..EndpointConfig::new(cluster.replicas.clone(), ReplicaId(args.id))
         };
         let dir = args.data_dir.clone().ok_or("--data-dir is required")?;

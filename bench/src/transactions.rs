@@ -117,11 +117,16 @@ pub fn measure(spec: &Spec, stop: &Stop) -> Result<Run, Box<dyn Error>> {
     let fabric = Fabric::new(FabricConfig { hosts: spec.members + 1, ..FabricConfig::default() })?
         .with_multicast_routes()?;
     let (hosts, client_netns) = (&fabric.hosts()[..spec.members], fabric.host(spec.members).netns());
-    let group = Group::new(1, hosts.iter().map(|host| (host.addr(), PORT).into()).collect());
+    let mut group = Group::new(1, hosts.iter().map(|host| (host.addr(), PORT).into()).collect());
+    group.set_durability(electrode_replica::Durability::Memory);
+    (group.protected, group.read_leases) = (false, true);
+    let dir = tempfile::tempdir()?;
     let backend = if spec.system == System::Udp { Backend::Udp(UdpSend::Mmsg) } else { Backend::Ebpf };
     let mut nodes: Vec<Node<Rows>> = Vec::new();
     for (id, host) in hosts.iter().enumerate() {
         let builder = Node::builder(group.clone(), id as u8)
+            .data_dir(dir.path().join(id.to_string()))
+            .bootstrap(true)
             .read_cache(spec.system == System::Kernel)
             .endpoint(move |config| config.backend = backend);
         nodes.push(host.netns().run(|| builder.start())??);

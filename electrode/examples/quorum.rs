@@ -85,7 +85,9 @@ fn open_on_hosts(fabric: &Fabric) -> Result<Vec<Endpoint>, Box<dyn Error>> {
     let members: Vec<SocketAddr> = fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect();
     let mut endpoints = Vec::new();
     for (i, host) in fabric.hosts().iter().enumerate() {
-        let config = EndpointConfig::new(members.clone(), ReplicaId(i as u8));
+        let mut config = EndpointConfig::new(members.clone(), ReplicaId(i as u8));
+        // No other machine can reach these hosts. On a real network, set `keys` instead.
+        config.protected = false;
         endpoints.push(host.netns().run(|| Endpoint::open(config))??);
     }
     Ok(endpoints)

@@ -194,11 +194,15 @@ pub enum Acks {
 /// # Examples
 ///
 /// ```
+/// use electrode::auth::{Key, Keys};
 /// use electrode::config::{Acks, EndpointConfig};
 /// use electrode::types::ReplicaId;
 ///
+/// # let secret = [7; 16];
 /// let members = (1..=3).map(|host| ([10, 0, 0, host], 7000).into()).collect();
 /// let mut config = EndpointConfig::new(members, ReplicaId(1));
+/// // `secret` is 16 random bytes that all members share.
+/// config.keys = Some(Keys::new(Key::new(1, secret)?.with_encryption()));
 /// config.acks = Acks::ByCaller; // acknowledge only after an fsync
 /// config.validate()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -218,6 +222,9 @@ pub struct EndpointConfig {
     pub keys: Option<Keys>,
     /// The keys that clients authenticate with ([`Keys::for_clients`]). With `None`, any client is accepted.
     pub client_keys: Option<Keys>,
+    /// Whether the endpoint refuses to run without `keys` if a member's address is not on loopback. It is `true` by
+    /// default. Turn it off only if you trust every host that can reach the members, because each can impersonate one.
+    pub protected: bool,
     /// This replica's incarnation. It must be non-zero and increase at each start. Peers ignore this member's Prepares
     /// and acks until they [expect](crate::Endpoint::expect_incarnation) it, so send them a message at each start.
     pub incarnation: u32,
@@ -268,6 +275,7 @@ impl EndpointConfig {
             config_hash: 0,
             keys: None,
             client_keys: None,
+            protected: true,
             incarnation: 1,
             peer_incarnation: 1,
             may_grow: false,
@@ -329,6 +337,15 @@ impl EndpointConfig {
             if self.members[..i].contains(addr) {
                 return bad(format!("members share the address {addr}"));
             }
+        }
+        if let Some(addr) = self.members.iter().find(|addr| !addr.ip().is_loopback())
+            && self.protected
+            && self.keys.is_none()
+        {
+            return bad(format!(
+                "other hosts can reach {addr}, so the members need a shared key: set `keys` in the EndpointConfig. \
+                 On a trusted network, or in a group that already runs without keys, set `protected = false` instead"
+            ));
         }
         if self.incarnation == 0 {
             return bad("incarnation 0 is reserved; incarnations start at 1".into());
@@ -413,7 +430,8 @@ mod tests {
     use super::*;
 
     fn config(members: &[&str]) -> EndpointConfig {
-        EndpointConfig::new(members.iter().map(|m| m.parse().unwrap()).collect(), ReplicaId(0))
+        let members = members.iter().map(|m| m.parse().unwrap()).collect();
+        EndpointConfig { protected: false, ..EndpointConfig::new(members, ReplicaId(0)) }
     }
 
     fn error_of(config: &EndpointConfig) -> String {
@@ -424,6 +442,19 @@ mod tests {
     fn valid_config_is_accepted() {
         config(&["10.0.0.1:1", "10.0.0.2:1"]).validate().unwrap();
         config(&["[fd00::1]:1", "[fd00::2]:1"]).validate().unwrap();
+    }
+
+    #[test]
+    fn members_beyond_loopback_need_keys() {
+        let protected = |members| EndpointConfig::new(config(members).members, ReplicaId(0));
+        protected(&["127.0.0.1:1", "127.9.9.9:1"]).validate().unwrap();
+        protected(&["[::1]:1", "[::1]:2"]).validate().unwrap();
+        for members in [&["10.0.0.1:1"][..], &["127.0.0.1:1", "10.0.0.2:1"], &["[fd00::1]:1"]] {
+            let mut config = protected(members);
+            assert!(error_of(&config).contains("set `protected = false`"));
+            config.keys = Some(Keys::new(auth::Key::new(1, [7; 16]).unwrap()));
+            config.validate().unwrap();
+        }
     }
 
     #[test]

@@ -130,7 +130,8 @@ fn main() -> Result<()> {
     let addresses = (0..MEMBERS).map(|id| (fabric.host(id).addr(), 7000).into()).collect();
     let mut config = electrode_replica::Group::new(1, addresses);
     config.batching = args.batch.0;
-    config.durability = if args.process { Durability::Process } else { Durability::Memory };
+    config.set_durability(if args.process { Durability::Process } else { Durability::Memory });
+    config.protected = false;
     config.set_adaptive_sync(false);
     let timeouts = &mut config.timeouts;
     (timeouts.leader_timeout_ms, timeouts.heartbeat_interval_ms) = (600_000, 60_000);

@@ -8,8 +8,10 @@ mod durable_file;
 mod file;
 pub(crate) mod group;
 pub(crate) mod hosts;
+mod init;
 pub(crate) mod key_file;
 pub(crate) mod lookups;
+mod protection;
 mod save;
 mod text;
 
@@ -27,6 +29,8 @@ use serde::{Deserialize, Serialize};
 pub use self::durability::Durability;
 pub use self::durable_file::{create_config, save_config};
 pub use self::hosts::HostNames;
+pub use self::init::InitError;
+pub use self::protection::Unprotected;
 pub use electrode::config::Offloads as OffloadChoice;
 
 pub(crate) use self::file::timeout_fields;
@@ -148,11 +152,15 @@ pub struct ClusterConfig {
     pub observers: usize,
     /// The durability of an acknowledged write.
     pub durability: Durability,
+    /// Whether durability `memory` was chosen. Otherwise that value means that there is no choice yet, and nodes and
+    /// clients refuse the group. [`Group::set_durability`](crate::Group::set_durability) sets both fields.
+    pub is_memory_explicit: bool,
     /// The protocol steps that are offloaded to the kernel.
     pub offloads: OffloadChoice,
     /// How the leader fills a Prepare.
     pub batching: Batching,
-    /// Whether the leader serves reads locally while it holds a lease. This relies on the members' clocks.
+    /// Whether the leader serves reads locally while it holds a lease. It is off by default, because a leader whose
+    /// clock stands still, as in a paused virtual machine, then serves stale reads.
     pub read_leases: bool,
     /// Whether the leader's kernel read cache serves repeated reads during the lease.
     pub kernel_reads: bool,
@@ -177,7 +185,8 @@ pub struct ClusterConfig {
     pub key_file: Option<PathBuf>,
     /// The clients' key file, resolved like `key_file`. If it is set, members ignore clients without a key.
     pub client_key_file: Option<PathBuf>,
-    /// Whether front ends such as Redis require a password from clients on other hosts.
+    /// Whether members refuse settings that admit strangers or that a reboot defeats. It is `true` by default. A group beyond
+    /// loopback then needs both key files, and keeps no log on tmpfs. Front ends such as Redis require passwords from other hosts.
     pub protected: bool,
     /// The log level, for programs that take it from this file.
     pub log_level: LogLevel,
@@ -288,7 +297,7 @@ impl ConfigError {
 }
 
 impl ClusterConfig {
-    /// Creates a configuration with these replicas and default settings.
+    /// Creates a configuration with these replicas and default settings. Its durability is still to be chosen.
     pub fn new(group: u32, replicas: Vec<SocketAddr>) -> Self {
         let ipv6 = replicas.first().is_some_and(SocketAddr::is_ipv6);
         Self {
@@ -297,10 +306,11 @@ impl ClusterConfig {
             first_addresses: BTreeMap::new(),
             host_names: HostNames::default(),
             observers: 0,
-            durability: Durability::default(),
+            durability: Durability::Memory,
+            is_memory_explicit: false,
             offloads: OffloadChoice::default(),
             batching: Batching::default(),
-            read_leases: true,
+            read_leases: false,
             kernel_reads: true,
             follower_reads: false,
             leader_threads: 1,
@@ -311,9 +321,17 @@ impl ClusterConfig {
             quorum_window: QUORUM_WINDOW_DEFAULT,
             key_file: None,
             client_key_file: None,
-            protected: false,
+            protected: true,
             log_level: LogLevel::Info,
         }
+    }
+
+    /// Returns why nodes and clients would refuse the group, if no durability has been chosen for it.
+    pub(crate) fn missing_durability(&self) -> Option<&'static str> {
+        (self.durability == Durability::Memory && !self.is_memory_explicit).then_some(
+            "the group has no durability: call Group::set_durability with Disk, Process or Memory. A group that has run \
+             without that call must keep its mode, so call `set_durability(Durability::Memory)` for it",
+        )
     }
 
     /// Returns the payload capacity of a log slot, which is the largest Prepare that this member accepts.
@@ -340,9 +358,7 @@ impl ClusterConfig {
 
     /// Returns the configuration as the text of a `cluster.toml`.
     pub fn to_toml(&self) -> String {
-        let mut group = group::Group::from(self.clone());
-        group.set_durability(self.durability);
-        file::write(&group)
+        file::write(&self.clone().into())
     }
 
     /// Writes the file. [`Group::save`](crate::Group::save) also writes the settings that this type lacks,
@@ -357,7 +373,7 @@ impl ClusterConfig {
                 *file = written.into();
             }
         }
-        save::save(path, config.to_toml())
+        save::save(path, &config.into())
     }
 
     /// Returns a replica's original address, which identifies it in the group.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::backup::BackupError;
 use crate::client::{Reason, WriteError};
+use crate::config::InitError;
 use crate::node::Stopped;
 use crate::node::config::ConfigError;
 use crate::node::startup::open::OpenError;
@@ -19,4 +20,4 @@ macro_rules! debug_is_display {
     )*};
 }
 
-debug_is_display!(BackupError ConfigError OpenError Reason Stopped WriteError);
+debug_is_display!(BackupError ConfigError InitError OpenError Reason Stopped WriteError);

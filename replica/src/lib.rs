@@ -58,7 +58,9 @@ pub use app::{App, Typed, pack, unpack};
 pub use backup::{Backup, BackupError, BackupInfo, BackupSource};
 pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
 pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError, Writer};
-pub use config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
+pub use config::{
+    Batching, ClusterConfig, ConfigError, Durability, InitError, LogLevel, Timeouts, Unprotected,
+};
 pub use electrode::Choice;
 pub use machine::on_disk::{Batch, DiskStateMachine, MachineError, OnDisk};
 pub use machine::state_digest::{StateDigest, StateHasher};

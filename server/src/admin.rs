@@ -3,10 +3,12 @@
 pub mod adopt;
 pub mod backup;
 mod backup_file;
+pub mod bootstrap;
 pub mod check;
 pub mod client;
 pub mod client_key;
 pub mod connect;
+pub mod init;
 pub mod key;
 pub mod member;
 pub mod network;

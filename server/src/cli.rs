@@ -8,7 +8,8 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::admin::{
-    adopt, backup, check, client, key, member, recover, reload, restore, stop, transfer_leader,
+    adopt, backup, bootstrap, check, client, init, key, member, recover, reload, restore, stop,
+    transfer_leader,
 };
 use crate::server::args::ReplicaCommand;
 
@@ -26,6 +27,8 @@ pub enum Command {
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
 pub enum AdminCommand {
+    Init(init::InitArgs),
+    Bootstrap(bootstrap::BootstrapArgs),
     Check(check::CheckCommand),
     Client(client::ClientArgs),
     Stop(stop::StopArgs),

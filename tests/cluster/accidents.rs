@@ -240,7 +240,9 @@ fn memory_cluster_survives_full_disk() {
 /// Writes the configuration of a one-member cluster, and returns its path and the replica's command.
 fn single_replica(temp: &Path) -> (PathBuf, Command) {
     let port = free_ports(1);
-    let config = format!("group = 9\n[[replicas]]\nindex = 0\naddress = \"127.0.0.1:{port}\"\n");
+    let config = format!(
+        "group = 9\ndurability = 'memory'\n[[replicas]]\nindex = 0\naddress = \"127.0.0.1:{port}\"\n"
+    );
     let file = temp.join("cluster.toml");
     std::fs::write(&file, config).unwrap();
     let mut command = Command::new(program());

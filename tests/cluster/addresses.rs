@@ -26,7 +26,7 @@ impl Testbed {
     fn new(backend: &'static str, durability: Durability) -> Self {
         let fabric = Fabric::new(FabricConfig { hosts: HOSTS, ..FabricConfig::default() }).unwrap();
         let addresses = (0..3).map(|host| (fabric.host(host).addr(), 7100).into()).collect();
-        let initial_config = ClusterConfig { durability, ..ClusterConfig::new(1, addresses) };
+        let initial_config = unprotected(durability, addresses);
         let mut testbed = Self {
             running: Default::default(),
             fabric,

@@ -117,7 +117,8 @@ fn reload_skips_replicas_in_other_network_namespaces() {
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(&dir, PermissionsExt::from_mode(0o755)).unwrap();
     succeed(Command::new("cp").arg(program()).arg(dir.path()));
-    let config = ClusterConfig::new(1, (0..2).map(|id| (fabric.host(id).addr(), 7100).into()).collect());
+    let config =
+        unprotected(Durability::Memory, (0..2).map(|id| (fabric.host(id).addr(), 7100).into()).collect());
     config.save(&dir.path().join("cluster.toml")).unwrap();
     let as_nobody = |host: usize, line: &str| {
         let mut command = fabric.host(host).netns().command("setpriv");

@@ -351,13 +351,13 @@ fn check_validates_config_for_this_host() {
     let socket =
         std::net::UdpSocket::bind(if is_connected { local } else { "127.0.0.1:0".parse().unwrap() }).unwrap();
     let members = vec![socket.local_addr().unwrap(), remote.parse().unwrap()];
-    let mut group = electrode_replica::Group::new(1, members);
+    let mut group = electrode_replica::Group::from(unprotected(Durability::Memory, members));
     group.key_file = Some("keys.toml".into());
     group.save(&file).unwrap();
     let check = || run(&["check", file.to_str().unwrap()]);
     let refused = |expected: &str| assert_exit(&check(), 1, expected);
     refused("cannot read the key file");
-    assert!(run(&["key", "new", keys.to_str().unwrap()]).status.success());
+    assert!(run(&["key", "new", "--no-encrypt", keys.to_str().unwrap()]).status.success());
     refused("cannot bind");
     drop(socket);
     if !is_connected {
@@ -408,7 +408,7 @@ fn files_are_validated_before_the_endpoint_is_opened() {
     let [config, data, missing, socket] = ["cluster.toml", "data", "missing/file", "redis.sock"].map(path);
     let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    ClusterConfig::new(1, vec![address]).save(config.as_ref()).unwrap();
+    unprotected(Durability::Memory, vec![address]).save(config.as_ref()).unwrap();
     let fail = |options: &[&str]| {
         let replica = ["replica", "--bootstrap", "--id", "0", "--config", &config, "--data-dir", &data];
         let output = run(&[&replica, options].concat());

@@ -178,7 +178,7 @@ fn unrelated_process_is_not_signalled() {
     let config = temp.path().join("cluster.toml");
     let socket = || {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        ClusterConfig::new(1, vec![socket.local_addr().unwrap()]).save(&config).unwrap();
+        unprotected(Durability::Memory, vec![socket.local_addr().unwrap()]).save(&config).unwrap();
         socket
     };
     let mut bystander = KillOnDrop(Command::new("sleep").arg("600").spawn().unwrap());

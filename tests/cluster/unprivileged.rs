@@ -155,7 +155,7 @@ impl Testbed {
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
         std::fs::copy(program(), dir.path().join("paxos-demo")).unwrap();
         let addresses = fabric.hosts().iter().map(|host| SocketAddr::new(host.addr(), 7100)).collect();
-        ClusterConfig::new(1, addresses).save(&dir.path().join("cluster.toml")).unwrap();
+        unprotected(Durability::Memory, addresses).save(&dir.path().join("cluster.toml")).unwrap();
         Self { fabric, dir }
     }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::core::status::RoleName;
+use electrode_replica::{ClusterConfig, Durability};
 use electrode_testkit::by_tier;
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::lab::cluster::{Cluster, Spec};
@@ -44,6 +45,13 @@ pub fn stderr(output: &Output) -> String {
 
 pub fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Returns the configuration of a group without keys, on hosts that only the test can reach.
+pub fn unprotected(durability: Durability, members: Vec<SocketAddr>) -> ClusterConfig {
+    let mut group = electrode_replica::Group::new(1, members);
+    group.set_durability(durability);
+    ClusterConfig { protected: false, ..ClusterConfig::clone(&group) }
 }
 
 /// Returns the spec of a cluster that uses kernel UDP on loopback.

@@ -187,7 +187,7 @@ fn group_resumes_from_old_data() {
 
 #[test]
 fn changed_membership_survives_upgrade() {
-    ["f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk", "034d666d/disk", "09c2914a/disk"]
+    ["f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk", "034d666d/disk", "09c2914a/disk", "bea93fac/disk"]
         .into_iter()
         .for_each(check_membership);
 }
@@ -195,7 +195,7 @@ fn changed_membership_survives_upgrade() {
 /// These replicas were killed during another boot, so they assume a power cut. Their sync marks show that it lost nothing.
 #[test]
 fn recovered_process_group_survives_upgrade() {
-    for name in ["c4d90048/process", "034d666d/process", "09c2914a/process"] {
+    for name in ["c4d90048/process", "034d666d/process", "09c2914a/process", "bea93fac/process"] {
         let shutdown = std::fs::read_to_string(old_data(name).join("r0/process.json")).unwrap();
         assert!(shutdown.contains("\"synced\": false"), "{shutdown}");
         check_membership(name);
@@ -246,9 +246,17 @@ fn resume(name: &str) -> Fixture {
 
 #[test]
 fn replay_reproduces_old_state() {
-    ["a601d3f/disk", "f95738f/disk", "7a7c6d0b/disk", "c4d90048/disk", "034d666d/disk", "09c2914a/disk"]
-        .into_iter()
-        .for_each(check_replay);
+    [
+        "a601d3f/disk",
+        "f95738f/disk",
+        "7a7c6d0b/disk",
+        "c4d90048/disk",
+        "034d666d/disk",
+        "09c2914a/disk",
+        "bea93fac/disk",
+    ]
+    .into_iter()
+    .for_each(check_replay);
 }
 
 fn check_replay(name: &str) {
@@ -281,7 +289,10 @@ fn memory_mode_keeps_persisted_view() {
         );
     }
     // All replicas lost their logs. Mistaking this for a first start would silently form an empty group.
-    fixture.start(&["--bootstrap"]);
+    let mut refused = fixture.replica(0, &["--bootstrap"]);
+    wait_for("the refusal", || refused.exited().unwrap());
+    assert!(refused.log_tail().contains("already formed"), "{}", refused.log_tail());
+    fixture.start(&[]);
     let output = wait_for("a replica to exit", || {
         let mut replicas = fixture.replicas.iter_mut();
         replicas.find_map(|replica| replica.exited().unwrap().map(|_| replica.log_tail()))

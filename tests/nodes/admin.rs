@@ -96,11 +96,11 @@ fn probes_report_health_and_metrics() {
 fn reload_is_atomic() {
     let dir = tempfile::tempdir().unwrap();
     let [path, keys] = ["cluster.toml", "keys"].map(|name| dir.path().join(name));
-    edit::apply_step(&keys, Step::New).unwrap();
+    edit::apply(&keys, Step::New, Some(false)).unwrap();
     let address = Group::loopback(1).unwrap().replicas[0];
     let write = |top: &str, bottom: &str| {
         let text = format!(
-            "{top}\ngroup = 1\nkey_file = {keys:?}\n[[replicas]]\nindex = 0\naddress = '{address}'\n{bottom}"
+            "{top}\ngroup = 1\ndurability = 'memory'\nkey_file = {keys:?}\n[[replicas]]\nindex = 0\naddress = '{address}'\n{bottom}"
         );
         std::fs::write(&path, text).unwrap();
     };

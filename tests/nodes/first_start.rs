@@ -1,8 +1,8 @@
-//! A mistyped first start, and the corrected one (D30).
+//! A mistyped first start and the corrected one (D30), and a bootstrap that is repeated (D31).
 
 use std::collections::BTreeMap;
 
-use electrode_replica::{Durability, Node};
+use electrode_replica::{Durability, Node, OpenError, Startup, StorageError};
 
 use super::{Notices, TestGroup, Visits};
 
@@ -40,9 +40,6 @@ fn corrected_bootstrap_takes_over_only_an_unused_directory() {
             assert!(builder(group, id).bootstrap(true).start().is_err());
             assert!(contents(&testbed) == before);
         }
-        assert!(!notices.contain("has run before"));
-        let _node = start(0);
-        notices.expect("has run before");
     }
 }
 
@@ -51,4 +48,46 @@ fn replacement_is_never_reset() {
     let testbed = TestGroup::new(3, Durability::Disk);
     drop(testbed.app(0).replaces_lost(true).start().unwrap());
     assert!(testbed.app(1).data_dir(testbed.path(0)).bootstrap(true).start().is_err());
+}
+
+#[test]
+fn bootstrap_can_be_repeated_only_until_the_group_has_formed() {
+    for durability in [Durability::Memory, Durability::Process, Durability::Disk] {
+        let testbed = TestGroup::new(3, durability);
+        let bootstrap = |id| testbed.app(id).bootstrap(true).start();
+        // Two members wait for the third, and are interrupted.
+        drop([0, 1].map(|id| bootstrap(id).unwrap()));
+        let [first, _second, _third] = [0, 1, 2].map(|id| bootstrap(id).unwrap());
+        assert_eq!(first.write("home".into()).wait(), Ok(1));
+        first.stop().wait().unwrap();
+
+        let before = contents(&testbed);
+        let refusal = bootstrap(0).unwrap_err();
+        assert!(matches!(refusal, OpenError::Storage(StorageError::AlreadyFormed { .. })), "{refusal}");
+        let refusal = Startup::allow_bootstrap(testbed.path(0)).unwrap_err();
+        assert!(matches!(refusal, StorageError::AlreadyFormed { .. }), "{refusal}");
+        assert!(contents(&testbed) == before);
+        assert_eq!(testbed.app(0).start().unwrap().read("home".into()).wait(), Ok(1));
+    }
+}
+
+#[test]
+fn mark_allows_one_first_start() {
+    for durability in [Durability::Memory, Durability::Process, Durability::Disk] {
+        let testbed = TestGroup::new(3, durability);
+        let (mark, start) = (testbed.path(0).join("bootstrap"), |id| testbed.app(id).start());
+        assert!(matches!(start(0), Err(OpenError::Storage(StorageError::NoState { .. }))));
+        [0, 0, 1, 2].into_iter().for_each(|id| Startup::allow_bootstrap(testbed.path(id)).unwrap());
+        // An interrupted first start has used up the mark, and resumes without it.
+        drop(start(0).unwrap());
+        assert!(!mark.exists());
+        let [first, _second, _third] = [0, 1, 2].map(|id| start(id).unwrap());
+        assert_eq!(first.write("home".into()).wait(), Ok(1));
+        first.stop().wait().unwrap();
+
+        // A mark that was made while the group formed has no effect.
+        std::fs::write(&mark, "").unwrap();
+        assert_eq!(start(0).unwrap().read("home".into()).wait(), Ok(1));
+        assert!(!mark.exists());
+    }
 }

@@ -3,9 +3,17 @@
 use electrode::config::Backend;
 use electrode::fabric::{Fabric, FabricConfig, LinkFaults};
 use electrode_replica::node::key_file::edit::{self, Step};
-use electrode_replica::{Group, Node};
+use electrode_replica::{Durability, Group, Node};
 
 use super::Visits;
+
+fn unprotected_group(number: u32, fabric: &Fabric) -> Group {
+    let mut group =
+        Group::new(number, fabric.hosts().iter().map(|host| (host.addr(), 7100).into()).collect());
+    group.set_durability(Durability::Memory);
+    group.protected = false;
+    group
+}
 
 /// Writes through every member, with authentication, 5 % packet loss and a leader failure.
 #[test]
@@ -14,14 +22,16 @@ fn every_write_is_applied_once_whatever_the_network_does() {
     let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let keys = directory.path().join("keys.toml");
-    edit::apply_step(&keys, Step::New).unwrap();
-    let mut group = Group::new(1, fabric.hosts().iter().map(|host| (host.addr(), 7100).into()).collect());
+    edit::apply(&keys, Step::New, Some(false)).unwrap();
+    let mut group = unprotected_group(1, &fabric);
     group.key_file = Some(keys.clone());
     let (sender, notices) = std::sync::mpsc::channel();
     let mut nodes: Vec<Node<Visits>> = (0..3)
         .map(|id| {
             let sender = sender.clone();
             let builder = Node::builder(group.clone(), id)
+                .data_dir(directory.path().join(id.to_string()))
+                .bootstrap(true)
                 .endpoint(|config| config.backend = Backend::Ebpf)
                 .notices(move |notice| sender.send(format!("{notice:?}")).unwrap_or_default());
             fabric.host(id.into()).netns().run(|| builder.start()).unwrap().unwrap()
@@ -66,13 +76,13 @@ fn a_backup_is_taken_and_restored_over_a_lossy_network() {
     let directory = tempfile::tempdir().unwrap();
     let (file, page) = (directory.path().join("backup"), "x".repeat(200_000));
     for number in 1..=2 {
-        let group =
-            Group::new(number, fabric.hosts().iter().map(|host| (host.addr(), 7100).into()).collect());
+        let group = unprotected_group(number, &fabric);
         let nodes = [0, 1, 2].map(|id| {
             let builder = Node::<Visits>::builder(group.clone(), id)
+                .data_dir(directory.path().join(format!("{number}-{id}")))
                 .endpoint(|config| config.backend = Backend::Ebpf)
                 .timeout(crate::WAIT_LIMIT);
-            let builder = if number == 1 { builder } else { builder.restore(&file) };
+            let builder = if number == 1 { builder.bootstrap(true) } else { builder.restore(&file) };
             fabric.host(id.into()).netns().run(|| builder.start()).unwrap().unwrap()
         });
         assert_eq!(nodes[0].write(page.clone()).wait(), Ok(number.into()));

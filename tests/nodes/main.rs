@@ -73,7 +73,7 @@ struct TestGroup {
 impl TestGroup {
     fn new(members: u8, durability: Durability) -> Self {
         let mut group = Group::loopback(members).unwrap();
-        group.durability = durability;
+        group.set_durability(durability);
         Self { group, root: tempfile::tempdir().unwrap() }
     }
 

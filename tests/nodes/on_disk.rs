@@ -182,18 +182,13 @@ fn a_temporary_machine_runs_in_the_simulator() {
 }
 
 #[test]
-fn the_default_durability_warns_and_keeps_the_files() {
-    for is_chosen in [false, true] {
-        let (mut testbed, notices) = (TestGroup::new(1, Durability::Memory), super::Notices::default());
-        if is_chosen {
-            testbed.group.set_durability(Durability::Memory);
-        }
-        let node = testbed.on_disk(0).bootstrap(true).notices(notices.callback()).start().unwrap();
-        assert_eq!((add(&node), notices.contain("no durability was chosen")), (1, !is_chosen));
-        node.stop().wait().unwrap();
-        let dir = testbed.sole_entry(0, "state-");
-        // A single member has no peer to fetch its state from, so an attempted restart must not delete the files.
-        drop(testbed.on_disk(0).start());
-        assert_eq!(FileCounter::open(&dir).unwrap().count(), 1);
-    }
+fn durability_memory_keeps_the_files() {
+    let testbed = TestGroup::new(1, Durability::Memory);
+    let node = testbed.on_disk(0).bootstrap(true).start().unwrap();
+    assert_eq!(add(&node), 1);
+    node.stop().wait().unwrap();
+    let dir = testbed.sole_entry(0, "state-");
+    // A single member has no peer to fetch its state from, so an attempted restart must not delete the files.
+    drop(testbed.on_disk(0).start());
+    assert_eq!(FileCounter::open(&dir).unwrap().count(), 1);
 }

@@ -3,7 +3,6 @@
 use std::fs::{Permissions, set_permissions, write};
 use std::net::TcpListener;
 
-use electrode_replica::ClusterConfig;
 use paxos_demo::redis::Server;
 use paxos_demo::redis::listeners::Listeners;
 use paxos_demo::redis::passwords::Passwords;
@@ -64,9 +63,7 @@ fn unauthenticated_requests_are_rejected() {
 fn protected_group_requires_passwords() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cluster.toml");
-    let mut config = ClusterConfig::new(7, vec![([127, 0, 0, 1], 7100).into()]);
-    config.protected = true;
-    config.save(&file).unwrap();
+    electrode_replica::Group::loopback(1).unwrap().save(&file).unwrap();
     // 192.0.2.1 is reserved for documentation.
     for listener in ["--resp", "--resp-tls"] {
         let mut replica = vec!["replica", "--id", "0", "--bootstrap", "--config", file.to_str().unwrap()];
@@ -87,14 +84,16 @@ fn protected_group_requires_passwords() {
 fn passwords_require_authenticated_udp() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cluster.toml");
-    // 192.0.2.1 is reserved for documentation.
-    for (host, protected) in [([192, 0, 2, 1], false), ([127, 0, 0, 1], true)] {
-        ClusterConfig { protected, ..ClusterConfig::new(7, vec![(host, 7100).into()]) }.save(&file).unwrap();
+    let mut group = electrode_replica::Group::loopback(1).unwrap();
+    for key_file in [None, Some("keys.toml".into())] {
+        group.key_file = key_file;
+        group.save(&file).unwrap();
         let mut replica = vec!["replica", "--id", "0", "--bootstrap", "--config", file.to_str().unwrap()];
         replica.extend(["--resp", "127.0.0.1:0", "--resp-passwords", "passwords"]);
         let refused = common::run(&replica);
         let stderr = common::stderr(&refused);
-        assert!(!refused.status.success() && stderr.contains(".1:7100 would be unauthenticated"), "{stderr}");
+        assert!(!refused.status.success() && stderr.contains("would be unauthenticated"), "{stderr}");
+        assert!(stderr.contains("`protected = false`"), "{stderr}");
     }
 }
 
@@ -112,7 +111,7 @@ fn a_password_that_looks_like_a_comment_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let [config, passwords, log] = ["cluster.toml", "passwords", "log"].map(|name| dir.path().join(name));
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], free_ports(1)));
-    ClusterConfig::new(7, vec![address]).save(&config).unwrap();
+    common::unprotected(electrode_replica::Durability::Memory, vec![address]).save(&config).unwrap();
     write(&passwords, "one\n\n#s3cret\n").unwrap();
     set_permissions(&passwords, Permissions::from_mode(0o600)).unwrap();
     let output = std::fs::File::create(&log).unwrap();

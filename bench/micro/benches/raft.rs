@@ -86,8 +86,11 @@ fn raft(criterion: &mut Criterion) {
         {
             let (dir, addresses) = (tempfile::tempdir().unwrap(), testbed.members());
             let open = |id: u8| {
-                let endpoint =
-                    EndpointConfig { backend, ..EndpointConfig::new(addresses.clone(), ReplicaId(id)) };
+                let endpoint = EndpointConfig {
+                    backend,
+                    protected: false,
+                    ..EndpointConfig::new(addresses.clone(), ReplicaId(id))
+                };
                 let dir = dir.path().join(id.to_string());
                 testbed.on_host(id.into(), || {
                     Member::open(network, endpoint, Durability::Memory, &dir, None).unwrap()

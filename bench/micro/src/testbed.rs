@@ -30,6 +30,7 @@ impl Testbed {
             }
         }
         let mut config = EndpointConfig::new(testbed.members(), ReplicaId(0));
+        config.protected = false;
         config.backend = Backend::Ebpf;
         match testbed.open(config) {
             Ok(_) => testbed.ebpf = true,

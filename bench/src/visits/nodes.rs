@@ -40,7 +40,8 @@ pub(super) fn start(
     let fabric = Fabric::new(FabricConfig { hosts: spec.members, ..FabricConfig::default() })?
         .with_multicast_routes()?;
     let mut group = Group::new(1, fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect());
-    group.durability = durability;
+    group.set_durability(durability);
+    group.protected = false;
     let kernel_logs =
         BpfFs::new().map_err(|source| VisitsError::System { action: "create a BPF file system", source })?;
     let backend = if spec.system == System::Ebpf { Backend::Ebpf } else { Backend::Udp(UdpSend::Mmsg) };

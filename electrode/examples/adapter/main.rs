@@ -166,7 +166,9 @@ impl Group {
     }
 
     fn config(&self, id: usize) -> Config {
-        let endpoint = EndpointConfig::new(self.addresses.clone(), ReplicaId(id as u8));
+        let mut endpoint = EndpointConfig::new(self.addresses.clone(), ReplicaId(id as u8));
+        // No other machine can reach these hosts. On a real network, set `keys` instead.
+        endpoint.protected = false;
         let mut config = Config::new(endpoint, self.dir.path().join(id.to_string()));
         // Acknowledge on receipt, before the library has seen the record. This mode needs all five duties.
         config.durability = Durability::Process;

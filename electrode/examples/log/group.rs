@@ -57,7 +57,9 @@ impl Group {
 
     /// Opens member `i` in its host's network namespace. Its socket and eBPF programs stay in that namespace.
     fn open(&mut self, i: usize, hard_state: HardState) -> Result<Replica> {
-        let config = EndpointConfig::new(self.members.clone(), ReplicaId(i as u8));
+        let mut config = EndpointConfig::new(self.members.clone(), ReplicaId(i as u8));
+        // No other machine can reach these hosts. On a real network, set `keys` instead.
+        config.protected = false;
         self.seed += 1;
         let loss = (self.loss, fastrand::Rng::with_seed(self.seed));
         match &self.fabric {

@@ -384,6 +384,7 @@ mod tests {
         let members: Vec<SocketAddr> = (0..2).map(|host| (fabric.host(host).addr(), 7000).into()).collect();
         for (id, hook, expected) in [(0, Hook::Auto, ("tc", 0)), (1, Hook::Xdp, ("xdp", 1))] {
             let mut config = EndpointConfig::new(members.clone(), ReplicaId(id));
+            config.protected = false;
             (config.backend, config.hook) = (Backend::Ebpf, hook);
             // A veth supports native XDP, so clearing its link kind makes it look like a physical NIC.
             let nic = |config: &_| Ok(Interface { kind: None, ..Interface::for_endpoint(config)? });

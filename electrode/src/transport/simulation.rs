@@ -127,6 +127,7 @@ impl Simulation {
 
     fn start(&mut self, id: usize) {
         let mut endpoint = EndpointConfig::new((0..MEMBERS).map(address).collect(), ReplicaId(id as u8));
+        endpoint.protected = false;
         endpoint.keys = self.keys.clone();
         let mut config = Config::new(endpoint, self.dir.path().join(id.to_string()));
         (config.durability, config.peer_timeout) = (self.durability, PEER_TIMEOUT);

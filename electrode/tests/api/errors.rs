@@ -49,6 +49,7 @@ fn non_local_address_is_reported() {
     let members = ["192.0.2.1:7000", "192.0.2.2:7000"].map(|m| m.parse().unwrap());
     for backend in [UDP, Backend::Auto, Backend::Ebpf] {
         let mut config = EndpointConfig::new(members.to_vec(), ReplicaId(0));
+        config.protected = false;
         config.backend = backend;
         let text = open_error(config).to_string();
         assert!(text.contains("192.0.2.1:7000") && text.contains("not on this host"), "{text}");

@@ -153,6 +153,7 @@ fn open_waits_for_tentative_address() {
     let [own, peer] =
         ["[fd88::1]:7000", "[fd88::2]:7000"].map(|address| address.parse::<SocketAddr>().unwrap());
     let mut config = EndpointConfig::new(vec![own, peer], ReplicaId(0));
+    config.protected = false;
     config.backend = Backend::Ebpf;
     let open = || {
         let refused = std::net::UdpSocket::bind(own).expect_err("the address is tentative");

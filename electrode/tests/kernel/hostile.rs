@@ -183,6 +183,7 @@ fn small_mtu_limits_payload() {
     // `payload_bytes_max` may exceed the local MTU, to match a peer with a larger one. The endpoint accepts
     // that peer's payloads, and the IP stack fragments outgoing ones.
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
+    config.protected = false;
     config.payload_bytes_max = Some(1392);
     let endpoint = open_on_host_1(&fabric, config).unwrap();
     assert_eq!((endpoint.payload_bytes_max(), endpoint.path_payload_bytes()), (1392, 492));
@@ -197,7 +198,10 @@ fn local_peer_disables_ebpf() {
     require!(root);
     let fabric = fabric(2, Family::V4);
     let own = fabric.host(1).addr();
-    let config = EndpointConfig::new(vec![(own, PORT).into(), (own, PORT + 1).into()], ReplicaId(0));
+    let config = EndpointConfig {
+        protected: false,
+        ..EndpointConfig::new(vec![(own, PORT).into(), (own, PORT + 1).into()], ReplicaId(0))
+    };
     let choice = open_on_host_1(&fabric, config.clone()).unwrap().choice().clone();
     let reason = choice.reason.expect("a reason");
     assert_eq!(choice.backend, "udp");
@@ -212,6 +216,7 @@ fn non_ethernet_interface_is_rejected() {
     require!(root);
     let fabric = fabric(2, Family::V4);
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
+    config.protected = false;
     config.backend = Backend::Ebpf;
     config.interface = Some("lo".into());
     let text = open_on_host_1(&fabric, config.clone()).err().expect("lo is rejected").to_string();

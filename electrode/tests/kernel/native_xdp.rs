@@ -131,8 +131,10 @@ fn transport_falls_back_to_socket_acks_without_a_peer_program() {
     let [mut leader, mut follower] = [Backend::Udp(UdpSend::Mmsg), Backend::Ebpf].map(|backend| {
         let id = u8::from(backend == Backend::Ebpf);
         let base = EndpointConfig::new(members(&fabric, 2), ReplicaId(id));
-        let mut config =
-            Config::new(EndpointConfig { backend, hook: Hook::Xdp, ..base }, dir.path().join(id.to_string()));
+        let mut config = Config::new(
+            EndpointConfig { backend, hook: Hook::Xdp, protected: false, ..base },
+            dir.path().join(id.to_string()),
+        );
         (config.durability, config.peer_timeout) = (Durability::Memory, DEADLINE);
         fabric.host(id.into()).netns().run(|| Transport::open(config)).unwrap().unwrap()
     });

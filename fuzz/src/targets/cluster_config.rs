@@ -39,7 +39,10 @@ pub(super) const TARGET: Target = Target {
 };
 
 fn seeds() -> Vec<Vec<u8>> {
-    let config_for = |replicas: Vec<SocketAddr>| ClusterConfig::new(1, replicas);
+    let config_for = |replicas: Vec<SocketAddr>| ClusterConfig {
+        is_memory_explicit: true,
+        ..ClusterConfig::new(1, replicas)
+    };
     let ipv4 = config_for((1u8..=3).map(|i| ([10, 0, 0, i], 7100).into()).collect());
     let ipv6 = config_for((1u16..=5).map(|i| ([0xfd00, 0, 0, 0, 0, 0, 0, i], 7100).into()).collect());
     let disk =
@@ -56,6 +59,7 @@ fn seeds() -> Vec<Vec<u8>> {
         "payload_bytes_max = 1099\n",
         "quorum_window = 262144\nlog_slots = 262144\n",
         "durability = \"process\"\n",
+        "# durability\n",
         "key_file = \"k\"\n",
         "log_slot = 16\n",
         "[timeouts]\nresend_timeout_ms = 600000\nclient_retry_ms = 0\n",
@@ -66,7 +70,10 @@ fn seeds() -> Vec<Vec<u8>> {
         ["127.0.0.1:1", "127.0.0.1:0", "[::1%2]:65535", "[ff02::1]:7100", "0.0.0.0:7100", "host:7100"];
     let replica =
         |index: usize, address: &str| format!("[[replicas]]\nindex = {index}\naddress = \"{address}\"\n");
-    let file = |lines: &str, replicas: &str| format!("group = 1\n{lines}{replicas}").into_bytes();
+    let file = |lines: &str, replicas: &str| {
+        let durability = if lines.contains("durability") { "" } else { "durability = \"memory\"\n" };
+        format!("group = 1\n{durability}{lines}{replicas}").into_bytes()
+    };
     seeds.extend(lines.map(|lines| file(lines, &replica(0, addresses[0]))));
     seeds.extend(addresses.map(|address| file("", &replica(0, address))));
     let pairs = [(0, "10.0.0.1:1"), (1, "10.0.0.1:1"), (1, "[::1]:1"), (1, "10.0.0.2:1"), (2, "10.0.0.2:1")];

@@ -40,7 +40,7 @@ fn address(member: u8) -> SocketAddr {
 }
 
 fn endpoint_config() -> EndpointConfig {
-    EndpointConfig::new(vec![address(0), address(1)], ReplicaId(0))
+    EndpointConfig { protected: false, ..EndpointConfig::new(vec![address(0), address(1)], ReplicaId(0)) }
 }
 
 #[derive(Clone, Default)]

@@ -101,7 +101,7 @@ fn key_help() -> clap::builder::StyledStr {
 impl From<KeyArgs> for KeyCommand {
     fn from(args: KeyArgs) -> Self {
         match args {
-            KeyArgs::New { file } => Self::New { file, encrypt: false },
+            KeyArgs::New { file } => Self::New { file, encrypt: false, no_encrypt: false },
             KeyArgs::Add { file } => Self::Add { file, encrypt: false, no_encrypt: false },
             KeyArgs::Send { file, id } => Self::Send { file, id },
             KeyArgs::Client { file, clients } => Self::Client { file, clients },

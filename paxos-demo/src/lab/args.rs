@@ -97,7 +97,7 @@ pub struct BenchArgs {
     #[arg(long, value_enum, value_delimiter = ',', default_value = "uniform", requires = "keys")]
     pub skew: Vec<Skew>,
     /// Read leases: on, off or both.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "on")]
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "off")]
     pub read_leases: Vec<Switch>,
     /// The leader's kernel read cache: on, off or both.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "on")]

@@ -158,7 +158,10 @@ impl Cluster {
         let mut config = ClusterConfig::new(1 + u32::from(spec.group_index()), addresses);
         // `observers` is the number of learners.
         config.observers = spec.observers;
-        config.durability = spec.durability;
+        (config.durability, config.is_memory_explicit) =
+            (spec.durability, spec.durability == Durability::Memory);
+        // No other machine can reach the virtual hosts.
+        config.protected = false;
         config.offloads = spec.offloads;
         config.batching = spec.batching;
         config.read_leases = spec.read_leases;
@@ -190,7 +193,8 @@ impl Cluster {
         let settings = ConfigFiles::write(dir.path(), &config, fabric)?;
         let key_file = dir.path().join(KEY_FILE);
         if spec.authenticated && !key_file.exists() {
-            edit::apply_step(&key_file, edit::Step::New)?;
+            // Encryption would need a client key file.
+            edit::apply(&key_file, edit::Step::New, Some(false))?;
             if let Some(user) = &spec.user {
                 privileges::chown_to_user(user, &key_file)?;
             }

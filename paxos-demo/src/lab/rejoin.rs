@@ -135,8 +135,11 @@ fn measure(
             })?
         };
         // A follower that kept its log fetches only the new writes.
-        let fetched =
-            if options.wipe || args.group.durability == Durability::Memory { state_bytes } else { 0 };
+        let fetched = if options.wipe || args.group.durability.is_none_or(|mode| mode == Durability::Memory) {
+            state_bytes
+        } else {
+            0
+        };
         traffic.push(Traffic::new(
             (fetched + written) as f64 / seconds,
             sent.map(|sent| sent.saturating_sub(sent_before)),
@@ -171,7 +174,7 @@ fn measure(
     };
     let errors = report.rejoins.iter().map(|rejoin| rejoin.errors).sum();
     drop(cluster);
-    let on_disk = args.group.durability == Durability::Disk;
+    let on_disk = args.group.durability == Some(Durability::Disk);
     let disk = on_disk.then(|| RawDisk::measure(args.replicas, args.seconds)).transpose()?;
     let mut json = serde_json::json!(report);
     for (name, value) in bench::json_fields(&traffic, testbed, disk) {

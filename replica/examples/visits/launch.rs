@@ -62,6 +62,8 @@ pub fn run_cluster() -> Result<(), Box<dyn Error>> {
     #[cfg(not(target_os = "linux"))]
     let mut group = Group::loopback(MEMBERS)?;
     group.set_durability(Durability::Memory);
+    // No other machine can reach these hosts. On a real network, `Group::init` creates the keys.
+    group.protected = false;
     group.save(&directory.path().join("cluster.toml"))?;
     let mut members = Vec::new();
     for id in 0..MEMBERS {

@@ -182,6 +182,9 @@ impl RawClient {
     ///
     /// Fails if the key file cannot be loaded, or the socket or thread cannot be created.
     pub fn connect(group: &Group) -> io::Result<Self> {
+        if let Some(reason) = group.durability_warning() {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
+        }
         let members = Members::with_key_of(group).map_err(io::Error::other)?;
         let sockets = Arc::new(SocketSet::new(open_socket(&members)?));
         let worker = Worker::new(members, sockets, Locator::new(group, PlantedBugs::NONE, Instant::now()))?;

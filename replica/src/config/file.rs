@@ -19,8 +19,6 @@ use super::{
 use crate::config::text::{find_invisible, has_invisible};
 use electrode::abi;
 
-pub(super) const NO_DURABILITY: &str = "# No durability is chosen, so it is memory.";
-
 /// The unvalidated file. Spans provide the line numbers for errors.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -38,8 +36,7 @@ struct RawConfig {
     quorum_window: Option<Spanned<u32>>,
     key_file: Option<Spanned<String>>,
     client_key_file: Option<Spanned<String>>,
-    #[serde(default)]
-    protected: bool,
+    protected: Option<bool>,
     #[serde(default)]
     log_level: LogLevel,
     state_bytes_max: Option<Spanned<u64>>,
@@ -109,7 +106,7 @@ pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, Co
         );
     }
     let config = validate(text, &raw, resolver)?;
-    Ok(Group {
+    let group = Group {
         listen_addresses: listen_addresses(text, raw.replicas.get_ref(), &config.replicas)?,
         config,
         state_bytes_max,
@@ -118,10 +115,27 @@ pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, Co
         adaptive_sync,
         auto_recover: auto_recover.is_some(),
         joins: false,
-        is_memory_explicit: raw.durability == Some(Durability::Memory),
         key_paths: Default::default(),
-        auto_bootstrap: raw.auto_bootstrap.unwrap_or(true),
-    })
+        auto_bootstrap: raw.auto_bootstrap.unwrap_or(false),
+    };
+    if raw.durability.is_none() {
+        return Err(ConfigError::at(text, 0..0, missing_durability(&group)));
+    }
+    Ok(group)
+}
+
+/// Names every line that the file lacks, so that one edit lets an existing group start again. The durability has no
+/// default, because it is part of the configuration hash: another value would cut a member off from its group.
+fn missing_durability(group: &Group) -> String {
+    let keys = match group.check_keys() {
+        Ok(()) => "",
+        Err(_) => ". To keep running without both key files, it also needs `protected = false`",
+    };
+    format!(
+        "`durability` is missing. For a new group, add `durability = \"disk\"` above the first line that starts with `[`, or \
+         choose \"process\" or \"memory\". A group that has run without the line must keep its mode: add \
+         `durability = \"memory\"`, or the value of its replicas' --durability flag{keys}"
+    )
 }
 
 fn listen_addresses(
@@ -239,10 +253,11 @@ fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<
         first_addresses,
         host_names,
         observers: learners,
-        durability: raw.durability.unwrap_or_default(),
+        durability: raw.durability.unwrap_or(Durability::Memory),
+        is_memory_explicit: raw.durability == Some(Durability::Memory),
         offloads: raw.offloads,
         batching: raw.batching.unwrap_or_default(),
-        read_leases: raw.read_leases.unwrap_or(true),
+        read_leases: raw.read_leases.unwrap_or(false),
         kernel_reads: raw.kernel_reads.unwrap_or(true),
         follower_reads: raw.follower_reads.unwrap_or(false),
         leader_threads: leader_threads.unwrap_or(1),
@@ -253,7 +268,7 @@ fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<
         quorum_window,
         key_file: raw.key_file.as_ref().map(|key_file| key_file.get_ref().into()),
         client_key_file: raw.client_key_file.as_ref().map(|key_file| key_file.get_ref().into()),
-        protected: raw.protected,
+        protected: raw.protected.unwrap_or(true),
         log_level: raw.log_level,
     })
 }
@@ -450,6 +465,18 @@ fn check_timeouts(timeouts: &Timeouts) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns the lines that every saved file has. Release 0.1.6 has other defaults for them, and must read the file alike.
+pub(super) fn safety_settings(group: &Group) -> String {
+    let durability = match group.missing_durability() {
+        Some(_) => "# Add a `durability` line here.".into(),
+        None => format!("durability = \"{}\"", group.durability),
+    };
+    format!(
+        "{durability}\nprotected = {}\nread_leases = {}\nauto_bootstrap = {}\n",
+        group.protected, group.read_leases, group.auto_bootstrap
+    )
+}
+
 pub(super) fn write(config: &Group) -> String {
     use std::fmt::Write as _;
     let OffloadChoice { broadcast, fast_ack, quorum } = config.offloads;
@@ -467,21 +494,16 @@ pub(super) fn write(config: &Group) -> String {
     let key_file =
         path_line("key_file", &config.key_file) + &path_line("client_key_file", &config.client_key_file);
     // Newer settings are omitted at their defaults, because earlier releases reject unknown keys.
-    let read_leases = if config.read_leases { "" } else { "read_leases = false\n" };
     let kernel_reads = if config.kernel_reads { "" } else { "kernel_reads = false\n" };
     let follower_reads = if config.follower_reads { "follower_reads = true\n" } else { "" };
     let threads = if config.leader_threads > 1 { "leader_threads = 2\n" } else { "" };
     let mtu = if config.mtu == MTU_DEFAULT { String::new() } else { format!("mtu = {}\n", config.mtu) };
-    let protected = if config.protected { "protected = true\n" } else { "" };
     let log_level = if config.log_level == LogLevel::Info {
         String::new()
     } else {
         config.log_level.to_toml_line() + "\n"
     };
-    let durability = match config.durability_warning() {
-        Some(_) => NO_DURABILITY.into(),
-        None => format!("durability = \"{}\"", config.durability),
-    };
+    let safety = safety_settings(config);
     let limits = [
         config.state_bytes_max.map(|bytes| format!("state_bytes_max = {bytes}\n")),
         config.loss_window.map(|window| format!("loss_window_ms = {}\n", window.as_millis())),
@@ -490,17 +512,16 @@ pub(super) fn write(config: &Group) -> String {
         config.auto_recover.then(|| "auto_recover = true\n".into()),
     ];
     let limits: String = limits.into_iter().flatten().collect();
-    let bootstrap = if config.auto_bootstrap { "" } else { "auto_bootstrap = false\n" };
     let mut text = format!(
         "# One consensus group. Members refuse packets from a member whose group, durability, log_slots,\n\
          # payload_bytes_max or replicas differ, or if only one side has a key_file.\n\
          group = {}\n\
-         {durability}\n\
+         {safety}\
          batching = \"{batching}\" # \"one\" request per Prepare, or \"auto\"\n\
          log_slots = {} # power of two\n\
          payload_bytes_max = {}\n\
          quorum_window = {} # power of two\n\
-         {mtu}{read_leases}{kernel_reads}{follower_reads}{threads}{key_file}{protected}{log_level}{limits}{bootstrap}\
+         {mtu}{kernel_reads}{follower_reads}{threads}{key_file}{log_level}{limits}\
          \n\
          [offloads]\n\
          broadcast = {broadcast}\n\

@@ -20,9 +20,8 @@ use super::{ClusterConfig, ConfigError, Durability, file, read, text};
 /// ```no_run
 /// use electrode_replica::Group;
 ///
-/// let members = (1..=3).map(|host| ([10, 0, 0, host], 7100).into()).collect();
-/// let group = Group::new(1, members);
-/// std::fs::write("cluster.toml", group.to_toml())?;
+/// // Once: writes cluster.toml and its key files, which every member needs.
+/// Group::init("cluster.toml", ["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"])?;
 /// assert_eq!(Group::load("cluster.toml")?.replicas.len(), 3);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -40,8 +39,6 @@ pub struct Group {
     /// Whether a member with an empty directory asks its peers if the group has run before (D16).
     pub(crate) joins: bool,
     pub(crate) listen_addresses: BTreeMap<u8, SocketAddr>,
-    /// Whether durability `memory` was set explicitly, rather than by default.
-    pub(super) is_memory_explicit: bool,
     pub(super) key_paths: KeyPaths,
 }
 
@@ -57,8 +54,8 @@ impl PartialEq for KeyPaths {
 }
 
 impl Group {
-    /// Creates the configuration of group `number` from its members' addresses, in index order. All other
-    /// settings have their defaults, including durability `memory`; see [`Self::set_durability`].
+    /// Creates the configuration of group `number` from its members' addresses, in index order. You must then
+    /// [choose its durability](Self::set_durability), and beyond loopback name its key files. [`Self::init`] does both.
     pub fn new(number: u32, members: Vec<SocketAddr>) -> Self {
         ClusterConfig::new(number, members).into()
     }
@@ -98,9 +95,9 @@ impl Group {
     /// Returns the text of a `cluster.toml` with every setting. Relative key file paths are relative to the
     /// directory from which the group was loaded.
     pub fn to_toml(&self) -> String {
-        self.to_toml_with_key_paths(|resolved, written| {
+        file::write(&self.with_key_paths(|resolved, written| {
             if resolved.is_absolute() { resolved } else { written }.into()
-        })
+        }))
     }
 
     /// Writes a `cluster.toml` with every setting. Key file paths are adjusted so that they still refer to the same files.
@@ -108,17 +105,17 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be written.
+    /// Fails if the file cannot be written, or if no durability has been chosen.
     pub fn save(&self, path: &Path) -> Result<(), ConfigError> {
-        let text = self.to_toml_with_key_paths(|resolved, written| {
+        let group = self.with_key_paths(|resolved, written| {
             let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into());
             let is_same = absolute(&path.parent().unwrap_or(path).join(written)) == absolute(resolved);
             if is_same { written.into() } else { absolute(resolved) }
         });
-        super::save::save(path, text)
+        super::save::save(path, &group)
     }
 
-    fn to_toml_with_key_paths(&self, choose: impl Fn(&Path, &Path) -> PathBuf) -> String {
+    fn with_key_paths(&self, choose: impl Fn(&Path, &Path) -> PathBuf) -> Self {
         let mut group = self.clone();
         for file in [&mut group.config.key_file, &mut group.config.client_key_file].into_iter().flatten() {
             if let Some((resolved, written)) = self.key_paths.0.iter().find(|(resolved, _)| resolved == file)
@@ -126,12 +123,13 @@ impl Group {
                 *file = choose(resolved, written);
             }
         }
-        file::write(&group)
+        group
     }
 
-    /// Chooses the durability. Unlike an assignment to the field, this also confirms `memory`, so that nodes do not warn about it.
+    /// Chooses the durability. Unlike an assignment to the field, this also confirms `memory`, without which nodes and clients refuse it.
     pub fn set_durability(&mut self, durability: Durability) {
-        (self.config.durability, self.is_memory_explicit) = (durability, durability == Durability::Memory);
+        (self.config.durability, self.config.is_memory_explicit) =
+            (durability, durability == Durability::Memory);
     }
 
     /// Sets `client_path`, which is off by default. It lowers the CPU time per request of remote clients, whose packets then
@@ -156,11 +154,9 @@ impl Group {
         self.adaptive_sync |= enabled;
     }
 
-    /// Returns a warning if the group has durability `memory` only because none was chosen.
+    /// Returns why nodes and clients would refuse the group, if no durability has been [chosen](Self::set_durability) for it.
     pub fn durability_warning(&self) -> Option<&'static str> {
-        (self.durability == Durability::Memory && !self.is_memory_explicit).then_some(
-"no durability was chosen, so it is `memory`: the state is lost when a majority stops, even with a data directory. \
-             Set `durability` in cluster.toml or with Group::set_durability: `disk` for a new group, or `memory` to confirm it")
+        self.missing_durability()
     }
 
     /// Returns the `listen_address` of a member behind NAT.
@@ -199,8 +195,8 @@ impl Group {
         Ok(group)
     }
 
-    /// Creates a group on loopback addresses, for tests and experiments in one or several processes. The
-    /// addresses are unique to the calling process, so concurrent tests do not race for ports.
+    /// Creates a group on loopback addresses, for tests and experiments in one or several processes. It has
+    /// durability `memory` and no keys. The addresses are unique to the calling process, so concurrent tests do not race for ports.
     ///
     /// # Errors
     ///
@@ -225,7 +221,11 @@ impl Group {
             };
             // The counter can wrap, and another process may be bound to the wildcard address.
             match members.iter().try_for_each(|addr| UdpSocket::bind(addr).map(drop)) {
-                Ok(()) => return Ok(Self::new(number, members)),
+                Ok(()) => {
+                    let mut group = Self::new(number, members);
+                    group.set_durability(Durability::Memory);
+                    return Ok(group);
+                }
                 Err(error) => last_error = Some(error),
             }
         }
@@ -242,9 +242,8 @@ impl From<ClusterConfig> for Group {
             client_path: false,
             adaptive_sync: true,
             auto_recover: false,
-            auto_bootstrap: true,
+            auto_bootstrap: false,
             joins: false,
-            is_memory_explicit: false,
             key_paths: KeyPaths::default(),
             listen_addresses: BTreeMap::new(),
         }

@@ -236,7 +236,9 @@ mod tests {
     #[test]
     fn trailing_dot_does_not_change_identity() {
         let hash = |host| {
-            let text = format!("group = 1\nreplicas = [{{ index = 0, address = '{host}:7100' }}]");
+            let text = format!(
+                "group = 1\ndurability = 'memory'\nreplicas = [{{ index = 0, address = '{host}:7100' }}]"
+            );
             ClusterConfig::parse(&text).unwrap().config_hash()
         };
         assert_eq!(hash("db0.test."), hash("db0.test"));

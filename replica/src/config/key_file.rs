@@ -178,6 +178,14 @@ impl KeyFile {
         Self { send: self.send, keys: self.keys.iter().map(Key::for_clients).collect() }
     }
 
+    /// Returns a warning if a key encrypts, and this CPU lacks the instructions that make that fast.
+    pub fn speed_warning(&self) -> Option<&'static str> {
+        (self.keys.iter().any(Key::encrypts) && !has_aes_instructions()).then_some(
+            "this CPU lacks AES or AVX instructions, so encryption is about 60 times slower than usual. \
+             In a virtual machine, pass the host's CPU features through",
+        )
+    }
+
     /// Returns the key IDs.
     pub fn ids(&self) -> KeyIds {
         let mut accepts: Vec<u32> = self.keys.iter().map(Key::id).collect();
@@ -196,6 +204,15 @@ impl fmt::Display for KeyFile {
             Some(key) => write!(f, ", encrypted only with key {}", key.id()),
         }
     }
+}
+
+fn has_aes_instructions() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return is_x86_feature_detected!("aes") && is_x86_feature_detected!("avx");
+    #[cfg(target_arch = "aarch64")]
+    return std::arch::is_aarch64_feature_detected!("aes");
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    false
 }
 
 fn new_key(id: u32, secret: &Secret, encrypts: bool) -> Key {

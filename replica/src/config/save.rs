@@ -1,18 +1,24 @@
 //! Writes a cluster.toml, and keeps the comments of the file that it replaces.
 
+use std::io;
 use std::path::Path;
 
 use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, RawString, Table, TableLike, Value};
 
+use super::group::Group;
 use super::{ConfigError, file, hosts, read, save_config, text};
 
-/// Gives the file at `path` the settings of `generated`, which comes from [`file::write`].
-pub(super) fn save(path: &Path, generated: String) -> Result<(), ConfigError> {
+/// Gives the file at `path` the settings of `group`.
+pub(super) fn save(path: &Path, group: &Group) -> Result<(), ConfigError> {
+    let failed = |source| ConfigError::Write { path: path.to_owned(), source };
+    if let Some(reason) = group.missing_durability() {
+        return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, reason)));
+    }
+    let generated = file::write(group);
     // Reading a pipe or a terminal would block.
     let old = path.is_file().then(|| read(path).ok()).flatten();
     let edited = old.and_then(|old| edit(text::decode(&old).ok()?, &generated));
-    save_config(path, &edited.unwrap_or(generated))
-        .map_err(|source| ConfigError::Write { path: path.to_owned(), source })
+    save_config(path, &edited.unwrap_or(generated)).map_err(failed)
 }
 
 fn normalise(text: &str) -> Option<String> {
@@ -22,7 +28,6 @@ fn normalise(text: &str) -> Option<String> {
 /// Returns `old` with the settings of `new`, or `None` if it has no comments of its own or either is invalid.
 fn edit(old: &str, new: &str) -> Option<String> {
     let base = normalise(old).filter(|base| base != old && old.contains('#'))?;
-    let old = if new.contains(file::NO_DURABILITY) { old } else { &old.replace(file::NO_DURABILITY, "") };
     let parse = |text: &str| text.parse::<DocumentMut>().ok();
     let (mut document, mut orphans) = (parse(old)?, String::new());
     update(document.as_table_mut(), Some(parse(&base)?.as_item()), parse(new)?.as_table(), &mut orphans)?;

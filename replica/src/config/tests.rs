@@ -20,6 +20,10 @@ index = 2
 address = "10.0.0.3:7100"
 "#;
 
+fn in_memory(group: u32, replicas: Vec<SocketAddr>) -> ClusterConfig {
+    ClusterConfig { is_memory_explicit: true, ..ClusterConfig::new(group, replicas) }
+}
+
 fn three_replicas() -> ClusterConfig {
     ClusterConfig::parse(VALID).expect("a good file")
 }
@@ -45,7 +49,7 @@ fn replicas_are_ordered_by_index_and_defaults_fill_the_rest() {
     assert_eq!(config.group, 7);
     assert_eq!(config.replicas[0], "10.0.0.1:7100".parse().unwrap());
     assert_eq!(config.replicas[2], "10.0.0.3:7100".parse().unwrap());
-    assert_eq!(config, ClusterConfig::new(7, config.replicas.clone()));
+    assert_eq!(config, in_memory(7, config.replicas.clone()));
 }
 
 #[test]
@@ -128,8 +132,8 @@ fn invisible_character_in_address_is_reported() {
 #[test]
 fn optional_settings_round_trip() {
     let mut config = ClusterConfig::parse(VALID).unwrap();
-    assert!(!config.protected);
-    (config.protected, config.read_leases, config.kernel_reads) = (true, false, false);
+    assert!(config.protected && !config.read_leases);
+    (config.protected, config.read_leases, config.kernel_reads) = (false, true, false);
     (config.follower_reads, config.leader_threads) = (true, 2);
     config.log_level = LogLevel::Warn;
     assert_eq!(ClusterConfig::parse(&config.to_toml()).unwrap(), config);
@@ -226,9 +230,9 @@ fn addresses_must_be_distinct_numeric_and_of_one_family() {
 fn one_to_32_replicas() {
     assert_rejected("group = 1\nreplicas = []\n", 2, "1 to 32");
     let members = |n: u16| (0..n).map(|i| SocketAddr::from(([127, 0, 0, 1], 7000 + i))).collect::<Vec<_>>();
-    let many = ClusterConfig::new(1, members(32));
+    let many = in_memory(1, members(32));
     assert_eq!(ClusterConfig::parse(&many.to_toml()).unwrap(), many);
-    assert!(parse_error(&ClusterConfig::new(1, members(33)).to_toml()).1.contains("33 replicas"));
+    assert!(parse_error(&in_memory(1, members(33)).to_toml()).1.contains("33 replicas"));
 }
 
 #[test]
@@ -263,7 +267,7 @@ fn mtu_is_per_member() {
 
 #[test]
 fn ipv6_reduces_payload_limit() {
-    let v6 = "group = 1\n[[replicas]]\nindex = 0\naddress = \"[fd00::1]:7100\"\n";
+    let v6 = "group = 1\ndurability = 'memory'\n[[replicas]]\nindex = 0\naddress = \"[fd00::1]:7100\"\n";
     let config = ClusterConfig::parse(v6).unwrap();
     assert!(config.is_ipv6());
     assert_eq!(config.payload_bytes_max, 1372);
@@ -354,7 +358,7 @@ proptest! {
     ) {
         let ip: std::net::IpAddr =
             if ipv6 { "fd00::9".parse().unwrap() } else { "192.168.3.4".parse().unwrap() };
-        let mut config = ClusterConfig::new(
+        let mut config = in_memory(
             group, (0..count).map(|i| SocketAddr::new(ip, 1000 + i as u16)).collect());
         config.batching = if unbatched { Batching::One } else { Batching::Auto };
         config.offloads = OffloadChoice { broadcast: offloads[0], fast_ack: offloads[1], quorum: offloads[2] };
@@ -413,7 +417,7 @@ fn host_name_identifies_member_across_address_changes() {
 
 #[test]
 fn a_listen_address_is_validated_and_does_not_identify_the_group() {
-    let plain = "group = 1\n[[replicas]]\nindex = 0\naddress = '10.0.0.1:7100'\n";
+    let plain = "group = 1\ndurability = 'memory'\n[[replicas]]\nindex = 0\naddress = '10.0.0.1:7100'\n";
     let parse = |listen| file::parse(&format!("{plain}listen_address = '{listen}'"), &mut hosts::unspecified);
     for listen in ["0.0.0.0:7200", "172.17.0.2:7100"] {
         let group = parse(listen).unwrap();
@@ -422,7 +426,7 @@ fn a_listen_address_is_validated_and_does_not_identify_the_group() {
     }
     for listen in ["", "db0:7100", "0.0.0.0:0", "239.0.0.1:7100", "[::]:7100"] {
         let error = parse(listen).unwrap_err().to_string();
-        assert!(error.starts_with("line 5: replica 0, listen_address: "), "{error}");
+        assert!(error.starts_with("line 6: replica 0, listen_address: "), "{error}");
     }
 }
 
@@ -433,11 +437,13 @@ fn a_group_keeps_every_setting_when_it_is_saved() {
     let up: PathBuf = std::env::current_dir().unwrap().iter().skip(1).map(|_| "..").collect();
     let dir = up.join(root.path().strip_prefix("/").unwrap());
     let (path, elsewhere) = (dir.join("cluster.toml"), tempfile::NamedTempFile::new().unwrap());
-    for durability in ["", "durability = 'memory'", "durability = 'process'"] {
+    for durability in ["durability = 'memory'", "durability = 'process'"] {
         let text = format!(
             "{durability}
             group = 7
-            auto_bootstrap = false
+            auto_bootstrap = true
+            protected = false
+            read_leases = true
             client_path = true
             loss_window_ms = 250
             state_bytes_max = 5000000
@@ -447,7 +453,6 @@ fn a_group_keeps_every_setting_when_it_is_saved() {
         );
         std::fs::write(&path, text).unwrap();
         let group = crate::Group::load(&path).unwrap();
-        assert_eq!(group.durability_warning().is_some(), durability.is_empty());
         group.save(&path).unwrap();
         assert_eq!(crate::Group::load(&path).unwrap(), group);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), group.to_toml());
@@ -459,6 +464,31 @@ fn a_group_keeps_every_setting_when_it_is_saved() {
         ClusterConfig::load(&path).unwrap().save(&path).unwrap();
         assert_eq!(ClusterConfig::load(&path).unwrap(), *group);
     }
+}
+
+#[test]
+fn saved_file_spells_out_the_settings_whose_defaults_differ_between_releases() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for old in [String::new(), format!("# Ours.{VALID}")] {
+        std::fs::write(&file, old).unwrap();
+        three_replicas().save(file.path()).unwrap();
+        let saved: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
+        let settings = ["durability", "protected", "read_leases", "auto_bootstrap"];
+        assert_eq!(settings.map(|name| saved[name].to_string()), ["\"memory\"", "true", "false", "false"]);
+    }
+}
+
+#[test]
+fn group_without_a_durability_is_neither_saved_nor_loaded() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let mut group = crate::Group::new(7, three_replicas().replicas);
+    for saved in [group.save(file.path()), ClusterConfig::save(&group, file.path())] {
+        assert!(saved.unwrap_err().to_string().contains("set_durability"));
+    }
+    assert_eq!(std::fs::read(&file).unwrap(), []);
+    assert_rejected(&group.to_toml(), 1, "`durability` is missing");
+    group.set_durability(Durability::Memory);
+    assert_eq!(ClusterConfig::parse(&group.to_toml()).unwrap(), three_replicas());
 }
 
 #[test]

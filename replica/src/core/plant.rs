@@ -158,6 +158,8 @@ plants! {
     O36, UNKNOWN_COMMAND_LOGGED, "M16", "with --operator: the leader logs a command that a member does not know";
     O37, EMPTY_LOG_ALLOWS_RESET, "D30", "with --operator: a bootstrap resets a mismatching directory because its log is empty";
     O38, SYNC_OMITS_CLUSTER_ID, "M15", "with --operator: the response to a sync request does not name its cluster";
+    O39, BOOTSTRAP_FLAG_IGNORED_AT_RESTART, "D31", "with --operator: a leftover bootstrap flag does not stop a restart";
+    O40, JOIN_BOOTSTRAPS_WITHOUT_MARK, "D31", "with --operator: members that join with empty directories form a group without a mark";
 }
 
 impl PlantedBug {

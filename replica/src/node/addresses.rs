@@ -125,7 +125,9 @@ mod tests {
             {
                 for me in 0..2 {
                     let targets = for_endpoint(&members, me, members[me]);
-                    electrode::config::EndpointConfig::new(targets, ReplicaId(me as u8)).validate().unwrap();
+                    let mut config = electrode::config::EndpointConfig::new(targets, ReplicaId(me as u8));
+                    config.protected = false;
+                    config.validate().unwrap();
                 }
             }
         }

@@ -72,10 +72,10 @@ impl<N> Builder<N> {
         self
     }
 
-    /// Sets the member's directory. Each member needs its own, and cannot restart without one.
+    /// Sets the member's directory. Each member needs its own, and cannot restart without one. Only a member of a
+    /// `memory` group on loopback may omit it.
     ///
-    /// **With the default durability, `memory`, it holds the member's votes but no data.** Choose `disk` or `process` with
-    /// [`Group::set_durability`], or in cluster.toml.
+    /// With durability `memory`, which [`Group::loopback`] has, the directory holds the member's votes but no data.
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.open.data_dir = Some(dir.into());
@@ -85,6 +85,9 @@ impl<N> Builder<N> {
     /// Marks this member's very first start, which allows an empty data directory. At a later start, an empty
     /// directory means that the member lost its votes and acknowledged writes, so never derive this flag from
     /// a missing directory.
+    ///
+    /// Once the group has formed, a start with this flag fails with [`StorageError::AlreadyFormed`](crate::StorageError::AlreadyFormed).
+    /// Until then, you can repeat it.
     ///
     /// It also resets a directory that a start with a wrong ID or configuration has left, if that member has met no peer.
     #[must_use]

@@ -75,6 +75,11 @@ pub(crate) trait Environment: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
         None
     }
 
+    /// Returns the name of the file system that holds `dir` or will hold it, if that keeps its files only in memory.
+    fn memory_file_system(&self, _dir: &Path) -> Option<&'static str> {
+        None
+    }
+
     /// Lets a simulation choose smaller limits than cluster.toml allows.
     fn adjust_group(&self, _group: &mut Group) {}
 
@@ -112,6 +117,13 @@ impl Environment for System {
 
     fn file_system_warning(&self, dir: &Path, group: &Group) -> Option<&'static str> {
         storage::VolumeReport::remount_warning(dir, group.durability)
+    }
+
+    fn memory_file_system(&self, dir: &Path) -> Option<&'static str> {
+        let dir = std::path::absolute(dir).ok()?;
+        let existing = dir.ancestors().find(|path| path.exists())?;
+        // An overlay outlasts a reboot, although it ends with its container.
+        crate::platform::volatile_file_system(existing).filter(|name| *name != "overlay")
     }
 
     fn has_file(&self, dir: &Path, name: &str) -> io::Result<bool> {

@@ -342,7 +342,8 @@ impl NameCache {
 mod tests {
     use super::*;
 
-    const NAMED: &str = "group = 1\n[[replicas]]\nindex = 0\naddress = \"localhost:7100\"\n";
+    const NAMED: &str =
+        "group = 1\ndurability = 'memory'\n[[replicas]]\nindex = 0\naddress = \"localhost:7100\"\n";
 
     #[test]
     fn unresolvable_host_keeps_cached_address() {
@@ -365,7 +366,9 @@ mod tests {
     fn reused_address_prefers_current_dns_record() {
         let entries = [0, 1, 2].map(|id| format!("{{ index = {id}, address = 'db{id}:7100' }}")).join(",");
         let group: Group =
-            crate::ClusterConfig::parse(&format!("group = 1\nreplicas = [{entries}]")).unwrap().into();
+            crate::ClusterConfig::parse(&format!("group = 1\ndurability = 'memory'\nreplicas = [{entries}]"))
+                .unwrap()
+                .into();
         let ip = |host| IpAddr::from([host; 4]);
         let (known, stale) =
             (|host| Resolution::Known(vec![ip(host)]), |host| Resolution::Stale(vec![ip(host)]));
@@ -392,7 +395,9 @@ mod tests {
         let entries =
             [0, 1, 2].map(|id| format!("{{ index = {id}, address = 'db{id}.invalid:7100' }}")).join(",");
         let mut group: Group =
-            crate::ClusterConfig::parse(&format!("group = 1\nreplicas = [{entries}]")).unwrap().into();
+            crate::ClusterConfig::parse(&format!("group = 1\ndurability = 'memory'\nreplicas = [{entries}]"))
+                .unwrap()
+                .into();
         let ip = |host| IpAddr::from([host; 4]);
         group.replicas = [1, 2, 3].map(|host| (ip(host), 7100).into()).into();
         let mut names = NameCache::new(environment::system(), &group);

@@ -12,7 +12,9 @@ use electrode::types::{ReplicaId, ReplicaSet};
 
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, timeout_fields};
+use crate::config::{
+    Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, Unprotected, timeout_fields,
+};
 use crate::core::ReplicaConfig;
 use crate::node::environment::{self, Environment};
 use crate::node::names::{self, NameCache};
@@ -57,6 +59,9 @@ pub enum ReloadError {
     /// The configuration file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] ConfigError),
+    /// The file adds an address beyond loopback to a group without keys, so the next start would refuse it.
+    #[error(transparent)]
+    Unprotected(#[from] Unprotected),
     /// The setting is fixed for the lifetime of the group.
     #[error("{0} cannot change while a group runs")]
     Immutable(&'static str),
@@ -210,8 +215,9 @@ impl SettingsSource {
         if self.durability.is_some_and(|before| before != new.durability) {
             return Err(ReloadError::Immutable("durability"));
         }
-        new.durability = self.current.durability;
+        new.set_durability(self.current.durability);
         check(&self.current, &new, me)?;
+        new.check_keys()?;
         if new.loss_window != self.current.loss_window {
             return Err(ReloadError::NeedsRestart("loss_window_ms"));
         }
@@ -331,7 +337,7 @@ pub(super) fn apply_timing(replica: &mut ReplicaConfig, group: &ClusterConfig) {
 mod tests {
     use super::*;
 
-    const FILE: &str = "group = 7\n[timeouts]\nresend_timeout_ms = 30\n[[replicas]]\nindex = 0\naddress = \"10.0.0.1:7100\"\n\
+    const FILE: &str = "group = 7\ndurability = 'disk'\n[timeouts]\nresend_timeout_ms = 30\n[[replicas]]\nindex = 0\naddress = \"10.0.0.1:7100\"\n\
                         [[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\n";
 
     fn reload_error(change: impl Fn(String) -> String) -> Option<String> {

@@ -2,10 +2,11 @@
 
 mod bootstrap_probe;
 pub(crate) mod open;
+mod requirements;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,10 +20,12 @@ use crate::config::group::Group;
 use crate::config::{ConfigError, Durability, hosts};
 use crate::core::ReplicaConfig;
 use crate::core::identity::BootstrapProbeResult;
+use crate::core::plant::PlantedBug;
 use crate::node::environment::{self, Environment};
 use crate::node::key_source::KeySource;
 use crate::node::names::{HostAddresses, NameCache};
-use crate::storage::{STATE_FILE, StorageError};
+use crate::storage::layout::BOOTSTRAP_FILE;
+use crate::storage::{STATE_FILE, StorageError, first_start};
 
 /// The pause between two polls of the lookups and of the bootstrap probe.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -43,7 +46,7 @@ pub enum StartMode {
 ///
 /// # Examples
 ///
-/// The same code serves the first start, a restart, and a start after the disk was lost:
+/// The same code serves a restart, a start after the disk was lost, and the first start, which waits for [`Self::allow_bootstrap`]:
 ///
 /// ```no_run
 /// use electrode_replica::{App, Node, OpenError, Startup};
@@ -166,11 +169,32 @@ impl Startup {
     /// Without this, the mode is always [`StartMode::Restart`].
     ///
     /// If any other member has state, this member starts as a replacement, and supersedes its former
-    /// directory once it has recovered. It bootstraps only if all listed members report that they have no
-    /// state, no other member contacts it for 2.5 s, and cluster.toml does not set `auto_bootstrap = false`.
+    /// directory once it has recovered. It bootstraps only if all listed members report that they have no state, no
+    /// other member contacts it for 2.5 s, and its directory is [marked](Self::allow_bootstrap). With `auto_bootstrap = true`
+    /// in cluster.toml, it needs no mark.
     #[must_use]
     pub fn join(self, joins: bool) -> Self {
         Self { joins, ..self }
+    }
+
+    /// Marks the data directory of a member that has never run, and creates it if necessary. The member's next start may then
+    /// help to form a new group, and removes the mark. A member that is [waiting](Self::wait) notices the mark by itself.
+    ///
+    /// Call this once for each initial member, from a step that no restart repeats.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory belongs to a group that has formed, is in use, or cannot be written.
+    pub fn allow_bootstrap(data_dir: impl AsRef<Path>) -> Result<(), StorageError> {
+        Self::allow_bootstrap_in(&*environment::system(), data_dir.as_ref())
+    }
+
+    pub(crate) fn allow_bootstrap_in(environment: &dyn Environment, dir: &Path) -> Result<(), StorageError> {
+        first_start::check_unformed(&*environment.open_directory(dir)?)?;
+        // The lock is free again, because a waiting member takes it as soon as it sees the mark.
+        environment
+            .write_file(dir, BOOTSTRAP_FILE, &[])
+            .map_err(StorageError::io("writing", dir.join(BOOTSTRAP_FILE)))
     }
 
     /// Blocks until the member can start. About once per second, it passes the reason for waiting to
@@ -218,7 +242,7 @@ impl Startup {
             Stage::Probing { group, peers, names, until } => {
                 let (_, probe) = self.probe.as_mut().expect("this stage begins by opening it");
                 let result = probe.poll(&peers).map_err(OpenError::listen(&group, self.id))?;
-                match Self::interpret(result, &group, &names) {
+                match Self::interpret(result, self.may_bootstrap()?, &group, &names) {
                     Ok(mode) => return Ok(Progress::Ready(group, mode)),
                     Err(reason) if now >= until => return Ok(Progress::Waiting(reason)),
                     Err(_) => self.stage = Stage::Probing { group, peers, names, until },
@@ -249,11 +273,20 @@ impl Startup {
         Ok(())
     }
 
-    fn has_state(&self) -> Result<bool, StorageError> {
+    fn has_file(&self, name: &str) -> Result<bool, StorageError> {
         let Some(dir) = &self.data_dir else { return Ok(false) };
-        self.environment
-            .has_file(dir, STATE_FILE)
-            .map_err(StorageError::io("looking for", dir.join(STATE_FILE)))
+        self.environment.has_file(dir, name).map_err(StorageError::io("looking for", dir.join(name)))
+    }
+
+    fn has_state(&self) -> Result<bool, StorageError> {
+        self.has_file(STATE_FILE)
+    }
+
+    /// D31: members whose volumes are missing look like a new group, so only the operator can allow one.
+    fn may_bootstrap(&self) -> Result<bool, StorageError> {
+        Ok(self.unresolved.auto_bootstrap
+            || self.environment.planted_bugs().has(PlantedBug::JOIN_BOOTSTRAPS_WITHOUT_MARK)
+            || self.has_file(BOOTSTRAP_FILE)?)
     }
 
     fn own_host(&self) -> Option<&str> {
@@ -281,10 +314,12 @@ impl Startup {
         };
         let mut group = match self.environment.parse_config(&self.path, &self.text, &mut look_up) {
             Err(error @ ConfigError::UnknownHost { .. }) => {
+                self.unresolved.check_keys()?;
                 return Ok(Progress::Waiting(format!("{error} This replica waits until the name resolves")));
             }
             parsed => parsed?,
         };
+        group.check_keys()?;
         group.joins = self.joins;
         self.durability.into_iter().for_each(|durability| group.set_durability(durability));
         let is_local =
@@ -329,6 +364,7 @@ impl Startup {
     /// Returns the start mode that a result of the bootstrap probe calls for, or the reason to wait.
     fn interpret(
         result: BootstrapProbeResult,
+        may_bootstrap: bool,
         group: &Group,
         names: &NameCache,
     ) -> Result<StartMode, String> {
@@ -341,13 +377,13 @@ impl Startup {
         };
         Err(match result {
             BootstrapProbeResult::ExistingGroup => return Ok(StartMode::Replace),
-            BootstrapProbeResult::NewGroup if group.auto_bootstrap => return Ok(StartMode::Bootstrap),
-            BootstrapProbeResult::NewGroup => {
-                "no member has any state, and cluster.toml sets auto_bootstrap = false. \
-                 Check the volumes, or remove that setting to form a new, empty group"
+            BootstrapProbeResult::NewGroup if may_bootstrap => return Ok(StartMode::Bootstrap),
+            BootstrapProbeResult::NewGroup | BootstrapProbeResult::Listening if !may_bootstrap => {
+                "no member has any state. If the group has run before, check that its volumes are mounted. To form a new, \
+                 empty group, mark each member's data directory with `paxos-demo bootstrap` or Startup::allow_bootstrap"
                     .into()
             }
-            BootstrapProbeResult::Listening => "no member in cluster.toml has any state. \
+            BootstrapProbeResult::NewGroup | BootstrapProbeResult::Listening => "no member in cluster.toml has any state. \
                  This replica listens for other members before it forms a new group"
                 .into(),
             BootstrapProbeResult::Unlisted(member) => format!(
@@ -371,7 +407,11 @@ mod tests {
     fn resolve_now_provides_a_fallback_that_never_overrides_the_resolver() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");
-        std::fs::write(&file, "group = 1\nreplicas = [{ index = 0, address = 'localhost:7100' }]").unwrap();
+        std::fs::write(
+            &file,
+            "group = 1\ndurability = 'memory'\nreplicas = [{ index = 0, address = 'localhost:7100' }]",
+        )
+        .unwrap();
         let mut startup = Startup::new(file, 0).unwrap();
         startup.resolve_now();
         let saved = startup.fallback.insert("localhost".into(), vec![[127, 0, 0, 9].into()]).unwrap();

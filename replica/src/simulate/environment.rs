@@ -14,6 +14,7 @@ use electrode::simulation::{Clock, EndpointPlants, FastPath, udp_path};
 use electrode::types::{OpNumber, View};
 
 use super::bytecode::{self, Programs};
+use super::check::Violation;
 use super::fault_profile::{MS, PAYLOAD_BYTES, Timeouts};
 use super::kernel_path::{SimKernel, read_pinned_log};
 use super::keys;
@@ -35,7 +36,7 @@ use crate::core::log::LogEntry;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::node::environment::Environment;
 use crate::storage::files::Files;
-use crate::storage::{self, PinnedLog, StorageError};
+use crate::storage::{self, IfEmpty, PinnedLog, StorageError};
 
 pub(super) struct SimEnvironment {
     shared: AssertUnwindSafe<Shared>,
@@ -120,6 +121,13 @@ impl Environment for SimEnvironment {
         let (mut opened, stepper) = write_files(&shared, node, "opening the directory", open)?;
 
         let mut world = lock(&shared);
+        if settings.if_empty == IfEmpty::New && !opened.first_life {
+            world.report(Err(Violation::new(
+                "C31",
+                node,
+                "a bootstrap opens a directory whose group has formed",
+            )));
+        }
         if world.uses_legacy_handshake(node) {
             *opened.meta_mut().starts = Default::default();
         }

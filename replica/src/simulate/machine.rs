@@ -184,6 +184,8 @@ pub(super) struct Machine {
     /// The flags `--bootstrap`, `--replace` and `--join`.
     pub if_empty: IfEmpty,
     pub joins: bool,
+    /// The operator marks the directory as new before the next start.
+    pub gets_mark: bool,
     pub process: Process,
     pub control: Option<Control>,
     pub admin: Option<Admin>,
@@ -250,6 +252,7 @@ impl Machine {
             config: None,
             if_empty: IfEmpty::New,
             joins: false,
+            gets_mark: false,
             control: None,
             admin: None,
             watchdog: None,

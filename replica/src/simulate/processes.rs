@@ -15,6 +15,7 @@ use super::operator::machines_on;
 use super::panics::panic_message;
 use super::volume::Volume;
 use super::world::{Shared, SimEvent, World, lock};
+use crate::client::session;
 use crate::config::group::Group;
 use crate::core::Fatal;
 use crate::core::plant::PlantedBug;
@@ -22,8 +23,10 @@ use crate::node::builder::launch::{Assembled, NodeOptions, assemble};
 use crate::node::driver::{DriverError, Remedy};
 use crate::node::memory::MemoryWatch;
 use crate::node::runtime::Control;
-use crate::node::startup::open::{OpenError, OpenOptions};
+use crate::node::startup::open::{OpenError, OpenOptions, Opened};
 use crate::node::startup::{POLL_INTERVAL, Progress, StartMode, Startup};
+use crate::storage::files::Files as _;
+use crate::storage::layout::BOOTSTRAP_FILE;
 use crate::storage::{IfEmpty, StorageError};
 use crate::wire::compat::REPLACEMENT_BIT;
 use crate::wire::peer::Refusal;
@@ -147,8 +150,13 @@ pub(super) fn start(shared: &Shared, node: usize) {
     let (id, joins, starts) = (machine.member.0, machine.joins, machine.starts);
     trace!(world, "r{node} starts, for the {starts}. time");
     world.change_volume(node);
+    let gets_mark = std::mem::take(&mut world.nodes[node].gets_mark);
     drop(world);
-    let startup = Startup::in_environment(SimEnvironment::of(shared, node), CONFIG_FILE.into(), id);
+    let environment = SimEnvironment::of(shared, node);
+    if gets_mark && Startup::allow_bootstrap_in(&*environment, DATA_DIR.as_ref()).is_ok() {
+        lock(shared).nodes[node].volume.is_marked = true;
+    }
+    let startup = Startup::in_environment(environment, CONFIG_FILE.into(), id);
     let startup = startup.expect("the simulator writes a valid file").data_dir(DATA_DIR).join(joins);
     step_startup(shared, node, Box::new(startup));
 }
@@ -189,30 +197,67 @@ fn step_startup(shared: &Shared, node: usize, mut startup: Box<Startup>) {
     world.notify_watcher(node);
 }
 
+/// Opens a member. If it refuses a leftover bootstrap flag, it is opened again without the flag, as its error advises.
+fn open_member(
+    shared: &Shared,
+    node: usize,
+    group: &Group,
+    if_empty: IfEmpty,
+) -> Result<(Opened, session::Group), OpenError> {
+    let world = lock(shared);
+    let mut options = OpenOptions::new(group.clone(), world.nodes[node].member.0);
+    options.environment = SimEnvironment::of(shared, node);
+    options.waits_for_all = !world.nodes.iter().any(|machine| machine.restart.is_old_cluster());
+    (options.if_empty, options.is_on_disk) = (if_empty, world.profile.is_on_disk);
+    (options.data_dir, options.read_cache) = (Some(DATA_DIR.into()), true);
+    let operations = world.nodes[node].volume.files.operations();
+    drop(world);
+    let clients = options.attach_clients();
+    match options.open() {
+        Err(OpenError::Storage(StorageError::AlreadyFormed { .. })) => {
+            let mut world = lock(shared);
+            if world.nodes[node].volume.files.operations() != operations {
+                world.report(Err(Violation::new("C31", node, "a refused bootstrap changes the directory")));
+            }
+            drop(world);
+            open_member(shared, node, group, IfEmpty::Wrong)
+        }
+        opened => Ok((opened?, clients)),
+    }
+}
+
 /// Does what `Builder::start` does, except for starting threads.
 fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Result<Box<Driver>, OpenError> {
-    let mut options = OpenOptions::new(group, lock(shared).nodes[node].member.0);
-    options.environment = SimEnvironment::of(shared, node);
-    let (factory, restores_inline) = {
+    let (if_empty, factory, restores_inline) = {
         let mut world = lock(shared);
+        if mode == StartMode::Bootstrap && !group.auto_bootstrap && !world.nodes[node].volume.is_marked {
+            world.report(Err(Violation::new(
+                "C31",
+                node,
+                "bootstraps although nobody has marked its directory",
+            )));
+        }
         let machine = &mut world.nodes[node];
         machine.output.start_mode = Some(mode);
-        options.if_empty = match mode {
+        let if_empty = match mode {
             StartMode::Restart => machine.if_empty,
             StartMode::Bootstrap => IfEmpty::New,
             StartMode::Replace => IfEmpty::Lost,
         };
-        options.waits_for_all = !world.nodes.iter().any(|machine| machine.restart.is_old_cluster());
-        options.is_on_disk = world.profile.is_on_disk;
         let factory = match world.profile.has_operator {
             true => machines_on(&world.nodes[node], &world.profile),
             false => world.clients.workload.machines(),
         };
-        (factory, world.restores_inline())
+        (if_empty, factory, world.restores_inline())
     };
-    (options.data_dir, options.read_cache) = (Some(DATA_DIR.into()), true);
-    let clients = options.attach_clients();
-    let opened = options.open()?;
+    let (opened, clients) = open_member(shared, node, &group, if_empty)?;
+    {
+        let mut world = lock(shared);
+        let volume = &mut world.nodes[node].volume;
+        if std::mem::take(&mut volume.is_marked) && volume.files.read(BOOTSTRAP_FILE).is_ok() {
+            world.report(Err(Violation::new("C31", node, "keeps its mark after a start")));
+        }
+    }
     opened.warnings().iter().for_each(|warning| lock(shared).on_output(node, format!("warning: {warning}")));
     let node_options =
         NodeOptions { hints: Some(hint), config_file: Some(CONFIG_FILE.into()), ..NodeOptions::default() };

@@ -57,6 +57,8 @@ pub(super) struct Volume {
     pub has_failed_write: bool,
     /// Its replica has voted or acknowledged. Only the operator's checks use this and the following fields.
     pub has_promised: bool,
+    /// The operator has marked the directory as new, and no replica has opened it since.
+    pub is_marked: bool,
     /// The number of file operations when a mistyped bootstrap was last tried on a copy.
     pub reset_tried_at: u64,
     /// The view and op of its last ack, unless its log is known to be incomplete.

@@ -60,6 +60,16 @@ pub enum StorageError {
         /// The missing file.
         path: PathBuf,
     },
+    /// A bootstrap was requested for the directory of a member that has been part of a group (D31).
+    #[error(
+        "{} belongs to a group that has already formed, so it cannot be bootstrapped. Start the replica without the bootstrap \
+         option: in a command that is repeated, it would form an empty group if the data directories were ever missing",
+        path.display()
+    )]
+    AlreadyFormed {
+        /// The directory.
+        path: PathBuf,
+    },
     /// A log without the state file that belongs to it.
     #[error(
         "{} holds a log, but its replica.json is missing, and bootstrapping cannot repair that; restore the \

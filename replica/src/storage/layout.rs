@@ -16,6 +16,8 @@ pub const PROCESS_FILE: &str = "process.json";
 pub const MOUNT_FILE: &str = "mount.json";
 pub const MACHINE_FILE: &str = "machine.json";
 pub const HOSTS_FILE: &str = "hosts.json";
+/// The operator's mark that this member may help to form a new group (D31). The next start removes it.
+pub const BOOTSTRAP_FILE: &str = "bootstrap";
 pub const BALLAST_FILE: &str = "spare";
 /// The name, before its suffix, under which a deleted file is stored again.
 pub const RESTORED_FILE: &str = "restored";

@@ -16,6 +16,7 @@ pub mod disk;
 pub mod encoder;
 mod error;
 pub mod files;
+pub(crate) mod first_start;
 pub(crate) mod layout;
 pub(crate) mod machine_file;
 mod memory;

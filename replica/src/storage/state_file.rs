@@ -90,8 +90,7 @@ impl StateFile {
         (meta, entropy): (&ReplicaMeta, Entropy),
     ) -> Result<(Self, bool), StorageError> {
         let has_saved_view = found.as_ref().is_some_and(|state| state.has_saved_view);
-        let is_restart =
-            has_saved_view || found.as_ref().is_some_and(|state| state.is_recovering_replacement(meta));
+        let is_restart = found.as_ref().is_some_and(|state| state.has_formed(meta));
 
         let persisted = match found {
             None => {
@@ -113,6 +112,11 @@ impl StateFile {
         let state = Self { durability, has_saved_view, persisted };
         state.write(files)?;
         Ok((state, !is_restart))
+    }
+
+    /// Returns whether the member's group has formed, so that every further start is a restart.
+    pub(super) fn has_formed(&self, meta: &ReplicaMeta) -> bool {
+        self.has_saved_view || self.is_recovering_replacement(meta)
     }
 
     /// Returns whether the directory is a replacement that has recorded its need to recover (D9). It may hold a

@@ -78,8 +78,7 @@ pub enum CheckError {
 }
 
 /// Prints the findings for each member. Fails if no replica could start on this host.
-pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
-    let config = Group::load_partial(&args.config)?;
+pub(crate) fn check(args: &CheckArgs, config: &Group) -> Result<(), CheckError> {
     let members = config.replicas.len();
     println!(
         "{}: group {}, {members} replica{}, durability {}",
@@ -88,7 +87,7 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
         if members == 1 { "" } else { "s" },
         config.durability
     );
-    config.durability_warning().into_iter().for_each(|warning| println!("warning: {warning}"));
+    config.check_keys().map_err(|error| CheckError::Obstacle(error.to_string()))?;
     let bind_address = |id: usize| config.bind_address(id as u8).unwrap_or(config.replicas[id]);
     let endpoint = |id: u8| {
         let mut endpoint = EndpointConfig::new(config.replicas.clone(), ReplicaId(id));
@@ -116,7 +115,7 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     }
     let local: Vec<(usize, &Interface)> =
         interfaces.iter().enumerate().filter_map(|(id, interface)| Some((id, interface.as_ref()?))).collect();
-    let backend = local.first().map_or(Ok(""), |(id, _)| print_backend(&config, *id as u8));
+    let backend = local.first().map_or(Ok(""), |(id, _)| print_backend(config, *id as u8));
     for (id, interface) in &local {
         let programs = inspect::on_interface(interface).unwrap_or_default();
         let mut reports = programs.iter().filter_map(Attachment::bypassed);
@@ -127,13 +126,14 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     if let Some(path) = &config.key_file {
         let file = KeyFile::load_for_member(path, config.client_key_file.is_some())?;
         println!("{}", describe_keys(path, &file));
+        file.speed_warning().into_iter().for_each(|warning| println!("warning: {warning}"));
         if let Some(clients) = &config.client_key_file {
             super::client_key::check(clients, &file);
         }
     }
 
     if local.is_empty() {
-        return Err(if reachability(&args.config, &config) == Reachability::Reachable {
+        return Err(if reachability(&args.config, config) == Reachability::Reachable {
             CheckError::NoMember
         } else {
             CheckError::Lab

@@ -67,7 +67,12 @@ pub enum ClientRequestArgs {
 }
 
 pub fn run(args: &ClientArgs) -> Result<u8, AdminError> {
-    let config = ClusterConfig::clone(&*connect::load(&args.config)?);
+    let file = connect::load(&args.config)?;
+    // A rolling upgrade runs `status` first, and so ends before it stops a member that could not start again.
+    if matches!(args.request, ClientRequestArgs::Status { .. }) {
+        file.check_keys().map_err(AdminError::other)?;
+    }
+    let config = ClusterConfig::clone(&file);
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let timeout = args.timeout_ms.map(Duration::from_millis);
     let open = |config: &ClusterConfig| -> Result<Client, AdminError> {

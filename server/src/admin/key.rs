@@ -27,12 +27,15 @@ const ENCRYPT_HELP: &str =
 #[command(verbatim_doc_comment)]
 #[non_exhaustive]
 pub enum KeyCommand {
-    /// Create a key file with a new key, ID 1.
+    /// Create a key file with a new key, ID 1, which encrypts.
     New {
         /// The key file, which must not exist yet.
         file: PathBuf,
         #[arg(long, help = ENCRYPT_HELP)]
         encrypt: bool,
+        /// Only authenticate with the new key, so that anyone on the network can read the data
+        #[arg(long, conflicts_with = "encrypt")]
+        no_encrypt: bool,
     },
     /// Add a new key, which is accepted but not yet used for sending.
     Add {
@@ -71,16 +74,15 @@ pub enum KeyCommand {
 pub(crate) fn run(command: &KeyCommand) -> Result<(), KeyFileError> {
     let encrypt = match command {
         KeyCommand::New { encrypt: true, .. } | KeyCommand::Add { encrypt: true, .. } => Some(true),
-        KeyCommand::Add { no_encrypt: true, .. } => Some(false),
+        KeyCommand::New { no_encrypt: true, .. } | KeyCommand::Add { no_encrypt: true, .. } => Some(false),
         _ => None,
     };
     let (file, step, next) = match command {
-        KeyCommand::New { file, encrypt: true } => (
+        KeyCommand::New { file, .. } => (
             file,
             Step::New,
             "run `key client`, copy both files to every member, and set key_file and client_key_file",
         ),
-        KeyCommand::New { file, .. } => (file, Step::New, "copy it to every member and set key_file"),
         KeyCommand::Add { file, .. } => {
             (file, Step::Add, "once every member has reloaded it, run `key send` with the new key")
         }

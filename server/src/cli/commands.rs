@@ -9,8 +9,8 @@ use electrode_replica::{MembershipError, Reason, RecoveryError};
 use super::{AdminCommand, Command};
 use crate::admin::stop::{self, StopError};
 use crate::admin::{
-    AdminError, adopt, backup, check, client, client_key, key, member, recover, reload, restore,
-    system_error, transfer_leader,
+    AdminError, adopt, backup, bootstrap, check, client, client_key, init, key, member, recover, reload,
+    restore, system_error, transfer_leader,
 };
 use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::server::{log, serve};
@@ -98,11 +98,14 @@ pub fn dispatch(command: Command, program: Program) -> Result<u8, AdminError> {
         Command::Admin(command) => command,
     };
     match command {
+        AdminCommand::Init(args) => init::run(&args).map_err(AdminError::other)?,
+        AdminCommand::Bootstrap(args) => bootstrap::run(&args).map_err(AdminError::other)?,
         AdminCommand::Check(check::CheckCommand { args, data_dir }) => {
+            let config = electrode_replica::Group::load_partial(&args.config)?;
             if let Some(dir) = data_dir {
-                check::volume::check(&dir, &args.config).map_err(AdminError::other)?;
+                check::volume::check(&dir, &config).map_err(AdminError::other)?;
             }
-            check::check(&args)?;
+            check::check(&args, &config)?;
         }
         AdminCommand::Client(args) => return client::run(&args),
         AdminCommand::Stop(args) => stop::stop(&args)?,

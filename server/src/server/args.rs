@@ -17,8 +17,8 @@ use electrode_replica::Durability;
 pub struct ReplicaCommand {
     #[command(flatten)]
     pub args: ReplicaArgs,
-    /// If the data directory is empty, ask the other replicas: recover from them if any has state, and bootstrap
-    /// only if all report that they have none. Meant for a command line that a supervisor repeats
+    /// If the data directory is empty, ask the other replicas: recover from them if any has state. If none has,
+    /// wait until `paxos-demo bootstrap` has marked the directory. Meant for a command line that a supervisor repeats
     #[arg(long, requires = "data_dir", conflicts_with_all = ["bootstrap", "replace", "without_missing"])]
     pub join: bool,
 }
@@ -86,14 +86,14 @@ pub struct ReplicaArgs {
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
     pub log: LogFormat,
     /// Directory for persistent state: the view in every durability mode, and the log with `disk` and `process`.
-    /// Without it, the replica cannot rejoin after it exits.
+    /// Only a `memory` group on loopback can do without, and its replicas then cannot rejoin after they exit.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Directory on a BPF file system for the pinned log of durability `process`. In a container, bind-mount the
     /// host's: the container's own is lost when it exits [default: /sys/fs/bpf/electrode].
     #[arg(long, value_name = "DIR")]
     pub kernel_logs: Option<PathBuf>,
-    /// Allow an empty data directory. Use only for the replica's first start.
+    /// Allow an empty data directory, at the replica's first start. It fails once the group has formed.
     #[arg(long)]
     pub bootstrap: bool,
     /// Replace a replica whose data directory is lost: allow an empty directory and recover from the other replicas.

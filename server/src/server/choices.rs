@@ -122,7 +122,8 @@ pub struct GroupArgs {
     pub backend: BackendChoice,
     #[command(flatten)]
     pub fast_path: FastPathArgs,
-    /// Durability of acknowledged writes.
-    #[arg(long, value_enum, default_value_t)]
-    pub durability: Durability,
+    /// Durability of acknowledged writes [default: memory, but `cluster --data-dir` uses disk for a new directory, and
+    /// keeps the mode of an existing one].
+    #[arg(long, value_enum)]
+    pub durability: Option<Durability>,
 }

@@ -23,7 +23,10 @@ pub(crate) fn remedy(remedy: Remedy) -> Option<&'static str> {
 
 pub(crate) fn storage(error: &StorageError) -> &'static str {
     match error {
-        StorageError::NoState { .. } => " (use --bootstrap or --replace, respectively)",
+        StorageError::NoState { .. } => {
+            " (use --bootstrap or --replace, respectively; under a supervisor, `paxos-demo bootstrap` replaces the first)"
+        }
+        StorageError::AlreadyFormed { .. } => " (remove --bootstrap)",
         StorageError::NoLog { .. } | StorageError::Damaged { .. } => " (use --replace)",
         StorageError::WrongReplica { .. } => " (--id and --data-dir)",
         StorageError::WrongConfig { .. } => " (use --bootstrap after `paxos-demo adopt`)",

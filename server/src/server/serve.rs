@@ -45,9 +45,9 @@ pub enum ServeError {
     /// The durability mode needs a data directory.
     #[error("durability {0} needs a directory for its log: specify --data-dir")]
     NoDirectory(Durability),
-    /// Never returned. The variant remains for API compatibility.
-    #[error("--metrics is not available in this version")]
-    Metrics,
+    /// The settings would lose data or admit strangers.
+    #[error("{0}")]
+    Refused(String),
     /// The listener for metrics could not be opened.
     #[error("cannot serve metrics on {addr}: {source}; choose another --metrics")]
     ListenForMetrics { addr: SocketAddr, source: std::io::Error },
@@ -61,14 +61,15 @@ pub enum ServeError {
     Certificate(#[from] CertificateError),
     /// Remote Redis clients would be unauthenticated.
     #[error(
-        "cluster.toml sets `protected`, but remote Redis clients would need no password on {0}: specify \
-         --resp-passwords, or listen on 127.0.0.1"
+        "Redis clients on other hosts would need no password on {0}: specify --resp-passwords, or listen on 127.0.0.1. To \
+         keep an existing group as it is, or on a trusted network, set `protected = false` in cluster.toml"
     )]
     Open(SocketAddr),
     /// UDP clients could bypass the Redis passwords.
     #[error(
-        "Redis clients need a password, but UDP clients on {0} would be unauthenticated: create a key with \
-         `paxos-demo key client` and set client_key_file in cluster.toml"
+        "Redis clients need a password, but UDP clients on {0} would be unauthenticated: the group needs key_file and \
+         client_key_file, which `paxos-demo init` creates for a new group. To keep an existing group as it is, set \
+         `protected = false` in cluster.toml"
     )]
     OpenOverUdp(SocketAddr),
     #[error(transparent)]
@@ -220,25 +221,22 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     }
 }
 
-/// Refuses settings that let clients bypass authentication, and returns warnings about those that are tolerated.
-fn check_access(args: &ReplicaArgs, config: &Group) -> Result<Option<String>, ServeError> {
-    let mut addresses = [args.resp, args.resp_tls].into_iter().flatten();
-    if let Some(addr) = addresses.find(|addr| args.resp_passwords.is_none() && !addr.ip().is_loopback()) {
-        if config.protected {
-            return Err(ServeError::Open(addr));
-        }
-        return Ok(Some(
-            "Redis clients on other hosts need no password: use --resp-passwords to require one".into(),
-        ));
-    }
-    let (own, listen) = (config.replicas[usize::from(args.id)], config.listen_address(args.id));
-    if args.resp_passwords.is_some() && config.client_key_file.is_none() && !own.ip().is_unspecified() {
-        if config.protected || [own, listen.unwrap_or(own)].iter().any(|addr| !addr.ip().is_loopback()) {
-            return Err(ServeError::OpenOverUdp(own));
-        }
-        return Ok(Some(ServeError::OpenOverUdp(own).to_string()));
-    }
-    Ok(None)
+/// Refuses Redis listeners that strangers could use or bypass. If the group is not protected, returns a warning instead.
+fn check_access(args: &ReplicaArgs, config: &Group) -> Result<Option<&'static str>, ServeError> {
+    let exposed =
+        [args.resp, args.resp_tls].into_iter().flatten().find(|addr| !addr.ip().to_canonical().is_loopback());
+    let (error, warning) = match (&args.resp_passwords, exposed) {
+        (None, Some(addr)) => (
+            ServeError::Open(addr),
+            "Redis clients on other hosts need no password: use --resp-passwords to require one",
+        ),
+        (Some(_), _) if config.client_key_file.is_none() => (
+            ServeError::OpenOverUdp(config.replicas[usize::from(args.id)]),
+            "Redis clients need a password, but UDP clients can bypass it: set client_key_file in cluster.toml",
+        ),
+        _ => return Ok(None),
+    };
+    if config.protected { Err(error) } else { Ok(Some(warning)) }
 }
 
 /// Binds a Redis port, and returns a closure that starts listening. Until then, clients are refused and can try another replica.
@@ -371,6 +369,12 @@ fn translate(error: OpenError, args: &ReplicaArgs) -> ServeError {
         OpenError::Endpoint(error) => error.into(),
         OpenError::Start(error) => error.into(),
         OpenError::Driver(error) => error.into(),
+        error @ OpenError::NoDirectoryOnNetwork(_) => {
+            ServeError::Refused(format!("{error} (use --data-dir, with --replace for that start)"))
+        }
+        error @ (OpenError::Unprotected(_) | OpenError::VolatileDirectory { .. }) => {
+            ServeError::Refused(error.to_string())
+        }
         error => ServeError::Io { what: "opening the replica", source: std::io::Error::other(error) },
     }
 }

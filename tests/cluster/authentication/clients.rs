@@ -38,7 +38,7 @@ fn clients_need_a_valid_key() {
     let replicas =
         (0..3).map(|id| format!("[[replicas]]\nindex = {id}\naddress = \"127.0.0.1:{}\"\n", ports + id));
     let text = format!(
-        "group = 1\nkey_file = \"members.toml\"\nclient_key_file = \"clients.toml\"\n{}",
+        "group = 1\ndurability = 'memory'\nkey_file = \"members.toml\"\nclient_key_file = \"clients.toml\"\n{}",
         replicas.collect::<String>()
     );
     let config = path("cluster.toml");

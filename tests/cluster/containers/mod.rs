@@ -57,6 +57,7 @@ fn waiting_pod_handles_signals_and_probes() {
     [&pod, &other].iter().for_each(|pod| pod.await_not_ready("Waiting for replica 2"));
     other.terminate();
     let other = testbed.start(2, 2);
+    pod.mark_as_new();
     wait_until("a state file", || testbed.has_state(0));
     other.await_not_ready("Waiting for replica 1");
     drop((pod, other));
@@ -70,6 +71,10 @@ fn unprivileged_pod_uses_fast_path_and_reloads() {
     let testbed = Testbed::new();
     let pods = testbed.bootstrap();
     assert_fast_path(&pods);
+    assert_eq!(pods[0].remote_redis("--tls --cacert tls.crt --no-auth-warning -a secret get key"), "value\n");
+    for options in ["--tls --cacert tls.crt get key", "--no-auth-warning -a secret get key"] {
+        assert!(!pods[0].remote_redis(options).contains("value"), "{options}");
+    }
     let (pod, process) = (&pods[0], format!("/proc/{}", pods[0].pid));
     let status = std::fs::read_to_string(format!("{process}/status")).unwrap();
     for line in ["Uid:\t10001", "\t1\nNSpgid", "CapPrm:\t0000000000000000"] {
@@ -162,18 +167,64 @@ fn diskless_majority_waits_for_partitioned_survivor() {
 }
 
 #[test]
-fn empty_cluster_needs_auto_bootstrap() {
+fn restart_without_volumes_forms_no_group() {
+    require_root!();
+    let testbed = Testbed::without_capabilities();
+    let pods = testbed.bootstrap();
+    let error = pods[0].try_exec("bootstrap --data-dir /var/lib/electrode").unwrap_err();
+    assert!(error.contains("already running"), "{error}");
+    drop(pods);
+    (0..3).for_each(|id| testbed.lose_disk(id));
+    let pods = [0, 1, 2].map(|id| testbed.start(id, id));
+    pods.iter().for_each(|pod| pod.await_not_ready("`paxos-demo bootstrap`"));
+    // Pod 0 has listened for long enough to bootstrap, and the others, which started with it, still do not.
+    pods[0].mark_as_new();
+    wait_until("a state file", || testbed.has_state(0));
+    assert!(!testbed.has_state(1) && !testbed.has_state(2));
+    pods[1..].iter().for_each(Pod::mark_as_new);
+    pods.iter().for_each(Pod::await_ready);
+    assert_eq!(pods[0].redis().call(&["GET", "key"]), "(nil)");
+}
+
+#[test]
+fn mark_on_a_lost_disk_leads_to_a_replacement() {
     require_root!();
     let testbed = Testbed::without_capabilities();
     drop(testbed.bootstrap());
-    testbed.configure(&manifest::cluster_toml().replace("auto_bootstrap = true", "auto_bootstrap = false"));
-    (0..3).for_each(|id| testbed.lose_disk(id));
-    let pods = [0, 1, 2].map(|id| testbed.start(id, id));
-    pods.iter().for_each(|pod| pod.await_not_ready("auto_bootstrap = false"));
-    assert!(!(0..3).any(|id| testbed.has_state(id)));
-    testbed.configure(&manifest::cluster_toml());
-    pods.iter().for_each(Pod::await_ready);
-    assert_eq!(pods[0].redis().call(&["GET", "key"]), "(nil)");
+    testbed.lose_disk(0);
+    let empty = testbed.start(0, 0);
+    empty.mark_as_new();
+    let _others = [1, 2].map(|id| testbed.start(id, id));
+    empty.await_log(REPLACEMENT_LOG_LINE);
+    empty.assert_serves();
+    assert!(!testbed.path("electrode-0/bootstrap").exists());
+}
+
+/// Release 0.1.6 shipped a manifest with `auto_bootstrap = true`, and with a Redis listener without TLS.
+#[test]
+fn manifest_of_the_last_release_still_works() {
+    require_root!();
+    let mut testbed = Testbed::without_capabilities();
+    testbed
+        .args
+        .retain(|arg| !["--resp-tls", "--resp-cert", "--resp-key"].iter().any(|tls| arg.starts_with(tls)));
+    *testbed.args.last_mut().unwrap() = "0.0.0.0:6379";
+    let config = manifest::cluster_toml().replace("auto_bootstrap = false", "auto_bootstrap = true");
+    testbed.configure(&config.replace(
+        "read_leases = false
+",
+        "",
+    ));
+    testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2)]);
+    for count in [
+        "1
+", "2
+",
+    ] {
+        let pods = [0, 1, 2].map(|id| testbed.start(id, id));
+        pods.iter().for_each(Pod::await_ready);
+        assert_eq!(pods[0].remote_redis("--no-auth-warning -a secret incr starts"), count);
+    }
 }
 
 #[test]

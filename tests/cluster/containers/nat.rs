@@ -104,6 +104,7 @@ fn recover_finds_the_local_member() {
 fn library_node_binds_listen_address() {
     let [advertised, listen] = Group::loopback(2).unwrap().replicas[..] else { panic!() };
     let mut group = Group::new(1, vec![advertised]);
+    group.set_durability(Durability::Memory);
     group.set_listen_address(0, listen);
     let node = paxos_demo::store::node_builder(group, 0).start().unwrap();
     assert!(UdpSocket::bind(listen).is_err() && UdpSocket::bind(advertised).is_ok());

@@ -27,10 +27,15 @@ shift 2
 exec unshare --root=root --wd=/etc/electrode "$@"
 "#;
 
+/// The tests add this listener, because their Redis client lacks TLS. It has the same passwords as the manifest's.
+const LOCAL_REDIS: &str = "127.0.0.1:6380";
+
 /// A simulated Kubernetes cluster: virtual hosts, a container image, volumes and DNS records (in `/etc/hosts`).
 pub struct Testbed {
     dir: TempDir,
     pub fabric: Fabric,
+    /// The container's arguments.
+    pub args: Vec<&'static str>,
     bounding_set: String,
     serial: Cell<u32>,
 }
@@ -43,20 +48,21 @@ fn chown_to_fs_group(path: &Path, mode: u32) {
 impl Testbed {
     /// Creates a testbed whose pods have the manifest's capabilities and encrypt their traffic.
     pub fn new() -> Self {
-        Self::with_options(manifest::bounding_set(), &["--encrypt"])
+        Self::with_options(manifest::bounding_set(), &[])
     }
 
     /// Creates a testbed whose pods fall back to the UDP backend, which starts faster. Their traffic is
     /// authenticated but not encrypted.
     pub fn without_capabilities() -> Self {
-        Self::with_options("-all".into(), &[])
+        Self::with_options("-all".into(), &["--no-encrypt"])
     }
 
     fn with_options(bounding_set: String, key_flags: &[&str]) -> Self {
         let fabric = Fabric::new(FabricConfig { hosts: 6, ..FabricConfig::default() }).unwrap();
         // /tmp is often mounted with nosuid, which disables file capabilities.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let testbed = Self { dir, fabric, bounding_set, serial: Cell::new(0) };
+        let args = [manifest::args(), vec!["--resp", LOCAL_REDIS]].concat();
+        let testbed = Self { dir, fabric, args, bounding_set, serial: Cell::new(0) };
         for dir in ["usr", "lib", "lib64", "proc", "sys", "etc/electrode", "var/lib/electrode"] {
             fs::create_dir_all(testbed.path("root").join(dir)).unwrap();
         }
@@ -72,6 +78,10 @@ impl Testbed {
             ["keys.toml", "clients.toml"].map(|name| testbed.path(name).display().to_string());
         assert!(run(&[&["key", "new", &keys], key_flags].concat()).status.success());
         assert!(run(&["key", "client", &keys, &clients]).status.success());
+        let request =
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=electrode-redis";
+        let files = ["-keyout", "tls.key", "-out", "tls.crt"];
+        succeed(Command::new("openssl").args(request.split(' ')).args(files).current_dir(testbed.dir.path()));
         testbed.configure(&manifest::cluster_toml());
         testbed
     }
@@ -93,7 +103,7 @@ impl Testbed {
         self.write("cluster.toml", &format!("{cluster_toml}[timeouts]\nrequest_timeout_ms = 50000\n"));
         let (volume, version) = (self.path("root/etc/electrode"), format!("..{}", self.next_serial()));
         fs::create_dir(volume.join(&version)).unwrap();
-        for name in ["cluster.toml", "keys.toml", "clients.toml", "passwords"] {
+        for name in ["cluster.toml", "keys.toml", "clients.toml", "passwords", "tls.crt", "tls.key"] {
             let file = volume.join(&version).join(name);
             fs::copy(self.path(name), &file).unwrap();
             chown_to_fs_group(&file, u32::from_str_radix(manifest::value("defaultMode"), 8).unwrap());
@@ -172,11 +182,7 @@ impl Testbed {
         command.args(["--pid", "--kill-child", "unshare", "--pid", "--fork", "--mount", "--uts"]);
         self.add_program(command.args(["sh", "-ec", RUNTIME, "sh", &name, volume]));
         let file = File::create(&log).unwrap();
-        command
-            .args(manifest::args())
-            .current_dir(self.dir.path())
-            .stdout(file.try_clone().unwrap())
-            .stderr(file);
+        command.args(&self.args).current_dir(self.dir.path()).stdout(file.try_clone().unwrap()).stderr(file);
         let runtime = KillOnDrop(command.spawn().unwrap());
         let pid = wait_for("the container", || children(children(runtime.0.id()).pop()?).pop());
         Pod { testbed: self, host, runtime, pid, log }
@@ -192,6 +198,7 @@ impl Testbed {
     pub fn bootstrap(&self) -> [Pod<'_>; 3] {
         self.set_dns_records(&[(0, 0), (1, 1), (2, 2)]);
         let pods = [0, 1, 2].map(|id| self.start(id, id));
+        (0..3).filter(|id| !self.has_state(*id)).for_each(|id| pods[id].mark_as_new());
         pods.iter().for_each(Pod::await_ready);
         assert_eq!(pods[1].redis().call(&["SET", "key", "value"]), "+OK");
         pods
@@ -255,7 +262,7 @@ impl Pod<'_> {
     }
 
     pub fn redis(&self) -> Redis {
-        let address = (self.host.addr(), manifest::port("redis")).into();
+        let address = LOCAL_REDIS.parse().unwrap();
         let mut redis = self.host.netns().run(|| Redis::connect(address)).unwrap();
         let password = fs::read_to_string(self.testbed.path("passwords")).unwrap();
         assert_eq!(redis.call(&["AUTH", password.trim()]), "+OK");
@@ -280,6 +287,19 @@ impl Pod<'_> {
     /// Retries [`Self::try_exec`] until it succeeds, because on a busy machine the command can time out.
     pub fn exec(&self, arguments: &str) -> String {
         wait_for(arguments, || self.try_exec(arguments).inspect_err(|error| eprint!("{error}")).ok())
+    }
+
+    pub fn mark_as_new(&self) {
+        // The runtime has set the container up once the replica responds.
+        assert!(self.passes_probe("liveness"));
+        self.try_exec("bootstrap --data-dir /var/lib/electrode").unwrap();
+    }
+
+    /// Sends a command to the manifest's Redis port from another host, and returns what `redis-cli` prints.
+    pub fn remote_redis(&self, options: &str) -> String {
+        let mut client = self.testbed.fabric.host(5).netns().command("redis-cli");
+        client.args(["-h", &self.host.addr().to_string(), "-p", &manifest::port("redis").to_string()]);
+        all_output(&client.args(options.split(' ')).current_dir(self.testbed.dir.path()).output().unwrap())
     }
 
     pub fn has_exited(&mut self) -> bool {

@@ -47,8 +47,7 @@ impl Testbed {
     pub fn with_voters(durability: Durability, voters: usize, encrypts: bool) -> Self {
         enter_namespaces();
         let dir = tempfile::tempdir().unwrap();
-        let mut config =
-            ClusterConfig { durability, ..ClusterConfig::new(1, (0..voters).map(address).collect()) };
+        let mut config = unprotected(durability, (0..voters).map(address).collect());
         if encrypts {
             let [keys, clients] = ["keys.toml", "clients.toml"].map(|name| dir.path().join(name));
             succeed(Command::new(program()).args(["key", "new", "--encrypt"]).arg(&keys));
@@ -69,7 +68,7 @@ impl Testbed {
         let fabric = Fabric::new(FabricConfig { hosts: ALL.len() + 1, ..FabricConfig::default() }).unwrap();
         fabric.host(ALL.len()).netns().enter_current_thread().unwrap();
         let addresses = ALL.iter().map(|id| (fabric.host(*id).addr(), 7100).into()).collect();
-        let config = ClusterConfig { durability, ..ClusterConfig::new(1, addresses) };
+        let config = unprotected(durability, addresses);
         let (dir, mut group) = (tempfile::tempdir().unwrap(), config.clone().into());
         configure(&mut group);
         group.save(&dir.path().join("cluster.toml")).unwrap();

@@ -18,7 +18,7 @@ impl LoopbackGroup {
     pub fn new(voters: usize, configure: impl FnOnce(&mut ClusterConfig)) -> Self {
         let (dir, first_port) = (tempfile::tempdir().unwrap(), free_ports(3 * MEMBERS as u16));
         let group = Self { running: Default::default(), dir, first_port };
-        let mut config = ClusterConfig::new(1, (0..voters).map(|id| group.address(id)).collect());
+        let mut config = unprotected(Durability::Memory, (0..voters).map(|id| group.address(id)).collect());
         configure(&mut config);
         config.save(&group.dir.path().join("cluster.toml")).unwrap();
         group

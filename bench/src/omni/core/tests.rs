@@ -20,6 +20,7 @@ impl Member {
     fn new(testbed: &Testbed, me: u8) -> Self {
         let endpoint = EndpointConfig {
             backend: Backend::Ebpf,
+            protected: false,
             ..EndpointConfig::new(testbed.members(), ReplicaId(me))
         };
         let dir = tempfile::tempdir().unwrap();

@@ -75,7 +75,7 @@ mod tests {
     fn log_slot_limits_match_config() {
         let accepts = |slots: u32| {
             let mut config = ClusterConfig::new(1, vec![([10, 0, 0, 1], 7000).into()]);
-            config.log_slots = slots;
+            (config.durability, config.log_slots) = (electrode_replica::Durability::Disk, slots);
             config.quorum_window = config.quorum_window.min(slots);
             let smallest_slots = ClusterConfig { payload_bytes_max: PAYLOAD_BYTES_MIN, ..config.clone() };
             [config, smallest_slots].map(|config| ClusterConfig::parse(&config.to_toml()).is_ok())

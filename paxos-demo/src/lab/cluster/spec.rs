@@ -67,7 +67,7 @@ impl Spec {
             offloads: OffloadChoice::default(),
             durability: Durability::default(),
             batching: Batching::default(),
-            read_leases: true,
+            read_leases: false,
             kernel_reads: true,
             leader_threads: 1,
             follower_reads: false,
@@ -98,6 +98,7 @@ impl Spec {
     /// Like [`Spec::new`], with the options from the command line.
     pub fn of(replicas: usize, args: &GroupArgs) -> io::Result<Self> {
         let GroupArgs { backend, fast_path: FastPathArgs { offloads, hook }, durability } = *args;
+        let durability = durability.unwrap_or(Durability::Memory);
         Ok(Self { backend, hook, offloads, durability, ..Self::new(replicas)? })
     }
 }

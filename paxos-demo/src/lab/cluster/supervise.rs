@@ -7,6 +7,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use electrode_replica::Durability;
+
 use self::request::RestartListener;
 use super::process::ReplicaProcess;
 use super::ready::{ReadyFile, ReadyGuard, ReadyReplica};
@@ -48,13 +50,14 @@ pub(crate) fn run_on(args: ClusterArgs, testbed: &Testbed, stop: &Stop) -> Resul
     spec.user = args.user;
     spec.program = testbed.program.clone().unwrap_or(spec.program);
 
-    if let Some(dir) = &spec.data_dir
-        && let Some(previous) = settings::load_previous(dir)?
-    {
-        if previous.timeouts != spec.timeouts {
+    if let Some(dir) = &spec.data_dir {
+        let previous = settings::load_previous(dir)?;
+        let stored = previous.as_ref().map(|previous| previous.durability);
+        spec.durability = args.group.durability.or(stored).unwrap_or(Durability::Disk);
+        if let Some(previous) = previous.filter(|previous| previous.timeouts != spec.timeouts) {
             println!("Using the timeouts from {}.", dir.join(settings::CONFIG_FILE).display());
+            spec.timeouts = previous.timeouts;
         }
-        spec.timeouts = previous.timeouts;
     }
 
     println!("Starting {} replicas ...", args.replicas);
@@ -118,6 +121,12 @@ fn print_banner(cluster: &Cluster) -> Result<(), ClusterError> {
         cluster.config_path().display()
     );
     match &cluster.spec.data_dir {
+        Some(dir) if cluster.spec.durability == Durability::Memory => {
+            println!(
+                "Ctrl-C stops the cluster. {} is kept, but durability `memory` stores no data.",
+                dir.display()
+            );
+        }
         Some(dir) => println!("Ctrl-C stops the cluster. {} is kept.", dir.display()),
         None => println!("Ctrl-C stops the cluster and removes everything."),
     }

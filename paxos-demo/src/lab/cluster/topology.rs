@@ -118,7 +118,8 @@ mod tests {
         addresses.sort_unstable();
         addresses.dedup();
         assert_eq!(addresses.len(), 16);
-        assert!(ClusterConfig::parse(&ClusterConfig::new(1, addresses).to_toml()).is_ok());
+        let config = ClusterConfig { is_memory_explicit: true, ..ClusterConfig::new(1, addresses) };
+        assert!(ClusterConfig::parse(&config.to_toml()).is_ok());
     }
 
     #[test]

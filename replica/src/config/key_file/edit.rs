@@ -30,10 +30,11 @@ pub fn apply_step(path: &Path, step: Step) -> Result<KeyIds, KeyFileError> {
     apply(path, step, None).map(|file| file.ids())
 }
 
-/// Like [`apply_step`], but `encrypt` says whether a new key encrypts. By default, it does if the file's other key does.
+/// Like [`apply_step`], but `encrypt` says whether a new key encrypts. By default, the key of a new file does,
+/// and an added key does if the file's other key does.
 pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, KeyFileError> {
     if step == Step::New {
-        let file = KeyFile { send: 1, keys: vec![new_key(1, &random_secret()?, encrypt == Some(true))] };
+        let file = KeyFile { send: 1, keys: vec![new_key(1, &random_secret()?, encrypt.unwrap_or(true))] };
         return match save(path, &file, None) {
             Ok(()) => Ok(file),
             Err(KeyFileError::Write { source, path }) if source.kind() == ErrorKind::AlreadyExists => {
@@ -113,7 +114,11 @@ fn random_secret() -> Result<Secret, KeyFileError> {
 
 /// Replaces the file atomically and durably, without making it readable by more users. `old_metadata`
 /// describes the existing file. If it is `None`, the file must not exist.
-fn save(path: &Path, file: &KeyFile, old_metadata: Option<std::fs::Metadata>) -> Result<(), KeyFileError> {
+pub(in crate::config) fn save(
+    path: &Path,
+    file: &KeyFile,
+    old_metadata: Option<std::fs::Metadata>,
+) -> Result<(), KeyFileError> {
     durable_file::write(path, parse::write(file).as_bytes(), old_metadata.as_ref(), 0o600)
         .map_err(|source| KeyFileError::Write { path: path.to_owned(), source })
 }

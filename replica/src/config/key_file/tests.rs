@@ -133,6 +133,7 @@ fn key_rotation() {
     let ids = |sends, accepts: &[u32]| KeyIds { sends, accepts: accepts.to_vec() };
     assert_eq!(apply_step(&path, Step::New).unwrap(), ids(1, &[1]));
     let first = KeyFile::load(&path).unwrap();
+    assert!(first.keys[0].encrypts(), "a new key encrypts");
     let assert_rejected = |step, expected: &str| {
         let before = std::fs::read(&path).unwrap();
         let error = apply_step(&path, step).unwrap_err().to_string();

@@ -90,7 +90,6 @@ pub(crate) fn assemble(
     }
     if let Some(dir) = &data_dir {
         warnings.extend(environment.file_system_warning(dir, &group).map(String::from));
-        warnings.extend(group.durability_warning().map(String::from));
     }
     // Logged now, because a repair of the data directory may explain a failure below.
     warnings.iter().for_each(|warning| tracing::warn!(replica = id.0, "{warning}"));

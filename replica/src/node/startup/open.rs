@@ -15,7 +15,7 @@ use crate::backup::{BackupError, Restore};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{ClusterConfig, ConfigError, Durability, slot_bytes};
+use crate::config::{ClusterConfig, ConfigError, Durability, Unprotected, slot_bytes};
 use crate::core::service::Service;
 use crate::core::snapshot::encoded::ReadChunks;
 use crate::core::{ReplicaConfig, StartError};
@@ -27,7 +27,7 @@ use crate::node::environment::{self, Environment};
 use crate::node::key_source::KeySource;
 use crate::node::memory;
 use crate::node::settings::apply_timing;
-use crate::storage::{self, IfEmpty, MemoryStorage, RestoringFiles, StorageError};
+use crate::storage::{self, IfEmpty, MemoryStorage, RestoringFiles, StorageError, first_start};
 
 /// Why a member cannot start.
 #[derive(thiserror::Error)]
@@ -44,6 +44,33 @@ pub enum OpenError {
     /// The durability mode needs a data directory, but none was set.
     #[error("durability {0} needs a data directory")]
     NoDirectory(Durability),
+    /// No durability has been [chosen](Group::set_durability).
+    #[error("{0}")]
+    NoDurability(&'static str),
+    /// Other hosts can reach the group, but it lacks a key file.
+    #[error(transparent)]
+    Unprotected(#[from] Unprotected),
+    /// A member of a group beyond loopback has no data directory.
+    #[error(
+        "{0}, so this member needs a data directory, even with durability `memory`. Without one, it cannot tell a restart \
+         from a first start, and the group could come back empty. If it has run without a directory, give it an empty one, \
+         and start it once as a replacement"
+    )]
+    NoDirectoryOnNetwork(String),
+    /// The log would be kept in memory, in a group beyond loopback.
+    #[error(
+        "{} is on {file_system}, which a reboot empties, but durability `{durability}` promises to keep the log: use a \
+         directory on a disk. To keep an existing group as it is, or for an experiment, set `protected = false` in cluster.toml",
+        dir.display()
+    )]
+    VolatileDirectory {
+        /// The data directory.
+        dir: PathBuf,
+        /// The name of its file system.
+        file_system: &'static str,
+        /// The group's durability.
+        durability: Durability,
+    },
     /// The key file is unreadable or invalid.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
@@ -105,8 +132,6 @@ impl OpenError {
 const READ_CACHE_ENTRIES: u32 = 4096;
 const RESET_WARNING: &str =
     "the data directory was created for another ID or configuration, but was never used, so it was reset";
-const BOOTSTRAP_WARNING: &str = "this replica has run before, so `bootstrap` has no effect. Remove it from the start \
-     command: if the data directory is ever lost, it would start empty, and the group could lose acknowledged writes";
 
 type ChangeEndpoint = dyn FnOnce(&mut EndpointConfig) + Send;
 
@@ -176,6 +201,7 @@ impl OpenOptions {
         if self.is_on_disk && self.data_dir.is_none() {
             return Err(OpenError::OnDiskSettings);
         }
+        self.group.check_member(&*self.environment, self.data_dir.as_deref())?;
         let needs_key = self.group.client_key_file.is_some();
         let key_file = self.keys.as_mut().map(|keys| keys.read_for_member(needs_key)).transpose()?;
         let bound = self.group.bind_address(self.id).map_err(OpenError::listen(&self.group, self.id))?;
@@ -194,8 +220,19 @@ impl OpenOptions {
             RestoringFiles::new(files, self.environment.planted_bugs()).map(Arc::new)
         };
         let files = self.data_dir.as_deref().map(open).transpose()?;
-        let is_bootstrap = self.if_empty == IfEmpty::New && restore.is_none() && !self.group.joins;
         let plants = self.environment.planted_bugs();
+        let mut settings = storage::Settings {
+            mode: durability,
+            id,
+            config_hash,
+            if_empty: self.if_empty,
+            loss_window: self.loss_window(),
+            acks_after_sync: self.group.adaptive_sync,
+        };
+        if let Some(files) = &files {
+            settings.if_empty = first_start::decide(&**files, settings, plants)?;
+        }
+        let is_bootstrap = settings.if_empty == IfEmpty::New && restore.is_none() && !self.group.joins;
         let reset =
             |files: &RestoringFiles| storage::reset_if_unused(files, durability, id, config_hash, plants);
         let former_mode = files.as_deref().filter(|_| is_bootstrap).map(reset).transpose()?.flatten();
@@ -207,23 +244,14 @@ impl OpenOptions {
         }
         let mut stored = match &files {
             Some(files) => {
-                let settings = storage::Settings {
-                    mode: durability,
-                    id,
-                    config_hash,
-                    if_empty: self.if_empty,
-                    loss_window: self.loss_window(),
-                    acks_after_sync: self.group.adaptive_sync,
-                };
-                self.environment.open_storage(files.clone(), &self.kernel_logs, settings)?
+                let stored = self.environment.open_storage(files.clone(), &self.kernel_logs, settings)?;
+                first_start::remove_mark(&**files)?;
+                stored
             }
-            None if durability == Durability::Memory => MemoryStorage::without_directory(id, config_hash),
-            None => return Err(OpenError::NoDirectory(durability)),
+            None => MemoryStorage::without_directory(id, config_hash),
         };
         if former_mode.is_some() {
             stored.warnings.push(RESET_WARNING.into());
-        } else if is_bootstrap && !stored.first_life {
-            stored.warnings.push(BOOTSTRAP_WARNING.into());
         }
         if let Some(restore) = &restore {
             restore.claim(&mut stored)?;
@@ -236,6 +264,7 @@ impl OpenOptions {
         if let Some(change) = self.endpoint.take() {
             change(&mut config);
         }
+        stored.warnings.extend(key_file.as_ref().and_then(|file| file.speed_warning()).map(String::from));
         config.keys = key_file.map(|file| file.keys());
         config.client_keys = config.keys.as_ref().filter(|_| needs_key).map(Keys::for_clients);
         let mut endpoint =
@@ -428,7 +457,10 @@ impl Group {
             return Err(OpenError::NoSuchMember { id: member, members: self.replicas.len() });
         }
         let bound = self.bind_address(member).map_err(OpenError::listen(self, member))?;
-        Ok(Endpoint::predict_choice(&endpoint_config(self, ReplicaId(member), bound, true))?)
+        // The choice does not depend on the keys, so they are not read.
+        let config =
+            EndpointConfig { protected: false, ..endpoint_config(self, ReplicaId(member), bound, true) };
+        Ok(Endpoint::predict_choice(&config)?)
     }
 }
 
@@ -436,6 +468,7 @@ fn endpoint_config(group: &Group, id: ReplicaId, bound: SocketAddr, read_cache: 
     let mut endpoint = EndpointConfig::new(group.replicas.clone(), id);
     endpoint.group = group.group;
     endpoint.config_hash = group.config_hash();
+    endpoint.protected = group.protected;
     // The handshake supplies the peers' incarnations.
     endpoint.peer_incarnation = 0;
     endpoint.may_grow = true;

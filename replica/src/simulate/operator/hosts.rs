@@ -59,6 +59,7 @@ impl Site {
             || machine.volume.has_state()
         {
             (machine.if_empty, machine.joins) = (if_empty, joins);
+            machine.gets_mark = joins && if_empty == IfEmpty::New && !world.config.auto_bootstrap;
         }
         machine.config.iter_mut().for_each(|config| config.set_address(member, machine.addr));
         (seat.is_retired, seat.error) = (false, None);

@@ -130,7 +130,9 @@ mod tests {
         let [old_dir, new_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [old_path, new_path] = [&old_dir, &new_dir].map(|dir| dir.path().join("cluster.toml"));
         let initial = ClusterConfig::new(7, [1, 2, 3, 4].map(host).into());
-        ClusterConfig { key_file: Some("group.key".into()), ..initial }.save(&old_path).unwrap();
+        ClusterConfig { key_file: Some("group.key".into()), is_memory_explicit: true, ..initial }
+            .save(&old_path)
+            .unwrap();
         let old = ClusterConfig::load(&old_path).unwrap();
 
         let applied_voters = Some(Voters::new(OpNumber(9), ReplicaSet::from_mask(0b11100)));
@@ -152,7 +154,7 @@ mod tests {
     fn listen_address_follows_member_to_new_index() {
         let dir = tempfile::tempdir().unwrap();
         let [old_path, new_path] = ["old.toml", "new.toml"].map(|name| dir.path().join(name));
-        let text = "group = 1\nreplicas = [{ index = 0, address = '192.0.2.1:7100' }, \
+        let text = "group = 1\ndurability = 'memory'\nreplicas = [{ index = 0, address = '192.0.2.1:7100' }, \
                     { index = 1, address = '192.0.2.2:7100', listen_address = '10.0.0.2:7200' }]";
         std::fs::write(&old_path, text).unwrap();
         let old = ClusterConfig::load(&old_path).unwrap();

@@ -6,7 +6,8 @@ use electrode_replica::Group;
 use electrode_replica::storage::VolumeReport;
 
 /// Prints the findings about a data directory's volume, or returns why no replica could use it.
-pub(crate) fn check(dir: &Path, config: &Path) -> Result<(), String> {
+pub(crate) fn check(dir: &Path, group: &Group) -> Result<(), String> {
+    group.check_data_dir(dir).map_err(|error| error.to_string())?;
     // A replica creates its directory at the first start.
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     if existing != dir {
@@ -32,14 +33,9 @@ pub(crate) fn check(dir: &Path, config: &Path) -> Result<(), String> {
     if let Some(name) = report.volatile {
         println!("warning: the data directory {dir} is on {name}, which does not keep files for good");
     }
-    // The main check reports an invalid file. It must be the only reader of a pipe.
-    if config.is_file()
-        && let Ok(group) = Group::load_unresolved(config)
-    {
-        let remount = VolumeReport::remount_warning(existing, group.durability).map(String::from);
-        for warning in remount.into_iter().chain(report.space_warning(path, group.durability)) {
-            println!("warning: {warning}");
-        }
+    let remount = VolumeReport::remount_warning(existing, group.durability).map(String::from);
+    for warning in remount.into_iter().chain(report.space_warning(path, group.durability)) {
+        println!("warning: {warning}");
     }
     Ok(())
 }

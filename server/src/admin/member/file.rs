@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn comments_and_formatting_are_preserved() {
-        let prefix = "# Ours.\ngroup = 7\n\n# Upstairs.\n[[replicas]]\nindex = 0\naddress = ";
+        let prefix =
+            "# Ours.\ngroup = 7\ndurability = 'memory'\n\n# Upstairs.\n[[replicas]]\nindex = 0\naddress = ";
         let suffix = "\n[timeouts]\nbusy_poll_us = 0\n";
         let new_member = "\n[[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\nvotes = false\n";
         assert_eq!(
@@ -74,7 +75,9 @@ mod tests {
                 "{prefix}\"10.0.0.9:7100\" # rack 4\nfirst_address = \"10.0.0.1:7100\"\n{new_member}{suffix}"
             )
         );
-        rewrite_addresses("\u{feff}replicas = [{ index = 0, address = '10.0.0.1:7100' }]\r\ngroup = 7");
+        rewrite_addresses(
+            "\u{feff}replicas = [{ index = 0, address = '10.0.0.1:7100' }]\r\ngroup = 7\r\ndurability = 'disk'",
+        );
     }
 
     #[test]
@@ -82,7 +85,7 @@ mod tests {
         const NOBODY: u32 = 65534;
         let (dir, text) = (
             tempfile::tempdir().unwrap(),
-            "group = 7\nreplicas = [{ index = 0, address = '10.0.0.1:7100' }]",
+            "group = 7\ndurability = 'memory'\nreplicas = [{ index = 0, address = '10.0.0.1:7100' }]",
         );
         let (path, is_root) = (dir.path().join("cluster.toml"), rustix::process::geteuid().is_root());
         std::fs::write(&path, text).unwrap();
@@ -103,7 +106,7 @@ mod tests {
 
     #[test]
     fn unknown_address_is_not_written() {
-        let text = "group = 7\nreplicas = [{ index = 0, address = '10.0.0.1:7100' }]";
+        let text = "group = 7\ndurability = 'memory'\nreplicas = [{ index = 0, address = '10.0.0.1:7100' }]";
         let addresses = [([10, 0, 0, 1], 7100).into(), ([0; 4], 917).into()];
         let error = with_addresses(text, &ClusterConfig::parse(text).unwrap(), &addresses).unwrap_err();
         assert!(error.to_string().contains("replica 1 is unknown"), "{error}");
@@ -111,7 +114,7 @@ mod tests {
 
     #[test]
     fn unresolved_host_name_is_preserved() {
-        let text = "group = 7\n\n[[replicas]]\nindex = 0\naddress = 'db0:7100'\n";
+        let text = "group = 7\ndurability = 'memory'\n\n[[replicas]]\nindex = 0\naddress = 'db0:7100'\n";
         let config = ClusterConfig::parse(text).unwrap();
         assert_eq!(with_addresses(text, &config, &[([10, 0, 0, 9], 7100).into()]).unwrap(), text);
     }
