@@ -116,7 +116,7 @@ pub enum Event<'a> {
         /// Tag of the round.
         tag: u64,
     },
-    /// Follower: a member responded to [`Endpoint::request_tails`]. Duplicates are possible.
+    /// A member responded to [`Endpoint::request_tails`]. Duplicates are possible.
     Tail {
         /// The view of both members.
         view: View,

@@ -41,6 +41,7 @@ pub(super) struct Receiver {
     must_persist: bool,
     /// Whether this poll has frozen the kernel log in order to append in user space (U8).
     owns_log: bool,
+    tails_sent: u64,
 }
 
 impl Receiver {

@@ -44,6 +44,8 @@ pub struct Context {
     /// Whether the core polls the snapshot restore thread instead of blocking on it. Simulations leave this
     /// off, because the outputs would depend on thread timing.
     pub polls_restores: bool,
+    /// Whether this replica, as leader, relies on the members' lease grants (L12).
+    pub uses_lease: bool,
     /// The latest failure of the state machine that the driver has not reported.
     pub failure: Option<String>,
     pub counters: Counters,
@@ -64,6 +66,7 @@ impl Context {
             start_id: config.meta().starts.current(),
             admitted: ReplicaSet::EMPTY,
             awaits_peers_until: None,
+            uses_lease: config.vow_ns > 0,
             config,
             now,
             removed,

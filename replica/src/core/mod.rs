@@ -144,6 +144,10 @@ impl<M: StateMachine> Replica<M> {
             let time_ms = self.cluster_time_ms();
             if self.state.is_leader() {
                 self.admit_transfers();
+                self.advance_leader_reads();
+            }
+            // A read that fails can end the leadership.
+            if self.state.is_leader() {
                 self.prepare_queued(time_ms);
                 self.serve_sync_requests();
                 if self.leadership_transfer.is_some() {
@@ -178,9 +182,12 @@ impl<M: StateMachine> Replica<M> {
             Role::Stopped => return None,
             Role::Freezing => NEVER,
             Role::Forming => self.pre_vote.deadline().min(self.bootstrap.deadline()),
-            Role::Leader => {
-                self.leader.deadline().min(self.peers.resend_deadline()).min(self.pipeline.deadline())
-            }
+            Role::Leader => self
+                .leader
+                .deadline()
+                .min(self.peers.resend_deadline())
+                .min(self.pipeline.deadline())
+                .min(self.reads.leader.deadline(&self.ctx)),
             Role::Follower => self
                 .follower
                 .deadline()
@@ -212,7 +219,7 @@ impl<M: StateMachine> Replica<M> {
         self.try_finish_bootstrap();
         if self.has_inline_reads() {
             self.run_reads();
-            self.answer_reads(self.state.applied(), None);
+            self.answer_reads(false);
         }
         self.poll_restore();
         let Self { ctx, state, peers, .. } = self;

@@ -115,10 +115,10 @@ pub struct Counters {
     /// Quorum reads served as a follower.
     #[serde(skip_serializing_if = "is_zero")]
     pub reads_by_tails: u64,
-    /// Queries sent for those quorum reads.
+    /// Queries sent to a quorum, for those quorum reads and for reads at the leader.
     #[serde(skip_serializing_if = "is_zero")]
     pub tail_questions: u64,
-    /// No-ops appended, for example to confirm reads or to commit ops from earlier views.
+    /// No-ops appended, for example to expire values or to commit ops from earlier views.
     pub barriers: u64,
     /// Requests rejected with `TryAgain`.
     pub requests_try_again: u64,

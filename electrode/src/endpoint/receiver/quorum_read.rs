@@ -1,4 +1,5 @@
 //! Quorum reads (L16): the members' log tails tell a follower how far it must apply before it serves a read.
+//! The same responses confirm a leader's view (L9).
 
 use std::net::SocketAddr;
 
@@ -11,7 +12,8 @@ use crate::{rules, wire};
 
 /// # Reading without the log
 ///
-/// A follower can ask a quorum how far the log extends, and a leader can let its kernel answer repeated reads.
+/// A follower can ask a quorum how far the log extends. A leader can ask whether it still leads, or let its kernel
+/// answer repeated reads.
 impl Endpoint {
     /// Starts a quorum read: asks `targets` for their last op, and returns this endpoint's.
     ///
@@ -19,15 +21,18 @@ impl Endpoint {
     /// and the leader at its next poll. Requests and responses can be lost.
     ///
     /// The longest log of any responding quorum, counting this member, contains every op committed before
-    /// this call. This holds only if `number` is unique within the incarnation, so reuse it only to
-    /// retransmit the same request.
+    /// this call. Such a quorum also shows that no later view had started before this call, which lets a leader
+    /// serve reads without a lease or a round. Both hold only if `number` is unique within the incarnation, so
+    /// reuse it only to retransmit the same request.
     ///
     /// # Errors
     ///
-    /// [`Error::Role`](crate::Error::Role) if the endpoint is not following.
+    /// [`Error::Role`](crate::Error::Role) if the gate is frozen.
     #[doc(alias = "quorum_read")]
     pub fn request_tails(&mut self, number: u64, targets: ReplicaSet) -> Result<OpNumber> {
-        self.gate.require(GateState::Follow, "asking for tails")?;
+        if self.gate.state() == GateState::Frozen {
+            return Err(self.gate.role_error("asking for tails", "lead or follow"));
+        }
         let targets = targets.intersection(self.monitor.peers(&self.config));
         let now = self.now_ns();
         let from_socket =
@@ -35,6 +40,12 @@ impl Endpoint {
         let request = self.sender.origin().ask_tail(self.gate.view(), number, targets);
         self.queue_requests(&[(request, &[])], targets, from_socket);
         Ok(self.tail())
+    }
+
+    /// Returns how many requests for its last op this process, and not its kernel, has responded to.
+    #[doc(hidden)]
+    pub fn tails_sent(&self) -> u64 {
+        self.receiver.tails_sent
     }
 
     /// Returns the last op in the log, including the kernel's part.
@@ -54,8 +65,8 @@ impl Endpoint {
         from: SocketAddr,
         f: &mut dyn FnMut(Event<'_>),
     ) -> std::result::Result<(), Verdict> {
-        // A leader responds too, but only from user space: its kernel does not know the tail.
-        if (kind, self.gate.state()) != (Kind::AskTail, GateState::Lead) {
+        // A leader asks and responds too, but only in user space: its kernel does not know the tail.
+        if self.gate.state() != GateState::Lead {
             rules::admit_gate(kind, self.gate.state())?;
         }
         let (me, incarnation) = (self.config.me, self.config.incarnation);
@@ -65,6 +76,7 @@ impl Endpoint {
             if header.wants_socket_reply() {
                 self.on_socket_request(header);
             }
+            self.receiver.tails_sent += 1;
             let tail = wire::tail(header, me, incarnation, self.tail());
             self.queue_unicast(&[(tail, &[])], ReplicaSet::EMPTY.with(sender), false);
         } else if header.first.get() == u64::from(incarnation) && header.targets.get() == 1 << me.0 {

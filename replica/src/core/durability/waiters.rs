@@ -1,6 +1,6 @@
 //! Serves the clients that wait for durability (D21).
 //!
-//! Like a read without a lease, a request waits for the next op. A quorum for that op shows that this replica
+//! A request waits for the next op. A quorum for that op shows that this replica
 //! was still the leader, so the op follows every write that the client has seen acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -54,7 +54,7 @@ impl<M: StateMachine> Replica<M> {
         if self.state.applied() >= self.executor.apply_limit(&self.state) {
             self.backlog.on_drained(&mut self.ctx, &self.state, &self.peers);
         }
-        self.answer_reads(self.state.applied(), None);
+        self.answer_reads(false);
         self.serve_deferred();
     }
 

@@ -30,7 +30,7 @@ const LAGGING_NOTICES: u64 = 10;
 pub struct Leader {
     start: ViewStart,
     /// The last op of the log when this replica became leader.
-    inherited_op: OpNumber,
+    pub(super) inherited_op: OpNumber,
     /// The last op that has a quorum. It commits once the leader has stored it too (L4).
     pub(super) quorum_op: OpNumber,
     /// When a voter was last seen catching up. The leader does not count as stalled meanwhile, because its
@@ -125,7 +125,9 @@ impl<M: StateMachine> Replica<M> {
         self.pipeline.admit_backlog(&self.ctx, &self.state);
         // The no-ops that reads need are no load, because a group that only reads must survive a power cut (D19).
         let has_writes = self.pipeline.batcher.has_writes();
-        if (self.reads.needs_op(self.ctx.now, &self.state) || self.sync_needs_op())
+        let reads_need_op = self.reads.leader.needs_op(&self.ctx, &self.state, &self.peers)
+            || self.reads.lease.needs_renewal(self.ctx.now);
+        if (reads_need_op || self.sync_needs_op())
             && !self.pipeline.is_full(&self.ctx)
             && !self.pipeline.has_queued()
         {
@@ -254,7 +256,7 @@ impl<M: StateMachine> Replica<M> {
         self.pipeline.on_commit(ctx.now, state.commit(), &mut self.latencies);
         leader.schedule_commit_notice(ctx);
         self.apply_committed();
-        self.answer_reads(self.state.applied(), None);
+        self.answer_reads(false);
     }
 
     /// Records the highest op that `peer` has acknowledged to the endpoint. Call this before a tick, and
@@ -349,6 +351,7 @@ impl<M: StateMachine> Replica<M> {
         let Self { ctx, state, peers, leader, .. } = self;
         self.sessions.expire(now);
         peers.resend_due(ctx, state, leader.inherited_op);
+        self.reads.leader.tick(ctx);
         if now >= self.pipeline.stalled_since().saturating_add(ctx.config.heartbeat_ns)
             && leader.catching_up_at > 0
             && now < leader.catching_up_at + timeout
@@ -396,6 +399,11 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Returns since when an op or a read has been waiting for a quorum.
+    pub(super) fn stalled_since(&self) -> u64 {
+        self.pipeline.stalled_since().min(self.reads.leader.stalled_since())
+    }
+
     fn is_stalled(&self) -> bool {
         let Self { ctx, leader, .. } = self;
         let has_waited =
@@ -408,7 +416,7 @@ impl<M: StateMachine> Replica<M> {
             && !ctx.planted(PlantedBug::SLOW_DISK_COUNTS_AS_UNREACHABLE)
             && self.peers.suspecting(ctx).is_empty();
         has_waited(
-            self.pipeline.stalled_since().max(leader.catching_up_at),
+            self.stalled_since().max(leader.catching_up_at),
             if may_be_syncing { SYNC_TIMEOUT_FACTOR } else { 1 },
         )
     }

@@ -262,8 +262,16 @@ impl<M: StateMachine> Replica<M> {
             // that is ordered after it.
             Some(RequestKind::Read) if conditions.is_some() => self.reply_bad_request(caller),
             Some(RequestKind::Read)
-                if self.is_machine_slow() && (self.reads.has(caller) || self.executor.has_read(caller)) => {}
-            Some(RequestKind::Read) if self.reads.push(&mut self.ctx, &self.state, caller, command) => {}
+                if self.is_machine_slow()
+                    && (self.reads.leader.has(caller) || self.executor.has_read(caller)) => {}
+            Some(RequestKind::Read)
+                if self.reads.leader.push(
+                    &mut self.ctx,
+                    &self.state,
+                    self.leader.inherited_op,
+                    caller,
+                    command,
+                ) => {}
             Some(RequestKind::Read) => self.reply_try_again(caller),
             // A write must have a write's request number. With the `READ` bit set, all later writes of its
             // session would look stale.
@@ -294,7 +302,7 @@ impl<M: StateMachine> Replica<M> {
 
     pub(in crate::core) fn reply_try_again(&mut self, caller: Caller) {
         let is_stalled =
-            self.ctx.now >= self.pipeline.stalled_since().saturating_add(self.ctx.config.leader_timeout_ns);
+            self.ctx.now >= self.stalled_since().saturating_add(self.ctx.config.leader_timeout_ns);
         let reason = if is_stalled { ClientReply::NO_QUORUM } else { ClientReply::BUSY };
         self.ctx.counters.requests_try_again += 1;
         caller.reply(
@@ -341,32 +349,42 @@ impl<M: StateMachine> Replica<M> {
         self.reads.quorum.send_query(&mut self.ctx, &self.state);
     }
 
-    /// Executes the reads that `confirmed` covers. They stay in their bounded queue while earlier leader
-    /// reads still wait for the state machine.
-    pub(in crate::core) fn answer_reads(&mut self, confirmed: OpNumber, time_ms: Option<u64>) {
-        if self.has_reads()
-            && self.state.is_leader()
-            && let Some((ready, machine)) = self.executor.reads()
+    /// Executes the reads that need to wait no longer, and sends a query for the others.
+    pub(in crate::core) fn advance_leader_reads(&mut self) {
+        self.answer_reads(false);
+        self.reads.leader.send_query(&mut self.ctx, &self.state, &self.peers);
+    }
+
+    /// Executes the leader's reads that need to wait no longer. They stay in their bounded queue while earlier ones
+    /// still wait for the state machine.
+    pub(in crate::core) fn answer_reads(&mut self, has_lease: bool) {
+        if !self.has_reads() || !self.state.is_leader() {
+            return;
+        }
+        let now_ms = self.cluster_time_ms();
+        if let Some((ready, machine)) = self.executor.reads()
             && ready.iter().all(|read| read.kind != ReadKind::Leader)
         {
-            self.reads.release(ready, machine, confirmed, time_ms);
+            self.reads.leader.release(&self.ctx, &self.state, (ready, machine), now_ms, has_lease);
             self.run_reads();
         }
+    }
+
+    /// Sets whether this replica uses a lease when it leads. It grants leases either way (L12).
+    pub(crate) fn set_read_leases(&mut self, enabled: bool) {
+        self.ctx.uses_lease = enabled || self.ctx.planted(PlantedBug::LEASE_WITHOUT_OPT_IN);
     }
 
     /// Answers the waiting reads if the lease is valid. The caller must sample `now` after the reads have arrived.
     pub fn read_by_lease(&mut self, now: u64) {
         self.ctx.advance(now);
         self.reads.lease.renew(&self.ctx, &self.state, &self.peers);
-        let waiting = self.reads.waiting();
-        // `vow_ns` is the duration of the lease grant.
-        if waiting > 0 && self.ctx.config.vow_ns > 0 {
+        let waiting = self.reads.leader.count();
+        if waiting > 0 && self.ctx.uses_lease {
             self.reads.lease.mark_used();
-            if now < self.lease_until() && !self.is_job_running() {
-                let time_ms =
-                    self.reads.depend_on_time(self.service().machine()).then(|| self.cluster_time_ms());
-                self.answer_reads(OpNumber(u64::MAX), time_ms);
-                self.ctx.counters.reads_by_lease += (waiting - self.reads.waiting()) as u64;
+            if now < self.lease_until() {
+                self.answer_reads(true);
+                self.ctx.counters.reads_by_lease += (waiting - self.reads.leader.count()) as u64;
             }
         }
     }
@@ -378,7 +396,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns whether reads are waiting at this leader.
     pub fn has_reads(&self) -> bool {
-        self.reads.waiting() > 0
+        self.reads.leader.count() > 0
     }
 
     /// Whether the lease is in use and needs [`Self::on_acked`] for its renewal.
@@ -398,9 +416,13 @@ impl<M: StateMachine> Replica<M> {
         self.reads.lease = Default::default();
     }
 
-    /// Handles a response to a quorum read's query: `last` is the last op in the log of `from`, which may be this replica.
+    /// Handles a response to [`Action::AskTails`](crate::core::Action::AskTails): `last` is the last op in the log of
+    /// `from`, which may be this replica.
     pub fn on_tail(&mut self, from: ReplicaId, view: View, number: u64, last: OpNumber) {
-        if view == self.state.view() {
+        if view == self.state.view() && self.state.is_leader() {
+            self.reads.leader.on_tail(&self.ctx, &self.state, from, number, last);
+            self.answer_reads(false);
+        } else if view == self.state.view() {
             self.reads.quorum.on_tail(&self.ctx, from, number, last);
         }
     }

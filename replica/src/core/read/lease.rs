@@ -8,6 +8,8 @@
 //!
 //! The lease counts from the op's first transmission, so it ends before the grants. A quorum of votes for another view includes a
 //! follower that is bound by its grant, or the leader itself.
+//!
+//! Only a leader with `read_leases` uses a lease. Every member grants one, because the setting can differ between members.
 
 use electrode::types::{OpNumber, ReplicaId, View};
 
@@ -97,13 +99,9 @@ impl Lease {
         self.is_used = true;
     }
 
-    fn needs_renewal(&self, now: u64) -> bool {
+    /// Returns whether to send an op now to obtain or renew the lease, so that later reads need not wait.
+    pub fn needs_renewal(&self, now: u64) -> bool {
         self.is_used && self.renewal.is_none() && now >= self.renew_at
-    }
-
-    /// Returns whether to send an op now to renew the lease before it expires, so that later reads need not wait.
-    pub(super) fn is_due(&self, now: u64) -> bool {
-        self.needs_renewal(now) && now < self.until
     }
 
     pub fn on_sent(&mut self, now: u64, op: OpNumber) {
@@ -146,7 +144,7 @@ impl Lease {
             };
         } else if ctx.now >= sent_at + longest {
             // Too many voters are down or grant no leases.
-            (self.renewal, self.renew_at) = (None, ctx.now + longest);
+            *self = Self { until: self.until, renew_at: ctx.now + longest, ..Self::default() };
         }
     }
 }

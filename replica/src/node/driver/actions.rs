@@ -101,7 +101,7 @@ impl<M: StateMachine> Driver<M> {
                     self.endpoint.resend(&round, targets, &payload)?;
                 }
                 Action::CommitNotice { commit } => self.endpoint.send_commit(commit, self.peers)?,
-                // A quorum read asks the members for the last op in their logs.
+                // Reads ask the voters whether they are still in this view, and for the last op in their logs.
                 Action::AskTails { number, targets } => {
                     let own_tail = self.endpoint.request_tails(number, targets)?;
                     self.replica.on_tail(self.replica.config().me, self.replica.view(), number, own_tail);

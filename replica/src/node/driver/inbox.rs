@@ -107,7 +107,7 @@ impl Inbox {
             Event::Commit { view, commit } => replica.on_commit(view, commit),
             Event::Quorum { last, .. } => replica.on_quorum(now, last),
             Event::Gap { have: received, missing } => replica.on_gap(now, received, missing),
-            // A member reports its last op, for a quorum read.
+            // A member confirms the view and reports its last op, for a read.
             Event::Tail { view, sender, number, last } => replica.on_tail_at(now, sender, view, number, last),
             Event::NewerView { view, .. } => replica.on_newer_view(now, view),
             // Port 0 is reserved for local clients, and cannot receive a reply.

@@ -19,7 +19,7 @@ use crate::storage::{HistoryRecord, KernelLog, ShortWrite, Storage, StorageError
 /// The minimum time between two writes of the commit number.
 const HISTORY_INTERVAL_NS: u64 = 10_000_000;
 /// For this long after a read, the storage's thread does all writes, so that reads do not wait for a sync.
-const READ_PRIORITY_NS: u64 = 10_000_000;
+const READ_PRIORITY_NS: u64 = 1_000_000_000;
 /// The storage's thread also does all writes after a job of the state machine that took longer than this.
 const QUICK_JOB_NS: u64 = 100_000;
 
@@ -81,7 +81,7 @@ pub(super) struct Persistence {
     pub defers_short_write: bool,
     /// Until when the queued writes wait for the rest of their group. It is decided again in each step.
     pub delayed_until: Option<u64>,
-    /// The number of accepted reads, and until when writes make way for further ones.
+    /// The number of reads that this replica has accepted or confirmed, and until when writes make way for further ones.
     reads: (u64, u64),
     sync_policy: Option<SyncPolicy>,
     handled_sync: Option<SyncStatus>,
@@ -282,13 +282,19 @@ impl<M: StateMachine> Driver<M> {
     /// Decides whether the next step may leave a short write to the run loop. That saves two thread switches, but
     /// the driver does nothing else during the sync, and the write waits for the step's state machine calls.
     pub(super) fn defer_short_write(&mut self) {
-        let (now, Self { persistence, replica, .. }) = (self.timer.start_ns, self);
-        let (reads, reads_until) = &mut persistence.reads;
-        if std::mem::replace(reads, replica.reads_accepted()) != *reads {
+        self.persistence.defers_short_write = !self.persistence.acks_early
+            && !self.serves_reads()
+            && self.replica.last_job_ns() <= QUICK_JOB_NS;
+    }
+
+    /// Whether reads have recently depended on this thread: this replica's own, or those of a member whose query the
+    /// kernel has left to this process.
+    fn serves_reads(&mut self) -> bool {
+        let (now, (reads, reads_until)) = (self.timer.start_ns, &mut self.persistence.reads);
+        if std::mem::replace(reads, self.replica.reads_accepted() + self.endpoint.tails_sent()) != *reads {
             *reads_until = now + READ_PRIORITY_NS;
         }
-        persistence.defers_short_write =
-            !persistence.acks_early && now >= *reads_until && replica.last_job_ns() <= QUICK_JOB_NS;
+        now < *reads_until
     }
 
     /// Takes the write that the last step has deferred, or hands it to the storage's thread.
@@ -298,7 +304,8 @@ impl<M: StateMachine> Driver<M> {
         {
             return None;
         }
-        let write = self.persistence.storage.short_write();
+        // The first read may have arrived during the step.
+        let write = self.persistence.storage.short_write().filter(|_| !self.serves_reads());
         if write.is_none() {
             self.persistence.storage.start_writing();
         }

@@ -220,7 +220,8 @@ impl<M: StateMachine> Driver<M> {
             self.endpoint.disarm();
             let sleep = if step == 0 { self.local_step()? } else { self.step()? };
             let Some((timeout, wake_policy)) = sleep else { continue };
-            let busy_poll = if self.endpoint.rounds_in_flight() > 0 { timeout } else { Duration::ZERO };
+            let awaits_quorum = self.endpoint.rounds_in_flight() > 0 || self.replica.has_reads();
+            let busy_poll = if awaits_quorum { timeout } else { Duration::ZERO };
             if self.endpoint.prepare_to_sleep(busy_poll, wake_policy)? {
                 return Ok(parked_until <= Instant::now() + timeout + CLOCK_SLACK);
             }

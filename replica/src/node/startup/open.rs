@@ -394,6 +394,7 @@ impl Opened {
             loaded,
             stored.storage.stored_batches(),
         )?;
+        replica.set_read_leases(group.read_leases);
         if group.durability == Durability::Process {
             replica.require_version(crate::wire::info::Version::RECONFIGURATION);
             replica.configure_syncs(group.adaptive_sync, group.auto_recover);
@@ -502,7 +503,7 @@ pub(crate) fn replica_config(group: &ClusterConfig, me: ReplicaId, incarnation: 
     replica.window_ops = group.window_ops();
     replica.durable = group.durability != Durability::Memory;
     apply_timing(&mut replica, group);
-    // The duration of a lease grant.
-    replica.vow_ns = if group.read_leases { replica.vow_ns_max.min(replica.leader_timeout_ns) } else { 0 };
+    // The duration of a lease grant. It does not depend on `read_leases`, because the leader's setting may differ.
+    replica.vow_ns = replica.vow_ns_max.min(replica.leader_timeout_ns);
     replica
 }

@@ -1,4 +1,4 @@
-//! A follower's evidence about the Tails with which the other members' programs answer its quorum reads.
+//! A member's evidence about the Tails with which the followers' programs answer its queries.
 
 use super::{Fallback, Via};
 use crate::abi::MEMBERS_MAX;
