@@ -23,6 +23,12 @@ static __always_inline bool elec_from_member(struct elec_frame *f, const struct 
 	return src[0] == addr[0] && src[1] == addr[1] && src[2] == addr[2] && src[3] == addr[3];
 }
 
+/* Returns the sender's expected incarnation and its ELEC_MEMBER_DIVERTED bit. */
+static __always_inline __u64 elec_sender_word(struct elec_control *c, struct elec_hdr *h)
+{
+	return *(volatile __u64 *)&c->incarnation[elec_clamp(0, h->sender, ELEC_MEMBERS_MAX - 1)];
+}
+
 /*
  * Handles an application message or a quorum-read response. With keys, one from a member is authenticated here if
  * it fits the scratch buffer. User space validates every passed packet again.
@@ -76,7 +82,7 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	    !elec_from_member(f, &cfg->members[elec_clamp(0, from, ELEC_MEMBERS_MAX - 1)]))
 		return ELEC_DROP_SOURCE;
 	/* Drop packets of an unexpected incarnation (STRANGER), such as those sent before the sender restarted. */
-	if (!h->incarnation || h->incarnation != c->incarnation[elec_clamp(0, from, ELEC_MEMBERS_MAX - 1)])
+	if (!h->incarnation || h->incarnation != (elec_sender_word(c, h) & ~ELEC_MEMBER_DIVERTED))
 		return vote ? ELEC_DROP_VOTE_STRANGER : ELEC_DROP_SOURCE;
 	if (vote && from == elec_params.self)
 		return ELEC_DROP_VOTE_STRANGER;
@@ -90,6 +96,9 @@ static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f
 	verdict = elec_admit_tag(ctx, xdp, f);
 	if (verdict >= 0)
 		return verdict;
+	/* F15: no packet of this member has reached the socket lately, so let the host's input rules see this one. */
+	if (elec_sender_word(c, h) & ELEC_MEMBER_DIVERTED)
+		return ELEC_PASS_OFFLOAD_OFF;
 
 	if (vote)
 		return elec_vote(f, c, gate);

@@ -29,6 +29,8 @@ pub const ACK_EPOCH_SHIFT: u32 = 51;
 pub const MAC_VALID: u64 = 1 << 48;
 /// The next hop of a peer that only the stack can reach: through another interface, a tunnel or IPsec.
 pub(crate) const HOP_STACK_ONLY: u64 = 1 << 49;
+/// Set in a member's expected incarnation while its packets must pass through the stack (F15).
+pub const MEMBER_DIVERTED: u64 = 1 << 62;
 /// Length of the fixed header that precedes every payload.
 pub const HEADER_BYTES: usize = 80;
 /// Largest payload that an MTU of 1500 holds over IPv4; IPv6 holds 20 bytes less.

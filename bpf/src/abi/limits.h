@@ -21,6 +21,8 @@
 #define ELEC_MAC_VALID (1ull << 48)
 /* The next hop of a peer that only the stack can reach: through another interface, a tunnel or IPsec. */
 #define ELEC_HOP_STACK_ONLY (1ull << 49)
+/* Set in a member's expected incarnation while its packets must pass through the stack (F15). */
+#define ELEC_MEMBER_DIVERTED (1ull << 62)
 
 /* The payload that fits an MTU of 1500 after the IPv4 (20), UDP (8) and fixed (80) headers. */
 #define ELEC_HDR_BYTES 80

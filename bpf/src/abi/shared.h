@@ -106,7 +106,7 @@ struct elec_control {
 	__u64 pad3;
 	/* per peer */
 	__u64 acked[ELEC_MEMBERS_MAX]; /* tagged {epoch, op}: match index (L2) */
-	__u64 incarnation[ELEC_MEMBERS_MAX]; /* expected incarnation; zero matches none */
+	__u64 incarnation[ELEC_MEMBERS_MAX]; /* expected incarnation, and ELEC_MEMBER_DIVERTED; zero matches none */
 	__u64 next_hop[ELEC_MEMBERS_MAX]; /* {valid:16, mac:48}, ELEC_HOP_STACK_ONLY, or 0 if unresolved */
 };
 

@@ -235,8 +235,11 @@ pub trait FastPath: Send {
         0
     }
 
-    /// Sets the incarnation of `peer` whose acks count (L2).
+    /// Sets the incarnation of `peer` whose acks count (L2), and ends its diversion.
     fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32);
+
+    /// Makes the programs pass the valid packets of `peer` to the stack, instead of handling them (F15).
+    fn divert(&mut self, _peer: ReplicaId) {}
 
     /// Replaces the accepted keys (F4). Called only if the endpoint was opened with keys.
     fn set_keys(&mut self, keys: &Keys) -> Result<()>;

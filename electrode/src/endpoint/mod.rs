@@ -242,7 +242,7 @@ pub struct PlantedBugs {
 /// | [Reading without the log](#reading-without-the-log) | [`request_tails`](Self::request_tails), [`read_cache`](Self::read_cache) |
 /// | [The client path](#the-client-path) | [`enable_client_path`](Self::enable_client_path) |
 /// | [Using your own event loop](#using-your-own-event-loop) | [`wake_on`](Self::wake_on), [`fd`](Self::fd), [`arm`](Self::arm), [`disarm`](Self::disarm) |
-/// | [Handling network conditions](#handling-network-conditions) | [`bypassed`](Self::bypassed), [`path_payload_bytes`](Self::path_payload_bytes) |
+/// | [Handling network conditions](#handling-network-conditions) | [`bypassed`](Self::bypassed), [`path_payload_bytes`](Self::path_payload_bytes), [`enforce_input_rules`](Self::enforce_input_rules) |
 /// | [Backend and counters](#backend-and-counters) | [`choice`](Self::choice), [`stats`](Self::stats) |
 /// | [Members and keys](#members-and-keys) | [`move_members`](Self::move_members), [`set_keys`](Self::set_keys) |
 /// | [Clocks](#clocks) | [`now_ns`](Self::now_ns) |

@@ -1,10 +1,12 @@
 //! The path monitor: tracks which peers are in use, their path MTU, whether packets bypass the kernel programs,
-//! whether the programs' packets arrive, and whether the receive queues overflow.
+//! whether the programs' packets arrive, whether the host's input rules admit each member, and whether the receive
+//! queues overflow.
 
 mod bypass;
 mod cause;
 mod drops;
 mod fallback;
+mod input_rules;
 mod misses;
 mod overload;
 
@@ -13,6 +15,7 @@ use self::bypass::Bypass;
 pub(crate) use self::cause::Cause;
 pub(super) use self::fallback::CachedReplies;
 use self::fallback::{Prepares, Tails};
+use self::input_rules::InputRules;
 use self::overload::Overload;
 use super::Endpoint;
 use crate::config::EndpointConfig;
@@ -33,6 +36,7 @@ pub(super) struct PathMonitor {
     black_holes: (ReplicaSet, usize),
     removed: ReplicaSet,
     bypass: Bypass,
+    input_rules: InputRules,
     overload: Overload,
     pub(super) prepares: Prepares,
     pub(super) tails: Tails,
@@ -129,6 +133,7 @@ impl Endpoint {
             self.monitor.tails.on_check();
             self.check_cached_replies();
             self.check_bypass();
+            self.divert_silent_members();
             self.monitor.overload.sample(now, self.queue_drops());
             // Skip this in a simulation, which has no firewall rules.
             if self.poller.is_some() {

@@ -65,6 +65,10 @@ impl Receiver {
         self.replay.leader()
     }
 
+    pub fn expected_incarnation(&self, member: ReplicaId) -> u32 {
+        self.incarnations[member.index()]
+    }
+
     pub fn is_persisted(&self) -> bool {
         !self.must_persist
     }
@@ -298,8 +302,11 @@ impl Endpoint {
         f: &mut dyn FnMut(Event<'_>),
     ) -> Result<()> {
         let Some(kind) = header.kind() else { return Ok(()) };
+        let sender = header.sender().filter(|sender| self.has_address(*sender, from));
+        if let Some(sender) = sender {
+            self.on_passed_input_rules(sender);
+        }
         if kind == Kind::Message {
-            let sender = header.sender().filter(|sender| self.has_address(*sender, from));
             if fragments::is_fragment(header) {
                 let datagram =
                     sender.and_then(|sender| self.receiver.fragments.push(sender, header, payload));

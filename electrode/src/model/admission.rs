@@ -64,10 +64,11 @@ impl Run {
         Ok(())
     }
 
-    /// Dispatches a validated packet by its kind.
-    pub(super) fn dispatch(&mut self) -> Next {
+    /// Dispatches a validated packet by its kind, unless its sender is diverted through the stack (F15).
+    pub(super) fn dispatch(&mut self, kernel: &Kernel) -> Next {
         match self.kind() {
             Kind::Message | Kind::Tail => Err(Verdict::PassMessage),
+            _ if kernel.is_diverted(self.header().sender) => Err(Verdict::PassOffloadOff),
             Kind::AskTail => Ok(Pc::LoadTail),
             Kind::PrepareOk => {
                 rules::admit_leader_epoch(self.gate.epoch, self.header().leader_epoch())?;
@@ -80,7 +81,7 @@ impl Run {
     /// Verifies the checksum, then proceeds to authentication if the group has keys (steps 10 and 11).
     fn verify(&mut self, kernel: &Kernel) -> Next {
         self.verify_checksum(kernel)?;
-        if kernel.params.authenticated { Ok(Pc::CheckTag) } else { self.dispatch() }
+        if kernel.params.authenticated { Ok(Pc::CheckTag) } else { self.dispatch(kernel) }
     }
 
     pub(super) fn admit_leader(&mut self, kernel: &Kernel) -> Next {

@@ -13,7 +13,7 @@
 //! 8. view (F3; `DropViewOld`, `PassViewNew`)
 //! 9. source address and incarnation (F4, L2; `DropSource`, or `DropVoteStranger` for an ack from the wrong incarnation)
 //! 10. size and UDP checksum (`PassTooLarge`, `DropChecksum`)
-//! 11. with keys: target, key and tag (F4; `DropTarget`, `DropKey`, `DropTag`)
+//! 11. with keys: target, key and tag (F4; `DropTarget`, `DropKey`, `DropTag`); then the sender is not diverted (F15; `PassOffloadOff`)
 //! 12. record the leader's heartbeat (U9) and commit number (F10); a Commit ends here (`DropCommit`)
 //!
 //! Steps 1 to 5 and 9 to 11 are in [`super::admission`]. [`super::append`] or [`super::ack`] follows. A
@@ -190,7 +190,7 @@ impl Run {
             }
             Pc::CheckTag => {
                 self.check_tag(kernel)?;
-                self.dispatch()
+                self.dispatch(kernel)
             }
             Pc::LoadProgress => {
                 Ok(self.merge_progress(*self.progress_word(kernel), kernel.params.swap_tries))

@@ -23,7 +23,7 @@ mod tests;
 pub use ingress::{Run, Step};
 pub use params::{Config, Control, Params, Round, Slot};
 
-use crate::abi::Verdict;
+use crate::abi::{MEMBER_DIVERTED, Verdict};
 use crate::auth::Key;
 use crate::read_cache::CacheEntry;
 use crate::types::{Epoch, OpNumber, ReplicaId};
@@ -184,7 +184,11 @@ impl Kernel {
     }
 
     fn incarnation(&self, member: ReplicaId) -> u32 {
-        u32::try_from(self.control.incarnation[member.index()]).unwrap_or_default()
+        u32::try_from(self.control.incarnation[member.index()] & !MEMBER_DIVERTED).unwrap_or_default()
+    }
+
+    fn is_diverted(&self, member: u8) -> bool {
+        self.control.incarnation.get(usize::from(member)).is_some_and(|word| word & MEMBER_DIVERTED != 0)
     }
 
     fn slot_index(&self, first: OpNumber) -> usize {

@@ -78,6 +78,10 @@ pub use crate::compat::node_driver::*;
 
 /// The maximum number of datagrams received before the replica's actions are executed.
 const POLL_BUDGET: usize = 256;
+/// An input rule that blocks a member takes effect within this many leader timeouts (F15). A leader pings its followers
+/// after half that time, so their packets normally stay on the fast path.
+const INPUT_RULE_TIMEOUTS: u64 = 10;
+const INPUT_RULE_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// An error that stops a replica.
 #[derive(Debug, thiserror::Error)]
@@ -391,6 +395,8 @@ impl<M: StateMachine> Driver<M> {
         self.replica.set_path_payload_bytes(self.endpoint.path_payload_bytes());
         self.addresses.set_path_payload_bytes(self.endpoint.path_payload_bytes());
         self.endpoint.set_gso(self.replica.sends_gso());
+        let delay_ns = INPUT_RULE_TIMEOUTS * self.replica.config().leader_timeout_ns;
+        self.endpoint.enforce_input_rules(Duration::from_nanos(delay_ns).min(INPUT_RULE_DELAY_MAX));
         self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.inbox.events);
         self.diagnostics.check_transfer(now, self.replica.transfer(), &mut self.inbox.events);
         let events = self.take_events(now, POLL_BUDGET)?;

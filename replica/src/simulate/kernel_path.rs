@@ -288,6 +288,12 @@ impl FastPath for SimKernel {
         });
     }
 
+    fn divert(&mut self, peer: ReplicaId) {
+        self.step("diverting a peer", |kernel| {
+            kernel.control.incarnation[peer.index()] |= electrode::abi::MEMBER_DIVERTED
+        });
+    }
+
     fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
         self.members[member.index()] = to;
         self.step("moving a member", |kernel| kernel.config.members[member.index()] = to);

@@ -143,6 +143,10 @@ impl FastPath for WatchedPath {
         self.call("setting a peer's incarnation", |path| path.expect_incarnation(peer, incarnation));
     }
 
+    fn divert(&mut self, peer: ReplicaId) {
+        self.call("diverting a peer", |path| path.divert(peer));
+    }
+
     fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
         self.call("moving a member", |path| path.move_member(member, to));
         let machine = &mut lock(&self.shared).nodes[self.node];

@@ -1,6 +1,7 @@
 //! Clusters whose network is reconfigured while they serve.
 
 mod fallback;
+mod input_rules;
 mod jumbo;
 mod mtu;
 mod rules;
@@ -35,8 +36,7 @@ fn unreachable_member_is_reported(backend: BackendChoice) {
 
 over_both_backends!(unreachable_member_is_reported);
 
-/// A firewall input rule drops a member's traffic, except for the Prepares that its eBPF program handles
-/// before netfilter. The leader must report that member as unreachable. After a restart, the member must
+/// A firewall input rule drops a member's traffic. The leader must report that member as unreachable. After a restart, the member must
 /// report its peers as unreachable.
 fn blocked_port_is_reported(backend: BackendChoice) {
     let (mut cluster, mut client, leader) = start_and_warm_up(virtual_hosts(MEMBERS, backend));

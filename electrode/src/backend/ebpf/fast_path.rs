@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::watcher::Watcher;
 use super::{Ebpf, LEASE_EXPIRY_NS, LEASE_NS, sum_counters};
-use crate::abi::{HOP_STACK_ONLY, MAC_VALID, Verdict};
+use crate::abi::{HOP_STACK_ONLY, MAC_VALID, MEMBER_DIVERTED, Verdict};
 use crate::auth::Keys;
 use crate::backend::client_path::ClientPrograms;
 use crate::backend::{
@@ -122,6 +122,10 @@ impl FastPath for Ebpf {
 
     fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
         self.control.incarnation(peer.index()).store(incarnation.into(), Ordering::Release);
+    }
+
+    fn divert(&mut self, peer: ReplicaId) {
+        self.control.incarnation(peer.index()).fetch_or(MEMBER_DIVERTED, Ordering::Release);
     }
 
     fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
