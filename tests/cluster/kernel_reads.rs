@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::harness::*;
 
 fn start_ebpf_cluster(kernel_reads: bool) -> Cluster {
-    start(without_retries(Spec { kernel_reads, ..virtual_hosts(3, BackendChoice::Ebpf) }))
+    start(without_retries(Spec { read_leases: true, kernel_reads, ..virtual_hosts(3, BackendChoice::Ebpf) }))
 }
 
 fn leader_cache_hits(cluster: &Cluster) -> u64 {
@@ -50,6 +50,31 @@ fn read_cache_serves_reads_unless_disabled() {
         client.put(b"k", &value).unwrap();
         assert_eq!(client.get(b"k").unwrap(), Some(value));
     }
+}
+
+/// The kernel cannot tell a client with the key from another that has since got its port.
+#[test]
+fn kernel_serves_no_read_if_clients_need_a_key() {
+    require_root!();
+    let dir = tempfile::tempdir().unwrap();
+    succeed(cli("key new --no-encrypt keys.toml").current_dir(&dir));
+    succeed(cli("key client keys.toml clients.toml").current_dir(&dir));
+    let cluster = start(without_retries(Spec {
+        read_leases: true,
+        kernel_reads: true,
+        authenticated: true,
+        data_dir: Some(dir.path().into()),
+        ..virtual_hosts(3, BackendChoice::Ebpf)
+    }));
+    assert!(cluster.config().client_key_file.is_some());
+    let mut client = cluster.client().unwrap();
+    client.put(b"k", b"v").unwrap();
+    wait_until("reads under the lease", || {
+        (0..20).for_each(|_| assert_eq!(client.get(b"k").unwrap(), Some(b"v".into())));
+        let statuses = statuses(&cluster);
+        assert_eq!(total(&statuses, "tx_answer"), 0);
+        statuses.iter().any(|status| status.replica.counters.reads_by_lease >= 20)
+    });
 }
 
 #[test]

@@ -33,7 +33,7 @@
 //!
 //! - A Prepare grows by [`PREPARE_OVERHEAD_BYTES`]. Leave that much room, or it exceeds the MTU and takes the slow path.
 //! - Messages to and from clients are encrypted only with `client_keys`. Clients use a [`Cipher`].
-//! - The kernel read cache is off while any accepted key encrypts.
+//! - The kernel read cache is off while any accepted key encrypts, as it is whenever clients need a key.
 
 pub(crate) mod cipher;
 #[cfg(test)]

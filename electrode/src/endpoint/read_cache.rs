@@ -68,10 +68,12 @@ pub struct ReadCache<'a> {
 
 impl Endpoint {
     /// Returns the kernel read cache, or `None` if it is unavailable, its size
-    /// ([`crate::config::EndpointConfig::answers`]) is 0, or encryption is enabled.
+    /// ([`crate::config::EndpointConfig::answers`]) is 0, encryption is enabled, or clients need a key. The kernel
+    /// knows a client only by its address and port, which a client without the key can share.
     pub fn read_cache(&mut self) -> Option<ReadCache<'_>> {
+        let is_allowed = !self.encryption.is_on() && !self.authenticates_clients();
         // `answering` returns the kernel's cache table.
-        let kernel = self.fast_path.answering().filter(|_| !self.encryption.is_on())?;
+        let kernel = self.fast_path.answering().filter(|_| is_allowed)?;
         Some(ReadCache { index: &mut self.read_cache, kernel })
     }
 

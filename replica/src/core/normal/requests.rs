@@ -469,7 +469,7 @@ impl<M: StateMachine> Replica<M> {
         self.reads.cache.take_redirect(&self.ctx, &self.state)
     }
 
-    /// Sets whether the kernel read cache is available. It is unavailable while traffic is encrypted.
+    /// Sets whether the kernel read cache is available. It is unavailable while traffic is encrypted or clients need a key.
     pub(crate) fn set_kernel_reads(&mut self, enabled: bool) {
         self.ctx.config.kernel_answers = enabled;
         self.take_cache_fills();
