@@ -31,9 +31,9 @@ impl World {
     /// Runs a CPU until its queue is empty.
     pub(super) fn run_cpu_atomically(&mut self, node: usize, cpu: usize) {
         while let Some(frame) = self.next_frame(node, cpu) {
-            let machine = &mut self.nodes[node];
+            let (now, machine) = (self.local_time(node), &mut self.nodes[node]);
             let before = machine.kernel.gate();
-            let outcome = match machine.run_program(&frame, self.profile.local_time(node, self.now)) {
+            let outcome = match machine.run_program(&frame, now) {
                 Ok(outcome) => outcome,
                 Err(error) => return self.report(Err(bytecode::to_violation(node, &error))),
             };

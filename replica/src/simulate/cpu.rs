@@ -15,6 +15,13 @@ use super::world::{SimEvent, World};
 impl World {
     /// Handles a frame that arrives at a host.
     pub(super) fn arrive(&mut self, node: usize, frame: Frame) {
+        let clock = &self.nodes[node].clock;
+        if self.now < clock.halted_until() {
+            if !clock.loses_frames {
+                self.schedule(clock.halted_until(), SimEvent::Arrive { node, frame });
+            }
+            return;
+        }
         if self.deliver_to_socket(node, &frame) {
             return;
         }
@@ -38,8 +45,9 @@ impl World {
     /// whether one consumed the frame.
     fn run_leaked_programs(&mut self, node: usize, frame: &Frame) -> bool {
         for index in 0..self.nodes[node].leaked_programs.len() {
+            let now = self.local_time(node);
             let kernel = &mut self.nodes[node].leaked_programs[index];
-            kernel.control.virtual_now_ns = self.profile.local_time(node, self.now);
+            kernel.control.virtual_now_ns = now;
             let outcome = kernel.process(frame);
             match outcome.action {
                 Action::Pass => {}
@@ -138,10 +146,10 @@ impl World {
 
     /// Executes one step of the current program. Returns whether it has finished.
     pub(super) fn step_cpu(&mut self, node: usize, cpu: usize) -> bool {
-        let now = self.now;
+        let now = self.local_time(node);
         let machine = &mut self.nodes[node];
         let Some(mut run) = machine.cpus[cpu].run.take() else { return true };
-        machine.kernel.control.virtual_now_ns = self.profile.local_time(node, now);
+        machine.kernel.control.virtual_now_ns = now;
         let before = machine.kernel.gate();
         let step = run.step(&mut machine.kernel);
         self.trace.mix(&[node as u64, cpu as u64, machine.kernel.control.gate]);

@@ -158,9 +158,10 @@ impl Environment for SimEnvironment {
             config.payload_bytes_max = Some(PAYLOAD_BYTES[1]);
             config.slot_payload_bytes = Some(world.profile.slot_bytes(node, world.nodes[node].starts));
         }
+        let now = world.nodes[node].clock.share(world.now);
         let clock = match world.profile.wrong_clock {
-            Some((wrong, ahead_ms)) if wrong == node => Clock::Wrong { now: world.clock(), ahead_ms },
-            _ => Clock::Virtual(world.clock()),
+            Some((wrong, ahead_ms)) if wrong == node => Clock::Wrong { now, ahead_ms },
+            _ => Clock::Virtual(now),
         };
         let clock = Clock::Drifting { of: Box::new(clock), per_mille: world.profile.clock_rate(node) };
         let path = if world.profile.udp_only {
@@ -217,8 +218,11 @@ impl Environment for SimEnvironment {
         let world = lock(&self.shared);
         let profile = &world.profile;
         let Timeouts { leader_timeout_ns, view_change_timeout_ns, .. } = profile.times;
-        // `vow_ns` is the duration of a lease grant.
-        (config.vow_ns, config.vow_ns_max) = (leader_timeout_ns, leader_timeout_ns);
+        // `vow_ns` is the duration of a lease grant. The node has set it.
+        config.vow_ns_max = leader_timeout_ns;
+        if !profile.grants_leases(self.node) {
+            config.vow_ns = 0;
+        }
         config.view_change_timeout_ns = view_change_timeout_ns;
         config.formation_wait_ns = 20 * MS;
         // Retry a failed save without delay, because each attempt already takes virtual time.
@@ -292,7 +296,7 @@ fn attach_programs(
     let members = machine.kernel.config.members.clone();
     (machine.attached, machine.templates, machine.peer_addresses) = (true, 0, members.clone());
     let inner: Box<dyn FastPath> = if world.programs == Programs::Bytecode {
-        let (object, path) = bytecode::load(world.seed, config, world.profile.local_time(node, world.now))?;
+        let (object, path) = bytecode::load(world.seed, config, world.local_time(node))?;
         world.nodes[node].object = Some(object);
         path
     } else {

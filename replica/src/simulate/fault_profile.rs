@@ -123,6 +123,8 @@ pub struct FaultProfile {
     pub power_loss_every_ns: u64,
     /// A process is paused, as by `SIGSTOP`.
     pub stop_every_ns: u64,
+    /// Half of those pauses halt a whole host with its clocks, as a hypervisor does, unless the host uses leases.
+    pub halts_hosts: bool,
     /// Members are lost for good, up to a minority.
     pub gone_every_ns: u64,
     /// Frames of earlier incarnations are replayed, even after the other faults have ended.
@@ -147,6 +149,10 @@ pub struct FaultProfile {
     pub jumbo: bool,
     /// Followers answer reads, and each read goes to any member.
     pub follower_reads: bool,
+    /// A bitmap of the hosts with `read_leases`.
+    pub leases: u32,
+    /// A bitmap of the hosts that, like release 0.1.6, grant no lease unless they have `read_leases`.
+    pub withheld_grants: u32,
     /// Clients run the expiry workload of `paxos-demo`.
     pub expiry: bool,
     /// The longest time until the supervisor restarts a process. Zero means that there is no supervisor.
@@ -279,6 +285,9 @@ impl FaultProfile {
             has_names: rare_rng.u8(0..4) == 0,
             dns_fails: pick(rare_rng, &[0, 20, 3]),
             gate_race: pick(rare_rng, &[0, 4, 1]),
+            leases: Self::draw_leases(rare_rng),
+            withheld_grants: [0, 0, 0, rare_rng.u32(..)][rare_rng.usize(0..4)],
+            halts_hosts: rare_rng.u8(0..4) > 0,
             ..rare
         };
         if fills_batches {
@@ -289,6 +298,23 @@ impl FaultProfile {
         profile
     }
 
+    /// Most groups have no leases, which is the default. In the others, all hosts use them, or only some.
+    pub(super) fn draw_leases(rng: &mut Rng) -> u32 {
+        match rng.u8(0..8) {
+            0 | 1 => u32::MAX,
+            2 => rng.u32(..),
+            _ => 0,
+        }
+    }
+
+    pub(super) fn uses_leases(&self, node: usize) -> bool {
+        self.leases.rotate_right(node as u32) & 1 == 1
+    }
+
+    pub(super) fn grants_leases(&self, node: usize) -> bool {
+        self.uses_leases(node) || self.withheld_grants.rotate_right(node as u32) & 1 == 0
+    }
+
     pub(super) fn voters(&self) -> usize {
         self.members - self.observers
     }
@@ -296,11 +322,6 @@ impl FaultProfile {
     /// Returns a host's clock rate, in thousandths of real time.
     pub(super) fn clock_rate(&self, node: usize) -> u64 {
         self.fast_clocks.map_or(1000, |fast| if fast >> node & 1 == 1 { 1000 + DRIFT } else { 1000 - DRIFT })
-    }
-
-    /// Returns a host's clock reading at the virtual time `now`.
-    pub(super) fn local_time(&self, node: usize, now: u64) -> u64 {
-        now * self.clock_rate(node) / 1000
     }
 
     /// Returns how far the fastest clock is ahead at `now`.

@@ -65,6 +65,13 @@ impl World {
                 let to = self.rng.usize(0..members);
                 self.links[node][to].clogged_until = now + self.rng.u64(MS..40 * MS);
             }
+            Fault::Pause if self.may_halt(node) && self.rng.bool() => {
+                let until = now + self.rng.u64(MS..80 * MS);
+                trace!(self, "r{node} and its clocks are halted until {:.3} ms", until as f64 / 1e6);
+                let clock = &mut self.nodes[node].clock;
+                clock.halt(now, until);
+                clock.loses_frames = self.rng.bool();
+            }
             Fault::Pause => {
                 let until = now + self.rng.u64(MS..40 * MS);
                 trace!(self, "r{node} is paused until {:.3} ms", until as f64 / 1e6);
@@ -102,6 +109,11 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Returns whether the clocks of `node` may stand still. A lease (L12) and a TTL in true time (C14) rely on them.
+    fn may_halt(&self, node: usize) -> bool {
+        self.profile.halts_hosts && !self.profile.uses_leases(node) && !self.profile.expiry
     }
 
     /// Backs up a disk, or restarts the replica from an existing backup. Rollback detection is guaranteed

@@ -16,6 +16,7 @@ use super::bytecode::Object;
 use super::dns::DnsView;
 use super::frame::Frame;
 use super::frame::MAC;
+use super::host_clock::HostClock;
 use super::volume::Volume;
 use crate::config::group::Group;
 use crate::core::Action;
@@ -137,6 +138,7 @@ pub(super) struct Machine {
     pub addr: SocketAddr,
     pub dns: DnsView,
     pub is_unplugged: bool,
+    pub clock: HostClock,
     /// The wall clock at the start of the simulation, in Unix milliseconds. Only incarnations depend on it.
     pub epoch_ms: u64,
     /// The member addresses in the programs' memory.
@@ -231,6 +233,7 @@ impl Machine {
             addr,
             dns: DnsView::default(),
             is_unplugged: false,
+            clock: HostClock::default(),
             epoch_ms: 0,
             peer_addresses: Vec::new(),
             pins_log: false,

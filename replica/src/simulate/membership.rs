@@ -68,6 +68,7 @@ impl World {
     pub(super) fn config_of(&self, node: usize) -> Group {
         let machine = &self.nodes[node];
         let mut config = machine.config.as_ref().unwrap_or(&self.config).clone();
+        config.read_leases = self.profile.uses_leases(node);
         // With `grows`, learners are added through the log, so earlier members' files do not list them.
         if self.profile.grows && machine.config_file != ConfigFile::Current {
             let listed = self.profile.voters().max(node + 1);

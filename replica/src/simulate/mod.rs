@@ -53,6 +53,7 @@ pub mod fault_profile;
 mod faults;
 mod frame;
 mod gate_races;
+mod host_clock;
 mod kernel_path;
 mod keys;
 mod links;

@@ -91,7 +91,7 @@ fn check_no_older_lease(world: &World, node: usize, view: View) -> Result<(), Vi
         // A process in the middle of a step reads the clock again before it serves a read.
         let Process::Asleep(driver) = &machine.process else { continue };
         let (before, until) = (driver.replica().view(), driver.replica().lease_until());
-        if before < view && until > world.profile.local_time(other, world.now) {
+        if before < view && until > world.local_time(other) {
             let detail = format!(
                 "leads view {view}, and replica {other} holds a lease in view {before} until {until}"
             );

@@ -219,15 +219,21 @@ impl World {
         }
     }
 
-    /// Returns the clock that endpoints read.
+    /// Returns the clock of true time.
     pub(super) fn clock(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.clock)
+    }
+
+    /// Returns the reading of a host's monotonic clock.
+    pub(super) fn local_time(&self, node: usize) -> u64 {
+        self.nodes[node].clock.running_ns(self.now) * self.profile.clock_rate(node) / 1000
     }
 
     pub(super) fn set_now(&mut self, now: u64) {
         if now > self.now {
             self.now = now;
             self.clock.store(now, Ordering::Relaxed);
+            self.nodes.iter().for_each(|machine| machine.clock.advance(now));
         }
     }
 

@@ -249,6 +249,8 @@ fn fault_profile(rng: &mut Rng, duration: Duration) -> FaultProfile {
         fsync_ns_max: drawn.fsync_ns_max.min(MS / 2),
         encode_ns_max: drawn.encode_ns_max.min(20 * MS),
         authenticated: false,
+        // An application's checks may compare cluster time with true time.
+        halts_hosts: false,
         // No members are added, lost for good or restored from backups, and no old traffic is replayed.
         grows: false,
         gone_every_ns: 0,

@@ -179,6 +179,7 @@ fn draw_profile(seed: u64, rng: &mut Rng, setting: &Setting) -> FaultProfile {
         away_ns_max: [0, 20 * MS, SECOND_MS * MS][rng.usize(..3)],
         socket_room: 128,
         fsync_ns_max: [100 * US, MS, 3 * MS][rng.usize(..3)],
+        leases: FaultProfile::draw_leases(&mut Rng::with_seed(!seed)),
         ..FaultProfile::default()
     }
 }

@@ -45,6 +45,7 @@ fn fault_free_profile(rng: &mut Rng, scenario: &Scenario) -> FaultProfile {
         fsync_ns_max: 100 * US,
         encode_ns_max: 0,
         fast_clocks: None,
+        withheld_grants: 0,
         jumbo: false,
         udp_only: false,
         has_names: false,
