@@ -57,7 +57,7 @@ fn read_cache_serves_reads_unless_disabled() {
 fn kernel_serves_no_read_if_clients_need_a_key() {
     require_root!();
     let dir = tempfile::tempdir().unwrap();
-    succeed(cli("key new --no-encrypt keys.toml").current_dir(&dir));
+    succeed(cli("key new keys.toml").current_dir(&dir));
     succeed(cli("key client keys.toml clients.toml").current_dir(&dir));
     let cluster = start(without_retries(Spec {
         read_leases: true,

@@ -25,3 +25,19 @@ fn leader_uses_lease_unless_disabled() {
     assert!(reads > 500, "{reads}");
     assert_eq!(lease_reads(false), 0);
 }
+
+#[test]
+fn followers_grant_leases_whatever_their_own_setting() {
+    let mut cluster =
+        start(without_retries(Spec { read_leases: true, durability: Durability::Disk, ..loopback(3) }));
+    let (mut client, leader) = (cluster.client().unwrap(), leader(&cluster));
+    client.put(b"k", b"v").unwrap();
+    let mut config = cluster.config().clone();
+    config.read_leases = false;
+    std::fs::write(cluster.config_path(), config.to_toml()).unwrap();
+    [1, 2].into_iter().for_each(|offset| restart(&mut cluster, (leader + offset) % 3));
+    wait_until("a read under the lease", || {
+        assert_eq!(client.get(b"k").unwrap(), Some(b"v".into()));
+        statuses(&cluster)[leader].replica.counters.reads_by_lease > 0
+    });
+}

@@ -22,6 +22,7 @@ mod follower_reads;
 mod groups;
 mod kernel_reads;
 mod leader_host;
+mod leader_reads;
 mod learners;
 mod lease_reads;
 mod links;

@@ -56,7 +56,8 @@ pub enum Action {
         /// The highest committed op.
         commit: OpNumber,
     },
-    /// Ask each target to confirm the view (L9) and to report the last op of its log (L16). Pass the responses, and the local one, to `Replica::on_tail`.
+    /// Ask each target to confirm the view (L9) and to report the last op of its log (L16). Pass the responses,
+    /// and the local one, to `Replica::on_tail`.
     AskTails {
         /// Sequence number of the request.
         number: u64,

@@ -6,6 +6,7 @@ use electrode::endpoint::Validity;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use crate::core::executor::{Read, ReadKind};
+use crate::core::plant::PlantedBug;
 use crate::core::read::{CacheFill, cache_entry, is_query};
 use crate::core::service::Service;
 use crate::core::sessions::Caller;

@@ -32,7 +32,7 @@ fn empty_vote() -> PeerMessage {
 }
 
 /// Like [`leader`], but in the first view that supports voter changes, with that view's initial no-op committed.
-fn reconfigurable_leader() -> Replica {
+pub(super) fn reconfigurable_leader() -> Replica {
     let mut replica = leader();
     let waiting = replica.change_vote(0, id(LEARNER), true, false);
     assert_eq!(waiting, ChangeProgress::UnderWay(WaitReason::View));
@@ -55,7 +55,7 @@ fn reconfigurable_leader() -> Replica {
 }
 
 /// Sends what is queued, and commits it with the acknowledgements of `peers`.
-fn acknowledge(replica: &mut Replica, peers: &[u8]) {
+pub(super) fn acknowledge(replica: &mut Replica, peers: &[u8]) {
     drain(replica);
     let last = replica.log().last_op();
     peers.iter().for_each(|peer| replica.on_acked(id(*peer), last));

@@ -30,6 +30,7 @@ mod identity;
 mod jobs;
 mod large;
 mod leader;
+mod leader_reads;
 mod leadership_transfer;
 mod learners;
 mod liveness;
@@ -219,6 +220,18 @@ fn leading_with(config: ReplicaConfig) -> Replica {
     replica
 }
 
+/// Returns a leader whose peers have reported a release that responds to queries. Without a report, a peer counts as
+/// release 0.1.0.
+fn leading_with_queries(config: ReplicaConfig) -> Replica {
+    let (who, members) = (Voters::initial(config.members), config.member_count() as u8);
+    let mut replica = connected(config);
+    // A new group would move to protocol version 2 automatically.
+    replica.peers.awaits_first_commit = false;
+    (1..members).for_each(|peer| _ = deliver(&mut replica, 0, peer, PeerMessage::Voters { who, members }));
+    assert!(replica.is_leading());
+    replica
+}
+
 fn leading(members: usize) -> Replica {
     leading_with(config(0, members))
 }
@@ -329,6 +342,11 @@ fn replies(actions: &[Action]) -> Vec<(u16, ReplyStatus, Vec<u8>)> {
 /// Returns the first and last op of each Prepare in `actions`.
 fn prepares(actions: &[Action]) -> Vec<(u64, u64)> {
     select!(actions, Action::Prepare { first, last, .. } => (first.0, last.0)).collect()
+}
+
+/// Returns the sequence number and target mask of each query (`AskTails`) in `actions`.
+fn queries(actions: &[Action]) -> Vec<(u64, u32)> {
+    select!(actions, Action::AskTails { number, targets } => (*number, targets.mask())).collect()
 }
 
 /// Returns the first op and the target mask of each retransmission in `actions`.

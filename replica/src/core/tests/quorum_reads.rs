@@ -11,11 +11,6 @@ fn reader(me: u8, voters: usize) -> Replica {
     connected(config)
 }
 
-/// Returns the sequence number and targets of each query for the members' last ops (`AskTails`).
-fn queries(actions: &[Action]) -> Vec<(u64, u32)> {
-    select!(actions, Action::AskTails { number, targets } => (*number, targets.mask())).collect()
-}
-
 fn read(replica: &mut Replica, now: u64, client: u64) -> Vec<Action> {
     submit(replica, now, client, READ | 1, &get());
     drain(replica)

@@ -1,16 +1,17 @@
-//! Tests of reads at the leader: ReadIndex, leases and the kernel read cache.
+//! Tests of reads at the leader that wait for an op, and of leases and the kernel read cache.
 
 use super::*;
 
+/// Release 0.1.0 does not respond to queries.
 #[test]
-fn read_waits_for_op_sent_after_it() {
+fn read_waits_for_op_sent_after_it_among_legacy_voters() {
     let mut replica = leading(3);
     prepare_write(&mut replica, 7);
     // Both reads share one no-op (barrier).
     submit(&mut replica, 0, 8, READ | 1, &get());
     submit(&mut replica, 0, 9, READ | 1, &get());
     let actions = drain(&mut replica);
-    assert_eq!(prepares(&actions), [(2, 2)]);
+    assert_eq!((prepares(&actions), queries(&actions)), (vec![(2, 2)], vec![]));
     replica.on_quorum(0, op(1));
     assert_eq!(
         replies(&drain(&mut replica)),
@@ -105,7 +106,7 @@ fn lease_config(me: u8, members: usize) -> ReplicaConfig {
 
 /// Returns the leader of five, with the given grants from its peers and a read waiting since 1000 ms.
 fn leader_with_grants(grants_ms: [u64; 4]) -> Replica {
-    let mut replica = leading_with(lease_config(0, 5));
+    let mut replica = leading_with_queries(lease_config(0, 5));
     for (peer, ms) in (1..).zip(grants_ms) {
         if ms > 0 {
             receive(&mut replica, 0, peer, PeerMessage::Vow { ns: ms * MS });
@@ -236,9 +237,33 @@ fn lease_is_renewed_before_expiry() {
     assert_eq!(prepares(&drain(&mut replica)), []);
 }
 
+#[test]
+fn expired_lease_is_obtained_again() {
+    let mut replica = leader_with_grants([300; 4]);
+    acknowledge(&mut replica, &[1, 3]);
+    assert!(serves_lease_read_at(&mut replica, 1101, 2) && !serves_lease_read_at(&mut replica, 2000, 3));
+    replica.on_quorum(2001 * MS, op(2));
+    [1, 3].into_iter().for_each(|peer| replica.on_acked(id(peer), op(2)));
+    drain(&mut replica);
+    assert!(serves_lease_read_at(&mut replica, 2002, 4));
+}
+
+#[test]
+fn leader_without_read_leases_ignores_grants() {
+    let mut replica = leading_with_queries(lease_config(0, 3));
+    replica.set_read_leases(false);
+    [1, 2].into_iter().for_each(|peer| receive(&mut replica, 0, peer, PeerMessage::Vow { ns: 300 * MS }));
+    assert!(!serves_lease_read_at(&mut replica, 1000, 1));
+    acknowledge(&mut replica, &[1, 2]);
+    assert!(!serves_lease_read_at(&mut replica, 1101, 2));
+    assert_eq!(replica.lease_until(), 0);
+}
+
 /// Returns replica 1 of three, which heard its leader at 500 ms and got a StartViewChange from `sender` at 600 ms.
 fn follower_with_grant(sender: u8) -> (Replica, Vec<Action>) {
     let mut replica = following_with(lease_config(1, 3));
+    // The leader may use a lease although this member would not.
+    replica.set_read_leases(false);
     complete_handshake(&mut replica, 0, 2);
     replica.on_leader_heard(500 * MS);
     drain(&mut replica);

@@ -62,3 +62,24 @@ fn uncleared_timer_fires_once_per_heartbeat() {
     let fired = fired::<false>(&idle_leader::<Alarm<false>>()).len();
     assert!((10..=20).contains(&fired), "{fired}");
 }
+
+#[test]
+fn read_waits_for_an_op_only_while_a_timer_is_due() {
+    let machines = Factory::boxed(Typed::<Alarm<true>>::default);
+    let mut replica = BoxedReplica::start_with(0, config(0, 1), StoredState::Nothing, machines).unwrap();
+    let mut query = Vec::new();
+    crate::app::api::encode::<Alarm<true>>(&(), &mut query).unwrap();
+    // The first read waits for the view's first op.
+    for (request, (ms, ops)) in (1..).zip([(0, 1), (100, 0), (200, 1), (300, 0)]) {
+        replica.set_wall_clock(START_MS + ms);
+        replica.on_tick(ms * MS);
+        let read = ClientRequest { client: 8, request: READ | request, attempt: 1, command: &query };
+        replica.on_request(ms * MS, address(8), read);
+        let actions: Vec<_> = std::iter::from_fn(|| replica.next_action()).collect();
+        assert_eq!((prepares(&actions).len(), replies(&actions).len()), (ops, 1 - ops), "at {ms} ms");
+        replica.on_quorum(ms * MS, replica.log().last_op());
+        let actions: Vec<_> = std::iter::from_fn(|| replica.next_action()).collect();
+        assert_eq!(replies(&actions).len(), ops, "at {ms} ms");
+    }
+    assert_eq!(fired::<true>(&replica), [200]);
+}
