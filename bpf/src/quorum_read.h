@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Follower: responds to a quorum read with the log's tail (rule L16). The caller has checked the view and source.
+ * Follower: confirms the view and reports the log's tail, for a read (L9, L16). The caller has checked the view and source.
  * `gate` is the shared {state, epoch, log tail} word as loaded before those checks (F0), in state Follow.
  */
 #ifndef ELEC_QUORUM_READ_H

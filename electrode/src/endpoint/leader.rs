@@ -22,7 +22,7 @@ pub struct Round {
     /// The highest committed op, piggybacked on the Prepare (F10). Followers report it unchanged, and it may exceed
     /// `last`, as it does when an old batch is resent.
     pub commit: OpNumber,
-    /// A value chosen by the caller and echoed in acks, to distinguish this round from older ones (L9).
+    /// A value chosen by the caller and echoed in acks, to distinguish this round from older ones.
     pub tag: u64,
     /// The members that receive the Prepare.
     pub targets: ReplicaSet,
