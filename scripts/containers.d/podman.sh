@@ -49,7 +49,7 @@ start_engine() {
 explain_default_profile() {
     local id
     for id in "${ids[@]}"; do start_replica "$id" /usr/share/containers/seccomp.json; done
-    await_group
+    form_group
     if ! has_logged 0 'backend ebpf' >/dev/null; then
         has_logged 0 'WARN.*seccomp' >/dev/null || fail "the replica does not warn about seccomp"
         run_in 0 check cluster.toml </dev/null | grep 'udp, because.*seccomp' >/dev/null || fail "check does not name seccomp"

@@ -33,8 +33,22 @@ await_group() {
     for id in "${ids[@]}"; do await "replica $id to be ready" is_ready "$id"; done
 }
 
+# A replica is already ready if its manifest lets it form a group by itself.
+mark_as_new() { is_ready "$1" || run_in "$1" bootstrap --data-dir /var/lib/electrode </dev/null; }
+
+form_group() {
+    local id
+    for id in "${ids[@]}"; do await "the mark of replica $id" mark_as_new "$id"; done
+    await_group
+}
+
 # redis ID SECONDS
-redis() { timeout "$2" redis-cli -h "$(cat "$work/address-$1")"; }
+redis() {
+    local client=(timeout "$2" redis-cli -h "$(cat "$work/address-$1")") tls=(--tls --cacert "$work/secrets/tls.crt")
+    # The released manifest, from which the test on Kubernetes upgrades, has no TLS.
+    "${client[@]}" "${tls[@]}" ping </dev/null >/dev/null 2>&1 || [ "$engine" != kubernetes ] || tls=()
+    "${client[@]}" "${tls[@]}"
+}
 
 # Writes new keys through one replica, and records each acknowledged key with the time.
 write_load() {
@@ -106,11 +120,12 @@ take_backup() {
 create_secrets() {
     mkdir "$work/secrets"
     local run=(podman run --rm --network none --cgroup-parent "/$cgroup" --user 0 --volume "$work/secrets:/etc/electrode" "$image")
-    "${run[@]}" key new keys.toml --encrypt >/dev/null
+    "${run[@]}" key new keys.toml >/dev/null
     "${run[@]}" key client keys.toml clients.toml >/dev/null
     REDISCLI_AUTH=$(openssl rand -hex 16)
     export REDISCLI_AUTH
     (umask 077 && echo "$REDISCLI_AUTH" >"$work/secrets/passwords")
+    openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=electrode-redis -keyout "$work/secrets/tls.key" -out "$work/secrets/tls.crt" 2>/dev/null
 }
 
 run_scenario() {
@@ -123,7 +138,7 @@ run_scenario() {
     create_secrets
     start_engine
     create_group
-    await_group
+    form_group
     step "first start" start_load
     engine_steps
     step "rolling update" update_group
@@ -137,7 +152,7 @@ run_scenario() {
 
     delete_group
     create_group
-    await_group
+    form_group
     gunzip <"$work/backup.gz" | run_in 2 restore -
     verify "$work/backed-up"
     echo "== restore: ok; the new group has all $(wc -l <"$work/backed-up") writes that were acknowledged before the backup"

@@ -15,6 +15,7 @@ mod capacity;
 mod clients;
 mod containers;
 mod dead_hosts;
+mod defaults;
 mod durability;
 mod failover;
 mod faults;

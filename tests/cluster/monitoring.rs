@@ -54,7 +54,7 @@ fn replica_serves_probes_and_metrics() {
     let timeouts = "[timeouts]\nclient_retry_ms = 10000\nrequest_timeout_ms = 60000";
     std::fs::write(
         &config,
-        format!("group = 1\n{timeouts}\n[[replicas]]\nindex = 0\naddress = \"127.0.0.1:{port}\"\n"),
+        format!("group = 1\ndurability = \"memory\"\n{timeouts}\n[[replicas]]\nindex = 0\naddress = \"127.0.0.1:{port}\"\n"),
     )
     .unwrap();
     let metrics = format!("127.0.0.1:{}", port + 1);

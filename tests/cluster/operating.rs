@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use electrode::fabric::{Fabric, FabricConfig};
+use electrode::fabric::{Fabric, FabricConfig, NetNs};
 
 use crate::harness::*;
 
+mod migrating;
 #[cfg(feature = "ebpf")]
 mod own_hosts;
 
@@ -41,17 +42,19 @@ struct Hosts {
 impl Hosts {
     fn new(count: usize) -> Self {
         let fabric = Fabric::new(FabricConfig { hosts: count, ..FabricConfig::default() }).unwrap();
-        let temp = tempfile::tempdir().unwrap();
+        // Replicas would refuse /tmp where it is a tmpfs.
+        let temp = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let hosts = Self { fabric, temp, replicas: [None, None, None] };
-        let page = page("operating.md");
         for host in 0..count {
             std::fs::create_dir(hosts.dir(host)).unwrap();
-            // Substitute the virtual hosts' addresses.
-            let config = block(&page, "Prepare the hosts", "toml").replace("10.0.0.", "10.76.0.");
-            std::fs::write(hosts.dir(host).join("cluster.toml"), config).unwrap();
             hosts.run(host, "ip link set lo up");
         }
         hosts
+    }
+
+    /// Creates the group's files on the first host, and copies them to the other members.
+    fn prepare(&mut self) {
+        self.run_script(0, &block(&page("operating.md"), "Prepare the hosts", "sh"));
     }
 
     fn dir(&self, host: usize) -> PathBuf {
@@ -59,7 +62,18 @@ impl Hosts {
     }
 
     fn command(&self, host: usize, line: &str) -> Command {
-        let line = line.replace("--id 0", &format!("--id {host}")).replace("/var/lib/electrode", "data");
+        let mut line = line.replace("--id 0", &format!("--id {host}")).replace("scp ", "cp ");
+        for (documented, actual) in [
+            ("10.0.0.2:/etc/electrode", "../1"),
+            ("10.0.0.3:/etc/electrode", "../2"),
+            ("10.0.0.2:/etc", "../1"),
+            ("10.0.0.3:/etc", "../2"),
+            ("/etc/electrode", "."),
+            ("/var/lib/electrode", "data"),
+            ("10.0.0.", "10.76.0."),
+        ] {
+            line = line.replace(documented, actual);
+        }
         let path = format!("{}:{}", program().parent().unwrap().display(), std::env::var("PATH").unwrap());
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.fabric.host(host).netns().path().display()));
@@ -80,15 +94,19 @@ impl Hosts {
                 printed.push(self.run(host, line));
                 continue;
             }
-            if let Some(mut before) = self.replicas[host].take() {
-                assert!(before.0.wait().unwrap().success(), "the previous process exited cleanly");
-            }
+            self.await_exit(host);
             let log =
                 std::fs::File::options().append(true).create(true).open(self.dir(host).join("log")).unwrap();
             self.replicas[host] =
                 Some(KillOnDrop(self.command(host, line).stdout(Stdio::null()).stderr(log).spawn().unwrap()));
         }
         printed
+    }
+
+    fn await_exit(&mut self, host: usize) {
+        if let Some(mut replica) = self.replicas[host].take() {
+            assert!(replica.0.wait().unwrap().success(), "the replica exited cleanly");
+        }
     }
 
     /// Waits for a leader and two followers.
@@ -107,6 +125,9 @@ fn documented_procedures_work() {
     require_root!();
     let page = ["operating.md", "compatibility.md", "recovery.md"].map(page).concat();
     let mut hosts = Hosts::new(HOSTS);
+    hosts.prepare();
+    let checked = hosts.run(0, "paxos-demo check cluster.toml --data-dir /var/lib/electrode");
+    assert!(checked.contains("Can start here: replica 0"), "{checked}");
     let [start, client_commands] = &blocks(&page, "Deploy", "sh")[..2] else {
         panic!("expected two code blocks")
     };

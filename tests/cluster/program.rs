@@ -52,7 +52,7 @@ fn help_lists_each_command_once_under_its_heading() {
     };
     assert_eq!(
         commands_under("Commands for operators"),
-        "replica check client stop reload member backup restore adopt key recover transfer-leader completions help"
+        "replica init bootstrap check client stop reload member backup restore adopt key recover transfer-leader completions help"
     );
     assert_eq!(
         commands_under("Experiments"),
@@ -252,6 +252,22 @@ fn cluster_keeps_edited_config_and_reports_stopped_replica() {
         let log = std::fs::read_to_string(&log).unwrap();
         log.contains("Replica 2 stays down") && log.contains(&advice)
     });
+}
+
+#[test]
+fn cluster_keeps_the_data_in_its_directory() {
+    let temp = tempfile::tempdir().unwrap();
+    let data = temp.path().join("data");
+    for (request, response) in [("put key value", ""), ("get key", "value")] {
+        let (mut cluster, ready) =
+            supervisor(&["--data-dir", data.to_str().unwrap()], temp.path(), Stdio::null());
+        let ready = wait_for("the ready file", || read_ready_file(&ready));
+        let mut client = cli(&format!("client {request} --config"));
+        client.arg(data.join("cluster.toml")).arg("--netns").arg(&ready.client_netns);
+        assert!(stdout(&succeed(&mut client)).contains(response));
+        signal(cluster.0.id(), libc::SIGINT);
+        assert_eq!(cluster.exit_code(), Some(0));
+    }
 }
 
 /// The restart must reuse the randomly chosen ports, because the data directories are tied to them.

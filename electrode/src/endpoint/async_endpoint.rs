@@ -26,10 +26,8 @@ use crate::sys::Poller;
 /// use electrode::{AsyncEndpoint, Endpoint, Event, WakePolicy};
 /// use tokio::time::timeout;
 ///
-/// async fn follow() -> electrode::Result<()> {
-///     let members = (1..=3).map(|host| ([10, 0, 0, host], 7000).into()).collect();
-///     let endpoint = Endpoint::open(EndpointConfig::new(members, ReplicaId(1)))?;
-///     let mut endpoint = AsyncEndpoint::new(endpoint)?;
+/// async fn follow(config: EndpointConfig) -> electrode::Result<()> {
+///     let mut endpoint = AsyncEndpoint::new(Endpoint::open(config)?)?;
 ///     endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0))?;
 ///     loop {
 ///         // Wake periodically, even without events, to detect a failed leader.
@@ -49,7 +47,9 @@ use crate::sys::Poller;
 /// }
 ///
 /// fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(follow())?)
+///     let members = [7000, 7001, 7002].map(|port| ([127, 0, 0, 1], port).into());
+///     let config = EndpointConfig::new(members.to_vec(), ReplicaId(1));
+///     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(follow(config))?)
 /// }
 /// ```
 pub struct AsyncEndpoint {

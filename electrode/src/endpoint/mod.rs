@@ -252,11 +252,15 @@ pub struct PlantedBugs {
 /// A follower; the [crate documentation](crate) shows the leader.
 ///
 /// ```no_run
+/// use electrode::auth::{Key, Keys};
 /// use electrode::types::{OpNumber, ReplicaId, View};
 /// use electrode::{Endpoint, Event, WakePolicy, config::EndpointConfig};
 ///
 /// let members = (1..=3).map(|host| ([10, 0, 0, host], 7000).into()).collect();
-/// let mut endpoint = Endpoint::open(EndpointConfig::new(members, ReplicaId(1)))?;
+/// let mut config = EndpointConfig::new(members, ReplicaId(1));
+/// let secret = std::fs::read("secret")?[..].try_into()?;
+/// config.keys = Some(Keys::new(Key::new(1, secret)?.with_encryption()));
+/// let mut endpoint = Endpoint::open(config)?;
 /// endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0))?;
 /// while endpoint.last_op() == OpNumber(0) {
 ///     endpoint.wait(std::time::Duration::from_millis(10), WakePolicy::Eager)?;

@@ -18,7 +18,8 @@
 //! use electrode::types::{ReplicaId, View};
 //! use electrode::{WakePolicy, config::EndpointConfig};
 //!
-//! let members = (1..=2).map(|host| ([10, 0, 0, host], 7000).into()).collect();
+//! // Members on other hosts need `EndpointConfig::keys`.
+//! let members = [7000, 7001].map(|port| ([127, 0, 0, 1], port).into()).to_vec();
 //! let mut leader = Transport::open(Config::new(EndpointConfig::new(members, ReplicaId(0)), "member-0"))?;
 //! leader.lead(View(1), 0)?;
 //! leader.invite(ReplicaId(1)); // the follower calls `join`, `next_record` and `set_persisted`

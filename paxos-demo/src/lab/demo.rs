@@ -23,6 +23,10 @@ pub fn run(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
 }
 
 fn compare(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
+    println!(
+        "This is the paper's setting, which keeps everything in memory, does not encrypt, and reads under a lease. \
+         A deployed group is durable and encrypted by default, and gains less from eBPF."
+    );
     let backends = detect_backends(args, stop)?;
     let plan: Vec<RunSpec> = WORKLOADS
         .into_iter()

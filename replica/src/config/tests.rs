@@ -485,7 +485,7 @@ fn group_without_a_durability_is_neither_saved_nor_loaded() {
     for saved in [group.save(file.path()), ClusterConfig::save(&group, file.path())] {
         assert!(saved.unwrap_err().to_string().contains("set_durability"));
     }
-    assert_eq!(std::fs::read(&file).unwrap(), []);
+    assert_eq!(std::fs::read(&file).unwrap(), b"");
     assert_rejected(&group.to_toml(), 1, "`durability` is missing");
     group.set_durability(Durability::Memory);
     assert_eq!(ClusterConfig::parse(&group.to_toml()).unwrap(), three_replicas());

@@ -273,7 +273,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 117);
+        assert_eq!(PlantedBug::ALL.len(), 119);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

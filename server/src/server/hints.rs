@@ -23,9 +23,7 @@ pub(crate) fn remedy(remedy: Remedy) -> Option<&'static str> {
 
 pub(crate) fn storage(error: &StorageError) -> &'static str {
     match error {
-        StorageError::NoState { .. } => {
-            " (use --bootstrap or --replace, respectively; under a supervisor, `paxos-demo bootstrap` replaces the first)"
-        }
+        StorageError::NoState { .. } => " (use --bootstrap or --replace, respectively)",
         StorageError::AlreadyFormed { .. } => " (remove --bootstrap)",
         StorageError::NoLog { .. } | StorageError::Damaged { .. } => " (use --replace)",
         StorageError::WrongReplica { .. } => " (--id and --data-dir)",

@@ -210,17 +210,9 @@ fn manifest_of_the_last_release_still_works() {
         .retain(|arg| !["--resp-tls", "--resp-cert", "--resp-key"].iter().any(|tls| arg.starts_with(tls)));
     *testbed.args.last_mut().unwrap() = "0.0.0.0:6379";
     let config = manifest::cluster_toml().replace("auto_bootstrap = false", "auto_bootstrap = true");
-    testbed.configure(&config.replace(
-        "read_leases = false
-",
-        "",
-    ));
+    testbed.configure(&config.replace("read_leases = false\n", ""));
     testbed.set_dns_records(&[(0, 0), (1, 1), (2, 2)]);
-    for count in [
-        "1
-", "2
-",
-    ] {
+    for count in ["1\n", "2\n"] {
         let pods = [0, 1, 2].map(|id| testbed.start(id, id));
         pods.iter().for_each(Pod::await_ready);
         assert_eq!(pods[0].remote_redis("--no-auth-warning -a secret incr starts"), count);

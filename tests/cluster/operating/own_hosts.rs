@@ -12,10 +12,10 @@ fn step(number: usize) -> String {
 }
 
 /// Follows the first two steps. `edit` can change a host's command lines for its replicas.
-fn start_groups(hosts: &Hosts, edit: fn(usize, &str) -> String) -> Vec<KillOnDrop> {
-    let config = block(&page("operating.md"), "Prepare the hosts", "toml").replace("10.0.0.", "10.76.0.");
+fn start_groups(hosts: &mut Hosts, edit: fn(usize, &str) -> String) -> Vec<KillOnDrop> {
+    hosts.prepare();
+    hosts.run(0, &format!("cp cluster.toml clients.toml ../{GENERATOR}"));
     for host in 0..=GENERATOR {
-        std::fs::write(hosts.dir(host).join("cluster.toml"), &config).unwrap();
         step(1).lines().for_each(|line| drop(hosts.run(host, line)));
     }
     let mut replicas = Vec::new();
@@ -58,8 +58,8 @@ fn measure(hosts: &Hosts, rounds: usize, clients: &str) -> String {
 #[test]
 fn procedure_ends_in_one_table_and_one_chart() {
     require_root!();
-    let hosts = Hosts::new(HOSTS + 1);
-    let _replicas = start_groups(&hosts, |_, line| line.to_owned());
+    let mut hosts = Hosts::new(HOSTS + 1);
+    let _replicas = start_groups(&mut hosts, |_, line| line.to_owned());
     let log = measure(&hosts, 2, "1,4");
     let output = succeed(&mut hosts.command(GENERATOR, &step(4)));
     assert_eq!(stderr(&output), "", "{log}");
@@ -83,8 +83,8 @@ fn procedure_ends_in_one_table_and_one_chart() {
 #[test]
 fn group_with_a_udp_member_does_not_count_as_ebpf() {
     require_root!();
-    let hosts = Hosts::new(HOSTS + 1);
-    let _replicas = start_groups(&hosts, |host, line| match host {
+    let mut hosts = Hosts::new(HOSTS + 1);
+    let _replicas = start_groups(&mut hosts, |host, line| match host {
         2 => line.replace("--backend ebpf", "--backend udp"),
         _ => line.to_owned(),
     });

@@ -125,8 +125,8 @@ impl<M: StateMachine> Replica<M> {
         self.pipeline.admit_backlog(&self.ctx, &self.state);
         // The no-ops that reads need are no load, because a group that only reads must survive a power cut (D19).
         let has_writes = self.pipeline.batcher.has_writes();
-        let reads_need_op = self.reads.leader.needs_op(&self.ctx, &self.state, &self.peers)
-            || self.reads.lease.needs_renewal(self.ctx.now);
+        let reads_need_op =
+            self.reads.leader.needs_op(&self.state) || self.reads.lease.needs_renewal(self.ctx.now);
         if (reads_need_op || self.sync_needs_op())
             && !self.pipeline.is_full(&self.ctx)
             && !self.pipeline.has_queued()

@@ -353,7 +353,7 @@ impl<M: StateMachine> Replica<M> {
     /// Executes the reads that need to wait no longer, and sends a query for the others.
     pub(in crate::core) fn advance_leader_reads(&mut self) {
         self.answer_reads(false);
-        self.reads.leader.send_query(&mut self.ctx, &self.state, &self.peers);
+        self.reads.leader.send_query(&mut self.ctx, &self.state);
     }
 
     /// Executes the leader's reads that need to wait no longer. They stay in their bounded queue while earlier ones

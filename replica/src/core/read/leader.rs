@@ -13,12 +13,10 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use super::query::{self, Queries};
 use crate::core::context::{Context, NEVER};
 use crate::core::executor::{Read, ReadKind};
-use crate::core::peers::Peers;
 use crate::core::plant::PlantedBug;
 use crate::core::sessions::Caller;
 use crate::core::state::State;
 use crate::machine::{StateMachine, expiry_ms};
-use crate::wire::info::Version;
 
 /// The maximum total size of the waiting reads.
 const WAITING_BYTES_MAX: usize = 64 << 20;
@@ -50,13 +48,6 @@ pub struct LeaderReads {
 
 fn is_lone_voter(ctx: &Context, state: &State) -> bool {
     state.voters().is_quorum(ReplicaSet::EMPTY.with(ctx.config.me))
-}
-
-/// Whether a voter runs release 0.1.0, which does not respond to queries.
-fn has_legacy_voter(ctx: &Context, state: &State, peers: &Peers) -> bool {
-    let is_legacy = |voter| peers[voter].is_admitted() && !peers[voter].supports(Version::RECONFIGURATION);
-    state.version() < Version::RECONFIGURATION
-        && state.voters().voters().without(ctx.config.me).iter().any(is_legacy)
 }
 
 impl LeaderReads {
@@ -105,12 +96,9 @@ impl LeaderReads {
     }
 
     /// Sends a query if reads need one. A change of voters replaces the query in flight.
-    pub fn send_query(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+    pub fn send_query(&mut self, ctx: &mut Context, state: &State) {
         let voters = state.voters();
-        if self.first_unconfirmed().is_none()
-            || is_lone_voter(ctx, state)
-            || has_legacy_voter(ctx, state, peers)
-        {
+        if self.first_unconfirmed().is_none() || is_lone_voter(ctx, state) {
             self.queries.abandon();
         } else if self.queries.in_flight().is_none_or(|query| query.voters != voters) {
             self.queries.send(ctx, voters, voters.voters());
@@ -145,12 +133,8 @@ impl LeaderReads {
     }
 
     /// Whether a read waits for an op that does not exist yet.
-    pub fn needs_op(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
-        let needed = |read: &WaitingRead| match has_legacy_voter(ctx, state, peers) {
-            true => read.next_op,
-            false => read.read_index,
-        };
-        self.waiting.back().map(needed).max(self.expired.back().map(|read| read.next_op))
+    pub fn needs_op(&self, state: &State) -> bool {
+        self.waiting.back().map(|read| read.read_index).max(self.expired.back().map(|read| read.next_op))
             > Some(state.last_op())
     }
 

@@ -21,8 +21,7 @@ fn read(replica: &mut Replica, now: u64, port: u16) {
         address(port),
         ClientRequest { client: 7, request: READ | 1, attempt: 1, command: &get() },
     );
-    drain(replica);
-    replica.on_quorum(now, replica.log().last_op());
+    confirm_reads(replica);
     assert_eq!(replies(&drain(replica))[0].1, ReplyStatus::Large);
 }
 

@@ -66,8 +66,7 @@ fn fragmented_command_takes_consecutive_ops_and_one_reply() {
     assert_eq!(replies(&send(&mut replica, 7, 1, &command, 5000)), [(7, ReplyStatus::Ok, vec![1])]);
     // The value does not fit a datagram, so the client pulls it.
     submit(&mut replica, 0, 7, READ | 1, &get());
-    drain(&mut replica);
-    replica.on_quorum(0, op(last + 1));
+    confirm_reads(&mut replica);
     let announced = replies(&drain(&mut replica));
     let (mut result, pull) =
         (Vec::new(), |offset| FragmentAck { client: 7, request: READ | 1, have: offset });

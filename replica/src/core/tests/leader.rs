@@ -85,8 +85,7 @@ fn invalid_request_gets_no_op() {
     replica.next_action();
     replica.on_quorum(0, op(1));
     submit(&mut replica, 0, 1, READ | 1, &get());
-    drain(&mut replica);
-    replica.on_quorum(0, op(2));
+    confirm_reads(&mut replica);
     let actions = drain(&mut replica);
     assert_eq!(replies(&actions)[0].2.len(), longest.len() + 1);
     assert!(matches!(&actions[0], Action::Reply { bytes, .. } if bytes.len() <= 400));

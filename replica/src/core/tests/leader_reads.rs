@@ -6,7 +6,7 @@ use crate::wire::message::ClientReply;
 
 /// Returns a leader with one learner, which has applied a write as op 1.
 fn leader(voters: usize) -> Replica {
-    let mut replica = leading_with_queries(ReplicaConfig { observers: 1, ..config(0, voters) });
+    let mut replica = leading_with(ReplicaConfig { observers: 1, ..config(0, voters) });
     commit_write(&mut replica, 7, 1);
     drain(&mut replica);
     replica
@@ -119,7 +119,7 @@ fn new_leader_first_applies_an_op_of_its_view() {
 
 #[test]
 fn first_read_of_a_new_group_orders_one_op() {
-    let mut replica = leading_with_queries(config(0, 3));
+    let mut replica = leading_with(config(0, 3));
     assert_eq!(prepares(&read(&mut replica, 0, 8)), [(1, 1)]);
     assert_eq!(confirm(&mut replica, 1, &[1]), []);
     replica.on_quorum(0, op(1));

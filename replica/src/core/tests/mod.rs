@@ -220,18 +220,6 @@ fn leading_with(config: ReplicaConfig) -> Replica {
     replica
 }
 
-/// Returns a leader whose peers have reported a release that responds to queries. Without a report, a peer counts as
-/// release 0.1.0.
-fn leading_with_queries(config: ReplicaConfig) -> Replica {
-    let (who, members) = (Voters::initial(config.members), config.member_count() as u8);
-    let mut replica = connected(config);
-    // A new group would move to protocol version 2 automatically.
-    replica.peers.awaits_first_commit = false;
-    (1..members).for_each(|peer| _ = deliver(&mut replica, 0, peer, PeerMessage::Voters { who, members }));
-    assert!(replica.is_leading());
-    replica
-}
-
 fn leading(members: usize) -> Replica {
     leading_with(config(0, members))
 }
@@ -347,6 +335,15 @@ fn prepares(actions: &[Action]) -> Vec<(u64, u64)> {
 /// Returns the sequence number and target mask of each query (`AskTails`) in `actions`.
 fn queries(actions: &[Action]) -> Vec<(u64, u32)> {
     select!(actions, Action::AskTails { number, targets } => (*number, targets.mask())).collect()
+}
+
+/// Discards the leader's pending actions, and lets every voter confirm the queries among them.
+fn confirm_reads(replica: &mut Replica) {
+    for (number, _) in queries(&drain(replica)) {
+        for voter in 0..replica.config().members as u8 {
+            replica.on_tail(id(voter), replica.view(), number, op(0));
+        }
+    }
 }
 
 /// Returns the first op and the target mask of each retransmission in `actions`.

@@ -2,34 +2,18 @@
 
 use super::*;
 
-/// Release 0.1.0 does not respond to queries.
 #[test]
-fn read_waits_for_op_sent_after_it_among_legacy_voters() {
+fn only_an_op_sent_after_a_read_confirms_it() {
     let mut replica = leading(3);
     prepare_write(&mut replica, 7);
-    // Both reads share one no-op (barrier).
     submit(&mut replica, 0, 8, READ | 1, &get());
-    submit(&mut replica, 0, 9, READ | 1, &get());
-    let actions = drain(&mut replica);
-    assert_eq!((prepares(&actions), queries(&actions)), (vec![(2, 2)], vec![]));
+    drain(&mut replica);
     replica.on_quorum(0, op(1));
-    assert_eq!(
-        replies(&drain(&mut replica)),
-        [(7, ReplyStatus::Ok, vec![1])],
-        "an earlier write confirms no read"
-    );
-    replica.on_quorum(0, op(2));
-    let value = || (ReplyStatus::Ok, b"\x02v".to_vec());
-    let expected = [8, 9].map(|client| (client, value().0, value().1));
-    assert_eq!(replies(&drain(&mut replica)), expected);
+    assert_eq!(replies(&drain(&mut replica)), [(7, ReplyStatus::Ok, vec![1])]);
 
-    // A later write confirms the read, so no barrier is needed.
-    submit(&mut replica, 0, 8, READ | 2, &get());
     submit(&mut replica, 0, 7, 2, &set("w"));
-    let actions = drain(&mut replica);
-    let [Action::Prepare { payload, .. }, ..] = &actions[..] else { panic!("{actions:?}") };
-    assert_eq!(crate::wire::batch::open(payload).unwrap().1.count(), 1);
-    replica.on_quorum(0, op(3));
+    assert_eq!(prepares(&drain(&mut replica)), [(2, 2)]);
+    replica.on_quorum(0, op(2));
     let written = [(7, ReplyStatus::Ok, vec![1]), (8, ReplyStatus::Ok, b"\x02w".to_vec())];
     assert_eq!(replies(&drain(&mut replica)), written);
 }
@@ -40,7 +24,9 @@ fn barrier_has_no_queueing_time() {
     let mut replica = leading(3);
     submit(&mut replica, 5, 7, 1, &set("v"));
     drain(&mut replica);
-    submit(&mut replica, 1_000_000_000, 8, READ | 1, &get());
+    replica.on_quorum(5, op(1));
+    submit(&mut replica, 1_000_000_000, 8, READ | 1, &encoded(Command::Get { key: EXPIRING_KEY }));
+    confirm_reads(&mut replica);
     assert_eq!(prepares(&drain(&mut replica)), [(2, 2)]);
     let queued = &replica.latencies().queued;
     assert_eq!((queued.count(), queued.sum_ns()), (2, 0));
@@ -106,7 +92,7 @@ fn lease_config(me: u8, members: usize) -> ReplicaConfig {
 
 /// Returns the leader of five, with the given grants from its peers and a read waiting since 1000 ms.
 fn leader_with_grants(grants_ms: [u64; 4]) -> Replica {
-    let mut replica = leading_with_queries(lease_config(0, 5));
+    let mut replica = leading_with(lease_config(0, 5));
     for (peer, ms) in (1..).zip(grants_ms) {
         if ms > 0 {
             receive(&mut replica, 0, peer, PeerMessage::Vow { ns: ms * MS });
@@ -250,7 +236,7 @@ fn expired_lease_is_obtained_again() {
 
 #[test]
 fn leader_without_read_leases_ignores_grants() {
-    let mut replica = leading_with_queries(lease_config(0, 3));
+    let mut replica = leading_with(lease_config(0, 3));
     replica.set_read_leases(false);
     [1, 2].into_iter().for_each(|peer| receive(&mut replica, 0, peer, PeerMessage::Vow { ns: 300 * MS }));
     assert!(!serves_lease_read_at(&mut replica, 1000, 1));
@@ -337,7 +323,7 @@ fn collisions_throttle_cache_fills() {
     let mut replica = leading_with(ReplicaConfig { kernel_answers: true, ..config(0, 3) });
     for (now, fills, collisions) in [(0, 30, 15), (1, 30, 1), (MS - 1, 0, 0), (MS, 30, 0)] {
         (1..=30).for_each(|client| submit(&mut replica, now, client, READ | (now + 1), &get()));
-        drain(&mut replica);
+        confirm_reads(&mut replica);
         replica.on_quorum(now, replica.log().last_op());
         drain(&mut replica);
         assert_eq!(replica.take_cache_fills().len(), fills);
@@ -363,7 +349,7 @@ fn invalidations_without_hits_pause_cache_fills() {
         }
         replica.on_cache_invalidated(ms * MS, invalidated);
         submit(&mut replica, ms * MS, 1, READ | ms, &get());
-        drain(&mut replica);
+        confirm_reads(&mut replica);
         replica.on_quorum(ms * MS, replica.log().last_op());
         drain(&mut replica);
         assert_eq!(replica.take_cache_fills().len(), usize::from(is_cached), "at {ms} ms");
