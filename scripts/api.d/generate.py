@@ -27,9 +27,7 @@ codegen-units = 4
 electrode = {{ path = "{tree}/electrode", features = ["fabric", "tokio"] }}
 electrode-raft = {{ path = "{tree}/raft", features = ["tokio"] }}
 electrode-replica = {{ path = "{tree}/replica", features = ["simulation"] }}
-electrode-server.path = "{tree}/server"
 electrode-store.path = "{tree}/store"
-paxos-demo.path = "{tree}/paxos-demo"
 """
 
 

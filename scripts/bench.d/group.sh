@@ -11,7 +11,7 @@ stop() {
 # start DIRECTORY REPLICAS [FLAG...]: starts a group of the program there. Its Redis clients are served at `port`, by the replica that leads.
 start() {
     rm -rf "$work/group" "$work/ready"
-    "$1/paxos-demo" cluster --replicas "$2" "${@:3}" --resp-port "$port" --data-dir "$work/group" --ready-file "$work/ready" >"$work/log" 2>&1 &
+    "$1/paxos-demo" cluster --replicas "$2" --durability memory "${@:3}" --resp-port "$port" --data-dir "$work/group" --ready-file "$work/ready" >"$work/log" 2>&1 &
     group=$!
     until [ -s "$work/ready" ]; do
         kill -0 "$group" 2>/dev/null || { cat "$work/log" >&2 && exit 1; }

@@ -18,7 +18,7 @@ SATURATED_BELOW = 0.98
 
 def build(series: Series) -> Rows:
     yield ["steps", "commit", "Linux", "CPUs"]
-    for label, step in [("`sizes`", "sizes"), ("all others", "replicas")]:
+    for label, step in [("`leaseless`, `reads`, `encryption-cost`", "leaseless"), ("`sizes`", "sizes"), ("all others", "replicas")]:
         host = series.report(step)["host"]
         yield [label, f"`{host['commit']}`", host["kernel"], host["cpus"]]
 
@@ -92,6 +92,13 @@ def reads(series: Series) -> Rows:
         yield [*setting, median(cached), ratio(cached, runs.where(no_leases=True))]
 
 
+def leaseless(series: Series) -> Rows:
+    yield ["clients", "eBPF, reads/s", "relative to 0.1.6", "eBPF / UDP"]
+    for (clients,), runs in series.runs("leaseless").group_by("clients"):
+        ebpf, udp = (runs.where(program="new", backend=backend) for backend in ("ebpf", "udp"))
+        yield [clients, median(ebpf), ratio(ebpf, runs.where(program="old")), ratio(ebpf, udp)]
+
+
 def failover(series: Series) -> Rows:
     yield ["event", "p50, ms", "p90, ms", "maximum, ms"]
     for label, step, field in [
@@ -116,6 +123,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "rate": (rate, ["rate"]),
     "options": (options, ["promises", "threads"]),
     "encryption": (encryption, ["encryption-cost"]),
+    "leaseless": (leaseless, ["leaseless"]),
     "reads": (reads, ["reads"]),
     "failover": (failover, ["failover", "transfer"]),
     "durability": (deployments.durability, ["modes-local", "disk-shared"]),

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use electrode::abi::Verdict;
+use electrode::auth::{Key, Keys};
 use electrode::config::{Backend, EndpointConfig};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, WakePolicy};
@@ -12,7 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let id = std::env::args().nth(1).ok_or("usage: follower ID")?.parse()?;
     let members = (1..=3).map(|host| ([10, 0, 0, host], 7000).into()).collect();
     let mut config = EndpointConfig::new(members, ReplicaId(id));
-    config.protected = false;
+    config.keys = Some(Keys::new(Key::new(1, std::fs::read("secret")?[..].try_into()?)?.with_encryption()));
     config.backend = Backend::Ebpf;
     let mut endpoint = Endpoint::open(config)?;
     endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0))?;

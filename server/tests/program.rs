@@ -20,7 +20,7 @@ fn help_lists_only_the_commands_of_operators() {
         .filter_map(|line| line.split_whitespace().next());
     assert_eq!(
         names.collect::<Vec<_>>().join(" "),
-        "replica check client stop reload member backup restore adopt key recover transfer-leader completions help"
+        "replica init bootstrap check client stop reload member backup restore adopt key recover transfer-leader completions help"
     );
     assert!(!about.contains("benchmark"), "{about}");
 }

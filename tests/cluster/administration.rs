@@ -1,7 +1,6 @@
 //! Commands under adverse conditions: read-only or broken files, pipes and a small MTU.
 
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 use crate::harness::*;
@@ -115,7 +114,7 @@ fn reload_skips_replicas_in_other_network_namespaces() {
         electrode::fabric::Fabric::new(electrode::fabric::FabricConfig { hosts: 2, ..Default::default() })
             .unwrap();
     let dir = tempfile::tempdir().unwrap();
-    fs::set_permissions(&dir, PermissionsExt::from_mode(0o755)).unwrap();
+    std::os::unix::fs::chown(&dir, Some(65534), None).unwrap();
     succeed(Command::new("cp").arg(program()).arg(dir.path()));
     let config =
         unprotected(Durability::Memory, (0..2).map(|id| (fabric.host(id).addr(), 7100).into()).collect());
@@ -128,8 +127,9 @@ fn reload_skips_replicas_in_other_network_namespaces() {
             .current_dir(&dir);
         command
     };
-    let _replicas = [0, 1]
-        .map(|id| KillOnDrop(as_nobody(id, &format!("replica --id {id} --bootstrap")).spawn().unwrap()));
+    let _replicas = [0, 1].map(|id| {
+        KillOnDrop(as_nobody(id, &format!("replica --id {id} --data-dir {id} --bootstrap")).spawn().unwrap())
+    });
     wait_until("both replicas", || as_nobody(0, "client status").status().unwrap().success());
     let printed = stdout(&succeed(&mut as_nobody(0, "reload")));
     assert!(printed.contains("Replica 0: reloaded") && printed.contains("unreachable): 1."), "{printed}");

@@ -135,7 +135,7 @@ fn reads_continue_while_leader_is_paused() {
         return;
     }
     let mut spec = with_long_timeouts(virtual_hosts(3, BackendChoice::Ebpf));
-    spec.timeouts.leader_timeout_ms = 1000;
+    (spec.read_leases, spec.timeouts.leader_timeout_ms) = (true, 1000);
     let cluster = start(spec);
     let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
     let mut reader = Client::over(socket.try_clone().unwrap(), group.clone());

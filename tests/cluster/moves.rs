@@ -77,8 +77,11 @@ fn host_names_are_resolved_and_followed() {
     };
     let entry =
         |id| format!("[[replicas]]\nindex = {id}\naddress = \"db{id}.test:{}\"\n", addresses[0].port());
-    std::fs::write(&file, format!("group = 1\ndurability = 'memory'\n{}{}{}", entry(0), entry(1), entry(2)))
-        .unwrap();
+    std::fs::write(
+        &file,
+        format!("group = 1\ndurability = 'memory'\nprotected = false\n{}{}{}", entry(0), entry(1), entry(2)),
+    )
+    .unwrap();
     let run = |log: &str, arguments: &[&str]| {
         let log = std::fs::File::create(dir.path().join(log)).unwrap();
         let mut command = Command::new("unshare");

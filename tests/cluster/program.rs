@@ -301,7 +301,7 @@ fn pinned_logs_survive_cluster_shutdown() {
 fn manual_rolling_restart_loses_nothing() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
-    let flags = ["--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
+    let flags = ["--durability", "memory", "--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
     let (cluster, file) = supervisor(&flags, temp.path(), Stdio::null());
     let all = wait_for("the ready file", || read_ready_file(&file));
     let mut client = Redis::connect(all.replicas[0].resp.parse().unwrap());
@@ -382,7 +382,6 @@ fn check_validates_config_for_this_host() {
     let output = check();
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     for expected in [
-        "warning: no durability was chosen",
         "(MTU",
         "203.0.113.1:7100: not local",
         "backend of `auto`: ",

@@ -21,9 +21,9 @@ fn reload_applies_all_settings_or_none() {
     assert_eq!((code, printed.matches("state_bytes_max = 5000000").count()), (0, 3), "{printed}");
     assert_eq!(limits(), [Some(5_000_000); 3]);
 
-    let (code, printed) = reload("state_bytes_max = 6000000\nprotected = true", &[]);
+    let (code, printed) = reload("state_bytes_max = 6000000\nfollower_reads = true", &[]);
     assert_eq!(
-        (code, printed.matches("rejected a file: changing protected requires a restart").count()),
+        (code, printed.matches("rejected a file: changing follower_reads requires a restart").count()),
         (1, 3),
         "{printed}"
     );

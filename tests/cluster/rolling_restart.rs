@@ -28,7 +28,15 @@ impl Testbed {
         sh(copy, &[&program(), &symlink]);
         let file = temp.path().join("ready.json");
         let mut command = Command::new(symlink);
-        command.args(["cluster", "--backend", "udp", "--replicas", &replicas.to_string()]);
+        command.args([
+            "cluster",
+            "--backend",
+            "udp",
+            "--durability",
+            "memory",
+            "--replicas",
+            &replicas.to_string(),
+        ]);
         command.args(["--resp-port", &free_ports(replicas).to_string()]);
         command.arg("--data-dir").arg(temp.path().join("data")).arg("--ready-file").arg(&file);
         let cluster = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();

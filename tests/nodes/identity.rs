@@ -42,7 +42,8 @@ counter!(Tickets, "tickets");
 /// Starts a member, increments the counter and returns its value. Returns `None` if the directory belongs to
 /// another state machine.
 fn count<A: App<Command = (), Answer = u64>>(group: &Group, dir: &Path) -> Option<u64> {
-    match Node::<A>::builder(group.clone(), 0).data_dir(dir).bootstrap(true).timeout(WAIT_LIMIT).start() {
+    let is_new = !dir.join("replica.json").exists();
+    match Node::<A>::builder(group.clone(), 0).data_dir(dir).bootstrap(is_new).timeout(WAIT_LIMIT).start() {
         Err(OpenError::Storage(StorageError::WrongMachine { .. })) => None,
         node => Some(node.unwrap().write(()).wait().unwrap()),
     }

@@ -51,9 +51,6 @@ impl KeySource {
     fn apply_keys(&mut self, file: &KeyFile) {
         self.key_ids = file.ids();
         self.summary = file.to_string();
-        if file.keys().any_encrypts() {
-            self.summary += "; the kernel read cache is off, because it needs plaintext";
-        }
         if let Some(clients) = &self.clients {
             clients.set_key(file.for_clients().keys().sends_with());
         }

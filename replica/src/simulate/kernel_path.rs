@@ -346,7 +346,7 @@ impl FastPath for SimKernel {
 
     /// Returns the kernel read cache.
     fn answering(&mut self) -> Option<&mut dyn CacheTable> {
-        Some(self)
+        (self.atomic(|kernel| kernel.params.answers) > 0).then_some(self)
     }
 
     fn verdicts(&self) -> Result<Vec<(Verdict, u64)>> {

@@ -375,7 +375,7 @@ pub(super) fn new_kernel(config: &EndpointConfig, bugs: PlantedBugs) -> Kernel {
         lease_required: false,
         authenticated: config.keys.is_some(),
         // The size and hash seed of the kernel read cache.
-        answers: READ_CACHE_ENTRIES,
+        answers: config.answers,
         answer_seed: 0,
         partial_checksums: false,
         busy_tries: BUSY_TRIES.min(4),

@@ -294,7 +294,6 @@ fn cluster_config(profile: &FaultProfile) -> Group {
     config.set_durability(profile.durability);
     // The simulated clients have no key file, and some seeds run without keys.
     config.protected = false;
-    config.read_leases = true;
     config.key_file = profile.authenticated.then(|| "keys".into());
     if profile.has_names {
         config.host_names.addresses =

@@ -18,7 +18,7 @@ fn clients_need_a_valid_key() {
     let temp = tempfile::tempdir().unwrap();
     let path = |name: &str| temp.path().join(name);
     let (members, clients) = (path("members.toml"), path("clients.toml"));
-    run_key_command(&["new"], &[&members]);
+    run_key_command(&["new", "--no-encrypt"], &[&members]);
     run_key_command(&["client"], &[&members, &clients]);
     // `paxos-demo key client` overwrites neither the members' key file nor an unrelated file.
     let notes = path("notes.txt");

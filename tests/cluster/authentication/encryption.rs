@@ -28,7 +28,7 @@ fn run_key_command(dir: &TempDir, arguments: &str) {
 impl CapturedCluster {
     fn start(mut spec: Spec, encrypts: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        run_key_command(&dir, if encrypts { "new --encrypt keys.toml" } else { "new keys.toml" });
+        run_key_command(&dir, if encrypts { "new keys.toml" } else { "new --no-encrypt keys.toml" });
         run_key_command(&dir, "client keys.toml clients.toml");
         (spec.data_dir, spec.resp_port) = (Some(dir.path().into()), Some(free_ports(REPLICAS as u16)));
         spec.timeouts.request_timeout_ms = 30_000;
@@ -136,20 +136,8 @@ fn encryption_is_enabled_rotated_and_disabled(backend: BackendChoice) {
     for (old, flag, encrypts) in [(1, " --encrypt", true), (2, "", true), (3, " --no-encrypt", false)] {
         group.rotate(old, flag);
         assert_eq!(group.has_leaked(), old != 2, "while key {old} was replaced");
-        // `tx_answer` counts hits in the kernel read cache.
-        let hits = sum_counter(&group.cluster, "tx_answer");
         group.write_and_read();
         assert_eq!(group.has_leaked(), !encrypts, "after key {old} was replaced");
-        if encrypts {
-            assert_eq!(sum_counter(&group.cluster, "tx_answer"), hits);
-            assert!(group.cluster.log_tail(0).unwrap().contains("encrypted; the kernel read cache is off"));
-        } else if backend == BackendChoice::Ebpf {
-            let mut client = group.cluster.client().unwrap();
-            wait_until("the kernel read cache", || {
-                assert_eq!(client.get(b"absent").unwrap(), None);
-                sum_counter(&group.cluster, "tx_answer") > hits
-            });
-        }
     }
     done.store(true, Ordering::Relaxed);
     counter.join().unwrap();

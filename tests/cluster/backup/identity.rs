@@ -39,13 +39,13 @@ fn group_in(dir: &Path) -> Group {
 }
 
 fn start_app(group: &Group, dir: &Path) -> Result<Node<Sum>, OpenError> {
-    Node::builder(group.clone(), 0).data_dir(dir).bootstrap(true).timeout(TIMEOUT).start()
+    Node::builder(group.clone(), 0).data_dir(dir).bootstrap(!dir.exists()).timeout(TIMEOUT).start()
 }
 
 fn start_store(group: &Group, dir: &Path) -> Result<RawNode, OpenError> {
     RawNode::builder(group.clone(), 0, KvStore::default)
         .data_dir(dir)
-        .bootstrap(true)
+        .bootstrap(!dir.exists())
         .timeout(TIMEOUT)
         .start()
 }

@@ -143,7 +143,11 @@ fn client_path_with_mixed_faults() {
         return electrode_testkit::skip_on_this_kernel("the client path needs Linux 6.6");
     }
     let (_exclusive, seed) = (exclusive(), seed());
-    let mut testbed = Testbed::start(Spec { authenticated: true, ..virtual_hosts(5, BackendChoice::Ebpf) });
+    let mut testbed = Testbed::start(Spec {
+        authenticated: true,
+        read_leases: true,
+        ..virtual_hosts(5, BackendChoice::Ebpf)
+    });
     let path = testbed.cluster.config_path();
     let mut group = electrode_replica::Group::load(&path).unwrap();
     group.set_client_path(true);

@@ -11,7 +11,7 @@ use super::*;
 const SET: &[u8] = b"\x02\0\x01\0\0\0kv";
 
 fn start_cluster(follower_reads: bool) -> (Cluster, Client, usize) {
-    let mut spec = Spec { follower_reads, ..virtual_hosts(MEMBERS, BackendChoice::Ebpf) };
+    let mut spec = Spec { follower_reads, read_leases: true, ..virtual_hosts(MEMBERS, BackendChoice::Ebpf) };
     (spec.kernel_reads, spec.resp_port) = (true, Some(free_ports(MEMBERS as u16)));
     // A busy machine must not cause an election.
     spec.timeouts.leader_timeout_ms = 2000;

@@ -165,6 +165,7 @@ impl Group {
         let mut config = Config::new(self.addresses[..known].to_vec(), self.dir.path().join(id.to_string()));
         (config.acks, config.endpoint.log_slots, config.endpoint.backend) =
             (self.acks, 1024, Backend::Udp(UdpSend::Mmsg));
+        config.endpoint.protected = false;
         // A member that a test does not step must not time out by accident.
         config.peer_timeout = Duration::MAX;
         if let Some((_, bpf_fs)) = &self.kernel {

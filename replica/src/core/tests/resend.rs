@@ -8,7 +8,7 @@ fn with_prepared(members: usize, ops: u64, change: impl FnOnce(&mut ReplicaConfi
     change(&mut config);
     let mut replica = leading_with(config);
     for client in 1..=ops {
-        submit(&mut replica, 0, client, 1, &get());
+        submit(&mut replica, 0, client, 1, &set("v"));
         assert_eq!(drain(&mut replica).len(), 1);
     }
     replica
@@ -23,7 +23,7 @@ fn tick(replica: &mut Replica, at: u64) -> Vec<(u64, u32)> {
 fn resend_is_identical_and_targets_lagging_members() {
     let mut replica = leading_with(ReplicaConfig { pipeline_batches: 1, ..config(0, 5) });
     for client in 1..=4 {
-        submit(&mut replica, 0, client, 1, &get());
+        submit(&mut replica, 0, client, 1, &set("v"));
     }
     let [Action::Prepare { first, last, payload, .. }] = &drain(&mut replica)[..] else { panic!() };
     replica.on_acked(id(2), op(4));
@@ -115,7 +115,7 @@ fn late_member_gets_whole_log() {
     receive(&mut replica, 0, 1, welcome_message(incarnation_of(0), 1));
     replica.on_tick(200 * MS);
     drain(&mut replica);
-    submit(&mut replica, 200 * MS, 1, 1, &get());
+    submit(&mut replica, 200 * MS, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_acked(id(1), op(1));
     assert_eq!(tick(&mut replica, 300 * MS), [], "no resends before the handshake");
