@@ -15,12 +15,15 @@ pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
     }
 }
 
-/// Runs one simulation. `seed` selects the fault profile, and `schedule` varies all later random choices.
+/// Runs one simulation. `seed` selects the fault profile, and `schedule` varies all later random choices and the leases.
 /// Schedule 0 is the normal run of that seed.
 pub(super) fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
-    let faults = FaultProfile::draw(&mut rng, setting.replicas, setting.durability);
+    let mut faults = FaultProfile::draw(&mut rng, setting.replicas, setting.durability);
     let rng = Rng::with_seed(rng.get_seed() ^ schedule);
+    if schedule > 0 {
+        faults.leases = FaultProfile::draw_leases(&mut rng.clone());
+    }
     // In some seeds, requests and view changes arrive while the state machine is busy.
     let job_ns_max = (seed % 16 == 2).then_some(20 * MS);
     // In others, the network drops some kinds of the programs' packets, from some hosts or from all.

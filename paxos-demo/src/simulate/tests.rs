@@ -34,19 +34,19 @@ const SCHEDULES_PER_BUG: u64 = 300;
 const RECORDED_SEEDS: &[(PlantedBug, u64, u64)] = {
     use PlantedBug::*;
     &[
-        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3), (A8, 177, 7),
-        (A9, 0, 1), (A11, 0, 95), (A17, 0, 0), (B1, 0, 2), (B2, 3, 2), (B3, 0, 0), (B4, 5, 21), (P1, 0, 0),
-        (P2, 169, 235), (P3, 0, 0), (P4, 8, 25), (P5, 0, 1), (P6, 14, 84), (P7, 0, 0), (P8, 120, 10),
-        (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 185), (P13, 177, 22), (P14, 53, 3), (P15, 80, 264),
-        (P16, 25, 2), (P17, 6, 2), (P18, 28, 8), (P20, 0, 0), (P21, 26, 0), (P22, 0, 4), (P23, 59, 0),
-        (P24, 38, 1), (P25, 19, 0), (P26, 115, 22), (P27, 3, 2), (P28, 36, 1), (P29, 4, 6), (K1, 12, 1),
+        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3), (A8, 177, 9),
+        (A9, 0, 1), (A11, 0, 117), (A17, 0, 0), (B1, 0, 2), (B2, 3, 2), (B3, 0, 0), (B4, 5, 21), (P1, 0, 0),
+        (P2, 169, 238), (P3, 0, 0), (P4, 8, 92), (P5, 0, 1), (P6, 14, 132), (P7, 0, 1), (P8, 120, 90),
+        (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 190), (P13, 177, 23), (P14, 53, 5), (P15, 80, 285),
+        (P16, 25, 3), (P17, 6, 4), (P18, 28, 31), (P20, 0, 0), (P21, 26, 1), (P22, 0, 11), (P23, 59, 2),
+        (P24, 38, 1), (P25, 19, 0), (P26, 115, 23), (P27, 3, 2), (P28, 36, 1), (P29, 4, 7), (K1, 12, 2),
         (K2, 55, 0), (T1, 71, 6), (T2, 15, 0), (W4, 15, 0), (W1, 0, 0), (W2, 1, 0), (O1, 4, 0), (O2, 24, 0),
-        (O3, 6, 0), (O4, 4, 0), (O5, 5, 0), (O6, 709, 0), (O7, 1255, 0), (O8, 52, 0), (O9, 52, 0),
-        (O10, 2966, 0), (O11, 5, 0), (O12, 21, 0), (O14, 251, 0), (O15, 820, 0), (O16, 591, 0),
-        (O17, 51, 0), (O18, 25, 0), (O19, 8, 0), (O20, 30, 0), (O21, 57, 0), (O22, 4218232844123, 0),
+        (O3, 6, 0), (O4, 4, 0), (O5, 5, 1), (O6, 709, 0), (O7, 1255, 0), (O8, 52, 1), (O9, 52, 0),
+        (O10, 2966, 1), (O11, 5, 0), (O12, 21, 0), (O14, 251, 7), (O15, 820, 7), (O16, 591, 0),
+        (O17, 51, 0), (O18, 25, 0), (O19, 8, 0), (O20, 30, 0), (O21, 57, 0), (O22, 4218232844123, 1),
         (O23, 1, 0), (O24, 25, 0), (O25, 3, 0), (O26, 149, 0), (O27, 3, 0), (O28, 60, 0), (O29, 24, 0),
-        (O30, 25, 0), (O31, 73, 0), (O32, 8, 0), (O33, 95, 0), (O35, 1, 0), (O36, 7, 0), (O37, 0, 0), (O38, 25, 0),
-        (O39, 0, 0), (O40, 0, 0), (P31, 0, 0), (P32, 0, 0), (P34, 0, 0),
+        (O30, 25, 0), (O31, 73, 0), (O32, 8, 0), (O33, 95, 0), (O35, 1, 0), (O36, 7, 0), (O37, 0, 0), (O38, 25, 2),
+        (O39, 59, 0), (O40, 2, 0), (P32, 2, 0), (P34, 78, 0),
     ]
 };
 
@@ -167,25 +167,31 @@ fn planted_bugs_are_detected() {
         .iter()
         .filter(|bug| !bug.needs_scenario() && !bug.needs_unit_test() && !bug.needs_operator())
     {
-        let setting = Setting { plants: (*bug).into(), ..Setting::default() };
-        let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == bug);
-        let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{bug} is missing from RECORDED_SEEDS"));
-        let exposes = |schedule: &u64| run_schedule(*seed, *schedule, &setting).violation.is_some();
-        let (seed, schedule) = match (*first..first + SCHEDULES_PER_BUG).find(exposes) {
-            Some(schedule) => (*seed, schedule),
-            None => (first_exposing_seed(run_seed, *seed, *bug), 0),
-        };
-        println!("{bug}: seed {seed}, schedule {schedule}");
-        assert_passes_without_bug(|setting| run_schedule(seed, schedule, setting));
+        assert_is_exposed(*bug, run_seed, run_schedule);
     }
+}
+
+fn assert_is_exposed(
+    bug: PlantedBug,
+    run_seed: fn(u64, &Setting) -> Outcome,
+    run_schedule: fn(u64, u64, &Setting) -> Outcome,
+) {
+    let setting = Setting { plants: bug.into(), ..Setting::default() };
+    let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| *recorded == bug);
+    let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{bug} is missing from RECORDED_SEEDS"));
+    let exposes = |schedule: &u64| run_schedule(*seed, *schedule, &setting).violation.is_some();
+    let (seed, schedule) = match (*first..first + SCHEDULES_PER_BUG).find(exposes) {
+        Some(schedule) => (*seed, schedule),
+        None => (first_exposing_seed(run_seed, *seed, bug), 0),
+    };
+    println!("{bug}: seed {seed}, schedule {schedule}");
+    assert_passes_without_bug(|setting| run_schedule(seed, schedule, setting));
 }
 
 fn first_exposing_seed(run_seed: fn(u64, &Setting) -> Outcome, from: u64, bug: PlantedBug) -> u64 {
     let setting = Setting { plants: bug.into(), ..Setting::default() };
-    // The first seed usually suffices. It runs alone, because a search keeps the other CPUs busy with later seeds.
-    let search = |seeds| run_seeds(run_seed, from, seeds, &setting, None).violation;
-    let outcome = search(1).or_else(|| search(SEEDS_PER_BUG));
-    outcome
+    run_seeds(run_seed, from, SEEDS_PER_BUG, &setting, None)
+        .violation
         .unwrap_or_else(|| panic!("{bug} ({}) went unnoticed in {SEEDS_PER_BUG} seeds", bug.describe()))
         .seed
 }
@@ -227,10 +233,6 @@ fn operator_passes_rare_histories() {
 #[test]
 fn operator_exposes_planted_bugs() {
     for bug in PlantedBug::ALL.iter().filter(|bug| bug.needs_operator()) {
-        let first =
-            RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == bug).map_or(0, |(_, seed, _)| *seed);
-        let seed = first_exposing_seed(operator::run_seed, first, *bug);
-        println!("{bug}: seed {seed}");
-        assert_passes_without_bug(|setting| operator::run_seed(seed, setting));
+        assert_is_exposed(*bug, operator::run_seed, operator::run_schedule);
     }
 }

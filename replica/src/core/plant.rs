@@ -160,7 +160,7 @@ plants! {
     O38, SYNC_OMITS_CLUSTER_ID, "M15", "with --operator: the response to a sync request does not name its cluster";
     O39, BOOTSTRAP_FLAG_IGNORED_AT_RESTART, "D31", "with --operator: a leftover bootstrap flag does not stop a restart";
     O40, JOIN_BOOTSTRAPS_WITHOUT_MARK, "D31", "with --operator: members that join with empty directories form a group without a mark";
-    P31, READ_REUSES_EARLIER_CONFIRMATION, "L9", "the leader confirms a read with a query that was sent before it arrived";
+    P31, READ_REUSES_EARLIER_CONFIRMATION, "L9", "unit test only: the leader confirms a read with a query that was sent before it arrived";
     P32, READ_BEFORE_INHERITED_OPS_APPLY, "L9", "a new leader serves reads before it has applied an op of its own view";
     P33, LEARNER_CONFIRMS_READS, "L9", "unit test only: a learner's response to a query counts toward the quorum";
     P34, LEASE_WITHOUT_OPT_IN, "L12", "a leader uses a lease although `read_leases` is off";
@@ -197,6 +197,7 @@ impl PlantedBug {
                 | Self::S6
                 | Self::S7
                 | Self::P30
+                | Self::P31
                 | Self::P33
         )
     }

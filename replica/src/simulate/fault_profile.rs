@@ -299,7 +299,7 @@ impl FaultProfile {
     }
 
     /// Most groups have no leases, which is the default. In the others, all hosts use them, or only some.
-    pub(super) fn draw_leases(rng: &mut Rng) -> u32 {
+    pub fn draw_leases(rng: &mut Rng) -> u32 {
         match rng.u8(0..8) {
             0 | 1 => u32::MAX,
             2 => rng.u32(..),

@@ -68,6 +68,20 @@ fn reads_share_only_the_next_query() {
     assert_eq!(served(&confirm(&mut replica, 2, &[2])), [9, 10]);
 }
 
+/// The response was sent before the second read arrived, so another leader may have committed a write in between.
+#[test]
+fn delayed_response_confirms_no_later_read() {
+    for (plants, clients) in
+        [(PlantedBugs::NONE, &[8][..]), (PlantedBug::READ_REUSES_EARLIER_CONFIRMATION.into(), &[8, 9])]
+    {
+        let mut replica = leader(3);
+        replica.update_config(|config| config.plants = plants);
+        read(&mut replica, 0, 8);
+        read(&mut replica, 0, 9);
+        assert_eq!(served(&confirm(&mut replica, 1, &[1])), clients);
+    }
+}
+
 #[test]
 fn duplicates_and_learners_do_not_count() {
     for (plants, is_served) in [(PlantedBugs::NONE, false), (PlantedBug::LEARNER_CONFIRMS_READS.into(), true)]

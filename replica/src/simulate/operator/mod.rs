@@ -179,20 +179,28 @@ fn draw_profile(seed: u64, rng: &mut Rng, setting: &Setting) -> FaultProfile {
         away_ns_max: [0, 20 * MS, SECOND_MS * MS][rng.usize(..3)],
         socket_room: 128,
         fsync_ns_max: [100 * US, MS, 3 * MS][rng.usize(..3)],
-        leases: FaultProfile::draw_leases(&mut Rng::with_seed(!seed)),
         ..FaultProfile::default()
     }
 }
 
 /// Runs one seed. [`Setting::replicas`] is the number of initial voters, and the durability must keep a log.
 pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
+    run_schedule(seed, 0, setting)
+}
+
+/// Runs a variant of a seed. The seed selects the operator's choices, and `schedule` varies the timing, the leases and
+/// `auto_bootstrap`. Schedule 0 is the seed's normal run.
+pub fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
-    let (profile, mut trace) = (draw_profile(seed, &mut rng, setting), Trace::new(setting.trace));
+    let (mut profile, mut trace) = (draw_profile(seed, &mut rng, setting), Trace::new(setting.trace));
+    profile.leases = FaultProfile::draw_leases(&mut Rng::with_seed(!seed ^ schedule));
     trace.line(0, || format!("seed {seed}: {profile:?}"));
     let workload = Box::new(WritesWorkload { has_limit: profile.tests_applications });
+    let timing = Rng::with_seed(rng.fork().get_seed() ^ schedule);
     let mut world =
-        World::new(rng.fork(), profile, setting.plants, Programs::Stepped, workload, trace, run_until);
+        World::new(timing, profile, setting.plants, Programs::Stepped, workload, trace, run_until);
     world.seed = seed;
+    world.config.auto_bootstrap = seed.wrapping_add(schedule).is_multiple_of(3);
     world.schedule(MS, SimEvent::Tick);
     let simulator = Simulator::new(world);
     let site = Arc::new(Mutex::new(Site::new(&simulator.shared, rng.bool())));

@@ -140,7 +140,6 @@ pub fn id(member: usize) -> ReplicaId {
 impl Site {
     pub fn new(shared: &Shared, uses_join: bool) -> Self {
         let mut world = lock(shared);
-        world.config.auto_bootstrap = world.seed.is_multiple_of(3);
         let config = world.config.clone();
         world.nodes.iter_mut().for_each(|machine| machine.config = Some(config.clone()));
         let client_host = world.add_host(0, ([10, 1, 0, 1], PORT).into());
