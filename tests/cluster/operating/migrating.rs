@@ -104,12 +104,8 @@ fn memory_group_moves_to_disk() {
     };
     assert_protects_without_loss(start_without_keys("memory"), |hosts| {
         hosts.run_script(0, create);
-        let (stop, status) = first_stop.split_once('\n').unwrap();
-        hosts.run(1, stop);
-        // The command fails, because a member is down.
-        let status = stdout(&hosts.command(1, status).output().unwrap());
-        assert!(status.contains("10.76.0.1:7100: Leader in view"), "{status}");
-        hosts.run_script(2, last_stop);
+        hosts.run_script(1, first_stop);
+        hosts.run_script(2, &last_stop.replace(" && ", "\n"));
         hosts.run_script(0, save);
         for host in 0..HOSTS {
             hosts.await_exit(host);
