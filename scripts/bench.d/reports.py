@@ -74,10 +74,14 @@ class Runs:
         return statistics.quantiles(ratios, method="inclusive")
 
 
+# The steps whose runs are compared only with each other.
+SELF_CONTAINED = ["sizes", "leaseless", "reads", "encryption-cost"]
+
+
 class Series:
     """The reports in a directory. `steps.tsv` lists each step's name, commit and command.
 
-    All steps must share one commit, except `sizes`, whose runs are compared only with each other. The table `build` names both.
+    All steps must share one commit, except the `SELF_CONTAINED` ones. The table `build` names the commits.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -90,7 +94,7 @@ class Series:
             step, commit, command = line.split("\t")
             self.commands[step] = command
             self.commits[step] = commit
-        if len({commit for step, commit in self.commits.items() if step != "sizes"}) > 1:
+        if len({commit for step, commit in self.commits.items() if step not in SELF_CONTAINED}) > 1:
             raise ReportError(f"all reports must be from one commit, but steps.tsv lists {self.commits}")
 
     def report(self, step: str) -> Json:

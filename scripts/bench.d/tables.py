@@ -18,7 +18,7 @@ SATURATED_BELOW = 0.98
 
 def build(series: Series) -> Rows:
     yield ["steps", "commit", "Linux", "CPUs"]
-    for label, step in [("`leaseless`, `reads`, `encryption-cost`", "leaseless"), ("`sizes`", "sizes"), ("all others", "replicas")]:
+    for label, step in [("`leaseless`, `reads`, `encryption-cost`", "reads"), ("`sizes`", "sizes"), ("all others", "replicas")]:
         host = series.report(step)["host"]
         yield [label, f"`{host['commit']}`", host["kernel"], host["cpus"]]
 
