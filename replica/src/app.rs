@@ -27,7 +27,8 @@ use crate::machine::{
 /// The rules of [`StateMachine`] apply: [`Self::apply`] must be deterministic and free of side effects,
 /// and must not panic.
 ///
-/// Values are encoded as MessagePack, which has a single null: `Some(None)` and `Some(())` decode as `None`.
+/// Values are encoded as MessagePack, which has a single null. A request or response with `Some(None)` or `Some(())` fails,
+/// because it would arrive as `None`. Snapshots keep such values from protocol version 4 on.
 /// A request can be nested up to 128 levels deep. By default, an encoded command of up to 1,316 bytes (1,296
 /// with IPv6) fits one packet. The node may split a command into several ops, and applies it atomically.
 ///

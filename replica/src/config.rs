@@ -62,7 +62,7 @@ pub const fn slot_bytes(payload_bytes_max: u32) -> u64 {
 }
 
 /// Size limit of the file. Even 32 replicas with every setting take only a few kilobytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Minimum value of `state_bytes_max`. It leaves room for more than one value of the maximum size.
 pub const STATE_BYTES_MIN: u64 = 4 << 20;
@@ -267,8 +267,9 @@ fn file_prefix(path: Option<&Path>) -> String {
 /// Reads a file of at most [`FILE_BYTES_MAX`].
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
-    let too_long =
-        || io::Error::new(io::ErrorKind::FileTooLarge, "the file exceeds the 1 MiB limit for a cluster.toml");
+    let too_long = || {
+        io::Error::new(io::ErrorKind::FileTooLarge, "the file exceeds the 64 KiB limit for a cluster.toml")
+    };
     if file.metadata()?.len() > FILE_BYTES_MAX {
         return Err(too_long());
     }

@@ -4,6 +4,7 @@ mod boxed;
 mod cache_key;
 mod factory;
 mod image;
+pub(crate) mod no_response;
 pub(crate) mod on_disk;
 pub(crate) mod state_digest;
 
@@ -74,8 +75,8 @@ pub(crate) const STACK_BYTES: usize = 8 << 20;
 /// ```
 #[doc(alias = "FSM")]
 pub trait StateMachine: Any + Send {
-    /// Applies a command and writes its response to the empty buffer `response`. Every member replaces a
-    /// response longer than [`Self::response_bytes_max`] with an empty one.
+    /// Applies a command and writes its response to the empty buffer `response`. If that is longer than
+    /// [`Self::response_bytes_max`], the caller gets [`Reason::AnswerTooLong`](crate::Reason::AnswerTooLong) instead.
     ///
     /// # Errors
     ///
@@ -90,7 +91,7 @@ pub trait StateMachine: Any + Send {
     /// Returns the size limit of a write's response. It is clamped to between [`RESPONSE_BYTES_MAX`] and 1 MiB.
     ///
     /// Each member keeps the latest 64 MiB of responses above `RESPONSE_BYTES_MAX` for retries, also in its snapshots. A retry of an older
-    /// write gets an empty response. The divergence check does not cover such responses, and clients older than 0.1.2 cannot fetch them.
+    /// write gets `AnswerTooLong`. The divergence check does not cover such responses.
     fn response_bytes_max(&self) -> usize {
         self.answer_bytes_max()
     }

@@ -4,6 +4,7 @@
 pub(crate) const UNNAMED: &str = "custom";
 /// The ID of an [`App`](crate::App) without a name.
 const APP: &str = "app";
+pub(crate) const NAME_BYTES_MAX: usize = 64;
 /// The upper half of an application's snapshot tag.
 const APP_MAGIC: u64 = u32::from_be_bytes(*b"eApp") as u64;
 /// The upper half of a raw state machine's snapshot tag.
@@ -15,6 +16,24 @@ pub(crate) fn of_app(name: &str) -> String {
 
 pub(crate) fn is_app(id: &str) -> bool {
     id.split(':').next() == Some(APP)
+}
+
+/// Returns the name by which members and clients recognise the machine `id` (M18), unless it has none.
+pub(crate) fn name_of(id: &str) -> Option<String> {
+    let name = id.strip_prefix("app:").or(id.strip_prefix("disk:")).unwrap_or(id);
+    (id != UNNAMED && id != APP).then(|| abbreviate(name)).flatten()
+}
+
+/// Shortens a name that would not fit a handshake or a status reply. Returns `None` for an empty one.
+pub(crate) fn abbreviate(name: &str) -> Option<String> {
+    match name.len() {
+        0 => None,
+        ..=NAME_BYTES_MAX => Some(name.into()),
+        _ => {
+            let start: String = name.chars().take(NAME_BYTES_MAX / 4 - 3).collect();
+            Some(format!("{start}~{:08x}", crc32c::crc32c(name.as_bytes())))
+        }
+    }
 }
 
 /// Returns whether `recorded` is a default ID that the machine `id` may have used before it was given a name.

@@ -1,17 +1,24 @@
 //! The encoding of application values: MessagePack with field names.
 
 pub(crate) mod ignored_fields;
+mod some_null;
 
-use std::io::Read;
+use std::io::{self, Read, Write};
+use std::sync::atomic::Ordering;
 
 use rmp::Marker;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::some_null::SnapshotEncoding;
+use self::some_null::{Input, Tracker};
 use crate::machine::RestoreError;
 
 /// The nesting limit of a request, because decoding recurses.
 const DEPTH_MAX: usize = 128;
+
+/// Why a request or response with a null inside `Some` is refused.
+pub(crate) const SOME_NULL: &str = "it holds a value such as `Some(None)` or `Some(())`, which would arrive as `None`: use an enum of your own for it";
 
 /// Decodes a value that [`pack`] encoded, and reads no further.
 ///
@@ -21,10 +28,11 @@ const DEPTH_MAX: usize = 128;
 /// Unknown fields inside internally tagged enums, untagged enums and flattened structs are ignored,
 /// because serde hides them.
 pub fn unpack<T: DeserializeOwned>(bytes: &mut dyn Read) -> Result<T, RestoreError> {
-    decode(&mut rmp_serde::Deserializer::new(bytes))
+    let input = Input::new(bytes);
+    decode(input.wrap(&mut rmp_serde::Deserializer::new(&input)))
 }
 
-/// Like [`unpack`], without copying strings to a buffer first. It ignores what follows the value.
+/// Like [`unpack`] for a request, without copying strings to a buffer first. It ignores what follows the value.
 pub(crate) fn unpack_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RestoreError> {
     decode(&mut rmp_serde::Deserializer::from_read_ref(bytes))
 }
@@ -48,19 +56,68 @@ fn unknown_field(field: &str) -> RestoreError {
     RestoreError::Unreadable(format!("this release does not know the field {field}"))
 }
 
-/// Encodes a value in the format of states, commands and responses: MessagePack with field names.
+/// Encodes a value in the format of states: MessagePack with field names, and an extension that keeps `Some(None)` and
+/// `Some(())` apart from `None`.
 ///
 /// # Errors
 ///
 /// Fails if the value cannot be serialised or `out` returns an error.
-pub fn pack<T: Serialize>(value: &T, out: &mut dyn std::io::Write) -> std::io::Result<()> {
-    pack_into(value, out)
+pub fn pack<T: Serialize>(value: &T, out: &mut dyn Write) -> io::Result<()> {
+    pack_state(value, out, &SnapshotEncoding::Exact)
 }
 
-/// Like [`pack`], without a virtual call for each byte string.
-pub(crate) fn pack_into<T: Serialize>(value: &T, out: impl std::io::Write) -> std::io::Result<()> {
+pub(crate) fn pack_state(
+    state: &impl Serialize,
+    out: &mut dyn Write,
+    encoding: &SnapshotEncoding,
+) -> io::Result<()> {
+    let somes = pack_into(state, out, matches!(encoding, SnapshotEncoding::Exact))?;
+    if let SnapshotEncoding::Plain(has_some_null) = encoding {
+        has_some_null.fetch_or(somes > 0, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+/// Encodes a value, and returns how many of its `Some`s hold a null.
+#[inline]
+pub(crate) fn pack_into(value: &impl Serialize, out: impl Write, is_exact: bool) -> io::Result<u64> {
     let mut out = rmp_serde::Serializer::new(out).with_struct_map();
-    value.serialize(&mut out).map_err(std::io::Error::other)
+    Tracker::new(is_exact).serialize(value, &mut out).map_err(io::Error::other)
+}
+
+/// Appends a request or response in the plain encoding, and fails if that loses a `Some`.
+#[inline]
+pub(crate) fn pack_checked<T: Serialize + DeserializeOwned>(value: &T, out: &mut Vec<u8>) -> io::Result<()> {
+    let encode = |value: &T, out: &mut Vec<u8>| pack_into(value, out, false);
+    check_somes(value, out, encode, |bytes| unpack_slice(bytes).ok())
+}
+
+/// Like [`pack_checked`], in JSON.
+pub(crate) fn pack_json_checked<T: Serialize + DeserializeOwned>(
+    value: &T,
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
+    let encode = |value: &T, out: &mut Vec<u8>| {
+        Ok(Tracker::new(false).serialize(value, &mut serde_json::Serializer::new(out))?)
+    };
+    check_somes(value, out, encode, |bytes| serde_json::from_slice(bytes).ok())
+}
+
+/// A null inside `Some` survives if the type's own deserializer restores that `Some`, so such a value is decoded to find out.
+#[inline]
+fn check_somes<T>(
+    value: &T,
+    out: &mut Vec<u8>,
+    encode: impl Fn(&T, &mut Vec<u8>) -> io::Result<u64>,
+    decode: impl FnOnce(&[u8]) -> Option<T>,
+) -> io::Result<()> {
+    let start = out.len();
+    let somes = encode(value, out)?;
+    let is_restored = |decoded| encode(&decoded, &mut Vec::new()).is_ok_and(|restored| restored == somes);
+    match somes == 0 || decode(&out[start..]).is_some_and(is_restored) {
+        true => Ok(()),
+        false => Err(io::Error::other(SOME_NULL)),
+    }
 }
 
 /// Returns whether the nesting is within [`DEPTH_MAX`]. One untrusted datagram could otherwise overflow the

@@ -9,6 +9,7 @@ pub mod client;
 pub mod client_key;
 pub mod connect;
 pub mod init;
+mod interrupt;
 pub mod key;
 pub mod member;
 pub mod network;

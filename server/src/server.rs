@@ -6,6 +6,7 @@ pub mod hints;
 pub mod log;
 pub mod privileges;
 pub(crate) mod replica_id;
+mod secrets;
 pub mod serve;
 pub mod signals;
 mod sweeper;

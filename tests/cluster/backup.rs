@@ -1,6 +1,7 @@
 //! The `backup`, `restore` and `adopt` commands.
 
 mod adopt;
+mod files;
 mod identity;
 
 use std::path::Path;

@@ -89,7 +89,7 @@ impl Hosts {
     /// Runs shell lines on a host and returns their outputs. A replica runs in the background.
     fn run_script(&mut self, host: usize, lines: &str) -> Vec<String> {
         let mut printed = Vec::new();
-        for line in lines.lines() {
+        for line in lines.lines().flat_map(|line| line.split(" && ")) {
             if !line.starts_with("paxos-demo replica ") {
                 printed.push(self.run(host, line));
                 continue;

@@ -1,14 +1,14 @@
-//! Data directories and snapshots belong to one application.
+//! Data directories, snapshots, members and clients belong to one application.
 
 use std::path::Path;
 
 use electrode::types::OpNumber;
 use electrode_replica::core::service::Service;
 use electrode_replica::storage::StorageError;
-use electrode_replica::{App, At, Durability, Group, Node, OpenError, Typed};
+use electrode_replica::{App, At, Client, Durability, Group, Node, OpenError, Typed};
 use serde::{Deserialize, Serialize};
 
-use super::WAIT_LIMIT;
+use super::{Notices, WAIT_LIMIT, start};
 
 macro_rules! counter {
     ($type:ident, $id:literal) => {
@@ -79,4 +79,31 @@ fn snapshot_is_bound_to_machine_id_not_type() {
         restores::<Unnamed, Orders>() && restores::<Orders, Unnamed>(),
         "a rolling upgrade adds the name"
     );
+}
+
+#[test]
+fn member_of_another_application_is_ignored_by_name() {
+    let (group, notices) = (Group::loopback(3).unwrap(), [Notices::default(), Notices::default()]);
+    let first = Node::<Orders>::builder(group.clone(), 0).notices(notices[0].callback()).start().unwrap();
+    let _second = Node::<Unnamed>::builder(group.clone(), 1).start().unwrap();
+    let stranger = Node::<Tickets>::builder(group.clone(), 2).notices(notices[1].callback()).start().unwrap();
+    notices[0]
+        .expect("ignoring replica 2: it runs the application \"tickets\", and this replica runs \"orders\"");
+    notices[1].expect("ignoring replica 0: it runs the application \"orders\"");
+    assert!(!first.status().quorum);
+    drop(stranger);
+}
+
+#[test]
+fn client_of_another_application_changes_nothing() {
+    let group = Group::loopback(3).unwrap();
+    let nodes = start::<Orders>(&group);
+    assert_eq!(Client::<RenamedOrders>::connect(&group).unwrap().write(()).wait(), Ok(1));
+    assert_eq!(Client::<Unnamed>::connect(&group).unwrap().write(()).wait(), Ok(2));
+    let stranger = Client::<Tickets>::connect(&group).unwrap();
+    for error in [stranger.write(()).wait().unwrap_err(), stranger.write(()).wait().unwrap_err()] {
+        assert!(matches!(error, electrode_replica::WriteError::NotApplied(_)), "{error}");
+        assert!(error.to_string().contains("\"orders\", not \"tickets\""), "{error}");
+    }
+    assert_eq!(nodes[0].read(()).wait(), Ok(2));
 }

@@ -6,6 +6,7 @@ mod backup;
 mod calls;
 mod diverge;
 mod encryption;
+mod exact_values;
 mod example;
 mod features;
 mod first_start;

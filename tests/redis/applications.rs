@@ -246,7 +246,7 @@ fn retries_stop_when_the_client_has_disconnected() {
 fn scripts_work_after_restart_with_one_replica_down() {
     for first in [&["WATCH", "lock"][..], &["EVAL", "return redis.call('set', 'k', 1)", "0"]] {
         let mut cluster = disk_cluster();
-        await_version_3(&cluster);
+        await_latest_version(&cluster);
         assert_eq!(connect(&cluster, 0).call(&["SET", "lock", "me", "NX"]), "+OK");
         (0..3).for_each(|id| cluster.kill(id).unwrap());
         (0..2).for_each(|id| cluster.restart(id).unwrap());
@@ -256,10 +256,10 @@ fn scripts_work_after_restart_with_one_replica_down() {
     }
 }
 
-fn await_version_3(cluster: &Cluster) {
-    wait_for("protocol version 3", || {
+fn await_latest_version(cluster: &Cluster) {
+    wait_for("protocol version 4", || {
         let status = common::run(&["client", "--config", cluster.config_path().to_str().unwrap(), "status"]);
-        (common::stdout(&status).matches("protocol version 3").count() == 3).then_some(())
+        (common::stdout(&status).matches("protocol version 4").count() == 3).then_some(())
     });
 }
 

@@ -107,7 +107,7 @@ impl Drop for KillOnDrop {
 }
 
 #[test]
-fn a_password_that_looks_like_a_comment_is_reported() {
+fn comments_are_reported_and_never_log_in() {
     let dir = tempfile::tempdir().unwrap();
     let [config, passwords, log] = ["cluster.toml", "passwords", "log"].map(|name| dir.path().join(name));
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], free_ports(1)));
@@ -121,22 +121,28 @@ fn a_password_that_looks_like_a_comment_is_reported() {
     let _replica = KillOnDrop(command.stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap());
     let logged = || std::fs::read_to_string(&log).unwrap();
     let await_log = |text: &str| common::wait_for(text, || logged().contains(text).then_some(()));
-    await_log("line 3 looks like a comment");
+    await_log("line 3 is a comment");
     // The replica reads the passwords before it listens.
     common::wait_for("the Redis listener", || std::net::TcpStream::connect(address).ok());
     let mut client = Redis::connect(address);
-    assert_eq!(client.call(&["AUTH", "#s3cret"]), "+OK", "existing passwords stay valid");
+    assert!(client.call(&["AUTH", "#s3cret"]).starts_with("-WRONGPASS"));
+
+    // The operator learns of a bad file before any client does, and no earlier password keeps working.
+    write(&passwords, "two \n").unwrap();
+    await_log("No Redis client can log in");
+    let refusal = client.call(&["AUTH", "one"]);
+    assert!(refusal.starts_with("-ERR") && !refusal.contains('/'), "{refusal}");
 
     write(&passwords, "#\none\n").unwrap();
     let reloaded = common::wait_for("the replica to answer", || {
         Some(common::run(&["reload", "--config", config.to_str().unwrap()]))
             .filter(|reload| reload.status.success())
     });
-    assert!(common::stdout(&reloaded).contains("line 1 looks like a comment"), "{reloaded:?}");
-    await_log("line 1 looks like a comment");
+    assert!(common::stdout(&reloaded).contains("line 1 is a comment"), "{reloaded:?}");
+    await_log("line 1 is a comment");
 
     write(&passwords, "one\n// old\n; older\n").unwrap();
     assert_eq!(client.call(&["AUTH", "one"]), "+OK");
-    await_log("lines 2, 3 look like comments");
+    await_log("line 2 is a comment, so it is no password; line 3 is a comment");
     assert!(!logged().contains("s3cret"));
 }

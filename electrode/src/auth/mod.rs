@@ -116,6 +116,12 @@ impl Key {
         &self.secret
     }
 
+    /// Returns a short hash by which operators can compare keys. Like the clients' key, it is derived one-way.
+    pub fn fingerprint(&self) -> u32 {
+        let [a, b, c, d, ..] = *derive(&self.tag_secret, "fingerprint");
+        u32::from_le_bytes([a, b, c, d])
+    }
+
     /// Returns the key's ID.
     pub fn id(&self) -> u32 {
         self.id

@@ -8,6 +8,7 @@ pub use self::path_mtu::{MIN_MTU_PAYLOAD_BYTES, PathProber, Probe};
 use std::net::{IpAddr, SocketAddr};
 
 use crate::Endpoint;
+use crate::abi::Verdict;
 use crate::config::EndpointConfig;
 use crate::net::PathMtu;
 use crate::types::{ReplicaId, ReplicaSet};
@@ -28,6 +29,12 @@ pub fn silence_under_overload(endpoint: &Endpoint, peer: &str) -> Option<String>
         )
     })
 }
+
+const KEY_CHECK_INTERVAL_NS: u64 = 1_000_000_000;
+/// A member with another key repeats its greeting several times within this time.
+const KEY_ERROR_RECENT_NS: u64 = 10 * KEY_CHECK_INTERVAL_NS;
+/// Any stranger can cause this warning, so it is rare.
+const KEY_WARNING_INTERVAL_NS: u64 = 60 * KEY_CHECK_INTERVAL_NS;
 
 /// The start or the end of a fault.
 #[derive(Debug)]
@@ -50,6 +57,12 @@ pub struct FaultWatch {
     /// The members to which sends fail.
     send_failures: ReplicaSet,
     is_overloaded: bool,
+    /// The packets with an unknown key or an invalid tag, as of the last count.
+    pub unauthenticated: u64,
+    count_at: u64,
+    /// Until when the latest of those packets count as recent.
+    key_errors_until: u64,
+    warn_about_keys_at: u64,
 }
 
 impl FaultWatch {
@@ -97,6 +110,32 @@ impl FaultWatch {
             };
             reports.push(Report { member: None, is_warning: self.is_overloaded, text: text.into() });
         }
+        reports.extend(self.check_keys(endpoint));
         reports
+    }
+
+    /// Returns whether packets have recently failed authentication.
+    pub fn has_key_errors(&self, endpoint: &Endpoint) -> bool {
+        endpoint.now_ns() < self.key_errors_until
+    }
+
+    fn check_keys(&mut self, endpoint: &Endpoint) -> Option<Report> {
+        let now = endpoint.has_keys().then(|| endpoint.now_ns()).filter(|now| *now >= self.count_at)?;
+        self.count_at = now + KEY_CHECK_INTERVAL_NS;
+        let stats = endpoint.stats().ok()?;
+        let verdicts = stats.kernel.iter().chain(&stats.refused);
+        let drops = verdicts.filter(|(verdict, _)| matches!(verdict, Verdict::DropKey | Verdict::DropTag));
+        let total = drops.map(|(_, count)| count).sum();
+        if total <= std::mem::replace(&mut self.unauthenticated, total) {
+            return None;
+        }
+        self.key_errors_until = now + KEY_ERROR_RECENT_NS;
+        (now >= self.warn_about_keys_at).then(|| {
+            self.warn_about_keys_at = now + KEY_WARNING_INTERVAL_NS;
+            let text = format!(
+                "packets fail authentication, {total} so far: check that all members have the same keys, and that clients have the current one"
+            );
+            Report { member: None, is_warning: true, text }
+        })
     }
 }

@@ -21,6 +21,8 @@ pub struct Kernel {
     pub version: Option<(u32, u32)>,
     /// Whether the version is at least [`MIN_KERNEL_VERSION`].
     pub new_enough: bool,
+    /// Whether one ingress program can preempt another on the same CPU, which rules out the fast path (F4).
+    pub preempts_programs: bool,
     /// How TC programs are attached: `tcx` or `clsact`.
     pub tc: &'static str,
     /// Whether the kernel has BTF. The programs do not need it, but debugging tools do.
@@ -42,6 +44,10 @@ impl Kernel {
         Self {
             version,
             new_enough: version.is_some_and(|v| v >= MIN_KERNEL_VERSION),
+            preempts_programs: preempts_programs(
+                version,
+                &fs::read_to_string("/proc/sys/kernel/version").unwrap_or_default(),
+            ),
             tc: if version.is_some_and(|v| v >= TCX) { "tcx" } else { "clsact" },
             btf: Path::new("/sys/kernel/btf/vmlinux").exists(),
             jit: read_number("/proc/sys/net/core/bpf_jit_enable"),
@@ -96,6 +102,11 @@ impl Kernel {
     }
 }
 
+/// Before Linux 6.18, PREEMPT_RT still ran the softirq code of one CPU under a lock. `build` is the output of `uname -v`.
+fn preempts_programs(version: Option<(u32, u32)>, build: &str) -> bool {
+    version >= Some((6, 18)) && build.split_whitespace().any(|word| word == "PREEMPT_RT")
+}
+
 fn release() -> String {
     fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
 }
@@ -126,6 +137,14 @@ fn memlock_bytes() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_recent_realtime_kernels_preempt_programs() {
+        let realtime = "#1 SMP PREEMPT_RT Debian 6.18.15-1 (2026-03-01)\n";
+        assert!(preempts_programs(Some((6, 18)), realtime) && preempts_programs(Some((7, 0)), realtime));
+        assert!(!preempts_programs(Some((6, 12)), realtime));
+        assert!(!preempts_programs(Some((7, 3)), "#1 SMP PREEMPT_DYNAMIC"));
+    }
 
     #[test]
     fn release_strings_are_parsed() {

@@ -187,6 +187,15 @@ fn problems(has_ebpf: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec
             "boot a newer kernel, or use backend udp",
         );
     }
+    if kernel.preempts_programs {
+        add(
+            format!(
+                "kernel {} has PREEMPT_RT, so one ingress program can preempt another and overwrite its buffer",
+                kernel.release
+            ),
+            "boot a kernel without PREEMPT_RT, or use backend udp",
+        );
+    }
     if !capabilities.missing.is_empty() {
         add(
             format!("this process lacks {}", capabilities.missing.join(", ")),
@@ -228,6 +237,7 @@ mod tests {
         Kernel {
             release: release.into(),
             version: Some(version),
+            preempts_programs: false,
             new_enough: version >= MIN_KERNEL_VERSION,
             tc: if version >= TCX { "tcx" } else { "clsact" },
             btf: true,

@@ -306,7 +306,7 @@ impl Transport {
 
     /// Returns the number of packets that have failed authentication. It is updated once a second.
     pub fn unauthenticated_packets(&self) -> u64 {
-        self.warnings.unauthenticated
+        self.warnings.faults.unauthenticated
     }
 }
 

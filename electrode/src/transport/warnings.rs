@@ -2,13 +2,11 @@
 
 use std::collections::VecDeque;
 
+use crate::Endpoint;
 use crate::diagnostics::{FaultWatch, silence_under_overload};
 use crate::types::ReplicaSet;
-use crate::{Endpoint, Verdict};
 
 const CHECK_INTERVAL_NS: u64 = 1_000_000_000;
-/// The minimum time between two warnings about keys.
-const KEY_WARNING_INTERVAL_NS: u64 = 10_000_000_000;
 /// Older warnings are dropped, in case the caller takes none.
 const PENDING_MAX: usize = 64;
 /// How the warnings refer to a peer, before its address. The caller's IDs differ from the positions.
@@ -17,12 +15,9 @@ pub(super) const PEER_NAME: &str = "the member";
 #[derive(Default)]
 pub(super) struct Warnings {
     pending: VecDeque<String>,
-    faults: FaultWatch,
+    pub faults: FaultWatch,
     silent: ReplicaSet,
     check_at: u64,
-    /// The packets with an unknown key or an invalid tag, as of the last check.
-    pub unauthenticated: u64,
-    warn_about_keys_at: u64,
 }
 
 impl Warnings {
@@ -53,16 +48,5 @@ impl Warnings {
         self.check_at = now + CHECK_INTERVAL_NS;
         let reports = self.faults.poll(endpoint, |_| PEER_NAME.into());
         reports.into_iter().filter(|report| report.is_warning).for_each(|report| self.push(report.text));
-
-        let Some(Ok(stats)) = endpoint.has_keys().then(|| endpoint.stats()) else { return };
-        let verdicts = stats.kernel.iter().chain(&stats.refused);
-        let drops = verdicts.filter(|(verdict, _)| matches!(verdict, Verdict::DropKey | Verdict::DropTag));
-        let total = drops.map(|(_, count)| count).sum();
-        if total > std::mem::replace(&mut self.unauthenticated, total) && now >= self.warn_about_keys_at {
-            self.warn_about_keys_at = now + KEY_WARNING_INTERVAL_NS;
-            self.push(format!(
-                "packets fail authentication, {total} so far: check that all members have the same keys"
-            ));
-        }
     }
 }

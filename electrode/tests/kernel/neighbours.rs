@@ -218,6 +218,23 @@ fn source_routing_rule_is_followed() {
     wait_until("the rule is gone", || leader.reached_by_broadcast() == peers);
 }
 
+/// Routing daemons replace a nexthop object, and without the compatibility mode no route announces that.
+#[test]
+fn nexthop_object_is_followed() {
+    require!(root);
+    const N: usize = 4;
+    let fabric = fabric(N, Family::V4);
+    let (peers, peer, netns) = (followers_of(N), fabric.host(1).addr(), fabric.host(0).netns());
+    command(netns, "sysctl -qw net.ipv4.nexthop_compat_mode=0");
+    command(netns, &format!("ip nexthop add id 1 via {peer} dev eth0"));
+    command(netns, &format!("ip route add {peer}/32 nhid 1"));
+    let mut leader = leader(&fabric, N);
+    resolve(&mut leader, peers);
+    // The gateway does not exist, so the peer's next hop stays unresolved.
+    command(netns, "ip nexthop replace id 1 via 10.76.0.250 dev eth0");
+    wait_until("the new gateway is used", || leader.reached_by_broadcast() == peers.without(ReplicaId(1)));
+}
+
 /// The last member moves to another host, where it gets copies and sends acks.
 #[test]
 fn member_address_change_is_followed() {

@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::app::App;
-use crate::machine::{RequestKind, RestoreError, catch_app_panic};
-use crate::packed::{self, ignored_fields, is_shallow, pack_into, skip_value, unpack_slice};
+use crate::machine::{RequestKind, RestoreError, catch_app_panic, no_response};
+use crate::packed::{self, SOME_NULL, ignored_fields, is_shallow, pack_checked, skip_value, unpack_slice};
 
 /// The requests and responses of a service, which is all that a [`Client`](crate::Client) needs. Implement it for a
 /// [`DiskApp`](crate::DiskApp). Every [`App`] implements it already. The upgrade rules of [`App`] apply.
@@ -23,6 +23,10 @@ pub trait Api: 'static {
     /// The layout version of commands. It takes the place of [`App::VERSION`], because each `Image` and
     /// `StateDigest` of a machine on disk carries its own version.
     const COMMAND_VERSION: u32 = 0;
+
+    /// The application that a [`Client`](crate::Client) expects: its [`App::MACHINE_ID`] or [`DiskApp::NAME`](crate::DiskApp::NAME).
+    /// The client sends no request to a group with another name. With the default, it accepts any group.
+    const APPLICATION: &'static str = "";
 
     /// The format of the values in the log and on the wire. Never change it.
     const ENCODING: Encoding = Encoding::MessagePack;
@@ -53,6 +57,7 @@ impl<A: App> Api for A {
     type Query = <A as App>::Query;
     type Response = A::Answer;
     const COMMAND_VERSION: u32 = A::VERSION;
+    const APPLICATION: &'static str = A::MACHINE_ID;
 
     fn convert_command(from: u32, old: &[u8]) -> Result<<A as App>::Command, RestoreError> {
         A::upgrade_command(from, old)
@@ -60,10 +65,13 @@ impl<A: App> Api for A {
 }
 
 #[inline]
-pub(crate) fn encode<A: Api>(value: &impl Serialize, out: &mut Vec<u8>) -> io::Result<()> {
+pub(crate) fn encode<A: Api>(
+    value: &(impl Serialize + DeserializeOwned),
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
     match A::ENCODING {
-        Encoding::MessagePack => pack_into(value, out),
-        Encoding::Json => Ok(serde_json::to_writer(out, value)?),
+        Encoding::MessagePack => pack_checked(value, out),
+        Encoding::Json => packed::pack_json_checked(value, out),
     }
 }
 
@@ -79,11 +87,13 @@ pub(crate) fn decode<A: Api + ?Sized, T: DeserializeOwned>(bytes: &[u8]) -> Resu
     Ok(value)
 }
 
-/// Encodes a response. Leaves `out` empty if encoding fails.
+/// Encodes a response. If that fails, it leaves `out` empty, or names a cause that the caller can remedy.
 #[inline]
 pub(crate) fn encode_response<A: Api>(response: &A::Response, out: &mut Vec<u8>) {
-    if encode::<A>(response, out).is_err() {
-        out.clear();
+    match encode::<A>(response, out) {
+        Ok(()) => {}
+        Err(error) if error.to_string() == SOME_NULL => *out = no_response::because(SOME_NULL),
+        Err(_) => out.clear(),
     }
 }
 
@@ -121,17 +131,17 @@ pub(crate) fn check<A: Api>(
 }
 
 pub(crate) fn encode_command<A: Api>(command: &A::Command) -> io::Result<Vec<u8>> {
-    if A::ENCODING == Encoding::Json {
-        return Ok(serde_json::to_vec(command)?);
-    }
     let mut bytes = Vec::with_capacity(64);
+    if A::ENCODING == Encoding::Json {
+        return encode::<A>(command, &mut bytes).map(|()| bytes);
+    }
     // Encoding the version as a signed integer enables the unknown-field check in `decode_strictly`. Earlier
     // releases decode it as the same number.
     match i8::try_from(A::COMMAND_VERSION) {
         Ok(version) => rmp::encode::write_i8(&mut bytes, version)?,
         Err(_) => rmp::encode::write_i64(&mut bytes, A::COMMAND_VERSION.into())?,
     }
-    pack_into(command, &mut bytes)?;
+    pack_checked(command, &mut bytes)?;
     Ok(bytes)
 }
 

@@ -9,9 +9,10 @@ use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 
-use super::{App, pack, unpack};
+use super::{App, unpack};
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{Image, panic_message};
+use crate::packed::{SnapshotEncoding, pack_state};
 use crate::util::{ChunkWriter, lock};
 
 /// Length of the prefix that the applying thread encodes and checksums, which takes about a millisecond.
@@ -42,8 +43,9 @@ pub(super) fn digest<A: App>(state: &A) -> StateDigest {
 
 fn encode_now<A: App>(state: &A) -> Image {
     let mut bytes = Vec::new();
-    let encoded =
-        catch_unwind(AssertUnwindSafe(|| pack(state, &mut bytes).map_err(|error| error.to_string())));
+    let encoded = catch_unwind(AssertUnwindSafe(|| {
+        pack_state(state, &mut bytes, &SnapshotEncoding::current()).map_err(|error| error.to_string())
+    }));
     let length = bytes.len();
     match encoded.unwrap_or_else(|panic| Err(panic_message(&*panic))) {
         Ok(()) => Image::new(A::VERSION, move |out| out.write_all(&bytes)).with_bytes(length),
@@ -52,7 +54,11 @@ fn encode_now<A: App>(state: &A) -> Image {
 }
 
 fn encode_later<A: App>(state: &A) -> Image {
-    let clone = CheckedClone { state: state.clone(), checksums: Mutex::default() };
+    let clone = CheckedClone {
+        state: state.clone(),
+        encoding: SnapshotEncoding::current(),
+        checksums: Mutex::default(),
+    };
     // Record the checksum of the prefix. Encoding stops with an error once the buffer is full. Any other
     // error recurs during the background encoding and is reported there.
     let _ = catch_unwind(AssertUnwindSafe(|| clone.write(&mut &mut vec![0; PREFIX_BYTES - 1][..])));
@@ -61,6 +67,7 @@ fn encode_later<A: App>(state: &A) -> Image {
 
 struct CheckedClone<A> {
     state: A,
+    encoding: SnapshotEncoding,
     /// Length and CRC of each chunk when it was first encoded. An empty chunk marks the end.
     checksums: Mutex<Vec<(usize, u32)>>,
 }
@@ -74,7 +81,7 @@ impl<A: App> CheckedClone<A> {
             if has_changed { Err(io::ErrorKind::InvalidData.into()) } else { out.write_all(chunk) }
         };
         let mut chunks = ChunkWriter::new(&mut write_chunk);
-        let written = pack(&self.state, &mut chunks).and_then(|()| chunks.finish());
+        let written = pack_state(&self.state, &mut chunks, &self.encoding).and_then(|()| chunks.finish());
         let written = written.and_then(|()| write_chunk(&[]));
         if !has_changed {
             return written;

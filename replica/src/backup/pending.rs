@@ -1,28 +1,42 @@
 //! Replaces a backup file atomically.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use electrode::sys::files::FILE_MODE;
 use rustix::fs::{FlockOperation, flock};
 
+use crate::core::snapshot::MAGIC;
+
 /// A temporary file in the target's directory. It is removed on drop, unless it was committed.
-pub(super) struct PendingFile<'a> {
-    target: &'a Path,
+pub(super) struct PendingFile {
+    target: PathBuf,
     pub path: PathBuf,
     /// Locked, because a second backup would truncate the file that this one is about to rename.
     pub file: File,
 }
 
-impl<'a> PendingFile<'a> {
-    pub fn create(target: &'a Path) -> io::Result<Self> {
+impl PendingFile {
+    /// Returns the file that `path` leads to, and the name of its temporary file. A rename would replace a symbolic link itself.
+    pub fn paths(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
+        let target = if path.is_symlink() { path.canonicalize()? } else { path.to_owned() };
+        let mut pending = target.clone();
+        pending.as_mut_os_string().push(".part");
+        Ok((target, pending))
+    }
+
+    pub fn create(target: &Path) -> io::Result<Self> {
+        let (target, path) = Self::paths(target)?;
         if target.exists() && !target.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
-        let mut path = target.to_owned();
-        path.as_mut_os_string().push(".part");
+        if is_other_kind(&target) {
+            return Err(io::Error::other(
+                "it exists, and is not a backup: name another file, or delete it first",
+            ));
+        }
         // A replacement must not be more accessible than the old backup. The umask applies too.
         let mode = target.metadata().map_or(FILE_MODE, |old| old.mode() & FILE_MODE | 0o600);
         let file =
@@ -40,7 +54,7 @@ impl<'a> PendingFile<'a> {
     /// Replaces the target. The replacement is durable when this returns.
     pub fn commit(self) -> io::Result<()> {
         self.file.sync_all()?;
-        fs::rename(&self.path, self.target)?;
+        fs::rename(&self.path, &self.target)?;
         let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());
         match File::open(parent.unwrap_or(Path::new("."))) {
             Ok(directory) => directory.sync_all(),
@@ -50,12 +64,19 @@ impl<'a> PendingFile<'a> {
     }
 }
 
-impl Drop for PendingFile<'_> {
+impl Drop for PendingFile {
     fn drop(&mut self) {
         if is_at_path(&self.file, &self.path) {
             let _ = fs::remove_file(&self.path);
         }
     }
+}
+
+/// An empty or truncated backup may be replaced.
+fn is_other_kind(path: &Path) -> bool {
+    let mut start = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut start));
+    read.is_ok() && !MAGIC.starts_with(&start)
 }
 
 fn is_at_path(file: &File, path: &Path) -> bool {

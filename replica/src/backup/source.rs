@@ -179,15 +179,21 @@ impl BackupSource {
         Self { progress: Box::new(progress), ..self }
     }
 
-    /// Writes the backup to `PATH.part`, verifies its checksum, syncs it and renames it to `path`.
+    /// Writes the backup to `PATH.part`, verifies its checksum, syncs it and renames it to `path`. If that is a symbolic link, its target gets the backup.
     ///
     /// # Errors
     ///
-    /// Fails if the transfer or the file system fails, if another backup is writing to `path`, or if `path` holds a backup that names
-    /// another state machine. An existing file is only ever replaced by a complete backup.
+    /// Fails if the transfer or the file system fails, if another backup is writing to `path`, or if `path` holds anything but a backup
+    /// of this state machine. An existing file is only ever replaced by a complete backup.
     /// A backup of a [directory](Self::data_dir) may end at damage, so it never replaces a valid backup of a later op.
     pub fn save(self, path: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
         self.save_checked(path, |_| Ok(()))
+    }
+
+    /// Returns the temporary file of a backup to `path`, for a program that removes it when a signal ends the process.
+    #[doc(hidden)]
+    pub fn pending_path(path: &Path) -> io::Result<std::path::PathBuf> {
+        PendingFile::paths(path).map(|(_, pending)| pending)
     }
 
     /// Like [`Self::save`], but calls `check` before the rename. Use [`Backup::load`] there to prove that the state decodes.

@@ -15,6 +15,7 @@ use self::cluster::ClusterChanges;
 use super::completions::{Outcome, complete_all};
 use super::packets::Packets;
 use super::queue::{Mode, Request, not_started};
+use super::requests::check_response;
 use super::session::{CommandTooLong, Group, RequestError, Session, Step};
 use super::sync::UnsyncedWrites;
 use super::waiting::WaitQueue;
@@ -300,8 +301,8 @@ impl Calls {
             Step::Done => {
                 self.target = session.target();
                 let result = session.take_result(packet);
-                let changes = self.cluster_changes;
-                self.finish(index, Ok(result));
+                let (result, changes) = (check_response(&result).map(|()| result), self.cluster_changes);
+                self.finish(index, result.map_err(WriteError::Applied));
                 if self.cluster_changes != changes {
                     // A sync has found another cluster.
                     self.end_sessions();
@@ -336,6 +337,24 @@ impl Calls {
                 }
             }
         }
+    }
+
+    /// Queues the `new` calls without starting any, and fails those that have waited too long for a response from the group.
+    pub fn hold(&mut self, new: impl IntoIterator<Item = Request>, now: Instant) {
+        new.into_iter().for_each(|call| self.waiting.push(call, now));
+        while self.queue_deadline().is_some_and(|at| now >= at)
+            && let Some(call) = self.waiting.pop()
+        {
+            if let Mode::Ordered(sequence, _) = &call.mode {
+                lock(sequence).has_failed = true;
+            }
+            self.completed.push((call, Err(WriteError::NotApplied(Reason::NotServed("no response")))));
+        }
+    }
+
+    /// Returns when the oldest queued call times out.
+    pub fn queue_deadline(&self) -> Option<Instant> {
+        self.waiting.oldest_queued_at().map(|since| since + self.queue_timeout())
     }
 
     /// Queues the `new` calls and fails all calls that have timed out, without sending anything.

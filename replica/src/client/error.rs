@@ -73,12 +73,12 @@ pub enum Reason {
     /// No leader accepted the request in time.
     #[error(
         "no replica accepted the request in time: {0}; check that a majority is running with this \
-         cluster.toml, and that the leader is not overloaded or replaying its log"
+         cluster.toml, that the client key is the group's current one, and that the leader is not overloaded or replaying its log"
     )]
     NotServed(&'static str),
     /// No response arrived in time.
     #[error(
-        "no response within {waited_ms} ms; check that a majority is running, that the leader is not overloaded, \
+        "no response within {waited_ms} ms; check that a majority is running, that the client key is the group's current one, that the leader is not overloaded, \
          and that its state machine keeps up"
     )]
     TimedOut {
@@ -88,7 +88,7 @@ pub enum Reason {
     /// The response is too large or cannot be serialised. [`App::RESPONSE_BYTES_MAX`](crate::App::RESPONSE_BYTES_MAX) sets the limit.
     #[error("the response is too large to return; for a write, raise the application's RESPONSE_BYTES_MAX")]
     AnswerTooLong,
-    /// The response cannot be decoded: it is from a different release or application.
+    /// The response cannot be decoded: it is from a different release or application, or its encoding would have changed it.
     #[error("the response cannot be decoded: {0}")]
     AnswerUnreadable(String),
     /// The session was inactive and has been evicted from the client table.

@@ -65,7 +65,7 @@ impl AckStatus {
     }
 }
 
-/// The fields of a status reply that concern the whole group. A healthy group has none of them, unless it was recovered.
+/// The fields of a status reply that concern the whole group. A healthy group has only the fingerprints, unless it was recovered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -88,6 +88,18 @@ pub struct GroupStatus {
     /// The members whose application has a lower feature level than another's.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_upgraded: Vec<ReplicaId>,
+    /// The members that this one ignores because they run another application.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_applications: Vec<ReplicaId>,
+    /// The ID and a fingerprint of each key that the member accepts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub key_fingerprints: Vec<(u32, u32)>,
+    /// Whether the member has recently dropped packets that failed authentication.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_key_errors: bool,
+    /// By how many seconds the cluster time is ahead of the leader's clock, if that is more than clocks usually differ.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock_lead_s: Option<u64>,
 }
 
 /// A member's announcement that it is about to stop. It prevents two members from stopping at once if that

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use super::application::ApplicationCheck;
 use super::locator::Locator;
 use super::queue::{Mode, Queue, join};
 use super::session::Group as Members;
@@ -70,7 +71,7 @@ impl<A: Api> Client<A> {
     ///
     /// Fails if the key file cannot be loaded, or the socket or thread cannot be created.
     pub fn connect(group: &Group) -> io::Result<Self> {
-        Ok(Self { raw: RawClient::connect(group)?, app: PhantomData })
+        Ok(Self { raw: RawClient::connect_to(group, A::APPLICATION)?, app: PhantomData })
     }
 
     /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
@@ -182,12 +183,18 @@ impl RawClient {
     ///
     /// Fails if the key file cannot be loaded, or the socket or thread cannot be created.
     pub fn connect(group: &Group) -> io::Result<Self> {
+        Self::connect_to(group, "")
+    }
+
+    fn connect_to(group: &Group, application: &str) -> io::Result<Self> {
         if let Some(reason) = group.durability_warning() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         let members = Members::with_key_of(group).map_err(io::Error::other)?;
         let sockets = Arc::new(SocketSet::new(open_socket(&members)?));
-        let worker = Worker::new(members, sockets, Locator::new(group, PlantedBugs::NONE, Instant::now()))?;
+        let mut worker =
+            Worker::new(members, sockets, Locator::new(group, PlantedBugs::NONE, Instant::now()))?;
+        worker.application_check = ApplicationCheck::of(application);
         let (queue, stop) = (Arc::clone(worker.queue()), Arc::new(AtomicBool::new(false)));
         let is_stopped = Arc::clone(&stop);
         let thread = std::thread::Builder::new()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::queue::Queue;
 use super::{Call, Reason, Ticket, WriteError};
 use crate::app::api::{self, Api};
-use crate::machine::{RequestKind, catch_app_panic};
+use crate::machine::{RequestKind, catch_app_panic, no_response};
 
 /// Submits a write. With a ticket, it is applied at most once even across restarts of the caller.
 pub(crate) fn write<A: Api>(
@@ -53,7 +53,18 @@ where
     Call::new(async move { decode_response::<A>(&call?.await?) })
 }
 
+/// Fails if `response` only stands in for one.
+#[inline]
+pub(super) fn check_response(response: &[u8]) -> Result<(), Reason> {
+    match no_response::cause(response) {
+        None => Ok(()),
+        Some([]) => Err(Reason::AnswerTooLong),
+        Some(cause) => Err(Reason::AnswerUnreadable(String::from_utf8_lossy(cause).into())),
+    }
+}
+
 pub(super) fn decode_response<A: Api>(response: &[u8]) -> Result<A::Response, Reason> {
+    check_response(response)?;
     if response.is_empty() {
         return Err(Reason::AnswerTooLong);
     }

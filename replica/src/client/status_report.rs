@@ -50,6 +50,9 @@ pub(crate) struct StatusReport {
     /// Whether the member cannot write its data directory, so that it could not vote.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unwritable: bool,
+    /// The name of the member's application (M18). Releases before 0.2.0 do not report it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub application: Option<String>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -78,6 +81,7 @@ impl StatusReport {
             reached: None,
             unreached: 0,
             unwritable: false,
+            application: None,
         }
     }
 

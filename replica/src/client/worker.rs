@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::abi::HEADER_BYTES;
 
+use super::application::ApplicationCheck;
 use super::calls::Calls;
 use super::locator::{Locator, Relocation};
 use super::queue::{Consumer, Queue};
@@ -22,11 +23,15 @@ use crate::wire::address::MemberAddresses;
 const REQUESTS_MAX: usize = 1024;
 /// Datagrams that are received between two polls of the queue.
 const BURST: usize = 64;
+/// The kind of the error with which a step fails if the group runs another application.
+const OTHER_APPLICATION: io::ErrorKind = io::ErrorKind::InvalidData;
 
 pub(crate) struct Worker<S> {
     calls: Calls,
     read_batcher: ReadBatcher,
     locator: Option<Locator>,
+    /// While this is set, calls wait.
+    pub(super) application_check: Option<ApplicationCheck>,
     group: Group,
     sockets: Arc<SocketSet<S>>,
     consumer: Consumer,
@@ -43,6 +48,7 @@ impl Worker<UdpSocket> {
             match self.step(lookups::start_system) {
                 Ok(true) => {}
                 Ok(false) => self.sleep(),
+                Err(error) if error.kind() == OTHER_APPLICATION => break error.to_string(),
                 Err(error) => break format!("its socket failed: {error}"),
             }
         };
@@ -53,9 +59,15 @@ impl Worker<UdpSocket> {
     fn sleep(&mut self) {
         if self.consumer.park() {
             let locator_at = self.locator.as_ref().and_then(|locator| locator.deadline(ambient::now()));
+            let calls_at = match &self.application_check {
+                Some(check) => {
+                    self.calls.queue_deadline().map(|at| check.ask_at.map_or(at, |ask_at| at.min(ask_at)))
+                }
+                None => self.calls.deadline(),
+            };
             self.sockets.with_all(|sockets| {
                 let fds = sockets.iter().map(AsFd::as_fd).chain([self.consumer.queue.doorbell.as_fd()]);
-                _ = udp::wait_readable(fds, self.calls.deadline().into_iter().chain(locator_at).min());
+                _ = udp::wait_readable(fds, calls_at.into_iter().chain(locator_at).min());
             });
         }
         self.consumer.unpark();
@@ -68,6 +80,7 @@ impl<S: Transmit + Receive> Worker<S> {
             calls: Calls::new(group.clone().without_key(), 0, REQUESTS_MAX),
             read_batcher: ReadBatcher::default(),
             locator,
+            application_check: None,
             group,
             sockets,
             consumer: Consumer::new(REQUESTS_MAX)?,
@@ -84,14 +97,20 @@ impl<S: Transmit + Receive> Worker<S> {
     pub fn step(&mut self, look_up: impl FnOnce(Vec<String>, &Lookups)) -> io::Result<bool> {
         let (requests, _) = self.consumer.take();
         let has_requests = requests.len() > 0;
-        requests.for_each(|request| self.calls.submit(request, ambient::now()));
+        match self.application_check {
+            Some(_) => self.calls.hold(requests, ambient::now()),
+            None => requests.for_each(|request| self.calls.submit(request, ambient::now())),
+        }
         let cluster_id = self.calls.cluster_id;
         let has_received = self.receive()?;
         if let Some(locator) = self.locator.as_mut().filter(|_| self.calls.cluster_id != cluster_id) {
             let addresses = locator.set_cluster_id(self.calls.cluster_id);
             addresses.into_iter().for_each(|addresses| self.group.replace_cluster(&addresses));
         }
-        self.calls.on_time(ambient::now());
+        match self.application_check {
+            Some(_) => self.ask_for_application(),
+            None => self.calls.on_time(ambient::now()),
+        }
         self.send_requests();
         self.locate_members(look_up);
         self.calls.wake_callers();
@@ -104,6 +123,11 @@ impl<S: Transmit + Receive> Worker<S> {
                 return Ok(count > 0);
             };
             let (datagram, now) = (self.group.decrypt(&mut self.incoming[..length]), ambient::now());
+            let check = self.application_check.as_ref();
+            if let Some(verdict) = check.and_then(|check| check.on_packet(&self.group.parse(datagram)?)) {
+                verdict.map_err(|reason| io::Error::new(OTHER_APPLICATION, reason))?;
+                self.application_check = None;
+            }
             self.read_batcher
                 .receive(&self.group, datagram, now, |packet| _ = self.calls.on_packet(packet, now));
             if let Some((locator, payload)) = self.locator.as_mut().zip(datagram.get(HEADER_BYTES..)) {
@@ -111,6 +135,20 @@ impl<S: Transmit + Receive> Worker<S> {
             }
         }
         Ok(true)
+    }
+
+    fn ask_for_application(&mut self) {
+        let Some(check) = self.application_check.as_mut().filter(|_| self.calls.queue_deadline().is_some())
+        else {
+            return;
+        };
+        let is_repeated = check.ask_at.is_some();
+        if let Some(request) = check.request(&self.group, ambient::now()) {
+            self.calls.has_stalled |= is_repeated;
+            for member in self.group.active().iter() {
+                send(&self.sockets, &request, self.group.members()[member.index()]);
+            }
+        }
     }
 
     fn send_requests(&mut self) {

@@ -44,6 +44,11 @@ impl Group {
     ) -> Result<(), InitError> {
         let (path, text) = (path.as_ref(), new_config(members)?);
         let [keys, clients] = [KEY_FILE, CLIENT_KEY_FILE].map(|name| path.with_file_name(name));
+        if path.is_dir() {
+            let source =
+                std::io::Error::other("it is a directory; name the file, such as cluster.toml in it");
+            return Err(ConfigError::Write { path: path.into(), source }.into());
+        }
         let exists = |file: &&Path| file.symlink_metadata().is_ok();
         if let Some(file) = [path, &keys, &clients].into_iter().find(exists) {
             return Err(InitError::Exists(file.into()));
@@ -53,8 +58,8 @@ impl Group {
 
         // None of these steps replaces a file. The configuration comes last, so that it never lacks its keys.
         let remove = |file: &Path| _ = std::fs::remove_file(file);
-        let member_keys = edit::apply(&keys, edit::Step::New, Some(true))?;
-        edit::save(&clients, &member_keys.for_clients(), None).inspect_err(|_| remove(&keys))?;
+        edit::apply(&keys, edit::Step::New, Some(true))?;
+        edit::write_client_keys(&keys, &clients).inspect_err(|_| remove(&keys))?;
         create_config(path, &text).map_err(cannot_write).inspect_err(|_| {
             remove(&clients);
             remove(&keys);

@@ -89,7 +89,7 @@ fn encoding_problems_are_diagnosed() {
         (utf16, "line 1: the file is UTF-16"),
         (VALID.replace("group = 7", "group =\u{a0}7").into_bytes(), "line 2: a non-breaking space"),
         ([VALID.as_bytes(), b"# \xe4"].concat(), "line 16: invalid UTF-8"),
-        (vec![b'#'; (1 << 20) + 1], "exceeds the 1 MiB limit"),
+        (vec![b'#'; (64 << 10) + 1], "exceeds the 64 KiB limit"),
     ];
     for (bytes, expected) in cases {
         let error = load(&bytes).unwrap_err();
@@ -97,7 +97,7 @@ fn encoding_problems_are_diagnosed() {
     }
     // A file larger than memory is rejected by its size, without being read.
     std::fs::File::create(&path).unwrap().set_len(1 << 42).unwrap();
-    assert!(ClusterConfig::load(&path).unwrap_err().to_string().contains("exceeds the 1 MiB limit"));
+    assert!(ClusterConfig::load(&path).unwrap_err().to_string().contains("exceeds the 64 KiB limit"));
 }
 
 #[test]

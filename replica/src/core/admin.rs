@@ -179,7 +179,7 @@ impl<M: StateMachine> Replica<M> {
             is_transferring,
             dry_run,
         }) {
-            Ok(Change::Version) => peers.upgrade(ctx, state),
+            Ok(Change::Version) => peers.upgrade(ctx, state, crate::wire::info::Version::LATEST),
             Ok(Change::Address(entry)) => self.prepare_internal(&entry.bytes()),
             Ok(Change::Voters(voters)) => {
                 self.prepare_internal(&voters.mask().to_le_bytes());

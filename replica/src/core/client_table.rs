@@ -20,6 +20,7 @@ mod evicted;
 mod stored_result;
 
 use crate::machine::RESPONSE_BYTES_MAX;
+use crate::machine::no_response::TOO_LONG;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::READ;
 use evicted::Evicted;
@@ -159,6 +160,7 @@ impl ClientTable {
         if let bytes @ 1.. = long_bytes(session.result.as_slice()) {
             self.long_bytes -= bytes;
             session.result = StoredResult::EMPTY;
+            session.result.set(TOO_LONG);
         }
         self.trim_cursor = session.newer;
     }
@@ -299,14 +301,14 @@ mod tests {
         assert!(commit(&mut table, 9, 1));
         let mut write = |client, request| {
             table.commit(client, request, |out| out.extend_from_slice(&long));
-            table.snapshot().iter().filter(|row| !row.2.is_empty()).map(|row| row.0).collect::<Vec<_>>()
+            table.snapshot().iter().filter(|row| row.2[..] != *TOO_LONG).map(|row| row.0).collect::<Vec<_>>()
         };
         assert_eq!([1, 2, 3].map(|client| write(client, 1))[2], [9, 1, 2, 3]);
         assert_eq!(write(4, 1), [9, 2, 3, 4]);
         assert_eq!(write(1, 1), [9, 2, 3, 4], "a retry is not executed");
         assert_eq!(write(2, 2), [9, 3, 4, 2]);
         assert_eq!(write(1, 2), [9, 4, 2, 1]);
-        assert_eq!(table.lookup(3, 1), Lookup::Cached(&[]));
+        assert_eq!(table.lookup(3, 1), Lookup::Cached(TOO_LONG));
     }
 
     proptest! {

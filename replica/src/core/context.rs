@@ -46,6 +46,10 @@ pub struct Context {
     pub polls_restores: bool,
     /// Whether this replica, as leader, relies on the members' lease grants (L12).
     pub uses_lease: bool,
+    /// Set once a snapshot has written `Some(None)` or `Some(())` as `None`, because the protocol version requires that (M17).
+    pub has_plain_some_null: std::sync::Arc<std::sync::atomic::AtomicBool>,
+    /// The name of this member's application, if it has one (M18).
+    pub application: Option<String>,
     /// The latest failure of the state machine that the driver has not reported.
     pub failure: Option<String>,
     pub counters: Counters,
@@ -67,6 +71,8 @@ impl Context {
             admitted: ReplicaSet::EMPTY,
             awaits_peers_until: None,
             uses_lease: config.vow_ns > 0,
+            has_plain_some_null: Default::default(),
+            application: None,
             config,
             now,
             removed,

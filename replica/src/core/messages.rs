@@ -101,9 +101,9 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::FeatureLevel { level } => self.on_feature_level(from, incarnation, level),
             _ if is_admitted && ctx.awaits_peers_until.is_some() && message.view().is_some() => ctx.ignore(),
             _ if is_admitted => {
-                // D6: a member that still waits for its group asks for a StartView, and sends nothing else that names a view.
-                let proves_start =
-                    message.view().is_some() && !matches!(message, PeerMessage::AskStartView { .. });
+                let proves_start = message.proves_start()
+                    || matches!(message, PeerMessage::Recovery { .. })
+                        && ctx.planted(PlantedBug::RECOVERY_PROVES_START);
                 handshake.observe(message.view(), proves_start);
                 self.on_admitted_message(from, message);
             }
@@ -241,7 +241,12 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::NewState { view, ordered_in, first, last, payload } => {
                 // Copy the batch, so that the log does not keep the larger datagram buffer alive.
                 let entry = LogEntry { view: ordered_in, first, last, payload: ctx.payloads.copy(&payload) };
-                self.feed_fetch(from, view, |fetch, ctx, _| fetch.on_batch(ctx, entry));
+                let bytes_max = self.space.fetched_log_bytes_max(ctx);
+                self.feed_fetch(from, view, |fetch, ctx, _| {
+                    let has_progressed = fetch.on_batch(ctx, entry);
+                    fetch.limit_log(ctx, bytes_max);
+                    has_progressed
+                });
             }
             // A snapshot would not help a state machine that hangs.
             PeerMessage::StateGone { .. } if from_leader && self.backlog.load(now).is_hung => ctx.ignore(),

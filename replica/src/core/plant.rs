@@ -164,6 +164,9 @@ plants! {
     P32, READ_BEFORE_INHERITED_OPS_APPLY, "L9", "a new leader serves reads before it has applied an op of its own view";
     P33, LEARNER_CONFIRMS_READS, "L9", "unit test only: a learner's response to a query counts toward the quorum";
     P34, LEASE_WITHOUT_OPT_IN, "L12", "a leader uses a lease although `read_leases` is off";
+    P35, OTHER_APPLICATION_ADMITTED, "M18", "unit test only: a member admits a peer that runs another application";
+    P36, FETCHES_LOG_THAT_DOES_NOT_FIT, "D28", "unit test only: a member fetches the missed log although only a snapshot would fit";
+    S8, RECOVERY_PROVES_START, "D6", "scenario only: a replacement's request for recovery ends a new group's wait for its voters";
 }
 
 impl PlantedBug {
@@ -171,7 +174,16 @@ impl PlantedBug {
     pub fn needs_scenario(self) -> bool {
         matches!(
             self,
-            Self::P19 | Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3
+            Self::P19
+                | Self::S1
+                | Self::S2
+                | Self::S3
+                | Self::S4
+                | Self::S5
+                | Self::S8
+                | Self::V1
+                | Self::V2
+                | Self::V3
         )
     }
 
@@ -199,6 +211,8 @@ impl PlantedBug {
                 | Self::P30
                 | Self::P31
                 | Self::P33
+                | Self::P35
+                | Self::P36
         )
     }
 
@@ -274,7 +288,7 @@ mod tests {
             let set = PlantedBugs::from(*bug);
             assert_eq!(PlantedBug::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
-        assert_eq!(PlantedBug::ALL.len(), 119);
+        assert_eq!(PlantedBug::ALL.len(), 122);
         assert!("A10".parse::<PlantedBug>().is_err());
     }
 }

@@ -247,7 +247,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn adopt_fetched(&mut self, fetched: Fetched, view: View) -> Option<Action> {
         let Fetched { keep, snapshot, entries } = fetched;
         // The snapshot must fit beside the batches.
-        if !self.claim_space(&entries) {
+        if !self.claim_space(&entries, snapshot.is_some()) {
             return None;
         }
         let snapshot = match snapshot.map(|snapshot| self.restore_fetched(snapshot)) {
@@ -327,7 +327,7 @@ impl<M: StateMachine> Replica<M> {
                 if snapshot.lacks_space()
                     && !self.ctx.planted(PlantedBug::UNFITTING_SNAPSHOT_COUNTS_AS_DAMAGED) =>
             {
-                self.space.on_transfer_overflow(&self.ctx);
+                self.space.on_transfer_overflow(&self.ctx, true);
                 return None;
             }
             Some(Err(reason)) => reason,

@@ -10,7 +10,7 @@ use crate::digest::{Digest, HashChain};
 use crate::machine::on_disk::{MachineError, OnDisk};
 use crate::machine::{
     At, CacheKey, Halt, Image, Invalidations, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX, StateMachine,
-    begin_op, catch_app_panic,
+    begin_op, catch_app_panic, no_response,
 };
 use crate::wire::address::MemberAddresses;
 use crate::wire::batch::BatchEntry;
@@ -141,7 +141,7 @@ impl<M: StateMachine> Service<M> {
                     if response.len() > RESPONSE_BYTES_MAX
                         && response.len() > machine.response_bytes_max().min(LARGE_RESPONSE_BYTES_MAX)
                     {
-                        *response = Vec::new();
+                        *response = no_response::TOO_LONG.into();
                     }
                 })
             }
@@ -163,7 +163,9 @@ impl<M: StateMachine> Service<M> {
             history.restart();
         }
         // A long response is hashed as empty, so that members with different response limits compute the same hash.
-        let hashed = result.map(|result| if result.len() <= RESPONSE_BYTES_MAX { result } else { &[] });
+        let is_hashed =
+            |result: &[u8]| result.len() <= RESPONSE_BYTES_MAX && no_response::cause(result).is_none();
+        let hashed = result.map(|result| if is_hashed(result) { result } else { &[] });
         history.push(op, entry.command, hashed, state_digest);
         Ok(result)
     }
@@ -545,7 +547,7 @@ mod tests {
             let result = service.apply(OpNumber(1), 0, BatchEntry::whole(1, 1, &command)).unwrap().to_vec();
             (service, _) = super::Service::restore(&service.snapshot(OpNumber(1)).encode(), 8).unwrap();
             assert!(service.lookup(1, 1) == Lookup::Cached(&result));
-            (!result.is_empty(), service.digest())
+            (result != no_response::TOO_LONG, service.digest())
         }
         // A long string has a header of 5 bytes.
         let longest = LARGE_RESPONSE_BYTES_MAX - 5;

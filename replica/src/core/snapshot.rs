@@ -60,7 +60,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 /// for milliseconds at a time.
 const PAUSE: std::time::Duration = std::time::Duration::from_micros(20);
 
-const MAGIC: [u8; 8] = *b"elecsnap";
+pub(crate) const MAGIC: [u8; 8] = *b"elecsnap";
 /// The format whose header holds the image's length.
 const FORMAT_WITH_LENGTH: u32 = 3;
 /// The format whose header holds the number of items in the image.

@@ -135,6 +135,7 @@ impl<M: StateMachine> Replica<M> {
         let mut ctx = Context::new(now, config);
         ctx.stored_batches = batches;
         let machine = factory.make();
+        ctx.application = crate::machine_id::name_of(&machine.machine_id());
         let restorer = Restorer::new(factory, &machine);
         let service = Service::of(machine, ctx.config.client_sessions_max);
         let mut replica = Self {
@@ -268,7 +269,7 @@ impl<M: StateMachine> Replica<M> {
         let leader = self.state.leader();
         if self.state.is_leader() {
             self.start_internal_transfer();
-        } else if !self.peers[leader].supports(Version::LATEST) {
+        } else if !self.peers[leader].supports(Version::REMOVAL) {
             self.change_view_to(compat::first_reconfigurable_view(leader), ViewChangeReason::Upgrade);
         }
     }

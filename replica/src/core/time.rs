@@ -77,6 +77,12 @@ impl ClusterTime {
         if time_ms < MIN_VALID_MS { 0 } else { time_ms.saturating_add((now - at) / MS) }
     }
 
+    /// Returns by how many seconds this leader's cluster time is ahead of its clock, unless that is within the usual skew.
+    pub fn lead_s(&self, ctx: &Context) -> Option<u64> {
+        let lead_ms = self.leading.as_ref()?.ms.saturating_sub(ctx.wall_clock_ms);
+        (lead_ms > SKEW_WARNING_MS && ctx.wall_clock_ms >= MIN_VALID_MS).then_some(lead_ms / 1000)
+    }
+
     fn is_confirmed(&self) -> bool {
         self.leading.as_ref().is_some_and(|time| time.is_confirmed)
     }

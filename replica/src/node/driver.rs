@@ -398,6 +398,7 @@ impl<M: StateMachine> Driver<M> {
         let delay_ns = INPUT_RULE_TIMEOUTS * self.replica.config().leader_timeout_ns;
         self.endpoint.enforce_input_rules(Duration::from_nanos(delay_ns).min(INPUT_RULE_DELAY_MAX));
         self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.inbox.events);
+        self.diagnostics.check_replica(&self.replica, &mut self.inbox.events);
         self.diagnostics.check_transfer(now, self.replica.transfer(), &mut self.inbox.events);
         let events = self.take_events(now, POLL_BUDGET)?;
         self.poll_storage(now)?;

@@ -17,6 +17,8 @@ pub struct KeySource {
     path: PathBuf,
     requested: Arc<AtomicBool>,
     key_ids: KeyIds,
+    /// The ID and the fingerprint of each key in use.
+    pub(super) fingerprints: Vec<(u32, u32)>,
     /// A description of the keys in use, for the log.
     summary: String,
     clients: Option<Group>,
@@ -30,8 +32,8 @@ impl KeySource {
     }
 
     pub(super) fn in_environment(environment: Arc<dyn Environment>, path: PathBuf) -> Self {
-        let (requested, key_ids, summary) = Default::default();
-        Self { path, requested, key_ids, summary, clients: None, environment }
+        let (requested, key_ids, fingerprints, summary) = Default::default();
+        Self { path, requested, key_ids, fingerprints, summary, clients: None, environment }
     }
 
     /// Creates a source that reloads `path` on SIGHUP, which then no longer terminates the process.
@@ -50,6 +52,8 @@ impl KeySource {
 
     fn apply_keys(&mut self, file: &KeyFile) {
         self.key_ids = file.ids();
+        self.fingerprints =
+            file.keys().slots().iter().flatten().map(|key| (key.id(), key.fingerprint())).collect();
         self.summary = file.to_string();
         if let Some(clients) = &self.clients {
             clients.set_key(file.for_clients().keys().sends_with());

@@ -1,8 +1,9 @@
 //! The bincode encoding of [`PeerMessage`].
 //!
 //! These messages are rare, so they need no fixed layout; they do come from the network, so decoding is
-//! bounded ([`MESSAGE_BYTES_MAX`]) and strict (nothing may follow the message).
+//! bounded ([`MESSAGE_BYTES_MAX`]) and strict: nothing may follow the message, except the application's name after an Introduction.
 
+use crate::machine_id::NAME_BYTES_MAX;
 use crate::wire::message::TAG_PEER;
 use crate::wire::peer::PeerMessage;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
@@ -33,6 +34,9 @@ pub fn encode(message: &PeerMessage) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(48);
     bytes.push(TAG_PEER);
     bincode::serde::encode_into_std_write(message, &mut bytes, CONFIG).expect("writing to a Vec cannot fail");
+    if let PeerMessage::Introduction(introduction) = message {
+        bytes.extend(introduction.application.iter().flat_map(|name| name.bytes()));
+    }
     debug_assert!(bytes.len() <= MESSAGE_BYTES_MAX);
     bytes
 }
@@ -42,8 +46,15 @@ pub fn decode(bytes: &[u8]) -> Result<PeerMessage, CodecError> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(CodecError::TooLong(bytes.len()));
     }
-    let (message, read) = bincode::serde::decode_from_slice(bytes, CONFIG)?;
-    if read == bytes.len() { Ok(message) } else { Err(CodecError::Trailing(bytes.len() - read)) }
+    let (mut message, read) = bincode::serde::decode_from_slice(bytes, CONFIG)?;
+    match (&mut message, std::str::from_utf8(&bytes[read..])) {
+        (_, Ok("")) => {}
+        (PeerMessage::Introduction(introduction), Ok(name)) if name.len() <= NAME_BYTES_MAX => {
+            introduction.application = Some(name.into());
+        }
+        _ => return Err(CodecError::Trailing(bytes.len() - read)),
+    }
+    Ok(message)
 }
 
 #[cfg(test)]

@@ -105,6 +105,9 @@ pub struct Introduction {
     /// What the sender expects the receiver's directory to hold. `None` if the receiver is already admitted,
     /// or cannot have voted or acknowledged.
     pub(crate) expects: Option<Expectation>,
+    /// The name of the sender's application (M18). The codec appends it, so it is sent only to a peer that is known to read it.
+    #[serde(skip)]
+    pub(crate) application: Option<String>,
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

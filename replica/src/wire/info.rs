@@ -15,7 +15,9 @@ impl Version {
     pub const RECONFIGURATION: Self = Self(2);
     /// Release 0.1.2 adds [`PeerInfo`], gap reports and the permanent removal of members.
     pub const REMOVAL: Self = Self(3);
-    pub const LATEST: Self = Self::REMOVAL;
+    /// Release 0.2.0 adds snapshots that keep `Some(None)` (M17). It also reads the application's name in a handshake (M18).
+    pub const EXACT_SNAPSHOTS: Self = Self(4);
+    pub const LATEST: Self = Self::EXACT_SNAPSHOTS;
 
     /// Whether the voters can change (M5). Every member then takes part in elections, and may lead (M4).
     pub fn has_dynamic_voters(self) -> bool {

@@ -44,7 +44,7 @@ pub struct BackupArgs {
     /// Network namespace from which to connect to the group.
     #[arg(long, value_name = "PATH")]
     pub netns: Option<PathBuf>,
-    /// Output file, which is written atomically and replaces an existing one, or `-` for standard output.
+    /// Output file, which is written atomically and replaces an earlier backup, or `-` for standard output.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 }
@@ -149,6 +149,9 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
         eprintln!("the state after op {op}, {} KiB, from replica {member}", bytes.div_ceil(1024));
         return Ok(());
     }
+    let _pending = BackupSource::pending_path(&args.file)
+        .and_then(super::interrupt::remove_on_signal)
+        .map_err(|source| BackupError::Io { what: format!("write {}", args.file.display()), source })?;
     let (replaces, mut contents) = (args.file.exists(), Contents::Store);
     let check = |new: &Backup| {
         contents = Contents::of_replacement(new.path(), &args.file)

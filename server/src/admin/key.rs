@@ -58,7 +58,7 @@ pub enum KeyCommand {
     Client {
         /// The group's key file.
         file: PathBuf,
-        /// The client key file; overwritten if it exists.
+        /// The client key file. An earlier one is overwritten.
         clients: PathBuf,
     },
     /// Remove a key that is not used for sending.

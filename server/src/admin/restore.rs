@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use electrode_replica::ConfigError;
@@ -15,14 +15,18 @@ use super::backup_file::Contents;
 use super::connect::{self, NamespaceError};
 use super::progress::{Progress, Unit};
 use crate::store::databases::database_of;
+use crate::store::session::Group as Members;
 use crate::store::{
     Command, CommandError, Expiry, KvStore, Outcome, Pair, SHORT_COMMANDS_MAX, SetOptions, Strings,
 };
 
 /// Maximum number of client sessions accepted when decoding a backup. The sessions themselves are not restored.
 const SESSIONS_MAX: usize = 1 << 24;
-/// Bytes of keys and values per request.
+/// The size of a request with several keys.
 const BATCH_BYTES: usize = 32 << 10;
+/// An upper bound for what such a request needs per key, beside the key and its value.
+const KEY_OVERHEAD_BYTES: usize = 32;
+const KEY_SHOWN_BYTES: usize = 100;
 const IN_FLIGHT_MAX: usize = 16;
 /// Delay between the attempts of `write_gated`.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -69,6 +73,12 @@ pub enum RestoreError {
     /// A write failed. Repeating the restore is safe.
     #[error("{written} of {keys} keys were written before this error: {source}. Retry with --merge")]
     Write { written: usize, keys: usize, source: WriteError },
+    /// A key does not fit a request of the destination group.
+    #[error(
+        "the key \"{key}\" in database {database} needs a request of {bytes} bytes, but this group's limit is {bytes_max}. Nothing \
+         was written: raise `quorum_window` on its members and in this cluster.toml, and retry"
+    )]
+    TooLong { database: u8, key: String, bytes: usize, bytes_max: usize },
     /// The store refused a key.
     #[error("{written} of {keys} keys were written, then the store refused one: {outcome}")]
     Refused { written: usize, keys: usize, outcome: String },
@@ -126,10 +136,19 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         return Err(RestoreError::NotEmpty(keys));
     }
 
-    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+    let now_ms = cluster_time_ms(&client)?;
     let store = service.machine();
     let is_live = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > now_ms);
     let keys = store.iter().filter(|(_, pair)| is_live(pair)).count();
+    let bytes_max = Members::new(&group).command_bytes_max();
+    for (key, pair) in store.iter().filter(|(_, pair)| is_live(pair)) {
+        let bytes = set_command(key, pair)?.len();
+        if bytes > bytes_max {
+            let (database, key) = database_of(key);
+            let key = key[..key.len().min(KEY_SHOWN_BYTES)].escape_ascii().to_string();
+            return Err(RestoreError::TooLong { database, key, bytes, bytes_max });
+        }
+    }
     let (timeout, scripts) = (group.timeouts.request_timeout(), store.script_loads().count());
     for load in store.script_loads() {
         if !write_gated(&client, &load.encoded()?, keys, timeout)? {
@@ -157,7 +176,8 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for (key, pair) in store.iter().filter(|(_, pair)| is_live(pair)) {
         let length = key.len() + pair.value.len();
-        if batch.len() == SHORT_COMMANDS_MAX || (bytes > 0 && bytes + length > BATCH_BYTES) {
+        let batch_bytes = bytes + length + (batch.len() + 1) * KEY_OVERHEAD_BYTES;
+        if batch.len() == SHORT_COMMANDS_MAX || batch_bytes > BATCH_BYTES.min(bytes_max) {
             writer.write(&std::mem::take(&mut batch))?;
             sent_bytes += std::mem::take(&mut bytes) as u64;
             progress.update(sent_bytes, total_bytes);
@@ -202,6 +222,14 @@ fn write_gated(
         }
     }
     Ok(false)
+}
+
+/// Returns the time by which the group expires keys. This host's clock may differ from it.
+fn cluster_time_ms(client: &RawClient) -> Result<u64, RestoreError> {
+    match Outcome::parse(&client.read(Command::Clock.encoded()?).wait()?)? {
+        Outcome::Integer(time_ms) => Ok(time_ms as u64),
+        _ => Err(refusal("restore into this group", "it does not report its cluster time")),
+    }
 }
 
 /// Returns the number of keys in all databases.

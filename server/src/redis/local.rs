@@ -258,7 +258,10 @@ impl Client {
     /// As in Redis, any password is accepted if none is configured.
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<Reply, Refusal> {
         let is_valid = self.shared.passwords.verify(password);
-        if !is_valid.map_err(|error| Refusal::formatted(format!("ERR {error}")))? || user != USER {
+        // The client is a stranger so far, so only the log names the file and its fault.
+        if !is_valid.map_err(|_| Refusal::Plain("ERR the server cannot check passwords; see its log"))?
+            || user != USER
+        {
             return Err(Refusal::Plain("WRONGPASS invalid username-password pair or user is disabled."));
         }
         self.is_authenticated = true;

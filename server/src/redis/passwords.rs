@@ -1,4 +1,4 @@
-//! Password authentication from a file with one password per line.
+//! Password authentication from a file with one password per line, and optional comment lines.
 //!
 //! The file is read on every authentication, so changes apply at once. To rotate a password, list both the
 //! old and the new one until all clients have switched.
@@ -7,7 +7,6 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use zeroize::Zeroizing;
 
@@ -21,8 +20,6 @@ const FORBIDDEN_MODE_BITS: u32 = 0o037;
 #[derive(Clone, Debug, Default)]
 pub struct Passwords {
     path: Option<PathBuf>,
-    /// The warning from the previous read of the file, kept so that it is not logged again on every AUTH.
-    warning: Arc<Mutex<Option<String>>>,
 }
 
 /// An error loading a password file.
@@ -57,25 +54,14 @@ pub enum PasswordError {
 impl Passwords {
     /// Uses the file at `path`, which must contain at least one password.
     pub fn in_file(path: &Path) -> Result<Self, PasswordError> {
-        let passwords = Self { path: Some(path.to_owned()), ..Self::default() };
-        passwords.read_and_warn(path)?;
-        Ok(passwords)
+        read(path).map(|_| Self { path: Some(path.to_owned()) })
     }
 
     /// Validates the file, and returns an error or warning for the operator, if there is one.
-    pub(crate) fn check_file(path: &Path) -> Option<String> {
-        read(path).map_or_else(|error| Some(error.to_string()), |text| comment_warning(path, &text))
-    }
-
-    fn read_and_warn(&self, path: &Path) -> Result<Zeroizing<String>, PasswordError> {
-        let text = read(path)?;
-        let warning = comment_warning(path, &text);
-        let mut last = self.warning.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(new) = warning.as_ref().filter(|_| warning != *last) {
-            tracing::warn!("{new}");
-        }
-        *last = warning;
-        Ok(text)
+    pub(crate) fn problem(&self) -> Option<String> {
+        let path = self.path.as_ref()?;
+        let locked_out = |error| Some(format!("{error}. No Redis client can log in until that is fixed"));
+        read(path).map_or_else(locked_out, |text| comment_warning(path, &text))
     }
 
     /// Returns whether clients need no password.
@@ -86,7 +72,7 @@ impl Passwords {
     /// Checks a password. The time that this takes reveals only the passwords' lengths.
     pub fn verify(&self, candidate: &[u8]) -> Result<bool, PasswordError> {
         let Some(path) = &self.path else { return Ok(true) };
-        let lines = self.read_and_warn(path)?;
+        let lines = read(path)?;
         let matches = |line: &[u8]| {
             line.len() == candidate.len()
                 && line.iter().zip(candidate).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
@@ -95,22 +81,29 @@ impl Passwords {
     }
 }
 
-fn passwords(text: &str) -> impl Iterator<Item = &str> {
-    text.strip_prefix('\u{feff}').unwrap_or(text).lines().filter(|line| !line.is_empty())
+fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    (1..).zip(text.strip_prefix('\u{feff}').unwrap_or(text).lines())
 }
 
-/// Returns a warning if any lines look like comments. Such lines are still accepted as passwords, because a
-/// real password can start with a comment character.
+/// A generated password can start with `;` or `//`, so those begin a comment only as a word of their own.
+fn is_comment(line: &str) -> bool {
+    line.split_whitespace().next().is_some_and(|word| word.starts_with('#') || [";", "//"].contains(&word))
+}
+
+fn passwords(text: &str) -> impl Iterator<Item = &str> {
+    lines(text).map(|(_, line)| line).filter(|line| !line.is_empty() && !is_comment(line))
+}
+
+/// Returns a warning about the lines whose author may have meant the opposite. It never quotes them.
 fn comment_warning(path: &Path, text: &str) -> Option<String> {
-    let lines = (1_usize..).zip(text.trim_start_matches('\u{feff}').lines());
-    let comments = lines.filter(|(_, line)| line.starts_with(['#', ';']) || line.starts_with("//"));
-    let numbers: Vec<_> = comments.map(|(number, _)| number.to_string()).collect();
-    let lines = match &numbers[..] {
-        [] => return None,
-        [number] => format!("line {number} looks like a comment"),
-        _ => format!("lines {} look like comments", numbers.join(", ")),
+    let describe = |(number, line): (usize, &str)| match is_comment(line) {
+        true => Some(format!("line {number} is a comment, so it is no password")),
+        false => (line.starts_with(';') || line.starts_with("//")).then(|| {
+            format!("line {number} is a password, although it looks like a comment; a comment starts with #")
+        }),
     };
-    Some(format!("{}: {lines}, but every line is accepted as a password; remove comments", path.display()))
+    let findings: Vec<_> = lines(text).filter_map(describe).collect();
+    (!findings.is_empty()).then(|| format!("{}: {}", path.display(), findings.join("; ")))
 }
 
 fn read(path: &Path) -> Result<Zeroizing<String>, PasswordError> {
@@ -132,8 +125,8 @@ fn read(path: &Path) -> Result<Zeroizing<String>, PasswordError> {
         return Err(invalid("invalid encoding: save the file as UTF-8"));
     }
     read.map_err(failed)?;
-    if let Some(line) = text.lines().position(|line| line.trim() != line) {
-        return Err(invalid(&format!("line {} has leading or trailing whitespace", line + 1)));
+    if let Some((number, _)) = lines(&text).find(|(_, line)| line.trim() != *line && !is_comment(line)) {
+        return Err(invalid(&format!("line {number} has leading or trailing whitespace")));
     }
     if passwords(&text).next().is_none() {
         return Err(invalid("the file contains no password: write one per line"));
@@ -163,6 +156,17 @@ mod tests {
             assert_eq!(accepted, [true, true, false, false, false, false], "{text:?}");
         }
         let passwords = Passwords::in_file(&path).unwrap();
+        let comments = ["#", "# Redis passwords ", "#old-secret", "  # indented", "// note", "; note"];
+        save(format!("\u{feff}{}\none#\n//two", comments.join("\n")).as_bytes());
+        assert!(comments.iter().all(|line| !passwords.verify(line.as_bytes()).unwrap()));
+        assert!(passwords.verify(b"one#").unwrap() && passwords.verify(b"//two").unwrap());
+        let warning = passwords.problem().unwrap();
+        assert!(
+            warning.contains("line 3 is a comment") && warning.contains("line 8 is a password"),
+            "{warning}"
+        );
+        assert!(!warning.contains("old-secret") && !warning.contains("//two"), "{warning}");
+
         save(b"three");
         assert!(
             passwords.verify(b"three").unwrap() && !passwords.verify(b"one").unwrap(),
@@ -170,7 +174,7 @@ mod tests {
         );
 
         for (bytes, expected) in [
-            (&b"\n\n"[..], "contains no password"),
+            (&b"\n#one\n"[..], "contains no password"),
             (b"one\n two", "line 2 has leading or trailing whitespace"),
             (b"\xff\xfeo\0n\0e\0", "UTF-8"),
             (b"o\0n\0e\0", "UTF-8"),

@@ -11,6 +11,7 @@ use electrode_replica::{Group, OpenError, RawNode, StartMode, Startup, Stopped};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::sync::watch;
 
+use super::secrets::Secrets;
 use super::sweeper::MemoryPurger;
 use crate::metrics::{Phase, serve_phases};
 use crate::redis::Server;
@@ -151,8 +152,9 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     let is_volatile = config.durability == Durability::Memory;
     let timeouts = config.timeouts;
     let mut wants_reload = false;
+    let secrets = Secrets::new(passwords.clone(), certificate.clone(), &config);
     let node = loop {
-        match (start_node(args, config.clone(), mode), &args.data_dir) {
+        match (start_node(args, config.clone(), mode, secrets.clone()), &args.data_dir) {
             (Err(OpenError::Storage(StorageError::Io { source, .. })), Some(dir))
                 if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
                     && mode == StartMode::Restart
@@ -179,6 +181,7 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
             (started, _) => break started.map_err(|error| translate(error, args))?,
         }
     };
+    let _secrets_watch = secrets.watch().map_err(io_error("starting a thread"))?;
     if wants_reload {
         node.admin().request_reload();
     }
@@ -293,8 +296,12 @@ fn wait_to_start(
     Ok((config, mode))
 }
 
-fn start_node(args: &ReplicaArgs, config: Group, mode: StartMode) -> Result<RawNode, OpenError> {
-    let passwords = args.resp_passwords.clone();
+fn start_node(
+    args: &ReplicaArgs,
+    config: Group,
+    mode: StartMode,
+    secrets: Secrets,
+) -> Result<RawNode, OpenError> {
     let mut builder = crate::store::node_builder(config, args.id)
         .read_cache(true)
         .start_mode(mode)
@@ -310,7 +317,7 @@ fn start_node(args: &ReplicaArgs, config: Group, mode: StartMode) -> Result<RawN
         .config_file(&args.config)
         .on_reload(move |config| {
             log::set_level(config.log_level);
-            passwords.as_deref().and_then(Passwords::check_file)
+            secrets.redis_problems().reduce(|first, second| format!("{first}; {second}"))
         });
     if let Some(dir) = &args.data_dir {
         builder = builder.data_dir(dir);

@@ -88,7 +88,10 @@ fn clients_need_a_valid_key() {
     }
     let command =
         |config: &Path, args: &[&str]| run(&[args, &["--config", config.to_str().unwrap()]].concat());
-    let backup = ["backup", notes.to_str().unwrap()];
+    let file = path("store.backup");
+    write(&file, "").unwrap();
+    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).unwrap();
+    let backup = ["backup", file.to_str().unwrap()];
     assert!(command(&config, &backup).status.success());
     let admin_commands: [&[&str]; 9] = [
         &backup,
@@ -109,11 +112,7 @@ fn clients_need_a_valid_key() {
             });
         }
     });
-    assert_eq!(
-        notes.metadata().unwrap().permissions().mode() & 0o777,
-        0o600,
-        "a replaced file stays private"
-    );
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600, "a replaced file stays private");
     let check = |config: &Path| run(&["check", config.to_str().unwrap()]);
     assert!(stderr(&check(&wrong_key_config)).contains("key 1 matches no key"));
     let report = stdout(&check(&config));

@@ -43,6 +43,25 @@ fn member_without_key_is_reported() {
 }
 
 #[test]
+fn member_with_another_key_is_reported() {
+    let mut cluster = start(Spec { authenticated: true, ..loopback(3) });
+    cluster.kill(2).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let [config, keys] = ["cluster.toml", "other.toml"].map(|name| dir.path().join(name));
+    succeed(cli("key new --no-encrypt").arg(&keys));
+    let text = std::fs::read_to_string(cluster.config_path()).unwrap();
+    let settings: String =
+        text.lines().filter(|l| !l.contains("key_file")).map(|l| format!("{l}\n")).collect();
+    std::fs::write(&config, format!("key_file = 'other.toml'\n{settings}")).unwrap();
+    let third = replica(&config, &dir.path().join("log"));
+    let warning = "packets fail authentication";
+    wait_for_log(&cluster, 0, warning);
+    wait_until("the third member's warning", || third.log_tail().contains(warning));
+    let status = || cli("client status --config").arg(cluster.config_path()).output().unwrap();
+    wait_until("the status to name the key", || all_output(&status()).contains("key 1 differs"));
+}
+
+#[test]
 fn world_readable_key_file_is_rejected() {
     let mut cluster = start(Spec { authenticated: true, ..loopback(3) });
     cluster.kill(2).unwrap();

@@ -148,7 +148,7 @@ fn upgrade_protocol(testbed: &mut Testbed) {
     upgrade.args(["member", "upgrade", "--config"]).arg(testbed.cluster.config_path());
     upgrade.arg("--netns").arg(host_netns(&testbed.cluster, 0).path());
     assert!(upgrade.status().unwrap().success());
-    wait_until("the new version", || count(testbed, 3) == testbed.replicas());
+    wait_until("the new version", || count(testbed, 4) == testbed.replicas());
     exercise_clients(testbed, 0);
 }
 

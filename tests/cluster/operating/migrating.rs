@@ -105,7 +105,7 @@ fn memory_group_moves_to_disk() {
     assert_protects_without_loss(start_without_keys("memory"), |hosts| {
         hosts.run_script(0, create);
         hosts.run_script(1, first_stop);
-        hosts.run_script(2, &last_stop.replace(" && ", "\n"));
+        hosts.run_script(2, last_stop);
         hosts.run_script(0, save);
         for host in 0..HOSTS {
             hosts.await_exit(host);

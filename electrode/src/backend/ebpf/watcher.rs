@@ -22,7 +22,7 @@ use crate::error::{Error, Result};
 use crate::net::{Interface, Netlink, NextHopTable, NextHops, holder_of, interfaces_with_address};
 
 /// The notifications that can change the interface or a next hop.
-const GROUPS: [u32; 8] = [
+const GROUPS: [u32; 9] = [
     libc::RTNLGRP_LINK,
     libc::RTNLGRP_NEIGH,
     libc::RTNLGRP_IPV4_IFADDR,
@@ -31,6 +31,8 @@ const GROUPS: [u32; 8] = [
     libc::RTNLGRP_IPV6_IFADDR,
     libc::RTNLGRP_IPV6_ROUTE,
     libc::RTNLGRP_IPV6_RULE,
+    // With `nexthop_compat_mode=0`, the routes that use a nexthop object announce nothing when it changes.
+    libc::RTNLGRP_NEXTHOP,
 ];
 /// The delay before a failed query is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -12,7 +12,7 @@ pub enum RequestError {
     /// No result arrived in time: whether it was applied is not known.
     #[error(
         "no response within {waited_ms} ms after {sends} attempts; the request may or may not have been \
-         applied. Check that a majority is running and reachable, that the leader is not overloaded, and that \
+         applied. Check that a majority is running and reachable, that the client key is the group's current one, that the leader is not overloaded, and that \
          `request_timeout_ms` suits the link"
     )]
     Unknown {

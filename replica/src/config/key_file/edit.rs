@@ -6,8 +6,9 @@ use std::path::Path;
 use electrode::auth::SECRET_BYTES;
 use zeroize::Zeroizing;
 
-use super::{KeyFile, KeyFileError, KeyIds, Secret, new_key, open, parse};
-use crate::config::durable_file;
+use super::parse::{self, CLIENTS_HEADING, MEMBERS_HEADING};
+use super::{KeyFile, KeyFileError, KeyIds, Secret, new_key, open, read};
+use crate::config::{durable_file, text};
 
 #[doc(hidden)]
 pub use crate::compat::key_file_edit::*;
@@ -35,7 +36,7 @@ pub fn apply_step(path: &Path, step: Step) -> Result<KeyIds, KeyFileError> {
 pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, KeyFileError> {
     if step == Step::New {
         let file = KeyFile { send: 1, keys: vec![new_key(1, &random_secret()?, encrypt.unwrap_or(true))] };
-        return match save(path, &file, None) {
+        return match save(path, &file, MEMBERS_HEADING, None) {
             Ok(()) => Ok(file),
             Err(KeyFileError::Write { source, path }) if source.kind() == ErrorKind::AlreadyExists => {
                 let reason = "already exists and was not changed";
@@ -47,31 +48,48 @@ pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, 
     // Replaces a symlink's target, not the symlink.
     let path = path.canonicalize().map_err(|source| KeyFileError::Read { path: path.to_owned(), source })?;
     let old_metadata = open(&path)?.1;
-    let mut file = KeyFile::load(&path)?;
+    let mut file = load_members(&path)?;
     let new_secret = random_secret()?;
     change(&mut file, step, &new_secret, encrypt)
         .map_err(|reason| KeyFileError::Step { path: path.clone(), reason })?;
-    save(&path, &file, Some(old_metadata))?;
+    save(&path, &file, MEMBERS_HEADING, Some(old_metadata))?;
     Ok(file)
 }
 
 /// Derives the clients' key file and writes it to `clients`, replacing an earlier one.
 pub fn write_client_keys(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileError> {
-    let file = KeyFile::load(path)?.for_clients();
-    let is_same =
-        path.canonicalize().is_ok_and(|path| clients.canonicalize().is_ok_and(|clients| clients == path));
-    if is_same {
-        let reason = "is the members' key file: choose another path for the clients".to_owned();
-        return Err(KeyFileError::Step { path: path.to_owned(), reason });
-    }
+    let members = load_members(path)?;
     let old_metadata = match open(clients) {
-        // Only a key file may be overwritten.
-        Ok((_, old_metadata)) => KeyFile::load(clients).map(|_| Some(old_metadata))?,
+        Ok((_, old_metadata)) => {
+            // Only a key file may be overwritten. One from release 0.1.6 has no heading, so its keys must tell what it is.
+            let old = KeyFile::load(clients)?;
+            let shares_a_key = |other: &KeyFile| other.keys.iter().any(|key| members.keys.contains(key));
+            if has_heading(clients, MEMBERS_HEADING) || shares_a_key(&old) || shares_a_key(&old.for_clients())
+            {
+                let reason = "is the members' key file: name it first, and then another path for the clients";
+                return Err(KeyFileError::Step { path: clients.to_owned(), reason: reason.into() });
+            }
+            Some(old_metadata)
+        }
         Err(KeyFileError::Read { source, .. }) if source.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(error),
     };
-    save(clients, &file, old_metadata)?;
-    Ok(file.ids())
+    save(clients, &members.for_clients(), CLIENTS_HEADING, old_metadata)?;
+    Ok(members.ids())
+}
+
+fn has_heading(path: &Path, heading: &str) -> bool {
+    let bytes = open(path).ok().and_then(|(file, _)| read(file).ok());
+    bytes.is_some_and(|bytes| text::decode(&bytes).is_ok_and(|text| text.starts_with(heading)))
+}
+
+fn load_members(path: &Path) -> Result<KeyFile, KeyFileError> {
+    if has_heading(path, CLIENTS_HEADING) {
+        let reason =
+            "is the clients' key file: name the members' key file, from which `key client` derives it";
+        return Err(KeyFileError::Step { path: path.to_owned(), reason: reason.into() });
+    }
+    KeyFile::load(path)
 }
 
 /// Applies a step in memory. Only `Step::Add` uses the secret.
@@ -114,11 +132,12 @@ fn random_secret() -> Result<Secret, KeyFileError> {
 
 /// Replaces the file atomically and durably, without making it readable by more users. `old_metadata`
 /// describes the existing file. If it is `None`, the file must not exist.
-pub(in crate::config) fn save(
+fn save(
     path: &Path,
     file: &KeyFile,
+    heading: &str,
     old_metadata: Option<std::fs::Metadata>,
 ) -> Result<(), KeyFileError> {
-    durable_file::write(path, parse::write(file).as_bytes(), old_metadata.as_ref(), 0o600)
+    durable_file::write(path, parse::write(file, heading).as_bytes(), old_metadata.as_ref(), 0o600)
         .map_err(|source| KeyFileError::Write { path: path.to_owned(), source })
 }

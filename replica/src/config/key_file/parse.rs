@@ -101,14 +101,15 @@ fn redact_values(message: &str) -> String {
     redacted.collect::<Vec<_>>().join("`")
 }
 
-pub(super) fn write(file: &KeyFile) -> Zeroizing<String> {
+/// The first line of a file tells the `key` command whose keys it holds. It is a comment, because release 0.1.6 rejects new fields.
+pub(super) const MEMBERS_HEADING: &str = "# The members' keys of one group.";
+pub(super) const CLIENTS_HEADING: &str = "# The clients' keys of one group.";
+
+pub(super) fn write(file: &KeyFile, heading: &str) -> Zeroizing<String> {
     // Allocates once, because a reallocation would leave a copy that is not zeroed.
     let mut text = Zeroizing::new(String::with_capacity(1024));
-    text.push_str(
-        "# Keys of one group. Anyone who reads member keys can impersonate a member: use mode 0600, and \
-         keep them on members only.\n# `paxos-demo key --help` explains how to rotate them while the \
-         group runs.\n",
-    );
+    text.push_str(heading);
+    text.push_str(" Keep them secret, with mode 0600.\n# `paxos-demo key --help` explains how to rotate them while the group runs.\n");
     // Writing to a String does not fail.
     let _ = writeln!(text, "send = {}", file.send);
     for key in &file.keys {

@@ -39,7 +39,7 @@ fn two_keys_round_trip() {
     let keys = file.keys();
     assert_eq!(keys.sends_with().id(), 2);
     assert_eq!(keys.in_slot(1).unwrap(), &Key::new(1, std::array::from_fn(|i| 0x11 * i as u8)).unwrap());
-    let written = parse::write(&file);
+    let written = parse::write(&file, parse::MEMBERS_HEADING);
     assert_eq!(parse::parse(&written).unwrap(), file);
     assert!(written.len() < 1024, "{} bytes: the buffer was reallocated", written.len());
 }
@@ -186,4 +186,32 @@ fn size_and_encoding_are_checked() {
     let file = open(&path).unwrap().0;
     assert_eq!(read(file.try_clone().unwrap()).unwrap().len(), 12);
     assert!(file.metadata().unwrap().len() == 12 && read(file).is_err(), "the offset is at the end");
+}
+
+#[test]
+fn no_command_mistakes_one_kind_of_key_file_for_the_other() {
+    for has_headings in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let [members, clients, other] = ["members", "clients", "other"].map(|name| dir.path().join(name));
+        [&members, &other].iter().for_each(|path| drop(edit::apply_step(path, edit::Step::New).unwrap()));
+        edit::write_client_keys(&members, &clients).unwrap();
+        let read = || [&members, &clients].map(|path| std::fs::read_to_string(path).unwrap());
+        for (path, text) in [&members, &clients].into_iter().zip(read()).filter(|_| !has_headings) {
+            std::fs::write(path, text.split_once('\n').unwrap().1).unwrap();
+        }
+        let before = read();
+        assert!(
+            edit::write_client_keys(&clients, &members)
+                .unwrap_err()
+                .to_string()
+                .contains("members' key file")
+        );
+        assert!(edit::write_client_keys(&members, &members).is_err());
+        if has_headings {
+            assert!(edit::write_client_keys(&other, &members).is_err());
+            assert!(edit::apply_step(&clients, edit::Step::Add).is_err());
+        }
+        assert_eq!(read(), before);
+        edit::write_client_keys(&other, &clients).unwrap();
+    }
 }

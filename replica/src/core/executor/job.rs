@@ -20,6 +20,7 @@ use crate::core::stored_batches::StoredBatches;
 use crate::digest::HashChain;
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{Image, StateMachine, catch_app_panic, expiry_ms};
+use crate::packed::SnapshotEncoding;
 use crate::wire::batch;
 use crate::wire::cancellation::Cancellation;
 
@@ -46,11 +47,12 @@ pub struct Read {
     pub time_ms: u64,
 }
 
-#[derive(Copy, Clone, Debug)]
+#[derive(Clone, Debug)]
 pub struct SnapshotRequest {
     /// The applied op at the time of the request. The snapshot may be later.
     pub op: OpNumber,
     pub is_streamed: bool,
+    pub encoding: SnapshotEncoding,
 }
 
 /// A point-in-time view of the state after `op`, for the divergence check.
@@ -148,7 +150,11 @@ impl<M: StateMachine> Job<M> {
         self.call.set(MachineCall::Snapshot);
         self.retired = None;
         for request in self.snapshots.drain(..) {
-            match take_snapshot(&mut self.service, self.applied, request.is_streamed) {
+            match request
+                .encoding
+                .clone()
+                .apply_to(|| take_snapshot(&mut self.service, self.applied, request.is_streamed))
+            {
                 Ok(snapshot) => self.results.snapshots.push((request, snapshot)),
                 Err(fatal) => self.results.failure = Some(fatal),
             }

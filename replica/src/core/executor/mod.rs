@@ -21,6 +21,8 @@ use super::snapshot::Snapshot;
 use super::state::{Role, State};
 use crate::digest::Digest;
 use crate::machine::StateMachine;
+use crate::packed::SnapshotEncoding;
+use crate::wire::info::Version;
 pub use backlog::{BACKLOG_OPS_MAX, Backlog, MachineLoad, hang_timeout_ns};
 use job::{CurrentCall, SnapshotRequest};
 pub use job::{Job, PinnedState, Read, ReadKind, Results};
@@ -154,9 +156,15 @@ impl<M: StateMachine> Executor<M> {
 
     /// Requests a snapshot of the applied state or a later one. It is emitted as an [`Action::EncodeSnapshot`].
     pub fn request_snapshot(&mut self, ctx: &mut Context, state: &State, is_streamed: bool) {
+        let encoding = match state.version() >= Version::EXACT_SNAPSHOTS {
+            true => SnapshotEncoding::Exact,
+            false => SnapshotEncoding::Plain(ctx.has_plain_some_null.clone()),
+        };
         match self.service().filter(|_| !ctx.external_jobs) {
-            Some(service) => encode(ctx, service.snapshot(state.applied()), is_streamed),
-            None => self.snapshots.push(SnapshotRequest { op: state.applied(), is_streamed }),
+            Some(service) => {
+                encode(ctx, encoding.apply_to(|| service.snapshot(state.applied())), is_streamed)
+            }
+            None => self.snapshots.push(SnapshotRequest { op: state.applied(), is_streamed, encoding }),
         }
     }
 
@@ -228,7 +236,7 @@ impl<M: StateMachine> Executor<M> {
             return;
         };
         let results = std::mem::take(&mut job.results);
-        self.snapshots.extend(results.snapshots.iter().map(|(request, _)| *request));
+        self.snapshots.extend(results.snapshots.iter().map(|(request, _)| request.clone()));
         job.batches.clear();
         job.applied = state.applied();
         job.retired = Some(std::mem::replace(&mut job.service, service)).filter(|_| ctx.external_jobs);

@@ -14,6 +14,8 @@
 //! Commit histories can also diverge after the handshake. A member therefore resends its [`Identity`] before
 //! each DoViewChange, StartView and RecoveryResponse.
 
+use std::collections::BTreeMap;
+
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::{ReplicaId, ReplicaSet};
 
@@ -28,6 +30,7 @@ use crate::machine::StateMachine;
 use crate::wire::compat::RECONFIGURABLE;
 use crate::wire::history::Position;
 use crate::wire::identity::{Expectation, Identity, Introduction, KnownStart, Phase, Step};
+use crate::wire::info::Version;
 use crate::wire::peer::{PeerMessage, Refusal};
 
 /// How long a restarted member waits for peers that do not respond, in leader timeouts (D7).
@@ -54,6 +57,9 @@ pub struct Exchange {
     rivals: Rivals,
     /// The peers whose conflict has been reported.
     reported_conflicts: ReplicaSet,
+    /// The peers that were reported to lack the group's protocol version.
+    outdated: ReplicaSet,
+    other_applications: BTreeMap<ReplicaId, String>,
     announce_at: u64,
     /// The position of the most up-to-date log seen since startup, and the time until which elections wait for that log.
     best_log_seen: (Position, u64),
@@ -80,6 +86,8 @@ impl Exchange {
             conflict_at: [NEVER; MEMBERS_MAX],
             rivals: Rivals::default(),
             reported_conflicts: ReplicaSet::EMPTY,
+            outdated: ReplicaSet::EMPTY,
+            other_applications: BTreeMap::new(),
             announce_at: if ctx.start_id == 0 { NEVER } else { ctx.now },
         }
     }
@@ -135,7 +143,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(in crate::core) fn on_challenge(&mut self, from: ReplicaId, incarnation: u32, nonce: u64) {
-        self.send_introduction(from, incarnation, Step::First, nonce, false);
+        self.send_introduction(from, incarnation, Step::First, (nonce, Version::FIRST), false);
     }
 
     /// Returns what this replica remembers of a peer's earlier process, so that the peer can detect a
@@ -154,7 +162,15 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    fn send_introduction(&mut self, to: ReplicaId, incarnation: u32, step: Step, echo: u64, accepts: bool) {
+    /// `echo` is the peer's challenge, and `supported` the newest version that it is known to support.
+    fn send_introduction(
+        &mut self,
+        to: ReplicaId,
+        incarnation: u32,
+        step: Step,
+        (echo, supported): (u64, Version),
+        accepts: bool,
+    ) {
         let introduction = Introduction {
             step,
             echo,
@@ -163,6 +179,7 @@ impl<M: StateMachine> Replica<M> {
             identity: self.identity(),
             info: self.peers.own_info(&self.ctx, &self.state),
             expects: self.expectation(to, incarnation),
+            application: self.ctx.application.clone().filter(|_| supported >= Version::EXACT_SNAPSHOTS),
         };
         self.ctx.send(to, PeerMessage::Introduction(introduction.into()));
     }
@@ -177,6 +194,9 @@ impl<M: StateMachine> Replica<M> {
         if theirs.echo != self.peers[from].challenge(&self.ctx) || identity.member != from {
             return self.ctx.ignore();
         }
+        if self.is_outdated(from, theirs) || self.runs_other_application(from, theirs) {
+            return self.ctx.ignore();
+        }
         if let Some(reason) = self.refusal(incarnation, identity) {
             return self.ctx.send(from, PeerMessage::Refused { incarnation, reason });
         }
@@ -186,7 +206,7 @@ impl<M: StateMachine> Replica<M> {
             response.take_if(|_| !matches!(own_verdict, Verdict::Compatible | Verdict::MissedRecovery))
         {
             // Respond first: `reconcile` may stop this replica, and the peer needs our identity to log the cause.
-            self.send_introduction(from, incarnation, next, theirs.challenge, false);
+            self.send_introduction(from, incarnation, next, (theirs.challenge, theirs.info.supported), false);
         }
         let accepts = self.reconcile(incarnation, identity, theirs.expects);
         let is_new = self.peers[from].incarnation() != Some(incarnation);
@@ -202,13 +222,56 @@ impl<M: StateMachine> Replica<M> {
             self.peers[from].renew_challenge();
         }
         if let Some(next) = response {
-            self.send_introduction(from, incarnation, next, theirs.challenge, accepts);
+            self.send_introduction(
+                from,
+                incarnation,
+                next,
+                (theirs.challenge, theirs.info.supported),
+                accepts,
+            );
         }
         if admits {
             self.repeat_requests(from);
             self.try_finish_bootstrap();
             self.identity_tick();
         }
+    }
+
+    /// Returns whether the peer lacks the group's protocol version (M8), and reports that once.
+    fn is_outdated(&mut self, member: ReplicaId, theirs: &Introduction) -> bool {
+        let (version, reported) = (self.state.version(), self.exchange.outdated);
+        let is_outdated = theirs.info.supported < version;
+        self.exchange.outdated = if is_outdated { reported.with(member) } else { reported.without(member) };
+        if is_outdated && !reported.contains(member) {
+            self.ctx.report(ReplicaEvent::Outdated { member, version: version.0 });
+        }
+        is_outdated
+    }
+
+    /// Returns whether both applications have names, and these differ (M18). The first Introduction carries no name, but it
+    /// admits nobody either. Neither member stops, because neither can tell which one is wrong.
+    fn runs_other_application(&mut self, member: ReplicaId, theirs: &Introduction) -> bool {
+        let own = self
+            .ctx
+            .application
+            .as_ref()
+            .filter(|_| !self.ctx.planted(PlantedBug::OTHER_APPLICATION_ADMITTED));
+        let other = theirs.application.as_ref().filter(|name| own.is_some_and(|own| own != *name));
+        if let Some(name) = other {
+            self.exchange.other_applications.insert(member, name.clone());
+        } else if theirs.step != Step::First {
+            self.exchange.other_applications.remove(&member);
+        }
+        other.is_some()
+    }
+
+    /// Returns the peers that are ignored because they run another application, with its name.
+    pub(crate) fn other_applications(&self) -> &BTreeMap<ReplicaId, String> {
+        &self.exchange.other_applications
+    }
+
+    pub(crate) fn application(&self) -> Option<&str> {
+        self.ctx.application.as_deref()
     }
 
     /// Returns a reason to reject the peer that the peer cannot derive from the exchanged identities itself.

@@ -4,9 +4,8 @@ use electrode::types::OpNumber;
 
 use crate::core::executor::{self, Job, Read, ReadKind};
 use crate::core::large::{RESULT_BYTES_MAX, Resume};
-use crate::core::sessions::empty_if_oversized;
 use crate::core::{Replica, Role, Warning};
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, no_response};
 use crate::wire::message::{ClientReply, ReplyStatus};
 
 /// The state machine counts as slow after a job that took longer than this. Reads are then not added to the
@@ -144,7 +143,11 @@ impl<M: StateMachine> Replica<M> {
         let (caller, is_quick) = (read.caller, !self.is_machine_slow());
         let Self { ctx, state, .. } = self;
         self.deferred.discard(caller);
-        match (read.kind, result.map(|result| empty_if_oversized(result, RESULT_BYTES_MAX))) {
+        match (
+            read.kind,
+            result
+                .map(|result| if result.len() <= RESULT_BYTES_MAX { result } else { no_response::TOO_LONG }),
+        ) {
             (ReadKind::Leader, None) => {
                 ctx.warn(Warning::QuestionPanicked);
                 caller.reply(ctx, state, ReplyStatus::BadRequest, &[]);

@@ -120,6 +120,10 @@ impl<M: StateMachine> Replica<M> {
         self.time.now_ms(&self.ctx, &self.state, &mut self.peers, self.executor.clock_ms())
     }
 
+    pub(crate) fn clock_lead_s(&self) -> Option<u64> {
+        self.time.lead_s(&self.ctx)
+    }
+
     /// Sends the queued ops, as far as the pipeline has room.
     pub(in crate::core) fn prepare_queued(&mut self, time_ms: u64) {
         self.pipeline.admit_backlog(&self.ctx, &self.state);

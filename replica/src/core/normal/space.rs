@@ -57,6 +57,8 @@ pub struct Space {
     /// The number of consecutive state transfers that did not fit, and when the next may begin.
     transfer_overflows: u32,
     transfer_at: u64,
+    /// Whether the last of those had a snapshot.
+    was_snapshot: bool,
 }
 
 impl Space {
@@ -70,10 +72,23 @@ impl Space {
         (self.transfer_overflows, self.transfer_at) = (0, 0);
     }
 
-    pub fn on_transfer_overflow(&mut self, ctx: &Context) {
+    pub fn on_transfer_overflow(&mut self, ctx: &Context, was_snapshot: bool) {
+        self.was_snapshot = was_snapshot;
         self.transfer_at =
             ctx.now + (ctx.config.second_ns() << self.transfer_overflows.min(TRANSFER_DOUBLINGS_MAX));
         self.transfer_overflows = self.transfer_overflows.saturating_add(1);
+    }
+
+    /// Returns how much of the missed log this member fetches before it asks for a snapshot instead.
+    pub fn fetched_log_bytes_max(&self, ctx: &Context) -> u64 {
+        match (self.transfer_overflows, self.room(ctx, ctx.config.me)) {
+            _ if ctx.planted(PlantedBug::FETCHES_LOG_THAT_DOES_NOT_FIT) => u64::MAX,
+            // The room is half of what the next snapshot would leave. Without any, a log is more likely to fit than a snapshot.
+            (0, room) => room.filter(|bytes| *bytes > 0).map_or(u64::MAX, |bytes| 2 * bytes),
+            // The estimate was wrong, so the attempts alternate.
+            _ if self.was_snapshot => u64::MAX,
+            _ => 0,
+        }
     }
 
     pub fn is_log_full(&self) -> bool {
@@ -152,14 +167,14 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns whether the storage holds the space for these fetched batches.
-    pub(in crate::core) fn claim_space(&mut self, entries: &[LogEntry]) -> bool {
+    pub(in crate::core) fn claim_space(&mut self, entries: &[LogEntry], has_snapshot: bool) -> bool {
         if self.space.is_log_full {
             return false;
         }
         let bytes = entries.iter().map(|entry| entry.payload.len() as u64 + RECORD_BYTES).sum();
         let fits = self.space.log_claim.as_ref().is_none_or(|log| log.claim(bytes));
         if !fits {
-            self.space.on_transfer_overflow(&self.ctx);
+            self.space.on_transfer_overflow(&self.ctx, has_snapshot);
         }
         fits
     }

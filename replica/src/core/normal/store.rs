@@ -21,6 +21,11 @@ pub struct SnapshotTrigger {
 }
 
 impl<M: StateMachine> Replica<M> {
+    /// Returns whether a snapshot has written `Some(None)` or `Some(())` as `None` (M17).
+    pub(crate) fn has_plain_some_null(&self) -> bool {
+        self.ctx.has_plain_some_null.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Stores the batch that was just appended to the log.
     pub(super) fn store_last_batch(&mut self) {
         let Self { ctx, state, snapshot_trigger: trigger, .. } = self;

@@ -177,9 +177,9 @@ impl Peers {
             state.report_voters(voters);
         }
         if state.is_leader()
-            && state.version() == Version::LATEST
-            && info.supported >= Version::LATEST
-            && info.active < Version::LATEST
+            && state.version() >= Version::REMOVAL
+            && info.supported >= state.version()
+            && info.active < state.version()
         {
             // The sender missed the upgrade.
             self.send_info(ctx, state, from);
@@ -187,12 +187,16 @@ impl Peers {
         self.upgrade_if_agreed(ctx, state);
     }
 
-    /// Upgrades to the latest protocol version if a peer has done so, or if all members of a new group support it (M8).
+    /// Upgrades to the protocol version that a peer runs, or that all members of a new group support (M8).
     pub fn upgrade_if_agreed(&self, ctx: &mut Context, state: &mut State) {
-        let others = || self.others().iter().map(|member| &self[member]);
-        let is_new = |peer: &Peer| peer.admitted.capabilities.was_new && peer.supports(Version::LATEST);
-        if others().any(|peer| peer.runs(Version::LATEST)) || (self.is_new(state) && others().all(is_new)) {
-            self.upgrade(ctx, state);
+        let others = || self.others().iter().map(|member| self[member].admitted.capabilities);
+        let is_new = self.is_new(state) && others().all(|peer| peer.was_new);
+        let common = is_new.then(|| others().map(|peer| peer.supported).min().unwrap_or(Version::LATEST));
+        // The view records the earlier versions.
+        if let Some(version) =
+            others().map(|peer| peer.active).chain(common).max().filter(|it| *it >= Version::REMOVAL)
+        {
+            self.upgrade(ctx, state, version.min(Version::LATEST));
         }
     }
 
@@ -210,11 +214,11 @@ impl Peers {
             && common(self) == Some(Version::RECONFIGURATION)
     }
 
-    /// Stores and announces the latest protocol version.
-    pub fn upgrade(&self, ctx: &mut Context, state: &mut State) {
-        if state.version() < Version::LATEST {
-            state.update_meta(ctx, |meta| meta.protocol_version = Some(Version::LATEST));
-            ctx.report(ReplicaEvent::Upgraded { version: Version::LATEST.0 });
+    /// Stores and announces a protocol version.
+    pub fn upgrade(&self, ctx: &mut Context, state: &mut State, version: Version) {
+        if state.version() < version {
+            state.update_meta(ctx, |meta| meta.protocol_version = Some(version));
+            ctx.report(ReplicaEvent::Upgraded { version: version.0 });
             self.broadcast_info(ctx, state);
         }
     }

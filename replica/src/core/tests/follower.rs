@@ -202,6 +202,31 @@ fn corrupt_snapshot_is_fetched_again() {
     assert!(matches!(drain(&mut replica)[..], [Action::Fatal(Fatal::Snapshot { .. })]));
 }
 
+/// D28: the donor has the whole missed log, but that would take the space of the follower's next snapshot.
+#[test]
+fn missed_log_that_exceeds_the_room_is_replaced_by_a_snapshot() {
+    let (_, snapshot) = snapshot_of_three();
+    for (room, plants, wants_snapshot) in [
+        (1 << 20, PlantedBugs::NONE, false),
+        (10, PlantedBugs::NONE, true),
+        (10, PlantedBug::P36.into(), false),
+    ] {
+        let mut replica = connected(ReplicaConfig { plants, ..config(1, 3) });
+        replica.set_room(room);
+        deliver(&mut replica, 0, 0, start_view(3, 0, 3, 3));
+        replica.on_frozen(0, 0);
+        let actions = deliver(&mut replica, 0, 0, batch_of(3, 0, 1, "v"));
+        assert_eq!(sent(&actions, 0).contains(&&get_snapshot(0, 0)), wants_snapshot, "{actions:?}");
+        if wants_snapshot {
+            let (total_bytes, bytes) = (snapshot.len() as u64, snapshot.clone());
+            let whole =
+                PeerMessage::SnapshotChunk { view: View(3), op: op(3), total_bytes, offset: 0, bytes };
+            deliver(&mut replica, 0, 0, whole);
+            assert_eq!((replica.role(), replica.applied()), (RoleName::Follower, op(3)));
+        }
+    }
+}
+
 #[test]
 fn download_restarts_if_length_changes() {
     let (_, good) = snapshot_of_three();

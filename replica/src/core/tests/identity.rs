@@ -5,6 +5,7 @@ use super::*;
 use crate::core::identity::{Entropy, Report};
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::wire::history::{History, Position, StartedView, Timeline, VIEWS_MAX};
+use crate::wire::info::Version;
 use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus, Step};
 
 fn log_position(view: u64, last: u64) -> Position {
@@ -43,6 +44,52 @@ fn copied_directory_is_detected_at_any_incarnation() {
         assert!(handshake(&mut peer, &mut copy).contains(&Action::Warn(Warning::Forgot { life: 500 })));
         assert_eq!((copy.role(), peer.peers[id(2)].incarnation()), (RoleName::Recovering, Some(incarnation)));
     }
+}
+
+/// M18: it does not matter which member greets first.
+#[test]
+fn members_of_different_applications_ignore_each_other_and_keep_running() {
+    for (names, plants, admits) in [
+        ([Some("orders"), Some("orders")], PlantedBugs::NONE, true),
+        ([Some("orders"), None], PlantedBugs::NONE, true),
+        ([None, Some("orders")], PlantedBugs::NONE, true),
+        ([Some("orders"), Some("tickets")], PlantedBugs::NONE, false),
+        ([Some("orders"), Some("tickets")], PlantedBug::P35.into(), true),
+    ] {
+        let [mut first, mut second] = [1, 2].map(|me| {
+            let mut replica = start(me, ReplicaMeta::default(), 7, me.into());
+            replica.ctx.application = names[usize::from(me - 1)].map(String::from);
+            replica.ctx.config.plants = plants;
+            replica
+        });
+        handshake(&mut first, &mut second);
+        for (replica, peer) in [(&first, 2), (&second, 1)] {
+            assert_eq!(replica.peers[id(peer)].incarnation().is_some(), admits, "{names:?}");
+            assert_eq!(replica.other_applications().contains_key(&id(peer)), !admits, "{names:?}");
+            assert_ne!(replica.role(), RoleName::Stopped);
+        }
+    }
+}
+
+/// M8: the peer has gone back to release 0.1.6 after the group's upgrade.
+#[test]
+fn peer_without_the_protocol_version_is_ignored() {
+    let mut meta = ReplicaMeta::default();
+    meta.protocol_version = Some(Version::LATEST);
+    let (mut member, mut peer) = (start(1, meta, 7, 1), start(2, ReplicaMeta::default(), 7, 2));
+    let mut reports = 0;
+    for _ in 0..8 {
+        for mut message in sent(&drain(&mut peer), 1).into_iter().cloned() {
+            if let PeerMessage::Introduction(introduction) = &mut message {
+                introduction.info.supported = Version::REMOVAL;
+            }
+            member.on_peer_message(0, id(2), 7, message);
+        }
+        let actions = drain_all(&mut member);
+        reports += select!(&actions, Action::Say(ReplicaEvent::Outdated { .. }) => ()).count();
+        sent(&actions, 2).into_iter().for_each(|message| peer.on_peer_message(0, id(1), 7, message.clone()));
+    }
+    assert_eq!((member.peers[id(2)].incarnation(), reports), (None, 1));
 }
 
 /// D24: a peer that has committed in a later view shows that the group resumed without the recovery.

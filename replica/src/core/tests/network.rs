@@ -1,12 +1,15 @@
 //! A test group on a lossless network, with a minimal stand-in for the fast path.
 
 use super::*;
+use crate::wire::info::Version;
 
 pub struct Network {
     pub replicas: Vec<Replica>,
     pub down: ReplicaSet,
     /// These members appear to run release 0.1.1: they neither send nor receive an Info.
     pub old: ReplicaSet,
+    /// These members appear to run release 0.1.6, which supports protocol version 3.
+    pub previous: ReplicaSet,
     pub now: u64,
     /// Every action, with the member that emitted it.
     pub history: Vec<(ReplicaId, Action)>,
@@ -16,7 +19,8 @@ impl Network {
     pub fn new(voters: usize, learners: usize) -> Self {
         let config = |me| ReplicaConfig { observers: learners, durable: true, ..config(me as u8, voters) };
         let replicas = (0..voters + learners).map(|me| Replica::new(0, config(me)).unwrap()).collect();
-        Self { replicas, down: ReplicaSet::EMPTY, old: ReplicaSet::EMPTY, now: 0, history: Vec::new() }
+        let [down, old, previous] = [ReplicaSet::EMPTY; 3];
+        Self { replicas, down, old, previous, now: 0, history: Vec::new() }
     }
 
     fn running(&self) -> ReplicaSet {
@@ -77,8 +81,14 @@ impl Network {
             Action::Send { to, message: PeerMessage::Info(_) }
                 if self.old.contains(from) || self.old.contains(*to) => {}
             Action::Send { to, message } if running.contains(*to) => {
+                let mut message = message.clone();
+                if let PeerMessage::Info(info) = &mut message
+                    && (self.previous.contains(from) || self.previous.contains(*to))
+                {
+                    info.supported = Version::REMOVAL;
+                }
                 self.replicas[to.index()].on_member_heard(now, from, incarnation);
-                self.replicas[to.index()].on_peer_message(now, from, incarnation, message.clone());
+                self.replicas[to.index()].on_peer_message(now, from, incarnation, message);
             }
             Action::Prepare { .. } | Action::Resend { .. } | Action::CommitNotice { .. } => {
                 self.replicate(from)

@@ -52,7 +52,7 @@ impl Network {
 
 #[test]
 fn new_group_accepts_gated_writes_with_member_down() {
-    for (old, version, status) in [(&[][..], 3, ReplyStatus::Ok), (&[2], 1, ReplyStatus::BadRequest)] {
+    for (old, version, status) in [(&[][..], 4, ReplyStatus::Ok), (&[2], 1, ReplyStatus::BadRequest)] {
         let mut network = started(0, old);
         assert_eq!((network.versions(), network.leader().view()), (vec![version; 3], View(0)));
         network.down = ids(&[2]);
@@ -88,12 +88,27 @@ fn new_group_with_0_1_1_moves_to_version_2_after_first_op() {
 }
 
 #[test]
-fn new_group_reaches_version_3_despite_lost_infos() {
+fn new_group_reaches_latest_version_despite_lost_infos() {
     let mut network = started(0, &[2]);
     assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
     network.old = ReplicaSet::EMPTY;
     network.run(3000);
-    assert_eq!(network.versions(), [3; 3]);
+    assert_eq!(network.versions(), [4; 3]);
+}
+
+#[test]
+fn group_that_formed_with_0_1_6_enters_version_4_only_on_request() {
+    let mut network = Network { previous: ids(&[2]), ..Network::new(3, 0) };
+    network.run(500);
+    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![3; 3]));
+    assert_eq!(network.upgrade(false), ChangeProgress::UnderWay(WaitReason::Release(id(2))));
+    network.previous = ReplicaSet::EMPTY;
+    for member in 0..3 {
+        network.restart(member);
+        network.run(2000);
+    }
+    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![3; 3]));
+    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![4; 3]));
 }
 
 #[test]
@@ -118,21 +133,21 @@ fn upgrade_needs_request_and_support_of_all_voters() {
     assert_eq!(network.remove(2), ChangeProgress::Refused(ChangeRejection::OldVersion(2)));
 
     network.down = ids(&[1]);
-    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![3, 2, 3]));
+    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![4, 2, 4]));
     network.down = ReplicaSet::EMPTY;
     network.run(1000);
-    assert_eq!(network.versions(), [3; 3], "a member that missed the upgrade learns it");
+    assert_eq!(network.versions(), [4; 3], "a member that missed the upgrade learns it");
 }
 
 #[test]
-fn version_3_group_excludes_older_release() {
+fn upgraded_group_excludes_older_release() {
     let mut network = started(0, &[]);
     network.history.clear();
     network.old = ids(&[2]);
     network.restart(2);
     network.run(5000);
     assert_eq!(network.replicas[0].peers[id(2)].incarnation(), Some(incarnation_of(2)));
-    let warning = (id(0), Action::Say(ReplicaEvent::Outdated { member: id(2), version: 3 }));
+    let warning = (id(0), Action::Say(ReplicaEvent::Outdated { member: id(2), version: 4 }));
     assert_eq!(network.history.iter().filter(|event| **event == warning).count(), 1);
     let is_older = |(_, action): &(_, Action)| {
         matches!(action, Action::Send { message: PeerMessage::Voters { .. }, .. })

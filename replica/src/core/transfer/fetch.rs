@@ -65,6 +65,8 @@ pub struct Fetch {
     requester: Requester,
     /// The number of ops that fill a block, estimated from the last batch.
     block_ops: u64,
+    /// The size of the fetched batches, or `None` once a snapshot has been requested.
+    log_bytes: Option<u64>,
 }
 
 impl Fetch {
@@ -99,6 +101,7 @@ impl Fetch {
                 download: None,
                 requester: requester(ctx, keep.0),
                 block_ops: ctx.config.repair_ops,
+                log_bytes: Some(0),
             },
         };
         fetch.request(ctx);
@@ -159,12 +162,24 @@ impl Fetch {
         self.block_ops = block_ops.clamp(1, ctx.config.repair_ops);
         self.out_of_order.insert(entry.first, entry);
         while let Some(entry) = self.out_of_order.remove(&self.last_op().next()) {
+            self.log_bytes = self.log_bytes.map(|bytes| bytes + entry.payload.len() as u64);
             self.fetched.entries.push(entry);
         }
         let last_op = self.last_op();
         let is_new = self.requester.on_received(ctx.now, if last_op > before { 0..last_op.0 } else { ops });
         self.request(ctx);
         is_new || last_op > before
+    }
+
+    /// Gives up the fetched batches for a snapshot if they exceed `bytes_max` (D28). This happens at most once, because the
+    /// donor's snapshot may hold none of them.
+    pub fn limit_log(&mut self, ctx: &mut Context, bytes_max: u64) {
+        if self.log_bytes.take_if(|bytes| *bytes > bytes_max).is_some() {
+            self.fetched.entries.clear();
+            self.out_of_order.clear();
+            self.download = Some(Download::new(ctx));
+            self.request(ctx);
+        }
     }
 
     /// Switches to a snapshot download if the donor's log, which starts at `oldest`, no longer holds the missing ops.
@@ -178,7 +193,7 @@ impl Fetch {
             self.fetched.entries.clear();
             self.out_of_order.clear();
         }
-        self.download = Some(Download::new(ctx));
+        (self.download, self.log_bytes) = (Some(Download::new(ctx)), None);
         self.request(ctx);
         true
     }

@@ -242,7 +242,7 @@ impl OnDisk {
         }
         self.machine_mut()?.apply(command, at, response)?;
         if response.len() > self.response_bytes_max().clamp(RESPONSE_BYTES_MAX, LARGE_RESPONSE_BYTES_MAX) {
-            *response = Vec::new();
+            *response = crate::machine::no_response::TOO_LONG.into();
         }
         record::push_entry(self.batch.get_or_insert_default(), command, at, response);
         self.after_change()

@@ -162,7 +162,9 @@ impl<M: StateMachine> Driver<M> {
                 Action::ExpectIncarnation { peer, incarnation } => {
                     self.endpoint.expect_incarnation(peer, incarnation);
                 }
-                Action::Warn(warning) => report(warning, &self.endpoint, &mut self.inbox.events),
+                Action::Warn(warning) => {
+                    report(warning, &self.diagnostics, &self.endpoint, &mut self.inbox.events)
+                }
                 // Log an event for the operator.
                 Action::Say(event) => self.inbox.events.core_event(event),
                 Action::Fatal(fatal) => {

@@ -1,10 +1,11 @@
-//! Watches the network and the disk, and reports each change once.
+//! Watches the network, the disk and the replica, and reports each change once.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use electrode::Endpoint;
 use electrode::diagnostics::{FaultWatch, silence_under_overload};
-use electrode::types::OpNumber;
+use electrode::types::{OpNumber, ReplicaId};
 
 use super::events::{Events, Remedy};
 use crate::ambient;
@@ -26,6 +27,9 @@ pub(super) struct Diagnostics {
     pub loss_window: Duration,
     /// When the progress of the current state transfer was last reported, and its bytes then.
     transfer: Option<(u64, u64)>,
+    other_applications: BTreeMap<ReplicaId, String>,
+    is_time_ahead: bool,
+    has_plain_some_null: bool,
 }
 
 const TRANSFER_REPORT_NS: u64 = 5_000_000_000;
@@ -98,6 +102,40 @@ impl Diagnostics {
         }
     }
 
+    pub fn has_key_errors(&self, endpoint: &Endpoint) -> bool {
+        self.faults.has_key_errors(endpoint)
+    }
+
+    pub fn check_replica(&mut self, replica: &Replica<impl StateMachine>, events: &mut Events) {
+        if self.other_applications != *replica.other_applications() {
+            let reported =
+                std::mem::replace(&mut self.other_applications, replica.other_applications().clone());
+            for (member, name) in
+                self.other_applications.iter().filter(|(id, name)| reported.get(id) != Some(name))
+            {
+                let own = replica.application().unwrap_or_default();
+                let text = format!(
+                    "ignoring replica {member}: it runs the application {name:?}, and this replica runs {own:?}"
+                );
+                events.warn_always(EventFields::member(*member), &text);
+            }
+        }
+        let lead_s = replica.clock_lead_s();
+        if let (false, Some(seconds)) = (std::mem::replace(&mut self.is_time_ahead, lead_s.is_some()), lead_s)
+        {
+            events.warn(&format!(
+                "cluster time is {seconds} s ahead of this leader's clock. If the members' clocks were set back, it runs at half speed \
+                 until they have caught up: TTLs last twice as long, and absolute expiry times come early"
+            ));
+        }
+        if replica.has_plain_some_null() && !std::mem::replace(&mut self.has_plain_some_null, true) {
+            events.warn(
+                "the state holds a value such as `Some(None)` or `Some(())`, which this group's snapshots store as `None`. Upgrade all \
+                 members, and then raise the protocol version with `paxos-demo member upgrade` or Membership::upgrade",
+            );
+        }
+    }
+
     fn check_frames(&mut self, replica: &Replica<impl StateMachine>, events: &mut Events) {
         let config = replica.config();
         if config.jumbo_bytes_max <= config.payload_bytes_max || !replica.is_leading() {
@@ -163,7 +201,7 @@ fn describe_transfer(bytes: u64, total_bytes: u64, bytes_per_s: f64) -> String {
     format!("state transfer: {done:.1} of {total:.1} MiB, {rate:.2} MiB/s, {left}")
 }
 
-fn address_of(endpoint: &Endpoint, member: electrode::types::ReplicaId) -> String {
+fn address_of(endpoint: &Endpoint, member: ReplicaId) -> String {
     let address = endpoint.members()[member.index()];
     match address == electrode::config::placeholder(endpoint.local_addr(), member.index()) {
         true => "(unresolved, or shared with another member's name)".into(),
@@ -172,11 +210,18 @@ fn address_of(endpoint: &Endpoint, member: electrode::types::ReplicaId) -> Strin
 }
 
 /// Reports a warning of the core, with the addresses that only the endpoint knows.
-pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events) {
+pub(super) fn report(warning: Warning, diagnostics: &Diagnostics, endpoint: &Endpoint, events: &mut Events) {
+    let key_hint = match diagnostics.has_key_errors(endpoint) {
+        true => "packets fail authentication, so the members probably have different keys. Otherwise: ",
+        false => "",
+    };
     match warning {
         Warning::Missing { members } => {
             let addresses = members.iter().map(|member| address_of(endpoint, member));
-            let text = format!("{warning} They are expected at {}", addresses.collect::<Vec<_>>().join(", "));
+            let text = format!(
+                "{key_hint}{warning} They are expected at {}",
+                addresses.collect::<Vec<_>>().join(", ")
+            );
             events.warn_always(EventFields::default(), &text);
         }
         // The member is unreachable. This warning is not rate-limited, because each one reports a new outage.
@@ -184,8 +229,10 @@ pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events)
             let (remote, local) = (endpoint.members()[member.index()], endpoint.local_addr());
             let warning = silence_under_overload(endpoint, &format!("replica {member}"))
                 .unwrap_or_else(|| warning.to_string());
-            let text =
-                format!("{warning}. Local address {local}, remote address {}", address_of(endpoint, member));
+            let text = format!(
+                "{key_hint}{warning}. Local address {local}, remote address {}",
+                address_of(endpoint, member)
+            );
             events.warn_always(EventFields::member(member).at(remote), &text);
         }
         // A peer has a different cluster ID.

@@ -60,6 +60,10 @@ impl Reloader {
         self.keys.as_ref().map(|keys| keys.key_ids().clone())
     }
 
+    pub fn key_fingerprints(&self) -> Vec<(u32, u32)> {
+        self.keys.as_ref().map_or_else(Vec::new, |keys| keys.fingerprints.clone())
+    }
+
     pub fn unresolved_members(&self) -> ReplicaSet {
         self.settings.as_ref().map_or(ReplicaSet::EMPTY, |settings| settings.unresolved_members())
     }

@@ -29,6 +29,7 @@ impl<M: StateMachine> Driver<M> {
             report.reached =
                 self.reachability.as_ref().map(|paths| paths.reached(self.timer.start_ns).mask());
             report.unreached = self.unreached_voters().mask();
+            report.application = self.replica.application().map(String::from);
             report.unwritable = self.volume_failure().is_some();
             if let Some(reply) = report.into_reply(nonce, bytes_max) {
                 self.endpoint.send_message(from, &reply)?;
@@ -62,6 +63,10 @@ impl<M: StateMachine> Driver<M> {
             conflicts: self.replica.conflicting_members().iter().collect(),
             unreached_voters: self.unreached_voters().iter().collect(),
             not_upgraded: self.replica.not_upgraded().iter().collect(),
+            other_applications: self.replica.other_applications().keys().copied().collect(),
+            key_fingerprints: self.reloader.key_fingerprints(),
+            has_key_errors: self.diagnostics.has_key_errors(&self.endpoint),
+            clock_lead_s: self.replica.clock_lead_s(),
         }
     }
 

@@ -59,8 +59,9 @@ pub(crate) fn colocated_members(replicas: &[SocketAddr], id: usize) -> usize {
 /// A memory limit that applies to this process.
 struct Limit {
     bytes: u64,
-    /// The file and the field with the anonymous memory that counts towards it. The kernel can reclaim the page cache.
-    usage: (PathBuf, &'static str),
+    /// The file and the fields with the anonymous and the shared memory that count towards it. The kernel can reclaim the page
+    /// cache, but not files on tmpfs.
+    usage: (PathBuf, [&'static str; 2]),
 }
 
 /// Returns the lowest memory limit of this process, reading `/proc` and `/sys` under `root`.
@@ -70,11 +71,13 @@ pub(super) fn memory_bytes(root: &Path) -> Option<u64> {
 
 /// Returns how much more memory this process can safely take. The result is negative if it uses the reserve.
 pub(super) fn free_bytes(root: &Path, map_bytes: u64) -> Option<i64> {
-    let free = |Limit { bytes, usage: (file, field) }| {
-        Some(
-            i64::try_from(bytes.saturating_sub(map_bytes.max(bytes / RESERVE_DIVISOR))).ok()?
-                - i64::try_from(read_bytes(&file, field)?).ok()?,
-        )
+    let own_bytes = read_bytes(&root.join("proc/self/status"), "RssAnon:").unwrap_or(u64::MAX);
+    let free = |Limit { bytes, usage: (file, [anonymous, shared]) }| {
+        let used = read_bytes(&file, anonymous)? + read_bytes(&file, shared).unwrap_or(0);
+        // The reserve is a share of what this process can reach, which is little if its neighbours fill a large parent.
+        let reachable = own_bytes.saturating_add(bytes.saturating_sub(used)).min(bytes);
+        let usable = bytes.saturating_sub(map_bytes.max(reachable / RESERVE_DIVISOR));
+        Some(i64::try_from(usable).ok()? - i64::try_from(used).ok()?)
     };
     limits(root).into_iter().filter_map(free).min()
 }
@@ -86,7 +89,12 @@ fn limits(root: &Path) -> Vec<Limit> {
     cgroups
         .flat_map(|(controllers, path)| cgroup_limits(root, controllers, path))
         .filter(|limit| host_bytes.is_none_or(|bytes| limit.bytes < bytes))
-        .chain(host_bytes.map(|bytes| Limit { bytes, usage: (root.join("proc/self/status"), "RssAnon:") }))
+        .chain(
+            host_bytes.map(|bytes| Limit {
+                bytes,
+                usage: (root.join("proc/self/status"), ["RssAnon:", "RssShmem:"]),
+            }),
+        )
         .collect()
 }
 
@@ -101,11 +109,11 @@ fn read_bytes(file: &Path, field: &str) -> Option<u64> {
 /// Returns the limits of a cgroup and its ancestors. In a container, the path may exist only on the
 /// host, and the container's limit is at the root.
 fn cgroup_limits(root: &Path, controllers: &str, path: &str) -> Vec<Limit> {
-    let (mounts, files, field): (&[&str], &[&str], _) = if controllers.is_empty() {
+    let (mounts, files, fields): (&[&str], &[&str], _) = if controllers.is_empty() {
         // Beyond `memory.high`, the kernel throttles the process.
-        (&["sys/fs/cgroup", "sys/fs/cgroup/unified"], &["memory.max", "memory.high"], "anon")
+        (&["sys/fs/cgroup", "sys/fs/cgroup/unified"], &["memory.max", "memory.high"], ["anon", "shmem"])
     } else if controllers.split(',').any(|name| name == "memory") {
-        (&["sys/fs/cgroup/memory"], &["memory.limit_in_bytes"], "total_rss")
+        (&["sys/fs/cgroup/memory"], &["memory.limit_in_bytes"], ["total_rss", "total_shmem"])
     } else {
         return Vec::new();
     };
@@ -114,8 +122,11 @@ fn cgroup_limits(root: &Path, controllers: &str, path: &str) -> Vec<Limit> {
     let limit = |directory: PathBuf| {
         // An unlimited cgroup has "max", which does not parse.
         let read = |file| read_to_string(directory.join(file)).ok()?.trim().parse().ok();
-        let bytes = files.iter().filter_map(read).min()?;
-        Some(Limit { bytes, usage: (directory.join("memory.stat"), field) })
+        // With cgroup v1, this also covers the ancestors that a container cannot see.
+        let statistics = directory.join("memory.stat");
+        let inherited = read_bytes(&statistics, "hierarchical_memory_limit");
+        let bytes = files.iter().filter_map(read).chain(inherited).min()?;
+        Some(Limit { bytes, usage: (statistics, fields) })
     };
     directories.filter_map(limit).collect()
 }
@@ -173,6 +184,8 @@ mod tests {
         let container = ("sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n");
         assert_eq!(limit_with(&[meminfo, v1, unlimited]), Some(8 * GIB));
         assert_eq!(limit_with(&[meminfo, v1, container]), Some(GIB / 2));
+        let hidden_parent = ("sys/fs/cgroup/memory/memory.stat", "hierarchical_memory_limit 268435456\n");
+        assert_eq!(limit_with(&[meminfo, v1, container, hidden_parent]), Some(GIB / 4));
     }
 
     #[test]
@@ -200,6 +213,12 @@ mod tests {
             ("sys/fs/cgroup/memory/a/memory.stat", "total_rss_huge 0\ntotal_rss 536870912\n"),
         ];
         assert_eq!(free_mib(&v1), 384);
+        let on_tmpfs = ("sys/fs/cgroup/memory/a/memory.stat", "total_rss 536870912\ntotal_shmem 268435456\n");
+        assert_eq!(free_mib(&[v1[0], on_tmpfs]), 128);
+
+        let small_process = ("proc/self/status", "RssAnon:\t 32768 kB\n");
+        let busy_parent = ("sys/fs/cgroup/memory.stat", "anon 1912602624\n");
+        assert_eq!(free_mib(&[small_process, v2[2], busy_parent]), 224 - 32);
     }
 
     #[test]

@@ -188,6 +188,18 @@ impl Runner {
                 let empty = VolumeBackup { volume: Volume::default(), if_empty: IfEmpty::Lost, is_due: true };
                 world.stopped_host(*node)?.backup = Some(empty);
             }
+            Command::Unmount { node, if_empty } => {
+                let host = world.stopped_host(*node)?;
+                let volume = host.mount(Volume::default());
+                host.backup = Some(VolumeBackup { volume, if_empty: host.if_empty, is_due: false });
+                host.if_empty = *if_empty;
+            }
+            Command::Mount(node) => {
+                let host = world.stopped_host(*node)?;
+                let own = host.backup.take().ok_or("its volume is mounted")?;
+                host.mount(own.volume);
+                host.if_empty = own.if_empty;
+            }
             Command::CorruptSynced(node) => return world.damage(*node, World::corrupt_last_batch),
             Command::TearLastBatch(node) => return world.damage(*node, World::tear_last_batch),
             Command::SlowDisk { node, ms } => world.nodes[*node].sync_delay_ns = ms * MS,

@@ -5,6 +5,7 @@ use crate::Role;
 use crate::core::plant::PlantedBug;
 use crate::simulate::PLANT_HINT;
 use crate::simulate::scenario_state::{Link, PacketFilter};
+use crate::storage::IfEmpty;
 
 /// The packet and peer message kinds that a script can name.
 const KINDS: [&str; 22] = [
@@ -63,6 +64,8 @@ pub(super) enum Command {
     BackUp(usize),
     Restore(usize),
     Replace(usize),
+    Unmount { node: usize, if_empty: IfEmpty },
+    Mount(usize),
     CorruptSynced(usize),
     TearLastBatch(usize),
     SlowDisk { node: usize, ms: u64 },
@@ -191,6 +194,13 @@ impl LineParser<'_> {
             ["copy", node] => Command::BackUp(self.node(node)?),
             ["put", "back", node] => Command::Restore(self.node(node)?),
             ["replace", node] => Command::Replace(self.node(node)?),
+            ["unmount", node, "bootstrap"] => {
+                Command::Unmount { node: self.node(node)?, if_empty: IfEmpty::New }
+            }
+            ["unmount", node, "replace"] => {
+                Command::Unmount { node: self.node(node)?, if_empty: IfEmpty::Lost }
+            }
+            ["mount", node] => Command::Mount(self.node(node)?),
             ["damage", node] => Command::CorruptSynced(self.node(node)?),
             ["tear", node] => Command::TearLastBatch(self.node(node)?),
             ["slow", node, ms] => Command::SlowDisk {
@@ -220,6 +230,7 @@ impl LineParser<'_> {
         match *words {
             [node, "leads"] => role(node, Role::Leader),
             [node, "follows"] => role(node, Role::Follower),
+            [node, "forms"] => role(node, Role::Forming),
             [node, "recovers"] => role(node, Role::Recovering),
             [node, "changes", "view"] => role(node, Role::ViewChange),
             [node, "view", view] => {

@@ -71,6 +71,26 @@ impl PeerMessage {
         }
     }
 
+    /// Returns whether only a member that is in a view, or is leaving one, sends this (D6). A new member and a replacement
+    /// also name views in their requests, and a member that starts from a backup reports a backlog.
+    pub(crate) fn proves_start(&self) -> bool {
+        matches!(
+            self,
+            Self::Stable { .. }
+                | Self::Sync { .. }
+                | Self::Synced { .. }
+                | Self::NeedPrepares { .. }
+                | Self::Nack { .. }
+                | Self::Suspect { .. }
+                | Self::StartViewChange { .. }
+                | Self::DoViewChange { .. }
+                | Self::DoViewChangeAmong { .. }
+                | Self::Fetching { .. }
+                | Self::StartView { .. }
+                | Self::RecoveryResponse { .. }
+        )
+    }
+
     /// Returns whether a correct member can have sent this to a replica in view `own`.
     pub fn is_plausible(&self, own: View) -> bool {
         let view_ok = |view: &View| is_view_plausible(*view, own);

@@ -1,5 +1,6 @@
-//! Describes the recoveries and splits that the members report, for the summary of `client status`.
+//! Describes the faults of the whole group that the members report, for the summary of `client status`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use electrode_replica::client::node_status::{GroupStatus, NodeStatus};
@@ -42,6 +43,15 @@ pub(super) fn describe(
             faults.push(format!("replica {id} does not reach replica {other}, which other members reach"));
         }
     }
+    faults.extend(key_faults(statuses, groups));
+    for (id, group) in groups.iter().enumerate() {
+        for other in &group.other_applications {
+            faults.push(format!("replica {id} ignores replica {other}, which runs another application"));
+        }
+        faults.extend(group.clock_lead_s.map(|seconds| {
+            format!("cluster time is {seconds} s ahead of the clock of replica {id}, so keys may expire at the wrong time")
+        }));
+    }
     let forming = statuses.iter().flatten().filter(|status| status.replica.role == RoleName::Forming).count();
     let silent: Vec<_> = voters.iter().filter(|id| statuses.get(**id).is_none_or(Option::is_none)).collect();
     let is_new = statuses.iter().flatten().all(|status| status.replica.view.0 == 0);
@@ -80,6 +90,27 @@ pub(super) fn describe(
     faults
 }
 
+fn key_faults(statuses: &[Option<NodeStatus>], groups: &[GroupStatus]) -> Vec<String> {
+    let mut holders = BTreeMap::<u32, BTreeMap<u32, Vec<String>>>::new();
+    for (id, group) in groups.iter().enumerate() {
+        for (key, fingerprint) in &group.key_fingerprints {
+            holders.entry(*key).or_default().entry(*fingerprint).or_default().push(id.to_string());
+        }
+    }
+    let differing = holders.iter().filter(|(_, versions)| versions.len() > 1).map(|(key, versions)| {
+        let mut sides: Vec<_> = versions.values().map(|ids| ids.join(", ")).collect();
+        sides.sort();
+        format!("key {key} differs between replica {}: copy one key file to all", sides.join(" and replica "))
+    });
+    // A member with another key also ignores this command. If all respond, the packets come from a client or a stranger.
+    let dropping =
+        groups.iter().position(|group| group.has_key_errors).filter(|_| statuses.iter().any(Option::is_none));
+    let dropping = dropping.map(|id| {
+        format!("replica {id} gets packets that fail authentication, so a replica that does not respond may have another key")
+    });
+    differing.chain(dropping).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -114,6 +145,28 @@ mod tests {
         assert_eq!(
             faults,
             ["the application's newest feature level is not announced by replica 0, 1, which is old or down"]
+        );
+    }
+
+    #[test]
+    fn keys_applications_and_clocks_are_named() {
+        let [leader, follower] = [RoleName::Leader, RoleName::Follower].map(Some);
+        let keys = |fingerprint| json!({ "key_fingerprints": [[1, 5], [2, fingerprint]] });
+        let faults = describe_group([leader, follower, follower], json!([keys(7), keys(8), keys(7)]));
+        assert_eq!(faults, ["key 2 differs between replica 0, 2 and replica 1: copy one key file to all"]);
+
+        let groups = json!([{ "has_key_errors": true }, {}, {}]);
+        assert!(
+            describe_group([leader, follower, follower], groups.clone()).is_empty(),
+            "a stranger's packets"
+        );
+        assert!(describe_group([leader, follower, None], groups)[0].contains("may have another key"));
+
+        let groups = json!([{ "other_applications": [2], "clock_lead_s": 3600 }, {}, {}]);
+        let faults = describe_group([leader, follower, follower], groups);
+        assert!(
+            faults[0].contains("runs another application") && faults[1].contains("3600 s ahead"),
+            "{faults:?}"
         );
     }
 

@@ -1,0 +1,183 @@
+//! Round trips of every shape of serde's data model.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+use fastrand::Rng;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::packed::{SOME_NULL, pack, pack_checked, pack_into, pack_json_checked, unpack, unpack_slice};
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Unit;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Newtype(Option<u8>);
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Pair(Option<()>, Box<Shape>);
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Fields {
+    twice: Option<Option<u8>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    skipped: Option<Option<bool>>,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Flattened {
+    number: u8,
+    #[serde(flatten)]
+    fields: Fields,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Internal {
+    Empty,
+    Fields(Fields),
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "type", content = "value")]
+enum Adjacent {
+    Unit(Option<()>),
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Untagged {
+    Text(String),
+    List(Vec<Option<Option<u8>>>),
+}
+
+/// The usual way to tell an absent field from null, which survives the plain encoding.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Patch {
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    email: Option<Option<String>>,
+}
+
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(input).map(Some)
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Shape {
+    Empty,
+    Scalars(bool, i64, u64, i128, char, String, bytes::Bytes),
+    Float(Option<f64>),
+    Thrice(Option<Option<Option<u8>>>),
+    Boxed(Option<Box<Option<u8>>>),
+    Unit(Option<Unit>),
+    Newtype(Option<Newtype>),
+    Pair(Pair),
+    Struct { fields: Fields, next: Option<Box<Shape>> },
+    List(Vec<Shape>),
+    Map(BTreeMap<String, Option<Option<u8>>>),
+    Flattened(Flattened),
+    Internal(Internal),
+    Adjacent(Adjacent),
+    Untagged(Untagged),
+    Patch(Patch),
+}
+
+fn maybe<T>(rng: &mut Rng, value: impl FnOnce(&mut Rng) -> T) -> Option<T> {
+    (rng.u8(..3) > 0).then(|| value(rng))
+}
+
+fn shape(rng: &mut Rng, depth: u8) -> Shape {
+    let once = |rng: &mut Rng| maybe(rng, |rng| rng.u8(..));
+    let twice = |rng: &mut Rng| maybe(rng, once);
+    let fields =
+        |rng: &mut Rng| Fields { twice: twice(rng), skipped: maybe(rng, |rng| maybe(rng, Rng::bool)) };
+    let next = |rng: &mut Rng| shape(rng, depth + 1);
+    match rng.u8(..if depth < 3 { 18 } else { 15 }) {
+        0 => Shape::Empty,
+        1 => {
+            // These bytes look like the extension.
+            let bytes = bytes::Bytes::from_static(b"\xd5S\x01\x01");
+            Shape::Scalars(
+                rng.bool(),
+                rng.i64(..),
+                rng.u64(..),
+                rng.i128(..),
+                rng.char(..),
+                "é".into(),
+                bytes,
+            )
+        }
+        2 => Shape::Float(maybe(rng, |rng| [0.5, -3.0, f64::INFINITY][rng.usize(..3)])),
+        3 => Shape::Thrice(maybe(rng, twice)),
+        4 => Shape::Boxed(twice(rng).map(Box::new)),
+        5 => Shape::Unit(maybe(rng, |_| Unit)),
+        6 => Shape::Newtype(twice(rng).map(Newtype)),
+        7 => Shape::Map((0..rng.u8(..3)).map(|key| (key.to_string(), twice(rng))).collect()),
+        8 => Shape::Flattened(Flattened { number: rng.u8(..), fields: fields(rng) }),
+        9 => Shape::Internal(Internal::Empty),
+        10 => Shape::Internal(Internal::Fields(fields(rng))),
+        11 => Shape::Adjacent(Adjacent::Unit(maybe(rng, |_| ()))),
+        12 => Shape::Untagged(Untagged::Text("text".into())),
+        13 => Shape::Untagged(Untagged::List(vec![twice(rng), twice(rng)])),
+        14 => Shape::Patch(Patch { email: twice(rng).map(|email| email.map(|n| n.to_string())) }),
+        15 => Shape::Pair(Pair(maybe(rng, |_| ()), next(rng).into())),
+        16 => Shape::Struct { fields: fields(rng), next: maybe(rng, next).map(Box::new) },
+        _ => Shape::List((0..rng.u8(..4)).map(|_| next(rng)).collect()),
+    }
+}
+
+fn shapes() -> impl Iterator<Item = Shape> {
+    (0..3000).map(|seed| shape(&mut Rng::with_seed(seed), 0))
+}
+
+/// Encodes as releases before 0.2.0 did.
+fn released(value: &impl Serialize) -> Vec<u8> {
+    rmp_serde::to_vec_named(value).unwrap()
+}
+
+fn survives<T: DeserializeOwned + PartialEq + Serialize + Debug>(value: &T) -> bool {
+    rmp_serde::from_slice::<T>(&released(value)).unwrap() == *value
+}
+
+#[test]
+fn snapshot_restores_every_shape() {
+    for value in shapes() {
+        let mut bytes = Vec::new();
+        pack(&value, &mut bytes).unwrap();
+        bytes.push(7);
+        let mut rest = &bytes[..];
+        assert_eq!((&unpack::<Shape>(&mut rest).unwrap(), rest), (&value, &[7][..]));
+    }
+}
+
+#[test]
+fn plain_encoding_is_written_and_read_as_before() {
+    for value in shapes() {
+        let (mut bytes, before) = (Vec::new(), released(&value));
+        let somes = pack_into(&value, &mut bytes, false).unwrap();
+        assert_eq!(bytes, before);
+        assert!(somes > 0 || survives(&value), "{value:?}");
+        assert_eq!(unpack::<Shape>(&mut &before[..]).unwrap(), rmp_serde::from_slice(&before).unwrap());
+    }
+}
+
+#[test]
+fn request_survives_or_is_refused() {
+    let mut refused = 0;
+    for value in shapes() {
+        let mut bytes = Vec::new();
+        match pack_checked(&value, &mut bytes) {
+            Ok(()) => assert_eq!(unpack_slice::<Shape>(&bytes).unwrap(), value),
+            Err(error) => {
+                assert!(error.to_string() == SOME_NULL && !survives(&value), "{value:?}");
+                refused += 1;
+            }
+        }
+        bytes.clear();
+        if pack_json_checked(&value, &mut bytes).is_ok() {
+            assert_eq!(serde_json::from_slice::<Shape>(&bytes).unwrap(), value);
+        }
+    }
+    assert!((300..2000).contains(&refused), "{refused}");
+}

@@ -1,0 +1,66 @@
+//! What `backup` does to the file that it is given, and what `restore` checks before it writes.
+
+use std::fs;
+use std::os::unix::process::ExitStatusExt;
+
+use super::*;
+
+#[test]
+fn backup_writes_through_a_link_and_replaces_only_backups() {
+    let temp = tempfile::tempdir().unwrap();
+    let [target, link, dangling] = ["target", "link", "dangling"].map(|name| temp.path().join(name));
+    let cluster = start(loopback(1));
+    write_keys(&mut cluster.client().unwrap(), 1);
+    expect_success(&run("backup", &cluster, &[], &target));
+    let old = fs::read(&target).unwrap();
+    std::os::unix::fs::symlink("target", &link).unwrap();
+    write_keys(&mut cluster.client().unwrap(), 10);
+    expect_success(&run("backup", &cluster, &[], &link));
+    assert!(link.is_symlink() && fs::read(&target).unwrap().len() > old.len());
+
+    std::os::unix::fs::symlink("missing/target", &dangling).unwrap();
+    expect_failure(&run("backup", &cluster, &[], &dangling));
+    let config = fs::read(cluster.config_path()).unwrap();
+    assert!(expect_failure(&run("backup", &cluster, &[], &cluster.config_path())).contains("not a backup"));
+    assert!(dangling.is_symlink() && fs::read(cluster.config_path()).unwrap() == config);
+}
+
+#[test]
+fn signal_leaves_no_partial_backup() {
+    let (temp, cluster) = (tempfile::tempdir().unwrap(), start(loopback(1)));
+    let mut client = cluster.client().unwrap();
+    (0..16).for_each(|key| client.put(&[key], &vec![7; 1 << 20]).unwrap());
+    let [file, partial] = ["store.backup", "store.backup.part"].map(|name| temp.path().join(name));
+    wait_until("a signal to end a backup", || {
+        let mut backup =
+            KillOnDrop(cli("backup --config").arg(cluster.config_path()).arg(&file).spawn().unwrap());
+        wait_until("the backup to begin", || partial.exists() || file.exists());
+        succeed(Command::new("kill").arg(backup.0.id().to_string()));
+        let status = backup.0.wait().unwrap();
+        assert!(!partial.exists());
+        // If the backup was faster than the signal, it is repeated.
+        fs::remove_file(&file).is_err() && status.signal() == Some(15)
+    });
+}
+
+#[test]
+fn restore_names_a_key_that_does_not_fit_before_it_writes() {
+    let temp = tempfile::tempdir().unwrap();
+    let (file, old) = (temp.path().join("store.backup"), start(loopback(1)));
+    let mut client = old.client().unwrap();
+    write_keys(&mut client, 100);
+    client.put(b"long", &vec![7; 500_000]).unwrap();
+    expect_success(&run("backup", &old, &[], &file));
+
+    let mut new = LoopbackGroup::new(1, |config| config.quorum_window = 1024);
+    new.start(0);
+    new.await_success("client status");
+    // The second attempt would ask for `--merge` if the first had written anything.
+    for _ in 0..2 {
+        assert_exit(
+            &new.command("restore").arg(&file).output().unwrap(),
+            1,
+            "the key \"long\" in database 0",
+        );
+    }
+}
