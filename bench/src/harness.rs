@@ -15,7 +15,9 @@ use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::types::ReplicaId;
 use electrode_replica::ClusterConfig;
 use microbench::node::Result;
-use paxos_demo::cli::{BackendChoice, EXIT_USAGE, ReplicaArgs};
+use electrode_server::server::choices::BackendChoice;
+use electrode_server::exit::EXIT_USAGE;
+use electrode_server::server::args::ReplicaArgs;
 use paxos_demo::lab::sync_delay::SyncDelay;
 
 pub(crate) use self::frontend::StoreFrontend;

@@ -23,7 +23,7 @@ pub mod visits;
 pub fn exit(result: Result<u8, Box<dyn std::error::Error>>) -> std::process::ExitCode {
     let failed = |error| {
         eprintln!("error: {error}");
-        paxos_demo::cli::EXIT_FAILED
+        electrode_server::exit::EXIT_FAILED
     };
     result.unwrap_or_else(failed).into()
 }

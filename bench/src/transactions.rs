@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use electrode::config::{Backend, UdpSend};
 use electrode::fabric::{Fabric, FabricConfig};
-use electrode_replica::client::session::Group as Members;
+use electrode_replica::internal::client::session::Group as Members;
 use electrode_replica::{Client, Group, Node};
 use fastrand::Rng;
 use paxos_demo::lab::report::Repeat;
@@ -133,7 +133,7 @@ pub fn measure(spec: &Spec, stop: &Stop) -> Result<Run, Box<dyn Error>> {
     }
     let client = client_netns.run(|| Client::connect(&group))??;
     let mut status_client =
-        client_netns.run(|| paxos_demo::store::client::Client::open(Members::new(&group)))??;
+        client_netns.run(|| electrode_store::client::Client::open(Members::new(&group)))??;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
 
     let mut history = runtime.block_on(populate(&client, spec))?;

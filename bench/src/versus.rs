@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use comfy_table::Table;
-use paxos_demo::cli::{EXIT_DONE, EXIT_FAILED};
+use electrode_server::exit::{EXIT_DONE, EXIT_FAILED};
 use paxos_demo::lab::bench::table::{format_rounded, format_thousands};
 use paxos_demo::lab::report::{Host, Pairs, Repeat, median};
 use serde::Serialize;

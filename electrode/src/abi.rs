@@ -6,8 +6,6 @@
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-#[doc(hidden)]
-pub use crate::compat::abi::*;
 
 /// The maximum number of members in a group. A voter set is a 32-bit mask.
 pub const MEMBERS_MAX: usize = 32;

@@ -16,8 +16,6 @@
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-#[doc(hidden)]
-pub use crate::compat::cpu_yield::*;
 
 /// The duration of work between two yields.
 const SLICE: Duration = Duration::from_micros(15);

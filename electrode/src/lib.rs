@@ -77,56 +77,43 @@ pub mod fabric;
 pub mod flow;
 pub mod quorum;
 
-// Internals that this workspace shares. Earlier releases documented them, so their paths stay.
 #[doc(hidden)]
-pub mod abi;
-#[doc(hidden)]
-pub mod clock;
-#[doc(hidden)]
-pub mod diagnostics;
-#[doc(hidden)]
-pub mod model;
-#[doc(hidden)]
-pub mod read_cache;
-#[doc(hidden)]
-pub mod rules;
-#[doc(hidden)]
-pub mod sys;
+pub mod internal;
+
+mod abi;
+mod clock;
+mod diagnostics;
+#[cfg(any(test, feature = "simulation"))]
+mod model;
+mod read_cache;
+mod rules;
+mod sys;
+// The example of `Cipher` builds a header with this module.
 #[doc(hidden)]
 pub mod wire;
-#[doc(hidden)]
-pub mod words;
+mod words;
 
 #[cfg(ebpf)]
 mod attach;
 mod backend;
-mod compat;
 mod error;
 #[cfg(ebpf)]
 mod libbpf;
 mod net;
 #[cfg(feature = "simulation")]
-#[doc(hidden)]
-pub mod simulation;
+mod simulation;
 mod stats;
 
 #[doc(inline)]
 pub use abi::{MEMBERS_MAX, Verdict};
-#[cfg(ebpf)]
-#[doc(hidden)]
-pub use attach::{PassStub, attach_pass_stub};
 #[cfg(feature = "tokio")]
 pub use endpoint::AsyncEndpoint;
 pub use endpoint::{Choice, Endpoint, Event, PersistRequest, Round, WakePolicy};
 pub use error::{Error, Result};
 #[cfg(target_os = "linux")]
 pub use net::Direction;
-#[doc(hidden)]
-pub use net::socket::control as udp_offload;
 pub use net::{Interface, SocketStats, XdpMode, XdpProgram};
 pub use stats::{ClientPathStats, QueueDrops, Stats, Traffic};
 #[doc(inline)]
 pub use words::GateState;
 
-#[doc(hidden)]
-pub use crate::compat::root::*;

@@ -9,8 +9,6 @@ use crate::Event;
 use crate::error::{Error, Result};
 use crate::types::{OpNumber, View};
 
-#[doc(hidden)]
-pub use crate::compat::pinned_log::*;
 
 /// The parent of the replicas' log directories, on the BPF file system that systemd mounts.
 ///

@@ -5,8 +5,6 @@
 use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
 
-#[doc(hidden)]
-pub use crate::compat::read_cache::*;
 
 /// Length of a query's header: a descriptor (message kind, length and attempt number), the client ID and the request number.
 pub const QUERY_HEADER_BYTES: usize = 24;

@@ -16,8 +16,6 @@ use crate::abi::{Header, Kind, Verdict};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::{self, GateState, GateWord};
 
-#[doc(hidden)]
-pub use crate::compat::rules::*;
 
 /// Checks the group and configuration hash (F1).
 pub fn admit_config(header: &Header, group: u32, config_hash: u64) -> Result<(), Verdict> {

@@ -8,8 +8,6 @@ pub use crate::clock::Clock;
 pub use crate::endpoint::PlantedBugs as EndpointPlants;
 pub use crate::net::socket::Transport;
 
-#[doc(hidden)]
-pub use crate::compat::simulation::*;
 
 /// Checks that this process can load the kernel programs.
 pub fn kernel_programs() -> crate::Result<()> {

@@ -10,8 +10,6 @@
 use crate::abi;
 use crate::types::{Epoch, OpNumber, ReplicaSet};
 
-#[doc(hidden)]
-pub use crate::compat::words::*;
 
 const OP_MASK: u64 = (1 << abi::OP_BITS) - 1;
 const EPOCH_MASK: u64 = (1 << abi::EPOCH_BITS) - 1;

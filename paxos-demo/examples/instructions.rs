@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use electrode::config::{Backend, UdpSend};
 use electrode::fabric::{Fabric, FabricConfig};
-use electrode_replica::simulate::SteppedNode;
+use electrode_replica::internal::simulate::SteppedNode;
 use electrode_replica::{Batching, Durability};
 use electrode_server::process::Allocator;
 use paxos_demo::lab::report::Batch;
-use paxos_demo::store::client::open_socket;
-use paxos_demo::store::session::{Group, Session, Step};
-use paxos_demo::store::{Command, KvStore};
+use electrode_store::client::open_socket;
+use electrode_store::session::{Group, Session, Step};
+use electrode_store::{Command, KvStore};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;

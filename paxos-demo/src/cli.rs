@@ -1,7 +1,6 @@
 //! Command-line parsing and dispatch. Scripts rely on the subcommand names, options and exit codes.
 
-pub mod commands;
-mod released;
+mod commands;
 #[cfg(test)]
 mod tests;
 
@@ -10,28 +9,10 @@ use electrode_server::cli::AdminCommand;
 
 use crate::lab::sync_delay::SyncDelay;
 use crate::lab::testbed::{BenchOptions, RejoinOptions, Testbed};
-use crate::server::args::ReplicaCommand;
+use crate::lab::args::*;
+use crate::server::args::ReplicaArgs;
+use crate::simulate::SimulateArgs;
 
-pub use self::released::{Cli, Command, KeyArgs};
-pub use crate::admin::adopt::{AdoptArgs, AdoptError};
-pub use crate::admin::backup::{BackupArgs, BackupError};
-pub use crate::admin::check::{CheckArgs, CheckError};
-pub use crate::admin::client::{ClientArgs, ClientRequestArgs};
-pub use crate::admin::connect::NamespaceError;
-pub use crate::admin::member::{MemberArgs, MemberError, MemberRequestArgs};
-pub use crate::admin::reload::{ReloadArgs, ReloadError};
-pub use crate::admin::rescue::RescueError;
-pub use crate::admin::restore::{RestoreArgs, RestoreError};
-pub use crate::admin::status::WaitCondition;
-pub use crate::admin::stop::{StopArgs, StopError};
-pub use crate::exit::*;
-pub use crate::server::args::ReplicaArgs;
-pub use crate::server::choices::*;
-pub use crate::server::log::LogFormat;
-pub use crate::{lab::args::*, lab::testbed::LinkArgs, simulate::SimulateArgs};
-
-#[doc(hidden)]
-pub use crate::compat::renamed::cli::*;
 
 /// Multi-Paxos (Viewstamped Replication) over Electrode: reference replica, demo and benchmark.
 #[derive(Debug, Parser)]
@@ -39,7 +20,7 @@ pub use crate::compat::renamed::cli::*;
 enum Invocation {
     Replica {
         #[command(flatten)]
-        replica: Box<ReplicaCommand>,
+        replica: Box<ReplicaArgs>,
         #[command(flatten)]
         sync_delay: SyncDelay,
     },
@@ -89,14 +70,7 @@ enum Experiment {
     /// Run a long load test that checks resource growth, packet accounting and cleanup.
     Soak(SoakArgs),
     /// Run seeded, deterministic simulations with fault injection; exits with 1 if an invariant is violated.
-    Simulate {
-        #[command(flatten)]
-        args: SimulateArgs,
-        /// Simulate an operator, who grows a group of 1 to 3 initial voters (or --replicas), replaces and restores its
-        /// disks, and recovers it
-        #[arg(long, conflicts_with_all = ["fast_path", "storm_ms"])]
-        operator: bool,
-    },
+    Simulate(SimulateArgs),
 }
 
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.

@@ -12,10 +12,7 @@ mod seeds;
 mod tests;
 mod workload;
 
-pub(crate) use command::simulate_with;
 pub use command::{SimulateArgs, SimulateError, simulate};
-pub use electrode_replica::simulate::{Coverage, Outcome, Programs, Setting, Violation};
+pub use electrode_replica::internal::simulate::{Coverage, Outcome, Programs, Setting, Violation};
 pub use seeds::run_seed;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::simulate_story as story;

@@ -139,7 +139,7 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     const MACHINE_ID: &'static str = "";
     /// The size limit of a write's encoded response, up to 1 MiB. [`StateMachine::response_bytes_max`] describes the cost of raising it.
     /// You can raise it in a rolling upgrade.
-    const RESPONSE_BYTES_MAX: usize = Self::ANSWER_BYTES_MAX;
+    const RESPONSE_BYTES_MAX: usize = crate::machine::RESPONSE_BYTES_MAX;
 
     /// Whether members compare their whole states in the background. Each check clones the state, and the checks are spaced so that
     /// cloning takes at most 0.5% of the time. Turn this off if a single clone takes too long.
@@ -280,14 +280,14 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// Returns a query's key in the kernel read cache, or `None` to leave it uncached. [`Self::invalidations`] must
     /// invalidate the key whenever the response changes. Enable the cache with
     /// [`Builder::read_cache`](crate::Builder::read_cache).
-    fn cache_key(&self, query: &Self::Query) -> Option<CacheKey> {
-        self.ground(query)
+    fn cache_key(&self, _query: &Self::Query) -> Option<CacheKey> {
+        None
     }
 
     /// Lists the cache keys that a command invalidates. [`testing::assert_invalidations`](crate::testing::assert_invalidations) checks
     /// for missing ones. The default invalidates all keys.
-    fn invalidations(command: &Self::Command, invalidations: &mut Invalidations) {
-        Self::changes(command, invalidations);
+    fn invalidations(_command: &Self::Command, invalidations: &mut Invalidations) {
+        invalidations.everything();
     }
 
     /// Decodes a state stored by version `from`. Keep the older type, read it with [`unpack`], and convert it.
@@ -317,22 +317,6 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// it stops.
     fn upgrade_command(_from: u32, old: &[u8]) -> Result<Self::Command, RestoreError> {
         unpack(&mut &*old)
-    }
-
-    // The names that earlier releases used for `RESPONSE_BYTES_MAX`, `cache_key` and `invalidations`. The new
-    // items default to these, so existing implementations keep working.
-
-    #[doc(hidden)]
-    const ANSWER_BYTES_MAX: usize = crate::machine::RESPONSE_BYTES_MAX;
-
-    #[doc(hidden)]
-    fn ground(&self, _query: &Self::Query) -> Option<CacheKey> {
-        None
-    }
-
-    #[doc(hidden)]
-    fn changes(_command: &Self::Command, invalidations: &mut Invalidations) {
-        invalidations.everything();
     }
 }
 
@@ -445,20 +429,6 @@ impl<A: App> StateMachine for Typed<A> {
         let is_prefix = || skip_value(payload) != Some(&[]) && unpack::<A::Command>(&mut &*payload).is_ok();
         is_shallow(command) && api::decode_payload::<A>(version, payload).is_ok() && !is_prefix()
     }
-
-    // The former names of `response_bytes_max`, `cache_key` and `invalidations`. Wrappers written for earlier
-    // releases forward only these.
-    fn answer_bytes_max(&self) -> usize {
-        self.response_bytes_max()
-    }
-
-    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
-        self.cache_key(query)
-    }
-
-    fn changes(&self, command: &[u8], invalidations: &mut Invalidations) {
-        self.invalidations(command, invalidations);
-    }
 }
 
 #[cfg(test)]
@@ -466,7 +436,6 @@ mod tests {
     use super::*;
     use serde::Deserialize;
 
-    /// Uses the method names of earlier releases.
     #[derive(Clone, Default, Serialize, Deserialize)]
     struct Sum {
         total: u64,
@@ -482,14 +451,6 @@ mod tests {
         }
         fn read(&self, (): ()) -> u64 {
             self.total
-        }
-
-        const ANSWER_BYTES_MAX: usize = 2048;
-        fn ground(&self, (): &()) -> Option<CacheKey> {
-            Some(CacheKey::new(b"total"))
-        }
-        fn changes(_: &Add, invalidations: &mut Invalidations) {
-            invalidations.key(b"total");
         }
     }
 
@@ -574,56 +535,6 @@ mod tests {
         assert!(halt.0.contains("index"), "{halt}");
         let (version, state) = image(&new);
         assert_eq!(old.restore(version, &mut &state[..]), Err(RestoreError::Version(1)));
-    }
-
-    /// A wrapper that knows only the method names of earlier releases.
-    struct OldWrapper(Box<dyn StateMachine>);
-
-    impl StateMachine for OldWrapper {
-        fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
-            self.0.apply(command, at, response)
-        }
-        fn read(&self, _: &[u8], _: &mut Vec<u8>) {}
-        fn image(&self) -> Image {
-            self.0.image()
-        }
-        fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
-            self.0.restore(version, image)
-        }
-        fn answer_bytes_max(&self) -> usize {
-            (*self.0).answer_bytes_max()
-        }
-        fn ground(&self, query: &[u8]) -> Option<CacheKey> {
-            (*self.0).ground(query)
-        }
-        fn changes(&self, command: &[u8], invalidations: &mut Invalidations) {
-            (*self.0).changes(command, invalidations);
-        }
-        fn is_recent(&self, _: &[u8]) -> bool {
-            true
-        }
-        fn ends_ms(&self, _: &[u8]) -> Option<u64> {
-            Some(7)
-        }
-    }
-
-    #[test]
-    fn old_method_names_are_called_through_wrappers() {
-        let command = Typed::<Sum>::encode_command(&Add { amount: 3 }).unwrap();
-        let (query, mut expected) = (rmp_serde::to_vec(&()).unwrap(), Invalidations::default());
-        expected.key(b"total");
-        let typed = || Box::new(Typed(Sum::default())) as Box<dyn StateMachine>;
-        // The wrapper calls the old names of `Typed` in the first case, and those of `Box` in the second.
-        for inner in [typed(), Box::new(typed())] {
-            let machine: Box<dyn StateMachine> = Box::new(OldWrapper(inner));
-            let mut invalidations = Invalidations::default();
-            machine.invalidations(&command, &mut invalidations);
-            assert_eq!(invalidations, expected);
-            assert_eq!(machine.cache_key(&query), Some(CacheKey::new(b"total")));
-            assert_eq!(machine.response_bytes_max(), 2048);
-            assert_eq!([machine.expires_at_ms(&query), machine.ends_ms(&query)], [Some(7); 2]);
-            assert!(machine.is_version_gated(&command) && machine.is_recent(&command));
-        }
     }
 
     #[test]

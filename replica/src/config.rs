@@ -23,7 +23,7 @@ use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use electrode::abi;
+use electrode::internal::abi;
 use serde::{Deserialize, Serialize};
 
 pub use self::durability::Durability;
@@ -180,7 +180,7 @@ pub struct ClusterConfig {
     /// Quorum rounds in flight, a power of two. It limits the [ops in flight](Self::window_ops), and so the size of
     /// a command, which may take only half of those ops so that other requests cannot starve it.
     pub quorum_window: u32,
-    /// The group's key file ([`crate::node::key_file`]), relative to the configuration file's directory.
+    /// The group's key file ([`crate::config::key_file`]), relative to the configuration file's directory.
     /// [`ClusterConfig::load`] resolves the path. Without a key file, nothing is authenticated.
     pub key_file: Option<PathBuf>,
     /// The clients' key file, resolved like `key_file`. If it is set, members ignore clients without a key.

@@ -4,9 +4,8 @@ use std::fmt;
 
 use crate::backup::BackupError;
 use crate::client::{Reason, WriteError};
-use crate::config::InitError;
+use crate::config::{InitError, ConfigError};
 use crate::node::Stopped;
-use crate::node::config::ConfigError;
 use crate::node::startup::open::OpenError;
 
 /// A `main` that returns an error prints its `Debug` form, which should be readable.

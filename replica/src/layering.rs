@@ -1,11 +1,11 @@
-//! Checks that each top-level module imports only the layers below it. Test code and the aliases in `compat` are exempt.
+//! Checks that each top-level module imports only the layers below it. Test code is exempt.
 
 use std::fs;
 use std::path::Path;
 
 /// The layers, lowest first.
-const LAYERS: &str = "ambient util platform digest machine_id machine packed app wire config core storage client backup node \
-                      simulate testing error_debug test_store compat layering lib";
+const LAYERS: &str = "ambient util memory_limits platform digest machine_id machine packed app wire config core storage client backup node \
+                      simulate testing error_debug test_store internal layering lib";
 
 /// The components of `node`, lowest first.
 const NODE_LAYERS: &str = "app_thread clock addresses memory environment reachability names settings key_source local metrics driver runtime admin startup handle builder mod";
@@ -50,7 +50,7 @@ fn modules_import_only_lower_layers() {
             let layer = rank(module).unwrap_or_else(|| panic!("add `{module}` to LAYERS"));
             // An import from the crate root ranks as `node`, the highest layer whose items the root re-exports.
             check(&path, "crate::", &|import| {
-                import == "compat" || rank(import).or(rank("node")) <= Some(layer)
+                rank(import).or(rank("node")) <= Some(layer)
             });
         }
     }

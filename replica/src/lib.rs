@@ -22,34 +22,30 @@
 mod ambient;
 mod app;
 mod backup;
-#[doc(hidden)]
-pub mod client;
-mod compat;
+mod client;
 mod config;
-#[doc(hidden)]
-pub mod core;
-#[doc(hidden)]
-pub mod digest;
+mod core;
+mod digest;
 mod error_debug;
+#[doc(hidden)]
+pub mod internal;
 #[cfg(test)]
 mod layering;
 mod machine;
 mod machine_id;
-#[doc(hidden)]
-pub mod node;
+mod memory_limits;
+mod node;
 mod packed;
 mod platform;
 #[cfg(feature = "simulation")]
-#[doc(hidden)]
-pub mod simulate;
-#[doc(hidden)]
-pub mod storage;
+#[allow(missing_docs, reason = "it is public only through `internal`")]
+mod simulate;
+mod storage;
 #[cfg(test)]
 mod test_store;
 pub mod testing;
 mod util;
-#[doc(hidden)]
-pub mod wire;
+mod wire;
 
 pub use self::core::status::RoleName;
 pub use app::api::{Api, Encoding};
@@ -75,7 +71,3 @@ pub use node::{Builder, Group, Node, RawNode, Role, StartMode, Startup, Status, 
 pub use storage::StorageError;
 pub use wire::log_report::{LogReport, LogState};
 
-#[doc(hidden)]
-pub use self::config::{create_config, save_config};
-#[doc(hidden)]
-pub use crate::compat::root::*;

@@ -93,7 +93,7 @@ pub trait StateMachine: Any + Send {
     /// Each member keeps the latest 64 MiB of responses above `RESPONSE_BYTES_MAX` for retries, also in its snapshots. A retry of an older
     /// write gets `AnswerTooLong`. The divergence check does not cover such responses.
     fn response_bytes_max(&self) -> usize {
-        self.answer_bytes_max()
+        RESPONSE_BYTES_MAX
     }
 
     /// Runs a read-only query and appends its response to `response`.
@@ -164,8 +164,8 @@ pub trait StateMachine: Any + Send {
     /// leader logs it only once no such member can participate. For services that
     /// are released together with this crate.
     #[doc(hidden)]
-    fn is_version_gated(&self, command: &[u8]) -> bool {
-        self.is_recent(command)
+    fn is_version_gated(&self, _command: &[u8]) -> bool {
+        false
     }
 
     /// Returns the protocol version below which the group refuses this write or read. For services that are released together with this crate.
@@ -220,23 +220,23 @@ pub trait StateMachine: Any + Send {
     /// expires; `None` means never. A query after that time waits for the next op to advance the machine's
     /// clock.
     #[doc(alias = "expiry")]
-    fn expires_at_ms(&self, query: &[u8]) -> Option<u64> {
-        self.ends_ms(query)
+    fn expires_at_ms(&self, _query: &[u8]) -> Option<u64> {
+        None
     }
 
     /// Returns a query's key in the kernel read cache. [`Self::invalidations`] must list that key for every command
     /// that changes the response.
     ///
     /// `None` leaves the query uncached, which is required if its response depends on several keys.
-    fn cache_key(&self, query: &[u8]) -> Option<CacheKey> {
-        self.ground(query)
+    fn cache_key(&self, _query: &[u8]) -> Option<CacheKey> {
+        None
     }
 
     /// Lists the cache keys that a command invalidates. Called just before the command is applied, and only
     /// if the cache is in use. For changes made by [`Self::advance`], set an expiry time with
     /// [`CacheKey::until_ms`] instead. The default invalidates all keys.
-    fn invalidations(&self, command: &[u8], invalidations: &mut Invalidations) {
-        self.changes(command, invalidations);
+    fn invalidations(&self, _command: &[u8], invalidations: &mut Invalidations) {
+        invalidations.everything();
     }
 
     /// Returns the state's size and digest. Called after every op, so it must not scan the state.
@@ -266,34 +266,6 @@ pub trait StateMachine: Any + Send {
     /// this to check that a data directory without a recorded machine name belongs to this machine.
     fn recognizes_command(&self, _command: &[u8]) -> bool {
         true
-    }
-
-    // The method names of earlier releases. The renamed methods above call them by default, so existing
-    // implementations keep working.
-
-    #[doc(hidden)]
-    fn answer_bytes_max(&self) -> usize {
-        RESPONSE_BYTES_MAX
-    }
-
-    #[doc(hidden)]
-    fn is_recent(&self, _command: &[u8]) -> bool {
-        false
-    }
-
-    #[doc(hidden)]
-    fn ends_ms(&self, _query: &[u8]) -> Option<u64> {
-        None
-    }
-
-    #[doc(hidden)]
-    fn ground(&self, _query: &[u8]) -> Option<CacheKey> {
-        None
-    }
-
-    #[doc(hidden)]
-    fn changes(&self, _command: &[u8], invalidations: &mut Invalidations) {
-        invalidations.everything();
     }
 }
 

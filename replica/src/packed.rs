@@ -18,7 +18,8 @@ use crate::machine::RestoreError;
 const DEPTH_MAX: usize = 128;
 
 /// Why a request or response with a null inside `Some` is refused.
-pub(crate) const SOME_NULL: &str = "it holds a value such as `Some(None)` or `Some(())`, which would arrive as `None`: use an enum of your own for it";
+pub(crate) const SOME_NULL: &str = "it holds a value such as `Some(None)`, `Some(())` or, in JSON, NaN, which would arrive as null: \
+    use an enum of your own for it";
 
 /// Decodes a value that [`pack`] encoded, and reads no further.
 ///
@@ -56,26 +57,36 @@ fn unknown_field(field: &str) -> RestoreError {
     RestoreError::Unreadable(format!("this release does not know the field {field}"))
 }
 
-/// Encodes a value in the format of states: MessagePack with field names, and an extension that keeps `Some(None)` and
-/// `Some(())` apart from `None`.
+/// Encodes a value in the format of commands and responses: MessagePack with field names. That has a single null, so
+/// `Some(None)` and `Some(())` become `None`.
 ///
 /// # Errors
 ///
 /// Fails if the value cannot be serialised or `out` returns an error.
 pub fn pack<T: Serialize>(value: &T, out: &mut dyn Write) -> io::Result<()> {
-    pack_state(value, out, &SnapshotEncoding::Exact)
+    pack_into(value, out, false).map(drop)
 }
 
-pub(crate) fn pack_state(
-    state: &impl Serialize,
-    out: &mut dyn Write,
-    encoding: &SnapshotEncoding,
-) -> io::Result<()> {
-    let somes = pack_into(state, out, matches!(encoding, SnapshotEncoding::Exact))?;
-    if let SnapshotEncoding::Plain(has_some_null) = encoding {
-        has_some_null.fetch_or(somes > 0, Ordering::Relaxed);
+/// Encodes a state for a snapshot.
+pub(crate) fn pack_state<T: Serialize + DeserializeOwned>(state: &T, out: &mut dyn Write) -> io::Result<()> {
+    pack_into(state, out, SnapshotEncoding::current().is_exact_for(state)?).map(drop)
+}
+
+impl SnapshotEncoding {
+    /// Returns whether `state` needs the exact encoding, and may and can use it (M17). Only a trial shows what a type's own
+    /// deserializer makes of either encoding. If neither restores the state, the plain one at least decodes.
+    pub fn is_exact_for<T: Serialize + DeserializeOwned>(&self, state: &T) -> io::Result<bool> {
+        let restores = |is_exact| {
+            let encode = |state: &T, out: &mut Vec<u8>| pack_into(state, out, is_exact);
+            check_somes(state, &mut Vec::new(), encode, |mut bytes| unpack(&mut bytes).ok()).is_ok()
+        };
+        if pack_into(state, io::sink(), false)? == 0 || restores(false) {
+            return Ok(false);
+        }
+        let is_exact = !self.is_plain_only && restores(true);
+        self.has_lost_some.fetch_or(!is_exact, Ordering::Relaxed);
+        Ok(is_exact)
     }
-    Ok(())
 }
 
 /// Encodes a value, and returns how many of its `Some`s hold a null.

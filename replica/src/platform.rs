@@ -1,4 +1,4 @@
-//! The replica's system calls that differ between Linux and macOS. See also `electrode::sys`.
+//! The replica's system calls that differ between Linux and macOS. See also `electrode::internal::sys`.
 
 mod event_fd;
 mod loopback;
@@ -52,7 +52,7 @@ mod os {
 
     /// Enables or disables direct I/O. Fails with `InvalidInput` if the file does not support it.
     pub fn set_direct_io(file: &File, direct: bool) -> io::Result<()> {
-        if electrode::sys::PORTABLE {
+        if electrode::internal::sys::PORTABLE {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         Ok(fcntl_setfl(file, if direct { OFlags::DIRECT } else { OFlags::empty() })?)
@@ -91,4 +91,12 @@ mod os {
         rustix::fs::sync();
         file.sync_all()
     }
+}
+
+/// Returns the free space of the volume of `dir`, whose statistics these are. Files on tmpfs also count against the memory limit.
+pub(crate) fn free_bytes(dir: &std::path::Path, volume: &rustix::fs::StatVfs) -> u64 {
+    let is_in_memory = volatile_file_system(dir) == Some("tmpfs");
+    let memory = is_in_memory.then(|| crate::memory_limits::free_bytes(std::path::Path::new("/"), 0)).flatten();
+    // The other half is for the state, whose copies grow meanwhile.
+    volume.f_bavail.saturating_mul(volume.f_frsize).min(memory.map_or(u64::MAX, |bytes| bytes.max(0) as u64 / 2))
 }

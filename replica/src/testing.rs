@@ -18,8 +18,6 @@ use crate::digest::HashChain;
 use crate::machine::{At, CacheKey, Invalidations, StateMachine};
 use electrode::endpoint::Validity;
 
-#[doc(hidden)]
-pub use crate::compat::testing::*;
 
 /// Each copy is restored from a snapshot once in this many commands.
 const SNAPSHOT_EVERY: usize = 3;
@@ -193,7 +191,7 @@ fn apply<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome
 #[track_caller]
 fn encode_state<A: App>(state: &Typed<A>, number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
-    if let Err(error) = pack(&state.0, &mut bytes) {
+    if let Err(error) = crate::packed::pack_state(&state.0, &mut bytes) {
         panic!("the state cannot be encoded at command {number}: {error}");
     }
     bytes

@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use electrode::abi::Verdict;
+use electrode::{Verdict, Endpoint, WakePolicy};
 use electrode::auth::{Key, Keys};
 use electrode::config::{Backend, EndpointConfig};
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode::{Endpoint, WakePolicy};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let id = std::env::args().nth(1).ok_or("usage: follower ID")?.parse()?;

@@ -27,7 +27,7 @@ use std::error::Error;
 use std::io;
 
 use electrode_replica::ConfigError;
-use electrode_replica::node::key_file::KeyFileError;
+use electrode_replica::internal::config::KeyFileError;
 
 /// An error of one of the server's subcommands. The message is meant for users.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum AdminError {
     Reach(#[from] connect::NamespaceError),
     #[error("cannot {action}: {source}")]
     System { action: &'static str, source: io::Error },
-    /// An error of a subcommand or an option that the released argument types cannot express.
+    /// An error whose kind no caller needs.
     #[error("{0}")]
     Other(Box<dyn Error>),
 }

@@ -11,29 +11,27 @@ use crate::admin::{
     adopt, backup, bootstrap, check, client, init, key, member, recover, reload, restore, stop,
     transfer_leader,
 };
-use crate::server::args::ReplicaCommand;
+use crate::server::args::ReplicaArgs;
 
 /// A replicated key-value store for Redis clients: the server and the commands that operate it.
 #[derive(Debug, Parser)]
 #[command(name = "paxos-demo", version, arg_required_else_help = true)]
-#[non_exhaustive]
 pub enum Command {
-    Replica(Box<ReplicaCommand>),
+    Replica(Box<ReplicaArgs>),
     #[command(flatten)]
     Admin(AdminCommand),
 }
 
 // The subcommands other than `replica`. A variant without a doc comment takes its help text from its arguments.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum AdminCommand {
     Init(init::InitArgs),
     Bootstrap(bootstrap::BootstrapArgs),
-    Check(check::CheckCommand),
+    Check(check::CheckArgs),
     Client(client::ClientArgs),
     Stop(stop::StopArgs),
     Reload(reload::ReloadArgs),
-    Member(member::MemberCommand),
+    Member(member::MemberArgs),
     Backup(backup::BackupArgs),
     Restore(restore::RestoreArgs),
     Adopt(adopt::AdoptArgs),

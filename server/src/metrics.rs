@@ -12,7 +12,7 @@
 /// The OpenMetrics text of `/metrics`.
 pub mod text {
     use electrode_replica::Probes;
-    use electrode_replica::node::metrics::Metrics;
+    use electrode_replica::internal::node::Metrics;
     use hyper::header::HeaderValue;
 
     /// The content type of that text.
@@ -42,7 +42,7 @@ use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 use tokio::sync::{Mutex, Semaphore, watch};
 
 use crate::store::session::Group;
-use electrode_replica::node::metrics::Monitor;
+use electrode_replica::internal::node::Monitor;
 use electrode_replica::{Health, Probes};
 
 /// How long the replica's run loop may take to respond. A slow disk can stall it.
@@ -199,7 +199,7 @@ fn text_response(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
 
 /// Returns the metrics of the clients in this process, which forward Redis commands and probe the peers.
 fn client_metrics() -> String {
-    let (name, count) = ("electrode_client_failed_sends", electrode_replica::client::socket::failed_sends());
+    let (name, count) = ("electrode_client_failed_sends", electrode_replica::internal::client::failed_sends());
     let help = "Datagrams of forwarded Redis commands and of probes that could not be sent";
     format!("# HELP {name} {help}\n# TYPE {name} counter\n{name}_total {count}\n")
 }

@@ -1,7 +1,7 @@
 //! The Redis front end (RESP2 and RESP3). Every replica can serve clients, and each connection has its own client session.
 //!
 //! The front end runs on its own thread, so clients cannot block the replica's loop. It reaches other members
-//! over UDP, and the local replica through a [local transport](electrode_replica::node::local). A
+//! over UDP, and the local replica through a [local transport](electrode_replica::internal::node::local). A
 //! connection's requests execute in order, and pipelined requests are batched.
 //!
 //! | module | purpose |
@@ -85,10 +85,8 @@ use self::presence::Presence;
 use self::remote::{Remote, ReplyBudget};
 use self::scripts::Scripts;
 use crate::store::session::Group;
-use electrode_replica::node::local::LocalTransport;
+use electrode_replica::internal::node::LocalTransport;
 
-#[doc(hidden)]
-pub use crate::compat::redis::*;
 
 /// File descriptors reserved for rejected connections, the metrics listener and the replica, which gets at least half.
 const RESERVED_DESCRIPTORS: u64 = 256;

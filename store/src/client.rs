@@ -4,13 +4,12 @@ use std::io;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-use electrode_replica::client::socket::SocketSet;
-pub use electrode_replica::client::socket::open_socket;
+use electrode_replica::internal::client::SocketSet;
+pub use electrode_replica::internal::client::open_socket;
 
 use crate::session::{CommandTooLong, Group, RequestError, Session, Step};
 use crate::{Command, CommandError, Outcome};
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::client::status_client::StatusClient;
+use electrode_replica::internal::client::{NodeStatus, StatusClient};
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]

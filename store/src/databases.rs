@@ -5,8 +5,6 @@
 
 use std::borrow::Cow;
 
-#[doc(hidden)]
-pub use crate::compat::databases::*;
 
 /// The number of databases.
 pub const DATABASES: usize = 16;

@@ -4,7 +4,7 @@
 
 use std::cmp::Ordering;
 
-use electrode_replica::digest::HashChain;
+use electrode_replica::internal::digest::HashChain;
 use equivalent::{Comparable, Equivalent};
 use inline_array::InlineArray;
 

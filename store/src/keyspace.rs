@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use electrode_replica::digest::HashChain;
+use electrode_replica::internal::digest::HashChain;
 use inline_array::InlineArray;
 
 use super::compaction::UnusedMemory;

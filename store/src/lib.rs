@@ -1,4 +1,5 @@
 //! A replicated key-value store with expiry: the state machine behind `paxos-demo` and its Redis front end.
+//! This library is internal, and can change in any release.
 //!
 //! | to | use |
 //! |---|---|
@@ -15,14 +16,11 @@
 //! Every request to `paxos-demo` passes through this crate. It is a separate crate so that it can be compiled
 //! with optimisations even when `paxos-demo` is not.
 
-#[doc(hidden)]
 pub mod admission;
 pub mod client;
 pub mod command;
-#[doc(hidden)]
 pub mod command_buffer;
 mod compaction;
-mod compat;
 mod copy;
 pub mod databases;
 mod encoding;
@@ -37,7 +35,6 @@ mod pattern;
 mod read_cache;
 mod replicated;
 mod scan;
-#[doc(hidden)]
 pub mod scripting;
 pub mod session;
 pub mod strings;
@@ -60,8 +57,6 @@ pub use watches::Watched;
 use electrode_replica::{Builder, Group, RawNode};
 use thiserror::Error;
 
-#[doc(hidden)]
-pub use crate::compat::root::*;
 
 /// Returns a builder for member `id` of a group that replicates the store.
 pub fn node_builder(group: Group, id: u8) -> Builder<RawNode> {

@@ -4,8 +4,6 @@ use super::strings::length;
 use super::{CommandError, Fields};
 use thiserror::Error;
 
-#[doc(hidden)]
-pub use crate::compat::outcome::*;
 
 const ABSENT: u8 = 0;
 const DONE: u8 = 1;

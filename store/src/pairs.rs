@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use electrode_replica::digest::{HashBeside, HashChain};
+use electrode_replica::internal::digest::{HashBeside, HashChain};
 
 use super::compaction::{Compactor, UnusedMemory};
 use super::databases::{DATABASES, database_of};
@@ -284,7 +284,7 @@ impl KvStore {
             .map(|(key, pair)| (&*key.bytes, pair))
     }
 
-    /// Returns an order-independent hash of all pairs ([`electrode_replica::digest::Digest::contents`]).
+    /// Returns an order-independent hash of all pairs ([`electrode_replica::internal::digest::Digest::contents`]).
     pub fn content_hash(&self) -> u64 {
         self.keyspaces.iter().fold(0, |sum, keyspace| sum.wrapping_add(keyspace.digest))
     }

@@ -8,11 +8,8 @@
 
 use std::io::Read;
 
-use electrode_replica::digest::HashBeside;
-use electrode_replica::{
-    At, CacheKey, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind, RestoreError, StateMachine,
-    Stats,
-};
+use electrode_replica::internal::digest::HashBeside;
+use electrode_replica::{At, CacheKey, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind, RestoreError, StateMachine, Stats};
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -179,24 +176,6 @@ impl StateMachine for KvStore {
             items: Some(self.len() as u64),
             digest: self.content_hash(),
         }
-    }
-
-    // These are the former names of four methods above. Wrapper state machines that were written for earlier
-    // releases forward only these.
-    fn is_recent(&self, command: &[u8]) -> bool {
-        self.is_version_gated(command)
-    }
-
-    fn ends_ms(&self, query: &[u8]) -> Option<u64> {
-        self.expires_at_ms(query)
-    }
-
-    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
-        self.cache_key(query)
-    }
-
-    fn changes(&self, command: &[u8], invalidations: &mut Invalidations) {
-        self.invalidations(command, invalidations);
     }
 }
 

@@ -1,10 +1,11 @@
-//! One client session of the store ([`electrode_replica::client::session`]).
+//! One client session of the store ([`electrode_replica::internal::client::session`]).
 
 use electrode_replica::RequestKind;
-use electrode_replica::client::session::{self, Commands};
+use electrode_replica::internal::client::session;
+use electrode_replica::internal::client::session::Commands;
 
-pub use electrode_replica::client::session::{CommandTooLong, Group, RequestError, Step, random_id};
-pub use electrode_replica::wire::message::READ;
+pub use electrode_replica::internal::client::session::{CommandTooLong, Group, RequestError, Step, random_id};
+pub use electrode_replica::internal::wire::message::READ;
 
 use super::scripting::ScriptCommand;
 use super::{Command, KvStore};

@@ -10,7 +10,7 @@ mod watch;
 use super::*;
 use std::sync::Arc;
 
-type Service = electrode_replica::core::service::Service<KvStore>;
+type Service = electrode_replica::internal::core::Service<KvStore>;
 
 fn encoded(command: Command<'_>) -> Vec<u8> {
     command.encoded().unwrap()

@@ -34,10 +34,8 @@ use self::p99_per_second::P99PerSecond;
 pub use self::unanswered::Unanswered;
 use crate::VALUE_BYTES_MAX;
 use crate::session::{CommandTooLong, Group, Session, Step, random_id};
-use electrode_replica::wire::message::{ClientReply, Packet, ReplyStatus};
+use electrode_replica::internal::wire::message::{ClientReply, Packet, ReplyStatus};
 
-#[doc(hidden)]
-pub use crate::compat::workload::*;
 
 /// The upper bound of the latency histogram.
 const LATENCY_MAX: Duration = Duration::from_secs(60);

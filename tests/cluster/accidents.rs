@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use paxos_demo::store::session::Group;
+use electrode_store::session::Group;
 
 use crate::harness::*;
 

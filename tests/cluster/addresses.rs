@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
 use electrode::fabric::{Fabric, FabricConfig};
-use paxos_demo::store::session::Group;
+use electrode_store::session::Group;
 
 use crate::harness::*;
 

@@ -3,11 +3,11 @@
 use std::net::UdpSocket;
 use std::time::Instant;
 
-use electrode_replica::core::status::Status;
-use electrode_replica::wire::message::{Packet, ReplyStatus};
-use paxos_demo::store::Command;
-use paxos_demo::store::client::open_socket;
-use paxos_demo::store::session::{Group, Session};
+use electrode_replica::internal::core::Status;
+use electrode_replica::internal::wire::message::{Packet, ReplyStatus};
+use electrode_store::Command;
+use electrode_store::client::open_socket;
+use electrode_store::session::{Group, Session};
 
 use crate::harness::*;
 

@@ -2,8 +2,9 @@
 #![cfg(feature = "ebpf")]
 
 use electrode_replica::Batching;
-use paxos_demo::cli::Leaders;
-use paxos_demo::lab::groups::run::{self, Spec};
+use paxos_demo::lab::args::Leaders;
+use paxos_demo::lab::groups::run;
+use paxos_demo::lab::groups::run::Spec;
 use paxos_demo::lab::report::Batch;
 
 use crate::harness::*;

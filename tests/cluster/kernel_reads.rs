@@ -4,8 +4,8 @@
 #![cfg(feature = "ebpf")]
 
 use electrode_replica::RawClient;
-use electrode_replica::wire::message::{ClientRequest, READ, ReplyStatus};
-use paxos_demo::store::{Command, Expiry, Outcome, SetOptions};
+use electrode_replica::internal::wire::message::{ClientRequest, READ, ReplyStatus};
+use electrode_store::{Command, Expiry, Outcome, SetOptions};
 use std::sync::{Arc, Barrier};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};

@@ -118,7 +118,7 @@ fn clients_find_the_leader_after_five_replacements() {
     (0..3).for_each(|id| testbed.start(id));
     testbed.await_success("client put key value");
     for (old, new) in (3..testbed.running.len()).enumerate() {
-        testbed.await_success(&format!("member add {new} {} --no-vote", testbed.address(new)));
+        testbed.await_success(&format!("member add {new} {} --learner", testbed.address(new)));
         testbed.start(new);
         testbed.await_success(&format!("member replace {old} {new}"));
         testbed.running[old] = None;
@@ -137,7 +137,7 @@ fn clients_find_the_leader_after_five_replacements() {
         RawClient::connect(&electrode_replica::Group::load(testbed.dir.path().join("cluster.toml")).unwrap())
             .unwrap();
     let (mut redis, mut write) = (Redis::connect(testbed.resp(5)), Vec::new());
-    paxos_demo::store::Command::Set { key: b"key", value: b"new" }.encode(&mut write).unwrap();
+    electrode_store::Command::Set { key: b"key", value: b"new" }.encode(&mut write).unwrap();
     client.write(write.clone()).wait().unwrap();
     assert_eq!(redis.call(&["INCR", "n"]).trim_end(), ":1");
     testbed.running[7] = None;

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use paxos_demo::store::session::Group;
+use electrode_store::session::Group;
 
 use crate::harness::*;
 

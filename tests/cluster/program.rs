@@ -2,9 +2,9 @@
 
 use electrode::fabric::NetNs;
 
-use electrode_replica::wire::message;
+use electrode_replica::internal::wire::message;
 use paxos_demo::lab::cluster::ready::ReadyFile;
-use paxos_demo::store::COMMAND_HEADER_BYTES;
+use electrode_store::COMMAND_HEADER_BYTES;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::FromRawFd;

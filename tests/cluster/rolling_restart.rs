@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use electrode::fabric::NetNs;
 use paxos_demo::lab::cluster::ready::ReadyFile;
-use paxos_demo::store::session::Group;
+use electrode_store::session::Group;
 use tempfile::TempDir;
 
 use crate::harness::*;

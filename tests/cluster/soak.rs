@@ -8,10 +8,10 @@
 use std::process;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{Args, FromArgMatches};
 use electrode::fabric::LinkFaults;
 use electrode::inspect::{ObjectKind, still_loaded};
-use paxos_demo::cli::{Cli, Command, SoakArgs};
+use paxos_demo::lab::args::SoakArgs;
 use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::measure::process_cpu;
 use paxos_demo::lab::report::Host;
@@ -113,8 +113,9 @@ struct FinishedSoak {
 impl FinishedSoak {
     /// Runs the load for `seconds`, or until a replica dies. Calls `meanwhile` on another thread, with the last replica's PID.
     fn run(seconds: f64, meanwhile: impl FnOnce(u32) + Send) -> Self {
-        let line = format!("paxos-demo soak --replicas 3 --clients 4 --backend udp --seconds {seconds}");
-        let Command::Soak(args) = Cli::parse_from(line.split_whitespace()).command else { panic!() };
+        let line = format!("soak --replicas 3 --clients 4 --backend udp --seconds {seconds}");
+        let matches = SoakArgs::augment_args(clap::Command::new("soak")).get_matches_from(line.split_whitespace());
+        let args = SoakArgs::from_arg_matches(&matches).unwrap();
         let stop = Stop::default();
         let spec = Spec { program: program(), ..soak::spec(&args).unwrap() };
         let mut cluster = soak::start(spec, &stop).unwrap();

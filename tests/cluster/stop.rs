@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use electrode::fabric::{Fabric, FabricConfig};
 use electrode::types::{ReplicaSet, View};
-use electrode::wire::Origin;
-use electrode_replica::wire::message::{self, Packet};
-use paxos_demo::store::session::Group;
+use electrode::internal::wire::Origin;
+use electrode_replica::internal::wire::message;
+use electrode_replica::internal::wire::message::Packet;
+use electrode_store::session::Group;
 use zerocopy::IntoBytes;
 
 use crate::harness::*;

@@ -8,8 +8,9 @@ use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode_replica::core::log::LogEntry;
-use electrode_replica::storage::{Opened, StorageError, open};
+use electrode_replica::internal::core::LogEntry;
+use electrode_replica::internal::storage::{Opened, open};
+use electrode_replica::StorageError;
 
 use crate::harness::*;
 

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use paxos_demo::store::session::Group;
+use electrode_store::session::Group;
 
 use crate::harness::*;
 

@@ -10,11 +10,10 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::core::status::RoleName;
-use electrode_replica::{ClusterConfig, Durability};
+use electrode_replica::internal::client::NodeStatus;
+use electrode_replica::{RoleName, ClusterConfig, Durability};
 use electrode_testkit::by_tier;
-use paxos_demo::cli::BackendChoice;
+use electrode_server::server::choices::BackendChoice;
 use paxos_demo::lab::cluster::{Cluster, Spec};
 use paxos_demo::lab::stop::Stop;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};

@@ -1,7 +1,6 @@
-//! Data and programs from earlier releases still work.
+//! Data from earlier releases still opens.
 
 #[path = "../common/mod.rs"]
 mod common;
 
 mod old_data;
-mod old_paths;

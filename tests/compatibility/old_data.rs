@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 
 use crate::common::{Redis, TIMEOUT, have_converged, wait_for};
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode_replica::Membership;
-use electrode_replica::client::node_status::{AckMode, NodeStatus};
-use electrode_replica::{ClusterConfig, Durability};
-use paxos_demo::batch;
+use electrode_replica::{Membership, ClusterConfig, Durability};
+use electrode_replica::internal::client::{AckMode, NodeStatus};
+use electrode_replica::internal::wire::batch;
 use paxos_demo::lab::cluster::process::ReplicaProcess;
-use paxos_demo::replica::CLIENT_SESSIONS_MAX;
-use paxos_demo::service::Service;
-use paxos_demo::storage::{self, Opened};
-use paxos_demo::store::client::{Client, open_socket};
-use paxos_demo::store::session::{Group, Session, Step};
-use paxos_demo::store::{Command, Outcome};
+use electrode_replica::internal::core::CLIENT_SESSIONS_MAX;
+use electrode_replica::internal::core::Service;
+use electrode_replica::internal::storage;
+use electrode_replica::internal::storage::Opened;
+use electrode_store::client::{Client, open_socket};
+use electrode_store::session::{Group, Session, Step};
+use electrode_store::{Command, Outcome};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 

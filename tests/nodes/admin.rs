@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use electrode_replica::node::key_file::edit::{self, Step};
+use electrode_replica::internal::config::edit;
+use electrode_replica::internal::config::edit::Step;
 use electrode_replica::{Group, Health, Node, NotSafe, RawNode, ReloadError, Role, TransferError};
 
 use super::{Visits, WAIT_LIMIT, start, wait_until};

@@ -1,6 +1,7 @@
 //! Nodes and remote clients of an encrypted group.
 
-use electrode_replica::node::key_file::edit::{self, Step};
+use electrode_replica::internal::config::edit;
+use electrode_replica::internal::config::edit::Step;
 use electrode_replica::{Client, Group};
 
 use super::{Visits, start};

@@ -2,7 +2,8 @@
 
 use electrode::config::Backend;
 use electrode::fabric::{Fabric, FabricConfig, LinkFaults};
-use electrode_replica::node::key_file::edit::{self, Step};
+use electrode_replica::internal::config::edit;
+use electrode_replica::internal::config::edit::Step;
 use electrode_replica::{Durability, Group, Node};
 
 use super::Visits;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use electrode_replica::client::session::Session;
+use electrode_replica::internal::client::session::Session;
 use electrode_replica::{Durability, Group, Node, OpenError, RawNode, RequestKind, Role, Stopped, Typed};
 
 use super::{TestGroup, Visits, WAIT_LIMIT, start, wait_until};

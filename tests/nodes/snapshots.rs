@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::sync::{Arc, RwLock};
 
 use electrode::types::OpNumber;
-use electrode_replica::core::service::Service;
-use electrode_replica::wire::batch::BatchEntry;
+use electrode_replica::internal::core::Service;
+use electrode_replica::internal::wire::batch::BatchEntry;
 use electrode_replica::{App, At, Builder, Durability, Group, Node, Typed, testing};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -1,4 +1,4 @@
-//! Tests each upgrade rule of library.md and `App` with two versions of an application. New command variants are
+//! Tests each upgrade rule of service.md and `App` with two versions of an application. New command variants are
 //! tested in `releases`.
 
 use std::collections::{HashMap, HashSet};

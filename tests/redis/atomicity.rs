@@ -1,7 +1,7 @@
 //! Each request or transaction executes completely or not at all, independently of the rest of its pipeline.
 
 use super::{Redis, clients, cluster, common, request};
-use paxos_demo::redis::wire::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX};
+use electrode_server::redis::wire::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX};
 
 /// The connection must stay open, because closing it would make the client resend requests that were already executed.
 #[test]

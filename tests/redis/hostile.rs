@@ -2,8 +2,8 @@
 
 use super::{Redis, cluster, common, connect, request};
 use crate::memory::memory_kib;
-use paxos_demo::redis::INPUT_BYTES_MAX;
-use paxos_demo::redis::wire::{ARGUMENT_BYTES_MAX, LINE_BYTES_MAX};
+use electrode_server::redis::INPUT_BYTES_MAX;
+use electrode_server::redis::wire::{ARGUMENT_BYTES_MAX, LINE_BYTES_MAX};
 use socket2::SockRef;
 use std::io::{Read, Write};
 use std::net::TcpStream;

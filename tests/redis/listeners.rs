@@ -10,14 +10,15 @@ use std::time::Instant;
 
 use electrode_replica::ClusterConfig;
 use paxos_demo::lab::cluster::Cluster;
-use paxos_demo::redis::Server;
-use paxos_demo::redis::certificate::Certificate;
-use paxos_demo::redis::connection::{self, Connection};
-use paxos_demo::redis::listeners::{Limits, Listeners, UnixSocket};
-use paxos_demo::redis::local::{Client, Shared};
-use paxos_demo::redis::pipeline::Pipeline;
-use paxos_demo::redis::remote::{Remote, ReplyBudget};
-use paxos_demo::store::session::Group;
+use electrode_server::redis::Server;
+use electrode_server::redis::certificate::Certificate;
+use electrode_server::redis::connection;
+use electrode_server::redis::connection::Connection;
+use electrode_server::redis::listeners::{Limits, Listeners, UnixSocket};
+use electrode_server::redis::local::{Client, Shared};
+use electrode_server::redis::pipeline::Pipeline;
+use electrode_server::redis::remote::{Remote, ReplyBudget};
+use electrode_store::session::Group;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 

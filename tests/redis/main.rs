@@ -20,9 +20,9 @@ mod watch;
 use std::os::unix::fs::PermissionsExt;
 
 use common::{Redis, free_ports, loopback, request, start};
-use electrode_replica::wire::message;
+use electrode_replica::internal::wire::message;
 use paxos_demo::lab::cluster::{Cluster, Spec};
-use paxos_demo::store::COMMAND_HEADER_BYTES;
+use electrode_store::COMMAND_HEADER_BYTES;
 
 fn spec() -> Spec {
     let mut spec = loopback(3);

@@ -3,9 +3,9 @@
 use std::fs::{Permissions, set_permissions, write};
 use std::net::TcpListener;
 
-use paxos_demo::redis::Server;
-use paxos_demo::redis::listeners::Listeners;
-use paxos_demo::redis::passwords::Passwords;
+use electrode_server::redis::Server;
+use electrode_server::redis::listeners::Listeners;
+use electrode_server::redis::passwords::Passwords;
 
 use super::*;
 

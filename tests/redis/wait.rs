@@ -6,7 +6,7 @@ use std::process::Command;
 
 use electrode_replica::Durability;
 use paxos_demo::lab::cluster::{Cluster, Spec};
-use paxos_demo::redis::Server;
+use electrode_server::redis::Server;
 
 use super::common::{self, Redis, start, wait_for, with_long_timeouts};
 use super::{connect, spec};

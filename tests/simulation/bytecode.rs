@@ -9,8 +9,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use electrode::abi::Verdict;
-use electrode_replica::core::plant::PlantedBug;
+use electrode::Verdict;
+use electrode_replica::internal::core::PlantedBug;
 use electrode_testkit::by_tier;
 use electrode_testkit::isolated;
 use paxos_demo::simulate::{Coverage, Outcome, Programs, Setting, run_seed};
@@ -20,7 +20,7 @@ fn seed_count() -> u64 {
 }
 
 const THREADS: usize = 2;
-/// The duration of fault injection (`storm_ms`). It is short because every replica restart loads the BPF
+/// The duration of fault injection (`faults_ms`). It is short because every replica restart loads the BPF
 /// programs again, which takes half of the test's time.
 const FAULTS_MS: u64 = 1000;
 /// The number of seeds within which a user-space bug must be detected.
@@ -100,7 +100,7 @@ fn model_and_bytecode_agree() {
     let (clean, failed) = run(0..seed_count(), |seed| Setting {
         replicas: replicas(seed),
         programs: Programs::Compare,
-        storm_ms: Some(FAULTS_MS),
+        faults_ms: Some(FAULTS_MS),
         ..Setting::default()
     });
     if let Some(outcome) = failed {
@@ -133,7 +133,7 @@ fn planted_bugs_are_detected_with_bytecode() {
     // A5 appends in user space without pausing the kernel's fast path, A6 commits without a quorum, and B1
     // votes with the wrong last normal view. The default test tier starts at a seed that is known to expose
     // each bug.
-    for (bug, seed) in [(PlantedBug::A5, 0), (PlantedBug::A6, 6), (PlantedBug::B1, 0)] {
+    for (bug, seed) in [(PlantedBug::AppendWhileGateOpen, 0), (PlantedBug::CommitOnSingleAck, 6), (PlantedBug::ViewFromLastEntry, 0)] {
         let setting = Setting { plants: bug.into(), programs: Programs::Bytecode, ..Setting::default() };
         let (_, failed) = run(by_tier(seed, 0)..SEEDS_PER_BUG, |_| setting);
         let outcome = failed.unwrap_or_else(|| panic!("{bug} went unnoticed in {SEEDS_PER_BUG} seeds"));

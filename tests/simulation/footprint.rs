@@ -2,7 +2,7 @@
 
 use electrode_replica::StateMachine;
 use electrode_testkit::isolated;
-use paxos_demo::store::KvStore;
+use electrode_store::KvStore;
 
 /// The allocator of `paxos-demo`.
 #[global_allocator]

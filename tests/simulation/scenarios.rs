@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use electrode_replica::core::plant::{PlantedBug, PlantedBugs};
+use electrode_replica::internal::core::{PlantedBug, PlantedBugs};
 use electrode_testkit::by_tier;
 use paxos_demo::simulate::scenario::Scenario;
 

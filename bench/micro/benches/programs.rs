@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::config::{Backend, Offloads};
 use microbench::frames::{self, Checksum, FOLLOWER, LEADER};
 use microbench::programs::{Hook, Programs};

@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 
 use electrode::auth::{Key, Keys, SECRET_BYTES};
-use electrode::model::frame::{self, Mac};
+use electrode::internal::model::frame;
+use electrode::internal::model::frame::Mac;
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::wire::{Batch, Origin, prepare_ok};
+use electrode::internal::wire::{Batch, Origin, prepare_ok};
 use zerocopy::IntoBytes;
 
-pub use electrode::model::frame::Checksum;
+pub use electrode::internal::model::frame::Checksum;
 
 /// The leader.
 pub const LEADER: ReplicaId = ReplicaId(0);
@@ -82,9 +83,10 @@ pub fn foreign(payload_bytes: usize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use electrode::abi::Verdict;
-    use electrode::model::{Config, Kernel, Params, Round, params};
-    use electrode::words::{self, GateState, GateWord};
+    use electrode::{Verdict, GateState};
+    use electrode::internal::model::{Config, Kernel, Params, Round, params};
+    use electrode::internal::words;
+    use electrode::internal::words::GateWord;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use bench::memcached;
 use bench::peers::{RunParams, System};
 use bench::versus::write_json;
 use clap::Parser;
-use paxos_demo::cli::EXIT_DONE;
+use electrode_server::exit::EXIT_DONE;
 use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::bench::run;
 use paxos_demo::lab::bench::table::{format_thousands, table};

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use bench::transactions::{Run, Spec, System, Workload, measure};
 use bench::versus::write_json;
 use clap::{Parser, ValueEnum};
-use paxos_demo::cli::EXIT_DONE;
+use electrode_server::exit::EXIT_DONE;
 use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::bench::table::{format_thousands, table};
 use paxos_demo::lab::report::{Pairs, median};

@@ -7,19 +7,14 @@ use std::ops::Range;
 use bytes::Bytes;
 use electrode::Endpoint;
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode_replica::client::node_status::{Node, NodeStatus};
-use electrode_replica::core::CLIENT_SESSIONS_MAX;
-use electrode_replica::core::client_table::Lookup;
-use electrode_replica::core::in_flight::{InFlight, InFlightLookup};
-use electrode_replica::core::service::Service;
-use electrode_replica::core::status::{Counters, RoleName, Status};
-use electrode_replica::wire::batch::BatchEntry;
-use electrode_replica::wire::message::{
-    ClientReply, ClientRequest, Fragment, Packet, ReplyStatus, fragment_bytes_max,
-};
+use electrode_replica::internal::client::{Node, NodeStatus};
+use electrode_replica::internal::core::{CLIENT_SESSIONS_MAX, Lookup, InFlight, InFlightLookup, Service, Counters, Status};
+use electrode_replica::RoleName;
+use electrode_replica::internal::wire::batch::BatchEntry;
+use electrode_replica::internal::wire::message::{ClientReply, ClientRequest, Fragment, Packet, ReplyStatus, fragment_bytes_max};
 use microbench::node::{Frontend, Progress, Result, Write};
-use paxos_demo::store::session::READ;
-use paxos_demo::store::{Command, KvStore};
+use electrode_store::session::READ;
+use electrode_store::{Command, KvStore};
 
 use super::transfers::Transfers;
 

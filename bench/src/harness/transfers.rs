@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use electrode::types::ReplicaId;
-use electrode_replica::core::large::{Added, COMMAND_BYTES_MAX, ReassemblyBuffers, Results};
-use electrode_replica::wire::message::{ClientReply, Fragment, FragmentAck, window, window_end};
+use electrode_replica::internal::core::{Added, COMMAND_BYTES_MAX, ReassemblyBuffers, Results};
+use electrode_replica::internal::wire::message::{ClientReply, Fragment, FragmentAck, window, window_end};
 
 use super::frontend::Replies;
 

@@ -4,10 +4,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bench::peers::{RunParams, System};
-use electrode_replica::Durability;
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::core::status::RoleName;
-use paxos_demo::cli::BackendChoice;
+use electrode_replica::{Durability, RoleName};
+use electrode_replica::internal::client::NodeStatus;
+use electrode_server::server::choices::BackendChoice;
 use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::bench::run;
 use paxos_demo::lab::cluster::{Cluster, Spec};

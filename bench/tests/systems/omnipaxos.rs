@@ -7,11 +7,12 @@ use std::time::Duration;
 use bench::peers::System;
 use electrode::fabric::LinkFaults;
 use electrode_replica::Durability;
-use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::internal::client::NodeStatus;
 use electrode_testkit::require_root;
-use paxos_demo::cli::{BackendChoice, EXIT_USAGE};
+use electrode_server::server::choices::BackendChoice;
+use electrode_server::exit::EXIT_USAGE;
 use paxos_demo::lab::workload::{self, Control, Load, Phase};
-use paxos_demo::store::client::Client;
+use electrode_store::client::Client;
 
 use crate::harness::*;
 

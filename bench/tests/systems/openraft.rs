@@ -3,7 +3,7 @@
 use bench::peers::openraft::Openraft;
 use bench::peers::{RunParams, server};
 use electrode_testkit::require_root;
-use paxos_demo::cli::LinkArgs;
+use paxos_demo::lab::testbed::LinkArgs;
 use paxos_demo::lab::stop::Stop;
 
 #[test]

@@ -6,7 +6,7 @@ use bench::peers::System;
 use electrode::fabric::LinkFaults;
 use electrode_replica::Durability;
 use electrode_testkit::{by_tier, require_root};
-use paxos_demo::cli::BackendChoice;
+use electrode_server::server::choices::BackendChoice;
 use paxos_demo::lab::cluster::Cluster;
 use paxos_demo::simulate::linearize::{BUDGET, check_keys};
 use rustix::process::{Pid, Signal, kill_process};
@@ -42,7 +42,7 @@ fn write_survives_kill_between_ack_and_drain() {
     require_root!();
     let mut cluster = start(NODE, 3, BackendChoice::Ebpf, Durability::Process);
     let group = cluster.group().with_timeout(TIMEOUT);
-    let mut client = paxos_demo::store::client::Client::over(cluster.client_socket().unwrap(), group);
+    let mut client = electrode_store::client::Client::over(cluster.client_socket().unwrap(), group);
     // Write until the kernels of both followers send acks (`tx_ack`).
     eventually(&mut cluster, |cluster| {
         client.put(b"key", b"old").unwrap();

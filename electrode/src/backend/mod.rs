@@ -123,16 +123,6 @@ pub struct Attachment {
     pub(crate) is_complete: bool,
 }
 
-/// The result of methods that are kept for implementations written against earlier releases.
-#[cfg(feature = "simulation")]
-#[derive(Clone, Debug)]
-pub struct Reattached {
-    /// A description of the cause and the outcome.
-    pub reason: String,
-    /// The programs' new interface, or `None` if reattaching failed.
-    pub to: Option<Interface>,
-}
-
 /// The slots of the kernel read cache (L14).
 pub trait CacheTable {
     /// Returns the number of slots, a power of two.
@@ -284,20 +274,12 @@ pub trait FastPath: Send {
     }
 
     /// Returns the memory that the kernel holds for the programs' maps.
-    #[doc(hidden)]
     fn map_bytes(&self) -> u64 {
         0
     }
 
     /// Returns where the programs are, if that has changed since the last call. It does not wait for the kernel.
-    #[doc(hidden)]
     fn take_attachment(&mut self) -> Option<Attachment> {
-        None
-    }
-
-    /// Never called. Kept for implementations written against earlier releases.
-    #[cfg(feature = "simulation")]
-    fn attach_again(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
         None
     }
 
@@ -309,19 +291,12 @@ pub trait FastPath: Send {
         false
     }
 
-    /// Never called. Kept for implementations written against earlier releases.
-    #[cfg(feature = "simulation")]
-    fn leave_xdp(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
-        None
-    }
-
     /// Returns the kernel read cache, if it is enabled (L14).
     fn answering(&mut self) -> Option<&mut dyn CacheTable> {
         None
     }
 
     /// Loads and attaches the client path of the endpoint at this address. Returns `None` if the backend has none.
-    #[doc(hidden)]
     fn open_client_path(&self, _own: SocketAddr) -> Result<Option<Box<dyn client_path::ClientPrograms>>> {
         Ok(None)
     }

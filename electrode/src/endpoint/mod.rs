@@ -65,8 +65,6 @@ use crate::sys::Poller;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::GateState;
 
-#[doc(hidden)]
-pub use crate::compat::endpoint::*;
 
 /// An event delivered by [`Endpoint::elec_poll_message`].
 #[derive(Debug)]

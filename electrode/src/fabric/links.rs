@@ -81,18 +81,7 @@ impl LinkProfile {
 #[must_use = "dropping it disconnects the hosts"]
 #[non_exhaustive]
 pub struct EmulatedLinks {
-    relay: Option<RelayThread>,
-}
-
-// For API compatibility, this type must stay unwind safe. That is sound because only `drop` uses the thread handle.
-impl std::panic::UnwindSafe for EmulatedLinks {}
-impl std::panic::RefUnwindSafe for EmulatedLinks {}
-
-// The field would be dropped anyway. This impl remains because it is part of the released API.
-impl Drop for EmulatedLinks {
-    fn drop(&mut self) {
-        self.relay = None;
-    }
+    _relay: RelayThread,
 }
 
 /// The byte counters of a host's link. They include Ethernet, IP and transport headers, once per GSO batch.
@@ -130,7 +119,7 @@ impl Fabric {
             Ok::<_, FabricError>(ports)
         })??;
         let thread = RelayThread::spawn("fabric-links", move |stop| run(&ports, profile, stop))?;
-        Ok(EmulatedLinks { relay: Some(thread) })
+        Ok(EmulatedLinks { _relay: thread })
     }
 
     /// Returns the byte counters of host `i`, with or without emulated links.

@@ -23,8 +23,6 @@ use crate::error::{Error, Result};
 use crate::inspect::Attachment;
 use crate::net::{Interface, TEMPLATE_ADDR_V4};
 
-#[doc(hidden)]
-pub use crate::compat::probe::*;
 
 /// The result of [`probe`].
 #[derive(Clone, Debug, Serialize)]

@@ -90,7 +90,7 @@ mod kernel {
 
     use crate::common::mock_peer::MockPeer;
     use crate::common::{group, hosts};
-    use electrode::abi::Verdict;
+    use electrode::Verdict;
     use electrode::config::Backend;
     use electrode::fabric::Family;
 

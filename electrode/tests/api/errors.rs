@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use electrode::config::{Acks, Backend, EndpointConfig, UdpSend};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::wire::{self, Batch, Origin};
+use electrode::internal::wire;
+use electrode::internal::wire::{Batch, Origin};
 use electrode::{Endpoint, Error, Event};
 use zerocopy::IntoBytes;
 
@@ -100,7 +101,7 @@ fn oversized_message_is_rejected_before_sending() {
     // The rejected round did not occupy its slot.
     endpoint.elec_broadcast(&round(1, 1), &too_large[..100]).unwrap();
     endpoint.flush().unwrap();
-    assert_eq!(peer.recv(&mut [0; 2048]).unwrap(), electrode::abi::HEADER_BYTES + 100);
+    assert_eq!(peer.recv(&mut [0; 2048]).unwrap(), electrode::internal::abi::HEADER_BYTES + 100);
 }
 
 #[test]

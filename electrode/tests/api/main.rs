@@ -17,7 +17,6 @@ mod full_socket;
 mod log_example;
 mod minimum_rust;
 mod misuse;
-mod old_paths;
 #[cfg(feature = "fabric")]
 mod quorum_example;
 mod removed;

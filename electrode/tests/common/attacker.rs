@@ -3,10 +3,11 @@
 
 use std::net::SocketAddr;
 
-use electrode::abi::{FLAG_KEY_1, Header};
+use electrode::internal::abi::{FLAG_KEY_1, Header};
 use electrode::auth::{Key, Keys, SECRET_BYTES};
 use electrode::fabric::{Fabric, Host, NetNs};
-use electrode::model::frame::{self, Checksum};
+use electrode::internal::model::frame;
+use electrode::internal::model::frame::Checksum;
 use zerocopy::FromBytes;
 
 use super::capture::inject;

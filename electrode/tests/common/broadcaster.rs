@@ -6,7 +6,7 @@ use electrode::Endpoint;
 use electrode::config::{Backend, EndpointConfig, Offloads};
 use electrode::fabric::Fabric;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::wire;
+use electrode::internal::wire;
 
 use super::group::{PORT, open};
 use super::hosts::{DEADLINE, wait_until};

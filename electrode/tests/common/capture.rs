@@ -5,7 +5,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use electrode::fabric::NetNs;
-use electrode::model::frame::{self, Datagram};
+use electrode::internal::model::frame;
+use electrode::internal::model::frame::Datagram;
 
 use super::hosts::DEADLINE;
 use super::mock_peer::IDLE_TIMEOUT;

@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use electrode::model::frame::{self, Checksum, Mac};
+use electrode::internal::model::frame;
+use electrode::internal::model::frame::{Checksum, Mac};
 
 use super::capture::Frame;
 use super::mock_peer::{MockPeer, Prepare};

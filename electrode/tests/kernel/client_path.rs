@@ -4,7 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use electrode::abi::HEADER_BYTES;
+use electrode::internal::abi::HEADER_BYTES;
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism, UdpSend};
 use electrode::fabric::{Fabric, Family};
 use electrode::{ClientPathStats, Endpoint, Error, Event, WakePolicy};

@@ -10,8 +10,7 @@ use crate::common::group::{PORT, Recorder, kernel_count, open, round, user_space
 use crate::common::hosts::{DEADLINE, fabric, pin_to_cpu};
 use crate::common::mock_peer::{IDLE_TIMEOUT, MockPeer, Prepare};
 use crate::common::stress::{LogChecker, NextPrepare, Progress, grow_receive_buffer, unique_payload};
-use electrode::Endpoint;
-use electrode::abi::Verdict;
+use electrode::{Endpoint, Verdict};
 use electrode::config::{Backend, EndpointConfig, Offloads};
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, View};

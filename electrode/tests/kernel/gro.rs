@@ -2,8 +2,7 @@
 
 use std::net::UdpSocket;
 
-use electrode::Endpoint;
-use electrode::abi::Verdict;
+use electrode::{Endpoint, Verdict};
 use electrode::config::{Backend, UdpSend};
 use electrode::endpoint::Validity;
 use electrode::fabric::Family;

@@ -7,11 +7,11 @@ use crate::common::foreign::command;
 use crate::common::group::{PORT, Recorder, kernel_count, members, open, open_follower, round};
 use crate::common::hosts::{fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, socket};
-use electrode::abi::{Header, Verdict};
+use electrode::internal::abi::Header;
+use electrode::{Verdict, Endpoint, Error};
 use electrode::config::{Backend, EndpointConfig};
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::{Endpoint, Error};
 use zerocopy::{FromBytes, IntoBytes};
 
 const N: usize = 4;

@@ -11,11 +11,10 @@ use crate::common::has_tcx;
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, socket};
 use crate::common::victim::{Attachment, Victim, config};
-use electrode::abi::Verdict;
+use electrode::{Verdict, Endpoint, Error};
 use electrode::config::{Backend, TcMechanism, UdpSend};
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode::{Endpoint, Error};
 use electrode_testkit::by_tier;
 
 /// All attachments except native XDP, which on veth needs an extra program on the peer end.
@@ -177,7 +176,7 @@ fn restart_waits_for_orphaned_filter_lease() {
         let child = Victim::start(&fabric, 2, 1, Attachment::Clsact);
         child.kill_guards();
         child.kill();
-        let before_ns = electrode::clock::monotonic_ns();
+        let before_ns = electrode::internal::clock::monotonic_ns();
         // The wait covers the 500 ms gate lease, plus two 10 ms ticks by which the filter's clock can lag.
         assert!(open(backend, tc).previous_incarnation_expiry_ns() >= before_ns + 520_000_000, "{backend:?}");
     }

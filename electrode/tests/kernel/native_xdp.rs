@@ -9,12 +9,12 @@ use crate::common::group::{
 };
 use crate::common::hosts::{DEADLINE, attach_xdp_stubs, fabric, fabric_with_offload, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
-use electrode::abi::Verdict;
+use electrode::{Verdict, Endpoint, WakePolicy};
 use electrode::config::{Backend, EndpointConfig, Hook, UdpSend};
 use electrode::fabric::{Fabric, FabricConfig, Family};
 use electrode::transport::{Config, Durability, PeerState, Transport};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::{Endpoint, WakePolicy, attach_pass_stub};
+use electrode::internal::attach_pass_stub;
 
 const N: usize = 5;
 

@@ -14,7 +14,7 @@ use crate::common::group::{
     PORT, Recorder, commit, group, kernel_count, open, poll_all, poll_all_until, round,
 };
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::config::Backend;
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};

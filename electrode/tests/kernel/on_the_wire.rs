@@ -11,11 +11,11 @@ use crate::common::group::{PORT, Recorder, group, round};
 use crate::common::hosts::{DEADLINE, fabric, fabric_with_offload, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, receive_all, socket};
 use crate::common::raw::ifindex;
-use electrode::abi::Verdict;
+use electrode::{Verdict, Endpoint};
 use electrode::config::{Backend, Hook};
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaSet};
-use electrode::{Endpoint, wire};
+use electrode::internal::wire;
 use socket2::SockRef;
 
 const N: usize = 4;
@@ -75,7 +75,7 @@ fn copies_have_valid_checksums() {
 
 fn ipv4_header_is_right(frame: &[u8]) -> bool {
     let mut recomputed = frame[14..34].to_vec();
-    electrode::model::frame::seal_ipv4(&mut recomputed);
+    electrode::internal::model::frame::seal_ipv4(&mut recomputed);
     recomputed == frame[14..34]
 }
 

@@ -11,11 +11,10 @@ use crate::common::has_tcx;
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::victim::guards_of;
-use electrode::abi::Verdict;
+use electrode::{Verdict, Endpoint, Result, privileges};
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism};
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::types::{ReplicaId, View};
-use electrode::{Endpoint, Result, privileges};
 
 const CAP_NET_ADMIN: u32 = 12;
 const CAP_PERFMON: u32 = 38;
@@ -174,7 +173,7 @@ fn child_that_drops_all() {
     assert!(thread_status_values("Uid").iter().all(|uid| *uid == NOBODY.to_string()));
     // Dropping twice is allowed, and attaching is now refused.
     privileges::drop_all().unwrap();
-    assert!(electrode::attach_pass_stub("eth0").is_err(), "attaching is still permitted");
+    assert!(electrode::internal::attach_pass_stub("eth0").is_err(), "attaching is still permitted");
 
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
     let mut rounds = |follower: &mut Endpoint, view: u64| {

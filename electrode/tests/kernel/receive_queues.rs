@@ -6,7 +6,7 @@ use std::sync::Barrier;
 
 use electrode::auth::{Key, Keys, SECRET_BYTES};
 use electrode::config::{Backend, EndpointConfig, UdpSend};
-use electrode::diagnostics::{FaultWatch, silence_under_overload};
+use electrode::internal::diagnostics::{FaultWatch, silence_under_overload};
 use electrode::fabric::{Fabric, Family};
 use electrode::types::ReplicaId;
 use electrode::{Endpoint, Error, Event, WakePolicy};

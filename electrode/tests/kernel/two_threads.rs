@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::common::group::{PORT, commit_in_one_flush, group, keys};
 use crate::common::hosts::{DEADLINE, fabric};
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::config::{Backend, UdpSend};
 use electrode::fabric::Family;
 

@@ -7,8 +7,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use electrode_replica::BackupSource;
-use electrode_replica::client::session::Group;
-use electrode_replica::client::status_client::StatusClient;
+use electrode_replica::internal::client::session::Group;
+use electrode_replica::internal::client::StatusClient;
 use electrode_testkit::by_tier;
 use serde_json::{Value, json};
 

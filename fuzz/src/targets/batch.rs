@@ -1,8 +1,9 @@
 //! Fuzzes the parsing and applying of a Prepare's payload: [`batch::open`] and [`Service::apply`].
 
 use electrode::types::OpNumber;
-use electrode_replica::core::service::Service;
-use electrode_replica::wire::batch::{self, BATCH_HEADER_BYTES, BatchEntry};
+use electrode_replica::internal::core::Service;
+use electrode_replica::internal::wire::batch;
+use electrode_replica::internal::wire::batch::{BATCH_HEADER_BYTES, BatchEntry};
 use electrode_store::scripting::ScriptCommand;
 use electrode_store::{Command, KvStore, Outcome, WRITE_RESULT_BYTES_MAX};
 

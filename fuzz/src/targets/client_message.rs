@@ -1,11 +1,8 @@
 //! Fuzzes client datagrams and their contents: [`Packet::parse`], [`Command::parse`] and [`Outcome::parse`].
 
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode_replica::wire::message::{
-    self, CHANGE_VOTE_BYTES, ChangeReply, ChangeStatus, ChangeVote, ClientReply, ClientRequest, Fragment,
-    FragmentAck, Packet, READ, ReadBatch, ReadBatchReply, ReplyStatus, SnapshotChunk, SnapshotRequest,
-    encode_status_reply, encode_status_request,
-};
+use electrode_replica::internal::wire::message;
+use electrode_replica::internal::wire::message::{CHANGE_VOTE_BYTES, ChangeReply, ChangeStatus, ChangeVote, ClientReply, ClientRequest, Fragment, FragmentAck, Packet, READ, ReadBatch, ReadBatchReply, ReplyStatus, SnapshotChunk, SnapshotRequest, encode_status_reply, encode_status_request};
 use electrode_store::{Command, Expiry, Outcome, SetCondition, SetOptions, Strings, Watched};
 
 use super::Target;

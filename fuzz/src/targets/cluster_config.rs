@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use electrode_replica::node::config::{
-    ClusterConfig, ConfigError, Durability, LOG_BYTES_MAX, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6,
-    PAYLOAD_BYTES_MIN,
-};
+use electrode_replica::{ClusterConfig, ConfigError, Durability};
+use electrode_replica::internal::config::{LOG_BYTES_MAX, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN};
 
 use super::Target;
 use crate::memory::bounded;

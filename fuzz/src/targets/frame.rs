@@ -1,4 +1,4 @@
-//! Fuzzes [`electrode::model`], the Rust model of the ingress programs, with Ethernet frames.
+//! Fuzzes [`electrode::internal::model`], the Rust model of the ingress programs, with Ethernet frames.
 //! It checks invariants that hold for any frame. Other tests compare the model with the programs.
 //!
 //! The first byte selects the state: bit 0 leader, bit 1 IPv6, bit 2 programs disabled (frozen), bit 3
@@ -7,14 +7,16 @@
 
 use std::net::SocketAddr;
 
-use electrode::abi::{Kind, Verdict};
-use electrode::model::frame::{self, Checksum};
-use electrode::model::params::{BUSY_TRIES, SWAP_TRIES};
-use electrode::model::{Action, Config, Kernel, Params, Round};
-use electrode::read_cache::{CacheEntry, ClientHash, QUERY_HEADER_BYTES, Query, ReadBatch, slots};
+use electrode::internal::abi::Kind;
+use electrode::{Verdict, GateState};
+use electrode::internal::model::{frame, Action, Config, Kernel, Params, Round};
+use electrode::internal::model::frame::Checksum;
+use electrode::internal::model::params::{BUSY_TRIES, SWAP_TRIES};
+use electrode::internal::read_cache::{CacheEntry, ClientHash, QUERY_HEADER_BYTES, Query, ReadBatch, slots};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::wire::{self, Origin};
-use electrode::words::{self, GateState, GateWord};
+use electrode::internal::{wire, words};
+use electrode::internal::wire::Origin;
+use electrode::internal::words::GateWord;
 
 use zerocopy::IntoBytes;
 

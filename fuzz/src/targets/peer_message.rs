@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
-use electrode_replica::core::Voters;
-use electrode_replica::wire::codec::{self, MESSAGE_BYTES_MAX};
-use electrode_replica::wire::message::{Packet, TAG_PEER};
-use electrode_replica::wire::peer::{PeerMessage, Refusal, ViewStart, Vote};
+use electrode_replica::internal::core::Voters;
+use electrode_replica::internal::wire::{codec, PeerMessage, Refusal, ViewStart, Vote};
+use electrode_replica::internal::wire::codec::MESSAGE_BYTES_MAX;
+use electrode_replica::internal::wire::message::{Packet, TAG_PEER};
 
 use super::Target;
 use crate::memory::bounded;

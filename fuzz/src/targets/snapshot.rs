@@ -4,9 +4,9 @@
 //! digest of the key-value pairs.
 
 use electrode::types::OpNumber;
-use electrode_replica::core::service::Service;
-use electrode_replica::digest::HashChain;
-use electrode_replica::wire::batch::BatchEntry;
+use electrode_replica::internal::core::Service;
+use electrode_replica::internal::digest::HashChain;
+use electrode_replica::internal::wire::batch::BatchEntry;
 use electrode_store::KvStore;
 
 use super::Target;

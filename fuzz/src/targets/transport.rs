@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use electrode::config::EndpointConfig;
-use electrode::simulation::Clock;
+use electrode::internal::simulation::Clock;
 use electrode::transport::{Config, Incoming, Transport};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::wire::{Batch, Origin};
+use electrode::internal::wire::{Batch, Origin};
 use zerocopy::IntoBytes;
 
 use super::Target;
@@ -52,7 +52,7 @@ struct Datagrams {
     last_sent: Vec<u8>,
 }
 
-impl electrode::simulation::Transport for Socket {
+impl electrode::internal::simulation::Transport for Socket {
     fn send(&mut self, _: SocketAddr, datagram: &[u8]) {
         assert!(datagram.len() <= 1472, "a datagram fits the MTU");
         self.0.lock().unwrap().last_sent = datagram.to_vec();
@@ -87,7 +87,7 @@ impl Peer {
     /// Learns the transport's identity from its first datagram.
     fn new(socket: Socket) -> Self {
         let (config, hello) = (endpoint_config(), socket.0.lock().unwrap().last_sent.clone());
-        let (header, payload) = electrode::wire::parse(&hello).unwrap();
+        let (header, payload) = electrode::internal::wire::parse(&hello).unwrap();
         let origin = Origin {
             group: config.group,
             config_hash: config.wire_hash(),

@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode_replica::core::log::LogEntry;
-use electrode_replica::storage::disk::Stepper;
-use electrode_replica::storage::files::{Files, SimFiles};
-use electrode_replica::storage::{self, Opened, STATE_FILE, StorageError};
+use electrode_replica::internal::core::LogEntry;
+use electrode_replica::internal::storage::{Stepper, Files, SimFiles, Opened, STATE_FILE};
+use electrode_replica::internal::storage;
+use electrode_replica::StorageError;
 
 use super::Target;
 use crate::memory::bounded;

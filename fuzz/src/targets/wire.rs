@@ -1,9 +1,11 @@
-//! Fuzzes the datagram header parser, [`electrode::wire::parse`] (F1).
+//! Fuzzes the datagram header parser, [`electrode::internal::wire::parse`] (F1).
 
-use electrode::abi::{self, Kind};
+use electrode::internal::{abi, wire};
+use electrode::internal::abi::Kind;
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::wire::{self, Batch, Origin};
-use electrode::words::{GateState, GateWord};
+use electrode::internal::wire::{Batch, Origin};
+use electrode::GateState;
+use electrode::internal::words::GateWord;
 use zerocopy::IntoBytes;
 
 use super::Target;

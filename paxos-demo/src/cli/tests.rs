@@ -1,30 +1,26 @@
 //! Tests of command-line parsing.
 
 use super::*;
+use crate::exit::EXIT_USAGE;
 use crate::lab::report::Batch;
 use clap::CommandFactory;
-use electrode_replica::node::config::{Batching, OffloadChoice};
+use electrode_replica::Batching;
+use electrode_replica::internal::config::OffloadChoice;
 use std::path::Path;
 
-fn parse(line: &str) -> Result<Command, clap::Error> {
-    let words = || std::iter::once("paxos-demo").chain(line.split_whitespace());
-    let released = Cli::try_parse_from(words()).map(|cli| Invocation::from(cli.command));
-    let describe =
-        |parsed: Result<Invocation, clap::Error>| format!("{:?}", parsed.map_err(|error| error.kind()));
-    assert_eq!(describe(released), describe(Invocation::try_parse_from(words())), "both parsers agree");
-    Cli::try_parse_from(words()).map(|cli| cli.command)
+fn parse(line: &str) -> Result<Invocation, clap::Error> {
+    Invocation::try_parse_from(std::iter::once("paxos-demo").chain(line.split_whitespace()))
 }
 
 #[test]
 fn definition_is_consistent() {
-    Cli::command().debug_assert();
     program().debug_assert();
     electrode_server::cli::Command::command().debug_assert();
 }
 
 #[test]
 fn help_explains_key_rotation() {
-    let mut cli = Cli::command();
+    let mut cli = program();
     let help = cli.find_subcommand_mut("key").unwrap().render_long_help().to_string();
     assert!(help.contains("key add FILE") && help.contains("drop_key"), "{help}");
 }
@@ -54,27 +50,13 @@ fn documented_command_lines_parse() {
     let line = "bench --replicas 3,5,7 --backends udp,ebpf,udp-sendto,udp-multicast --clients 1,16 --batch 1,auto \
                 --payload-bytes 64 --seconds 5 --repeat 5 --offloads broadcast,fast-ack,quorum --hook tc \
                 --durability memory --authentication off,on --json f --plot d";
-    let Ok(Command::Bench(bench)) = parse(line) else { panic!("cannot parse {line}") };
+    let Ok(Invocation::Experiment(experiment)) = parse(line) else { panic!("cannot parse {line}") };
+    let Experiment::Bench { args: bench, .. } = *experiment else { panic!("{line}") };
     assert_eq!(bench.replicas, [3, 5, 7]);
     assert_eq!(bench.clients, [1, 16]);
     assert_eq!(bench.batch, [Batch(Batching::One), Batch(Batching::Auto)]);
     assert_eq!(bench.backends.len(), 4);
     assert_eq!(bench.fast_path.offloads, OffloadChoice::ALL);
-}
-
-#[test]
-fn old_flag_names_are_aliases() {
-    for (line, new, old) in [
-        ("member add 3 10.0.0.4:7100 --learner", "--learner", "--no-vote"),
-        ("bench --no-gso", "--no-gso", "--apart"),
-        ("load --no-gso", "--no-gso", "--apart"),
-        ("load --merge a b", "--merge", "--join"),
-        ("rejoin --downtime 5", "--downtime", "--away"),
-        ("simulate --faults-ms 5", "--faults-ms", "--storm-ms"),
-    ] {
-        let parsed = |line: &str| format!("{:?}", parse(line).unwrap());
-        assert_eq!(parsed(line), parsed(&line.replace(new, old)));
-    }
 }
 
 #[test]
@@ -84,11 +66,11 @@ fn client_options_may_precede_or_follow_request() {
         "status --wait safe --timeout-ms 70 --netns n --config c",
     ] {
         let parsed = parse(&format!("client {line}"));
-        let Ok(Command::Client(client)) = parsed else { panic!("{line}: {parsed:?}") };
+        let Ok(Invocation::Admin(AdminCommand::Client(client))) = parsed else { panic!("{line}: {parsed:?}") };
         assert_eq!((client.timeout_ms, client.netns.as_deref()), (Some(70), Some(Path::new("n"))));
         assert_eq!(client.config, Path::new("c"));
     }
-    let Ok(Command::Client(client)) = parse("client get k") else { panic!("--config has a default") };
+    let Ok(Invocation::Admin(AdminCommand::Client(client))) = parse("client get k") else { panic!("--config has a default") };
     assert_eq!(client.config, Path::new("cluster.toml"));
 }
 
@@ -99,7 +81,7 @@ fn systemd_unit_parses_and_allows_graceful_stop() {
         |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).expect(key);
     let (_, line) = value("ExecStart").split_once(' ').unwrap();
     for first_start in ["", "--bootstrap"] {
-        let Ok(Command::Replica(replica)) = parse(&line.replace("$FIRST_START", first_start)) else {
+        let Ok(Invocation::Replica { replica, .. }) = parse(&line.replace("$FIRST_START", first_start)) else {
             panic!("{line}")
         };
         assert_eq!((replica.id, replica.bootstrap), (2, !first_start.is_empty()));

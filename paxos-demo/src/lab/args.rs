@@ -12,7 +12,8 @@ use self::values::{
 use crate::lab::report::Batch;
 use crate::lab::workload::Skew;
 use crate::server::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, Switch};
-use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, Timeouts};
+use electrode_replica::{Durability, Timeouts};
+use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
 /// Options of `cluster`.
 #[derive(Debug, Args)]
@@ -107,7 +108,7 @@ pub struct BenchArgs {
     pub leader_threads: Vec<u8>,
     /// Send each request in its own packet, like clients on separate hosts. By default, simultaneous requests are sent
     /// as one batch, which is cheaper.
-    #[arg(long = "no-gso", alias = "apart")]
+    #[arg(long = "no-gso")]
     pub apart: bool,
     /// Load generator threads, each with its own socket and at least one client. On one machine, kernel-served reads
     /// use the CPU time of the requesting thread.
@@ -180,7 +181,7 @@ pub struct LoadArgs {
     pub reads: Vec<u8>,
     /// Send each request in its own packet, like clients on separate hosts. By default, simultaneous requests are sent
     /// as one batch, which is cheaper.
-    #[arg(long = "no-gso", alias = "apart")]
+    #[arg(long = "no-gso")]
     pub apart: bool,
     /// Measurement duration per run, in seconds, after a warm-up of half a second.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
@@ -192,7 +193,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "TIME")]
     pub start_at: Option<u64>,
     /// Merge these reports of concurrent generators instead of generating load.
-    #[arg(long = "merge", alias = "join", value_name = "REPORT", num_args = 1..,
+    #[arg(long = "merge", value_name = "REPORT", num_args = 1..,
           conflicts_with_all = ["netns", "rate", "reads", "apart", "start_at"])]
     pub join: Vec<PathBuf>,
     /// Write the report to this file, with the histogram of each run's latencies.
@@ -278,7 +279,7 @@ pub struct RejoinArgs {
     pub state_mb: u64,
     /// Unmeasured delay between killing and restarting the follower. A virtual machine may stall during it, while its
     /// host reclaims the freed memory.
-    #[arg(long = "downtime", alias = "away", default_value_t = 0, value_name = "SECONDS")]
+    #[arg(long = "downtime", default_value_t = 0, value_name = "SECONDS")]
     pub away: u16,
     /// Duration of the baseline windows. Choose about the duration of the transfer, so that rare machine stalls affect
     /// both equally.

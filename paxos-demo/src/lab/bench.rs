@@ -41,11 +41,7 @@ use crate::store::VALUE_BYTES_MAX;
 use electrode_replica::Durability;
 
 /// Runs the benchmark. The exit code indicates whether every response was correct.
-pub fn run(args: &BenchArgs, stop: &Stop) -> Result<u8, BenchError> {
-    run_on(args, &BenchOptions::default(), stop)
-}
-
-pub(crate) fn run_on(args: &BenchArgs, options: &BenchOptions, stop: &Stop) -> Result<u8, BenchError> {
+pub(crate) fn run(args: &BenchArgs, options: &BenchOptions, stop: &Stop) -> Result<u8, BenchError> {
     if let Some(reason) = usage_error(args).or_else(|| condition_error(args, options)) {
         eprintln!("error: {reason}");
         return Ok(EXIT_USAGE);

@@ -44,13 +44,10 @@ use crate::server::choices::BackendChoice;
 use crate::server::privileges;
 use crate::store::client::{Client, open_socket};
 use crate::store::session::Group;
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::core::status::RoleName;
-use electrode_replica::node::key_file::edit;
-use electrode_replica::{ClusterConfig, Durability};
+use electrode_replica::internal::client::NodeStatus;
+use electrode_replica::{RoleName, ClusterConfig, Durability};
+use electrode_replica::internal::config::edit;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::lab_cluster::*;
 
 /// The replicas' port on their virtual hosts. Groups that share hosts use consecutive ports.
 const PORT: u16 = 7100;
@@ -201,7 +198,7 @@ impl Cluster {
         }
         let replicas = (0..spec.replicas).map(|_| None).collect();
         let has_started = (0..spec.replicas)
-            .map(|id| data_dir(dir.path(), id).join(electrode_replica::storage::STATE_FILE).exists())
+            .map(|id| data_dir(dir.path(), id).join(electrode_replica::internal::storage::STATE_FILE).exists())
             .collect();
         let programs = vec![spec.program.clone(); spec.replicas];
         Ok(Self {

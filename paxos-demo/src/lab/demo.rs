@@ -10,7 +10,8 @@ use crate::lab::report::{Batch, Setting};
 use crate::lab::runner::{self, Results};
 use crate::lab::stop::Stop;
 use crate::server::choices::{BackendChoice, HookChoice};
-use electrode_replica::node::config::{Batching, OffloadChoice};
+use electrode_replica::Batching;
+use electrode_replica::internal::config::OffloadChoice;
 
 /// The client count and batching of each section of the result table. The Electrode paper uses one request per Prepare.
 const WORKLOADS: [(usize, Batching); 3] = [(16, Batching::One), (16, Batching::Auto), (1, Batching::One)];

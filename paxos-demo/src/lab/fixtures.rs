@@ -1,8 +1,8 @@
 //! Test data that the lab's unit tests share.
 
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::core::status::RoleName;
-use electrode_replica::node::config::OffloadChoice;
+use electrode_replica::internal::client::NodeStatus;
+use electrode_replica::RoleName;
+use electrode_replica::internal::config::OffloadChoice;
 
 use super::report::{Host, Latency, Run, Setting};
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::internal::client::NodeStatus;
 
 use super::bench::progress::Progress;
 use super::bench::table::format_thousands;

@@ -28,8 +28,8 @@ use crate::lab::workload::{self, Control, LoadError, Phase};
 use crate::store::client::{Client, ClientError, open_socket};
 use crate::store::session::{Group, random_id};
 use crate::store::{Command, Strings};
-use electrode_replica::client::status_client::{leader, voters};
-use electrode_replica::node::key_file::KeyFileError;
+use electrode_replica::internal::client::{leader, voters};
+use electrode_replica::internal::config::KeyFileError;
 use electrode_replica::{ClusterConfig, ConfigError};
 
 /// The prefix of the generator's keys.

@@ -18,7 +18,7 @@ use crate::lab::args::RegroupArgs;
 use crate::lab::error::BenchError;
 use crate::lab::runner::{self, Results};
 use crate::lab::stop::Stop;
-use electrode_replica::core::status::RoleName;
+use electrode_replica::RoleName;
 
 const MEMBERS: usize = 5;
 const LEARNERS: usize = 2;

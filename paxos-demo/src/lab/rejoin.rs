@@ -21,10 +21,8 @@ use crate::lab::stop::Stop;
 use crate::lab::testbed::RejoinOptions;
 use crate::store::Strings;
 use crate::store::command::Command;
-use electrode_replica::Durability;
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::client::status_client::leader;
-use electrode_replica::core::status::RoleName;
+use electrode_replica::{Durability, RoleName};
+use electrode_replica::internal::client::{NodeStatus, leader};
 
 /// The size of the values that fill the store.
 const VALUE_BYTES: usize = 1000;
@@ -70,11 +68,7 @@ pub struct Rejoin {
 }
 
 /// Runs the measurement and returns the exit code.
-pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
-    run_with(args, &RejoinOptions::default(), stop)
-}
-
-pub(crate) fn run_with(args: &RejoinArgs, options: &RejoinOptions, stop: &Stop) -> Result<u8, BenchError> {
+pub(crate) fn run(args: &RejoinArgs, options: &RejoinOptions, stop: &Stop) -> Result<u8, BenchError> {
     let windows = if options.idle { 1 } else { 2 };
     runner::run(1 + windows * usize::from(args.repeat), args.json.as_deref(), |progress| {
         measure(args, options, stop, progress)

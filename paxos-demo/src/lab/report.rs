@@ -12,14 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use super::workload::{Load, Outcome};
 use crate::server::choices::BackendChoice;
-use electrode_replica::client::node_status::Node;
-use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice};
+use electrode_replica::internal::client::Node;
+use electrode_replica::{Batching, Durability};
+use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice};
 
 pub use self::pairs::{Pairs, Repeat};
 pub use self::summary::{Series, Summary, name, series, summarise};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::lab_report::*;
 
 /// Version of the schema.
 pub const SCHEMA: u32 = 1;

@@ -35,8 +35,6 @@ use crate::lab::stop::Stop;
 use crate::lab::workload::{Load, Outcome};
 use crate::server::choices::{BackendChoice, Switch};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::lab_soak::*;
 
 /// The sampling interval. Short runs sample more often, to get [`SAMPLES_MIN`] samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use electrode_replica::storage::files::RealFiles;
+use electrode_replica::internal::storage::RealFiles;
 
 /// The hidden option of `replica`.
 pub const OPTION: &str = "bench-sync-us";

@@ -13,9 +13,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::seeds::run_seed;
 use crate::exit::{EXIT_DONE, EXIT_FAILED, EXIT_USAGE};
 use electrode_replica::Durability;
-use electrode_replica::core::plant::{PlantedBug, UnknownPlantedBug};
-use electrode_replica::simulate::panics::panic_message;
-use electrode_replica::simulate::{Coverage, Outcome, PLANT_HINT, Programs, Setting, operator};
+use electrode_replica::internal::core::{PlantedBug, UnknownPlantedBug};
+use electrode_replica::internal::simulate::{panic_message, Coverage, Outcome, PLANT_HINT, Programs, Setting, operator};
 
 type RunSeed = fn(u64, &Setting) -> Outcome;
 
@@ -43,8 +42,8 @@ pub struct SimulateArgs {
     #[arg(long, value_enum)]
     pub durability: Option<Durability>,
     /// Maximum duration of fault injection, in virtual milliseconds; each seed chooses 1 to 6 seconds.
-    #[arg(long = "faults-ms", alias = "storm-ms", value_name = "MS")]
-    pub storm_ms: Option<u64>,
+    #[arg(long, value_name = "MS")]
+    pub faults_ms: Option<u64>,
     /// How kernel programs run.
     #[arg(long, value_enum, default_value_t)]
     pub fast_path: Programs,
@@ -54,6 +53,10 @@ pub struct SimulateArgs {
     /// Seeds to run in parallel [default: the number of CPUs].
     #[arg(long, value_name = "N")]
     pub threads: Option<usize>,
+    /// Simulate an operator, who grows a group of 1 to 3 initial voters (or --replicas), replaces and restores its
+    /// disks, and recovers it
+    #[arg(long, conflicts_with_all = ["fast_path", "faults_ms"])]
+    pub operator: bool,
 }
 
 /// An error that prevents a simulation from starting.
@@ -70,22 +73,17 @@ pub enum SimulateError {
 
 /// Runs the command. The exit code indicates whether an invariant was violated.
 pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
-    simulate_with(args, false)
-}
-
-pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u8, SimulateError> {
-    if has_operator && args.durability == Some(Durability::Memory) {
+    if args.operator && args.durability == Some(Durability::Memory) {
         eprintln!("error: --operator needs durability process or disk");
         return Ok(EXIT_USAGE);
     }
     let (run_seed, command): (RunSeed, _) =
-        if has_operator { (operator::run_seed, "simulate --operator") } else { (run_seed, "simulate") };
+        if args.operator { (operator::run_seed, "simulate --operator") } else { (run_seed, "simulate") };
     let mut setting = Setting {
         replicas: args.replicas.map(usize::from),
         durability: args.durability,
         programs: args.fast_path,
-        // The duration of fault injection.
-        storm_ms: args.storm_ms,
+        faults_ms: args.faults_ms,
         ..Setting::default()
     };
     match args.plant.as_deref() {
@@ -103,7 +101,7 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
         None => {}
     }
     if matches!(args.fast_path, Programs::Bytecode | Programs::Compare) {
-        electrode::simulation::kernel_programs()?;
+        electrode::internal::simulation::kernel_programs()?;
         if let Some(bug) = PlantedBug::ALL.iter().find(|bug| setting.plants.has(**bug) && bug.is_modelled()) {
             return Err(SimulateError::Modelled(*bug));
         }
@@ -128,7 +126,7 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
         elections: voter_changes,
         ..
     } = summary.coverage;
-    if has_operator {
+    if args.operator {
         println!("{incarnations} incarnations, {views} views started, {voter_changes} membership changes");
     } else {
         println!(
@@ -179,7 +177,7 @@ fn report(run_seed: RunSeed, command: &str, outcome: &Outcome, args: &SimulateAr
         ("--plant", args.plant.clone()),
         ("--replicas", args.replicas.map(|n| n.to_string())),
         ("--durability", args.durability.map(|d| d.to_string())),
-        ("--faults-ms", args.storm_ms.map(|ms| ms.to_string())),
+        ("--faults-ms", args.faults_ms.map(|ms| ms.to_string())),
         ("--fast-path", fast_path.map(|value| value.get_name().to_owned())),
     ] {
         if let Some(value) = value {

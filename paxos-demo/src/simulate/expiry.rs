@@ -12,7 +12,7 @@ use fastrand::Rng;
 
 use super::check::ttl::{LOCK_KEY, TTL_MS};
 use crate::store::{Command, Expiry, SetCondition, SetOptions};
-use electrode_replica::simulate::fault_profile::{FaultProfile, MS};
+use electrode_replica::internal::simulate::{FaultProfile, MS};
 
 /// The store's size limit. It has room for the permanent keys, the lock and the requests in flight, so only
 /// expiring keys can fill the store.

@@ -2,10 +2,11 @@
 
 use super::workload::StoreWorkload;
 use crate::store::Command;
-use electrode_replica::core::plant::{PlantedBug, PlantedBugs};
-use electrode_replica::simulate::scenario::{self, Application};
+use electrode_replica::internal::core::{PlantedBug, PlantedBugs};
+use electrode_replica::internal::simulate::scenario;
+use electrode_replica::internal::simulate::scenario::Application;
 
-pub use electrode_replica::simulate::scenario::{Failure, ParseError, ScenarioResult};
+pub use electrode_replica::internal::simulate::scenario::{Failure, ParseError, ScenarioResult};
 
 const STORE: Application = Application {
     workload: || Box::new(StoreWorkload::default()),

@@ -9,9 +9,8 @@ use super::command::run_seeds;
 use super::seeds::{run_schedule, run_seed, run_with_faults};
 use super::{Outcome, Setting};
 use electrode_replica::Durability;
-use electrode_replica::core::plant::PlantedBug;
-use electrode_replica::simulate::fault_profile::{FaultProfile, LinkModel, MS, Odds};
-use electrode_replica::simulate::operator;
+use electrode_replica::internal::core::PlantedBug;
+use electrode_replica::internal::simulate::{FaultProfile, LinkModel, MS, Odds, operator};
 
 /// Returns the number of seeds that must pass.
 fn clean_seeds() -> u64 {
@@ -31,24 +30,21 @@ const SCHEDULES_PER_BUG: u64 = 300;
 /// it likely. The test therefore tries further schedules with that seed, then later seeds, and prints the one that
 /// exposes the bug. Record it here, because each miss adds a whole run to the test.
 #[rustfmt::skip]
-const RECORDED_SEEDS: &[(PlantedBug, u64, u64)] = {
-    use PlantedBug::*;
-    &[
-        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3), (A8, 177, 9),
-        (A9, 0, 1), (A11, 0, 117), (A17, 0, 0), (B1, 0, 2), (B2, 3, 2), (B3, 0, 0), (B4, 5, 21), (P1, 0, 0),
-        (P2, 169, 238), (P3, 0, 0), (P4, 8, 92), (P5, 0, 1), (P6, 14, 132), (P7, 0, 1), (P8, 120, 90),
-        (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 190), (P13, 177, 23), (P14, 53, 5), (P15, 80, 285),
-        (P16, 25, 3), (P17, 6, 4), (P18, 28, 31), (P20, 0, 0), (P21, 26, 1), (P22, 0, 11), (P23, 59, 2),
-        (P24, 38, 1), (P25, 19, 0), (P26, 115, 23), (P27, 3, 2), (P28, 36, 1), (P29, 4, 7), (K1, 12, 2),
-        (K2, 55, 0), (T1, 71, 6), (T2, 15, 0), (W4, 15, 0), (W1, 0, 0), (W2, 1, 0), (O1, 4, 0), (O2, 24, 0),
-        (O3, 6, 0), (O4, 4, 0), (O5, 5, 1), (O6, 709, 0), (O7, 1255, 0), (O8, 52, 1), (O9, 52, 0),
-        (O10, 2966, 1), (O11, 5, 0), (O12, 21, 0), (O14, 251, 7), (O15, 820, 7), (O16, 591, 0),
-        (O17, 51, 0), (O18, 25, 0), (O19, 8, 0), (O20, 30, 0), (O21, 57, 0), (O22, 4218232844123, 1),
-        (O23, 1, 0), (O24, 25, 0), (O25, 3, 0), (O26, 149, 0), (O27, 3, 0), (O28, 60, 0), (O29, 24, 0),
-        (O30, 25, 0), (O31, 73, 0), (O32, 8, 0), (O33, 95, 0), (O35, 1, 0), (O36, 7, 0), (O37, 0, 0), (O38, 25, 2),
-        (O39, 59, 0), (O40, 2, 0), (P32, 2, 0), (P34, 78, 0),
-    ]
-};
+const RECORDED_SEEDS: &[(&str, u64, u64)] = &[
+    ("A1", 0, 0), ("A2", 1, 0), ("A3", 1, 0), ("A4", 0, 0), ("A5", 0, 0), ("A6", 6, 0), ("A7", 6, 3),
+    ("A8", 177, 9), ("A9", 0, 1), ("A11", 0, 117), ("A17", 0, 0), ("B1", 0, 2), ("B2", 3, 2), ("B3", 0, 0),
+    ("B4", 5, 21), ("P1", 0, 0), ("P2", 169, 238), ("P3", 0, 0), ("P4", 8, 92), ("P5", 0, 1), ("P6", 14, 132),
+    ("P7", 0, 1), ("P8", 120, 90), ("P9", 0, 0), ("P10", 1, 0), ("P11", 1, 1), ("P12", 112, 190), ("P13", 177, 23),
+    ("P14", 53, 5), ("P15", 80, 285), ("P16", 25, 3), ("P17", 6, 4), ("P18", 28, 31), ("P20", 0, 0), ("P21", 26, 1),
+    ("P22", 0, 11), ("P23", 59, 2), ("P24", 38, 1), ("P25", 19, 0), ("P26", 115, 23), ("P27", 3, 2), ("P28", 36, 1),
+    ("P29", 4, 7), ("K1", 12, 2), ("K2", 55, 0), ("T1", 71, 6), ("T2", 15, 0), ("W4", 15, 0), ("W1", 0, 0),
+    ("W2", 1, 0), ("O1", 4, 0), ("O2", 24, 0), ("O3", 6, 0), ("O4", 4, 0), ("O5", 5, 1), ("O6", 709, 0),
+    ("O7", 1255, 0), ("O8", 52, 1), ("O9", 52, 0), ("O10", 2966, 1), ("O11", 5, 0), ("O12", 21, 0), ("O14", 251, 7),
+    ("O15", 820, 7), ("O16", 591, 0), ("O17", 51, 0), ("O18", 25, 0), ("O19", 8, 0), ("O20", 30, 0), ("O21", 57, 0),
+    ("O22", 4218232844123, 1), ("O23", 1, 0), ("O24", 25, 0), ("O25", 3, 0), ("O26", 149, 0), ("O27", 3, 0),
+    ("O28", 60, 0), ("O29", 24, 0), ("O30", 25, 0), ("O31", 73, 0), ("O32", 8, 0), ("O33", 95, 0), ("O35", 1, 0),
+    ("O36", 7, 0), ("O37", 0, 0), ("O38", 25, 2), ("O39", 59, 0), ("O40", 2, 0), ("P32", 2, 0), ("P34", 78, 0),
+];
 
 #[test]
 fn seed_is_deterministic() {
@@ -141,7 +137,7 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
         });
         let faults = FaultProfile { link, ..FaultProfile::draw(&mut rng, None, None) };
         // Inject faults for one second.
-        let setting = Setting { trace: true, storm_ms: Some(1000), ..Setting::default() };
+        let setting = Setting { trace: true, faults_ms: Some(1000), ..Setting::default() };
         let outcome = run_with_faults(faults, rng, seed, &setting);
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         dropped += outcome.lines.iter().filter(|line| line.ends_with("queue is full")).count();
@@ -177,7 +173,7 @@ fn assert_is_exposed(
     run_schedule: fn(u64, u64, &Setting) -> Outcome,
 ) {
     let setting = Setting { plants: bug.into(), ..Setting::default() };
-    let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| *recorded == bug);
+    let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| *recorded == bug.name());
     let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{bug} is missing from RECORDED_SEEDS"));
     let exposes = |schedule: &u64| run_schedule(*seed, *schedule, &setting).violation.is_some();
     let (seed, schedule) = match (*first..first + SCHEDULES_PER_BUG).find(exposes) {

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::app::App;
 use crate::machine::{RequestKind, RestoreError, catch_app_panic, no_response};
-use crate::packed::{self, SOME_NULL, ignored_fields, is_shallow, pack_checked, skip_value, unpack_slice};
+use crate::packed::{self, ignored_fields, is_shallow, pack_checked, skip_value, unpack_slice};
 
 /// The requests and responses of a service, which is all that a [`Client`](crate::Client) needs. Implement it for a
 /// [`DiskApp`](crate::DiskApp). Every [`App`] implements it already. The upgrade rules of [`App`] apply.
@@ -87,13 +87,15 @@ pub(crate) fn decode<A: Api + ?Sized, T: DeserializeOwned>(bytes: &[u8]) -> Resu
     Ok(value)
 }
 
-/// Encodes a response. If that fails, it leaves `out` empty, or names a cause that the caller can remedy.
+/// Encodes a response, or a stand-in if it would arrive changed. Leaves `out` empty if it cannot be serialised.
 #[inline]
 pub(crate) fn encode_response<A: Api>(response: &A::Response, out: &mut Vec<u8>) {
-    match encode::<A>(response, out) {
-        Ok(()) => {}
-        Err(error) if error.to_string() == SOME_NULL => *out = no_response::because(SOME_NULL),
-        Err(_) => out.clear(),
+    if encode::<A>(response, out).is_err() {
+        let changed = match A::ENCODING {
+            Encoding::MessagePack => rmp_serde::to_vec_named(response).ok(),
+            Encoding::Json => serde_json::to_vec(response).ok(),
+        };
+        *out = changed.map_or_else(Vec::new, |bytes| no_response::instead_of(&bytes));
     }
 }
 

@@ -7,12 +7,12 @@
 use std::any::TypeId;
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 use super::{App, unpack};
 use crate::machine::state_digest::StateDigest;
 use crate::machine::{Image, panic_message};
-use crate::packed::{SnapshotEncoding, pack_state};
+use crate::packed::{SnapshotEncoding, pack_into, pack_state};
 use crate::util::{ChunkWriter, lock};
 
 /// Length of the prefix that the applying thread encodes and checksums, which takes about a millisecond.
@@ -44,7 +44,7 @@ pub(super) fn digest<A: App>(state: &A) -> StateDigest {
 fn encode_now<A: App>(state: &A) -> Image {
     let mut bytes = Vec::new();
     let encoded = catch_unwind(AssertUnwindSafe(|| {
-        pack_state(state, &mut bytes, &SnapshotEncoding::current()).map_err(|error| error.to_string())
+        pack_state(state, &mut bytes).map_err(|error| error.to_string())
     }));
     let length = bytes.len();
     match encoded.unwrap_or_else(|panic| Err(panic_message(&*panic))) {
@@ -54,34 +54,37 @@ fn encode_now<A: App>(state: &A) -> Image {
 }
 
 fn encode_later<A: App>(state: &A) -> Image {
-    let clone = CheckedClone {
-        state: state.clone(),
-        encoding: SnapshotEncoding::current(),
-        checksums: Mutex::default(),
-    };
+    let clone = CheckedClone { state: state.clone(), checksums: Default::default() };
+    let (encoding, choice) = (SnapshotEncoding::current(), OnceLock::new());
     // Record the checksum of the prefix. Encoding stops with an error once the buffer is full. Any other
     // error recurs during the background encoding and is reported there.
-    let _ = catch_unwind(AssertUnwindSafe(|| clone.write(&mut &mut vec![0; PREFIX_BYTES - 1][..])));
-    Image::new(A::VERSION, move |out| clone.write(out))
+    let _ = catch_unwind(AssertUnwindSafe(|| clone.write(&mut &mut vec![0; PREFIX_BYTES - 1][..], false)));
+    Image::new(A::VERSION, move |out| {
+        let is_exact = choice.get().map_or_else(|| encoding.is_exact_for(&clone.state), |it| Ok(*it))?;
+        if *choice.get_or_init(|| is_exact) {
+            // The checksum of the prefix is that of the plain encoding.
+            clone.write(&mut io::sink(), false)?;
+        }
+        clone.write(out, is_exact)
+    })
 }
 
 struct CheckedClone<A> {
     state: A,
-    encoding: SnapshotEncoding,
-    /// Length and CRC of each chunk when it was first encoded. An empty chunk marks the end.
-    checksums: Mutex<Vec<(usize, u32)>>,
+    /// Length and CRC of each chunk when it was first encoded, in the plain and in the exact encoding. An empty chunk marks the end.
+    checksums: [Mutex<Vec<(usize, u32)>>; 2],
 }
 
 impl<A: App> CheckedClone<A> {
-    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    fn write(&self, out: &mut dyn Write, is_exact: bool) -> io::Result<()> {
         let (mut index, mut has_changed) = (0, false);
         let mut write_chunk = |chunk: &[u8]| {
-            has_changed = has_changed || !self.is_unchanged(index, chunk);
+            has_changed = has_changed || !self.is_unchanged(is_exact, index, chunk);
             index += 1;
             if has_changed { Err(io::ErrorKind::InvalidData.into()) } else { out.write_all(chunk) }
         };
         let mut chunks = ChunkWriter::new(&mut write_chunk);
-        let written = pack_state(&self.state, &mut chunks, &self.encoding).and_then(|()| chunks.finish());
+        let written = pack_into(&self.state, &mut chunks, is_exact).and_then(|_| chunks.finish());
         let written = written.and_then(|()| write_chunk(&[]));
         if !has_changed {
             return written;
@@ -96,9 +99,9 @@ impl<A: App> CheckedClone<A> {
         ))
     }
 
-    fn is_unchanged(&self, index: usize, chunk: &[u8]) -> bool {
+    fn is_unchanged(&self, is_exact: bool, index: usize, chunk: &[u8]) -> bool {
         let checksum = (chunk.len(), crc32c::crc32c(chunk));
-        let mut checksums = lock(&self.checksums);
+        let mut checksums = lock(&self.checksums[usize::from(is_exact)]);
         if index == checksums.len() {
             checksums.push(checksum);
         }

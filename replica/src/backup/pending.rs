@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use electrode::sys::files::FILE_MODE;
+use electrode::internal::sys::files::FILE_MODE;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::core::snapshot::MAGIC;

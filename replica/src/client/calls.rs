@@ -9,7 +9,7 @@ mod sync;
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use electrode::abi::HEADER_BYTES;
+use electrode::internal::abi::HEADER_BYTES;
 
 use self::cluster::ClusterChanges;
 use super::completions::{Outcome, complete_all};

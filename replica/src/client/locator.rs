@@ -183,7 +183,7 @@ impl Locator {
         if !self.has_names {
             return;
         }
-        member.cluster_id = Some(if self.bugs.has(PlantedBug::NEW_ADDRESS_OF_ANY_CLUSTER) {
+        member.cluster_id = Some(if self.bugs.has(PlantedBug::NewAddressOfAnyCluster) {
             self.cluster_id
         } else {
             cluster_id

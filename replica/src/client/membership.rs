@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
 use self::probe::MemberProbe;
@@ -404,7 +404,7 @@ impl Membership {
 }
 
 fn parse_response(datagram: &[u8]) -> Option<Response> {
-    Response::parse(electrode::wire::parse(datagram).ok()?.1)
+    Response::parse(electrode::internal::wire::parse(datagram).ok()?.1)
 }
 
 fn id(member: usize) -> Result<ReplicaId, MembershipError> {

@@ -34,5 +34,3 @@ pub use socket::is_transient;
 pub use ticket::Ticket;
 pub use writer::Writer;
 
-#[doc(hidden)]
-pub use crate::compat::client::*;

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use electrode::abi::Verdict;
+use electrode::{Verdict, Endpoint, Traffic};
 use electrode::types::ReplicaId;
-use electrode::{Endpoint, Traffic};
 use serde::{Deserialize, Serialize};
 
 use super::status_report::{StatusReport, known_variant};

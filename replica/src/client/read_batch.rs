@@ -7,14 +7,12 @@
 
 use std::time::{Duration, Instant};
 
-use electrode::read_cache::{BATCH_BYTES_MAX, FROM_KERNEL, QUERY_BYTES_MAX};
+use electrode::internal::read_cache::{BATCH_BYTES_MAX, FROM_KERNEL, QUERY_BYTES_MAX};
 
 use super::packets::Packets;
 use super::session::{Group, random_id};
 use crate::wire::message::{ClientReply, Packet, READ, ReadBatch};
 
-#[doc(hidden)]
-pub use crate::compat::client_read_batch::*;
 
 /// How long a member gets batches after a response from its kernel.
 const BATCHING_PERIOD: Duration = Duration::from_secs(1);

@@ -56,10 +56,10 @@ where
 /// Fails if `response` only stands in for one.
 #[inline]
 pub(super) fn check_response(response: &[u8]) -> Result<(), Reason> {
-    match no_response::cause(response) {
+    match no_response::replaced(response) {
         None => Ok(()),
         Some([]) => Err(Reason::AnswerTooLong),
-        Some(cause) => Err(Reason::AnswerUnreadable(String::from_utf8_lossy(cause).into())),
+        Some(_) => Err(Reason::AnswerUnreadable(crate::packed::SOME_NULL.into())),
     }
 }
 

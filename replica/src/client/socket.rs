@@ -14,8 +14,6 @@ use super::session::Group;
 use crate::config::PAYLOAD_BYTES_MAX_IPV6;
 
 #[doc(hidden)]
-pub use crate::compat::client_socket::*;
-#[doc(hidden)]
 pub use set::SocketSet;
 pub use set::failed_sends;
 
@@ -75,9 +73,9 @@ pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
     let has_family = group.members().iter().any(|address| !address.ip().is_unspecified());
     let source = if has_family { source } else { bind_both_families().ok() };
     let socket = source.map_or_else(|| UdpSocket::bind(any), Ok)?;
-    electrode::sys::socket::Buffer::Receive.grow(&socket, RECEIVE_BUFFER_BYTES)?;
+    electrode::internal::sys::socket::Buffer::Receive.grow(&socket, RECEIVE_BUFFER_BYTES)?;
     let from = socket.local_addr()?.ip();
-    let paths = group.members().iter().filter_map(|to| electrode::diagnostics::path_payload_bytes(from, *to));
+    let paths = group.members().iter().filter_map(|to| electrode::internal::diagnostics::path_payload_bytes(from, *to));
     let bytes = if has_family { paths.min().unwrap_or(usize::MAX) } else { PAYLOAD_BYTES_MAX_IPV6 as usize };
     group.set_path_payload_bytes(bytes);
     Ok(socket)

@@ -16,8 +16,6 @@ use crate::util::lock;
 use crate::wire::message::Packet;
 
 pub use super::roles::{backup_donor, leader, voters};
-#[doc(hidden)]
-pub use crate::compat::client_status_client::*;
 
 /// How long each replica has to respond.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -17,7 +17,7 @@ use super::{
     slot_bytes,
 };
 use crate::config::text::{find_invisible, has_invisible};
-use electrode::abi;
+use electrode::internal::abi;
 
 /// The unvalidated file. Spans provide the line numbers for errors.
 #[derive(Deserialize)]

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 
 use super::hosts::{self, Resolver};
 use super::{ClusterConfig, ConfigError, Durability, file, read, text};
@@ -214,7 +214,7 @@ impl Group {
             let number = std::process::id() << 8 | GROUPS.fetch_add(1, Ordering::Relaxed) & 0xff;
             let [_, _, x, y] = (number & 0xffff).to_be_bytes();
             let port = 16_384 + (number >> 16 & 0x3fff) as u16;
-            let members = if electrode::sys::PORTABLE {
+            let members = if electrode::internal::sys::PORTABLE {
                 crate::platform::loopback_ports(members)?
             } else {
                 (1..=members).map(|i| ([127, x, y, i], port).into()).collect()

@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::membership::{Blocked, Change, Planner};
@@ -231,7 +231,7 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.advance(now);
         if !matches!(self.state.role(), Role::Freezing | Role::ViewChange) {
             let successor = self.successor_view(None);
-            if successor.is_some() && !self.ctx.planted(PlantedBug::TRANSFER_TRUSTS_OLD_ACKS) {
+            if successor.is_some() && !self.ctx.planted(PlantedBug::TransferTrustsOldAcks) {
                 // Once the probe commits, only members that acknowledged it qualify as the successor.
                 self.probe_if_idle();
             }

@@ -40,7 +40,7 @@ impl Arena {
 /// operation, which would otherwise wait for the cache misses of the next write.
 pub(super) fn split_off_written(chunk: &mut BytesMut) -> BytesMut {
     let written = chunk.split();
-    electrode::sys::prefetch(chunk.as_ptr(), written.len().min(chunk.capacity()));
+    electrode::internal::sys::prefetch(chunk.as_ptr(), written.len().min(chunk.capacity()));
     written
 }
 

@@ -5,7 +5,7 @@ use crate::core::large;
 use crate::core::meta::ReplicaMeta;
 use crate::core::plant::PlantedBugs;
 use crate::wire::message::{COMMAND_OVERHEAD, PEER_MESSAGE_OVERHEAD, fragment_bytes_max};
-use electrode::abi;
+use electrode::internal::abi;
 use electrode::types::{ReplicaId, ReplicaSet};
 use thiserror::Error;
 
@@ -223,7 +223,7 @@ impl ReplicaConfig {
             kernel_answers: false,
             takes_trains: false,
             follower_reads: false,
-            clock_step_ns: electrode::clock::COARSE_LAG_NS,
+            clock_step_ns: electrode::internal::clock::COARSE_LAG_NS,
             step_down_ns: 600 * MS,
             view_change_timeout_ns: 300 * MS,
             formation_timeout_ns: 3000 * MS,

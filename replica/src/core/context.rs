@@ -46,8 +46,8 @@ pub struct Context {
     pub polls_restores: bool,
     /// Whether this replica, as leader, relies on the members' lease grants (L12).
     pub uses_lease: bool,
-    /// Set once a snapshot has written `Some(None)` or `Some(())` as `None`, because the protocol version requires that (M17).
-    pub has_plain_some_null: std::sync::Arc<std::sync::atomic::AtomicBool>,
+    /// Set once a snapshot has written `Some(None)` or `Some(())` as `None` (M17).
+    pub has_lost_some: std::sync::Arc<std::sync::atomic::AtomicBool>,
     /// The name of this member's application, if it has one (M18).
     pub application: Option<String>,
     /// The latest failure of the state machine that the driver has not reported.
@@ -71,7 +71,7 @@ impl Context {
             admitted: ReplicaSet::EMPTY,
             awaits_peers_until: None,
             uses_lease: config.vow_ns > 0,
-            has_plain_some_null: Default::default(),
+            has_lost_some: Default::default(),
             application: None,
             config,
             now,
@@ -143,7 +143,7 @@ impl Context {
         !self.admitted.with(self.config.me).contains(member)
             && !self.removed.contains(member)
             && self.config.meta().addresses.get(member).is_some_and(|stored| stored.address == address)
-            && !self.planted(PlantedBug::ALL_STORED_ADDRESSES_ADVERTISED)
+            && !self.planted(PlantedBug::AllStoredAddressesAdvertised)
     }
 
     /// Encodes as many logged addresses as fit any reply to a client.

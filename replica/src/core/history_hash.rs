@@ -111,7 +111,7 @@ impl HashBeside for Deferred<'_> {
                 && let Some(other_line) = bytes[hashed..].first_chunk::<LINE_BYTES>()
             {
                 if hashed < destination.len() {
-                    electrode::sys::prefetch(&destination[hashed], 1);
+                    electrode::internal::sys::prefetch(&destination[hashed], 1);
                 }
                 (history, chain) = (history.chunk(line), chain.chunk(other_line));
                 (fragment, hashed) = (rest, hashed + LINE_BYTES);

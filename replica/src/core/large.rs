@@ -24,8 +24,6 @@ pub(super) use wait_list::{Resume, Waiter};
 
 pub use crate::wire::message::{WINDOW_FRAGMENTS, checksum};
 
-#[doc(hidden)]
-pub use crate::compat::core_large::*;
 
 /// Longest command: a value of 1 MiB plus overhead.
 pub const COMMAND_BYTES_MAX: usize = (1 << 20) + 64 * 1024;

@@ -66,7 +66,7 @@ impl<M: StateMachine> Replica<M> {
         }
         let is_legacy = ctx.start_id == 0
             || peers[from].is_legacy(incarnation)
-            || ctx.planted(PlantedBug::REPLAYED_HELLO_COUNTS_AS_ALIVE) && !is_admitted;
+            || ctx.planted(PlantedBug::ReplayedHelloCountsAsAlive) && !is_admitted;
         match message {
             // These handshake messages were meant for an earlier incarnation of this replica.
             PeerMessage::Welcome { incarnation, .. }
@@ -103,7 +103,7 @@ impl<M: StateMachine> Replica<M> {
             _ if is_admitted => {
                 let proves_start = message.proves_start()
                     || matches!(message, PeerMessage::Recovery { .. })
-                        && ctx.planted(PlantedBug::RECOVERY_PROVES_START);
+                        && ctx.planted(PlantedBug::RecoveryProvesStart);
                 handshake.observe(message.view(), proves_start);
                 self.on_admitted_message(from, message);
             }
@@ -135,8 +135,8 @@ impl<M: StateMachine> Replica<M> {
             self.on_member_left(from, View(u64::MAX));
             self.lose_lease();
         }
-        let resumes = self.ctx.planted(PlantedBug::RESTARTED_LEADER_RESUMES_VIEW)
-            || self.ctx.planted(PlantedBug::RESTART_AS_NEW_MEMBER);
+        let resumes = self.ctx.planted(PlantedBug::RestartedLeaderResumesView)
+            || self.ctx.planted(PlantedBug::RestartAsNewMember);
         // A learner outside elections waits for the next StartView, because no voter would follow it to a later view.
         let may_leave = self.state.takes_part_in_elections() && !resumes;
         if has_restarted && may_leave && self.state.follows(from, self.state.view()) {
@@ -233,7 +233,7 @@ impl<M: StateMachine> Replica<M> {
                 self.on_get_snapshot(from, (op, offset, Some(end)));
             }
             PeerMessage::NewState { view, last, .. }
-                if from_leader && ctx.planted(PlantedBug::SHORT_NEW_STATE_TRUNCATES_LOG) =>
+                if from_leader && ctx.planted(PlantedBug::ShortNewStateTruncatesLog) =>
             {
                 let start = ViewStart { origin: view, length: last, last_op: last, commit: state.commit() };
                 self.freeze_for(Intent::EnterView { view, start });
@@ -241,7 +241,8 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::NewState { view, ordered_in, first, last, payload } => {
                 // Copy the batch, so that the log does not keep the larger datagram buffer alive.
                 let entry = LogEntry { view: ordered_in, first, last, payload: ctx.payloads.copy(&payload) };
-                let bytes_max = self.space.fetched_log_bytes_max(ctx);
+                let is_hung = self.backlog.load(now).is_hung;
+                let bytes_max = if is_hung { u64::MAX } else { self.space.fetched_log_bytes_max(ctx) };
                 self.feed_fetch(from, view, |fetch, ctx, _| {
                     let has_progressed = fetch.on_batch(ctx, entry);
                     fetch.limit_log(ctx, bytes_max);

@@ -50,6 +50,9 @@ pub struct ReplicaMeta {
     /// The group's protocol version, if it is 3 or later (M8). Release 0.1.1 refuses a data directory that has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) protocol_version: Option<Version>,
+    /// Whether that is 4 or later. Release 0.1.6 accepts any version, but refuses a data directory that has this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    exact_snapshots: bool,
     /// Whether this member started from a backup. The backup then determines the cluster ID (D14).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     restored: bool,
@@ -119,7 +122,12 @@ impl ReplicaMeta {
     /// Records a start from a backup. Also requires the latest protocol version, to exclude older releases,
     /// which may not check the cluster ID.
     pub(crate) fn mark_restored(&mut self) {
-        (self.restored, self.protocol_version) = (true, Some(Version::LATEST));
+        self.restored = true;
+        self.set_protocol_version(Version::LATEST);
+    }
+
+    pub(super) fn set_protocol_version(&mut self, version: Version) {
+        (self.protocol_version, self.exact_snapshots) = (Some(version), version >= Version::EXACT_SNAPSHOTS);
     }
 
     pub(crate) fn is_restored(&self) -> bool {
@@ -200,7 +208,7 @@ impl ReplicaMeta {
     }
 
     pub(super) fn fenced(&self) -> ReplicaSet {
-        self.fenced.iter().copied().filter(|member| member.index() < electrode::abi::MEMBERS_MAX).collect()
+        self.fenced.iter().copied().filter(|member| member.index() < electrode::MEMBERS_MAX).collect()
     }
 
     pub(super) fn set_fenced(&mut self, members: ReplicaSet) {

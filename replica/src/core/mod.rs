@@ -84,8 +84,6 @@ use peers::Peers;
 use roles::Intent;
 use state::{Role, State};
 
-#[doc(hidden)]
-pub use crate::compat::core::*;
 
 /// One member of the group.
 #[derive(Debug)]

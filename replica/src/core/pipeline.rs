@@ -23,7 +23,7 @@ const BACKLOG_WINDOWS: u64 = 16;
 /// quarter of the window, so that the window holds as many commands when it limits the throughput.
 const FILL_WINDOW_DIVISOR: u64 = 4;
 /// A longer command fills whole GSO batches by itself, and gains nothing from an extra op.
-const FILL_OPS_MAX: u64 = electrode::abi::GSO_SEGMENTS_MAX as u64;
+const FILL_OPS_MAX: u64 = electrode::internal::abi::GSO_SEGMENTS_MAX as u64;
 /// The initial and the largest size of the upload window.
 const UPLOAD_WINDOW_BYTES: RangeInclusive<usize> = 4 << 20..=64 << 20;
 

@@ -14,7 +14,7 @@
 
 mod log_copy;
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::identity::Report;
@@ -200,7 +200,7 @@ impl<M: StateMachine> Replica<M> {
             && view == highest
         {
             if state.loses_committed_op(view, start.position())
-                && !ctx.planted(PlantedBug::HISTORIES_NOT_COMPARED)
+                && !ctx.planted(PlantedBug::HistoriesNotCompared)
             {
                 return self.stop_on_conflict(leader);
             }

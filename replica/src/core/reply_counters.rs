@@ -3,8 +3,6 @@
 use crate::machine::RequestKind;
 use crate::wire::message::{ClientReply, READ, ReplyStatus};
 
-#[doc(hidden)]
-pub use crate::compat::core_reply_counters::*;
 
 const OUTCOMES: usize = 7;
 

@@ -96,7 +96,7 @@ impl<M: StateMachine> Replica<M> {
     /// Carries out `intent`, after freezing the gate if it is open.
     pub(super) fn freeze_for(&mut self, intent: Intent) {
         match self.state.role() {
-            Role::Leader | Role::Follower if !self.ctx.planted(PlantedBug::GATE_OPEN_AFTER_VOTE) => {
+            Role::Leader | Role::Follower if !self.ctx.planted(PlantedBug::GateOpenAfterVote) => {
                 self.enter(Role::Freezing);
                 self.intent = Some(intent);
                 self.ctx.push(Action::Freeze);
@@ -108,7 +108,7 @@ impl<M: StateMachine> Replica<M> {
             // A recovering replica takes no part in view changes (U5).
             Role::Recovering
                 if !matches!(intent, Intent::Recover { .. })
-                    && !self.ctx.planted(PlantedBug::RECOVERING_REPLICA_VOTES) =>
+                    && !self.ctx.planted(PlantedBug::RecoveringReplicaVotes) =>
             {
                 self.ctx.ignore()
             }
@@ -196,7 +196,7 @@ impl<M: StateMachine> Replica<M> {
     /// Replaces a follower's log with a newer snapshot. If the snapshot is unusable, the follower still lacks
     /// ops and requests them again.
     fn catch_up(&mut self, snapshot: IncomingSnapshot) {
-        let end = if self.ctx.planted(PlantedBug::SHORT_NEW_STATE_TRUNCATES_LOG) {
+        let end = if self.ctx.planted(PlantedBug::ShortNewStateTruncatesLog) {
             self.state.applied()
         } else {
             self.state.last_op()
@@ -220,8 +220,8 @@ impl<M: StateMachine> Replica<M> {
         // Check again, because the replica may have learnt of further commits during the fetch (D17).
         let is_unsafe = self.state.is_obsolete(view) || self.state.loses_committed_op(view, start.position());
         if is_unsafe
-            && !self.ctx.planted(PlantedBug::VIEW_STARTS_WITHOUT_COMMITTED_OP)
-            && !self.ctx.planted(PlantedBug::HISTORIES_NOT_COMPARED)
+            && !self.ctx.planted(PlantedBug::ViewStartsWithoutCommittedOp)
+            && !self.ctx.planted(PlantedBug::HistoriesNotCompared)
         {
             return false;
         }
@@ -233,7 +233,7 @@ impl<M: StateMachine> Replica<M> {
         self.advance_view(view);
         self.state.set_last_normal_view(view);
         self.state.record_start(&self.ctx, start.position());
-        if self.ctx.planted(PlantedBug::NORMAL_VIEW_DURABLE_BEFORE_LOG) {
+        if self.ctx.planted(PlantedBug::NormalViewDurableBeforeLog) {
             self.state.save_views(&mut self.ctx);
         }
         self.store_installed_log(install);
@@ -325,7 +325,7 @@ impl<M: StateMachine> Replica<M> {
             }
             Some(Err(_))
                 if snapshot.lacks_space()
-                    && !self.ctx.planted(PlantedBug::UNFITTING_SNAPSHOT_COUNTS_AS_DAMAGED) =>
+                    && !self.ctx.planted(PlantedBug::UnfittingSnapshotCountsAsDamaged) =>
             {
                 self.space.on_transfer_overflow(&self.ctx, true);
                 return None;

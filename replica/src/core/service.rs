@@ -163,9 +163,8 @@ impl<M: StateMachine> Service<M> {
             history.restart();
         }
         // A long response is hashed as empty, so that members with different response limits compute the same hash.
-        let is_hashed =
-            |result: &[u8]| result.len() <= RESPONSE_BYTES_MAX && no_response::cause(result).is_none();
-        let hashed = result.map(|result| if is_hashed(result) { result } else { &[] });
+        let hashed = result.map(|result| no_response::replaced(result).unwrap_or(result));
+        let hashed = hashed.map(|result| if result.len() <= RESPONSE_BYTES_MAX { result } else { &[] });
         history.push(op, entry.command, hashed, state_digest);
         Ok(result)
     }

@@ -116,14 +116,14 @@ impl<M: StateMachine> Replica<M> {
     ) -> Result<Self, StartError> {
         config.validate()?;
         let stored =
-            if config.plants.has(PlantedBug::RESTART_AS_NEW_MEMBER) { StoredState::Nothing } else { stored };
+            if config.plants.has(PlantedBug::RestartAsNewMember) { StoredState::Nothing } else { stored };
         let views = match stored {
             StoredState::View { view, last_normal_view }
             | StoredState::Log { view, last_normal_view, .. } => Some((view, last_normal_view)),
             // If the metadata requires recovery, this replica replaces a lost data directory, which
             // counts as a restart (D9).
             StoredState::Nothing => (config.meta().needs_recovery()
-                && !config.plants.has(PlantedBug::REPLACEMENT_TREATED_AS_NEW))
+                && !config.plants.has(PlantedBug::ReplacementTreatedAsNew))
             .then(Default::default),
         };
         let state = State::new(
@@ -178,7 +178,7 @@ impl<M: StateMachine> Replica<M> {
         };
         replica.pre_vote.restart(now, replica.ctx.config.formation_timeout_ns);
         if !replica.addresses().is_empty()
-            && !replica.ctx.planted(PlantedBug::RESTART_USES_CONFIGURED_ADDRESSES)
+            && !replica.ctx.planted(PlantedBug::RestartUsesConfiguredAddresses)
         {
             // Pass the stored member addresses to the endpoint.
             replica.ctx.push(Action::FollowPlaces);
@@ -211,7 +211,7 @@ impl<M: StateMachine> Replica<M> {
                 .try_for_each(|entry| self.state.append(entry))?;
             self.on_log_stored();
         }
-        if self.state.is_own_view() && self.ctx.planted(PlantedBug::RESTARTED_LEADER_RESUMES_VIEW) {
+        if self.state.is_own_view() && self.ctx.planted(PlantedBug::RestartedLeaderResumesView) {
             self.open_gate();
         } else if !is_intact {
             self.ctx.report(ReplicaEvent::Recovers { view: self.state.view() });

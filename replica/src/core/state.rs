@@ -3,7 +3,7 @@
 //!
 //! An assertion fails only because of a bug. Numbers that come from the network are clamped, or refused with an error.
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::action::{Action, Fatal, Warning};
@@ -370,7 +370,7 @@ impl State {
     /// Returns the commit number that a leader sends. It covers only applied ops, so that no follower exposes
     /// a write that reads at the leader would miss (L18).
     pub fn announced_commit(&self, ctx: &Context) -> OpNumber {
-        if ctx.planted(PlantedBug::UNAPPLIED_COMMITS_ANNOUNCED) {
+        if ctx.planted(PlantedBug::UnappliedCommitsAnnounced) {
             self.commit
         } else {
             self.last_applied_batch()

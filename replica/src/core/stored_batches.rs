@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use electrode::abi::JUMBO_BYTES_MAX;
+use electrode::internal::abi::JUMBO_BYTES_MAX;
 use electrode::types::OpNumber;
 
 use super::action::Fatal;

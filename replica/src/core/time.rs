@@ -8,7 +8,7 @@
 //! the last batch with its monotonic clock. A new leader accepts no write until its time is confirmed, either
 //! by the clocks of a quorum or by a clock that agrees with the extrapolation.
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::ReplicaSet;
 
 use super::action::Warning;
@@ -89,7 +89,7 @@ impl ClusterTime {
 
     /// Returns the timestamp for the next batch.
     pub fn now_ms(&mut self, ctx: &Context, state: &State, peers: &mut Peers, applied_ms: u64) -> u64 {
-        if ctx.planted(PlantedBug::BATCHES_STAMPED_WITH_LOCAL_CLOCK) {
+        if ctx.planted(PlantedBug::BatchesStampedWithLocalClock) {
             return ctx.wall_clock_ms;
         }
         let time_ms =
@@ -122,7 +122,7 @@ impl ClusterTime {
         };
         let time =
             self.leading.get_or_insert(LeaderTime { started_at: now, at: now, ms: 0, is_confirmed: false });
-        time.is_confirmed |= ctx.planted(PlantedBug::NEW_LEADER_KEEPS_OLD_TIME) && applied_ms >= MIN_VALID_MS;
+        time.is_confirmed |= ctx.planted(PlantedBug::NewLeaderKeepsOldTime) && applied_ms >= MIN_VALID_MS;
         time.ms = time.ms.max(applied_ms);
         // Advance in whole steps of 2 ms and carry over the remainder. Otherwise frequent calls would round
         // all progress down to 0.
@@ -151,7 +151,7 @@ impl ClusterTime {
     pub fn confirm(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, applied_ms: u64) -> bool {
         if self.is_confirmed()
             || ctx.wall_clock_ms.max(applied_ms) < MIN_VALID_MS
-            || ctx.planted(PlantedBug::BATCHES_STAMPED_WITH_LOCAL_CLOCK)
+            || ctx.planted(PlantedBug::BatchesStampedWithLocalClock)
         {
             return true;
         }

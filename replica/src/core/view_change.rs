@@ -88,7 +88,7 @@ impl Election {
     /// Estimates how long the remaining disk syncs will take, from the time elapsed so far. A replica neither
     /// sends nor receives while it syncs (D3).
     fn sync_time(&self, ctx: &Context) -> u64 {
-        let elapsed = if ctx.planted(PlantedBug::VIEW_TIMER_RUNS_DURING_SYNC) {
+        let elapsed = if ctx.planted(PlantedBug::ViewTimerRunsDuringSync) {
             0
         } else {
             ctx.now.saturating_sub(self.since)
@@ -99,7 +99,7 @@ impl Election {
 
 fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
     let last_entry =
-        state.log().get(state.last_op()).filter(|_| ctx.planted(PlantedBug::VIEW_FROM_LAST_ENTRY));
+        state.log().get(state.last_op()).filter(|_| ctx.planted(PlantedBug::ViewFromLastEntry));
     let last_normal_view = last_entry.map_or(state.last_normal_view(), |entry| entry.view);
     (
         Vote { last_normal_view, last_op: state.last_op(), commit: state.commit() },
@@ -112,10 +112,10 @@ fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
 /// log. A log from any other view is known to agree only as far as it is committed.
 fn common_prefix(ctx: &Context, state: &State, start: ViewStart) -> OpNumber {
     let limit = match state.last_normal_view() {
-        _ if ctx.planted(PlantedBug::TRANSFER_KEEPS_UNCOMMITTED_TAIL) => start.length,
+        _ if ctx.planted(PlantedBug::TransferKeepsUncommittedTail) => start.length,
         view if view == state.view()
-            && (ctx.planted(PlantedBug::DUPLICATE_START_VIEW_REINSTALLS_LOG)
-                || ctx.planted(PlantedBug::SHORT_NEW_STATE_TRUNCATES_LOG)) =>
+            && (ctx.planted(PlantedBug::DuplicateStartViewReinstallsLog)
+                || ctx.planted(PlantedBug::ShortNewStateTruncatesLog)) =>
         {
             start.last_op
         }
@@ -184,7 +184,7 @@ impl<M: StateMachine> Replica<M> {
         self.advance_view(view);
         self.ctx.counters.view_changes += 1;
         self.await_view(true);
-        if !self.ctx.planted(PlantedBug::VOTE_BEFORE_VIEW_IS_PERSISTED) {
+        if !self.ctx.planted(PlantedBug::VoteBeforeViewIsPersisted) {
             self.state.save_views(&mut self.ctx);
         }
         self.ctx.broadcast(&announcement(&self.state));
@@ -277,7 +277,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Records the end of a disk sync, whose duration does not count towards the view change timeout.
     pub(crate) fn on_saved(&mut self, now: u64) {
-        if !self.ctx.planted(PlantedBug::VIEW_TIMER_RUNS_DURING_SYNC) {
+        if !self.ctx.planted(PlantedBug::ViewTimerRunsDuringSync) {
             self.election.timeout_at += now.saturating_sub(self.ctx.now);
         }
         self.ctx.advance(now);
@@ -345,7 +345,7 @@ impl<M: StateMachine> Replica<M> {
                 (donor, best, voters) = (member, vote, member_voters);
             }
         }
-        if ctx.planted(PlantedBug::VOTES_COUNTED_AMONG_INITIAL_VOTERS) {
+        if ctx.planted(PlantedBug::VotesCountedAmongInitialVoters) {
             voters = Voters::initial(ctx.config.members);
         }
         if self.election.is_decided()
@@ -358,7 +358,7 @@ impl<M: StateMachine> Replica<M> {
         let (log, committed) =
             (Position { view: best.last_normal_view, op: best.last_op }, state.history().committed);
         if !(log.covers(committed) && log.op >= commit && state.is_view_unused()
-            || ctx.planted(PlantedBug::VIEW_STARTS_WITHOUT_COMMITTED_OP))
+            || ctx.planted(PlantedBug::ViewStartsWithoutCommittedOp))
         {
             self.election.missing_commit = Some(committed.op.max(commit));
             return;
@@ -420,7 +420,7 @@ impl<M: StateMachine> Replica<M> {
         match view.cmp(&self.state.view()) {
             _ if self.state.leader_of(view) != from || self.state.is_obsolete(view) => self.ctx.ignore(),
             _ if self.state.loses_committed_op(view, start.position())
-                && !self.ctx.planted(PlantedBug::HISTORIES_NOT_COMPARED) =>
+                && !self.ctx.planted(PlantedBug::HistoriesNotCompared) =>
             {
                 self.stop_on_conflict(from)
             }
@@ -429,7 +429,7 @@ impl<M: StateMachine> Replica<M> {
                 self.fetch_log(from, start)
             }
             Ordering::Equal
-                if self.ctx.planted(PlantedBug::DUPLICATE_START_VIEW_REINSTALLS_LOG)
+                if self.ctx.planted(PlantedBug::DuplicateStartViewReinstallsLog)
                     && self.state.is_follower() =>
             {
                 self.freeze_for(Intent::EnterView { view, start })
@@ -441,7 +441,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn fetch_log(&mut self, donor: ReplicaId, start: ViewStart) {
         let keep = common_prefix(&self.ctx, &self.state, start);
-        if self.ctx.planted(PlantedBug::TRUNCATE_BEFORE_FETCH) {
+        if self.ctx.planted(PlantedBug::TruncateBeforeFetch) {
             let _ = self.state.truncate(keep);
         }
         self.election.start = Some(start);
@@ -535,7 +535,7 @@ impl<M: StateMachine> Replica<M> {
             ctx.report(ReplicaEvent::AwaitsCommitted { op });
         }
         // A member that has not announced the view recently may have moved on.
-        let window = if ctx.planted(PlantedBug::PEER_AWAITS_VIEW_FOREVER) {
+        let window = if ctx.planted(PlantedBug::PeerAwaitsViewForever) {
             NEVER
         } else {
             ctx.config.view_change_timeout_ns

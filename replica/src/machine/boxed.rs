@@ -10,15 +10,12 @@ use super::{
 };
 use crate::digest::HashBeside;
 
-/// Forwards a `&self` method to the boxed machine. With `= target`, it calls `target` instead of the method of the same name.
+/// Forwards a `&self` method to the boxed machine.
 macro_rules! forward {
-    (fn $name:ident(&self $(, $arg:ident: $type:ty)*) $(-> $result:ty)? = $target:ident) => {
+    (fn $name:ident(&self $(, $arg:ident: $type:ty)*) $(-> $result:ty)?) => {
         fn $name(&self $(, $arg: $type)*) $(-> $result)? {
-            (**self).$target($($arg),*)
+            (**self).$name($($arg),*)
         }
-    };
-    (fn $name:ident $args:tt $(-> $result:ty)?) => {
-        forward!(fn $name $args $(-> $result)? = $name);
     };
 }
 
@@ -72,13 +69,6 @@ impl StateMachine for Box<dyn StateMachine> {
     forward!(fn stats(&self) -> Stats);
     forward!(fn machine_id(&self) -> String);
     forward!(fn recognizes_command(&self, command: &[u8]) -> bool);
-
-    // Wrappers written for earlier releases forward only the old names.
-    forward!(fn answer_bytes_max(&self) -> usize = response_bytes_max);
-    forward!(fn is_recent(&self, command: &[u8]) -> bool = is_version_gated);
-    forward!(fn ends_ms(&self, query: &[u8]) -> Option<u64> = expires_at_ms);
-    forward!(fn ground(&self, query: &[u8]) -> Option<CacheKey> = cache_key);
-    forward!(fn changes(&self, command: &[u8], invalidations: &mut Invalidations) = invalidations);
 }
 
 impl Factory<Box<dyn StateMachine>> {

@@ -7,12 +7,14 @@ const PREFIX: &[u8] = b"\xc1electrode: no response\xc1";
 /// Stands in for a response that exceeds its size limit.
 pub(crate) const TOO_LONG: &[u8] = PREFIX;
 
-pub(crate) fn because(cause: &str) -> Vec<u8> {
-    [PREFIX, cause.as_bytes()].concat()
+/// Stands in for a response that its encoding has changed.
+pub(crate) fn instead_of(changed: &[u8]) -> Vec<u8> {
+    [PREFIX, changed].concat()
 }
 
-/// Returns the cause if `response` is a stand-in. It is empty for [`TOO_LONG`].
+/// If `response` is a stand-in, returns what release 0.1.6 responds, which the divergence check therefore hashes. That is
+/// empty for [`TOO_LONG`].
 #[inline]
-pub(crate) fn cause(response: &[u8]) -> Option<&[u8]> {
+pub(crate) fn replaced(response: &[u8]) -> Option<&[u8]> {
     response.strip_prefix(PREFIX)
 }

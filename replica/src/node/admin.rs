@@ -84,7 +84,7 @@ impl Admin {
         let (started, mut is_last_round) = (ambient::now(), false);
         let is_pointless = |statuses: &[_]| {
             let is_delayed = ambient::elapsed(started) >= RESPONSE_TIMEOUT
-                && !self.plants.has(PlantedBug::PLANNED_STOP_IGNORES_SILENT_VOTER);
+                && !self.plants.has(PlantedBug::PlannedStopIgnoresSilentVoter);
             let mut staying = lock(&self.staying);
             staying.record(statuses, is_delayed, ambient::now());
             group.durability() != Durability::Memory

@@ -73,8 +73,6 @@ use crate::storage::encoder::{Encoder, ThreadEncoder};
 use crate::storage::{Storage, StorageError};
 use crate::util::lock;
 
-#[doc(hidden)]
-pub use crate::compat::node_driver::*;
 
 /// The maximum number of datagrams received before the replica's actions are executed.
 const POLL_BUDGET: usize = 256;
@@ -498,7 +496,7 @@ fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, W
     }
     let driver = host.driver();
     // Planted bug: updates the read cache only after the replies were sent.
-    if driver.bugs.has(PlantedBug::REPLY_BEFORE_CACHE_INVALIDATION) {
+    if driver.bugs.has(PlantedBug::ReplyBeforeCacheInvalidation) {
         driver.read_cache.update(&mut driver.endpoint, &mut driver.replica, driver.timer.start_ns);
     }
     driver.apply_sync_policy()?;

@@ -135,7 +135,7 @@ impl Environment for System {
     }
 
     fn write_file(&self, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-        electrode::sys::files::create(dir.join(name))?.write_all(bytes)
+        electrode::internal::sys::files::create(dir.join(name))?.write_all(bytes)
     }
 
     fn open_directory(&self, dir: &Path) -> Result<Arc<dyn Files>, StorageError> {

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use electrode::abi::HEADER_BYTES;
-use electrode::clock::yield_was_contended;
+use electrode::internal::abi::HEADER_BYTES;
+use electrode::internal::clock::yield_was_contended;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 

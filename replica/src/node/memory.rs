@@ -3,8 +3,6 @@
 //! The state's size is an estimate, and snapshots, logs, clients and the application need memory too. A member
 //! therefore watches the memory in use, and lowers the state limit that it reports to its leader as that runs out.
 
-mod limits;
-
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,8 +10,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-pub(crate) use self::limits::Sharing;
-pub(super) use self::limits::colocated_members;
+use crate::memory_limits as limits;
+pub(crate) use crate::memory_limits::{Sharing, colocated_members};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Stands for a sample that was already taken.
@@ -30,7 +28,7 @@ pub(super) fn limit_bytes() -> Option<u64> {
 
 /// Returns the memory from which the default state limit is derived, if it is known.
 pub(super) fn available_bytes() -> Option<u64> {
-    if electrode::sys::PORTABLE { crate::platform::physical_memory() } else { limit_bytes() }
+    if electrode::internal::sys::PORTABLE { crate::platform::physical_memory() } else { limit_bytes() }
 }
 
 /// Returns the state limit for a state of `state_bytes`, if the process can take another `free_bytes`.

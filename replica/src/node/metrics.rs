@@ -13,8 +13,6 @@ use crate::core::reply_counters::ReplyCounters;
 use crate::core::stages::Stages;
 use crate::util::lock;
 
-#[doc(hidden)]
-pub use crate::compat::node_metrics::*;
 
 /// A sample of a member's status and metrics.
 #[derive(Clone, Debug)]

@@ -42,5 +42,3 @@ pub use handle::{Node, RawNode};
 pub use settings::ReloadError;
 pub use startup::{StartMode, Startup};
 
-#[doc(hidden)]
-pub use crate::compat::node::*;

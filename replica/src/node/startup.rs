@@ -285,7 +285,7 @@ impl Startup {
     /// D31: members whose volumes are missing look like a new group, so only the operator can allow one.
     fn may_bootstrap(&self) -> Result<bool, StorageError> {
         Ok(self.unresolved.auto_bootstrap
-            || self.environment.planted_bugs().has(PlantedBug::JOIN_BOOTSTRAPS_WITHOUT_MARK)
+            || self.environment.planted_bugs().has(PlantedBug::JoinBootstrapsWithoutMark)
             || self.has_file(BOOTSTRAP_FILE)?)
     }
 

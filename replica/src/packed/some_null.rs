@@ -2,7 +2,7 @@
 //!
 //! The *plain* encoding writes null for all three, as every release has done. The *exact* encoding writes a MessagePack extension
 //! for a null inside `Some`, and is otherwise the same. Requests and responses are plain, and fail if that would change them.
-//! Snapshots are exact from protocol version 4 on (M17).
+//! Snapshots that need it are exact from protocol version 4 on (M17).
 
 mod de;
 mod ser;
@@ -32,11 +32,11 @@ fn leading_options<T: ?Sized>() -> u8 {
 
 /// How a snapshot encodes a null inside `Some`.
 #[derive(Clone, Debug, Default)]
-pub(crate) enum SnapshotEncoding {
-    #[default]
-    Exact,
-    /// The group may have members that know only the plain encoding. The flag is set if a snapshot has such a null.
-    Plain(Arc<AtomicBool>),
+pub(crate) struct SnapshotEncoding {
+    /// Whether the group may have members that know only the plain encoding.
+    pub is_plain_only: bool,
+    /// Set once a snapshot has stored such a value as `None`.
+    pub has_lost_some: Arc<AtomicBool>,
 }
 
 thread_local!(static CURRENT: RefCell<SnapshotEncoding> = RefCell::default());

@@ -15,7 +15,7 @@ pub(crate) struct EventFd {
 impl EventFd {
     pub fn new() -> io::Result<Self> {
         #[cfg(target_os = "linux")]
-        if !electrode::sys::PORTABLE {
+        if !electrode::internal::sys::PORTABLE {
             use rustix::event::{EventfdFlags, eventfd};
             return Ok(Self {
                 reader: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,

@@ -4,9 +4,8 @@
 
 use std::hash::Hash;
 
-use electrode::abi::Verdict;
-use electrode::model::{Action, Control, Kernel, Outcome};
-use electrode::words::GateState;
+use electrode::{Verdict, GateState};
+use electrode::internal::model::{Action, Control, Kernel, Outcome};
 
 use super::bytecode;
 use super::machine::Machine;

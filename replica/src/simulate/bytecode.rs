@@ -2,7 +2,7 @@
 
 use electrode::Result;
 use electrode::config::EndpointConfig;
-use electrode::simulation::FastPath;
+use electrode::internal::simulation::FastPath;
 
 use super::check::Violation;
 #[cfg(all(feature = "ebpf", target_os = "linux"))]
@@ -11,7 +11,7 @@ use super::frame::MAC;
 #[cfg(not(all(feature = "ebpf", target_os = "linux")))]
 pub(super) use self::stub::{Object, TestRunError};
 #[cfg(all(feature = "ebpf", target_os = "linux"))]
-pub(super) use electrode::simulation::{Bytecode as Object, TestRunError};
+pub(super) use electrode::internal::simulation::{Bytecode as Object, TestRunError};
 
 /// How a simulation executes the kernel programs.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum Programs {
 /// separate generator, so that the run matches one without bytecode.
 #[cfg(all(feature = "ebpf", target_os = "linux"))]
 pub(super) fn load(seed: u64, config: &EndpointConfig, now: u64) -> Result<(Object, Box<dyn FastPath>)> {
-    use electrode::simulation::TestHook;
+    use electrode::internal::simulation::TestHook;
     let mut rng = fastrand::Rng::with_seed(seed.rotate_left(17) ^ u64::from(config.me.0));
     let hook = if rng.bool() { TestHook::Tc } else { TestHook::Xdp };
     Object::load(config, hook, MAC, now)
@@ -41,7 +41,7 @@ pub(super) fn load(seed: u64, config: &EndpointConfig, now: u64) -> Result<(Obje
 
 #[cfg(not(all(feature = "ebpf", target_os = "linux")))]
 pub(super) fn load(_: u64, _: &EndpointConfig, _: u64) -> Result<(Object, Box<dyn FastPath>)> {
-    Err(electrode::simulation::kernel_programs().expect_err("this build has no eBPF support"))
+    Err(electrode::internal::simulation::kernel_programs().expect_err("this build has no eBPF support"))
 }
 
 /// Converts a failed test run into a violation. Programs must pass frames on unmodified (C7); other errors
@@ -57,7 +57,7 @@ pub(super) fn to_violation(node: usize, error: &TestRunError) -> Violation {
 /// Stubs for builds without kernel programs.
 #[cfg(not(all(feature = "ebpf", target_os = "linux")))]
 mod stub {
-    use electrode::model::{Kernel, Outcome};
+    use electrode::internal::model::{Kernel, Outcome};
     use electrode::types::{OpNumber, View};
 
     pub(in super::super) enum Object {}

@@ -1,9 +1,10 @@
 //! Simulated ingress: queues frames on CPUs, steps the kernel programs, and executes their verdicts.
 
-use electrode::abi::Kind;
-use electrode::model::{Action, Outcome, Run, Step, frame};
-use electrode::wire;
-use electrode::words::{GateState, GateWord};
+use electrode::internal::abi::Kind;
+use electrode::internal::model::{Action, Outcome, Run, Step, frame};
+use electrode::internal::wire;
+use electrode::GateState;
+use electrode::internal::words::GateWord;
 
 use super::bytecode::Programs;
 use super::check::{Ack, Violation};
@@ -212,7 +213,7 @@ impl World {
             Action::Drop => {}
             Action::Reply(_) if self.vanishes(node, outcome.verdict) => {}
             Action::Reply(reply) => {
-                let was_checked = outcome.verdict == electrode::abi::Verdict::TxAck;
+                let was_checked = outcome.verdict == electrode::Verdict::TxAck;
                 self.send_frame(
                     node,
                     reply.into(),

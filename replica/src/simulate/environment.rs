@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use electrode::Endpoint;
 use electrode::config::EndpointConfig;
-use electrode::model::Kernel;
-use electrode::simulation::{Clock, EndpointPlants, FastPath, udp_path};
+use electrode::internal::model::Kernel;
+use electrode::internal::simulation::{Clock, EndpointPlants, FastPath, udp_path};
 use electrode::types::{OpNumber, View};
 
 use super::bytecode::{self, Programs};
@@ -64,7 +64,7 @@ impl PinnedLog for PinnedKernel {
     }
 
     fn entries_after(&self, end: OpNumber, view: View) -> Result<Option<Vec<LogEntry>>, StorageError> {
-        Ok(if self.1.has(PlantedBug::PINNED_LOG_IGNORED) {
+        Ok(if self.1.has(PlantedBug::PinnedLogIgnored) {
             Some(Vec::new())
         } else {
             read_pinned_log(&self.0, end, view)
@@ -308,10 +308,10 @@ fn attach_programs(
 /// Selects the endpoint's planted bugs. Each field names the defect that the bug's ID stands for.
 fn endpoint_bugs(bugs: PlantedBugs) -> EndpointPlants {
     EndpointPlants {
-        append_beside_kernel: bugs.has(PlantedBug::APPEND_WHILE_GATE_OPEN),
-        single_vote_commits: bugs.has(PlantedBug::COMMIT_ON_SINGLE_ACK),
-        count_by_bits: bugs.has(PlantedBug::ACK_BITS_IGNORE_ROUND) || bugs.has(PlantedBug::UNTAGGED_MAXIMA),
-        no_scan: bugs.has(PlantedBug::QUORUM_WITHOUT_RECOUNT),
-        same_epoch: bugs.has(PlantedBug::GATE_REOPENS_WITH_OLD_EPOCH),
+        append_beside_kernel: bugs.has(PlantedBug::AppendWhileGateOpen),
+        single_vote_commits: bugs.has(PlantedBug::CommitOnSingleAck),
+        count_by_bits: bugs.has(PlantedBug::AckBitsIgnoreRound) || bugs.has(PlantedBug::UntaggedMaxima),
+        no_scan: bugs.has(PlantedBug::QuorumWithoutRecount),
+        same_epoch: bugs.has(PlantedBug::GateReopensWithOldEpoch),
     }
 }

@@ -7,8 +7,6 @@ use fastrand::Rng;
 
 use crate::config::Durability;
 
-#[doc(hidden)]
-pub use crate::compat::simulate_fault_profile::*;
 
 /// A microsecond in nanoseconds.
 pub(super) const US: u64 = 1_000;
@@ -96,7 +94,7 @@ pub struct FaultProfile {
     /// The clients' request timeout.
     pub patience_ms: u64,
     /// How long faults are injected.
-    pub storm_ns: u64,
+    pub faults_ns: u64,
     /// The maximum duration of a state machine job while faults are injected. With `None`, commits are applied at once.
     pub job_ns_max: Option<u64>,
 
@@ -253,7 +251,7 @@ impl FaultProfile {
             log_bytes_max: [600, 3000, 60_000][rng.usize(0..3)],
             value_bytes_max: if large { 600 } else { [8, 40][rng.usize(0..2)] },
             patience_ms: [150, 60_000][rng.usize(0..2)],
-            storm_ns: rng.u64(1000..6000) * MS,
+            faults_ns: rng.u64(1000..6000) * MS,
             loss: pick(rng, &[0, 200, 40, 12, 6]),
             duplicate: pick(rng, &[0, 100, 20, 5]),
             overtake: pick(rng, &[0, 50, 10, 3]),

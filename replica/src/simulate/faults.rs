@@ -20,8 +20,8 @@ impl World {
         for fault in Fault::ALL {
             self.schedule_fault(fault);
         }
-        // `storm_ns` is the duration of fault injection.
-        let end = self.profile.storm_ns;
+        // `faults_ns` is the duration of fault injection.
+        let end = self.profile.faults_ns;
         self.schedule(end, SimEvent::EndFaults);
         self.schedule(end + SETTLE_NS, SimEvent::Deadline);
     }

@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::wire::{codec, message::Packet, peer::PeerMessage};
-use electrode::model::frame::{self, Checksum};
-use electrode::{abi::Header, wire};
+use electrode::internal::model::frame;
+use electrode::internal::model::frame::Checksum;
+use electrode::internal::abi::Header;
+use electrode::internal::wire;
 
 pub(super) type Frame = Arc<[u8]>;
 

@@ -7,14 +7,15 @@
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::BorrowedFd;
 
-use electrode::Result;
-use electrode::abi::{BUSY_SHIFT, Verdict};
+use electrode::{Result, Verdict, GateState};
+use electrode::internal::abi::BUSY_SHIFT;
 use electrode::auth::Keys;
-use electrode::model::{Kernel, Slot};
-use electrode::read_cache::{CacheEntry, ClientHash};
-use electrode::simulation::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
+use electrode::internal::model::{Kernel, Slot};
+use electrode::internal::read_cache::{CacheEntry, ClientHash};
+use electrode::internal::simulation::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::words::{self, GateState, GateWord};
+use electrode::internal::words;
+use electrode::internal::words::GateWord;
 
 use super::check::Violation;
 use super::effect::{Killed, effect};
@@ -128,7 +129,7 @@ impl FastPath for SimKernel {
     fn drain(&mut self, from: OpNumber, sink: &mut dyn FnMut(Logged<'_>)) -> OpNumber {
         let gate = self.step("draining", |kernel| kernel.gate());
         // The planted bug omits the last slot from the drain.
-        let skips_last_slot = self.has_bug(PlantedBug::DRAIN_OMITS_LAST_BATCH);
+        let skips_last_slot = self.has_bug(PlantedBug::DrainOmitsLastBatch);
         let mut at = from;
         while at < gate.op {
             let slot = self.atomic(|kernel| kernel.slot(at.next()).clone());
@@ -161,7 +162,7 @@ impl FastPath for SimKernel {
             self.abort("C6", format!("the gate is opened over {frozen:?}"));
         }
         // The planted bug reopens the gate while a program is still appending.
-        if !self.has_bug(PlantedBug::GATE_OPENS_WHILE_BUSY) {
+        if !self.has_bug(PlantedBug::GateOpensWhileBusy) {
             self.wait_for_writers();
         }
         let frozen = self.atomic(|kernel| kernel.gate());
@@ -170,7 +171,7 @@ impl FastPath for SimKernel {
             trace!(world, "r{} opens over a busy log", self.node);
         }
         // The planted bug keeps the match indexes of the previous epoch.
-        let ignores_epoch = self.has_bug(PlantedBug::UNTAGGED_MAXIMA);
+        let ignores_epoch = self.has_bug(PlantedBug::UntaggedMaxima);
         self.step("releasing all", |kernel| {
             kernel.control.released = opening.tail.0;
             kernel.control.commit = 0;
@@ -225,7 +226,7 @@ impl FastPath for SimKernel {
         *lock(&self.shared).nodes[self.node].missed_at(round.op) =
             FailedClones { op: round.op, view: round.view, peers: 0 };
         // The planted bug skips the invalidation, so a reader can see fields of different rounds.
-        if !self.has_bug(PlantedBug::ACK_BITS_IGNORE_ROUND) {
+        if !self.has_bug(PlantedBug::AckBitsIgnoreRound) {
             self.step("invalidating a round", |kernel| kernel.round_mut(round.op).vote = 0);
         }
         self.step("filling a round", |kernel| {
@@ -290,7 +291,7 @@ impl FastPath for SimKernel {
 
     fn divert(&mut self, peer: ReplicaId) {
         self.step("diverting a peer", |kernel| {
-            kernel.control.incarnation[peer.index()] |= electrode::abi::MEMBER_DIVERTED
+            kernel.control.incarnation[peer.index()] |= electrode::internal::abi::MEMBER_DIVERTED
         });
     }
 

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 
 use electrode::auth;
 use electrode::config::{Acks, EndpointConfig};
-use electrode::model::params::{BUSY_TRIES, SWAP_TRIES};
-use electrode::model::{Kernel, Params, PlantedBugs as KernelPlants, Run};
+use electrode::internal::model::params::{BUSY_TRIES, SWAP_TRIES};
+use electrode::internal::model::{Kernel, Params, PlantedBugs as KernelPlants, Run};
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode::words::mac_word;
+use electrode::internal::words::mac_word;
 
 use super::bytecode::Object;
 use super::dns::DnsView;
@@ -383,24 +383,24 @@ pub(super) fn new_kernel(config: &EndpointConfig, bugs: PlantedBugs) -> Kernel {
     });
     kernel.config.members.clone_from(&config.members);
     // The programs' member table has zeros for members that have not joined.
-    kernel.config.members.resize(electrode::abi::MEMBERS_MAX, ([0u8; 16], 0).into());
+    kernel.config.members.resize(electrode::MEMBERS_MAX, ([0u8; 16], 0).into());
     config.keys.iter().for_each(|keys| kernel.keys = keys.slots());
     kernel.control.own_mac = mac_word(Some(MAC));
-    kernel.ignores_socket_requests = bugs.has(PlantedBug::PROGRAM_REPLIES_INSTEAD_OF_SOCKET);
+    kernel.ignores_socket_requests = bugs.has(PlantedBug::ProgramRepliesInsteadOfSocket);
     // Enable the planted bugs of the kernel model. Each field names the defect that the bug's ID stands for.
     kernel.plants = KernelPlants {
-        tag_unchecked: bugs.has(PlantedBug::ANY_TAG_ACCEPTED),
-        publish_before_fill: bugs.has(PlantedBug::TAIL_BEFORE_SLOT),
-        stale_scratch: bugs.has(PlantedBug::ACK_FROM_STALE_SCRATCH),
-        shared_scratch: bugs.has(PlantedBug::SCRATCH_SHARED_BY_CPUS),
-        source_unchecked: bugs.has(PlantedBug::SOURCE_UNCHECKED),
-        vote_by_or: bugs.has(PlantedBug::ACK_BITS_IGNORE_ROUND) || bugs.has(PlantedBug::UNTAGGED_MAXIMA),
-        untagged_maxima: bugs.has(PlantedBug::UNTAGGED_MAXIMA),
-        reuse_unreleased: bugs.has(PlantedBug::SLOT_REUSED_BEFORE_RELEASE),
-        duplicate_unchecked: bugs.has(PlantedBug::DUPLICATE_ACK_SKIPS_GATE),
-        torn_gate: bugs.has(PlantedBug::DUPLICATE_ACK_SKIPS_GATE),
-        clock_unchecked: bugs.has(PlantedBug::READ_CACHE_IGNORES_EXPIRY),
-        durable_ignored: bugs.has(PlantedBug::DUPLICATE_ACKED_BEFORE_DURABLE),
+        tag_unchecked: bugs.has(PlantedBug::AnyTagAccepted),
+        publish_before_fill: bugs.has(PlantedBug::TailBeforeSlot),
+        stale_scratch: bugs.has(PlantedBug::AckFromStaleScratch),
+        shared_scratch: bugs.has(PlantedBug::ScratchSharedByCpus),
+        source_unchecked: bugs.has(PlantedBug::SourceUnchecked),
+        vote_by_or: bugs.has(PlantedBug::AckBitsIgnoreRound) || bugs.has(PlantedBug::UntaggedMaxima),
+        untagged_maxima: bugs.has(PlantedBug::UntaggedMaxima),
+        reuse_unreleased: bugs.has(PlantedBug::SlotReusedBeforeRelease),
+        duplicate_unchecked: bugs.has(PlantedBug::DuplicateAckSkipsGate),
+        torn_gate: bugs.has(PlantedBug::DuplicateAckSkipsGate),
+        clock_unchecked: bugs.has(PlantedBug::ReadCacheIgnoresExpiry),
+        durable_ignored: bugs.has(PlantedBug::DuplicateAckedBeforeDurable),
     };
     kernel
 }

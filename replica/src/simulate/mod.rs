@@ -2,7 +2,7 @@
 //!
 //! A member is a whole production node: its startup, name resolution, driver, core, endpoint and storage. Files,
 //! sockets, DNS, threads, clocks and kernel programs are simulated. By default, the programs are
-//! [`electrode::model`], which runs on two CPUs per host and can be preempted between any two steps. The real
+//! [`electrode::internal::model`], which runs on two CPUs per host and can be preempted between any two steps. The real
 //! bytecode can run instead; each program run and each fast-path call is then atomic.
 //!
 //! ```text
@@ -85,7 +85,5 @@ pub use check::{Checked, Committed, Coverage, Violation};
 pub use run::{Outcome, Setting, run_workload};
 pub use stepped::SteppedNode;
 
-#[doc(hidden)]
-pub use crate::compat::simulate::*;
 
 pub const PLANT_HINT: &str = "`--plant list` lists them";

@@ -4,10 +4,11 @@ use std::hash::Hasher;
 use std::net::SocketAddr;
 use std::sync::Weak;
 
-use electrode::abi::{HEADER_BYTES, Header, Kind, Verdict};
-use electrode::model::frame;
+use electrode::internal::abi::{HEADER_BYTES, Header, Kind};
+use electrode::Verdict;
+use electrode::internal::model::frame;
 use electrode::types::OpNumber;
-use electrode::wire;
+use electrode::internal::wire;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::check::Ack;
@@ -221,7 +222,7 @@ impl World {
         let (op, view) = (header.last(), header.view());
         let prepare = header.kind() == Some(Kind::Prepare);
         let from = self.nodes[node].addr;
-        for peer in (0..electrode::abi::MEMBERS_MAX).filter(|peer| header.targets.get() >> peer & 1 == 1) {
+        for peer in (0..electrode::MEMBERS_MAX).filter(|peer| header.targets.get() >> peer & 1 == 1) {
             let to = self.nodes[node].peer_addresses[peer];
             if to == from || !to.is_ipv4() {
                 continue;

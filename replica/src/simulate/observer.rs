@@ -1,7 +1,7 @@
 //! Passes what a process does to the checker of the invariants. With an operator, it only records that for the operator's checks.
 
 use electrode::Event;
-use electrode::simulation::Clock;
+use electrode::internal::simulation::Clock;
 use electrode::types::{OpNumber, View};
 
 use super::check::{Violation, times};

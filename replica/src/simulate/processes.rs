@@ -77,8 +77,8 @@ impl World {
         machine.close_files();
         // The planted bugs leave the dead process's programs running.
         if machine.attached
-            && (self.bugs.has(PlantedBug::OLD_PROGRAMS_ACK_DURING_RECOVERY)
-                || self.bugs.has(PlantedBug::RESTART_AS_NEW_MEMBER))
+            && (self.bugs.has(PlantedBug::OldProgramsAckDuringRecovery)
+                || self.bugs.has(PlantedBug::RestartAsNewMember))
         {
             machine.leaked_programs.push(machine.kernel.clone());
             machine.attached = false;

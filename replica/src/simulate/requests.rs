@@ -1,7 +1,7 @@
 //! Runs the clients: sends the workload's requests and hands it the responses.
 
-use electrode::abi::HEADER_BYTES;
-use electrode::model::frame;
+use electrode::internal::abi::HEADER_BYTES;
+use electrode::internal::model::frame;
 
 use super::clients::{Client, Clients};
 use super::fault_profile::{MS, US};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use fastrand::Rng;
 
 use super::bytecode::Programs;
@@ -25,7 +25,7 @@ pub struct Setting {
     /// Durability; drawn by the seed if not given.
     pub durability: Option<Durability>,
     /// The longest duration of the faults, in virtual milliseconds. The seed may draw a shorter one.
-    pub storm_ms: Option<u64>,
+    pub faults_ms: Option<u64>,
     /// The planted bugs.
     pub plants: PlantedBugs,
     /// How kernel programs run.
@@ -68,7 +68,7 @@ pub fn run_workload(
     workload: Box<dyn Workload>,
 ) -> Outcome {
     // Cap the duration of fault injection.
-    profile.storm_ns = setting.storm_ms.map_or(profile.storm_ns, |ms| profile.storm_ns.min(ms * MS));
+    profile.faults_ns = setting.faults_ms.map_or(profile.faults_ns, |ms| profile.faults_ns.min(ms * MS));
     // Only the model can be left out, because the other settings ask for kernel programs.
     profile.udp_only &= setting.programs == Programs::Stepped;
     let mut trace = Trace::new(setting.trace);

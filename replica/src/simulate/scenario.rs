@@ -17,8 +17,6 @@ use super::check::Violation;
 pub use super::scenario_state::Application;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 
-#[doc(hidden)]
-pub use crate::compat::simulate_scenario::*;
 
 /// A parsed scenario.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use electrode::abi::Kind;
+use electrode::internal::abi::Kind;
 
 use super::frame::{Frame, header, peer_message};
 use super::workload::Workload;

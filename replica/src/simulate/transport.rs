@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use std::{fmt, io};
 
-use electrode::simulation::Transport;
+use electrode::internal::simulation::Transport;
 
 use super::effect::effect;
 use super::fault_profile::MS;
@@ -95,7 +95,7 @@ impl Transmit for SimUdp {
     }
 
     fn open_dedicated(&self) -> io::Result<Self> {
-        if lock(&self.shared).bugs.has(PlantedBug::ONE_SOCKET_FOR_ALL_MEMBERS) {
+        if lock(&self.shared).bugs.has(PlantedBug::OneSocketForAllMembers) {
             return Err(io::ErrorKind::Unsupported.into());
         }
         Ok(Self::bind(&self.shared, self.node, 0))

@@ -6,10 +6,9 @@
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 
-use electrode::Result;
-use electrode::abi::Verdict;
+use electrode::{Result, Verdict};
 use electrode::auth::Keys;
-use electrode::simulation::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
+use electrode::internal::simulation::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
 
 use super::effect::effect;

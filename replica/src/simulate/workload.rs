@@ -9,8 +9,6 @@ use super::trace::Trace;
 use crate::client::session::RequestError;
 use crate::machine::{Factory, RequestKind, StateMachine};
 
-#[doc(hidden)]
-pub use crate::compat::simulate_workload::*;
 
 /// The size of every client table.
 pub(crate) const CLIENT_SESSIONS_MAX: usize = 64;

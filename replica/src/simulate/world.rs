@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::types::ReplicaId;
 use fastrand::Rng;
 

@@ -25,7 +25,7 @@ pub(crate) fn decide(
     match settings.if_empty {
         // A mark can outlast the first start if that is interrupted, so it must not make a restart fail.
         IfEmpty::Wrong if is_marked(files)? && check_unformed(files).is_ok() => Ok(IfEmpty::New),
-        IfEmpty::New if !plants.has(PlantedBug::BOOTSTRAP_FLAG_IGNORED_AT_RESTART) => {
+        IfEmpty::New if !plants.has(PlantedBug::BootstrapFlagIgnoredAtRestart) => {
             // The directory of another member or group gets the error that says so, when it is opened.
             let is_own = |state: StateFile| {
                 state.check(files, settings.mode, settings.id, settings.config_hash).is_ok()

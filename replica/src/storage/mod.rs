@@ -65,8 +65,6 @@ use disk::{FoundLog, Options, Owner};
 use files::{Files, RealFiles};
 pub(crate) use unused::reset_if_unused;
 
-#[doc(hidden)]
-pub use crate::compat::storage::*;
 
 /// Default of `loss_window_ms`.
 pub(crate) const LOSS_WINDOW_DEFAULT: Duration = Duration::from_secs(1);

@@ -101,7 +101,7 @@ impl RestoringFiles {
     /// Returns whether `name` leads to nothing, or to another file than `file`.
     fn is_unlinked(&self, name: &str, file: &OpenFile) -> bool {
         match self.inner.id(name) {
-            Ok(id) => id != file.id && !self.plants.has(PlantedBug::FILES_CHECKED_BY_NAME_ONLY),
+            Ok(id) => id != file.id && !self.plants.has(PlantedBug::FilesCheckedByNameOnly),
             Err(error) => error.kind() == ErrorKind::NotFound,
         }
     }

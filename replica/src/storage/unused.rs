@@ -45,7 +45,7 @@ fn is_unused(
     let (stored, meta) = (state.persisted(), meta_file::read(files)?);
     let has_taken_part = (state.has_saved_view()
         || stored.peer_storage_ids().iter().any(|storage_id| *storage_id != 0))
-        && !plants.has(PlantedBug::EMPTY_LOG_ALLOWS_RESET);
+        && !plants.has(PlantedBug::EmptyLogAllowsReset);
     let has_other_data =
         |name: &String| layout::snapshot_number(name).is_some() || name.contains(layout::DAMAGED);
     if has_taken_part

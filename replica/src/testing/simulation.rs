@@ -236,7 +236,7 @@ fn fault_profile(rng: &mut Rng, duration: Duration) -> FaultProfile {
     let drawn = FaultProfile::draw(rng, Some(members), None);
     FaultProfile {
         // How long faults are injected.
-        storm_ns: duration.as_nanos() as u64,
+        faults_ns: duration.as_nanos() as u64,
         kill_every_ns: drawn.kill_every_ns.max(150 * MS),
         partition_every_ns: drawn.partition_every_ns.max(60 * MS),
         // A short log makes members catch up from snapshots.

@@ -3,14 +3,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use serde::{Deserialize, Serialize};
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-#[doc(hidden)]
-pub use crate::compat::wire_address::*;
 
 /// The number of former addresses that are remembered per member: its first and the most recent ones.
 const FORMER_ADDRESSES_MAX: usize = 8;

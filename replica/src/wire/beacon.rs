@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 use serde::{Deserialize, Serialize};
 

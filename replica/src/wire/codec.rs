@@ -10,7 +10,7 @@ use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use thiserror::Error;
 
 /// Longest encoded message, tag included: one datagram, which may be a jumbo frame.
-pub const MESSAGE_BYTES_MAX: usize = electrode::abi::JUMBO_BYTES_MAX;
+pub const MESSAGE_BYTES_MAX: usize = electrode::internal::abi::JUMBO_BYTES_MAX;
 
 const CONFIG: Configuration<LittleEndian, Varint, Limit<MESSAGE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<MESSAGE_BYTES_MAX>();

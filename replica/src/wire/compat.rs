@@ -1,6 +1,6 @@
 //! Wire compatibility with older releases.
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::{ReplicaId, View};
 
 use super::info::{PeerInfo, Version};

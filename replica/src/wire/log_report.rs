@@ -1,6 +1,6 @@
 //! The reports by which recovering voters compare their logs (D10).
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 

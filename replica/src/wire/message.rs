@@ -51,8 +51,6 @@ pub(crate) use sack::Sack;
 pub use snapshot::{CHUNK_HEADER_BYTES, SnapshotChunk, SnapshotRequest};
 pub use vote::{CHANGE_VOTE_BYTES, ChangeReply, ChangeStatus, ChangeVote};
 
-#[doc(hidden)]
-pub use crate::compat::wire_message::*;
 
 /// First byte of a client request.
 pub const TAG_CLIENT_REQUEST: u8 = 1;

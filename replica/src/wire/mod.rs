@@ -1,7 +1,5 @@
 //! The wire format of peer and client messages.
 
-#[doc(hidden)]
-pub use crate::compat::wire::*;
 
 pub mod address;
 pub mod batch;

@@ -17,7 +17,7 @@ use super::connect::{self, NamespaceError};
 use super::restore::{RestoreArgs, RestoreError, load, restore};
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, backup_donor};
+use electrode_replica::internal::client::{RESPONSE_TIMEOUT, backup_donor};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek};
 use std::path::Path;
 
 use electrode_replica::StateMachine;
-use electrode_replica::core::snapshot::{Origin, Verifier};
+use electrode_replica::internal::core::{Origin, Verifier};
 
 use crate::store::KvStore;
 
@@ -47,8 +47,8 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use electrode::types::OpNumber;
-    use electrode_replica::core::service::Service;
-    use electrode_replica::wire::batch::BatchEntry;
+    use electrode_replica::internal::core::Service;
+    use electrode_replica::internal::wire::batch::BatchEntry;
 
     use super::*;
     use crate::store::{Command, Strings};

@@ -13,7 +13,7 @@ use electrode::Interface;
 use electrode::config::EndpointConfig;
 use electrode::inspect::{self, Attachment};
 use electrode::types::ReplicaId;
-use electrode_replica::node::key_file::{KeyFile, KeyFileError};
+use electrode_replica::internal::config::{KeyFile, KeyFileError};
 use electrode_replica::{ConfigError, Durability, Group};
 
 use super::process::runs_replica;
@@ -33,23 +33,10 @@ pub struct CheckArgs {
     /// The group's cluster.toml.
     #[arg(value_name = "FILE")]
     pub config: PathBuf,
-}
-
-// All options of `check`. The released `CheckArgs` cannot gain fields, and supplies the help text.
-#[derive(Debug, Args)]
-pub struct CheckCommand {
-    #[command(flatten)]
-    pub(crate) args: CheckArgs,
     /// Also write and sync a temporary file in this data directory, and show the volume's free space.
     /// The directory may be in use
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-}
-
-impl From<CheckArgs> for CheckCommand {
-    fn from(args: CheckArgs) -> Self {
-        Self { args, data_dir: None }
-    }
 }
 
 /// The reason why no replica could start on this host.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use electrode::auth::Key;
 use electrode_replica::ClusterConfig;
-use electrode_replica::node::key_file::{KeyFile, KeyIds};
+use electrode_replica::internal::config::{KeyFile, KeyIds};
 
 /// Loads `client_key_file`, if it is set and readable.
 pub(super) fn load(config: &ClusterConfig) -> Option<KeyFile> {

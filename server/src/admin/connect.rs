@@ -9,10 +9,8 @@ use electrode::fabric::FabricError;
 use super::process::bound_addresses;
 use crate::admin::network::{Reachability, reachability};
 use crate::store::session;
-use electrode_replica::ClusterConfig;
-use electrode_replica::client::membership::Member;
-use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, StatusClient};
-use electrode_replica::{ConfigError, Group, Membership};
+use electrode_replica::{ClusterConfig, Member, ConfigError, Group, Membership};
+use electrode_replica::internal::client::{RESPONSE_TIMEOUT, StatusClient};
 
 /// How long to wait for the member list. It is short because replicas of version 0.1.0 never send one.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);

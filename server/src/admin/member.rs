@@ -8,15 +8,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use electrode_replica::client::membership::{Change, Member, Membership, MembershipError};
-use electrode_replica::core::status::RoleName;
-use electrode_replica::{ClusterConfig, ConfigError};
+use electrode_replica::{Change, Member, Membership, MembershipError, RoleName, ClusterConfig, ConfigError};
 
 use super::AdminError;
 use super::connect::{self, NamespaceError};
 use super::progress::{self, CatchUpDisplay};
 use crate::store::client::Client;
-use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, leader, voters};
+use electrode_replica::internal::client::{RESPONSE_TIMEOUT, leader, voters};
 
 /// List or change the members of a running group.
 ///
@@ -27,7 +25,7 @@ use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, leader, voters}
 /// A change of addresses updates only the local cluster.toml, and takes effect even if that file is read-only. Run
 /// `member save` on the other hosts. It needs one running member that the file already lists.
 #[derive(Debug, Args)]
-pub struct MemberCommand<R: Subcommand = MemberRequest> {
+pub struct MemberArgs {
     /// The group's cluster.toml.
     #[arg(long, global = true, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
@@ -42,21 +40,12 @@ pub struct MemberCommand<R: Subcommand = MemberRequest> {
     pub netns: Option<PathBuf>,
     /// The operation.
     #[command(subcommand)]
-    pub request: R,
-}
-
-/// The released form of the command. Neither it nor [`MemberRequestArgs`] can gain fields or variants.
-pub type MemberArgs = MemberCommand<MemberRequestArgs>;
-
-impl From<MemberArgs> for MemberCommand {
-    fn from(MemberArgs { config, dry_run, timeout_s, netns, request }: MemberArgs) -> Self {
-        Self { config, dry_run, timeout_s, netns, request: MemberRequest::Released(request) }
-    }
+    pub request: MemberRequest,
 }
 
 /// Requests of `member`.
 #[derive(Debug, Subcommand)]
-pub enum MemberRequestArgs {
+pub enum MemberRequest {
     /// List the voters and learners with their addresses.
     List,
     /// Promote replica N to voter once it has caught up. With ADDRESS, add it as a new member first.
@@ -68,8 +57,8 @@ pub enum MemberRequestArgs {
         #[arg(value_parser = parse_address)]
         address: Option<SocketAddr>,
         /// Add it as a learner, which replicates the log but does not vote.
-        #[arg(long = "learner", alias = "no-vote", requires = "address")]
-        no_vote: bool,
+        #[arg(long, requires = "address")]
+        learner: bool,
     },
     /// Remove replica N from the voters. It remains a learner; `member forget` removes it for good.
     Remove {
@@ -100,14 +89,6 @@ pub enum MemberRequestArgs {
     },
     /// Update cluster.toml with the members that were added or moved.
     Save,
-}
-
-// All requests of `member`.
-#[derive(Debug, Subcommand)]
-#[non_exhaustive]
-pub enum MemberRequest {
-    #[command(flatten)]
-    Released(MemberRequestArgs),
     /// Remove replica N for good. It gets no more traffic, and its ID and address cannot be used again.
     Forget {
         /// Replica index.
@@ -162,54 +143,41 @@ pub enum MemberError {
 }
 
 /// Runs the request and waits until the change is complete.
-pub(crate) fn run(args: &MemberCommand) -> Result<(), AdminError> {
+pub(crate) fn run(args: &MemberArgs) -> Result<(), AdminError> {
     let mut connection = Connection::connect(args)?;
-    match &args.request {
-        MemberRequest::Released(request) => Ok(run_released(&mut connection, request)?),
-        MemberRequest::Forget { id } => connection.forget(*id).map_err(AdminError::Other),
-        MemberRequest::Upgrade => {
-            match connection.group.upgrade().map_err(AdminError::other)? {
-                Change::Done => {
-                    println!("The group runs the newest protocol version that its leader supports.")
-                }
-                Change::Possible => println!("Dry run: the group can move to the newest protocol version."),
-            }
-            Ok(())
-        }
-    }
-}
-
-fn run_released(connection: &mut Connection<'_>, request: &MemberRequestArgs) -> Result<(), MemberError> {
-    match *request {
-        MemberRequestArgs::List => connection.list(),
-        MemberRequestArgs::Save => connection.save(None),
-        MemberRequestArgs::Add { id, address, no_vote } => connection.add(id, address, !no_vote).map(drop),
-        MemberRequestArgs::Remove { id } => connection.set_voter(connection.check_id(id)?, false).map(drop),
-        MemberRequestArgs::Move { id, address } => {
-            connection.set_address(connection.check_id(id)?, address).map(drop)
-        }
-        MemberRequestArgs::Replace { old, new, .. } if old == new => Err(MemberError::Same(old)),
-        MemberRequestArgs::Replace { old, new, address } => {
+    match args.request {
+        MemberRequest::List => connection.list()?,
+        MemberRequest::Save => connection.save(None)?,
+        MemberRequest::Add { id, address, learner } => _ = connection.add(id, address, !learner)?,
+        MemberRequest::Remove { id } => _ = connection.set_voter(connection.check_id(id)?, false)?,
+        MemberRequest::Move { id, address } => _ = connection.set_address(connection.check_id(id)?, address)?,
+        MemberRequest::Replace { old, new, .. } if old == new => return Err(MemberError::Same(old).into()),
+        MemberRequest::Replace { old, new, address } => {
             connection.check_id(old)?;
             match connection.add(new, address, true)? {
-                Change::Done => drop(connection.set_voter(old, false)?),
+                Change::Done => _ = connection.set_voter(old, false)?,
                 Change::Possible => println!("Replica {old} would then be removed from the voters."),
             }
-            Ok(())
         }
+        MemberRequest::Forget { id } => connection.forget(id).map_err(AdminError::Other)?,
+        MemberRequest::Upgrade => match connection.group.upgrade().map_err(AdminError::other)? {
+            Change::Done => println!("The group runs the newest protocol version that its leader supports."),
+            Change::Possible => println!("Dry run: the group can move to the newest protocol version."),
+        },
     }
+    Ok(())
 }
 
 /// A connection to the group, and its member list.
 struct Connection<'a> {
-    args: &'a MemberCommand,
+    args: &'a MemberArgs,
     config: ClusterConfig,
     group: Membership,
     members: Vec<Member>,
 }
 
 impl<'a> Connection<'a> {
-    fn connect(args: &'a MemberCommand) -> Result<Self, MemberError> {
+    fn connect(args: &'a MemberArgs) -> Result<Self, MemberError> {
         let config = ClusterConfig::clone(&*connect::load(&args.config)?);
         connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
         let mut group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));

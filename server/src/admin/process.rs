@@ -21,8 +21,7 @@ use super::stop::StopError;
 use crate::store::client::Client;
 use crate::store::session::Group;
 use electrode_replica::ClusterConfig;
-use electrode_replica::client::node_status::Node;
-use electrode_replica::client::status_client::RESPONSE_TIMEOUT;
+use electrode_replica::internal::client::{Node, RESPONSE_TIMEOUT};
 
 /// A process that has been verified to be the replica.
 #[derive(Debug)]

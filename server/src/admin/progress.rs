@@ -6,8 +6,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::client::status_client::{StatusClient, leader};
+use electrode_replica::internal::client::{NodeStatus, StatusClient, leader};
 use indicatif::{HumanBytes, MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::store::session::Group;

@@ -4,9 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use electrode_replica::ConfigError;
-use electrode_replica::core::LogState;
-use electrode_replica::{Membership, Recovery, RecoveryError};
+use electrode_replica::{ConfigError, LogState, Membership, Recovery, RecoveryError};
 
 use super::connect::{self, NamespaceError};
 

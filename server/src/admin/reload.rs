@@ -14,8 +14,7 @@ use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::server::serve::ServeError;
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::client::node_status::{Node, Reloads};
-use electrode_replica::client::status_client::RESPONSE_TIMEOUT;
+use electrode_replica::internal::client::{Node, Reloads, RESPONSE_TIMEOUT};
 
 /// How long to wait for a replica to confirm a reload, which may involve resolving host names.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);

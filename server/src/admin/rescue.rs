@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use electrode::types::OpNumber;
-use electrode_replica::core::snapshot::SnapshotError;
-use electrode_replica::storage::STATE_FILE;
+use electrode_replica::internal::core::SnapshotError;
+use electrode_replica::internal::storage::STATE_FILE;
 use electrode_replica::{BackupError as LibraryError, BackupSource, Group, StorageError};
 
 use super::backup::{BackupError, translate};

@@ -6,10 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use electrode_replica::ConfigError;
-use electrode_replica::core::service::Service;
-use electrode_replica::core::snapshot::SnapshotError;
-use electrode_replica::{Call, RawClient, Reason, WriteError};
+use electrode_replica::{ConfigError, Call, RawClient, Reason, WriteError};
+use electrode_replica::internal::core::{Service, SnapshotError};
 
 use super::backup_file::Contents;
 use super::connect::{self, NamespaceError};
@@ -226,6 +224,9 @@ fn write_gated(
 
 /// Returns the time by which the group expires keys. This host's clock may differ from it.
 fn cluster_time_ms(client: &RawClient) -> Result<u64, RestoreError> {
+    // Only an op advances that time, so an idle group would report that of its last write.
+    let no_op = Command::DelMany { keys: Strings::new(&[]) }.encoded()?;
+    client.write(no_op).wait().map_err(|source| RestoreError::Write { written: 0, keys: 0, source })?;
     match Outcome::parse(&client.read(Command::Clock.encoded()?).wait()?)? {
         Outcome::Integer(time_ms) => Ok(time_ms as u64),
         _ => Err(refusal("restore into this group", "it does not report its cluster time")),

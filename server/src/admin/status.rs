@@ -11,12 +11,10 @@ use super::{AdminError, client_key, system_error};
 use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::ClusterConfig;
-use electrode_replica::client::membership::Member;
-use electrode_replica::client::node_status::{AckMode, AckStatus, GroupStatus, NodeStatus};
-use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, voters};
-use electrode_replica::core::status::{RoleName, Status};
-use electrode_replica::node::safe_to_stop::StopCheck;
+use electrode_replica::{ClusterConfig, Member, RoleName};
+use electrode_replica::internal::client::{AckMode, AckStatus, GroupStatus, NodeStatus, RESPONSE_TIMEOUT, voters};
+use electrode_replica::internal::core::Status;
+use electrode_replica::internal::node::StopCheck;
 
 const DEFAULT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often addresses are refreshed during a wait, because a member may restart at another address.

@@ -13,8 +13,8 @@ use super::{AdminError, connect, system_error};
 use crate::server::serve::ServeError;
 use crate::store::session::Group;
 use electrode_replica::Durability;
-use electrode_replica::client::status_client::{StatusClient, voters};
-use electrode_replica::node::safe_to_stop::{StopCheck, has_quorum_without};
+use electrode_replica::internal::client::{StatusClient, voters};
+use electrode_replica::internal::node::{StopCheck, has_quorum_without};
 
 /// How long the other replicas have to prove that they are up to date. Under load, a single poll usually
 /// finds one slightly behind.

@@ -24,7 +24,7 @@ pub type Program = fn() -> clap::Command;
 /// requests, also prints a hint that the client key may be wrong.
 pub fn execute(command: Command, program: Program) -> u8 {
     let (log, config) = match &command {
-        Command::Replica(replica) => (Some(replica.args.log), None),
+        Command::Replica(replica) => (Some(replica.log), None),
         Command::Admin(command) => (None, contacted_group(command).map(Path::to_owned)),
     };
     let result = dispatch(command, program);
@@ -92,18 +92,18 @@ pub fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<log::Lo
 }
 
 /// Runs a subcommand and returns its exit code.
-pub fn dispatch(command: Command, program: Program) -> Result<u8, AdminError> {
+fn dispatch(command: Command, program: Program) -> Result<u8, AdminError> {
     let command = match command {
-        Command::Replica(replica) => return Ok(serve::run(&replica.args, replica.join).map(|()| EXIT_DONE)?),
+        Command::Replica(replica) => return Ok(serve::run(&replica).map(|()| EXIT_DONE)?),
         Command::Admin(command) => command,
     };
     match command {
         AdminCommand::Init(args) => init::run(&args).map_err(AdminError::other)?,
         AdminCommand::Bootstrap(args) => bootstrap::run(&args).map_err(AdminError::other)?,
-        AdminCommand::Check(check::CheckCommand { args, data_dir }) => {
+        AdminCommand::Check(args) => {
             let config = electrode_replica::Group::load_partial(&args.config)?;
-            if let Some(dir) = data_dir {
-                check::volume::check(&dir, &config).map_err(AdminError::other)?;
+            if let Some(dir) = &args.data_dir {
+                check::volume::check(dir, &config).map_err(AdminError::other)?;
             }
             check::check(&args, &config)?;
         }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::passwords::Passwords;
 use super::script_cache::Scripts;
-use electrode_replica::core::status::Status;
+use electrode_replica::internal::core::Status;
 
 /// The advertised Redis version. Clients use it to decide which commands to send.
 pub(super) const REDIS_VERSION: &str = "7.0.0";

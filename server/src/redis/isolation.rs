@@ -6,8 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use electrode_replica::Watch;
-use electrode_replica::node::config::Timeouts;
+use electrode_replica::{Watch, Timeouts};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::closing::Closing;

@@ -12,8 +12,6 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use super::certificate::Certificate;
 use super::passwords::Passwords;
 
-#[doc(hidden)]
-pub use crate::compat::redis_listeners::*;
 
 /// The default for [`Limits::connections`].
 pub const CONNECTIONS_MAX: usize = 10_000;

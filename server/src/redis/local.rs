@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::core::status::Status;
+use electrode_replica::internal::client::NodeStatus;
+use electrode_replica::internal::core::Status;
 
 /// The error while no leader is reachable. It has the error code of a Redis replica that has lost its master.
 const NOT_SERVING: &str =

@@ -23,9 +23,9 @@ use crate::store::session::RequestError;
 use crate::store::{
     COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Failure, KvStore, Outcome, SHORT_COMMANDS_MAX, Strings,
 };
-use electrode::abi;
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::client::session::Commands;
+use electrode::internal::abi;
+use electrode_replica::internal::client::NodeStatus;
+use electrode_replica::internal::client::session::Commands;
 use electrode_replica::{Durability, RequestKind};
 use std::borrow::Cow;
 use std::collections::VecDeque;

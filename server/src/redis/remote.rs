@@ -13,16 +13,12 @@ use super::socket::{AsyncSocket, receive, receive_until};
 use crate::store::KvStore;
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
 use electrode_replica::RequestKind;
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::client::session::Commands;
-use electrode_replica::client::socket::{SocketSet, is_transient, open_socket};
-use electrode_replica::client::sync::UnsyncedWrites;
-use electrode_replica::node::local::{LocalClient, LocalTransport};
-use electrode_replica::wire::message::Packet;
-use electrode_replica::wire::sync::{SyncRequest, TimelineTag};
+use electrode_replica::internal::client::{NodeStatus, SocketSet, is_transient, open_socket, UnsyncedWrites};
+use electrode_replica::internal::client::session::Commands;
+use electrode_replica::internal::node::{LocalClient, LocalTransport};
+use electrode_replica::internal::wire::message::Packet;
+use electrode_replica::internal::wire::{SyncRequest, TimelineTag};
 
-#[doc(hidden)]
-pub use crate::compat::redis_remote::*;
 
 /// The receive buffer size, which exceeds an MTU of 1500.
 const DATAGRAM_BYTES: usize = 2048;
@@ -114,11 +110,6 @@ pub struct Remote {
     pub(super) other_clients: Vec<Presence>,
     pub(super) writes: Writes,
 }
-
-// Earlier releases implemented these auto traits. The timer and the local transport lack them, so implement
-// them explicitly for compatibility.
-impl std::panic::UnwindSafe for Remote {}
-impl std::panic::RefUnwindSafe for Remote {}
 
 impl Remote {
     /// Whether the member in this process knows the group's volumes to be full.

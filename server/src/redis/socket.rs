@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::task::Poll;
 
-use electrode_replica::client::socket::{SocketSet, Transmit, udp};
+use electrode_replica::internal::client::{SocketSet, Transmit, udp};
 use tokio::io::ReadBuf;
 use tokio::net::UdpSocket;
 

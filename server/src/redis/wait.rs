@@ -15,9 +15,8 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use electrode_replica::Durability;
-use electrode_replica::client::Reason;
-use electrode_replica::wire::sync::{SyncRequest, SyncResponse};
+use electrode_replica::{Durability, Reason};
+use electrode_replica::internal::wire::{SyncRequest, SyncResponse};
 use tokio::time::sleep;
 
 use super::closing::Closing;

@@ -11,24 +11,6 @@ use crate::redis::wire::ARGUMENT_BYTES_MAX;
 use crate::redis::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use electrode_replica::Durability;
 
-// All options of `replica`. The released `ReplicaArgs` cannot gain fields, and supplies the help text.
-#[derive(Debug, Args)]
-#[non_exhaustive]
-pub struct ReplicaCommand {
-    #[command(flatten)]
-    pub args: ReplicaArgs,
-    /// If the data directory is empty, ask the other replicas: recover from them if any has state. If none has,
-    /// wait until `paxos-demo bootstrap` has marked the directory. Meant for a command line that a supervisor repeats
-    #[arg(long, requires = "data_dir", conflicts_with_all = ["bootstrap", "replace", "without_missing"])]
-    pub join: bool,
-}
-
-impl From<ReplicaArgs> for ReplicaCommand {
-    fn from(args: ReplicaArgs) -> Self {
-        Self { args, join: false }
-    }
-}
-
 /// Run one replica of a group.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("redis").multiple(true).args(["resp", "resp_tls", "resp_unix"])))]
@@ -100,6 +82,10 @@ pub struct ReplicaArgs {
     /// From then on, the lost directory is an outdated copy.
     #[arg(long, conflicts_with = "bootstrap", requires = "data_dir")]
     pub replace: bool,
+    /// If the data directory is empty, ask the other replicas: recover from them if any has state. If none has,
+    /// wait until `paxos-demo bootstrap` has marked the directory. Meant for a command line that a supervisor repeats
+    #[arg(long, requires = "data_dir", conflicts_with_all = ["bootstrap", "replace", "without_missing"])]
+    pub join: bool,
     /// Form a new group even though members are missing. If one of them belonged to this group before, all its data is
     /// lost.
     #[arg(long, requires = "bootstrap")]

@@ -2,7 +2,8 @@
 
 use clap::{Args, ValueEnum};
 
-use electrode_replica::node::config::{Durability, OffloadChoice};
+use electrode_replica::Durability;
+use electrode_replica::internal::config::OffloadChoice;
 
 /// Network backend.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash, ValueEnum)]

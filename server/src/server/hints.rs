@@ -1,13 +1,10 @@
 //! Hints that name the command or flag that resolves an error or warning of the library. A hint is appended
 //! to the error's message.
 
-use electrode_replica::Remedy;
-use electrode_replica::client::membership::MembershipError;
-use electrode_replica::core::Fatal;
-use electrode_replica::node::driver::DriverError;
-use electrode_replica::node::key_file::KeyFileError;
-use electrode_replica::storage::StorageError;
-use electrode_replica::wire::peer::Refusal;
+use electrode_replica::{Remedy, MembershipError, DriverError, StorageError};
+use electrode_replica::internal::core::Fatal;
+use electrode_replica::internal::config::KeyFileError;
+use electrode_replica::internal::wire::Refusal;
 
 pub(crate) fn remedy(remedy: Remedy) -> Option<&'static str> {
     Some(match remedy {

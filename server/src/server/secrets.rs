@@ -6,12 +6,12 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use electrode_replica::Group;
-use electrode_replica::node::key_file::KeyFile;
+use electrode_replica::internal::config::KeyFile;
 
 use crate::redis::certificate::Certificate;
 use crate::redis::passwords::Passwords;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(super) struct Secrets {

@@ -1,12 +1,11 @@
 //! Tests that run the store on the leader of a one-member group, in virtual time.
 
 use electrode::types::ReplicaId;
-use electrode_replica::Factory;
-use electrode_replica::wire::message::{ClientRequest, LOCAL, Packet, READ, ReplyStatus};
-use electrode_replica::{RequestKind, StateMachine};
+use electrode_replica::{Factory, RequestKind, StateMachine};
+use electrode_replica::internal::wire::message::{ClientRequest, LOCAL, Packet, READ, ReplyStatus};
 
 use super::*;
-use electrode_replica::core::{Action, Replica, ReplicaConfig, StoredState};
+use electrode_replica::internal::core::{Action, Replica, ReplicaConfig, StoredState};
 
 const MS: u64 = 1_000_000;
 const EPOCH_MS: u64 = 1_800_000_000_000;

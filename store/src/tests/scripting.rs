@@ -1,7 +1,7 @@
 //! Tests of the commands that support optimistic script execution: key reservations, watched patterns and loaded scripts.
 
 use electrode::types::OpNumber;
-use electrode_replica::wire::batch::BatchEntry;
+use electrode_replica::internal::wire::batch::BatchEntry;
 use electrode_replica::{Invalidations, RequestKind, StateMachine};
 use proptest::prelude::*;
 

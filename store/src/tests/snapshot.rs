@@ -4,10 +4,9 @@ use super::Service;
 use crate::{Command, Expiry, SetOptions};
 use bytes::Bytes;
 use electrode::types::OpNumber;
-use electrode_replica::core::client_table::Lookup;
-use electrode_replica::core::snapshot::{Snapshot, SnapshotError};
-use electrode_replica::digest::HashChain;
-use electrode_replica::wire::batch::BatchEntry;
+use electrode_replica::internal::core::{Lookup, Snapshot, SnapshotError};
+use electrode_replica::internal::digest::HashChain;
+use electrode_replica::internal::wire::batch::BatchEntry;
 use proptest::prelude::*;
 
 const SESSIONS: usize = 4;

@@ -4,7 +4,7 @@ use super::Service;
 use super::model::{KEYS, Model, Step, perform, step};
 use super::*;
 use electrode::types::OpNumber;
-use electrode_replica::wire::batch::BatchEntry;
+use electrode_replica::internal::wire::batch::BatchEntry;
 use proptest::prelude::*;
 
 fn watch(store: &mut KvStore, keys: &[&[u8]]) -> Watched {

@@ -6,13 +6,13 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use electrode::sys::PORTABLE;
-use electrode::sys::socket::{Buffer, MSG_WAITFORONE, mmsghdr, recvmmsg, sendmmsg};
-use electrode::udp_offload::{Control, attach_buffer, segment_size, set_gro, set_segment_size};
+use electrode::internal::sys::PORTABLE;
+use electrode::internal::sys::socket::{Buffer, MSG_WAITFORONE, mmsghdr, recvmmsg, sendmmsg};
+use electrode::internal::udp_offload::{Control, attach_buffer, segment_size, set_gro, set_segment_size};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::BusyPoll;
-use electrode_replica::client::is_transient;
+use electrode_replica::internal::client::is_transient;
 
 /// The most datagrams per system call and per GSO batch.
 const BATCH_MAX: usize = 64;

@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use electrode::clock::yield_was_contended;
+use electrode::internal::clock::yield_was_contended;
 
 /// The longest busy-poll. It exceeds the single-client median latency of every benchmarked system, including
 /// etcd. With a lower limit, only the slower systems' latencies would include a thread wake-up, which would

@@ -7,11 +7,11 @@ use std::io;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-use electrode::abi::HEADER_BYTES;
-use electrode::sys::socket::Buffer;
-use electrode_replica::client::read_batch::ReadBatcher;
-use electrode_replica::client::socket::udp::{SEND_BUFFER_BYTES, open_dedicated};
-use electrode_replica::wire::message::{Packet, TAG_READ_BATCH_REPLY};
+use electrode::internal::abi::HEADER_BYTES;
+use electrode::internal::sys::socket::Buffer;
+use electrode_replica::internal::client::ReadBatcher;
+use electrode_replica::internal::client::udp::{SEND_BUFFER_BYTES, open_dedicated};
+use electrode_replica::internal::wire::message::{Packet, TAG_READ_BATCH_REPLY};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::Load;

@@ -3,9 +3,9 @@
 use super::*;
 use crate::KvStore;
 use electrode::types::{ReplicaId, ReplicaSet, View};
-use electrode::wire::Origin;
+use electrode::internal::wire::Origin;
 use electrode_replica::ClusterConfig;
-use electrode_replica::wire::message::{Packet, ReplyStatus};
+use electrode_replica::internal::wire::message::{Packet, ReplyStatus};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -9,13 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use electrode::abi::{FLAG_KEY_1, Header};
+use electrode::internal::abi::{FLAG_KEY_1, Header};
 use electrode::auth::Key;
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::wire::{Batch, Origin, prepare_ok};
-use electrode_replica::core::status::{Counters, Status};
-use electrode_replica::wire::codec;
-use electrode_replica::wire::peer::{PeerMessage, Refusal, ViewStart, Vote};
+use electrode::internal::wire::{Batch, Origin, prepare_ok};
+use electrode_replica::internal::core::{Counters, Status};
+use electrode_replica::internal::wire::{codec, PeerMessage, Refusal, ViewStart, Vote};
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::spoofer::{Captured, Sniffer, Spoofer};

@@ -1,6 +1,6 @@
 //! Key rotation under load.
 
-use electrode_replica::node::key_file::edit::Step;
+use electrode_replica::internal::config::edit::Step;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 

@@ -4,10 +4,11 @@ use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 
-use electrode::abi::{HEADER_BYTES, Header};
+use electrode::internal::abi::{HEADER_BYTES, Header};
 use electrode::fabric::NetNs;
-use electrode::model::frame::{self, Checksum};
-use electrode::wire;
+use electrode::internal::model::frame;
+use electrode::internal::model::frame::Checksum;
+use electrode::internal::wire;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 const ETHERNET_HEADER_BYTES: usize = 14;

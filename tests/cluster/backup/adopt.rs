@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use electrode_replica::{Group, Membership, RawNode};
-use paxos_demo::store::databases::prefixed_key;
-use paxos_demo::store::{self, KvStore};
+use electrode_store::databases::prefixed_key;
+use electrode_store as store;
+use electrode_store::KvStore;
 
 use crate::harness::*;
 

@@ -43,6 +43,21 @@ fn signal_leaves_no_partial_backup() {
     });
 }
 
+/// The destination is idle while the backup's key expires.
+#[test]
+fn restore_skips_an_expired_key_although_the_group_is_idle() {
+    let temp = tempfile::tempdir().unwrap();
+    let (file, cluster) = (temp.path().join("store.backup"), start(Spec { resp_port: Some(free_ports(1)), ..loopback(1) }));
+    let mut redis = Redis::connect(cluster.resp_address(0).unwrap());
+    assert_eq!(redis.call(&["SET", "k", "old", "PX", "1000"]), "+OK");
+    let expiry = Instant::now() + Duration::from_millis(1100);
+    expect_success(&run("backup", &cluster, &[], &file));
+    assert_eq!(redis.call(&["SET", "k", "new"]), "+OK");
+    wait_until("the old value's expiry", || Instant::now() > expiry);
+    expect_success(&run("restore", &cluster, &["--merge"], &file));
+    assert_eq!(redis.call(&["GET", "k"]), "new");
+}
+
 #[test]
 fn restore_names_a_key_that_does_not_fit_before_it_writes() {
     let temp = tempfile::tempdir().unwrap();

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use electrode_replica::{App, At, Group, Node, OpenError, RawNode};
-use paxos_demo::store::{self, KvStore};
+use electrode_store as store;
+use electrode_store::KvStore;
 use serde::{Deserialize, Serialize};
 
 use super::{expect_failure, expect_success};

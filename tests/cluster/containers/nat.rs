@@ -106,7 +106,7 @@ fn library_node_binds_listen_address() {
     let mut group = Group::new(1, vec![advertised]);
     group.set_durability(Durability::Memory);
     group.set_listen_address(0, listen);
-    let node = paxos_demo::store::node_builder(group, 0).start().unwrap();
+    let node = electrode_store::node_builder(group, 0).start().unwrap();
     assert!(UdpSocket::bind(listen).is_err() && UdpSocket::bind(advertised).is_ok());
     assert_eq!(node.local_transport().1.members(), [listen]);
 }

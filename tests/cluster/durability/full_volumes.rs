@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use electrode_replica::Durability::{Disk, Process};
 use electrode_testkit::by_tier;
-use paxos_demo::store::client::ClientError;
-use paxos_demo::store::session::RequestError;
+use electrode_store::client::ClientError;
+use electrode_store::session::RequestError;
 
 use super::bad_disks::{MIB, files_of, overwrite};
 use super::testbed::{ALL, Testbed};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use electrode_replica::Durability::Process;
 use electrode_replica::{RawClient, Reason};
-use paxos_demo::store::Command;
+use electrode_store::Command;
 
 use super::testbed::{ALL, Testbed};
 use crate::harness::*;

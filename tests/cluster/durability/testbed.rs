@@ -10,7 +10,7 @@ use std::time::Duration;
 use electrode::fabric::{Fabric, FabricConfig};
 use electrode_replica::RawClient;
 use paxos_demo::lab::cluster::process::ReplicaProcess;
-use paxos_demo::store::session::Group;
+use electrode_store::session::Group;
 use tempfile::TempDir;
 
 use super::host::{Host, enter_namespaces};

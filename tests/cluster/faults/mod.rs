@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode_replica::Membership;
 use paxos_demo::simulate::linearize::{BUDGET, check_keys};
 

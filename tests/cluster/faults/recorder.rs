@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use electrode::abi::HEADER_BYTES;
-use electrode_replica::client::read_batch::ReadBatcher;
-use electrode_replica::wire::message::{ClientReply, Packet};
+use electrode::internal::abi::HEADER_BYTES;
+use electrode_replica::internal::client::ReadBatcher;
+use electrode_replica::internal::wire::message::{ClientReply, Packet};
 use paxos_demo::lab::cluster::Cluster;
 use paxos_demo::simulate::linearize::number::{Answer, NumberOperation, Request};
-use paxos_demo::store::session::{Group, RequestError, Session, Step};
-use paxos_demo::store::{Command, Outcome};
+use electrode_store::session::{Group, RequestError, Session, Step};
+use electrode_store::{Command, Outcome};
 
 /// Keys in use at a time.
 const KEYS: usize = 12;

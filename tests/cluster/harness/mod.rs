@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 use electrode::fabric::NetNs;
 pub use electrode_replica::ClusterConfig;
 pub use electrode_replica::Durability;
-pub use electrode_replica::client::node_status::{AckMode, NodeStatus};
-pub use electrode_replica::core::status::RoleName;
+pub use electrode_replica::internal::client::{AckMode, NodeStatus};
+pub use electrode_replica::RoleName;
 pub use electrode_testkit::{by_tier, require_root};
-pub use paxos_demo::cli::BackendChoice;
+pub use electrode_server::server::choices::BackendChoice;
 pub use paxos_demo::lab::cluster::{Cluster, Spec};
 pub use paxos_demo::lab::stop::Stop;
-pub use paxos_demo::store::client::Client;
+pub use electrode_store::client::Client;
 use serde::de::DeserializeOwned;
 
 pub use self::loopback::LoopbackGroup;

@@ -1,7 +1,7 @@
 //! Networks that drop the packets of the kernel programs, and deliver those of sockets (F13).
 #![cfg(feature = "ebpf")]
 
-use electrode::abi::Kind;
+use electrode::internal::abi::Kind;
 use electrode::fabric::LinkFaults;
 use electrode_replica::{Group, RawClient};
 

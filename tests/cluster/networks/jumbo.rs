@@ -80,7 +80,7 @@ over_both_backends!(switch_without_jumbo_frames_is_detected);
 #[test]
 #[ignore = "release tier"]
 fn every_hook_acknowledges_jumbo_frames() {
-    use paxos_demo::cli::HookChoice;
+    use electrode_server::server::choices::HookChoice;
     require_root!();
     for hook in [HookChoice::Tc, HookChoice::Xdp, HookChoice::XdpGeneric] {
         for authenticated in [false, true] {

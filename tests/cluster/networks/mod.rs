@@ -76,7 +76,7 @@ over_both_backends!(blocked_port_is_reported, ignore = "release tier");
 fn bypassed_fast_path_is_reported() {
     require_root!();
     let mut spec = virtual_hosts(MEMBERS, BackendChoice::Ebpf);
-    spec.tc = paxos_demo::cli::TcChoice::Clsact;
+    spec.tc = electrode_server::server::choices::TcChoice::Clsact;
     let cluster = start(spec);
     let mut client = cluster.client().unwrap();
     let follower = (leader(&cluster) + 1) % MEMBERS;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy};
-use paxos_demo::store::{Command, Outcome};
+use electrode_store::{Command, Outcome};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use paxos_demo::lab::workload::model::Model;
 use paxos_demo::lab::workload::{BusyPoll, Control, Phase, Unanswered};
-use paxos_demo::store::session::random_id;
+use electrode_store::session::random_id;
 use tokio::task::LocalSet;
 
 use super::{ClientError, RunParams, Server, runtime};

@@ -37,7 +37,7 @@ pub fn run(out: &mut dyn Write, json: bool) -> Result<(), Failure> {
 pub mod text {
     use std::fmt::Write;
 
-    use electrode::abi::Verdict;
+    use electrode::Verdict;
     use electrode::inspect::{AttachedEndpoint, Gate, Identity, Owners};
     use electrode::pinned_log::PinnedLog;
 

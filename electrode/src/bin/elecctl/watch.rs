@@ -30,7 +30,7 @@ mod rates {
     use std::fmt::Write;
     use std::time::{Duration, Instant};
 
-    use electrode::abi::Verdict;
+    use electrode::Verdict;
     use electrode::inspect::AttachedEndpoint;
     use serde_json::{Value, json};
 

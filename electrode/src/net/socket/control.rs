@@ -2,8 +2,6 @@
 
 use std::os::fd::RawFd;
 
-#[doc(hidden)]
-pub use crate::compat::udp_offload::*;
 
 /// The buffer size for a control message that holds one integer.
 const CONTROL_BYTES: usize = 24;

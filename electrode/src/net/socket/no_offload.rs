@@ -2,8 +2,6 @@
 
 use std::os::fd::RawFd;
 
-#[doc(hidden)]
-pub use crate::compat::udp_offload::*;
 
 /// An empty placeholder for the control message buffer.
 #[derive(Copy, Clone, Default)]

@@ -9,7 +9,7 @@ use crate::common::group::{Recorder, open_follower};
 use crate::common::hosts::{DEADLINE, fabric};
 use crate::common::mock_peer::IDLE_TIMEOUT;
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::config::Acks;
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId};

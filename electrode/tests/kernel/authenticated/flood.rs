@@ -10,7 +10,7 @@ use crate::common::group::{Recorder, group, kernel_count, poll_all, round, user_
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::Prepare;
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::fabric::Family;
 
 /// Rounds keep completing, and no forged op reaches a log.

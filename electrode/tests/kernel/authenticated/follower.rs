@@ -6,7 +6,7 @@ use crate::common::capture::{Capture, Tap};
 use crate::common::hosts::DEADLINE;
 use crate::common::mock_peer::Prepare;
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 #[test]

@@ -5,7 +5,7 @@ use crate::common::attacker::{Attacker, forgeries, with_other_slot};
 use crate::common::group::{round, user_space_count};
 use crate::common::mock_peer::Prepare;
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 #[test]

@@ -8,7 +8,7 @@ use crate::common::group::{Recorder, open_follower, user_space_count};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::Prepare;
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::fabric::Family;
 
 /// The reason why the ingress program passes packets to user space.

@@ -6,8 +6,7 @@ use crate::common::group::{Recorder, group, kernel_count, poll_all_until, round,
 use crate::common::hosts::wait_until;
 use crate::common::mock_peer::Prepare;
 
-use electrode::Endpoint;
-use electrode::abi::Verdict;
+use electrode::{Endpoint, Verdict};
 use electrode::auth::Keys;
 
 /// Members accept both the old and the new key during a rotation, so no packet is rejected.

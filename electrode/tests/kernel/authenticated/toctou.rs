@@ -9,7 +9,8 @@ use crate::common::hosts::{fabric, pin_to_cpu};
 use crate::common::mock_peer::Prepare;
 use crate::common::zerocopy::{self, Buffer};
 
-use electrode::abi::{HEADER_BYTES, Verdict};
+use electrode::internal::abi::HEADER_BYTES;
+use electrode::Verdict;
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, View};
 

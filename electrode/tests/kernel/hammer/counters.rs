@@ -2,7 +2,7 @@
 
 use crate::common::hosts::cpus;
 use crate::common::map_snapshot::endpoint_maps;
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::fabric::Host;
 use libbpf_rs::{MapCore, MapFlags, MapHandle};
 

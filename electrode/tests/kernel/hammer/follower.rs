@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 use electrode::config::{Backend, Hook, Offloads};
 
 use super::CPUS;

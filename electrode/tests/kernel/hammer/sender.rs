@@ -5,7 +5,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use electrode::fabric::{Fabric, FabricConfig};
-use electrode::model::frame::{self, Checksum};
+use electrode::internal::model::frame;
+use electrode::internal::model::frame::Checksum;
 
 use super::CPUS;
 use crate::common::group::PORT;

@@ -1,6 +1,6 @@
 //! Parsers and range checks for option values.
 
-use electrode_replica::node::config::{MTU_DEFAULT, MTU_MAX, PAYLOAD_BYTES_MAX_DEFAULT, slot_bytes};
+use electrode_replica::internal::config::{MTU_DEFAULT, MTU_MAX, PAYLOAD_BYTES_MAX_DEFAULT, slot_bytes};
 
 const LOG_SLOTS_MIN: u32 = 16;
 
@@ -69,7 +69,8 @@ pub(super) fn log_slots(text: &str) -> Result<u32, String> {
 mod tests {
     use super::*;
     use clap::Args;
-    use electrode_replica::node::config::{ClusterConfig, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT};
+    use electrode_replica::ClusterConfig;
+    use electrode_replica::internal::config::{PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT};
 
     #[test]
     fn log_slot_limits_match_config() {

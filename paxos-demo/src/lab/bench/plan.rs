@@ -6,7 +6,7 @@ use crate::lab::distinct::distinct;
 use crate::lab::report::Setting;
 use crate::lab::workload::Keys;
 use crate::server::choices::{BackendChoice, Switch};
-use electrode_replica::node::config::OffloadChoice;
+use electrode_replica::internal::config::OffloadChoice;
 
 /// Returns all runs in execution order.
 pub fn plan(args: &BenchArgs) -> Vec<RunSpec> {

@@ -17,7 +17,7 @@ use crate::lab::cluster::ready::write_atomically;
 use crate::lab::error::BenchError;
 use crate::lab::host::REMOTE_FABRIC;
 use crate::lab::report::{Host, Report, Run, Series, Setting, median, series};
-use electrode_replica::node::config::LOG_SLOTS_DEFAULT;
+use electrode_replica::internal::config::LOG_SLOTS_DEFAULT;
 
 /// A varied parameter, with functions that read it from a setting and clear it.
 struct Axis {

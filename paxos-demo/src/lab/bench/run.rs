@@ -15,9 +15,9 @@ use crate::lab::stop::Stop;
 use crate::lab::testbed::{BenchOptions, LinkArgs, Testbed};
 use crate::lab::workload::Outcome;
 use crate::server::choices::{BackendChoice, HookChoice};
-use electrode_replica::client::node_status::NodeStatus;
-use electrode_replica::core::status::RoleName;
-use electrode_replica::node::config::OffloadChoice;
+use electrode_replica::internal::client::NodeStatus;
+use electrode_replica::RoleName;
+use electrode_replica::internal::config::OffloadChoice;
 
 /// How long replicas may take to reach the same state after the load ends.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(10);

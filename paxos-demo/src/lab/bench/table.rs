@@ -7,10 +7,9 @@ use crate::lab::distinct::distinct;
 use crate::lab::report::{
     BASELINE, Latency, Report, Run, Series, Setting, Summary, median, quantile, series,
 };
-use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
+use electrode_replica::Durability;
+use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
-#[doc(hidden)]
-pub use crate::compat::renamed::bench_table::*;
 
 /// Summarises a run in one line.
 pub fn one_line(run: &Run) -> String {

@@ -8,7 +8,7 @@ use electrode::fabric::FabricError;
 use crate::server::choices::BackendChoice;
 use crate::server::privileges::PrivilegeError;
 use electrode_replica::ConfigError;
-use electrode_replica::node::key_file::KeyFileError;
+use electrode_replica::internal::config::KeyFileError;
 
 /// An error while starting or running a local cluster.
 #[derive(Debug, thiserror::Error)]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use electrode::fabric::BpfFs;
 use electrode::pinned_log;
 use electrode_replica::Durability;
-use electrode_replica::storage::KernelLog;
+use electrode_replica::internal::storage::KernelLog;
 
 use super::{Cluster, ClusterError, Spec};
 

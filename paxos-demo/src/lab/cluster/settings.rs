@@ -9,7 +9,7 @@ use super::ClusterError;
 use super::ready::write_atomically;
 use crate::admin::network::{self, Network};
 use electrode_replica::ClusterConfig;
-use electrode_replica::storage::STATE_FILE;
+use electrode_replica::internal::storage::STATE_FILE;
 
 pub(super) const CONFIG_FILE: &str = "cluster.toml";
 

@@ -7,9 +7,8 @@ use electrode::fabric::Family;
 
 use super::{Placement, program};
 use crate::server::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, TcChoice};
-use electrode_replica::node::config::{
-    Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice, Timeouts,
-};
+use electrode_replica::{Batching, Durability, Timeouts};
+use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice};
 
 /// The parameters of a local cluster.
 #[derive(Clone, Debug)]

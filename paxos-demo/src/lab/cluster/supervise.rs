@@ -34,11 +34,7 @@ enum Down {
 }
 
 /// Starts and supervises a group. Cleans up and returns when a stop is requested.
-pub fn run(args: ClusterArgs, stop: &Stop) -> Result<(), ClusterError> {
-    run_on(args, &Testbed::default(), stop)
-}
-
-pub(crate) fn run_on(args: ClusterArgs, testbed: &Testbed, stop: &Stop) -> Result<(), ClusterError> {
+pub(crate) fn run(args: ClusterArgs, testbed: &Testbed, stop: &Stop) -> Result<(), ClusterError> {
     let mut spec =
         Spec::of(args.replicas, &args.group).map_err(ClusterError::system("locate this executable"))?;
     spec.batching = args.batch.0;

@@ -10,7 +10,7 @@ use crate::server::choices::HookChoice;
 #[derive(Default)]
 pub struct XdpPorts {
     #[cfg(feature = "ebpf")]
-    _stubs: Vec<electrode::PassStub>,
+    _stubs: Vec<electrode::internal::PassStub>,
 }
 
 impl fmt::Debug for XdpPorts {
@@ -26,7 +26,7 @@ impl XdpPorts {
         if hook != HookChoice::Xdp {
             return Ok(Self::default());
         }
-        let attach = || (0..members).map(|i| electrode::attach_pass_stub(&fabric.port_name(i))).collect();
+        let attach = || (0..members).map(|i| electrode::internal::attach_pass_stub(&fabric.port_name(i))).collect();
         let stubs: electrode::Result<Vec<_>> = fabric.switch().run(attach).map_err(|e| e.to_string())?;
         stubs.map(|stubs| Self { _stubs: stubs }).map_err(|e| e.to_string())
     }

@@ -17,7 +17,7 @@ use crate::lab::workload::batch_socket::is_readable_within;
 use crate::store::Command;
 use crate::store::client::Client;
 use crate::store::session::{Group, Session};
-use electrode_replica::wire::message::ReplyStatus;
+use electrode_replica::internal::wire::message::ReplyStatus;
 
 /// The interval between probes to one replica, which is the resolution of the measurement.
 const PROBE_INTERVAL: Duration = Duration::from_millis(1);

@@ -17,10 +17,8 @@ use crate::lab::report::{Batch, Latency, round};
 use crate::lab::stop::Stop;
 use crate::lab::workload::{Load, Outcome};
 use crate::server::choices::BackendChoice;
-use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::internal::client::NodeStatus;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::groups_run::*;
 
 const PAYLOAD_BYTES: usize = 64;
 

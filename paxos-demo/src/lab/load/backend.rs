@@ -1,6 +1,6 @@
 //! Checks that the whole group ran the backend that a report names.
 
-use electrode_replica::client::node_status::{Node, NodeStatus};
+use electrode_replica::internal::client::{Node, NodeStatus};
 
 use crate::lab::distinct::distinct;
 use crate::lab::report::Run;

@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{BASELINE, Pairs, Repeat, Run, Setting, quantile};
 use crate::server::choices::BackendChoice;
-use electrode_replica::node::config::{Durability, OffloadChoice};
+use electrode_replica::Durability;
+use electrode_replica::internal::config::OffloadChoice;
 
 impl Repeat for Run {
     fn repeat(&self) -> usize {

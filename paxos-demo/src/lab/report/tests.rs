@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::lab::fixtures::{host, run, setting};
-use electrode_replica::node::config::OffloadChoice;
+use electrode_replica::internal::config::OffloadChoice;
 use proptest::prelude::*;
 use serde_json::json;
 

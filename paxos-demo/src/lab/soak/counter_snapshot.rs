@@ -9,10 +9,8 @@ use crate::lab::bench::run::{STATUS_TIMEOUT, check_counters};
 use crate::lab::cluster::Cluster;
 use crate::lab::error::BenchError;
 use crate::lab::stop::Stop;
-use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::internal::client::NodeStatus;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::soak_counter_snapshot::*;
 
 /// How long to keep trying to find the group idle. Attempts can fail because even an idle leader sends twenty
 /// heartbeats per second, a poll takes a few milliseconds, and a replica on a busy machine may stall.

@@ -2,8 +2,6 @@
 
 use super::sample::Usage;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::soak_leaks::*;
 
 /// The minimum run duration for checking memory growth. In shorter runs, allocators and tables are still filling.
 pub const MEMORY_SECONDS_MIN: f64 = 60.0;

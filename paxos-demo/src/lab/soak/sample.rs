@@ -5,8 +5,6 @@ use std::io;
 
 use serde::Serialize;
 
-#[doc(hidden)]
-pub use crate::compat::renamed::soak_sample::*;
 
 /// The resource usage of a process at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use electrode_replica::simulate::workload::Response;
-use electrode_replica::simulate::{Checked, Committed, Violation};
+use electrode_replica::internal::simulate::workload::Response;
+use electrode_replica::internal::simulate::{Checked, Committed, Violation};
 
 /// An op, and the value that a key has from that op on.
 type Version = (usize, Option<Vec<u8>>);

@@ -2,8 +2,8 @@
 
 use super::replay::Replay;
 use crate::store::Command;
-use electrode_replica::simulate::workload::Response;
-use electrode_replica::simulate::{Checked, Committed};
+use electrode_replica::internal::simulate::workload::Response;
+use electrode_replica::internal::simulate::{Checked, Committed};
 
 fn encoded(command: &Command<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();

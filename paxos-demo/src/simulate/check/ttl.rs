@@ -6,8 +6,7 @@
 use std::ops::Range;
 
 use crate::store::Command;
-use electrode_replica::simulate::fault_profile::MS;
-use electrode_replica::simulate::{Checked, Committed, Violation};
+use electrode_replica::internal::simulate::{MS, Checked, Committed, Violation};
 
 /// The key of the lock.
 pub(in super::super) const LOCK_KEY: &[u8] = b"lock";

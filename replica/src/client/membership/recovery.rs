@@ -73,7 +73,7 @@ impl Membership {
         let end = ambient::now() + POLL_INTERVAL;
         while ambient::now() < end {
             let Some((length, _)) = self.socket.receive_from(&mut buffer, end)? else { continue };
-            if let Ok((_, payload)) = electrode::wire::parse(self.group.decrypt(&mut buffer[..length])) {
+            if let Ok((_, payload)) = electrode::internal::wire::parse(self.group.decrypt(&mut buffer[..length])) {
                 coordinator.on_response(payload);
             }
         }

@@ -1,6 +1,6 @@
 //! Tests of read batching.
 
-use electrode::abi::{HEADER_BYTES, Header};
+use electrode::internal::abi::{HEADER_BYTES, Header};
 use electrode::types::{ReplicaId, View};
 use zerocopy::FromBytes;
 

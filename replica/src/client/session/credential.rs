@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use electrode::abi::Header;
+use electrode::internal::abi::Header;
 use electrode::auth::{Cipher, Key};
 use zerocopy::FromBytes;
 

@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use electrode::abi::{HEADER_BYTES, Header};
-use electrode::auth::{self, Key};
+use electrode::internal::abi::{HEADER_BYTES, Header};
+use electrode::auth;
+use electrode::auth::Key;
 use electrode::types::{ReplicaSet, View};
-use electrode::wire::{self, Origin};
+use electrode::internal::wire;
+use electrode::internal::wire::Origin;
 use zerocopy::IntoBytes;
 
 use super::addresses::Addresses;
@@ -21,7 +23,7 @@ use crate::core::large;
 use crate::wire::address::MemberAddresses;
 use crate::wire::message::{self, ClientReply, ClientRequest, Packet, SnapshotRequest};
 
-pub(crate) use electrode::diagnostics::MIN_MTU_PAYLOAD_BYTES;
+pub(crate) use electrode::internal::diagnostics::MIN_MTU_PAYLOAD_BYTES;
 
 /// The addresses, limits and key that a client needs to talk to a group.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use super::*;
 use crate::config::ClusterConfig;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{ClientReply, ClientRequest, Fragment, FragmentAck, READ, ReplyStatus};
-use electrode::abi::HEADER_BYTES;
+use electrode::internal::abi::HEADER_BYTES;
 use electrode::types::{ReplicaId, View};
 use std::net::SocketAddr;
 

@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use electrode::abi::HEADER_BYTES;
+use electrode::internal::abi::HEADER_BYTES;
 
 use super::download::{Download, Prefix};
 use super::flow::Path;

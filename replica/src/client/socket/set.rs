@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 
 use super::{Receive, Socket, Transmit, ignore_transient};
 use crate::ambient;

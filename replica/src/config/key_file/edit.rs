@@ -10,8 +10,6 @@ use super::parse::{self, CLIENTS_HEADING, MEMBERS_HEADING};
 use super::{KeyFile, KeyFileError, KeyIds, Secret, new_key, open, read};
 use crate::config::{durable_file, text};
 
-#[doc(hidden)]
-pub use crate::compat::key_file_edit::*;
 
 /// An edit of a key file.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -52,7 +50,9 @@ pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, 
     let new_secret = random_secret()?;
     change(&mut file, step, &new_secret, encrypt)
         .map_err(|reason| KeyFileError::Step { path: path.clone(), reason })?;
-    save(&path, &file, MEMBERS_HEADING, Some(old_metadata))?;
+    // A file from release 0.1.6 may be of either kind.
+    let heading = if has_heading(&path, MEMBERS_HEADING) { MEMBERS_HEADING } else { "# Keys of one group." };
+    save(&path, &file, heading, Some(old_metadata))?;
     Ok(file)
 }
 

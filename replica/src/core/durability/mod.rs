@@ -250,7 +250,7 @@ impl<M: StateMachine> Replica<M> {
     /// acknowledged op (D20).
     pub(super) fn has_synced_log(&self) -> bool {
         let is_own = !self.state.meta().may_lack_synced_ops()
-            || self.ctx.planted(PlantedBug::REPLACED_LOG_COUNTS_AS_POWER_LOSS);
+            || self.ctx.planted(PlantedBug::ReplacedLogCountsAsPowerLoss);
         is_own && self.syncs.is_power_safe && self.adapts_syncs()
     }
 

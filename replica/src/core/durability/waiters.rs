@@ -90,7 +90,7 @@ impl<M: StateMachine> Replica<M> {
             // In `disk` mode, a commit implies the syncs.
             let awaits_reports = needs_sync
                 && state.syncs_in_background()
-                && !ctx.planted(PlantedBug::SYNC_COMPLETES_AT_COMMIT);
+                && !ctx.planted(PlantedBug::SyncCompletesAtCommit);
             let upto =
                 if awaits_reports { peers.quorum_synced(state).min(state.commit()) } else { state.commit() };
             // A new group has its ID once it has applied an op.
@@ -103,7 +103,7 @@ impl<M: StateMachine> Replica<M> {
                 let members: ReplicaSet =
                     peers.iter().map(|(member, _)| member).filter(|member| reached(*member) >= op).collect();
                 let response = SyncResponse {
-                    timeline: if ctx.planted(PlantedBug::SYNC_HIDES_RECOVERY) {
+                    timeline: if ctx.planted(PlantedBug::SyncHidesRecovery) {
                         TimelineTag::default()
                     } else {
                         TimelineTag::new(&state.meta().timeline)
@@ -114,7 +114,7 @@ impl<M: StateMachine> Replica<M> {
                 };
                 let result = match wants_cluster_id
                     && cluster_id != 0
-                    && !ctx.planted(PlantedBug::SYNC_OMITS_CLUSTER_ID)
+                    && !ctx.planted(PlantedBug::SyncOmitsClusterId)
                 {
                     true => response.encode_with_cluster_id(cluster_id),
                     false => response.encode(),

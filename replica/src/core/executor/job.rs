@@ -215,7 +215,7 @@ impl<M: StateMachine> Job<M> {
             && let Some(batch) = self.batches.pop_front()
         {
             if let Some(next) = self.batches.front() {
-                electrode::sys::prefetch(next.payload.as_ptr(), next.payload.len());
+                electrode::internal::sys::prefetch(next.payload.as_ptr(), next.payload.len());
             }
             self.results.failure = self.apply_batch(&batch, may_continue).err();
             if self.applied < batch.last || self.results.failure.is_some() {

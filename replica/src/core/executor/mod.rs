@@ -77,7 +77,7 @@ impl<M: StateMachine> Executor<M> {
         let is_on_disk = service.durable_machine().is_some();
         // An on-disk state machine needs checkpoints, which only driver-run jobs can take.
         ctx.external_jobs |= is_on_disk;
-        let waits_for_storage = is_on_disk && !ctx.planted(PlantedBug::APPLY_BEFORE_STORED);
+        let waits_for_storage = is_on_disk && !ctx.planted(PlantedBug::ApplyBeforeStored);
         let job = Box::new(Job::new(service, ctx.stored_batches.clone()));
         let (summary, snapshots, replacement) = Default::default();
         Self {
@@ -156,10 +156,8 @@ impl<M: StateMachine> Executor<M> {
 
     /// Requests a snapshot of the applied state or a later one. It is emitted as an [`Action::EncodeSnapshot`].
     pub fn request_snapshot(&mut self, ctx: &mut Context, state: &State, is_streamed: bool) {
-        let encoding = match state.version() >= Version::EXACT_SNAPSHOTS {
-            true => SnapshotEncoding::Exact,
-            false => SnapshotEncoding::Plain(ctx.has_plain_some_null.clone()),
-        };
+        let is_plain_only = state.version() < Version::EXACT_SNAPSHOTS;
+        let encoding = SnapshotEncoding { is_plain_only, has_lost_some: ctx.has_lost_some.clone() };
         match self.service().filter(|_| !ctx.external_jobs) {
             Some(service) => {
                 encode(ctx, encoding.apply_to(|| service.snapshot(state.applied())), is_streamed)

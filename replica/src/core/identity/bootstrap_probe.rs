@@ -74,7 +74,7 @@ impl BootstrapProbe {
     /// Records that `sender` sent a datagram for this group. The datagram need not be authenticated, because
     /// a forged one can only delay a bootstrap.
     pub fn on_contact(&mut self, now: u64, sender: ReplicaId, members: usize) {
-        if sender.index() >= members && !self.planted_bugs.has(PlantedBug::BOOTSTRAP_DESPITE_CONTACT) {
+        if sender.index() >= members && !self.planted_bugs.has(PlantedBug::BootstrapDespiteContact) {
             self.unlisted_contact =
                 Some((self.unlisted_contact.map_or(sender, |(earlier, _)| earlier.max(sender)), now));
         }
@@ -92,7 +92,7 @@ impl BootstrapProbe {
         {
             BootstrapProbeResult::Unlisted(sender)
         } else if !(missing.is_empty()
-            || self.planted_bugs.has(PlantedBug::BOOTSTRAP_ON_EMPTY_MAJORITY)
+            || self.planted_bugs.has(PlantedBug::BootstrapOnEmptyMajority)
                 && 2 * self.empty.len() > members)
         {
             BootstrapProbeResult::Missing(missing)
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn no_member_bootstraps_while_another_has_state() {
         assert!(!bootstraps_despite_a_survivor(PlantedBugs::NONE));
-        assert!(bootstraps_despite_a_survivor(PlantedBug::R2.into()));
+        assert!(bootstraps_despite_a_survivor(PlantedBug::BootstrapOnEmptyMajority.into()));
     }
 
     #[test]

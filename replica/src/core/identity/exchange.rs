@@ -16,7 +16,7 @@
 
 use std::collections::BTreeMap;
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::rivals::Rivals;
@@ -73,7 +73,7 @@ impl Exchange {
         if is_restart
             && ctx.config.durable
             && ctx.start_id != 0
-            && !ctx.planted(PlantedBug::VOTE_BEFORE_MEETING_PEERS)
+            && !ctx.planted(PlantedBug::VoteBeforeMeetingPeers)
         {
             ctx.awaits_peers_until = Some(ctx.now + STARTUP_WAIT * ctx.config.leader_timeout_ns);
         }
@@ -255,7 +255,7 @@ impl<M: StateMachine> Replica<M> {
             .ctx
             .application
             .as_ref()
-            .filter(|_| !self.ctx.planted(PlantedBug::OTHER_APPLICATION_ADMITTED));
+            .filter(|_| !self.ctx.planted(PlantedBug::OtherApplicationAdmitted));
         let other = theirs.application.as_ref().filter(|name| own.is_some_and(|own| own != *name));
         if let Some(name) = other {
             self.exchange.other_applications.insert(member, name.clone());
@@ -290,7 +290,7 @@ impl<M: StateMachine> Replica<M> {
         let previous_incarnation = self.peers[from].incarnation();
         let start = KnownStart { incarnation, id: theirs.start_id, view: theirs.view };
         let is_provisional = theirs.log.state == LogState::Incomplete
-            && !self.ctx.planted(PlantedBug::REPLACEMENT_SUPERSEDES_BEFORE_RECOVERY);
+            && !self.ctx.planted(PlantedBug::ReplacementSupersedesBeforeRecovery);
         if previous_incarnation != Some(incarnation) {
             self.peers.admit(
                 &mut self.ctx,
@@ -388,9 +388,9 @@ impl<M: StateMachine> Replica<M> {
         self.exchange.conflict_at[theirs.member.index()] = NEVER;
         self.exchange.reported_conflicts = self.exchange.reported_conflicts.without(theirs.member);
         let bug = if is_replacement(self.ctx.config.storage_id()) {
-            PlantedBug::REPLACEMENT_TREATED_AS_NEW
+            PlantedBug::ReplacementTreatedAsNew
         } else {
-            PlantedBug::ROLLBACK_ACCEPTED
+            PlantedBug::RollbackAccepted
         };
         if let Some(expectation) = expectation.filter(|_| !self.ctx.planted(bug)) {
             self.review_vote(Report::Memory(expectation, theirs.timeline.number));

@@ -3,7 +3,7 @@
 //! A member that resumes after a pause finds old packets in its queues, and claims to serve until its timers expire.
 //! A claim therefore counts only once the member has kept repeating it for longer than those timers run.
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 
 use crate::core::Context;
 use crate::core::plant::PlantedBug;
@@ -33,6 +33,6 @@ impl Rivals {
         let series = Claims { start_id: theirs.start_id, first_at, last_at: ctx.now };
         *claims = (theirs.phase == Phase::Serving).then_some(series);
         let is_lasting = ctx.now >= first_at + CLAIM_TIMEOUTS * ctx.config.leader_timeout_ns;
-        claims.is_some() && (is_lasting || ctx.planted(PlantedBug::SINGLE_CLAIM_STOPS_GROUP))
+        claims.is_some() && (is_lasting || ctx.planted(PlantedBug::SingleClaimStopsGroup))
     }
 }

@@ -42,7 +42,7 @@ pub fn check_compatibility(
     };
     let checks_cluster = !(fences(member, peer)
         || fences(peer, member)
-        || ctx.planted(PlantedBug::FOREIGN_CLUSTER_ID_ACCEPTED));
+        || ctx.planted(PlantedBug::ForeignClusterIdAccepted));
     let is_same_cluster = member.cluster_id == peer.cluster_id || peer.is_replacement && peer.is_blank();
     let has_run = member.is_replacement || checks_cluster && member.cluster_id != 0 && is_same_cluster;
     let has_other_storage =
@@ -52,14 +52,14 @@ pub fn check_compatibility(
     } else if !has_run
         && peer.is_from_backup
         && ctx.config.votes(member.member)
-        && !ctx.planted(PlantedBug::ADMITS_VOTER_WITHOUT_BACKUP)
+        && !ctx.planted(PlantedBug::AdmitsVoterWithoutBackup)
     {
         Verdict::LacksBackup
-    } else if !has_run && has_other_storage && !ctx.planted(PlantedBug::RESTART_AS_NEW_MEMBER) {
+    } else if !has_run && has_other_storage && !ctx.planted(PlantedBug::RestartAsNewMember) {
         Verdict::BootstrappedAgain
-    } else if member.timeline.id != peer.timeline.id && !ctx.planted(PlantedBug::TIMELINES_MIX) {
+    } else if member.timeline.id != peer.timeline.id && !ctx.planted(PlantedBug::TimelinesMix) {
         check_timeline(ctx, member, peer)
-    } else if member.history.conflicts_with(&peer.history) && !ctx.planted(PlantedBug::HISTORIES_NOT_COMPARED)
+    } else if member.history.conflicts_with(&peer.history) && !ctx.planted(PlantedBug::HistoriesNotCompared)
     {
         Verdict::Conflict
     } else {
@@ -85,7 +85,7 @@ fn check_timeline(ctx: &Context, member: &Identity, peer: &Identity) -> Verdict 
         Verdict::Fenced
     } else if member.log.position() > timeline.start || history.conflicts_with(&peer.history) {
         Verdict::Conflict
-    } else if can_check_commits(member, peer) || ctx.planted(PlantedBug::ENTERS_UNCHECKED_TIMELINE) {
+    } else if can_check_commits(member, peer) || ctx.planted(PlantedBug::EntersUncheckedTimeline) {
         Verdict::MissedRecovery
     } else {
         Verdict::Undecided

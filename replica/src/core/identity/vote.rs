@@ -103,7 +103,7 @@ impl<M: StateMachine> Replica<M> {
                 // The planted bug does not store the stop. An in-memory log is incomplete after any restart.
                 if is_lasting
                     && self.ctx.config.durable
-                    && !self.ctx.planted(PlantedBug::STOPPED_MEMBER_SERVES_AFTER_RESTART)
+                    && !self.ctx.planted(PlantedBug::StoppedMemberServesAfterRestart)
                 {
                     self.state.update_meta(&mut self.ctx, ReplicaMeta::mark_log_incomplete);
                 }
@@ -169,7 +169,7 @@ impl<M: StateMachine> Replica<M> {
                     Some(Decision::Postpone)
                 } else if is_superseded
                     && !has_lost_race
-                    && !self.ctx.planted(PlantedBug::SUPERSEDED_TIMELINE_MARKS_LOG_INCOMPLETE)
+                    && !self.ctx.planted(PlantedBug::SupersededTimelineMarksLogIncomplete)
                 {
                     None
                 } else {
@@ -261,7 +261,7 @@ impl<M: StateMachine> Replica<M> {
                 && !logs.can_elect(logs.intact(), timeline.start);
             if !is_interrupted
                 || !may_auto_recover
-                || self.ctx.planted(PlantedBug::AUTO_RECOVERY_NOT_REPEATED)
+                || self.ctx.planted(PlantedBug::AutoRecoveryNotRepeated)
             {
                 return None;
             }
@@ -273,13 +273,13 @@ impl<M: StateMachine> Replica<M> {
             return Some(Decision::Recover { voters: not_intact.with(coordinator), coordinator });
         }
         let missing = not_intact.difference(logs.reported());
-        if !missing.is_empty() && !self.ctx.planted(PlantedBug::UNCERTAIN_TAIL_VOTES_EARLY) {
+        if !missing.is_empty() && !self.ctx.planted(PlantedBug::UncertainTailVotesEarly) {
             return Some(Decision::Wait(ReplicaEvent::AwaitsLogs { members: missing }));
         }
         let (next, log) = logs.best(not_intact)?;
         let is_lossless = have_own_disks
             && (logs.hold_all_commits(|view| self.state.leader_of(view))
-                || self.ctx.planted(PlantedBug::RESUME_WITHOUT_COMPLETE_LOG));
+                || self.ctx.planted(PlantedBug::ResumeWithoutCompleteLog));
         if log.state == LogState::Incomplete && !is_lossless {
             return Some(match may_auto_recover {
                 true => Decision::Recover { voters: not_intact, coordinator: next },
@@ -289,7 +289,7 @@ impl<M: StateMachine> Replica<M> {
         let (donor, best) = logs.best(voters).filter(|_| next == me)?;
         let needs_copy = own_log.state == LogState::Incomplete
             && best.position() > own_log.position()
-            && !self.ctx.planted(PlantedBug::RESUME_WITH_OWN_LOG);
+            && !self.ctx.planted(PlantedBug::ResumeWithOwnLog);
         let donor = if needs_copy { Some((donor, round.synced[donor.index()]?)) } else { None };
         Some(Decision::Resume { best, donor })
     }

@@ -13,7 +13,7 @@ mod status;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::context::{Context, NEVER};
@@ -64,7 +64,7 @@ impl Membership {
         let (time, op) = self.syncs_until;
         (ctx.now < time || state.commit() < op)
             && peers.report_syncs(ctx, state)
-            && !ctx.planted(PlantedBug::CHANGE_COMMITS_BEFORE_SYNC)
+            && !ctx.planted(PlantedBug::ChangeCommitsBeforeSync)
     }
 
     pub fn deadline(&self, state: &State) -> u64 {
@@ -218,7 +218,7 @@ impl Planner<'_> {
         )?;
         let voters = self.state.voters();
         if (voters.has(member) || voters.since > self.state.applied())
-            && !self.ctx.planted(PlantedBug::VOTER_REMOVED_WITHOUT_DEMOTION)
+            && !self.ctx.planted(PlantedBug::VoterRemovedWithoutDemotion)
         {
             return self.set_vote(member, false);
         }
@@ -364,7 +364,7 @@ impl Planner<'_> {
         }
         let has_acked = |member: &ReplicaId| {
             self.peers.confirmed(self.state, *member) >= op
-                || self.ctx.planted(PlantedBug::CHANGE_COUNTS_STALLED_VOTERS)
+                || self.ctx.planted(PlantedBug::ChangeCountsStalledVoters)
         };
         (self.responsive().iter().filter(has_acked).collect(), now >= deadline)
     }

@@ -29,7 +29,7 @@ impl Requests {
     ) -> bool {
         let voters = state.voters();
         let changed_at = match request.1 {
-            _ if ctx.planted(PlantedBug::OLD_MEMBERSHIP_REQUEST_COUNTS) => return false,
+            _ if ctx.planted(PlantedBug::OldMembershipRequestCounts) => return false,
             Step::Vote { member, votes, .. } => (voters.has(member) != votes).then_some(voters.since),
             Step::Remove { member, .. } => voters.has(member).then_some(voters.since),
             Step::Move { member, .. } => state.meta().addresses.get(member).map(|address| address.since),

@@ -89,12 +89,12 @@ impl<M: StateMachine> Replica<M> {
     ) -> Option<Admission> {
         let Self { ctx, state, sessions, .. } = self;
         if let Some(view) = conditions.view.filter(|view| {
-            *view != state.view() && !ctx.planted(PlantedBug::FENCED_WRITE_ADMITTED_IN_ANY_VIEW)
+            *view != state.view() && !ctx.planted(PlantedBug::FencedWriteAdmittedInAnyView)
         }) {
             // Until an op of this view is applied, an earlier transmission of the write that the old leader
             // accepted can still take effect.
             let is_final = state.applied() > self.leader.view_start(state).length
-                || ctx.planted(PlantedBug::FENCE_REPORTED_EARLY);
+                || ctx.planted(PlantedBug::FenceReportedEarly);
             if view < state.view() && is_final {
                 caller.reply(ctx, state, ReplyStatus::BadRequest, ClientReply::FENCED);
                 return Some(Admission::Dropped);
@@ -104,7 +104,7 @@ impl<M: StateMachine> Replica<M> {
         }
         let missing = conditions.after.filter(|after| {
             !sessions.is_ordered(self.executor.idle_service(), *after)
-                && !ctx.planted(PlantedBug::ORDERED_WRITE_OVERTAKES)
+                && !ctx.planted(PlantedBug::OrderedWriteOvertakes)
         })?;
         let write = EarlyWrite { caller, command: command.to_vec(), conditions };
         if let Some(older_copy) = sessions.reorder_buffer.insert(ctx.now, missing, write) {
@@ -230,7 +230,7 @@ impl<M: StateMachine> Replica<M> {
     fn may_outlive_session(&self) -> bool {
         self.has_unapplied_inherited_ops()
             && self.pipeline.ops_ahead(&self.state) > self.ctx.config.client_sessions_max as u64
-            && !self.ctx.planted(PlantedBug::RETRY_LOGGED_AFTER_EVICTION)
+            && !self.ctx.planted(PlantedBug::RetryLoggedAfterEviction)
     }
 
     pub(super) fn has_unapplied_inherited_ops(&self) -> bool {

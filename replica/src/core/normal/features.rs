@@ -72,7 +72,7 @@ impl<M: StateMachine> Replica<M> {
             _ => self.members_below(machine.required_feature_level(command)),
         };
         match crate::machine::catch_app_panic(find_lacking) {
-            Ok(lacking) if lacking.is_empty() || self.ctx.planted(PlantedBug::UNKNOWN_COMMAND_LOGGED) => {
+            Ok(lacking) if lacking.is_empty() || self.ctx.planted(PlantedBug::UnknownCommandLogged) => {
                 return true;
             }
             // An op of an earlier view may be about to switch the feature on.

@@ -216,7 +216,7 @@ impl<M: StateMachine> Replica<M> {
             }
             Some(ChunkResult::Complete(snapshot))
                 if snapshot.op() > state.last_op()
-                    || ctx.planted(PlantedBug::SHORT_NEW_STATE_TRUNCATES_LOG) =>
+                    || ctx.planted(PlantedBug::ShortNewStateTruncatesLog) =>
             {
                 follower.download = None;
                 self.freeze_for(Intent::CatchUp { snapshot });

@@ -195,7 +195,7 @@ impl<M: StateMachine> Replica<M> {
         let service = self
             .executor
             .service()
-            .filter(|_| !self.ctx.planted(PlantedBug::ONLY_TRAFFIC_RECLAIMS_EXPIRED_KEYS));
+            .filter(|_| !self.ctx.planted(PlantedBug::OnlyTrafficReclaimsExpiredKeys));
         service.map_or(0, |service| service.machine().reclaim_ops(time_ms))
     }
 
@@ -245,7 +245,7 @@ impl<M: StateMachine> Replica<M> {
         // D27: the quorum counts this leader, but a restart would not find the log that it has installed.
         if self.syncs.has_unlinked_files
             && ctx.config.durable
-            && !ctx.planted(PlantedBug::COMMIT_DESPITE_MISSING_FILES)
+            && !ctx.planted(PlantedBug::CommitDespiteMissingFiles)
         {
             return;
         }
@@ -417,7 +417,7 @@ impl<M: StateMachine> Replica<M> {
         }
         // If no follower suspects this leader, the delay may come from slow disks. A new leader would not help, so wait longer.
         let may_be_syncing = ctx.config.durable
-            && !ctx.planted(PlantedBug::SLOW_DISK_COUNTS_AS_UNREACHABLE)
+            && !ctx.planted(PlantedBug::SlowDiskCountsAsUnreachable)
             && self.peers.suspecting(ctx).is_empty();
         has_waited(
             self.stalled_since().max(leader.catching_up_at),

@@ -373,7 +373,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Sets whether this replica uses a lease when it leads. It grants leases either way (L12).
     pub(crate) fn set_read_leases(&mut self, enabled: bool) {
-        self.ctx.uses_lease = enabled || self.ctx.planted(PlantedBug::LEASE_WITHOUT_OPT_IN);
+        self.ctx.uses_lease = enabled || self.ctx.planted(PlantedBug::LeaseWithoutOptIn);
     }
 
     /// Answers the waiting reads if the lease is valid. The caller must sample `now` after the reads have arrived.

@@ -54,7 +54,7 @@ impl SyncRace {
         let Some(sample) = self.sample.take_if(|sample| op >= sample.op) else { return };
         let own_ns = ctx.now - sample.sent_at;
         let is_slow = quorum_op >= sample.op && own_ns >= QUICK_SYNC_MS * ctx.config.second_ns() / 1000;
-        let factor = if ctx.planted(PlantedBug::HANDOVER_TO_SLOW_VOTER) { 0 } else { SLOW_FACTOR };
+        let factor = if ctx.planted(PlantedBug::HandoverToSlowVoter) { 0 } else { SLOW_FACTOR };
         let ack = sample.first_ack.filter(|(_, at)| is_slow && factor * (at - sample.sent_at) <= own_ns);
         self.faster = ack.map(|(voter, _)| voter);
         let lost_ns = if self.faster.is_some() { own_ns } else { 0 };

@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
 use crate::core::log::LogEntry;
@@ -82,7 +82,7 @@ impl Space {
     /// Returns how much of the missed log this member fetches before it asks for a snapshot instead.
     pub fn fetched_log_bytes_max(&self, ctx: &Context) -> u64 {
         match (self.transfer_overflows, self.room(ctx, ctx.config.me)) {
-            _ if ctx.planted(PlantedBug::FETCHES_LOG_THAT_DOES_NOT_FIT) => u64::MAX,
+            _ if ctx.planted(PlantedBug::FetchesLogThatDoesNotFit) => u64::MAX,
             // The room is half of what the next snapshot would leave. Without any, a log is more likely to fit than a snapshot.
             (0, room) => room.filter(|bytes| *bytes > 0).map_or(u64::MAX, |bytes| 2 * bytes),
             // The estimate was wrong, so the attempts alternate.
@@ -153,7 +153,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Takes this member out of normal operation while its log `is_full`. It rejoins as it would after a restart.
     pub(crate) fn set_log_full(&mut self, is_full: bool) {
-        self.space.is_log_full = is_full && !self.ctx.planted(PlantedBug::APPEND_BEYOND_ALLOCATED_LOG);
+        self.space.is_log_full = is_full && !self.ctx.planted(PlantedBug::AppendBeyondAllocatedLog);
         match self.state.role() {
             _ if !self.space.is_log_full => {}
             Role::Leader => self.change_view_to(self.state.next_view(), ViewChangeReason::Handover),
@@ -199,7 +199,7 @@ impl<M: StateMachine> Replica<M> {
     #[inline]
     pub(super) fn quorum_has_room(&self, command_bytes: usize) -> bool {
         let Self { ctx, space, .. } = self;
-        if ctx.now >= space.last_expiry || ctx.planted(PlantedBug::WRITES_WITHOUT_ROOM) {
+        if ctx.now >= space.last_expiry || ctx.planted(PlantedBug::WritesWithoutRoom) {
             return true;
         }
         let needed = (self.pipeline.queued_bytes() + command_bytes) as u64;
@@ -213,7 +213,7 @@ impl<M: StateMachine> Replica<M> {
             true => space.is_log_low,
             false => ctx.now < space.low_until[member.index()],
         };
-        self.holds_for_quorum(|member| !is_low(member)) || ctx.planted(PlantedBug::CANCELLATIONS_USE_UP_LOG)
+        self.holds_for_quorum(|member| !is_low(member)) || ctx.planted(PlantedBug::CancellationsUseUpLog)
     }
 
     /// Returns whether a condition holds for a quorum of the running voters, or whether too few are running to tell.

@@ -22,8 +22,8 @@ pub struct SnapshotTrigger {
 
 impl<M: StateMachine> Replica<M> {
     /// Returns whether a snapshot has written `Some(None)` or `Some(())` as `None` (M17).
-    pub(crate) fn has_plain_some_null(&self) -> bool {
-        self.ctx.has_plain_some_null.load(std::sync::atomic::Ordering::Relaxed)
+    pub(crate) fn has_lost_some(&self) -> bool {
+        self.ctx.has_lost_some.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Stores the batch that was just appended to the log.
@@ -83,7 +83,7 @@ impl<M: StateMachine> Replica<M> {
     pub(in crate::core) fn store_installed_log(&mut self, install: Action) {
         match &install {
             Action::InstallLog { snapshot: None, entries, .. }
-                if !self.ctx.planted(PlantedBug::VIEW_CHANGE_RESETS_SNAPSHOT_COUNT) =>
+                if !self.ctx.planted(PlantedBug::ViewChangeResetsSnapshotCount) =>
             {
                 self.state.mark_log_stored();
                 self.snapshot_trigger.bytes +=

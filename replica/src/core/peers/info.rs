@@ -217,7 +217,7 @@ impl Peers {
     /// Stores and announces a protocol version.
     pub fn upgrade(&self, ctx: &mut Context, state: &mut State, version: Version) {
         if state.version() < version {
-            state.update_meta(ctx, |meta| meta.protocol_version = Some(version));
+            state.update_meta(ctx, |meta| meta.set_protocol_version(version));
             ctx.report(ReplicaEvent::Upgraded { version: version.0 });
             self.broadcast_info(ctx, state);
         }

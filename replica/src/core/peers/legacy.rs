@@ -150,7 +150,7 @@ impl<M: StateMachine> Replica<M> {
         if !self.handshake.check(&mut self.ctx, &mut self.state, &mut self.peers, greeting) {
             return;
         }
-        if is_welcome || self.ctx.planted(PlantedBug::REPLAYED_HELLO_COUNTS_AS_ALIVE) {
+        if is_welcome || self.ctx.planted(PlantedBug::ReplayedHelloCountsAsAlive) {
             if self.peers[from].incarnation() != Some(incarnation) {
                 let (has_restarted, start) =
                     (self.peers[from].is_admitted(), KnownStart { incarnation, ..Default::default() });
@@ -192,7 +192,7 @@ impl Handshake {
             let has_other_storage = stored != 0
                 && storage_id != stored
                 && !is_new_replacement
-                && !ctx.planted(PlantedBug::RESTART_AS_NEW_MEMBER);
+                && !ctx.planted(PlantedBug::RestartAsNewMember);
             let is_unverified =
                 (stored == 0 || has_other_storage || is_new_replacement) && Some(incarnation) >= admitted;
             if is_unverified && !self.check_cluster_id(ctx, state, peers, greeting) {
@@ -236,7 +236,7 @@ impl Handshake {
         greeting: Greeting,
     ) -> bool {
         let Greeting { from, incarnation, .. } = greeting;
-        if state.meta().cluster_id() == 0 || ctx.planted(PlantedBug::FOREIGN_CLUSTER_ID_ACCEPTED) {
+        if state.meta().cluster_id() == 0 || ctx.planted(PlantedBug::ForeignClusterIdAccepted) {
             return true;
         }
         let version = self.sender_version(ctx, state, peers, greeting);
@@ -258,7 +258,7 @@ impl Handshake {
             && ctx.config.votes(from)
             && !is_replacement(greeting.storage_id)
             && peers[from].reports(incarnation).queries.cluster.response == Some(0)
-            && !ctx.planted(PlantedBug::ADMITS_VOTER_WITHOUT_BACKUP)
+            && !ctx.planted(PlantedBug::AdmitsVoterWithoutBackup)
         {
             ctx.send(from, PeerMessage::Refused { incarnation, reason: Refusal::NOT_RESTORED });
             return false;
@@ -283,9 +283,9 @@ impl Handshake {
         if (last_incarnation == 0 && !is_new_replacement)
             || last_incarnation == incarnation
             || ctx.planted(if is_new_replacement {
-                PlantedBug::REPLACEMENT_TREATED_AS_NEW
+                PlantedBug::ReplacementTreatedAsNew
             } else {
-                PlantedBug::ROLLBACK_ACCEPTED
+                PlantedBug::RollbackAccepted
             })
         {
             return true;

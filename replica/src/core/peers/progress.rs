@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use electrode::abi::HEADER_BYTES;
+use electrode::internal::abi::HEADER_BYTES;
 use electrode::flow::{Limits, Sender};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 

@@ -74,13 +74,13 @@ impl LeaderReads {
         self.bytes += query.len();
         ctx.counters.reads += 1;
         let reused =
-            self.queries.in_flight().filter(|_| ctx.planted(PlantedBug::READ_REUSES_EARLIER_CONFIRMATION));
+            self.queries.in_flight().filter(|_| ctx.planted(PlantedBug::ReadReusesEarlierConfirmation));
         self.waiting.push_back(WaitingRead {
             caller: Caller { attempt: 0, ..caller },
             query: ctx.payloads.copy(query),
             arrived_at: ctx.now,
             // Only an op of this view shows which inherited ops are committed (L10).
-            read_index: match ctx.planted(PlantedBug::READ_BEFORE_INHERITED_OPS_APPLY) {
+            read_index: match ctx.planted(PlantedBug::ReadBeforeInheritedOpsApply) {
                 true => state.commit(),
                 false => state.commit().max(inherited_op.next()),
             },

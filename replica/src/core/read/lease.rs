@@ -57,7 +57,7 @@ impl LeaseGrant {
     }
 
     pub fn has_expired(&self, ctx: &Context) -> bool {
-        ctx.now >= self.until || ctx.planted(PlantedBug::VOTE_BEFORE_GRANT_EXPIRES)
+        ctx.now >= self.until || ctx.planted(PlantedBug::VoteBeforeGrantExpires)
     }
 
     /// Records that `member` has left all views before `view`. Returns whether this ends the grant early,
@@ -114,7 +114,7 @@ impl Lease {
     /// everything that earlier leaders committed (L18).
     pub fn applied_renewal(&self, ctx: &Context, state: &State) -> Option<(OpNumber, u64)> {
         self.renewal.filter(|(op, _)| {
-            *op <= if ctx.planted(PlantedBug::LEASE_BEFORE_INHERITED_OPS_APPLY) {
+            *op <= if ctx.planted(PlantedBug::LeaseBeforeInheritedOpsApply) {
                 state.commit()
             } else {
                 state.applied()
@@ -131,8 +131,8 @@ impl Lease {
         };
         let grant = peers.quorum_value(state.voters(), grant).unwrap_or(longest);
         if grant > 0 {
-            let start = if ctx.planted(PlantedBug::LEASE_STARTS_AT_ACK) { ctx.now } else { sent_at };
-            let length = if ctx.planted(PlantedBug::LEASE_WITHOUT_DRIFT_MARGIN) {
+            let start = if ctx.planted(PlantedBug::LeaseStartsAtAck) { ctx.now } else { sent_at };
+            let length = if ctx.planted(PlantedBug::LeaseWithoutDriftMargin) {
                 grant
             } else {
                 grant - grant / DRIFT_MARGIN_DIVISOR

@@ -95,11 +95,11 @@ impl Queries {
     pub fn on_tail(&mut self, ctx: &Context, from: ReplicaId, number: u64, last: OpNumber) -> Option<Query> {
         let query = self.in_flight.as_mut().or(self.abandoned.as_mut());
         let query = query.filter(|query| query.number == number)?;
-        if !query.voters.has(from) && !ctx.planted(PlantedBug::LEARNER_CONFIRMS_READS) {
+        if !query.voters.has(from) && !ctx.planted(PlantedBug::LearnerConfirmsReads) {
             return None;
         }
         (query.responded, query.highest_op) = (query.responded.with(from), query.highest_op.max(last));
-        if query.responded.len() + usize::from(ctx.planted(PlantedBug::QUORUM_READ_ASKS_TOO_FEW))
+        if query.responded.len() + usize::from(ctx.planted(PlantedBug::QuorumReadAsksTooFew))
             < query.voters.quorum()
         {
             return None;

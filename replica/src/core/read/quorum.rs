@@ -76,7 +76,7 @@ impl QuorumReads {
             }) == Some(true);
         if accepts {
             let reuses = self.queries.in_flight().is_some()
-                && ctx.planted(PlantedBug::READ_REUSES_EARLIER_QUORUM_READ);
+                && ctx.planted(PlantedBug::ReadReusesEarlierQuorumRead);
             let reads = if reuses { &mut self.asked } else { &mut self.queued };
             reads.push((caller, ctx.payloads.copy(query)));
             self.count += 1;

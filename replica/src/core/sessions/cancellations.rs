@@ -18,7 +18,7 @@ impl Cancellations {
     /// Collects the unapplied cancellations in a new leader's log. The leader needs them because it admits
     /// writes before it has applied that log.
     pub fn inherited(ctx: &mut Context, state: &State) -> Self {
-        if !state.is_leader() || ctx.planted(PlantedBug::UNAPPLIED_CANCELLATIONS_OVERLOOKED) {
+        if !state.is_leader() || ctx.planted(PlantedBug::UnappliedCancellationsOverlooked) {
             return Self::default();
         }
         let mut inherited = Self::default();

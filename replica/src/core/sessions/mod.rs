@@ -45,7 +45,7 @@ pub struct Sessions {
     pub reorder_buffer: ReorderBuffer,
     pub cancellations: Cancellations,
     pub transfers: Transfers,
-    /// The last accepted request of each session. Only for [`PlantedBug::REMEMBERS_UNCOMMITTED_REQUESTS`], which treats retries of uncommitted
+    /// The last accepted request of each session. Only for [`PlantedBug::RemembersUncommittedRequests`], which treats retries of uncommitted
     /// requests as duplicates.
     accepted: BTreeMap<u64, u64>,
 }
@@ -74,7 +74,7 @@ impl Sessions {
         is_conditional: bool,
     ) -> Dedup {
         let Caller { address, client, request, .. } = caller;
-        if ctx.planted(PlantedBug::REMEMBERS_UNCOMMITTED_REQUESTS)
+        if ctx.planted(PlantedBug::RemembersUncommittedRequests)
             && self.accepted.get(&client) >= Some(&request)
         {
             return Dedup::Duplicate;
@@ -92,7 +92,7 @@ impl Sessions {
         let is_unapplied = matches!(lookup, Lookup::New | Lookup::Unknown);
         let lookup = match service
             .cancellation(client)
-            .filter(|_| is_unapplied && !ctx.planted(PlantedBug::CANCELLED_WRITE_ADMITTED))
+            .filter(|_| is_unapplied && !ctx.planted(PlantedBug::CancelledWriteAdmitted))
         {
             Some(last) if request == last.request => {
                 cancellations::confirm(ctx, state, caller, last);
@@ -136,7 +136,7 @@ impl Sessions {
         }
         ctx.counters.requests_accepted += 1;
         self.in_flight.insert(caller.client, caller.request, caller.address);
-        if ctx.planted(PlantedBug::REMEMBERS_UNCOMMITTED_REQUESTS) {
+        if ctx.planted(PlantedBug::RemembersUncommittedRequests) {
             self.accepted.insert(caller.client, caller.request);
         }
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::wire::message::{FragmentAck, WINDOW_FRAGMENTS};
-use electrode::abi::HEADER_BYTES;
+use electrode::internal::abi::HEADER_BYTES;
 
 const LENGTH: u32 = 9000;
 const ACK_BYTES: usize = HEADER_BYTES + 24;

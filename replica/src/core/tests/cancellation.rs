@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use electrode::abi::HEADER_BYTES;
+use electrode::internal::abi::HEADER_BYTES;
 
 use super::network::Network;
 use super::*;
@@ -86,7 +86,7 @@ fn unconfirmed_cancellation_has_unknown_outcome() {
 #[test]
 fn new_leader_respects_unapplied_cancellations() {
     // Planted bug W5: a new leader overlooks the cancellations that it has not applied.
-    for (planted_bugs, accepted) in [(PlantedBugs::NONE, 0), (PlantedBug::W5.into(), 1)] {
+    for (planted_bugs, accepted) in [(PlantedBugs::NONE, 0), (PlantedBug::UnappliedCancellationsOverlooked.into(), 1)] {
         let (mut replica, mut bytes) = (follower(1, 3), payload(&[]).to_vec());
         replica.ctx.config.plants = planted_bugs;
         Cancellation::entry(&Cancellation { client: 7, request: 1, is_evicted: false }.encode())
@@ -103,7 +103,7 @@ fn new_leader_respects_unapplied_cancellations() {
 fn retry_of_an_inherited_write_is_not_applied_again_after_an_eviction() {
     // Planted bug W7: a new leader logs a retry so late that its session is evicted in between.
     for (plants, sessions, accepted) in
-        [(PlantedBugs::NONE, 2, 0), (PlantedBugs::NONE, 4, 1), (PlantedBug::W7.into(), 2, 1)]
+        [(PlantedBugs::NONE, 2, 0), (PlantedBugs::NONE, 4, 1), (PlantedBug::RetryLoggedAfterEviction.into(), 2, 1)]
     {
         let mut replica = connected(ReplicaConfig { plants, client_sessions_max: sessions, ..config(1, 3) });
         for (at, (client, request)) in (1..).zip([(7, 1), (7, 2), (8, 1), (9, 1)]) {

@@ -200,7 +200,7 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
 #[test]
 fn restored_member_rejects_leader_without_backup() {
     // Planted bug R1: a restored member admits an initial voter that lacks the backup.
-    for (planted_bugs, follows) in [(PlantedBugs::NONE, false), (PlantedBug::R1.into(), true)] {
+    for (planted_bugs, follows) in [(PlantedBugs::NONE, false), (PlantedBug::AdmitsVoterWithoutBackup.into(), true)] {
         let restored = |me| {
             let mut config = ReplicaConfig { plants: planted_bugs, ..config(me, 3) };
             config.meta_mut().mark_restored();

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::client::session::{Group, Session, Step};
-use electrode::abi::{HEADER_BYTES, MEMBERS_MAX};
+use electrode::internal::abi::HEADER_BYTES;
+use electrode::MEMBERS_MAX;
 
 const LEADER: usize = 25;
 

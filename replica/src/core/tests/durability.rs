@@ -132,7 +132,7 @@ fn commit_completes_only_a_wait_for_replication() {
     for (request, plants, expected) in [
         (SyncRequest::REPLICATED, PlantedBugs::NONE, 1),
         (SyncRequest::SYNCED, PlantedBugs::NONE, 0),
-        (SyncRequest::SYNCED, PlantedBug::W6.into(), 1),
+        (SyncRequest::SYNCED, PlantedBug::SyncCompletesAtCommit.into(), 1),
     ] {
         let mut group = group(3, &[], plants);
         request_sync(&mut group, request);
@@ -142,7 +142,7 @@ fn commit_completes_only_a_wait_for_replication() {
 
 #[test]
 fn voter_change_waits_for_syncs() {
-    for plants in [PlantedBugs::NONE, PlantedBug::V5.into()] {
+    for plants in [PlantedBugs::NONE, PlantedBug::ChangeCommitsBeforeSync.into()] {
         let mut group = group(3, &[], plants);
         write_for(&mut group, 200);
         // Repeats the request, and returns the numbers of logged and of committed voters.

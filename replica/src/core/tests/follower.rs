@@ -209,7 +209,7 @@ fn missed_log_that_exceeds_the_room_is_replaced_by_a_snapshot() {
     for (room, plants, wants_snapshot) in [
         (1 << 20, PlantedBugs::NONE, false),
         (10, PlantedBugs::NONE, true),
-        (10, PlantedBug::P36.into(), false),
+        (10, PlantedBug::FetchesLogThatDoesNotFit.into(), false),
     ] {
         let mut replica = connected(ReplicaConfig { plants, ..config(1, 3) });
         replica.set_room(room);
@@ -225,6 +225,18 @@ fn missed_log_that_exceeds_the_room_is_replaced_by_a_snapshot() {
             assert_eq!((replica.role(), replica.applied()), (RoleName::Follower, op(3)));
         }
     }
+}
+
+#[test]
+fn log_is_fetched_after_all_if_the_donor_sends_no_snapshot() {
+    use crate::core::transfer::Fetch;
+    let mut replica = following(3);
+    let mut fetch = Fetch::start(&mut replica.ctx, id(0), View(3), op(0), op(3), None);
+    fetch.on_batch(&mut replica.ctx, entries(0, 1).remove(0));
+    fetch.limit_log(&mut replica.ctx, 0);
+    assert!(sent(&drain(&mut replica), 0).contains(&&get_snapshot(0, 0)));
+    Fetch::start(&mut replica.ctx, id(0), View(3), op(0), op(3), Some(fetch));
+    assert!(matches!(sent(&drain(&mut replica), 0)[..], [PeerMessage::GetState { after: OpNumber(0), .. }]));
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn members_of_different_applications_ignore_each_other_and_keep_running() {
         ([Some("orders"), None], PlantedBugs::NONE, true),
         ([None, Some("orders")], PlantedBugs::NONE, true),
         ([Some("orders"), Some("tickets")], PlantedBugs::NONE, false),
-        ([Some("orders"), Some("tickets")], PlantedBug::P35.into(), true),
+        ([Some("orders"), Some("tickets")], PlantedBug::OtherApplicationAdmitted.into(), true),
     ] {
         let [mut first, mut second] = [1, 2].map(|me| {
             let mut replica = start(me, ReplicaMeta::default(), 7, me.into());
@@ -99,7 +99,7 @@ fn recovery_without_a_commit_supersedes_only_what_it_knew_of() {
         (0, 0, PlantedBugs::NONE, LogState::Intact),
         (0, 1, PlantedBugs::NONE, LogState::Incomplete),
         (100, 1, PlantedBugs::NONE, LogState::Intact),
-        (100, 1, PlantedBug::O13.into(), LogState::Incomplete),
+        (100, 1, PlantedBug::SupersededTimelineMarksLogIncomplete.into(), LogState::Incomplete),
     ] {
         let mut meta = ReplicaMeta::default();
         *meta.timeline =
@@ -122,7 +122,7 @@ fn timeline_is_entered_only_through_a_peer_that_can_check_the_commits() {
     // `next_origin` is the op with which view 1 started, if the peer knows that.
     for (next_origin, peer_log_view, plants, enters, state) in [
         (None, 0, PlantedBugs::NONE, false, LogState::Intact),
-        (None, 0, PlantedBug::P30.into(), true, LogState::Intact),
+        (None, 0, PlantedBug::EntersUncheckedTimeline.into(), true, LogState::Intact),
         (None, 2, PlantedBugs::NONE, true, LogState::Intact),
         (Some(3), 0, PlantedBugs::NONE, true, LogState::Intact),
         (Some(2), 0, PlantedBugs::NONE, false, LogState::Incomplete),
@@ -261,7 +261,7 @@ fn longest_history_fits_recovery_status() {
 #[test]
 fn membership_request_is_outdated_once_undone() {
     // Planted bug V4: a membership request counts however old it is.
-    for planted_bugs in [PlantedBugs::NONE, PlantedBug::V4.into()] {
+    for planted_bugs in [PlantedBugs::NONE, PlantedBug::OldMembershipRequestCounts.into()] {
         let mut group = network::Network::new(3, 0);
         group.run(500);
         let step = Step::Vote { member: id(2), votes: false, dry_run: false };
@@ -288,7 +288,7 @@ fn membership_request_is_outdated_once_undone() {
 fn unrecovered_replacement_leaves_old_directory_valid() {
     // Planted bug R3: a replacement supersedes the old directory before it has recovered.
     for (planted_bugs, role) in
-        [(PlantedBugs::NONE, RoleName::ViewChange), (PlantedBug::R3.into(), RoleName::Recovering)]
+        [(PlantedBugs::NONE, RoleName::ViewChange), (PlantedBug::ReplacementSupersedesBeforeRecovery.into(), RoleName::Recovering)]
     {
         let (mut peer, mut old) =
             (start(1, ReplicaMeta::default(), 7, 1), start(2, ReplicaMeta::default(), 500, 2));

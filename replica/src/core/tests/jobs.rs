@@ -193,7 +193,7 @@ fn on_disk_machine_applies_only_stored_ops() {
     use crate::machine::on_disk::{OnDisk, file_counter::FileCounter};
 
     for (planted_bugs, is_process) in
-        [(PlantedBugs::NONE, false), (PlantedBugs::NONE, true), (PlantedBug::J3.into(), false)]
+        [(PlantedBugs::NONE, false), (PlantedBugs::NONE, true), (PlantedBug::ApplyBeforeStored.into(), false)]
     {
         let config = ReplicaConfig { durable: true, plants: planted_bugs, ..config(1, 3) };
         let machines =

@@ -72,7 +72,7 @@ fn reads_share_only_the_next_query() {
 #[test]
 fn delayed_response_confirms_no_later_read() {
     for (plants, clients) in
-        [(PlantedBugs::NONE, &[8][..]), (PlantedBug::READ_REUSES_EARLIER_CONFIRMATION.into(), &[8, 9])]
+        [(PlantedBugs::NONE, &[8][..]), (PlantedBug::ReadReusesEarlierConfirmation.into(), &[8, 9])]
     {
         let mut replica = leader(3);
         replica.update_config(|config| config.plants = plants);
@@ -84,7 +84,7 @@ fn delayed_response_confirms_no_later_read() {
 
 #[test]
 fn duplicates_and_learners_do_not_count() {
-    for (plants, is_served) in [(PlantedBugs::NONE, false), (PlantedBug::LEARNER_CONFIRMS_READS.into(), true)]
+    for (plants, is_served) in [(PlantedBugs::NONE, false), (PlantedBug::LearnerConfirmsReads.into(), true)]
     {
         let mut replica = leader(5);
         replica.update_config(|config| config.plants = plants);

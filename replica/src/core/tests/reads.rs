@@ -363,8 +363,8 @@ fn lease_and_announced_commit_wait_for_apply() {
     // Planted bug J2: a lease starts before the inherited ops are applied.
     let cases = [
         (PlantedBugs::NONE, (0, false)),
-        (PlantedBug::J1.into(), (1, false)),
-        (PlantedBug::J2.into(), (0, true)),
+        (PlantedBug::UnappliedCommitsAnnounced.into(), (1, false)),
+        (PlantedBug::LeaseBeforeInheritedOpsApply.into(), (0, true)),
     ];
     for (planted_bugs, (announced, has_lease)) in cases {
         let mut leader = leader_with_grants([300; 4]);

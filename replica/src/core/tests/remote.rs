@@ -8,7 +8,7 @@ use crate::RequestKind;
 use crate::client::session::{Group, Session, Step};
 use crate::config::ClusterConfig;
 use crate::wire::message::Fragment;
-use electrode::abi::HEADER_BYTES;
+use electrode::internal::abi::HEADER_BYTES;
 
 const MB: usize = 1_000_000;
 

@@ -250,7 +250,7 @@ fn unsynced_loss_needs_no_operator_if_a_log_holds_every_commit() {
 
 #[test]
 fn member_holds_every_commit_before_it_resumes() {
-    for (plants, ops) in [(PlantedBugs::NONE, 9), (PlantedBug::R4.into(), 5)] {
+    for (plants, ops) in [(PlantedBugs::NONE, 9), (PlantedBug::ResumeWithOwnLog.into(), 5)] {
         let mut group = after_power_cut([(Incomplete, 3), (Intact, 9), (Incomplete, 5)], &[], plants);
         (0..1000).for_each(|_| group.step());
         let resumed = Action::Say(ReplicaEvent::ResumesVoting { view: View(4), op: op(ops) });

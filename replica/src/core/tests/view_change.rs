@@ -338,7 +338,7 @@ fn slow_disks_extend_view_change_timeout() {
 /// D27: the two members that know of the inherited op would leave only one copy of it.
 #[test]
 fn new_leader_commits_nothing_while_its_files_are_missing() {
-    for (plants, early_commit) in [(PlantedBugs::NONE, 0), (PlantedBug::O34.into(), 1)] {
+    for (plants, early_commit) in [(PlantedBugs::NONE, 0), (PlantedBug::CommitDespiteMissingFiles.into(), 1)] {
         let mut replica = connected(ReplicaConfig { durable: true, plants, ..config(1, 3) });
         replica.on_logged(0, View(0), op(1), op(1), op(0), &payload(&[(1, 1, &set("v"))]));
         replica.set_unlinked_files(true);

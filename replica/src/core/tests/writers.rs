@@ -129,7 +129,7 @@ fn writes_are_applied_in_order_and_once() {
         assert_eq!(check(seed, Scenario::default()), (WRITES.into(), vec![]), "seed {seed}");
     }
     // Planted bug W1: an ordered write is admitted before its predecessor.
-    assert_eq!(run(0, Scenario { planted_bugs: PlantedBug::W1.into(), ..Scenario::default() }).1, None);
+    assert_eq!(run(0, Scenario { planted_bugs: PlantedBug::OrderedWriteOvertakes.into(), ..Scenario::default() }).1, None);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn fenced_writes_fail_definitively_after_view_change() {
         assert!(errors.iter().all(|error| matches!(error, WriteError::NotApplied(_))));
     }
     // Planted bug W2: a write that is bound to one view is admitted in any view.
-    assert_eq!(run(0, Scenario { planted_bugs: PlantedBug::W2.into(), ..fenced }).1, Some(WRITES.into()));
+    assert_eq!(run(0, Scenario { planted_bugs: PlantedBug::FencedWriteAdmittedInAnyView.into(), ..fenced }).1, Some(WRITES.into()));
 }
 
 /// Delivers one attempt of a session's first write, and returns the resulting actions.
@@ -169,7 +169,7 @@ fn fenced_is_reported_only_after_barrier() {
     };
     // Planted bug W3: a write is reported as fenced before the new view has applied an op.
     for (planted_bugs, status_before_barrier) in
-        [(PlantedBugs::NONE, ReplyStatus::TryAgain), (PlantedBug::W3.into(), ReplyStatus::BadRequest)]
+        [(PlantedBugs::NONE, ReplyStatus::TryAgain), (PlantedBug::FenceReportedEarly.into(), ReplyStatus::BadRequest)]
     {
         // The new leader has client 2's uncommitted write in its log.
         let mut replica = candidate();

@@ -67,6 +67,8 @@ pub struct Fetch {
     block_ops: u64,
     /// The size of the fetched batches, or `None` once a snapshot has been requested.
     log_bytes: Option<u64>,
+    /// Whether the donor has the log too.
+    is_download_optional: bool,
 }
 
 impl Fetch {
@@ -85,7 +87,8 @@ impl Fetch {
             Some(earlier) => Self {
                 upto,
                 requester: requester(ctx, earlier.last_op().0),
-                download: earlier.download.map(|old| Download {
+                // A donor that has sent nothing may be unable to take a snapshot.
+                download: earlier.download.filter(|old| !earlier.is_download_optional || old.requester.received() > 0).map(|old| Download {
                     requester: requester(ctx, old.requester.received()),
                     uses_ranges: false,
                     ..old
@@ -102,6 +105,7 @@ impl Fetch {
                 requester: requester(ctx, keep.0),
                 block_ops: ctx.config.repair_ops,
                 log_bytes: Some(0),
+                is_download_optional: false,
             },
         };
         fetch.request(ctx);
@@ -177,7 +181,7 @@ impl Fetch {
         if self.log_bytes.take_if(|bytes| *bytes > bytes_max).is_some() {
             self.fetched.entries.clear();
             self.out_of_order.clear();
-            self.download = Some(Download::new(ctx));
+            (self.download, self.is_download_optional) = (Some(Download::new(ctx)), true);
             self.request(ctx);
         }
     }
@@ -193,7 +197,7 @@ impl Fetch {
             self.fetched.entries.clear();
             self.out_of_order.clear();
         }
-        (self.download, self.log_bytes) = (Some(Download::new(ctx)), None);
+        (self.download, self.log_bytes, self.is_download_optional) = (Some(Download::new(ctx)), None, false);
         self.request(ctx);
         true
     }

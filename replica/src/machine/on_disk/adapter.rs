@@ -385,11 +385,6 @@ impl StateMachine for OnDisk {
     fn as_on_disk(&mut self) -> Option<&mut OnDisk> {
         Some(self)
     }
-
-    // Wrappers written for earlier releases forward only the old names.
-    fn answer_bytes_max(&self) -> usize {
-        self.response_bytes_max()
-    }
 }
 
 impl fmt::Debug for OnDisk {

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
-use electrode::sys::files;
+use electrode::internal::sys::files;
 
 /// The device and inode number of a file.
 pub(super) type FileId = (u64, u64);

@@ -28,9 +28,9 @@ impl<M: StateMachine> Driver<M> {
             tag: 0,
             targets: self.peers,
             // The planted bug counts the acks of learners too.
-            voters: if self.bugs.has(PlantedBug::LEARNER_ACKS_COUNT) { self.peers } else { voters },
+            voters: if self.bugs.has(PlantedBug::LearnerAcksCount) { self.peers } else { voters },
             // The threshold excludes the leader (L4). The planted bug commits after a single ack.
-            threshold: if self.bugs.has(PlantedBug::COMMIT_ON_SINGLE_ACK) {
+            threshold: if self.bugs.has(PlantedBug::CommitOnSingleAck) {
                 1
             } else {
                 all_voters.quorum() as u32 - 1
@@ -59,7 +59,7 @@ impl<M: StateMachine> Driver<M> {
                 self.send_calls()?;
             }
             // The planted bug delays this update until the replies have been sent.
-            if !self.bugs.has(PlantedBug::REPLY_BEFORE_CACHE_INVALIDATION) {
+            if !self.bugs.has(PlantedBug::ReplyBeforeCacheInvalidation) {
                 self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
             }
             let Self { replica, endpoint, inbox: Inbox { observer, local, .. }, .. } = self;
@@ -119,7 +119,7 @@ impl<M: StateMachine> Driver<M> {
                         self.persistence.storage.poll()?;
                     }
                     // The planted bug skipped the freeze before the view change, so the gate may still be open.
-                    if self.bugs.has(PlantedBug::GATE_OPEN_AFTER_VOTE) {
+                    if self.bugs.has(PlantedBug::GateOpenAfterVote) {
                         self.endpoint.gate().freeze(&mut |_| {})?;
                     }
                     match role {

@@ -140,7 +140,7 @@ impl<M: StateMachine> Driver<M> {
     /// Returns the members to which this process may forward a client's request. A copy of a member knows the
     /// addresses of the group, but completes no handshake with it (M12).
     pub(super) fn forwarding_targets(&self) -> ReplicaSet {
-        match self.replica.config().plants.has(PlantedBug::FORWARD_BEFORE_ADMISSION) {
+        match self.replica.config().plants.has(PlantedBug::ForwardBeforeAdmission) {
             true => self.replica.config().others(),
             false => self.replica.admitted().difference(self.addresses.moved),
         }

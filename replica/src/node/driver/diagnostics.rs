@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use electrode::Endpoint;
-use electrode::diagnostics::{FaultWatch, silence_under_overload};
+use electrode::internal::diagnostics::{FaultWatch, silence_under_overload};
 use electrode::types::{OpNumber, ReplicaId};
 
 use super::events::{Events, Remedy};
@@ -29,7 +29,7 @@ pub(super) struct Diagnostics {
     transfer: Option<(u64, u64)>,
     other_applications: BTreeMap<ReplicaId, String>,
     is_time_ahead: bool,
-    has_plain_some_null: bool,
+    has_lost_some: bool,
 }
 
 const TRANSFER_REPORT_NS: u64 = 5_000_000_000;
@@ -128,10 +128,11 @@ impl Diagnostics {
                  until they have caught up: TTLs last twice as long, and absolute expiry times come early"
             ));
         }
-        if replica.has_plain_some_null() && !std::mem::replace(&mut self.has_plain_some_null, true) {
+        if replica.has_lost_some() && !std::mem::replace(&mut self.has_lost_some, true) {
             events.warn(
-                "the state holds a value such as `Some(None)` or `Some(())`, which this group's snapshots store as `None`. Upgrade all \
-                 members, and then raise the protocol version with `paxos-demo member upgrade` or Membership::upgrade",
+                "the state holds a value such as `Some(None)` or `Some(())`, which this group's snapshots store as `None`. Below protocol \
+                 version 4, upgrade all members, and then run `paxos-demo member upgrade` or Membership::upgrade. Otherwise use an enum of \
+                 your own for it",
             );
         }
     }

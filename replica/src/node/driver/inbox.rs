@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use electrode::Event;
-use electrode::abi::MEMBERS_MAX;
-use electrode::diagnostics::{PathProber, Probe};
+use electrode::{Event, MEMBERS_MAX};
+use electrode::internal::diagnostics::{PathProber, Probe};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use super::events::{Events, Remedy};
@@ -113,7 +112,7 @@ impl Inbox {
             // Port 0 is reserved for local clients, and cannot receive a reply.
             Event::Message { from, .. } if from.port() == 0 => {}
             Event::Misaddressed { from, sender, .. }
-                if replica.config().plants.has(PlantedBug::PEER_MOVED_TO_SENDER_ADDRESS) =>
+                if replica.config().plants.has(PlantedBug::PeerMovedToSenderAddress) =>
             {
                 self.claimed_address = Some((sender, from));
             }

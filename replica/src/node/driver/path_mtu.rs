@@ -1,6 +1,6 @@
 //! Probes for path MTU black holes with padded status requests, and reports them.
 
-use electrode::diagnostics::{MIN_MTU_PAYLOAD_BYTES, PathProber, Probe};
+use electrode::internal::diagnostics::{MIN_MTU_PAYLOAD_BYTES, PathProber, Probe};
 
 use super::inbox::Inbox;
 use super::{Driver, send_to};

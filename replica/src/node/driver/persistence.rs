@@ -318,8 +318,8 @@ impl<M: StateMachine> Driver<M> {
         let policy = self.replica.sync_policy();
         // One planted bug never stops the early acks, and the other resumes them before the flag is cleared.
         let acks_early = !policy.acks_after_sync
-            && (status.acks_early || self.bugs.has(PlantedBug::EARLY_ACKS_BEFORE_FLAG_IS_CLEARED))
-            || self.bugs.has(PlantedBug::EARLY_ACKS_NEVER_STOP);
+            && (status.acks_early || self.bugs.has(PlantedBug::EarlyAcksBeforeFlagIsCleared))
+            || self.bugs.has(PlantedBug::EarlyAcksNeverStop);
         if acks_early != self.persistence.acks_early {
             self.switch_acks(acks_early)?;
             // This queues the drained ops, so that the sync before the flag covers them.

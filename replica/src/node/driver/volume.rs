@@ -294,7 +294,7 @@ impl<M: StateMachine> Driver<M> {
             || inbox.status_requests.iter().any(|request| ProgressQuery::from_nonce(request.nonce).is_some());
         let interval = config.second_ns() / if is_urgent { URGENT_PROBES } else { 1 };
         let waited = watch.started_at.map_or(u64::MAX, |at| now.saturating_sub(at));
-        if watch.running.is_none() && waited >= interval && !bugs.has(PlantedBug::DELETED_FILES_NOT_RESTORED)
+        if watch.running.is_none() && waited >= interval && !bugs.has(PlantedBug::DeletedFilesNotRestored)
         {
             watch.logged_bytes = replica.logged_bytes();
             watch.counts_obsolete_files = persistence.storage.has_obsolete_files();
@@ -303,7 +303,7 @@ impl<M: StateMachine> Driver<M> {
                 persistence
                     .state_dirs
                     .clone()
-                    .filter(|_| !bugs.has(PlantedBug::ACK_DESPITE_MISSING_STATE_FILES)),
+                    .filter(|_| !bugs.has(PlantedBug::AckDespiteMissingStateFiles)),
             );
         }
         let Some((result, _)) = &watch.running else { return };
@@ -372,7 +372,7 @@ impl<M: StateMachine> Driver<M> {
         faults
             .failure
             .as_ref()
-            .filter(|_| !self.bugs.has(PlantedBug::UNWRITABLE_VOTER_COUNTS_FOR_STOP))
+            .filter(|_| !self.bugs.has(PlantedBug::UnwritableVoterCountsForStop))
             .and(faults.summary())
     }
 }

@@ -76,7 +76,7 @@ impl<S: Serializer> Tracked<'_, S> {
     fn check_float(&self, is_finite: bool) -> Result<(), S::Error> {
         match is_finite || !self.inner.is_human_readable() {
             true => Ok(()),
-            false => Err(S::Error::custom("JSON cannot represent infinity or NaN: send it as a string")),
+            false => Err(S::Error::custom(crate::packed::SOME_NULL)),
         }
     }
 }

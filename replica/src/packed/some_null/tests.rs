@@ -7,7 +7,7 @@ use fastrand::Rng;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::packed::{SOME_NULL, pack, pack_checked, pack_into, pack_json_checked, unpack, unpack_slice};
+use crate::packed::{SOME_NULL, SnapshotEncoding, pack_checked, pack_into, pack_json_checked, pack_state, unpack, unpack_slice};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Unit;
@@ -144,10 +144,34 @@ fn survives<T: DeserializeOwned + PartialEq + Serialize + Debug>(value: &T) -> b
 fn snapshot_restores_every_shape() {
     for value in shapes() {
         let mut bytes = Vec::new();
-        pack(&value, &mut bytes).unwrap();
+        pack_state(&value, &mut bytes).unwrap();
         bytes.push(7);
         let mut rest = &bytes[..];
         assert_eq!((&unpack::<Shape>(&mut rest).unwrap(), rest), (&value, &[7][..]));
+    }
+}
+
+/// Serde buffers these, so the decoder cannot see that the field supplies its own `Some`.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Buffered {
+    Patch(Patch),
+}
+
+#[test]
+fn snapshot_is_exact_only_where_that_helps_and_reports_a_loss() {
+    for (field, is_plain_only, is_patched, restored) in [
+        (None, false, true, None),
+        (None, true, true, None),
+        (Some(()), false, false, Some(())),
+        (Some(()), true, false, None),
+        (Some(()), false, true, None),
+    ] {
+        let patch = || Buffered::Patch(Patch { email: is_patched.then_some(None) });
+        let (encoding, mut bytes) = (SnapshotEncoding { is_plain_only, ..Default::default() }, Vec::new());
+        encoding.clone().apply_to(|| pack_state(&(patch(), field), &mut bytes)).unwrap();
+        assert_eq!(unpack(&mut &bytes[..]), Ok((patch(), restored)));
+        assert_eq!(encoding.has_lost_some.load(std::sync::atomic::Ordering::Relaxed), restored != field);
     }
 }
 

@@ -3,10 +3,10 @@
 //! The gate is the shared word through which user space enables (opens) and freezes the kernel programs. Each
 //! opening starts an epoch.
 
-use electrode::model::Kernel;
-use electrode::simulation::Opening;
+use electrode::internal::model::Kernel;
+use electrode::internal::simulation::Opening;
 use electrode::types::{OpNumber, View};
-use electrode::words::GateState;
+use electrode::GateState;
 
 use super::observed::batch_ops;
 use super::{Ack, Checked, Checker, Committed, LeaderLog};

@@ -39,10 +39,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 
-use electrode::abi::Kind;
-use electrode::model::frame;
+use electrode::internal::abi::Kind;
+use electrode::internal::model::frame;
 use electrode::types::{OpNumber, ReplicaSet, View};
-use electrode::wire;
+use electrode::internal::wire;
 
 use crate::config::Durability;
 use observed::ObservedReplica;

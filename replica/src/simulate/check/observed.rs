@@ -1,6 +1,6 @@
 //! The checker's model of each replica, built from its observed events and actions.
 
-use electrode::model::Kernel;
+use electrode::internal::model::Kernel;
 use electrode::types::{OpNumber, View};
 
 use super::Committed;

@@ -4,7 +4,7 @@
 //! rest, for which an earlier check always catches the bug.
 
 use electrode::types::{OpNumber, View};
-use electrode::words::GateState;
+use electrode::GateState;
 
 use super::super::volume::Confirmed;
 use super::{Ack, Checked, Checker};

@@ -54,9 +54,9 @@ impl Series {
             // Keep snapshots fast. The load never pauses, so a small log would be compacted past a slow
             // snapshot before it is ready.
             encode_ns_max: MS,
-            // The series itself ends the faults (`storm_ns`), changes the voters (`vote_every_ns`, `grows`)
+            // The series itself ends the faults (`faults_ns`), changes the voters (`vote_every_ns`, `grows`)
             // and stops members for good (`gone_every_ns`).
-            storm_ns: u64::MAX / 2,
+            faults_ns: u64::MAX / 2,
             vote_every_ns: 0,
             gone_every_ns: 0,
             restore_every_ns: 0,
@@ -201,7 +201,7 @@ impl Series {
 #[test]
 fn failover_stays_fast_through_a_long_series_of_replacements() {
     for seed in 0..by_tier(4, 40) {
-        let replacements = if seed % 10 == 9 { electrode::abi::MEMBERS_MAX - VOTERS } else { 6 };
+        let replacements = if seed % 10 == 9 { electrode::MEMBERS_MAX - VOTERS } else { 6 };
         let series = Series::new(seed, replacements);
         let result = capture_panics(|| series.run());
         assert_eq!(result, Ok(()), "seed {seed}");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use electrode::simulation::Clock;
+use electrode::internal::simulation::Clock;
 
 use super::hosts::DNS_LAG_MS_MAX;
 use super::site::{Allowed, Site, Stray, id};

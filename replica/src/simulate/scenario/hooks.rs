@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use electrode::model::{Run, frame};
+use electrode::internal::model::{Run, frame};
 use electrode::types::ReplicaId;
-use electrode::wire;
+use electrode::internal::wire;
 use zerocopy::IntoBytes;
 
 use super::super::fault_profile::US;

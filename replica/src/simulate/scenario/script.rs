@@ -91,7 +91,7 @@ pub(super) fn parse(text: &str) -> Result<Scenario, ParseError> {
     let mut bug = None;
     let mut scenario = Scenario {
         // A placeholder, which the script's mandatory `plant:` line replaces.
-        planted_bug: PlantedBug::TAIL_BEFORE_SLOT,
+        planted_bug: PlantedBug::TailBeforeSlot,
         replicas: 3,
         disk: false,
         keys: false,
@@ -293,7 +293,7 @@ mod tests {
             "# words\nplant: B1\nreplicas 5\n\nhold 0 -> * Prepare a # late\npropose 0 a\nexpect a open",
         );
         let scenario = scenario.unwrap();
-        assert_eq!((scenario.planted_bug, scenario.replicas, scenario.lines.len()), (PlantedBug::B1, 5, 3));
+        assert_eq!((scenario.planted_bug, scenario.replicas, scenario.lines.len()), (PlantedBug::ViewFromLastEntry, 5, 3));
         let filter = PacketFilter { kind: Some("Prepare"), request: Some("a".into()) };
         let link = Link { from: Some(0), to: None };
         assert_eq!(scenario.lines[0].command, Command::Hold { link, filter });

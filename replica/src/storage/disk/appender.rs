@@ -201,7 +201,7 @@ impl Appender {
     /// Returns the end offset, including padding, of a write whose records end at `end`.
     fn padded(&self, end: u64) -> u64 {
         if self.is_recycled {
-            return if self.options.plants.has(PlantedBug::RECYCLED_SEGMENT_UNPADDED) {
+            return if self.options.plants.has(PlantedBug::RecycledSegmentUnpadded) {
                 end
             } else {
                 segment::padding_end(end)

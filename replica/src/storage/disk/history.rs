@@ -66,7 +66,7 @@ impl HistoryFile {
         let mut record = stored.flatten().unwrap_or_default();
         if record.timeline != timeline.id {
             // The timeline is stored before its history, so a crash can leave that of the parent.
-            if record.timeline != timeline.parent || plants.has(PlantedBug::PARENT_HISTORY_DISCARDED) {
+            if record.timeline != timeline.parent || plants.has(PlantedBug::ParentHistoryDiscarded) {
                 record.history = History::default();
             }
             record.history.enter(timeline, last_op);

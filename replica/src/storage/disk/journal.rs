@@ -264,7 +264,7 @@ impl Journal {
         // The planted bug keeps the salt.
         self.salt = self
             .salt
-            .wrapping_add((!self.options.plants.has(PlantedBug::RECYCLED_SEGMENT_KEEPS_SALT)).into());
+            .wrapping_add((!self.options.plants.has(PlantedBug::RecycledSegmentKeepsSalt)).into());
         let free =
             self.space.take(&*self.files, if is_synced { Access::Direct } else { Access::Buffered })?;
         let (held, is_recycled) = free.as_ref().map_or((0, false), |free| (free.bytes, free.is_recycled));

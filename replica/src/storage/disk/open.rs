@@ -143,7 +143,7 @@ pub(in crate::storage) fn open(
     let mark = SyncMark::read(&*files, last_incarnation)?;
     let (log_state, lost_only_unsynced) = match options.lost_power {
         true => classify_after_power_loss(&*files, replayed.as_ref(), mark)?,
-        false if options.plants.has(PlantedBug::DAMAGED_TAIL_TREATED_AS_TORN) => (LogState::Intact, false),
+        false if options.plants.has(PlantedBug::DamagedTailTreatedAsTorn) => (LogState::Intact, false),
         false => (log_state, false),
     };
     if options.lost_power && log_state == LogState::Intact {
@@ -175,7 +175,7 @@ pub(in crate::storage) fn open(
     }
     let replayed = replayed.map_or_else(|| create_log(&*files, owner), Ok)?;
     if mode == Durability::Process {
-        if !options.plants.has(PlantedBug::REWRITES_ONLY_LAST_SEGMENT) {
+        if !options.plants.has(PlantedBug::RewritesOnlyLastSegment) {
             rewrite_unsynced_segments(&*files, owner, &replayed, mark)?;
         }
         syncer::sync_segments(&*files, replayed.segments[0], replayed.end().segment)?;

@@ -107,7 +107,7 @@ impl Source {
         }
         let (bytes, mut at, mut batches) = (Bytes::from(bytes), 0, Vec::new());
         while at < bytes.len() {
-            let verifies = !self.plants.has(PlantedBug::REREAD_BATCH_UNVERIFIED);
+            let verifies = !self.plants.has(PlantedBug::RereadBatchUnverified);
             match record::get_in_part(&bytes, range.start, at, segment.salt, verifies) {
                 Ok((Record::Entry(entry) | Record::Staged(entry), next)) => {
                     batches.push(entry);

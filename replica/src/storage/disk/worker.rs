@@ -158,7 +158,7 @@ impl Housekeeper {
                 true
             }
             Err(SnapshotWriteError::Storage(error))
-                if error.is_out_of_space() && !self.plants.has(PlantedBug::UNFITTING_SNAPSHOT_IS_FATAL) =>
+                if error.is_out_of_space() && !self.plants.has(PlantedBug::UnfittingSnapshotIsFatal) =>
             {
                 let mut queue = self.shared.lock();
                 queue.has_snapshot_overflow = true;

@@ -7,7 +7,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use electrode::sys::files::{self, LockedDirectory};
+use electrode::internal::sys::files;
+use electrode::internal::sys::files::LockedDirectory;
 use rustix::process::{Resource, getrlimit};
 
 use super::{Access, BLOCK_BYTES, FileId, FileReader, FileWriter, Files};
@@ -122,7 +123,7 @@ impl Files for RealFiles {
     fn free_bytes(&self) -> Option<u64> {
         // Some file systems report no size.
         let size = rustix::fs::fstatvfs(&self.dir.handle).ok().filter(|stat| stat.f_blocks > 0)?;
-        Some(size.f_bavail.saturating_mul(size.f_frsize))
+        Some(crate::platform::free_bytes(&self.path, &size))
     }
 
     fn reopen(&self, name: &str, access: Access) -> io::Result<Box<dyn FileWriter>> {
@@ -159,11 +160,11 @@ impl Files for RealFiles {
     }
 
     fn boot_id(&self) -> io::Result<String> {
-        electrode::sys::boot_id()
+        electrode::internal::sys::boot_id()
     }
 
     fn mount_id(&self) -> io::Result<String> {
-        electrode::sys::mount_id(&self.dir.handle)
+        electrode::internal::sys::mount_id(&self.dir.handle)
     }
 
     fn check_path(&self) -> io::Result<()> {

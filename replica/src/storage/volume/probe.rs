@@ -20,7 +20,7 @@ impl VolumeReport {
         // Some file systems report no size.
         let size = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0);
         let has_no_inode = size.as_ref().is_some_and(|stat| stat.f_files > 0 && stat.f_favail == 0);
-        let free_bytes = size.map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize));
+        let free_bytes = size.map(|stat| crate::platform::free_bytes(dir, &stat));
         let volatile = crate::platform::volatile_file_system(dir);
         let report = Self::new(written, free_bytes, file_sizes(dir));
         Self { sync_time, volatile, lacks_inodes: report.is_full && has_no_inode, ..report }
@@ -68,7 +68,7 @@ fn file_sizes(dir: &Path) -> impl Iterator<Item = (String, u64)> {
 
 fn write_and_sync(dir: &Path) -> io::Result<()> {
     let path = dir.join(format!("probe-{}", std::process::id()));
-    let mut file = electrode::sys::files::create(&path)?;
+    let mut file = electrode::internal::sys::files::create(&path)?;
     // The file loses its name at once, so that neither a crash nor a copy of the directory is likely to find it.
     fs::remove_file(&path)
         .or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;

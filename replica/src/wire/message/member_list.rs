@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::BufMut;
-use electrode::abi::MEMBERS_MAX;
+use electrode::MEMBERS_MAX;
 use electrode::types::{ReplicaId, ReplicaSet};
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};

@@ -1,10 +1,10 @@
 //! Several reads in one datagram, and the combined reply of the kernel read cache
-//! ([`electrode::read_cache::ReadBatch`]). User space replies to each read separately. Each read and each
+//! ([`electrode::internal::read_cache::ReadBatch`]). User space replies to each read separately. Each read and each
 //! result is padded to a multiple of eight bytes.
 
 use bytes::BufMut;
-use electrode::abi::HEADER_BYTES;
-use electrode::read_cache::BATCH_MARK;
+use electrode::internal::abi::HEADER_BYTES;
+use electrode::internal::read_cache::BATCH_MARK;
 use electrode::types::{ReplicaId, View};
 use zerocopy::IntoBytes;
 

@@ -36,7 +36,7 @@ impl Identity {
             self.log.position(),
             Position { view: self.view, op: self.log.voters.since },
         ];
-        self.member.index() < electrode::abi::MEMBERS_MAX
+        self.member.index() < electrode::MEMBERS_MAX
             && self.start_id != 0
             && self.timeline.is_plausible(own)
             && starts.len() <= VIEWS_MAX
@@ -128,7 +128,7 @@ impl PeerMessage {
                         .expects
                         .is_none_or(|it| view_ok(&it.view) && view_ok(&it.start.view) && op_ok(&it.held))
             }
-            Self::Place(entry) => op_ok(&entry.since) && entry.member.index() < electrode::abi::MEMBERS_MAX,
+            Self::Place(entry) => op_ok(&entry.since) && entry.member.index() < electrode::MEMBERS_MAX,
             Self::SyncedLogReport { view, .. } if !view_ok(view) => false,
             Self::LogReport { log, .. } | Self::SyncedLogReport { log, .. } => {
                 view_ok(&log.view) && op_ok(&log.last_op) && op_ok(&log.voters.since)

@@ -6,11 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use electrode::types::ReplicaId;
-use electrode_replica::ClusterConfig;
-use electrode_replica::Group;
-use electrode_replica::core::Voters;
-use electrode_replica::create_config;
-use electrode_replica::wire::address::MemberAddresses;
+use electrode_replica::{ClusterConfig, Group};
+use electrode_replica::internal::core::Voters;
+use electrode_replica::internal::config::create_config;
+use electrode_replica::internal::wire::MemberAddresses;
 use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 
 /// A member of the new group.

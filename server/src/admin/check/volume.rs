@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use electrode_replica::Group;
-use electrode_replica::storage::VolumeReport;
+use electrode_replica::internal::storage::VolumeReport;
 
 /// Prints the findings about a data directory's volume, or returns why no replica could use it.
 pub(crate) fn check(dir: &Path, group: &Group) -> Result<(), String> {

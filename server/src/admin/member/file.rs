@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use electrode_replica::ClusterConfig;
-use electrode_replica::save_config;
+use electrode_replica::internal::config::save_config;
 use toml_edit::{DocumentMut, Table, Value, value};
 
 /// Writes `addresses` into the file from which `config` was loaded.

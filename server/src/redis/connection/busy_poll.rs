@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use electrode::clock::yield_was_contended;
+use electrode::internal::clock::yield_was_contended;
 use rustix::io::Errno;
 
 use super::Connection;

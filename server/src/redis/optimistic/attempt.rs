@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use electrode_replica::wire::sync::TimelineTag;
+use electrode_replica::internal::wire::TimelineTag;
 
 use super::step::Step;
 use crate::redis::lua::Budget;

@@ -5,8 +5,8 @@ use std::io;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-use electrode_replica::client::socket::ignore_transient;
-use electrode_replica::wire::message::Packet;
+use electrode_replica::internal::client::ignore_transient;
+use electrode_replica::internal::wire::message::Packet;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

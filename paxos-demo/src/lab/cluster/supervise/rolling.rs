@@ -11,8 +11,8 @@ use crate::lab::cluster::process::read_log_tail;
 use crate::lab::stop::Stop;
 use crate::store::client::Client;
 use electrode_replica::Durability;
-use electrode_replica::client::status_client::leader;
-use electrode_replica::node::safe_to_stop::StopCheck;
+use electrode_replica::internal::client::leader;
+use electrode_replica::internal::node::StopCheck;
 
 /// How long a replica may take to stop or to rejoin, which may include a large state transfer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);

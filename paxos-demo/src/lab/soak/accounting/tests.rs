@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use electrode::abi::Verdict;
+use electrode::Verdict;
 
 use super::*;
 use crate::lab::soak::counter_snapshot::tests::counts;

@@ -144,7 +144,7 @@ fn ends_cleanly(mode: Durability, plants: PlantedBugs) -> bool {
 fn old_records_are_neither_new_nor_a_torn_tail() {
     for mode in MODES {
         assert!(ends_cleanly(mode, PlantedBugs::NONE), "{mode}");
-        for bug in [PlantedBug::S6, PlantedBug::S7] {
+        for bug in [PlantedBug::RecycledSegmentKeepsSalt, PlantedBug::RecycledSegmentUnpadded] {
             assert!(!ends_cleanly(mode, bug.into()), "{mode}: {bug} went unnoticed");
         }
     }

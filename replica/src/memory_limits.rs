@@ -65,12 +65,12 @@ struct Limit {
 }
 
 /// Returns the lowest memory limit of this process, reading `/proc` and `/sys` under `root`.
-pub(super) fn memory_bytes(root: &Path) -> Option<u64> {
+pub(crate) fn memory_bytes(root: &Path) -> Option<u64> {
     limits(root).iter().map(|limit| limit.bytes).min()
 }
 
 /// Returns how much more memory this process can safely take. The result is negative if it uses the reserve.
-pub(super) fn free_bytes(root: &Path, map_bytes: u64) -> Option<i64> {
+pub(crate) fn free_bytes(root: &Path, map_bytes: u64) -> Option<i64> {
     let own_bytes = read_bytes(&root.join("proc/self/status"), "RssAnon:").unwrap_or(u64::MAX);
     let free = |Limit { bytes, usage: (file, [anonymous, shared]) }| {
         let used = read_bytes(&file, anonymous)? + read_bytes(&file, shared).unwrap_or(0);
