@@ -14,6 +14,8 @@ pub(crate) mod info;
 pub(crate) mod log_report;
 pub mod message;
 pub mod peer;
+#[cfg(test)]
+mod pinned;
 pub mod progress;
 pub(crate) mod recovery;
 pub mod sync;
