@@ -13,11 +13,11 @@ use std::time::Duration;
 use clap::Parser;
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::types::ReplicaId;
-use electrode_replica::ClusterConfig;
-use microbench::node::Result;
-use electrode_server::server::choices::BackendChoice;
+use electrode_replica::Group;
 use electrode_server::exit::EXIT_USAGE;
 use electrode_server::server::args::ReplicaArgs;
+use electrode_server::server::choices::BackendChoice;
+use microbench::node::Result;
 use paxos_demo::lab::sync_delay::SyncDelay;
 
 pub(crate) use self::frontend::StoreFrontend;
@@ -36,7 +36,7 @@ enum Command {
 
 /// The settings of a node's process.
 pub struct Process {
-    pub(crate) cluster: ClusterConfig,
+    pub(crate) cluster: Group,
     pub(crate) endpoint: EndpointConfig,
     pub(crate) dir: PathBuf,
     pub(crate) pin_dir: Option<PathBuf>,
@@ -48,22 +48,20 @@ pub struct Process {
 impl Process {
     /// Enters the network namespace and handles SIGTERM and SIGINT.
     fn start(args: &ReplicaArgs, backend: Backend, sync_delay: Duration) -> Result<Self> {
-        let cluster = ClusterConfig::load(&args.config)?;
+        let cluster = Group::load_partial(&args.config)?;
         let stop = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
             signal_hook::flag::register(signal, Arc::clone(&stop))?;
         }
         args.netns.as_deref().map(electrode::fabric::netns::enter_path).transpose()?;
-        let endpoint = EndpointConfig {
-            group: cluster.group,
-            config_hash: cluster.config_hash(),
-            interface: args.interface.clone(),
-            backend,
-            payload_bytes_max: Some(cluster.prepare_bytes_max() as usize),
-            busy_poll: Duration::from_micros(cluster.timeouts.busy_poll_us),
-            protected: cluster.protected,
-            ..EndpointConfig::new(cluster.replicas.clone(), ReplicaId(args.id))
-        };
+        let mut endpoint = EndpointConfig::new(cluster.replicas.clone(), ReplicaId(args.id));
+        endpoint.group = cluster.group;
+        endpoint.config_hash = cluster.config_hash();
+        endpoint.interface = args.interface.clone();
+        endpoint.backend = backend;
+        endpoint.payload_bytes_max = Some(cluster.prepare_bytes_max() as usize);
+        endpoint.busy_poll = Duration::from_micros(cluster.timeouts.busy_poll_us);
+        endpoint.protected = cluster.protected;
         let dir = args.data_dir.clone().ok_or("--data-dir is required")?;
         Ok(Self { cluster, endpoint, dir, pin_dir: args.kernel_logs.clone(), sync_delay, stop })
     }

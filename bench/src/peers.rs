@@ -25,8 +25,8 @@ pub mod table;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
-use electrode_replica::internal::config::{MTU_DEFAULT, OffloadChoice};
 use electrode_replica::Batching;
+use electrode_replica::internal::config::{MTU_DEFAULT, OffloadChoice};
 use electrode_server::server::choices::{BackendChoice, HookChoice};
 use paxos_demo::lab::bench::run::RunSpec;
 use paxos_demo::lab::report::{Batch, Latency, Run, Setting, non_default_mtu};

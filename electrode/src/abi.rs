@@ -6,7 +6,6 @@
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-
 /// The maximum number of members in a group. A voter set is a 32-bit mask.
 pub const MEMBERS_MAX: usize = 32;
 /// Width of the op number in a packed `{epoch, op}` word.
@@ -142,6 +141,7 @@ macro_rules! verdicts {
         /// the stack unmodified, `Drop` consumes it, and `Tx` rewrites it into a reply.
         #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u32)]
+        #[non_exhaustive]
         pub enum Verdict { $($(#[$doc])* $name,)* }
 
         impl Verdict {

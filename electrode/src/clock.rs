@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use crate::sys::{CLOCK_AWAKE, CLOCK_WITH_SLEEP};
 
-
 /// A yield that takes longer than this has let another thread run.
 const YIELD_CONTENDED: Duration = Duration::from_micros(5);
 

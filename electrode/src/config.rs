@@ -208,6 +208,7 @@ pub enum Acks {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct EndpointConfig {
     /// The consensus group's number. Packets from other groups are ignored.
     pub group: u32,

@@ -16,7 +16,6 @@
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-
 /// The duration of work between two yields.
 const SLICE: Duration = Duration::from_micros(15);
 /// How far the time yielded may exceed the time worked. The limit keeps another CPU-bound thread from starving this one.

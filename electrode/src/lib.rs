@@ -5,6 +5,8 @@
 //!
 // The first definition of a link applies, so those above replace the README's links to source files.
 #![doc = include_str!("../README.md")]
+// Some items are reachable only through the parts of `internal` that this feature adds.
+#![cfg_attr(feature = "simulation", warn(unreachable_pub))]
 //!
 //! ## Other modules
 //!
@@ -83,6 +85,8 @@ pub mod internal;
 mod abi;
 mod clock;
 mod diagnostics;
+#[cfg(target_os = "linux")]
+mod kernel_version;
 #[cfg(any(test, feature = "simulation"))]
 mod model;
 mod read_cache;
@@ -116,4 +120,3 @@ pub use net::{Interface, SocketStats, XdpMode, XdpProgram};
 pub use stats::{ClientPathStats, QueueDrops, Stats, Traffic};
 #[doc(inline)]
 pub use words::GateState;
-

@@ -9,7 +9,6 @@ use crate::Event;
 use crate::error::{Error, Result};
 use crate::types::{OpNumber, View};
 
-
 /// The parent of the replicas' log directories, on the BPF file system that systemd mounts.
 ///
 /// A container must bind-mount the host's BPF file system. One that is mounted inside the container is destroyed with it, and so

@@ -5,7 +5,6 @@
 use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
 
-
 /// Length of a query's header: a descriptor (message kind, length and attempt number), the client ID and the request number.
 pub const QUERY_HEADER_BYTES: usize = 24;
 /// Length of a response's header: the descriptor, view, client ID and request number.

@@ -16,9 +16,8 @@ use crate::abi::{Header, Kind, Verdict};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::{self, GateState, GateWord};
 
-
 /// Checks the group and configuration hash (F1).
-pub fn admit_config(header: &Header, group: u32, config_hash: u64) -> Result<(), Verdict> {
+pub(crate) fn admit_config(header: &Header, group: u32, config_hash: u64) -> Result<(), Verdict> {
     if header.group.get() == group && header.config_hash.get() == config_hash {
         Ok(())
     } else {
@@ -28,7 +27,7 @@ pub fn admit_config(header: &Header, group: u32, config_hash: u64) -> Result<(),
 
 /// Checks that the gate is open for this kind of packet (F2, L2). Messages need no gate. `AskTail` and `Tail`
 /// are a quorum read's request for a member's last op and its response.
-pub fn admit_gate(kind: Kind, state: GateState) -> Result<(), Verdict> {
+pub(crate) fn admit_gate(kind: Kind, state: GateState) -> Result<(), Verdict> {
     match (kind, state) {
         (Kind::Message, _)
         | (Kind::Prepare | Kind::Commit | Kind::AskTail | Kind::Tail, GateState::Follow)
@@ -38,7 +37,7 @@ pub fn admit_gate(kind: Kind, state: GateState) -> Result<(), Verdict> {
 }
 
 /// Checks that the packet belongs to the current view (F3).
-pub fn admit_view(ours: View, theirs: View) -> Result<(), Verdict> {
+pub(crate) fn admit_view(ours: View, theirs: View) -> Result<(), Verdict> {
     match theirs.cmp(&ours) {
         std::cmp::Ordering::Less => Err(Verdict::DropViewOld),
         std::cmp::Ordering::Equal => Ok(()),
@@ -48,7 +47,7 @@ pub fn admit_view(ours: View, theirs: View) -> Result<(), Verdict> {
 
 /// Checks that a Prepare or Commit has the leader's ID, address and expected incarnation (F4). A leader that
 /// restarted without its state must not get acks for its previous incarnation's ops (L11).
-pub fn admit_leader(
+pub(crate) fn admit_leader(
     leader: ReplicaId,
     members: &[SocketAddr],
     expected: impl FnOnce(ReplicaId) -> u32,
@@ -63,7 +62,7 @@ pub fn admit_leader(
 
 /// Checks that an ack has another member's ID, address and expected incarnation (L2), and returns that
 /// member. `DropVoteStranger` means that the ack is from an unexpected incarnation or from this member.
-pub fn admit_ack(
+pub(crate) fn admit_ack(
     me: ReplicaId,
     members: &[SocketAddr],
     expected: impl FnOnce(ReplicaId) -> u32,
@@ -81,7 +80,7 @@ pub fn admit_ack(
 }
 
 /// Like [`admit_ack`], for a quorum read's request or response (L16).
-pub fn admit_peer(
+pub(crate) fn admit_peer(
     me: ReplicaId,
     members: &[SocketAddr],
     expected: impl FnOnce(ReplicaId) -> u32,
@@ -92,7 +91,7 @@ pub fn admit_peer(
 }
 
 /// Returns whether a packet's incarnation is the expected one. Zero matches none (D1).
-pub fn is_expected_incarnation(expected: u32, theirs: u32) -> bool {
+pub(crate) fn is_expected_incarnation(expected: u32, theirs: u32) -> bool {
     expected != 0 && expected == theirs
 }
 
@@ -101,48 +100,22 @@ fn has_address(members: &[SocketAddr], sender: u8, from: SocketAddr) -> bool {
 }
 
 /// Compares addresses and ports. An IPv4 address equals its mapped form, and the scope and flow label are ignored.
-pub fn same_address(a: SocketAddr, b: SocketAddr) -> bool {
+pub(crate) fn same_address(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() == b.port() && a.ip().to_canonical() == b.ip().to_canonical()
 }
 
 /// The fields of a slot that decide whether it can be reused.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct SlotTag {
+pub(crate) struct SlotTag {
     /// The gate epoch in which the slot was written, or 0 if it never was.
     pub epoch: Epoch,
     /// Last op of the batch in it.
     pub last: OpNumber,
 }
 
-/// The range and size of a Prepare.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub struct Incoming {
-    /// First op.
-    pub first: OpNumber,
-    /// Last op.
-    pub last: OpNumber,
-    /// Bytes of the batch.
-    pub payload_bytes: usize,
-}
-
-/// The state of the log when a Prepare arrives.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub struct LogState {
-    /// The gate word: epoch and tail.
-    pub gate: GateWord,
-    /// The log slot that the batch would use, at index `first` modulo the number of slots.
-    pub slot: SlotTag,
-    /// Slots of ops up to here may be reused.
-    pub released: OpNumber,
-    /// The last durable op of this epoch, or `None` if acks do not wait for an fsync.
-    pub durable: Option<OpNumber>,
-    /// Payload capacity of a slot.
-    pub slot_payload_bytes: usize,
-}
-
 /// The decision about a Prepare.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Append {
+pub(crate) enum Append {
     /// F5: the next batch, which is logged.
     New,
     /// F8: already logged, and acknowledged again up to its own `last`.
@@ -153,38 +126,25 @@ pub enum Append {
     Gap,
     /// F5: the batch partly overlaps the log. Batches are never split.
     Overlap,
-    /// F6: the payload exceeds the slot.
-    TooLarge,
     /// F6: the slot still holds an op that may be needed.
     Full,
 }
 
 impl Append {
     /// Returns the verdict if the Prepare is neither logged nor acknowledged.
-    pub fn refusal(self) -> Option<Verdict> {
+    pub(crate) fn refusal(self) -> Option<Verdict> {
         match self {
             Self::New | Self::Duplicate => None,
             Self::NotDurable => Some(Verdict::DropNotDurable),
             Self::Gap => Some(Verdict::PassGap),
             Self::Overlap => Some(Verdict::PassOverlap),
-            Self::TooLarge => Some(Verdict::PassTooLarge),
             Self::Full => Some(Verdict::PassLogFull),
         }
     }
 }
 
-/// Checks the position, size and slot, in the kernel program's order (F5, F6, F8).
-pub fn append_decision(log: &LogState, batch: Incoming) -> Append {
-    match position(log.gate.op, batch.first, batch.last) {
-        Append::Duplicate => duplicate(batch.last, log.durable),
-        Append::New if batch.payload_bytes > log.slot_payload_bytes => Append::TooLarge,
-        Append::New => check_slot(log.gate.epoch, log.slot, log.released),
-        other => other,
-    }
-}
-
 /// Classifies a batch relative to the tail, as `New`, `Duplicate`, `Gap` or `Overlap` (F5).
-pub fn position(tail: OpNumber, first: OpNumber, last: OpNumber) -> Append {
+pub(crate) fn position(tail: OpNumber, first: OpNumber, last: OpNumber) -> Append {
     if last <= tail {
         Append::Duplicate
     } else if first <= tail {
@@ -197,17 +157,17 @@ pub fn position(tail: OpNumber, first: OpNumber, last: OpNumber) -> Append {
 }
 
 /// Decides whether a duplicate may be acknowledged (F8).
-pub fn duplicate(last: OpNumber, durable: Option<OpNumber>) -> Append {
+pub(crate) fn duplicate(last: OpNumber, durable: Option<OpNumber>) -> Append {
     if durable.is_none_or(|durable| last <= durable) { Append::Duplicate } else { Append::NotDurable }
 }
 
 /// Checks that a slot is free: it is released, or from an earlier epoch and thus drained (F6).
-pub fn check_slot(epoch: Epoch, slot: SlotTag, released: OpNumber) -> Append {
+pub(crate) fn check_slot(epoch: Epoch, slot: SlotTag, released: OpNumber) -> Append {
     if slot.epoch == epoch && slot.last > released { Append::Full } else { Append::New }
 }
 
 /// Returns whether the gate is still open in the epoch that admitted the packet (F8).
-pub fn still_open(loaded: GateWord, current: GateWord) -> bool {
+pub(crate) fn still_open(loaded: GateWord, current: GateWord) -> bool {
     current.state == GateState::Follow && loaded.epoch == current.epoch
 }
 
@@ -215,14 +175,14 @@ pub fn still_open(loaded: GateWord, current: GateWord) -> bool {
 ///
 /// The epoch is in the high bits, so a stalled program of an older epoch can neither overwrite nor block a
 /// newer one. When the epoch wraps, user space zeroes the words after a grace period (U1).
-pub fn merge_max(word: u64, epoch: Epoch, op: OpNumber) -> Option<u64> {
+pub(crate) fn merge_max(word: u64, epoch: Epoch, op: OpNumber) -> Option<u64> {
     let merged = words::tagged(epoch, op);
     (merged > word).then_some(merged)
 }
 
 /// Returns the op or sequence number of a packet from the leader. The packet counts as a heartbeat only if
 /// this number is a new maximum (U9).
-pub fn progress(header: &Header) -> Progress {
+pub(crate) fn progress(header: &Header) -> Progress {
     match header.kind() {
         Some(Kind::Commit) => Progress::Count(header.round_tag.get()),
         _ => Progress::Op(header.last()),
@@ -231,33 +191,28 @@ pub fn progress(header: &Header) -> Progress {
 
 /// The number by which a leader's packet is distinguished from a replay (U9).
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub(crate) enum Progress {
     /// A Prepare's last op.
     Op(OpNumber),
     /// A Commit's sequence number.
     Count(u64),
 }
 
-/// Returns the last op that is both committed in this epoch and drained (F10).
-pub fn commit_to_apply(commit_word: u64, epoch: Epoch, drained: OpNumber) -> OpNumber {
-    words::op_in_epoch(commit_word, epoch).min(drained)
-}
-
 /// Checks that an ack echoes the leader's current epoch, ignoring the encryption bit (L2).
-pub fn admit_leader_epoch(gate: Epoch, echoed: Epoch) -> Result<(), Verdict> {
+pub(crate) fn admit_leader_epoch(gate: Epoch, echoed: Epoch) -> Result<(), Verdict> {
     let marks = crate::abi::EPOCH_ENCRYPTED | crate::abi::EPOCH_SOCKET_REPLY;
     if gate.0 == echoed.0 & !marks { Ok(()) } else { Err(Verdict::DropVoteStale) }
 }
 
 /// Returns whether op `last` can have been sent in this epoch: its round slot holds it or a later op (L2).
 /// Without this check, one forged ack could cover all future ops.
-pub fn was_sent(ack_word: u64, round_op: OpNumber, epoch: Epoch, last: OpNumber) -> bool {
+pub(crate) fn was_sent(ack_word: u64, round_op: OpNumber, epoch: Epoch, last: OpNumber) -> bool {
     ack_word >> crate::abi::ACK_EPOCH_SHIFT == u64::from(epoch.0) && last <= round_op
 }
 
 /// A copy of the round in slot `last mod window`.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
-pub struct RoundState {
+pub(crate) struct RoundState {
     /// The ack word: `{epoch, op, bitmap of the peers that have acknowledged}`.
     pub vote: u64,
     /// The full op number. The ack word holds only its low 19 bits.
@@ -274,7 +229,7 @@ pub struct RoundState {
 
 /// A valid ack. It counts once the compare-and-swap from [`RoundState::vote`] to `word` succeeds.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub struct AckDecision {
+pub(crate) struct AckDecision {
     /// The ack word with the sender's bit set.
     pub word: u64,
     /// The ack's effect on the round (L3).
@@ -283,7 +238,7 @@ pub struct AckDecision {
 
 /// The number of acks in a round, relative to its threshold (L3).
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
-pub enum QuorumStatus {
+pub(crate) enum QuorumStatus {
     /// The round needs more acks.
     Below,
     /// This ack completes the round, and may wake user space.
@@ -296,7 +251,11 @@ pub enum QuorumStatus {
 ///
 /// Read the ack word before the other fields, and CAS against that value. A successful CAS proves that the
 /// fields were consistent, because user space invalidates the word before it changes them (L1).
-pub fn ack_decision(round: &RoundState, epoch: Epoch, header: &Header) -> Result<AckDecision, Verdict> {
+pub(crate) fn ack_decision(
+    round: &RoundState,
+    epoch: Epoch,
+    header: &Header,
+) -> Result<AckDecision, Verdict> {
     let last = header.last();
     let same_round = words::ack_word_is_for(round.vote, epoch, last)
         && round.op == last

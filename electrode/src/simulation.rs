@@ -8,7 +8,6 @@ pub use crate::clock::Clock;
 pub use crate::endpoint::PlantedBugs as EndpointPlants;
 pub use crate::net::socket::Transport;
 
-
 /// Checks that this process can load the kernel programs.
 pub fn kernel_programs() -> crate::Result<()> {
     crate::sys::ebpf_unavailable().map_or(Ok(()), Err)

@@ -63,9 +63,14 @@ pub struct ClientPathStats {
 
 /// Counters since the endpoint was opened.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct Stats {
     /// Socket counters.
     pub socket: SocketStats,
+    /// The packets that the kernel has dropped because this endpoint did not poll them fast enough.
+    pub queue_drops: QueueDrops,
+    /// The counters of the client path, or `None` if it is off.
+    pub client_path: Option<ClientPathStats>,
     /// Kernel verdicts (F11), summed over all CPUs. Empty without kernel programs.
     pub kernel: Vec<(Verdict, u64)>,
     /// Packets that user space rejected, by verdict.

@@ -10,7 +10,6 @@
 use crate::abi;
 use crate::types::{Epoch, OpNumber, ReplicaSet};
 
-
 const OP_MASK: u64 = (1 << abi::OP_BITS) - 1;
 const EPOCH_MASK: u64 = (1 << abi::EPOCH_BITS) - 1;
 const ACK_OP_MASK: u64 = (1 << abi::ACK_OP_BITS) - 1;

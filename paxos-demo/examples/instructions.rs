@@ -14,10 +14,10 @@ use electrode::fabric::{Fabric, FabricConfig};
 use electrode_replica::internal::simulate::SteppedNode;
 use electrode_replica::{Batching, Durability};
 use electrode_server::process::Allocator;
-use paxos_demo::lab::report::Batch;
 use electrode_store::client::open_socket;
 use electrode_store::session::{Group, Session, Step};
 use electrode_store::{Command, KvStore};
+use paxos_demo::lab::report::Batch;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;

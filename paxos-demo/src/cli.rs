@@ -7,12 +7,10 @@ mod tests;
 use clap::{CommandFactory, Parser, Subcommand};
 use electrode_server::cli::AdminCommand;
 
+use crate::lab::args::*;
 use crate::lab::sync_delay::SyncDelay;
 use crate::lab::testbed::{BenchOptions, RejoinOptions, Testbed};
-use crate::lab::args::*;
 use crate::server::args::ReplicaArgs;
-use crate::simulate::SimulateArgs;
-
 
 /// Multi-Paxos (Viewstamped Replication) over Electrode: reference replica, demo and benchmark.
 #[derive(Debug, Parser)]
@@ -70,7 +68,8 @@ enum Experiment {
     /// Run a long load test that checks resource growth, packet accounting and cleanup.
     Soak(SoakArgs),
     /// Run seeded, deterministic simulations with fault injection; exits with 1 if an invariant is violated.
-    Simulate(SimulateArgs),
+    #[cfg(feature = "simulation")]
+    Simulate(crate::simulate::SimulateArgs),
 }
 
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.

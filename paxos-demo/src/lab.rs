@@ -1,6 +1,6 @@
 //! Local clusters, benchmarks and fault tests. [`load`] also works with a remote group.
 
-pub(crate) mod args;
+pub mod args;
 pub mod bench;
 pub mod cluster;
 pub mod demo;
@@ -23,6 +23,6 @@ pub mod soak;
 pub mod stop;
 #[doc(hidden)]
 pub mod sync_delay;
-pub(crate) mod testbed;
+pub mod testbed;
 
 pub use electrode_store::workload;

@@ -3,6 +3,7 @@
 //! It is internal, and can change in any release. To replicate your own state machine, depend on [`electrode_replica`].
 
 #![allow(missing_docs, reason = "the library is internal")]
+#![warn(unreachable_pub)]
 
 // These macros do not panic if the output is closed. In tests, the standard ones let the harness capture the output.
 #[cfg(not(test))]
@@ -11,6 +12,7 @@ extern crate electrode_server;
 
 pub mod cli;
 pub mod lab;
+#[cfg(feature = "simulation")]
 pub mod simulate;
 
 use electrode_server::{admin, exit, server};

@@ -13,6 +13,5 @@ mod tests;
 mod workload;
 
 pub use command::{SimulateArgs, SimulateError, simulate};
-pub use electrode_replica::internal::simulate::{Coverage, Outcome, Programs, Setting, Violation};
+pub use electrode_replica::internal::simulate::{Case, Coverage, Outcome, Programs, Setting, Violation};
 pub use seeds::run_seed;
-

@@ -13,7 +13,7 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    pub fn new(list: Vec<(u64, SocketAddr)>, my_id: u64) -> Result<Self> {
+    pub(crate) fn new(list: Vec<(u64, SocketAddr)>, my_id: u64) -> Result<Self> {
         if list.len() > MEMBERS_MAX {
             return Err(Error::Members(format!("{} exceed the limit of {MEMBERS_MAX}", list.len())));
         }
@@ -32,28 +32,28 @@ impl Members {
         Ok(members)
     }
 
-    pub fn me(&self) -> ReplicaId {
+    pub(crate) fn me(&self) -> ReplicaId {
         self.me
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
         (0..).map(ReplicaId).zip(self.list.iter().map(|(id, _)| *id))
     }
 
-    pub fn position(&self, id: u64) -> Option<ReplicaId> {
+    pub(crate) fn position(&self, id: u64) -> Option<ReplicaId> {
         self.iter().find_map(|(position, other)| (other == id).then_some(position))
     }
 
     /// Returns the positions of those `ids` that are listed.
-    pub fn positions<'a>(&self, ids: impl IntoIterator<Item = &'a u64>) -> ReplicaSet {
+    pub(crate) fn positions<'a>(&self, ids: impl IntoIterator<Item = &'a u64>) -> ReplicaSet {
         ids.into_iter().filter_map(|id| self.position(*id)).collect()
     }
 
-    pub fn id(&self, position: ReplicaId) -> u64 {
+    pub(crate) fn id(&self, position: ReplicaId) -> u64 {
         self.list[position.index()].0
     }
 
-    pub fn addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         self.list.iter().map(|(_, address)| *address).collect()
     }
 }

@@ -15,19 +15,19 @@ pub(crate) struct Doorbell {
 }
 
 impl Doorbell {
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let (sender, receiver) = UnixDatagram::pair()?;
         receiver.set_nonblocking(true)?;
         Ok(Self { is_rung: AtomicBool::new(false), sender, receiver })
     }
 
-    pub fn fd(&self) -> BorrowedFd<'_> {
+    pub(crate) fn fd(&self) -> BorrowedFd<'_> {
         self.receiver.as_fd()
     }
 
     /// Consumes a pending wake-up. Everything that the waking threads wrote before they called `wake` is then
     /// visible to the caller.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         if self.is_rung.load(Ordering::Acquire) && self.receiver.recv(&mut [0]).is_ok() {
             self.is_rung.swap(false, Ordering::AcqRel);
         }

@@ -15,7 +15,6 @@ mod protection;
 mod save;
 mod text;
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
@@ -28,7 +27,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::durability::Durability;
 pub use self::durable_file::{create_config, save_config};
-pub use self::hosts::HostNames;
+use self::group::Group;
+pub(crate) use self::hosts::HostNames;
 pub use self::init::InitError;
 pub use self::protection::Unprotected;
 pub use electrode::config::Offloads as OffloadChoice;
@@ -38,7 +38,7 @@ use crate::machine::RESPONSE_BYTES_MAX;
 use crate::wire::message::COMMAND_OVERHEAD;
 
 /// Default limit on the number of ops in flight.
-pub const WINDOW_OPS: u64 = 4096;
+pub(crate) const WINDOW_OPS: u64 = 4096;
 /// Default number of log slots. With [`PAYLOAD_BYTES_MAX_DEFAULT`], they take just under 24 MiB per replica.
 pub const LOG_SLOTS_DEFAULT: u32 = 16_384;
 /// Default payload capacity of a log slot, which fills an MTU of 1500 over IPv4.
@@ -52,7 +52,7 @@ pub const PAYLOAD_BYTES_MIN: u32 = (COMMAND_OVERHEAD + RESPONSE_BYTES_MAX) as u3
 /// Default number of quorum rounds in flight.
 pub const QUORUM_WINDOW_DEFAULT: u32 = 4096;
 /// Maximum number of log slots. With jumbo frames, only half as many fit in [`LOG_BYTES_MAX`].
-pub const LOG_SLOTS_MAX: u32 = 1 << 16;
+pub(crate) const LOG_SLOTS_MAX: u32 = 1 << 16;
 /// Maximum size of a replica's kernel log, which is locked memory.
 pub const LOG_BYTES_MAX: u64 = 288 << 20;
 const _: () = assert!(LOG_SLOTS_MAX as u64 * slot_bytes(PAYLOAD_BYTES_MAX_DEFAULT) <= LOG_BYTES_MAX);
@@ -65,7 +65,7 @@ pub const fn slot_bytes(payload_bytes_max: u32) -> u64 {
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Minimum value of `state_bytes_max`. It leaves room for more than one value of the maximum size.
-pub const STATE_BYTES_MIN: u64 = 4 << 20;
+pub(crate) const STATE_BYTES_MIN: u64 = 4 << 20;
 
 /// Maximum payload over IPv6, whose header is 20 bytes longer than IPv4's.
 pub const PAYLOAD_BYTES_MAX_IPV6: u32 = PAYLOAD_BYTES_MAX_DEFAULT - 20;
@@ -85,6 +85,7 @@ pub enum Batching {
 /// Timeouts. Those in milliseconds range from 1 to 600000.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
 pub struct Timeouts {
     /// Time after which the leader resends an op to the peers that have not acknowledged it (L6).
     /// The leader waits longer if it measures a longer round trip.
@@ -137,61 +138,6 @@ impl Timeouts {
     }
 }
 
-/// A validated cluster configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterConfig {
-    /// The group number. Packets of other groups are ignored (F1).
-    pub group: u32,
-    /// Address and port of each replica; the position is the replica's index.
-    pub replicas: Vec<SocketAddr>,
-    /// The original addresses of the replicas that have moved. They still identify those replicas.
-    pub first_addresses: BTreeMap<usize, SocketAddr>,
-    /// The replicas that are configured by host name. `replicas` holds the resolved addresses.
-    pub host_names: HostNames,
-    /// The number of learners, which are the last entries of `replicas`.
-    pub observers: usize,
-    /// The durability of an acknowledged write.
-    pub durability: Durability,
-    /// Whether durability `memory` was chosen. Otherwise that value means that there is no choice yet, and nodes and
-    /// clients refuse the group. [`Group::set_durability`](crate::Group::set_durability) sets both fields.
-    pub is_memory_explicit: bool,
-    /// The protocol steps that are offloaded to the kernel.
-    pub offloads: OffloadChoice,
-    /// How the leader fills a Prepare.
-    pub batching: Batching,
-    /// Whether the leader serves reads locally while it holds a lease. It is off by default, because a leader whose
-    /// clock stands still, as in a paused virtual machine, then serves stale reads.
-    pub read_leases: bool,
-    /// Whether the leader's kernel read cache serves repeated reads during the lease.
-    pub kernel_reads: bool,
-    /// Whether followers serve reads, including those of their own process, as quorum reads.
-    pub follower_reads: bool,
-    /// Threads that send a leader's Prepares: 1 or 2.
-    pub leader_threads: u8,
-    /// Timeouts.
-    pub timeouts: Timeouts,
-    /// Slots of a replica's kernel log, a power of two. The log is locked memory, and each slot takes the payload
-    /// of the largest Prepare plus 72 bytes.
-    pub log_slots: u32,
-    /// Maximum payload of a client's datagram. Without jumbo frames, it is also the maximum payload of a Prepare.
-    pub payload_bytes_max: u32,
-    /// The MTU. Above [`MTU_DEFAULT`], Prepares use jumbo frames if every member enables them and the path MTU allows it.
-    pub mtu: u32,
-    /// Quorum rounds in flight, a power of two. It limits the [ops in flight](Self::window_ops), and so the size of
-    /// a command, which may take only half of those ops so that other requests cannot starve it.
-    pub quorum_window: u32,
-    /// The group's key file ([`crate::config::key_file`]), relative to the configuration file's directory.
-    /// [`ClusterConfig::load`] resolves the path. Without a key file, nothing is authenticated.
-    pub key_file: Option<PathBuf>,
-    /// The clients' key file, resolved like `key_file`. If it is set, members ignore clients without a key.
-    pub client_key_file: Option<PathBuf>,
-    /// Whether members refuse settings that admit strangers or that a reboot defeats. It is `true` by default. A group beyond
-    /// loopback then needs both key files, and keeps no log on tmpfs. Front ends such as Redis require passwords from other hosts.
-    pub protected: bool,
-    /// The log level, for programs that take it from this file.
-    pub log_level: LogLevel,
-}
-
 /// Valid values of `loss_window_ms`.
 pub(crate) const LOSS_WINDOW_MS: RangeInclusive<u64> = 10..=600_000;
 
@@ -217,6 +163,7 @@ impl LogLevel {
 
 /// Why a configuration was refused.
 #[derive(thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read {}: {source}; check the path", path.display())]
@@ -297,44 +244,7 @@ impl ConfigError {
     }
 }
 
-impl ClusterConfig {
-    /// Creates a configuration with these replicas and default settings. Its durability is still to be chosen.
-    pub fn new(group: u32, replicas: Vec<SocketAddr>) -> Self {
-        let ipv6 = replicas.first().is_some_and(SocketAddr::is_ipv6);
-        Self {
-            group,
-            replicas,
-            first_addresses: BTreeMap::new(),
-            host_names: HostNames::default(),
-            observers: 0,
-            durability: Durability::Memory,
-            is_memory_explicit: false,
-            offloads: OffloadChoice::default(),
-            batching: Batching::default(),
-            read_leases: false,
-            kernel_reads: true,
-            follower_reads: false,
-            leader_threads: 1,
-            timeouts: Timeouts::default(),
-            log_slots: LOG_SLOTS_DEFAULT,
-            payload_bytes_max: if ipv6 { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT },
-            mtu: MTU_DEFAULT,
-            quorum_window: QUORUM_WINDOW_DEFAULT,
-            key_file: None,
-            client_key_file: None,
-            protected: true,
-            log_level: LogLevel::Info,
-        }
-    }
-
-    /// Returns why nodes and clients would refuse the group, if no durability has been chosen for it.
-    pub(crate) fn missing_durability(&self) -> Option<&'static str> {
-        (self.durability == Durability::Memory && !self.is_memory_explicit).then_some(
-            "the group has no durability: call Group::set_durability with Disk, Process or Memory. A group that has run \
-             without that call must keep its mode, so call `set_durability(Durability::Memory)` for it",
-        )
-    }
-
+impl Group {
     /// Returns the payload capacity of a log slot, which is the largest Prepare that this member accepts.
     pub fn prepare_bytes_max(&self) -> u32 {
         let standard = if self.is_ipv6() { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT };
@@ -344,37 +254,6 @@ impl ClusterConfig {
     /// Returns the limit on ops in flight. It is below the number of round slots, which are indexed by op (L1).
     pub fn window_ops(&self) -> u64 {
         WINDOW_OPS.min(u64::from(self.quorum_window) / 2)
-    }
-
-    /// Reads and validates a file. A host name that does not resolve gets the unspecified address, because a
-    /// client does not need every member.
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        group::Group::load_partial(path).map(|group| group.config)
-    }
-
-    /// Parses and validates the text of a file. Host names are not resolved, and get the unspecified address.
-    pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        file::parse(text, &mut hosts::unspecified).map(|group| group.config)
-    }
-
-    /// Returns the configuration as the text of a `cluster.toml`.
-    pub fn to_toml(&self) -> String {
-        file::write(&self.clone().into())
-    }
-
-    /// Writes the file. [`Group::save`](crate::Group::save) also writes the settings that this type lacks,
-    /// such as `state_bytes_max`.
-    pub fn save(&self, path: &Path) -> Result<(), ConfigError> {
-        let (mut config, dir) = (self.clone(), path.parent().unwrap_or(path));
-        for file in [&mut config.key_file, &mut config.client_key_file].into_iter().flatten() {
-            // Strip the directory that `load` prepended.
-            if let Ok(written) = file.strip_prefix(dir)
-                && file.is_relative()
-            {
-                *file = written.into();
-            }
-        }
-        save::save(path, &config.into())
     }
 
     /// Returns a replica's original address, which identifies it in the group.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::backup::BackupError;
 use crate::client::{Reason, WriteError};
-use crate::config::{InitError, ConfigError};
+use crate::config::{ConfigError, InitError};
 use crate::node::Stopped;
 use crate::node::startup::open::OpenError;
 

@@ -2,21 +2,27 @@
 
 pub mod client {
     pub use crate::client::copy::CopyError;
-    pub use crate::client::{session};
+    pub use crate::client::local_listeners::with_listen_addresses;
     pub use crate::client::node_status::{AckMode, AckStatus, GroupStatus, Node, NodeStatus, Reloads};
     pub use crate::client::read_batch::ReadBatcher;
-    pub use crate::client::socket::{SocketSet, Transmit, failed_sends, ignore_transient, is_transient, open_socket, udp};
+    pub use crate::client::session;
+    pub use crate::client::socket::{
+        SocketSet, Transmit, failed_sends, ignore_transient, is_transient, open_socket, udp,
+    };
     pub use crate::client::status_client::{RESPONSE_TIMEOUT, StatusClient, backup_donor, leader, voters};
     pub use crate::client::sync::UnsyncedWrites;
 }
 
 pub mod config {
-    pub use crate::config::{LOG_BYTES_MAX, LOG_SLOTS_DEFAULT, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, create_config, save_config, slot_bytes};
     pub use crate::config::key_file::{KeyFile, KeyFileError, KeyIds, edit};
+    pub use crate::config::{
+        LOG_BYTES_MAX, LOG_SLOTS_DEFAULT, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT,
+        PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, create_config, save_config,
+        slot_bytes,
+    };
 }
 
 pub mod core {
-    pub use crate::core::{Action, CLIENT_SESSIONS_MAX, Fatal, Replica, ReplicaConfig, StartError, StoredState, Voters};
     pub use crate::core::client_table::Lookup;
     pub use crate::core::in_flight::{InFlight, InFlightLookup};
     pub use crate::core::large::{Added, COMMAND_BYTES_MAX, ReassemblyBuffers, Results};
@@ -25,6 +31,9 @@ pub mod core {
     pub use crate::core::service::Service;
     pub use crate::core::snapshot::{Origin, Snapshot, SnapshotError, Verifier};
     pub use crate::core::status::{Counters, PendingRecovery, Status};
+    pub use crate::core::{
+        Action, CLIENT_SESSIONS_MAX, Fatal, Replica, ReplicaConfig, StartError, StoredState, Voters,
+    };
 }
 
 pub mod digest {
@@ -34,26 +43,30 @@ pub mod digest {
 pub mod node {
     pub use crate::node::local;
     pub use crate::node::local::{LocalClient, LocalTransport};
-    pub use crate::node::metrics::{Metrics, Monitor};
     pub use crate::node::safe_to_stop::{StopCheck, has_quorum_without};
 }
 
 #[cfg(feature = "simulation")]
 pub mod simulate {
-    pub use crate::simulate::{run_workload, Checked, Committed, Coverage, Outcome, PLANT_HINT, Programs, Setting, SteppedNode, Violation, operator, scenario, workload};
     pub use crate::simulate::fault_profile::{FaultProfile, LinkModel, MS, Odds};
     pub use crate::simulate::panics::panic_message;
+    pub use crate::simulate::{
+        Case, Checked, Committed, Coverage, Outcome, PLANT_HINT, Programs, Setting, SteppedNode, Violation,
+        operator, run_workload, scenario, workload,
+    };
 }
 
 pub mod storage {
-    pub use crate::storage::{open_stepped, KernelLog, Opened, STATE_FILE, VolumeReport, open};
     pub use crate::storage::disk::Stepper;
     pub use crate::storage::files::{Files, RealFiles, SimFiles};
+    pub use crate::storage::whole::{open, open_stepped, snapshot};
+    pub use crate::storage::{KernelLog, Opened, STATE_FILE, VolumeReport};
 }
 
 pub mod wire {
     pub use crate::wire::address::MemberAddresses;
-    pub use crate::wire::{batch, codec, message};
     pub use crate::wire::peer::{PeerMessage, Refusal, ViewStart, Vote};
+    pub use crate::wire::recovery::Datagram;
     pub use crate::wire::sync::{SyncRequest, SyncResponse, TimelineTag};
+    pub use crate::wire::{batch, codec, message};
 }

@@ -49,9 +49,7 @@ fn modules_import_only_lower_layers() {
         if !module.starts_with('.') {
             let layer = rank(module).unwrap_or_else(|| panic!("add `{module}` to LAYERS"));
             // An import from the crate root ranks as `node`, the highest layer whose items the root re-exports.
-            check(&path, "crate::", &|import| {
-                rank(import).or(rank("node")) <= Some(layer)
-            });
+            check(&path, "crate::", &|import| rank(import).or(rank("node")) <= Some(layer));
         }
     }
 }

@@ -1,4 +1,6 @@
 #![doc = include_str!("../README.md")]
+// Some items are reachable only through the parts of `internal` that this feature adds.
+#![cfg_attr(feature = "simulation", warn(unreachable_pub))]
 //!
 //! # API overview
 //!
@@ -7,7 +9,7 @@
 //! | [`App`] | your state machine, with typed commands; the rules for `apply` and for upgrades |
 //! | [`Node`], [`Builder`], [`Group`] | run a member in this process |
 //! | [`Startup`] | start in a container: wait for DNS, and tell a first start from a lost disk |
-//! | [`ClusterConfig`], [`Durability`], [`Timeouts`] | the settings of a group, as in cluster.toml |
+//! | [`Durability`], [`Timeouts`] | the settings of a group, as in cluster.toml |
 //! | [`Admin`], [`Probes`] | reload, leadership transfer, planned stop, health and metrics |
 //! | [`Client`] | send requests from outside the group |
 //! | [`CacheKey`], [`Invalidations`] | let the kernel serve repeated queries |
@@ -54,9 +56,7 @@ pub use app::{App, Typed, pack, unpack};
 pub use backup::{Backup, BackupError, BackupInfo, BackupSource};
 pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
 pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError, Writer};
-pub use config::{
-    Batching, ClusterConfig, ConfigError, Durability, InitError, LogLevel, Timeouts, Unprotected,
-};
+pub use config::{Batching, ConfigError, Durability, InitError, LogLevel, Timeouts, Unprotected};
 pub use electrode::Choice;
 pub use machine::on_disk::{Batch, DiskStateMachine, MachineError, OnDisk};
 pub use machine::state_digest::{StateDigest, StateHasher};
@@ -70,4 +70,3 @@ pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, StartMode, Startup, Status, Stopped, Watch};
 pub use storage::StorageError;
 pub use wire::log_report::{LogReport, LogState};
-

@@ -24,7 +24,7 @@ pub(crate) struct Sharing {
 
 impl Sharing {
     /// Returns the default state limit. It falls as far as the maps exceed the share that is left to the kernel.
-    pub fn state_bytes_max(self, memory_bytes: u64) -> u64 {
+    pub(crate) fn state_bytes_max(self, memory_bytes: u64) -> u64 {
         let members = self.members.max(1) as u64;
         let left = memory_bytes.saturating_sub(members * self.map_bytes);
         let usable = memory_bytes.min(left.saturating_mul(RESERVE_DIVISOR) / (RESERVE_DIVISOR - 1));
@@ -32,7 +32,7 @@ impl Sharing {
     }
 
     /// Returns a warning if the maps lower the default state limit.
-    pub fn warning(self, memory_bytes: u64) -> Option<String> {
+    pub(crate) fn warning(self, memory_bytes: u64) -> Option<String> {
         let [lowered, usual] =
             [self, Self { map_bytes: 0, ..self }].map(|it| it.state_bytes_max(memory_bytes));
         (lowered < usual).then(|| {

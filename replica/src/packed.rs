@@ -75,7 +75,7 @@ pub(crate) fn pack_state<T: Serialize + DeserializeOwned>(state: &T, out: &mut d
 impl SnapshotEncoding {
     /// Returns whether `state` needs the exact encoding, and may and can use it (M17). Only a trial shows what a type's own
     /// deserializer makes of either encoding. If neither restores the state, the plain one at least decodes.
-    pub fn is_exact_for<T: Serialize + DeserializeOwned>(&self, state: &T) -> io::Result<bool> {
+    pub(crate) fn is_exact_for<T: Serialize + DeserializeOwned>(&self, state: &T) -> io::Result<bool> {
         let restores = |is_exact| {
             let encode = |state: &T, out: &mut Vec<u8>| pack_into(state, out, is_exact);
             check_somes(state, &mut Vec::new(), encode, |mut bytes| unpack(&mut bytes).ok()).is_ok()

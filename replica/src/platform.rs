@@ -28,18 +28,18 @@ mod os {
     use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl};
 
     /// Allocates blocks without changing the file's length.
-    pub fn allocate(file: &File, range: std::ops::Range<u64>) -> io::Result<()> {
+    pub(crate) fn allocate(file: &File, range: std::ops::Range<u64>) -> io::Result<()> {
         let allocate = || fallocate(file, FallocateFlags::KEEP_SIZE, range.start, range.end - range.start);
         Ok(rustix::io::retry_on_intr(allocate)?)
     }
 
-    pub fn lower_thread_priority() {
+    pub(crate) fn lower_thread_priority() {
         const NICE: i32 = 10;
         let _ = rustix::process::setpriority_process(None, NICE);
     }
 
     /// Returns the name of the file system of `dir`, if that is in memory or is a container's own layer.
-    pub fn volatile_file_system(dir: &std::path::Path) -> Option<&'static str> {
+    pub(crate) fn volatile_file_system(dir: &std::path::Path) -> Option<&'static str> {
         const RAMFS_MAGIC: u32 = 0x8584_58f6;
         let known = [
             (libc::TMPFS_MAGIC as u32, "tmpfs"),
@@ -51,14 +51,14 @@ mod os {
     }
 
     /// Enables or disables direct I/O. Fails with `InvalidInput` if the file does not support it.
-    pub fn set_direct_io(file: &File, direct: bool) -> io::Result<()> {
+    pub(crate) fn set_direct_io(file: &File, direct: bool) -> io::Result<()> {
         if electrode::internal::sys::PORTABLE {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         Ok(fcntl_setfl(file, if direct { OFlags::DIRECT } else { OFlags::empty() })?)
     }
 
-    pub fn sync_file_system(file: &File) -> io::Result<()> {
+    pub(crate) fn sync_file_system(file: &File) -> io::Result<()> {
         Ok(rustix::fs::syncfs(file)?)
     }
 }
@@ -96,7 +96,11 @@ mod os {
 /// Returns the free space of the volume of `dir`, whose statistics these are. Files on tmpfs also count against the memory limit.
 pub(crate) fn free_bytes(dir: &std::path::Path, volume: &rustix::fs::StatVfs) -> u64 {
     let is_in_memory = volatile_file_system(dir) == Some("tmpfs");
-    let memory = is_in_memory.then(|| crate::memory_limits::free_bytes(std::path::Path::new("/"), 0)).flatten();
+    let memory =
+        is_in_memory.then(|| crate::memory_limits::free_bytes(std::path::Path::new("/"), 0)).flatten();
     // The other half is for the state, whose copies grow meanwhile.
-    volume.f_bavail.saturating_mul(volume.f_frsize).min(memory.map_or(u64::MAX, |bytes| bytes.max(0) as u64 / 2))
+    volume
+        .f_bavail
+        .saturating_mul(volume.f_frsize)
+        .min(memory.map_or(u64::MAX, |bytes| bytes.max(0) as u64 / 2))
 }

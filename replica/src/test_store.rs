@@ -8,11 +8,11 @@ use crate::machine::{
 };
 
 /// The length of a command without its key and value.
-pub const COMMAND_HEADER_BYTES: usize = 6;
+pub(crate) const COMMAND_HEADER_BYTES: usize = 6;
 
 /// A request. The responses are `[1]` (done), `[0]` (not found), `[2, value ..]`, `[3]` (refused) and `[4, length]`.
 #[derive(Copy, Clone, Debug)]
-pub enum Command<'a> {
+pub(crate) enum Command<'a> {
     Get {
         key: &'a [u8],
     },
@@ -44,7 +44,7 @@ pub enum Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    pub fn encode(self, out: &mut Vec<u8>) -> Result<(), std::convert::Infallible> {
+    pub(crate) fn encode(self, out: &mut Vec<u8>) -> Result<(), std::convert::Infallible> {
         let (operation, key, value) = match self {
             Self::Get { key } => (1, key, &[][..]),
             Self::Set { key, value } => (2, key, value),
@@ -77,11 +77,11 @@ impl<'a> Command<'a> {
 }
 
 /// A key that expires every 20 ms.
-pub const EXPIRING_KEY: &[u8] = b"fleeting";
+pub(crate) const EXPIRING_KEY: &[u8] = b"fleeting";
 
 /// The key-value pairs, and the cluster time.
 #[derive(Clone, Debug, Default)]
-pub struct Store(BTreeMap<Vec<u8>, Vec<u8>>, u64);
+pub(crate) struct Store(BTreeMap<Vec<u8>, Vec<u8>>, u64);
 
 impl StateMachine for Store {
     fn advance(&mut self, at: At) {

@@ -18,7 +18,6 @@ use crate::digest::HashChain;
 use crate::machine::{At, CacheKey, Invalidations, StateMachine};
 use electrode::endpoint::Validity;
 
-
 /// Each copy is restored from a snapshot once in this many commands.
 const SNAPSHOT_EVERY: usize = 3;
 /// The number of copies to compare. One is not enough, because two `HashMap`s with two keys have the same order half of the time.

@@ -3,6 +3,7 @@
 //! This library is internal, and can change in any release. To replicate your own state machine, depend on [`electrode_replica`].
 
 #![allow(missing_docs, reason = "the library is internal")]
+#![warn(unreachable_pub)]
 
 // In tests, the standard macros let the harness capture the output.
 #[cfg_attr(not(test), macro_use)]

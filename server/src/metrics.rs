@@ -2,27 +2,12 @@
 //!
 //! | path | response |
 //! |---|---|
-//! | `/metrics` | the metrics of the replica ([`text`]) and of the process, in the format that the request accepts |
+//! | `/metrics` | the metrics of the replica and of the process, in the format that the request accepts |
 //! | `/live` | 200 while the replica is starting or its run loop responds |
 //! | `/ready` | 200 while the group can rely on it; otherwise 503 with the reason |
 //! | `/safe-to-stop` | 200 if it can be stopped now; otherwise 503 with the reason |
 //!
 //! The server has its own thread, and queries the replica only on request.
-
-/// The OpenMetrics text of `/metrics`.
-pub mod text {
-    use electrode_replica::Probes;
-    use electrode_replica::internal::node::Metrics;
-    use hyper::header::HeaderValue;
-
-    /// The content type of that text.
-    pub const CONTENT_TYPE: HeaderValue = HeaderValue::from_static(Probes::METRICS_CONTENT_TYPE);
-
-    /// Renders the metrics.
-    pub fn of(metrics: Metrics) -> String {
-        metrics.to_openmetrics()
-    }
-}
 
 mod process;
 
@@ -41,8 +26,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 use tokio::sync::{Mutex, Semaphore, watch};
 
-use crate::store::session::Group;
-use electrode_replica::internal::node::Monitor;
 use electrode_replica::{Health, Probes};
 
 /// How long the replica's run loop may take to respond. A slow disk can stall it.
@@ -57,21 +40,6 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// Pause after a failed `accept`. If the process is out of file descriptors, an immediate retry would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves `listener` until the process ends. The group is reached from the network namespace of the calling thread.
-pub fn serve(
-    listener: TcpListener,
-    monitor: Monitor,
-    group: Group,
-    replica: usize,
-) -> io::Result<SocketAddr> {
-    serve_probes(listener, Probes::new(monitor, group, replica)?)
-}
-
-/// Serves the probes of any node on `listener` until the process ends.
-pub fn serve_probes(listener: TcpListener, probes: Probes) -> io::Result<SocketAddr> {
-    serve_phases(listener, watch::channel(Phase::Running(probes)).1)
-}
-
 /// The state of the probed node.
 #[derive(Clone)]
 pub(crate) enum Phase {
@@ -80,7 +48,7 @@ pub(crate) enum Phase {
     Running(Probes),
 }
 
-/// Like [`serve_probes`], for a node that may not have started yet.
+/// Serves the probes of a node on `listener` until the process ends. The node may not have started yet.
 pub(crate) fn serve_phases(listener: TcpListener, phase: watch::Receiver<Phase>) -> io::Result<SocketAddr> {
     let address = listener.local_addr()?;
     listener.set_nonblocking(true)?;
@@ -199,7 +167,8 @@ fn text_response(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
 
 /// Returns the metrics of the clients in this process, which forward Redis commands and probe the peers.
 fn client_metrics() -> String {
-    let (name, count) = ("electrode_client_failed_sends", electrode_replica::internal::client::failed_sends());
+    let (name, count) =
+        ("electrode_client_failed_sends", electrode_replica::internal::client::failed_sends());
     let help = "Datagrams of forwarded Redis commands and of probes that could not be sent";
     format!("# HELP {name} {help}\n# TYPE {name} counter\n{name}_total {count}\n")
 }

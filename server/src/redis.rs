@@ -87,7 +87,6 @@ use self::scripts::Scripts;
 use crate::store::session::Group;
 use electrode_replica::internal::node::LocalTransport;
 
-
 /// File descriptors reserved for rejected connections, the metrics listener and the replica, which gets at least half.
 const RESERVED_DESCRIPTORS: u64 = 256;
 /// How many excess connections may be receiving an error reply at once. Further ones are just closed.
@@ -218,7 +217,7 @@ async fn accept(
             commands: AtomicU64::new(0),
             errors: Mutex::default(),
             // The cached status of the replica.
-            said: Mutex::default(),
+            report: Mutex::default(),
             started: Instant::now(),
             replica: target,
             port: address.port(),

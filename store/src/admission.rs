@@ -7,7 +7,6 @@ use super::scan::{self, STEP_COST_MAX};
 use super::scripting::FINISH;
 use super::{COMMAND_HEADER_BYTES, Command, KvStore, Strings, VALUE_BYTES_MAX};
 
-
 /// The work that all SCANs of one request may take in the worst case.
 const SCAN_COST_MAX: usize = 2 * STEP_COST_MAX;
 

@@ -6,7 +6,6 @@ use super::encoding::MANY;
 use super::strings::length;
 use super::{COMMAND_HEADER_BYTES, Command, CommandError};
 
-
 /// The size of each command's length prefix.
 pub const LENGTH_BYTES: usize = 4;
 

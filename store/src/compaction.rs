@@ -47,7 +47,7 @@ fn allocation(length: usize) -> (usize, u64) {
 }
 
 impl UnusedMemory {
-    pub fn on_pair_added(&mut self, key_bytes: usize, value_bytes: usize) {
+    pub(crate) fn on_pair_added(&mut self, key_bytes: usize, value_bytes: usize) {
         if self.total > 0 {
             self.allocate((ENTRY_CLASS, ENTRY_BYTES));
             self.allocate(allocation(key_bytes));
@@ -55,19 +55,19 @@ impl UnusedMemory {
         }
     }
 
-    pub fn on_pair_removed(&mut self, key_bytes: usize, value_bytes: usize) {
+    pub(crate) fn on_pair_removed(&mut self, key_bytes: usize, value_bytes: usize) {
         self.free((ENTRY_CLASS, ENTRY_BYTES));
         self.free(allocation(key_bytes));
         self.free(allocation(value_bytes));
     }
 
-    pub fn on_value_replaced(&mut self, old_bytes: usize, new_bytes: usize) {
+    pub(crate) fn on_value_replaced(&mut self, old_bytes: usize, new_bytes: usize) {
         self.free(allocation(old_bytes));
         self.allocate(allocation(new_bytes));
     }
 
     /// Records that a whole database was freed. It has shared its pages with the others.
-    pub fn on_flushed(&mut self, bytes: u64) {
+    pub(crate) fn on_flushed(&mut self, bytes: u64) {
         self.total += bytes;
     }
 
@@ -101,14 +101,14 @@ pub(super) struct Compactor {
 impl Compactor {
     /// Returns whether a pass is due or in progress.
     #[inline]
-    pub fn has_work(&self, keyspaces: &[Keyspace]) -> bool {
+    pub(crate) fn has_work(&self, keyspaces: &[Keyspace]) -> bool {
         let is_due = || self.unused.total > keyspaces.iter().map(|keyspace| keyspace.bytes).sum::<u64>() / 2;
         self.pass.is_some() || (self.unused.total > UNUSED_BYTES_MIN && is_due())
     }
 
     /// Does one op's share of the work, `elapsed_ms` after the previous op.
     #[cold]
-    pub fn step(&mut self, keyspaces: &mut [Keyspace], elapsed_ms: u64) {
+    pub(crate) fn step(&mut self, keyspaces: &mut [Keyspace], elapsed_ms: u64) {
         let pass = self.pass.get_or_insert_with(|| {
             self.unused = UnusedMemory::default();
             Pass::default()

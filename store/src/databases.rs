@@ -5,7 +5,6 @@
 
 use std::borrow::Cow;
 
-
 /// The number of databases.
 pub const DATABASES: usize = 16;
 const MARK: [u8; 7] = *b"\xff\0db\xb1\x0e\xd7";

@@ -21,12 +21,12 @@ pub(super) struct Key {
 }
 
 impl Key {
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
     /// Returns a copy that shares no memory with this key.
-    pub fn reallocated(&self) -> Self {
+    pub(crate) fn reallocated(&self) -> Self {
         KeyRef { hash: self.hash, bytes: &self.bytes }.to_key()
     }
 }
@@ -39,12 +39,12 @@ pub(super) struct KeyRef<'a> {
 }
 
 impl<'a> KeyRef<'a> {
-    pub fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self { hash: hash(bytes), bytes }
     }
 
     /// Returns a lower bound for all keys with this hash.
-    pub fn lower_bound(hash: u64) -> Self {
+    pub(crate) fn lower_bound(hash: u64) -> Self {
         Self { hash, bytes: &[] }
     }
 
@@ -54,7 +54,7 @@ impl<'a> KeyRef<'a> {
         self.bytes.cmp(&key.bytes)
     }
 
-    pub fn to_key(self) -> Key {
+    pub(crate) fn to_key(self) -> Key {
         Key { hash: self.hash, bytes: self.bytes.into() }
     }
 }

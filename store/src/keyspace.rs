@@ -31,19 +31,19 @@ pub(super) struct Keyspace {
 
 impl Keyspace {
     /// Returns the number of unexpired pairs.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.pairs.len() - self.expired
     }
 
     /// Returns the earliest deadline after `clock_ms`.
-    pub fn next_deadline(&self, clock_ms: u64) -> Option<u64> {
+    pub(crate) fn next_deadline(&self, clock_ms: u64) -> Option<u64> {
         let (last, _) = self.deadlines.last()?;
         let after = (clock_ms.saturating_add(1), InlineArray::default());
         (*last > clock_ms).then(|| self.deadlines.range(after..).next().map(|(at, _)| *at))?
     }
 
     /// Counts and returns the keys that expired between `before` and `now`.
-    pub fn advance(&mut self, before: u64, now: u64) -> Vec<InlineArray> {
+    pub(crate) fn advance(&mut self, before: u64, now: u64) -> Vec<InlineArray> {
         if self.deadlines.last().is_none_or(|(last, _)| *last <= before) {
             return Vec::new();
         }
@@ -54,7 +54,7 @@ impl Keyspace {
         expired
     }
 
-    pub fn set(
+    pub(crate) fn set(
         &mut self,
         name: KeyRef<'_>,
         value: &[u8],
@@ -91,7 +91,12 @@ impl Keyspace {
     }
 
     /// Changes a pair's deadline without copying its value. Returns whether the pair exists.
-    pub fn update_deadline(&mut self, name: KeyRef<'_>, deadline_ms: Option<u64>, clock_ms: u64) -> bool {
+    pub(crate) fn update_deadline(
+        &mut self,
+        name: KeyRef<'_>,
+        deadline_ms: Option<u64>,
+        clock_ms: u64,
+    ) -> bool {
         let Some(pair) = self.pairs.get_mut(name) else { return false };
         self.digest = self.digest.wrapping_sub(pair.hash());
         let old = std::mem::replace(&mut pair.deadline_ms, deadline_ms);
@@ -100,7 +105,7 @@ impl Keyspace {
         true
     }
 
-    pub fn remove(&mut self, name: KeyRef<'_>, clock_ms: u64, unused: &mut UnusedMemory) {
+    pub(crate) fn remove(&mut self, name: KeyRef<'_>, clock_ms: u64, unused: &mut UnusedMemory) {
         let Some((key, pair)) = self.pairs.remove(name) else { return };
         unused.on_pair_removed(key.bytes.len(), pair.value.len());
         self.digest = self.digest.wrapping_sub(pair.hash());
@@ -109,7 +114,7 @@ impl Keyspace {
     }
 
     /// Moves the pairs of a shard to new memory. Returns their size, or `None` if there is no such shard.
-    pub fn compact_shard(&mut self, index: usize) -> Option<u64> {
+    pub(crate) fn compact_shard(&mut self, index: usize) -> Option<u64> {
         let mut bytes = 0;
         let exists = self.pairs.rebuild_shard(index, |key, pair| {
             let key = key.reallocated();
@@ -123,7 +128,7 @@ impl Keyspace {
     }
 
     /// Removes all pairs in bounded time.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         let old = std::mem::take(self);
         if old.pairs.len() > BACKGROUND_DROP_PAIRS {
             // If spawning fails, the pairs are freed here.

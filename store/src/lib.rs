@@ -16,6 +16,8 @@
 //! Every request to `paxos-demo` passes through this crate. It is a separate crate so that it can be compiled
 //! with optimisations even when `paxos-demo` is not.
 
+#![warn(unreachable_pub)]
+
 pub mod admission;
 pub mod client;
 pub mod command;
@@ -56,7 +58,6 @@ pub use watches::Watched;
 
 use electrode_replica::{Builder, Group, RawNode};
 use thiserror::Error;
-
 
 /// Returns a builder for member `id` of a group that replicates the store.
 pub fn node_builder(group: Group, id: u8) -> Builder<RawNode> {

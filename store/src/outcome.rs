@@ -4,7 +4,6 @@ use super::strings::length;
 use super::{CommandError, Fields};
 use thiserror::Error;
 
-
 const ABSENT: u8 = 0;
 const DONE: u8 = 1;
 const VALUE: u8 = 2;

@@ -37,25 +37,25 @@ impl PairMap {
         &mut self.shards[index]
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub fn get(&self, name: KeyRef<'_>) -> Option<(&Key, &Pair)> {
+    pub(crate) fn get(&self, name: KeyRef<'_>) -> Option<(&Key, &Pair)> {
         self.shards[self.index(name.hash)].get_key_value(&name)
     }
 
     /// The first pair whose key has this hash.
-    pub fn get_by_hash(&self, hash: u64) -> Option<&Pair> {
+    pub(crate) fn get_by_hash(&self, hash: u64) -> Option<&Pair> {
         let (key, pair) = self.shards[self.index(hash)].get_next(&KeyRef::lower_bound(hash))?;
         (key.hash() == hash).then_some(pair)
     }
 
-    pub fn get_mut(&mut self, name: KeyRef<'_>) -> Option<&mut Pair> {
+    pub(crate) fn get_mut(&mut self, name: KeyRef<'_>) -> Option<&mut Pair> {
         self.shard_mut(name.hash).get_mut(&name)
     }
 
-    pub fn insert(&mut self, key: Key, pair: Pair) {
+    pub(crate) fn insert(&mut self, key: Key, pair: Pair) {
         if SPLIT_PAIRS.contains(&self.len) && self.shards.len() < self.len {
             let old_shards = std::mem::replace(&mut self.shards, vec![Shard::default(); 2 * self.len]);
             old_shards
@@ -66,12 +66,16 @@ impl PairMap {
         self.len += usize::from(self.shard_mut(key.hash()).insert(key, pair).is_none());
     }
 
-    pub fn remove(&mut self, name: KeyRef<'_>) -> Option<(Key, Pair)> {
+    pub(crate) fn remove(&mut self, name: KeyRef<'_>) -> Option<(Key, Pair)> {
         self.shard_mut(name.hash).remove_with_key(&name).inspect(|_| self.len -= 1)
     }
 
     /// Rebuilds a shard from the copies that `copy` makes of its pairs. Returns false if there is no such shard.
-    pub fn rebuild_shard(&mut self, index: usize, mut copy: impl FnMut(&Key, &Pair) -> (Key, Pair)) -> bool {
+    pub(crate) fn rebuild_shard(
+        &mut self,
+        index: usize,
+        mut copy: impl FnMut(&Key, &Pair) -> (Key, Pair),
+    ) -> bool {
         let Some(shard) = self.shards.get_mut(index) else { return false };
         let old = std::mem::take(shard);
         let mut pairs: Vec<_> = old.iter().collect();
@@ -81,12 +85,12 @@ impl PairMap {
         true
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&Key, &Pair)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Key, &Pair)> {
         self.shards.iter().flatten()
     }
 
     /// Iterates in order over the pairs whose key hash is at least `hash`.
-    pub fn iter_from(&self, hash: u64) -> impl Iterator<Item = (&Key, &Pair)> {
+    pub(crate) fn iter_from(&self, hash: u64) -> impl Iterator<Item = (&Key, &Pair)> {
         let index = self.index(hash);
         self.shards[index].range(KeyRef::lower_bound(hash)..).chain(self.shards[index + 1..].iter().flatten())
     }

@@ -58,7 +58,7 @@ pub(super) struct Pattern {
 }
 
 impl Pattern {
-    pub fn new(mut text: &[u8]) -> Self {
+    pub(crate) fn new(mut text: &[u8]) -> Self {
         let (mut tokens, mut classes) = (Vec::new(), Vec::new());
         loop {
             let (token, rest) = match text {
@@ -80,7 +80,7 @@ impl Pattern {
     }
 
     /// Returns whether `key` matches, and deducts the work from the `comparisons` budget. Returns `None` if the budget runs out.
-    pub fn matches(&self, key: &[u8], comparisons: &mut usize) -> Option<bool> {
+    pub(crate) fn matches(&self, key: &[u8], comparisons: &mut usize) -> Option<bool> {
         let (mut at, mut next) = (0, 0);
         // The token after the last star, and where in the key that star ends. Only the last star backtracks.
         let mut star = None;

@@ -9,7 +9,10 @@
 use std::io::Read;
 
 use electrode_replica::internal::digest::HashBeside;
-use electrode_replica::{At, CacheKey, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind, RestoreError, StateMachine, Stats};
+use electrode_replica::{
+    At, CacheKey, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind, RestoreError, StateMachine,
+    Stats,
+};
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 

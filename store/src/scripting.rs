@@ -176,21 +176,21 @@ pub(super) struct Scripting {
 }
 
 impl Scripting {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.reservations.is_empty() && self.sources.is_empty()
     }
 
     /// Returns the encoded size in a snapshot.
-    pub fn image_bytes(&self) -> usize {
+    pub(crate) fn image_bytes(&self) -> usize {
         self.reservations.image_bytes() + self.sources.image_bytes()
     }
 
-    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         self.reservations.write(out)?;
         self.sources.write(out)
     }
 
-    pub fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
+    pub(crate) fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
         Ok(Self { reservations: Reservations::read(image)?, sources: Sources::read(image)? })
     }
 }

@@ -4,7 +4,9 @@ use electrode_replica::RequestKind;
 use electrode_replica::internal::client::session;
 use electrode_replica::internal::client::session::Commands;
 
-pub use electrode_replica::internal::client::session::{CommandTooLong, Group, RequestError, Step, random_id};
+pub use electrode_replica::internal::client::session::{
+    CommandTooLong, Group, RequestError, Step, random_id,
+};
 pub use electrode_replica::internal::wire::message::READ;
 
 use super::scripting::ScriptCommand;

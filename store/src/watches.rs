@@ -9,7 +9,7 @@
 //! A snapshot holds the sequence number and both generations. Each generation is a count followed by pairs of
 //! a key hash and a sequence number, in hash order. All are little-endian `u64`s.
 
-pub mod patterns;
+pub(crate) mod patterns;
 
 use self::patterns::Patterns;
 use super::databases::{database_of, keyspace_watch_name};
@@ -78,7 +78,7 @@ pub(super) struct Watches {
 
 impl Watches {
     /// Starts watching `keys`, and returns the new sequence number.
-    pub fn watch<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) -> u64 {
+    pub(crate) fn watch<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) -> u64 {
         self.seq += 1;
         for key in keys.map(hash) {
             // An unknown key may have been evicted, so earlier watchers must see it as changed.
@@ -92,7 +92,7 @@ impl Watches {
     }
 
     /// Marks the key with this hash as changed.
-    pub fn touch(&mut self, key: u64) {
+    pub(crate) fn touch(&mut self, key: u64) {
         if self.is_empty() {
             return;
         }
@@ -102,7 +102,7 @@ impl Watches {
     }
 
     /// Records that the key `name` was added to or removed from a database. `None` stands for all of its keys.
-    pub fn touch_database(&mut self, database: u8, name: Option<&[u8]>) {
+    pub(crate) fn touch_database(&mut self, database: u8, name: Option<&[u8]>) {
         if !self.is_empty() {
             self.touch(hash(&keyspace_watch_name(database)));
             for pattern_hash in self.patterns.matching(database, name.map(|name| database_of(name).1)) {
@@ -113,26 +113,26 @@ impl Watches {
 
     /// Starts tracking the patterns among `names`. Call this after [`Self::watch`]: tracking may evict a
     /// pattern that was just watched, and the new watch must see that eviction as a change.
-    pub fn track_patterns<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, now_ms: u64) {
+    pub(crate) fn track_patterns<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, now_ms: u64) {
         let evicted: Vec<u64> = names.filter_map(|name| self.patterns.track(name, now_ms)).collect();
         evicted.into_iter().for_each(|pattern_hash| self.touch(pattern_hash));
     }
 
-    pub fn expire_patterns(&mut self, now_ms: u64) {
+    pub(crate) fn expire_patterns(&mut self, now_ms: u64) {
         while let Some(pattern_hash) = self.patterns.evict(now_ms) {
             self.touch(pattern_hash);
         }
     }
 
     /// Marks every watched key for which `exists` holds as changed.
-    pub fn touch_all(&mut self, exists: impl Fn(u64) -> bool) {
+    pub(crate) fn touch_all(&mut self, exists: impl Fn(u64) -> bool) {
         let watched = self.recent.keys().chain(self.older.keys()).copied();
         let changed: Vec<u64> = watched.filter(|key| exists(*key)).collect();
         changed.into_iter().for_each(|key| self.touch(key));
     }
 
     /// Returns whether any key in an encoded [`Watched`] has changed.
-    pub fn have_changed(&self, watched: &[u8]) -> bool {
+    pub(crate) fn have_changed(&self, watched: &[u8]) -> bool {
         Watched::entries(watched).any(|[key, seq]| {
             let changed = self.recent.get(&key).or_else(|| self.older.get(&key));
             changed.is_none_or(|changed| *changed >= seq)
@@ -140,21 +140,21 @@ impl Watches {
     }
 
     /// Number of watched keys.
-    pub fn key_count(&self) -> usize {
+    pub(crate) fn key_count(&self) -> usize {
         self.recent.len() + self.older.len()
     }
 
     /// Whether nothing was ever watched.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.seq == 0
     }
 
     /// Returns the number of bytes that [`Self::write`] writes.
-    pub fn image_bytes(&self) -> usize {
+    pub(crate) fn image_bytes(&self) -> usize {
         size_of::<u64>() * (3 + 2 * (self.recent.len() + self.older.len()))
     }
 
-    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.seq.to_le_bytes())?;
         for generation in [&self.recent, &self.older] {
             out.write_all(&(generation.len() as u64).to_le_bytes())?;
@@ -166,7 +166,7 @@ impl Watches {
         Ok(())
     }
 
-    pub fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
+    pub(crate) fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
         let mut number = || read_number(image);
         let seq = number()?;
         let invalid = || RestoreError::Unreadable("invalid watched keys".into());

@@ -36,7 +36,6 @@ use crate::VALUE_BYTES_MAX;
 use crate::session::{CommandTooLong, Group, Session, Step, random_id};
 use electrode_replica::internal::wire::message::{ClientReply, Packet, ReplyStatus};
 
-
 /// The upper bound of the latency histogram.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 /// How many error messages are kept. All errors are counted.
@@ -54,7 +53,7 @@ pub struct Load {
     /// The percentage of reads. With `None`, one request in eight is a read, and a few are deletes.
     pub reads: Option<u8>,
     /// Whether to send each request separately, without GSO or read batches.
-    pub apart: bool,
+    pub no_gso: bool,
     /// The burst size of arrivals in an open loop.
     pub together: usize,
     /// The key distribution. With `None`, each session cycles through four keys.
@@ -64,7 +63,7 @@ pub struct Load {
 impl Load {
     /// Returns a closed-loop workload with the default mix of requests.
     pub fn closed(clients: usize, payload_bytes: usize) -> Self {
-        Self { clients, payload_bytes, rate: None, reads: None, apart: false, together: 1, keys: None }
+        Self { clients, payload_bytes, rate: None, reads: None, no_gso: false, together: 1, keys: None }
     }
 
     /// Splits the load among `generators`, each of which gets at least one session.
@@ -363,8 +362,8 @@ impl<'a> Run<'a> {
         let (id, is_transfer) = match packet {
             Packet::Reply(reply) => (reply.client, reply.status == ReplyStatus::Large),
             // An ack for fragments of a large command, or a fragment of a large result.
-            Packet::Have(ack) => (ack.client, true),
-            Packet::Part(fragment) => (fragment.client, true),
+            Packet::FragmentAck(ack) => (ack.client, true),
+            Packet::Fragment(fragment) => (fragment.client, true),
             _ => return,
         };
         let Some(&index) = self.by_id.get(&id) else { return };

@@ -193,3 +193,32 @@ pub fn isolated() -> bool {
     );
     false
 }
+
+/// A child process that is killed on drop.
+pub struct KillOnDrop(pub std::process::Child);
+
+impl KillOnDrop {
+    /// Returns whether the process has exited.
+    pub fn has_exited(&mut self) -> bool {
+        self.0.try_wait().unwrap().is_some()
+    }
+
+    /// Waits for the process to exit.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        wait_for("the process to exit", Duration::from_secs(60), || self.0.try_wait().unwrap()).code()
+    }
+
+    /// Sends SIGTERM and asserts a clean exit.
+    pub fn terminate(mut self) {
+        // SAFETY: `kill` takes no pointers.
+        assert_eq!(unsafe { libc::kill(self.0.id() as i32, libc::SIGTERM) }, 0);
+        assert_eq!(self.exit_code(), Some(0));
+    }
+}
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

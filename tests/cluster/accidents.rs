@@ -257,7 +257,7 @@ fn replica_survives_closed_output_pipe() {
     let (file, mut command) = single_replica(temp.path());
     let mut replica = KillOnDrop(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     drop((replica.0.stdout.take(), replica.0.stderr.take()));
-    let group = Group::new(&ClusterConfig::load(&file).unwrap());
+    let group = Group::new(&electrode_replica::Group::load_partial(&file).unwrap());
     Client::open(group).unwrap().put(b"k", b"v").unwrap();
     assert!(!replica.has_exited());
 }
@@ -273,7 +273,7 @@ fn replica_does_not_block_on_full_output_pipe() {
     writer.write_all(&vec![b'.'; PIPE_BYTES]).unwrap();
     let mut replica = KillOnDrop(command.stdout(writer.try_clone().unwrap()).stderr(writer).spawn().unwrap());
     drop(command);
-    let group = Group::new(&ClusterConfig::load(&file).unwrap());
+    let group = Group::new(&electrode_replica::Group::load_partial(&file).unwrap());
     Client::open(group).unwrap().put(b"k", b"v").unwrap();
     // Once the pipe has drained, the next line reports the drops.
     reader.read_exact(&mut vec![0; PIPE_BYTES]).unwrap();
@@ -291,7 +291,8 @@ fn output_errors_fail_client_but_not_replica() {
     let (file, mut command) = single_replica(temp.path());
     let full = || File::options().write(true).open("/dev/full").unwrap();
     let mut replica = KillOnDrop(command.stdout(full()).stderr(full()).spawn().unwrap());
-    let mut client = Client::open(Group::new(&ClusterConfig::load(&file).unwrap())).unwrap();
+    let mut client =
+        Client::open(Group::new(&electrode_replica::Group::load_partial(&file).unwrap())).unwrap();
     client.put(b"k", b"v").unwrap();
     for request in ["get k", "get missing", "put k w", "delete k", "status", "status --json"] {
         let output = cli(&format!("client {request} --config")).arg(&file).stdout(full()).output().unwrap();

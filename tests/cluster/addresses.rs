@@ -2,7 +2,6 @@
 #![cfg(feature = "ebpf")]
 
 use std::net::{SocketAddr, UdpSocket};
-use std::path::PathBuf;
 
 use electrode::fabric::{Fabric, FabricConfig};
 use electrode_store::session::Group;
@@ -14,23 +13,28 @@ const HOSTS: usize = 7;
 
 /// A cluster with spare virtual hosts.
 struct Testbed {
-    /// The host and process of each member.
-    running: [Option<(usize, KillOnDrop)>; 5],
-    fabric: Fabric,
-    dir: tempfile::TempDir,
-    initial_config: ClusterConfig,
+    launcher: Launcher,
+    /// The host of each member.
+    hosts: [usize; 5],
+    fabric: std::sync::Arc<Fabric>,
+    initial_config: electrode_replica::Group,
     backend: &'static str,
 }
 
+deref_to_launcher!(Testbed);
+
 impl Testbed {
     fn new(backend: &'static str, durability: Durability) -> Self {
-        let fabric = Fabric::new(FabricConfig { hosts: HOSTS, ..FabricConfig::default() }).unwrap();
+        let fabric = std::sync::Arc::new(
+            Fabric::new(FabricConfig { hosts: HOSTS, ..FabricConfig::default() }).unwrap(),
+        );
+        let network = fabric.clone();
         let addresses = (0..3).map(|host| (fabric.host(host).addr(), 7100).into()).collect();
         let initial_config = unprotected(durability, addresses);
         let mut testbed = Self {
-            running: Default::default(),
+            launcher: Launcher::new(move |host| network.host(host).netns().command(program())),
+            hosts: Default::default(),
             fabric,
-            dir: tempfile::tempdir().unwrap(),
             initial_config,
             backend,
         };
@@ -40,18 +44,8 @@ impl Testbed {
         testbed
     }
 
-    fn file(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
     fn address(&self, host: usize) -> SocketAddr {
         (self.fabric.host(host).addr(), 7100).into()
-    }
-
-    fn command(&self, host: usize, line: &str) -> std::process::Command {
-        let mut command = self.fabric.host(host).netns().command(program());
-        command.args(line.split_whitespace()).current_dir(&self.dir);
-        command
     }
 
     /// Starts a member. A host gets a copy of the current cluster.toml only when it is first used, so its copy can be outdated.
@@ -60,24 +54,14 @@ impl Testbed {
         if !self.file(&file).exists() {
             std::fs::copy(self.file("cluster.toml"), self.file(&file)).unwrap();
         }
-        let line = format!(
-            "replica --id {id} --config {file} --data-dir data-{id} --backend {} {flags}",
-            self.backend
-        );
-        let log = std::fs::File::create(self.file(&format!("{id}.log"))).unwrap();
-        let process = self.command(host, &line).stdout(log.try_clone().unwrap()).stderr(log).spawn();
-        self.running[id] = Some((host, KillOnDrop(process.unwrap())));
-    }
-
-    fn stop(&mut self, id: usize) {
-        let (_, process) = self.running[id].take().unwrap();
-        process.terminate();
+        self.hosts[id] = host;
+        self.launcher.start_on(id, host, &format!("--config {file} --backend {} {flags}", self.backend));
     }
 
     /// Runs `paxos-demo member` on the host of a running member.
     fn run_member_command(&self, request: &str) -> Result<String, String> {
-        let (host, _) = self.running.iter().flatten().next().unwrap();
-        let output = self.command(*host, &format!("member --timeout-s 60 {request}")).output().unwrap();
+        let host = self.hosts[self.running.iter().position(Option::is_some).unwrap()];
+        let output = self.command_on(host, &format!("member --timeout-s 60 {request}")).output().unwrap();
         into_result(output)
     }
 
@@ -90,7 +74,7 @@ impl Testbed {
         });
     }
 
-    fn client(&self, config: &ClusterConfig) -> Client {
+    fn client(&self, config: &electrode_replica::Group) -> Client {
         let socket = self.fabric.host(HOSTS - 1).netns().run(|| UdpSocket::bind("0.0.0.0:0"));
         Client::over(socket.unwrap().unwrap(), Group::new(config))
     }
@@ -101,7 +85,8 @@ impl Testbed {
     }
 
     fn assert_written(&self, written: u32) {
-        let mut client = self.client(&ClusterConfig::load(&self.file("cluster.toml")).unwrap());
+        let mut client =
+            self.client(&electrode_replica::Group::load_partial(&self.file("cluster.toml")).unwrap());
         client.put(b"last", b"written").unwrap();
         assert_keys(&mut client, written);
     }
@@ -127,13 +112,13 @@ fn whole_cluster_moves_under_load() {
     let written = testbed.under_writes(|testbed| {
         for id in [2, 1, 0] {
             testbed.stop(id);
-            let mut waiter = KillOnDrop(testbed.command(5, "client status --wait safe").spawn().unwrap());
+            let mut waiter = KillOnDrop(testbed.command_on(5, "client status --wait safe").spawn().unwrap());
             testbed.run_member_command(&format!("move {id} {}", testbed.address(3 + id))).unwrap();
             testbed.start(id, 3 + id, "");
             assert!(waiter.0.wait().unwrap().success(), "a waiting client learns of the move");
             testbed.await_running_members();
             let waited =
-                testbed.command(5, "client --config host-5.toml status --wait safe").output().unwrap();
+                testbed.command_on(5, "client --config host-5.toml status --wait safe").output().unwrap();
             assert!(waited.status.success(), "with an outdated file: {}", stderr(&waited));
         }
     });
@@ -162,7 +147,7 @@ fn returning_member_finds_unknown_leader() {
     testbed.await_running_members();
     [0, 1].into_iter().for_each(|id| testbed.running[id] = None);
     let is_healthy = |testbed: &Testbed| {
-        testbed.command(2, "client --config host-2.toml status").output().unwrap().status.success()
+        testbed.command_on(2, "client --config host-2.toml status").output().unwrap().status.success()
     };
     wait_until("a status that tolerates stopped learners", || is_healthy(&testbed));
     testbed.running[3] = None;
@@ -186,7 +171,7 @@ fn stale_config_does_not_confuse_replicas() {
         testbed.client(&testbed.initial_config).statuses(std::time::Duration::from_millis(300)).unwrap();
     assert!(statuses[2].is_none(), "replica 1 now has the old address of replica 2");
     wait_for("the file", || testbed.run_member_command("save --config host-0.toml").ok());
-    let saved = ClusterConfig::load(&testbed.file("host-0.toml")).unwrap();
+    let saved = electrode_replica::Group::load_partial(&testbed.file("host-0.toml")).unwrap();
     assert_eq!(saved.replicas, [0, 2, 3].map(|host| testbed.address(host)));
     assert_eq!(saved.config_hash(), testbed.initial_config.config_hash());
 }

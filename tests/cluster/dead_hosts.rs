@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use electrode_replica::RawClient;
-use electrode_replica::internal::client::{SocketSet, failed_sends, StatusClient};
+use electrode_replica::internal::client::{SocketSet, StatusClient, failed_sends};
 use electrode_server::redis::remote::{Remote, ReplyBudget};
-use futures_util::future::join_all;
 use electrode_store::Command;
 use electrode_store::workload;
 use electrode_store::workload::{Control, Load, Phase};
+use futures_util::future::join_all;
 
 use crate::harness::*;
 

@@ -1,7 +1,7 @@
 //! Tests of quorum reads: a follower asks a quorum for their last op numbers (log tails), and serves the read
 //! once it has applied the highest.
 //!
-//! `reads_by_tails` counts such reads, and `tx_tail` counts the tail requests that a peer's kernel answered.
+//! `quorum_reads` counts such reads, and `tx_tail` counts the tail requests that a peer's kernel answered.
 
 use crate::harness::*;
 
@@ -30,7 +30,7 @@ fn follower_reads_latest_write() {
         assert_eq!(writer.call(&["SET", "k", &round.to_string()]), "+OK");
         assert_eq!(reader.call(&["GET", "k"]), round.to_string());
     }
-    assert_eq!(statuses(&cluster)[follower].replica.counters.reads_by_tails, 50);
+    assert_eq!(statuses(&cluster)[follower].replica.counters.quorum_reads, 50);
 
     // The follower must redirect these reads to the leader: the first result exceeds a datagram, and expiring
     // the second key requires a log entry.

@@ -1,4 +1,4 @@
-//! Tests of learners (`observers` in the configuration), which replicate the log but do not count towards quorums.
+//! Tests of learners (`learners` in the configuration), which replicate the log but do not count towards quorums.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -19,7 +19,7 @@ fn await_learner(cluster: &Cluster) {
 
 fn learner_replicates_without_voting(backend: BackendChoice) {
     let mut spec = virtual_hosts(VOTERS + 1, backend);
-    spec.observers = 1;
+    spec.learners = 1;
     spec.durability = Durability::Disk;
     spec.resp_port = Some(free_ports(VOTERS as u16 + 1));
     let mut cluster = start(spec);

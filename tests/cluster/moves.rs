@@ -19,7 +19,8 @@ fn member_is_replaced_at_new_address(backend: BackendChoice) {
         let host = cluster.fabric().expect("virtual hosts").host(3);
         let first = std::mem::replace(&mut config.replicas[LOST_REPLICA], (host.addr(), 7300).into());
         // A file that changes an immutable setting is rejected entirely.
-        let incompatible = ClusterConfig { durability: Durability::Disk, ..config.clone() };
+        let mut incompatible = config.clone();
+        incompatible.durability = Durability::Disk;
         incompatible.save(&file).unwrap();
         signal(cluster.pid(0).unwrap(), libc::SIGHUP);
         wait_for_log(&cluster, 0, "durability cannot change");

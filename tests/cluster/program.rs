@@ -3,8 +3,8 @@
 use electrode::fabric::NetNs;
 
 use electrode_replica::internal::wire::message;
-use paxos_demo::lab::cluster::ready::ReadyFile;
 use electrode_store::COMMAND_HEADER_BYTES;
+use paxos_demo::lab::cluster::ready::ReadyFile;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::FromRawFd;

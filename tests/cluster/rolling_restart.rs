@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use electrode::fabric::NetNs;
-use paxos_demo::lab::cluster::ready::ReadyFile;
 use electrode_store::session::Group;
+use paxos_demo::lab::cluster::ready::ReadyFile;
 use tempfile::TempDir;
 
 use crate::harness::*;
@@ -63,7 +63,7 @@ impl Testbed {
     }
 
     fn client(&self) -> Client {
-        let config = ClusterConfig::load(&self.ready.config).unwrap();
+        let config = electrode_replica::Group::load_partial(&self.ready.config).unwrap();
         let open = || Client::open(Group::new(&config).with_timeout(TIMEOUT)).unwrap();
         // Without root, the cluster runs on loopback.
         NetNs::open(&self.ready.client_netns).and_then(|netns| netns.run(open)).unwrap_or_else(|_| open())

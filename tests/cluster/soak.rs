@@ -114,7 +114,8 @@ impl FinishedSoak {
     /// Runs the load for `seconds`, or until a replica dies. Calls `meanwhile` on another thread, with the last replica's PID.
     fn run(seconds: f64, meanwhile: impl FnOnce(u32) + Send) -> Self {
         let line = format!("soak --replicas 3 --clients 4 --backend udp --seconds {seconds}");
-        let matches = SoakArgs::augment_args(clap::Command::new("soak")).get_matches_from(line.split_whitespace());
+        let matches =
+            SoakArgs::augment_args(clap::Command::new("soak")).get_matches_from(line.split_whitespace());
         let args = SoakArgs::from_arg_matches(&matches).unwrap();
         let stop = Stop::default();
         let spec = Spec { program: program(), ..soak::spec(&args).unwrap() };

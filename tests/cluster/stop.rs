@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use electrode::fabric::{Fabric, FabricConfig};
-use electrode::types::{ReplicaSet, View};
 use electrode::internal::wire::Origin;
+use electrode::types::{ReplicaSet, View};
 use electrode_replica::internal::wire::message;
 use electrode_replica::internal::wire::message::Packet;
 use electrode_store::session::Group;
@@ -30,7 +30,7 @@ fn with_fake_replica(
     pid: u32,
     command: impl FnOnce() -> (Option<i32>, String) + Send,
 ) -> String {
-    let config = ClusterConfig::load(config).unwrap();
+    let config = electrode_replica::Group::load_partial(config).unwrap();
     let origin =
         Origin { group: config.group, config_hash: config.wire_hash(), sender: None, incarnation: 0 };
     let group = Group::new(&config);

@@ -6,11 +6,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode_replica::internal::core::LogEntry;
-use electrode_replica::internal::storage::{Opened, open};
 use electrode_replica::StorageError;
+use electrode_replica::internal::core::{LogEntry, Snapshot};
+use electrode_replica::internal::storage::{Opened, open, snapshot};
 
 use crate::harness::*;
 
@@ -25,8 +24,8 @@ fn batch(op: u64) -> LogEntry {
 }
 
 /// Returns a deterministic snapshot for `op`.
-fn state_at(op: u64) -> Bytes {
-    Bytes::from(format!("all up to {op} ").repeat(1000))
+fn snapshot_at(op: u64) -> Box<Snapshot> {
+    snapshot(OpNumber(op), format!("all up to {op} ").repeat(1000).into())
 }
 
 fn open_at(dir: &Path) -> Result<Opened, StorageError> {
@@ -37,7 +36,7 @@ fn open_at(dir: &Path) -> Result<Opened, StorageError> {
 fn verify(opened: &Opened) -> u64 {
     let base = opened.snapshot.as_ref().map_or(0, |(op, _)| op.0);
     if let Some((op, bytes)) = &opened.snapshot {
-        assert_eq!(*bytes, state_at(op.0));
+        assert_eq!(*bytes, snapshot_at(op.0).encode());
     }
     for (op, entry) in (base + 1..).zip(&opened.log) {
         assert_eq!(*entry, batch(op));
@@ -91,14 +90,15 @@ fn child_appends_until_it_is_killed() {
             1 => {
                 // Replace the log after op `keep`, as a view change does, sometimes together with a snapshot.
                 let keep = fastrand::u64(durable.max(20) - 20..=durable);
-                let snapshot = (keep > 0 && fastrand::bool()).then(|| (OpNumber(keep), state_at(keep)));
+                let snapshot =
+                    (keep > 0 && fastrand::bool()).then(|| (OpNumber(keep), snapshot_at(keep).encode()));
                 let begin = keep.max(progress.snapshot.0);
                 end = durable + 5;
                 let entries: Vec<_> = (begin + 1..=end).map(batch).collect();
                 opened.storage.install(View(0), OpNumber(keep), snapshot, &entries).unwrap();
                 report(format_args!("DURABLE {end} 0"));
             }
-            2 | 3 if durable > 0 => opened.storage.snapshot(progress.durable, state_at(durable)).unwrap(),
+            2 | 3 if durable > 0 => opened.storage.write_snapshot(snapshot_at(durable)).unwrap(),
             _ => {}
         }
     }

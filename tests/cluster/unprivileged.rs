@@ -7,8 +7,8 @@ use std::process::{Command, Output, Stdio};
 
 use electrode::fabric::{Fabric, FabricConfig, NetNs};
 use electrode::inspect;
-use electrode_testkit::isolated;
 use electrode_server::server::choices::TcChoice;
+use electrode_testkit::isolated;
 
 use crate::harness::*;
 

@@ -1,7 +1,7 @@
 //! Tests of membership changes under load.
 //!
 //! `member add` promotes a learner, `member remove` demotes a voter, and `member forget` removes a member
-//! permanently. `observers` is the number of learners, and the status flag `observes` marks a learner.
+//! permanently. `learners` is the number of learners, and the status flag `is_learner` marks a learner.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -46,7 +46,7 @@ fn durability_for(backend: BackendChoice) -> Durability {
 
 fn voters_change_under_writes(backend: BackendChoice) {
     let durability = durability_for(backend);
-    let mut cluster = start(Spec { durability, observers: 2, ..virtual_hosts(5, backend) });
+    let mut cluster = start(Spec { durability, learners: 2, ..virtual_hosts(5, backend) });
     let operator = Operator::new(&cluster);
     assert_eq!(operator.voters(), [0, 1, 2]);
     let written = write_keys_during(cluster.client().unwrap(), || {
@@ -81,7 +81,7 @@ fn voters_change_under_writes(backend: BackendChoice) {
     wait_for("the restarted voter", || {
         let statuses = poll_statuses(&cluster);
         let restarted = statuses[first_leader].as_ref()?;
-        (restarted.replica.role == RoleName::Follower && !restarted.replica.observes).then_some(())
+        (restarted.replica.role == RoleName::Follower && !restarted.replica.is_learner).then_some(())
     });
     cluster.kill(second_leader).unwrap();
     client.put(b"last", b"written").unwrap();

@@ -10,10 +10,12 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use electrode_replica::Group;
 use electrode_replica::internal::client::NodeStatus;
-use electrode_replica::{RoleName, ClusterConfig, Durability};
-use electrode_testkit::by_tier;
+use electrode_replica::{Durability, RoleName};
 use electrode_server::server::choices::BackendChoice;
+pub use electrode_testkit::KillOnDrop;
+use electrode_testkit::by_tier;
 use paxos_demo::lab::cluster::{Cluster, Spec};
 use paxos_demo::lab::stop::Stop;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
@@ -47,10 +49,14 @@ pub fn stdout(output: &Output) -> String {
 }
 
 /// Returns the configuration of a group without keys, on hosts that only the test can reach.
-pub fn unprotected(durability: Durability, members: Vec<SocketAddr>) -> ClusterConfig {
+pub fn unprotected(durability: Durability, members: Vec<SocketAddr>) -> Group {
     let mut group = electrode_replica::Group::new(1, members);
     group.set_durability(durability);
-    ClusterConfig { protected: false, ..ClusterConfig::clone(&group) }
+    {
+        let mut config = Group::clone(&group);
+        config.protected = false;
+        config
+    }
 }
 
 /// Returns the spec of a cluster that uses kernel UDP on loopback.
@@ -82,7 +88,7 @@ pub fn start(spec: Spec) -> Cluster {
 }
 
 /// Returns the first of `count` consecutive free ports, and reserves them against other tests until this process exits.
-/// They serve for TCP and UDP, because they lie below the ports that `Cluster` and `ClusterConfig` choose by themselves.
+/// They serve for TCP and UDP, because they lie below the ports that `Cluster` and `Group` choose by themselves.
 pub fn free_ports(count: u16) -> u16 {
     // An abstract Unix socket holds the reservation. Binding the TCP port itself is unreliable: a child
     // forked by another test would inherit the socket and keep the port bound until it calls `exec`.
@@ -122,33 +128,6 @@ pub struct StopOnDrop<'a>(pub &'a AtomicBool);
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-/// A child process that is killed on drop.
-pub struct KillOnDrop(pub std::process::Child);
-
-impl KillOnDrop {
-    pub fn has_exited(&mut self) -> bool {
-        self.0.try_wait().unwrap().is_some()
-    }
-
-    /// Waits for the process to exit.
-    pub fn exit_code(&mut self) -> Option<i32> {
-        wait_for("the process to exit", || self.0.try_wait().unwrap()).code()
-    }
-
-    /// Sends SIGTERM and asserts a clean exit.
-    pub fn terminate(mut self) {
-        signal(self.0.id(), libc::SIGTERM);
-        assert_eq!(self.exit_code(), Some(0));
-    }
-}
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 
 use crate::common::{Redis, TIMEOUT, have_converged, wait_for};
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode_replica::{Membership, ClusterConfig, Durability};
 use electrode_replica::internal::client::{AckMode, NodeStatus};
-use electrode_replica::internal::wire::batch;
-use paxos_demo::lab::cluster::process::ReplicaProcess;
 use electrode_replica::internal::core::CLIENT_SESSIONS_MAX;
 use electrode_replica::internal::core::Service;
 use electrode_replica::internal::storage;
 use electrode_replica::internal::storage::Opened;
+use electrode_replica::internal::wire::batch;
+use electrode_replica::{Durability, Membership};
 use electrode_store::client::{Client, open_socket};
 use electrode_store::session::{Group, Session, Step};
 use electrode_store::{Command, Outcome};
+use paxos_demo::lab::cluster::process::ReplicaProcess;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -57,7 +57,7 @@ fn copy_files(from: &Path, to: &Path) {
 
 /// A group on the fixed loopback addresses of its stored data. Only one test at a time can use them.
 struct Fixture {
-    config: ClusterConfig,
+    config: electrode_replica::Group,
     // Field order matters: the processes exit before their directories are removed and the lock is released.
     replicas: Vec<ReplicaProcess>,
     dir: TempDir,
@@ -75,7 +75,7 @@ impl Fixture {
         for replica in ["r0", "r1", "r2", "r3"].iter().filter(|replica| from.join(replica).exists()) {
             copy_files(&from.join(replica), &dir.path().join(replica));
         }
-        let config = ClusterConfig::load(&dir.path().join("cluster.toml")).unwrap();
+        let config = electrode_replica::Group::load_partial(&dir.path().join("cluster.toml")).unwrap();
         Self { config, replicas: Vec::new(), dir, program: crate::common::program(), _address_lock: lock }
     }
 
@@ -155,7 +155,7 @@ fn send_first_request(group: &Group) -> i64 {
 }
 
 /// Replays the snapshot and the log up to `upto`. Returns the state and the last applied op.
-fn replay(opened: &Opened, upto: OpNumber) -> (Service, OpNumber) {
+fn replay(opened: &Opened, upto: OpNumber) -> (Service<electrode_store::KvStore>, OpNumber) {
     let (mut service, mut applied) = match &opened.snapshot {
         Some((op, bytes)) => {
             let (service, restored) = Service::restore(bytes, CLIENT_SESSIONS_MAX).unwrap();
@@ -244,6 +244,47 @@ fn resume(name: &str) -> Fixture {
     fixture
 }
 
+mod releases {
+    use super::*;
+
+    /// The three groups are at the protocol versions 1, 2 and 3.
+    #[test]
+    #[ignore = "needs the program of another release: scripts/releases runs it"]
+    fn upgraded_and_rolled_back_at_every_protocol_version() {
+        let old = PathBuf::from(std::env::var_os("ELECTRODE_OLD_PROGRAM").expect("scripts/releases sets it"));
+        for (name, version) in [("a601d3f/disk", 1), ("f95738f/disk", 2), ("bea93fac/disk", 3)] {
+            let mut fixture = Fixture::copy(&old_data(name));
+            let new = std::mem::replace(&mut fixture.program, old.clone());
+            fixture.start(&[]);
+            fixture.await_converged();
+            let (members, mut counter) = (fixture.replicas.len(), 12);
+            for (program, id) in
+                [&new, &old].into_iter().flat_map(|program| (0..members).map(move |id| (program, id)))
+            {
+                fixture.program = program.clone();
+                fixture.replicas[id].stop_gracefully(TIMEOUT);
+                fixture.replicas[id] = fixture.replica(id, &[]);
+                fixture.await_converged();
+                for member in 0..members {
+                    counter += 1;
+                    assert_eq!(
+                        Redis::connect(fixture.resp(member)).call(&["INCR", "counter"]),
+                        format!(":{counter}")
+                    );
+                }
+            }
+            let mut status = Program::new(&new);
+            let output = status.args(["client", "status"]).current_dir(&fixture.dir).output().unwrap();
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert_eq!(
+                text.matches(&format!("protocol version {version}")).count(),
+                members,
+                "{name}: {text}"
+            );
+        }
+    }
+}
+
 #[test]
 fn replay_reproduces_old_state() {
     [
@@ -264,8 +305,7 @@ fn check_replay(name: &str) {
     let fixture = Fixture::copy(&old_data(name));
     for id in 0..fixture.config.replicas.len() {
         let opened = fixture.open(id);
-        // `first_life` is true only on the first start in a data directory.
-        assert!(opened.warnings.is_empty() && !opened.first_life, "{:?}", opened.warnings);
+        assert!(opened.warnings.is_empty() && !opened.is_first_start, "{:?}", opened.warnings);
         let (service, applied) = replay(&opened, OpNumber(expected.op));
         assert_eq!((applied, service.digest().to_string()), (OpNumber(expected.op), expected.digest.clone()));
         let (snapshot_op, _) = opened.snapshot.expect("there is a snapshot");
@@ -281,9 +321,9 @@ fn memory_mode_keeps_persisted_view() {
     for id in 0..3 {
         let persisted = fixture.open(id).persisted;
         assert!(persisted.id == ReplicaId(id as u8) && persisted.view > View(0));
-        assert!(persisted.storage_id() > 0 && persisted.incarnation > persisted.storage_id());
+        assert!(persisted.storage_id > 0 && persisted.incarnation > persisted.storage_id);
         assert_eq!(
-            persisted.peer_storage_ids().iter().filter(|storage_id| **storage_id > 0).count(),
+            persisted.peer_storage_ids.iter().filter(|storage_id| **storage_id > 0).count(),
             2,
             "both peers are recorded"
         );
@@ -312,9 +352,10 @@ fn write_group(to: &Path, durability: Durability) {
     let members: Vec<SocketAddr> = (1..=4).map(|host| ([127, 83, 19, host], 7411).into()).collect();
     std::fs::create_dir_all(to).unwrap();
     // Replica 3 starts as a learner.
-    ClusterConfig { durability, observers: 1, ..ClusterConfig::new(83, members) }
-        .save(&to.join("cluster.toml"))
-        .unwrap();
+    let mut config = electrode_replica::Group::new(83, members);
+    config.durability = durability;
+    config.observers = 1;
+    config.save(&to.join("cluster.toml")).unwrap();
     let mut fixture = Fixture::copy(to);
     fixture.program = std::env::var_os("ELECTRODE_OLD_PROGRAM").map_or(fixture.program, PathBuf::from);
     fixture.start(&["--bootstrap"]);

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use electrode::types::OpNumber;
 use electrode_replica::internal::core::Service;
-use electrode_replica::{StorageError, App, At, Client, Durability, Group, Node, OpenError, Typed};
+use electrode_replica::{App, At, Client, Durability, Group, Node, OpenError, StorageError, Typed};
 use serde::{Deserialize, Serialize};
 
 use super::{Notices, WAIT_LIMIT, start};

@@ -8,8 +8,6 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
-use electrode_replica::ClusterConfig;
-use paxos_demo::lab::cluster::Cluster;
 use electrode_server::redis::Server;
 use electrode_server::redis::certificate::Certificate;
 use electrode_server::redis::connection;
@@ -19,6 +17,7 @@ use electrode_server::redis::local::{Client, Shared};
 use electrode_server::redis::pipeline::Pipeline;
 use electrode_server::redis::remote::{Remote, ReplyBudget};
 use electrode_store::session::Group;
+use paxos_demo::lab::cluster::Cluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -96,7 +95,7 @@ fn tls_and_unix_clients_are_served() {
 /// `BufStream` stands in for a TLS stream, which also holds back output until it is flushed.
 #[test]
 fn buffered_stream_is_flushed() {
-    let group = Group::new(&ClusterConfig::new(1, vec![([127, 0, 0, 1], 1).into()]));
+    let group = Group::new(&electrode_replica::Group::new(1, vec![([127, 0, 0, 1], 1).into()]));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let (ours, mut theirs) = tokio::net::UnixStream::pair().unwrap();
@@ -107,7 +106,7 @@ fn buffered_stream_is_flushed() {
             commands: Default::default(),
             errors: Default::default(),
             // The cached status of the replica.
-            said: Default::default(),
+            report: Default::default(),
             started: Instant::now(),
             replica: 0,
             port: 0,

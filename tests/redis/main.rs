@@ -21,8 +21,8 @@ use std::os::unix::fs::PermissionsExt;
 
 use common::{Redis, free_ports, loopback, request, start};
 use electrode_replica::internal::wire::message;
-use paxos_demo::lab::cluster::{Cluster, Spec};
 use electrode_store::COMMAND_HEADER_BYTES;
+use paxos_demo::lab::cluster::{Cluster, Spec};
 
 fn spec() -> Spec {
     let mut spec = loopback(3);

@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use electrode_server::redis::Server;
 use electrode_server::redis::listeners::Listeners;
 use electrode_server::redis::passwords::Passwords;
+use electrode_testkit::KillOnDrop;
 
 use super::*;
 
@@ -94,15 +95,6 @@ fn passwords_require_authenticated_udp() {
         let stderr = common::stderr(&refused);
         assert!(!refused.status.success() && stderr.contains("would be unauthenticated"), "{stderr}");
         assert!(stderr.contains("`protected = false`"), "{stderr}");
-    }
-}
-
-struct KillOnDrop(std::process::Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use electrode_replica::Durability;
-use paxos_demo::lab::cluster::{Cluster, Spec};
 use electrode_server::redis::Server;
+use paxos_demo::lab::cluster::{Cluster, Spec};
 
 use super::common::{self, Redis, start, wait_for, with_long_timeouts};
 use super::{connect, spec};

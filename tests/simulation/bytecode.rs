@@ -13,7 +13,7 @@ use electrode::Verdict;
 use electrode_replica::internal::core::PlantedBug;
 use electrode_testkit::by_tier;
 use electrode_testkit::isolated;
-use paxos_demo::simulate::{Coverage, Outcome, Programs, Setting, run_seed};
+use paxos_demo::simulate::{Case, Coverage, Outcome, Programs, Setting, run_seed};
 
 fn seed_count() -> u64 {
     by_tier(12, 200)
@@ -117,9 +117,8 @@ fn model_and_bytecode_agree() {
     let verdicts: BTreeSet<_> = clean.iter().flat_map(|outcome| outcome.verdicts.keys().copied()).collect();
     let missing: Vec<_> = REQUIRED_VERDICTS.iter().filter(|verdict| !verdicts.contains(verdict)).collect();
     assert!(missing.is_empty(), "no seed reached {missing:?}");
-    // `lives` counts replica starts.
     assert!(
-        coverage.lives > 5 * seed_count() && coverage.views > seed_count(),
+        coverage[Case::ProcessStart] > 5 * seed_count() && coverage[Case::View] > seed_count(),
         "insufficient coverage: {coverage:?}"
     );
     assert_eq!(bpf_objects(), 0, "programs or maps leaked");
@@ -133,7 +132,11 @@ fn planted_bugs_are_detected_with_bytecode() {
     // A5 appends in user space without pausing the kernel's fast path, A6 commits without a quorum, and B1
     // votes with the wrong last normal view. The default test tier starts at a seed that is known to expose
     // each bug.
-    for (bug, seed) in [(PlantedBug::AppendWhileGateOpen, 0), (PlantedBug::CommitOnSingleAck, 6), (PlantedBug::ViewFromLastEntry, 0)] {
+    for (bug, seed) in [
+        (PlantedBug::AppendWhileGateOpen, 0),
+        (PlantedBug::CommitOnSingleAck, 6),
+        (PlantedBug::ViewFromLastEntry, 0),
+    ] {
         let setting = Setting { plants: bug.into(), programs: Programs::Bytecode, ..Setting::default() };
         let (_, failed) = run(by_tier(seed, 0)..SEEDS_PER_BUG, |_| setting);
         let outcome = failed.unwrap_or_else(|| panic!("{bug} went unnoticed in {SEEDS_PER_BUG} seeds"));

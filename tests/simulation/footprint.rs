@@ -1,8 +1,8 @@
 //! Tests that the store's memory estimate, on which its size limit relies, is close to its real usage.
 
 use electrode_replica::StateMachine;
-use electrode_testkit::isolated;
 use electrode_store::KvStore;
+use electrode_testkit::isolated;
 
 /// The allocator of `paxos-demo`.
 #[global_allocator]

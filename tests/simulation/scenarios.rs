@@ -25,10 +25,10 @@ fn scenarios() -> Vec<(String, Scenario)> {
 
 #[test]
 fn every_known_defect_has_scenario() {
-    use PlantedBug::*;
     // The known defects of the Electrode paper's code (A) and of the Viewstamped Replication implementation
     // that it builds on (B). `paxos-demo simulate --plant list` describes them.
-    let defects = [A1, A2, A3, A4, A5, A6, A7, A8, A9, A11, A17, B1, B2, B3, B4];
+    let defects = "A1 A2 A3 A4 A5 A6 A7 A8 A9 A11 A17 B1 B2 B3 B4".split(' ');
+    let defects: Vec<PlantedBug> = defects.map(|id| id.parse().unwrap()).collect();
     let covered: Vec<_> = scenarios().iter().map(|(_, scenario)| scenario.planted_bug()).collect();
     let required = defects.iter().chain(PlantedBug::ALL.iter().filter(|bug| bug.needs_scenario()));
     let missing: Vec<_> = required.filter(|bug| !covered.contains(bug)).collect();
@@ -43,10 +43,9 @@ fn run_all(with_bug: bool) {
         for seed in 0..by_tier(2, 8) {
             let outcome =
                 scenario.run(seed, if with_bug { scenario.planted_bug().into() } else { PlantedBugs::NONE });
-            // `spoiled` holds the failure, if the scenario failed.
-            let result = outcome.spoiled.as_ref().map_or("passes".to_owned(), ToString::to_string);
+            let result = outcome.failure.as_ref().map_or("passes".to_owned(), ToString::to_string);
             println!("{name}, seed {seed}: {result}");
-            if outcome.spoiled.is_some() != with_bug {
+            if outcome.failure.is_some() != with_bug {
                 println!("{}", outcome.trace.join("\n"));
                 unexpected.push(format!("{name}, seed {seed}: {result}"));
                 break;
@@ -89,7 +88,7 @@ fn group_serves_if_any_member_reaches_quorum() {
         let text =
             format!("plant: P1\nreplicas 5\npropose 0 a\ntick 20\n{drops}tick 1000\n{}", writes.concat());
         let outcome = Scenario::parse(&text).unwrap().run(set, PlantedBugs::NONE);
-        failures.extend(outcome.spoiled.map(|failure| format!("without {cut:?}: {failure}")));
+        failures.extend(outcome.failure.map(|failure| format!("without {cut:?}: {failure}")));
     }
     assert!(failures.is_empty(), "{} partitions failed:\n{}", failures.len(), failures.join("\n"));
 }

@@ -69,8 +69,8 @@ impl Model for Specification {
                 actions.push(Action::Sync { at });
             }
             actions.extend((1..bounds.views).map(|to| Action::ChangeView { at, to }));
-            let elections = view_change::winning_vote_sets(bounds, state, at);
-            actions.extend(elections.into_iter().map(|votes| Action::Lead { at, votes }));
+            let voter_changes = view_change::winning_vote_sets(bounds, state, at);
+            actions.extend(voter_changes.into_iter().map(|votes| Action::Lead { at, votes }));
             actions
                 .extend(state.network.log_messages().iter().map(|&message| Action::Install { at, message }));
             if state.restarts_left > 0 {

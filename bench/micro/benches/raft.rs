@@ -86,11 +86,9 @@ fn raft(criterion: &mut Criterion) {
         {
             let (dir, addresses) = (tempfile::tempdir().unwrap(), testbed.members());
             let open = |id: u8| {
-                let endpoint = EndpointConfig {
-                    backend,
-                    protected: false,
-                    ..EndpointConfig::new(addresses.clone(), ReplicaId(id))
-                };
+                let mut endpoint = EndpointConfig::new(addresses.clone(), ReplicaId(id));
+                endpoint.backend = backend;
+                endpoint.protected = false;
                 let dir = dir.path().join(id.to_string());
                 testbed.on_host(id.into(), || {
                     Member::open(network, endpoint, Durability::Memory, &dir, None).unwrap()

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use electrode::auth::{Key, Keys, SECRET_BYTES};
 use electrode::internal::model::frame;
 use electrode::internal::model::frame::Mac;
-use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::internal::wire::{Batch, Origin, prepare_ok};
+use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use zerocopy::IntoBytes;
 
 pub use electrode::internal::model::frame::Checksum;
@@ -83,10 +83,10 @@ pub fn foreign(payload_bytes: usize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use electrode::{Verdict, GateState};
     use electrode::internal::model::{Config, Kernel, Params, Round, params};
     use electrode::internal::words;
     use electrode::internal::words::GateWord;
+    use electrode::{GateState, Verdict};
 
     use super::*;
 

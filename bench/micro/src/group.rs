@@ -3,9 +3,9 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use electrode::{Verdict, Endpoint, Event, Round};
 use electrode::config::{Backend, EndpointConfig, Offloads};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, Event, Round, Verdict};
 
 use crate::Testbed;
 

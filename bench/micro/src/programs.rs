@@ -10,10 +10,10 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
-use electrode::internal::{abi, words};
-use electrode::{Verdict, GateState};
-use electrode::types::{Epoch, OpNumber, ReplicaId};
 use electrode::internal::words::GateWord;
+use electrode::internal::{abi, words};
+use electrode::types::{Epoch, OpNumber, ReplicaId};
+use electrode::{GateState, Verdict};
 use electrode_bpf::types::{elec_config, elec_control, elec_key, elec_keys, elec_params, elec_round};
 use electrode_bpf::{ElectrodeSkel, ElectrodeSkelBuilder};
 use libbpf_rs::skel::{OpenSkel, SkelBuilder};

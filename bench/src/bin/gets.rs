@@ -26,7 +26,7 @@ struct Args {
     clients: Vec<u16>,
     /// Send each request in its own packet.
     #[arg(long)]
-    apart: bool,
+    no_gso: bool,
     /// Pairs of one-second runs per client count.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u16).range(1..=1000))]
     repeat: u16,
@@ -53,8 +53,8 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
         for repeat in 0..usize::from(args.repeat) {
             progress.begin(&format!("clients: {clients}"));
             let mut spec = System::Ebpf.run_spec(&params, repeat, program.clone());
-            spec.setting.apart = args.apart;
-            let baseline = || memcached::gets_per_second(&params, args.apart, &stop);
+            spec.setting.no_gso = args.no_gso;
+            let baseline = || memcached::gets_per_second(&params, args.no_gso, &stop);
             // Alternate the order, so that neither system always runs first.
             let earlier_baseline = (repeat % 2 == 0).then(baseline).transpose()?;
             let ours = run::measure(&spec, &stop, &mut progress)?;

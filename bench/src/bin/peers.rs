@@ -7,16 +7,16 @@ use bench::peers::{self, PeerRun, PeersReport, RunParams, System, ratio, table};
 use bench::versus;
 use clap::Parser;
 use electrode_replica::Durability;
-use paxos_demo::lab::testbed::LinkArgs;
+use electrode_store::VALUE_BYTES_MAX;
 use paxos_demo::lab::bench::disk::RawDisk;
 use paxos_demo::lab::bench::progress::Progress;
-use paxos_demo::lab::bench::{run, traffic};
 use paxos_demo::lab::bench::run::Measured;
 use paxos_demo::lab::bench::table::one_line;
 use paxos_demo::lab::bench::traffic::Traffic;
+use paxos_demo::lab::bench::{run, traffic};
 use paxos_demo::lab::report::{Batch, non_default_mtu};
 use paxos_demo::lab::stop::Stop;
-use electrode_store::VALUE_BYTES_MAX;
+use paxos_demo::lab::testbed::LinkArgs;
 
 /// The largest values of the OmniPaxos harness, which fits each proposal into one datagram.
 const OMNIPAXOS_VALUE_BYTES_MAX: u32 = 1024;

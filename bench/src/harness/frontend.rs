@@ -7,14 +7,18 @@ use std::ops::Range;
 use bytes::Bytes;
 use electrode::Endpoint;
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode_replica::internal::client::{Node, NodeStatus};
-use electrode_replica::internal::core::{CLIENT_SESSIONS_MAX, Lookup, InFlight, InFlightLookup, Service, Counters, Status};
 use electrode_replica::RoleName;
+use electrode_replica::internal::client::{Node, NodeStatus};
+use electrode_replica::internal::core::{
+    CLIENT_SESSIONS_MAX, Counters, InFlight, InFlightLookup, Lookup, Service, Status,
+};
 use electrode_replica::internal::wire::batch::BatchEntry;
-use electrode_replica::internal::wire::message::{ClientReply, ClientRequest, Fragment, Packet, ReplyStatus, fragment_bytes_max};
-use microbench::node::{Frontend, Progress, Result, Write};
+use electrode_replica::internal::wire::message::{
+    ClientReply, ClientRequest, Fragment, Packet, ReplyStatus, fragment_bytes_max,
+};
 use electrode_store::session::READ;
 use electrode_store::{Command, KvStore};
+use microbench::node::{Frontend, Progress, Result, Write};
 
 use super::transfers::Transfers;
 
@@ -87,13 +91,13 @@ impl Frontend for StoreFrontend {
     fn on_datagram(&mut self, from: SocketAddr, payload: &[u8], propose: impl FnOnce(Write<'_>)) {
         match Packet::parse(payload) {
             Ok(Packet::Request(request)) => self.on_request(from, request, propose),
-            Ok(Packet::Part(fragment)) => {
+            Ok(Packet::Fragment(fragment)) => {
                 if let Some(command) = &self.transfers.on_fragment(from, &fragment, &mut self.replies) {
                     let Fragment { client, request, attempt, .. } = fragment;
                     self.on_request(from, ClientRequest { client, request, attempt, command }, propose);
                 }
             }
-            Ok(Packet::Have(ack)) => self.transfers.on_ack(from, ack, &mut self.replies),
+            Ok(Packet::FragmentAck(ack)) => self.transfers.on_ack(from, ack, &mut self.replies),
             Ok(Packet::StatusRequest { nonce, bytes }) => self.status_requests.push((from, nonce, bytes)),
             _ => {}
         }
@@ -236,7 +240,7 @@ impl StoreFrontend {
             voters: None,
             transfer: None,
             // The member is not a learner.
-            observes: false,
+            is_learner: false,
             client_sessions: self.service.client_sessions() as u64,
             counters: Counters::default(),
         }

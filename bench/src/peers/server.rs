@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use electrode::fabric::{Fabric, FabricConfig, FabricError};
 use electrode_replica::Batching;
-use paxos_demo::lab::testbed::LinkArgs;
 use paxos_demo::lab::bench::traffic;
 use paxos_demo::lab::bench::traffic::Traffic;
 use paxos_demo::lab::bench::under_load::WARM_UP;
 use paxos_demo::lab::measure::MachineCpu;
 use paxos_demo::lab::report::{Batch, Latency, round};
 use paxos_demo::lab::stop::Stop;
+use paxos_demo::lab::testbed::LinkArgs;
 use paxos_demo::lab::workload::{Control, Phase};
 
 use self::load::Outcome;

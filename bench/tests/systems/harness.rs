@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bench::peers::{RunParams, System};
-use electrode_replica::{Durability, RoleName};
 use electrode_replica::internal::client::NodeStatus;
+use electrode_replica::{Durability, RoleName};
 use electrode_server::server::choices::BackendChoice;
 use paxos_demo::lab::bench::progress::Progress;
 use paxos_demo::lab::bench::run;

@@ -8,11 +8,11 @@ use bench::peers::System;
 use electrode::fabric::LinkFaults;
 use electrode_replica::Durability;
 use electrode_replica::internal::client::NodeStatus;
-use electrode_testkit::require_root;
-use electrode_server::server::choices::BackendChoice;
 use electrode_server::exit::EXIT_USAGE;
-use paxos_demo::lab::workload::{self, Control, Load, Phase};
+use electrode_server::server::choices::BackendChoice;
 use electrode_store::client::Client;
+use electrode_testkit::require_root;
+use paxos_demo::lab::workload::{self, Control, Load, Phase};
 
 use crate::harness::*;
 

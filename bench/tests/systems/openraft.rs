@@ -3,8 +3,8 @@
 use bench::peers::openraft::Openraft;
 use bench::peers::{RunParams, server};
 use electrode_testkit::require_root;
-use paxos_demo::lab::testbed::LinkArgs;
 use paxos_demo::lab::stop::Stop;
+use paxos_demo::lab::testbed::LinkArgs;
 
 #[test]
 fn values_are_read_back_and_reach_every_member() {

@@ -151,11 +151,11 @@ impl fmt::Debug for Cipher {
 pub(crate) struct Position([[u8; 8]; 3]);
 
 impl Position {
-    pub fn new(view: View, first: OpNumber, last: OpNumber) -> Self {
+    pub(crate) fn new(view: View, first: OpNumber, last: OpNumber) -> Self {
         Self([view.0, first.0, last.0].map(u64::to_le_bytes))
     }
 
-    pub fn of(header: &Header) -> Self {
+    pub(crate) fn of(header: &Header) -> Self {
         Self::new(header.view(), header.first(), header.last())
     }
 }

@@ -19,11 +19,11 @@ pub(crate) enum PlantedBug {
 }
 
 impl PlantedBug {
-    pub fn is_active(self) -> bool {
+    pub(crate) fn is_active(self) -> bool {
         ACTIVE.get() == Some(self)
     }
 
-    pub fn with_active<T>(self, run: impl FnOnce() -> T) -> T {
+    pub(crate) fn with_active<T>(self, run: impl FnOnce() -> T) -> T {
         ACTIVE.set(Some(self));
         let result = run();
         ACTIVE.set(None);
@@ -31,7 +31,7 @@ impl PlantedBug {
     }
 
     /// Asserts that the invariant holds without this bug, and is violated with it.
-    pub fn assert_violates(self, invariant: impl Fn() -> bool) {
+    pub(crate) fn assert_violates(self, invariant: impl Fn() -> bool) {
         assert!(invariant(), "the rule is violated");
         assert!(!self.with_active(invariant), "{self:?} was not detected");
     }

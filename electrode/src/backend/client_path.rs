@@ -7,14 +7,14 @@ use crate::net::Interface;
 use crate::read_cache::ClientHash;
 
 /// The number of entries in the table of admitted clients.
-pub const CLIENTS: u32 = 4096;
+pub(crate) const CLIENTS: u32 = 4096;
 /// The most replies per trigger.
-pub const REPLY_SLOTS: usize = 64;
+pub(crate) const REPLY_SLOTS: usize = 64;
 /// The longest frame. It fits an MTU of 576, so the path MTU does not matter.
-pub const FRAME_BYTES_MAX: usize = 568;
+pub(crate) const FRAME_BYTES_MAX: usize = 568;
 
-pub type Frame = [u8; FRAME_BYTES_MAX];
-pub type Mac = [u8; 6];
+pub(crate) type Frame = [u8; FRAME_BYTES_MAX];
+pub(crate) type Mac = [u8; 6];
 
 pub trait ClientPrograms: Send {
     /// Returns the seed for hashing client addresses.

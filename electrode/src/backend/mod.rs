@@ -221,7 +221,7 @@ pub trait FastPath: Send {
 
     /// Returns the `CLOCK_MONOTONIC` time after which a previous incarnation's programs cannot acknowledge,
     /// if they were attached in the same way (D4).
-    fn earlier_life_ends_ns(&self) -> u64 {
+    fn previous_incarnation_ends_ns(&self) -> u64 {
         0
     }
 
@@ -249,7 +249,7 @@ pub trait FastPath: Send {
     }
 
     /// Returns how many broadcast templates reached the egress program, or `None` if there is no such program.
-    fn carriers_met(&self) -> Option<u64>;
+    fn templates_seen(&self) -> Option<u64>;
 
     /// Returns the interface of the egress program, if there is one.
     fn egress_ifindex(&self) -> Option<u32> {

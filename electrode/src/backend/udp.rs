@@ -97,7 +97,7 @@ impl FastPath for Udp {
     }
 
     /// Returns `None`, because there is no egress program to count broadcasts.
-    fn carriers_met(&self) -> Option<u64> {
+    fn templates_seen(&self) -> Option<u64> {
         None
     }
 

@@ -116,7 +116,7 @@ impl DerefMut for AsyncEndpoint {
 pub(crate) struct Readiness(AsyncFd<Poller>);
 
 impl Readiness {
-    pub fn register(endpoint: &Endpoint) -> Result<Self> {
+    pub(crate) fn register(endpoint: &Endpoint) -> Result<Self> {
         let fd = endpoint.poller().try_clone().map_err(Error::io("dup"))?;
         // SAFETY: a poller's descriptor stays open and unchanged for its lifetime, and this poller is private.
         let registered = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
@@ -124,7 +124,7 @@ impl Readiness {
     }
 
     /// Waits until the endpoint has something to poll. It is cancel safe.
-    pub async fn wait(&self, endpoint: &mut Endpoint, policy: WakePolicy) -> Result<()> {
+    pub(crate) async fn wait(&self, endpoint: &mut Endpoint, policy: WakePolicy) -> Result<()> {
         if !endpoint.arm(policy) {
             return Ok(());
         }

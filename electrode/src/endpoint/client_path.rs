@@ -74,7 +74,7 @@ impl Endpoint {
     }
 
     /// Returns the counters of the client path, or `None` if it is off.
-    pub fn client_path_stats(&self) -> Option<ClientPathStats> {
+    pub(super) fn client_path_stats(&self) -> Option<ClientPathStats> {
         self.client_path.as_ref().map(|path| path.stats)
     }
 }
@@ -94,7 +94,7 @@ impl ClientPath {
     }
 
     /// Follows the programs if they have moved. Until that succeeds, the socket sends all replies.
-    pub fn follow(&mut self, moved_to: Option<&Interface>) -> Result<()> {
+    pub(crate) fn follow(&mut self, moved_to: Option<&Interface>) -> Result<()> {
         if moved_to.is_some() {
             (0..CLIENTS as usize).for_each(|index| self.programs.revoke(index));
         }
@@ -102,7 +102,7 @@ impl ClientPath {
     }
 
     /// Takes the next request from the ring. A damaged one is returned as empty.
-    pub fn receive<'a>(&mut self, buffer: &'a mut Frame) -> Option<(SocketAddr, &'a [u8])> {
+    pub(crate) fn receive<'a>(&mut self, buffer: &'a mut Frame) -> Option<(SocketAddr, &'a [u8])> {
         let bytes = self.programs.receive(buffer)?;
         self.stats.requests += 1;
         Some(frame::parse(&buffer[..bytes], self.own).unwrap_or((self.own, &[])))
@@ -113,7 +113,7 @@ impl ClientPath {
     }
 
     /// Records an authentic request.
-    pub fn on_request(&mut self, from: SocketAddr, request: &[u8], members: &[SocketAddr]) {
+    pub(crate) fn on_request(&mut self, from: SocketAddr, request: &[u8], members: &[SocketAddr]) {
         if self.admissions.is_retry(from, request) {
             self.on_retry(from);
         }
@@ -129,7 +129,7 @@ impl ClientPath {
     }
 
     /// Sends the replies that may take the client path, and removes them from `outbox`.
-    pub fn send(&mut self, outbox: &mut Outbox) {
+    pub(crate) fn send(&mut self, outbox: &mut Outbox) {
         let (mut next, mut clients) = (0, [0; REPLY_SLOTS]);
         self.staged.clear();
         while next < outbox.len() && self.now >= self.paused_until {

@@ -45,13 +45,13 @@ pub(super) struct Encryption {
 }
 
 impl Encryption {
-    pub fn new(config: &EndpointConfig) -> Self {
+    pub(crate) fn new(config: &EndpointConfig) -> Self {
         let mut encryption = Self::default();
         encryption.set_keys(config);
         encryption
     }
 
-    pub fn set_keys(&mut self, config: &EndpointConfig) {
+    pub(crate) fn set_keys(&mut self, config: &EndpointConfig) {
         let (keys, client_keys) = (config.keys.as_ref(), config.client_keys.as_ref());
         let replaced = std::mem::replace(&mut self.members, Ciphers::new(keys));
         self.retired.extend(replaced.by_slot.into_iter().flatten());
@@ -65,18 +65,18 @@ impl Encryption {
     }
 
     /// Returns whether any accepted key encrypts.
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.is_on
     }
 
     /// Returns the cipher for datagrams to members, if they are encrypted.
-    pub fn for_members(&mut self) -> Option<&mut Cipher> {
+    pub(crate) fn for_members(&mut self) -> Option<&mut Cipher> {
         self.members.by_slot[self.members.sending].as_mut()
     }
 
     /// Returns the cipher for datagrams to a client, if they are encrypted. An unknown client gets ciphertext
     /// if either key encrypts.
-    pub fn for_client(&mut self, client: SocketAddr) -> Option<&mut Cipher> {
+    pub(crate) fn for_client(&mut self, client: SocketAddr) -> Option<&mut Cipher> {
         let Ciphers { by_slot, sending } = &mut self.clients;
         let default = if by_slot[*sending].is_some() { *sending } else { 1 - *sending };
         let slot = self.client_slots.as_ref().and_then(|slots| slots.get(&client).copied());
@@ -86,7 +86,7 @@ impl Encryption {
     }
 
     /// Encrypts an outgoing datagram if it is a message to members. Fragments carry a datagram that is already encrypted.
-    pub fn encrypt_queued(&mut self, datagram: &mut [u8]) {
+    pub(crate) fn encrypt_queued(&mut self, datagram: &mut [u8]) {
         if let Some(cipher) = self.for_members()
             && let Ok((header, payload)) = Header::mut_from_prefix(datagram)
             && header.kind() == Some(Kind::Message)
@@ -100,13 +100,13 @@ impl Encryption {
 
     /// Returns whether the client key that `header` selects is an encrypting key. If so, decryption also
     /// authenticates the client.
-    pub fn is_required_of_client(&self, header: &Header) -> bool {
+    pub(crate) fn is_required_of_client(&self, header: &Header) -> bool {
         self.clients.by_slot[header.key_slot()].is_some()
     }
 
     /// Returns the plaintext of an incoming datagram, and updates its header. The caller must have verified
     /// the datagram's SipHash tag, if it needs one.
-    pub fn decrypt<'a>(
+    pub(crate) fn decrypt<'a>(
         &mut self,
         header: &mut Header,
         payload: &'a [u8],
@@ -137,14 +137,14 @@ impl Encryption {
     }
 
     /// Decrypts a batch from the kernel log. It tries every cipher, because the log does not record the key slot.
-    pub fn decrypt_logged(&mut self, position: Position, payload: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn decrypt_logged(&mut self, position: Position, payload: &[u8]) -> Option<&[u8]> {
         let mut ciphers = self.members.by_slot.iter().flatten().chain(&self.retired);
         ciphers
             .any(|cipher| cipher.decrypt_prepare(position, payload, &mut self.buffer))
             .then_some(&self.buffer)
     }
 
-    pub fn on_drained(&mut self) {
+    pub(crate) fn on_drained(&mut self) {
         self.retired.clear();
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Reassembly([Partial; MEMBERS_MAX]);
 
 impl Reassembly {
     /// Adds a fragment, and returns the datagram once it is complete. A lost fragment loses the whole datagram.
-    pub fn push(&mut self, from: ReplicaId, fragment: &Header, payload: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn push(&mut self, from: ReplicaId, fragment: &Header, payload: &[u8]) -> Option<Vec<u8>> {
         let (MARKER, payload) = payload.split_first().map(|(first, rest)| (*first, rest))? else {
             return None;
         };

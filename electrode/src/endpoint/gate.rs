@@ -20,7 +20,7 @@ pub(super) struct GateControl {
 }
 
 impl GateControl {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             state: GateState::Frozen,
             view: View(0),
@@ -30,40 +30,40 @@ impl GateControl {
         }
     }
 
-    pub fn state(&self) -> GateState {
+    pub(crate) fn state(&self) -> GateState {
         self.state
     }
 
-    pub fn view(&self) -> View {
+    pub(crate) fn view(&self) -> View {
         self.view
     }
 
-    pub fn leader(&self) -> ReplicaId {
+    pub(crate) fn leader(&self) -> ReplicaId {
         self.leader
     }
 
-    pub fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.epoch
     }
 
     /// Another incarnation of the leader never resumes this view, unless a group that was restored from a backup uses
     /// the view's number again. Its log is then unrelated to this follower's acks.
-    pub fn on_leader_replaced(&mut self) {
+    pub(crate) fn on_leader_replaced(&mut self) {
         self.acknowledged = None;
     }
 
     /// A planted bug (U10): forgets the view and its acks.
     #[cfg(all(test, feature = "simulation"))]
-    pub fn forget_view(&mut self) {
+    pub(crate) fn forget_view(&mut self) {
         (self.view, self.acknowledged) = (View(0), None);
     }
 
     /// Returns an error that names the operation `what` unless the gate is in `state`.
-    pub fn require(&self, state: GateState, what: &'static str) -> Result<()> {
+    pub(crate) fn require(&self, state: GateState, what: &'static str) -> Result<()> {
         if self.state == state { Ok(()) } else { Err(self.role_error(what, role_names(state).0)) }
     }
 
-    pub fn role_error(&self, what: &'static str, needs: &'static str) -> Error {
+    pub(crate) fn role_error(&self, what: &'static str, needs: &'static str) -> Error {
         Error::Role { what, needs, is: role_names(self.state).1 }
     }
 }

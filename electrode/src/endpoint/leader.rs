@@ -131,12 +131,12 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    pub fn new(epoch: Epoch) -> Self {
+    pub(crate) fn new(epoch: Epoch) -> Self {
         Self { epoch, ..Self::default() }
     }
 
     /// Starts an epoch with a log that ends at `last_op`, and drops the rounds in flight.
-    pub fn restart(&mut self, epoch: Epoch, same_view: bool, last_op: OpNumber) {
+    pub(crate) fn restart(&mut self, epoch: Epoch, same_view: bool, last_op: OpNumber) {
         let before = std::mem::replace(self, Self { inherited: last_op, ..Self::new(epoch) });
         if same_view {
             // L19: the followers still hold this view's ops, so a completed op that the log lacks stays used.
@@ -149,12 +149,12 @@ impl Leader {
 
     /// A planted bug (L19): forgets which ops were broadcast.
     #[cfg(all(test, feature = "simulation"))]
-    pub fn forget_used_ops(&mut self) {
+    pub(crate) fn forget_used_ops(&mut self) {
         self.unused = UnusedOps::default();
     }
 
     /// Returns the reason if `round` cannot begin now. A full window comes last, so that it hides no misuse.
-    pub fn reject_reason(&self, round: &Round, window: u32) -> Option<&'static str> {
+    pub(crate) fn reject_reason(&self, round: &Round, window: u32) -> Option<&'static str> {
         if !self.unused.contains_all(round.ops()) {
             return Some(
                 "an op was already broadcast or skipped: number new batches in order, and retransmit with \
@@ -179,11 +179,11 @@ impl Leader {
     }
 
     /// Returns whether no later broadcast can give an op of `round` to a new batch (L19).
-    pub fn may_resend(&self, round: &Round) -> bool {
+    pub(crate) fn may_resend(&self, round: &Round) -> bool {
         !self.unused.contains_any(round.first.max(self.inherited.next()).0..round.last.next().0)
     }
 
-    pub fn begin(&mut self, round: Round) {
+    pub(crate) fn begin(&mut self, round: Round) {
         assert!(
             self.independent == if round.independent { self.rounds.len() } else { 0 },
             "L4: rounds of both kinds are in flight"
@@ -195,19 +195,19 @@ impl Leader {
         self.rounds.push_back(InFlight { round, acks: ReplicaSet::EMPTY });
     }
 
-    pub fn abandon(&mut self, op: OpNumber) {
+    pub(crate) fn abandon(&mut self, op: OpNumber) {
         while self.rounds.front().is_some_and(|oldest| !oldest.round.independent && oldest.round.last <= op) {
             self.rounds.pop_front();
         }
     }
 
     /// Returns the last op broadcast in this epoch.
-    pub fn sent(&self) -> OpNumber {
+    pub(crate) fn sent(&self) -> OpNumber {
         self.sent
     }
 
     /// Records an ack that user space has received and validated (L2).
-    pub fn on_ack(&mut self, peer: ReplicaId, header: &Header) {
+    pub(crate) fn on_ack(&mut self, peer: ReplicaId, header: &Header) {
         self.ack_arrived = true;
         if header.last() > self.sent {
             return;
@@ -224,16 +224,16 @@ impl Leader {
     }
 
     /// Returns a peer's match index in this epoch, from the acks seen by the kernel and by user space.
-    pub fn acked(&self, fast_path: &(impl KernelAcks + ?Sized), peer: ReplicaId) -> OpNumber {
+    pub(crate) fn acked(&self, fast_path: &(impl KernelAcks + ?Sized), peer: ReplicaId) -> OpNumber {
         self.acked[peer.index()].max(fast_path.acked(self.epoch, peer))
     }
 
-    pub fn take_ack_arrived(&mut self) -> bool {
+    pub(crate) fn take_ack_arrived(&mut self) -> bool {
         std::mem::take(&mut self.ack_arrived)
     }
 
     /// Recounts the acks, and passes each completed round to `done` (L4).
-    pub fn recount(
+    pub(crate) fn recount(
         &mut self,
         fast_path: &(impl KernelAcks + ?Sized),
         members: usize,
@@ -280,7 +280,7 @@ impl Leader {
     }
 
     /// Returns whether a recount would complete a round.
-    pub fn would_complete(&self, fast_path: &(impl KernelAcks + ?Sized)) -> bool {
+    pub(crate) fn would_complete(&self, fast_path: &(impl KernelAcks + ?Sized)) -> bool {
         let complete = |in_flight: &InFlight| {
             let round = &in_flight.round;
             let acks = if round.independent {
@@ -295,12 +295,12 @@ impl Leader {
         self.rounds.iter().take(candidates).any(complete)
     }
 
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.rounds.len()
     }
 
     /// Returns whether an ack belongs to this view and epoch (L2).
-    pub fn is_current(&self, view: View, header: &Header) -> bool {
+    pub(crate) fn is_current(&self, view: View, header: &Header) -> bool {
         header.view() == view && crate::rules::admit_leader_epoch(self.epoch, header.leader_epoch()).is_ok()
     }
 }

@@ -65,7 +65,6 @@ use crate::sys::Poller;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::GateState;
 
-
 /// An event delivered by [`Endpoint::elec_poll_message`].
 #[derive(Debug)]
 #[non_exhaustive]

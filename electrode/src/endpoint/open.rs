@@ -77,7 +77,8 @@ impl Endpoint {
     pub fn stats(&self) -> Result<Stats> {
         let mut stats = self.stats.clone();
         stats.socket = self.socket.stats();
-        stats.socket.syscalls += self.client_path_stats().map_or(0, |path| path.triggers);
+        (stats.queue_drops, stats.client_path) = (self.queue_drops(), self.client_path_stats());
+        stats.socket.syscalls += stats.client_path.map_or(0, |path| path.triggers);
         // Prepares that arrived out of order and could not be buffered.
         stats.dropped_early = self.receiver.follower().dropped;
         stats.kernel = self.fast_path.verdicts()?;
@@ -292,7 +293,6 @@ fn ebpf(
     use crate::backend::ebpf::{Ebpf, awaits_route, template_address};
     use crate::config::{Hook, TcMechanism};
     use crate::net::is_local;
-    use crate::probe::{TCX, kernel_at_least};
 
     let unavailable = |reason: String, hint: &str| Error::Unavailable { reason, hint: hint.into() };
     // Report first the problems that privileges cannot solve.
@@ -306,7 +306,7 @@ fn ebpf(
         ));
     }
     let tc = match config.tc {
-        TcMechanism::Auto if kernel_at_least(TCX) => TcMechanism::Tcx,
+        TcMechanism::Auto if crate::kernel_version::has_tcx() => TcMechanism::Tcx,
         TcMechanism::Auto => TcMechanism::Clsact,
         chosen => chosen,
     };

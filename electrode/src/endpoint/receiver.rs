@@ -45,31 +45,31 @@ pub(super) struct Receiver {
 }
 
 impl Receiver {
-    pub fn new(config: &EndpointConfig) -> Self {
+    pub(crate) fn new(config: &EndpointConfig) -> Self {
         let incarnations = [config.peer_incarnation; MEMBERS_MAX];
         Self { follower: Follower::new(config.acks), incarnations, ..Self::default() }
     }
 
     /// Resets the state when the gate opens.
-    pub fn restart(&mut self, same_view: bool, leader: ReplicaId, last_op: OpNumber) {
+    pub(crate) fn restart(&mut self, same_view: bool, leader: ReplicaId, last_op: OpNumber) {
         self.replay.open(same_view, leader, last_op);
         self.follower.restart(last_op);
         self.commit_reported = OpNumber(0);
     }
 
-    pub fn follower(&self) -> &Follower {
+    pub(crate) fn follower(&self) -> &Follower {
         &self.follower
     }
 
-    pub fn leader_progress(&self) -> LeaderProgress {
+    pub(crate) fn leader_progress(&self) -> LeaderProgress {
         self.replay.leader()
     }
 
-    pub fn expected_incarnation(&self, member: ReplicaId) -> u32 {
+    pub(crate) fn expected_incarnation(&self, member: ReplicaId) -> u32 {
         self.incarnations[member.index()]
     }
 
-    pub fn is_persisted(&self) -> bool {
+    pub(crate) fn is_persisted(&self) -> bool {
         !self.must_persist
     }
 }

@@ -72,7 +72,7 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub fn new(config: &EndpointConfig) -> Self {
+    pub(crate) fn new(config: &EndpointConfig) -> Self {
         let EndpointConfig { group, me, incarnation, .. } = *config;
         Self {
             origin: Origin { group, config_hash: config.wire_hash(), sender: Some(me), incarnation },
@@ -92,21 +92,21 @@ impl Sender {
             - self.burst.as_ref().map(|burst| burst.count).filter(|count| *count < BURST_MAX).unwrap_or(0)
     }
 
-    pub fn origin(&self) -> &Origin {
+    pub(crate) fn origin(&self) -> &Origin {
         &self.origin
     }
 
     /// Returns whether broadcasts have fallen back to unicast.
-    pub fn loses_templates(&self) -> bool {
+    pub(crate) fn loses_templates(&self) -> bool {
         self.templates.are_lost()
     }
 
-    pub fn retry_templates(&mut self) {
+    pub(crate) fn retry_templates(&mut self) {
         self.templates.try_again();
     }
 
     /// Sends the next broadcast by unicast, to detect changes in the host's firewall rules.
-    pub fn probe_filters(&mut self) {
+    pub(crate) fn probe_filters(&mut self) {
         self.refusals.schedule_probe();
     }
 }

@@ -19,17 +19,17 @@ impl UnusedOps {
         self.0.partition_point(|range| range.end <= op)
     }
 
-    pub fn contains_all(&self, ops: Range<u64>) -> bool {
+    pub(crate) fn contains_all(&self, ops: Range<u64>) -> bool {
         let range = &self.0[self.position(ops.start)];
         range.start <= ops.start && ops.end <= range.end
     }
 
-    pub fn contains_any(&self, ops: Range<u64>) -> bool {
+    pub(crate) fn contains_any(&self, ops: Range<u64>) -> bool {
         !ops.is_empty() && self.0[self.position(ops.start)].start < ops.end
     }
 
     /// Removes `ops`, which must be unused. Of the unused ops directly before them, only those below `keep_below` stay.
-    pub fn remove(&mut self, ops: Range<u64>, keep_below: u64) {
+    pub(crate) fn remove(&mut self, ops: Range<u64>, keep_below: u64) {
         let at = self.position(ops.start);
         let skipped = std::mem::replace(&mut self.0[at].start, ops.end)..ops.start.min(keep_below);
         if self.0[at].is_empty() {
@@ -41,7 +41,7 @@ impl UnusedOps {
     }
 
     /// Adds ranges, which may overlap each other and the unused ops.
-    pub fn extend(&mut self, ranges: impl Iterator<Item = Range<u64>>) {
+    pub(crate) fn extend(&mut self, ranges: impl Iterator<Item = Range<u64>>) {
         let mut ranges: Vec<_> = self.0.drain(..).chain(ranges).filter(|range| !range.is_empty()).collect();
         ranges.sort_unstable_by_key(|range| range.start);
         for range in ranges {

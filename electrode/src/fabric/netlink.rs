@@ -42,7 +42,7 @@ pub(super) struct VethPair<'a> {
 pub(super) struct Netlink(RefCell<crate::net::Netlink>);
 
 impl Netlink {
-    pub fn open() -> Result<Self, FabricError> {
+    pub(crate) fn open() -> Result<Self, FabricError> {
         let socket =
             crate::net::Netlink::open().map_err(|e| FabricError::kernel("open a netlink socket", e))?;
         Ok(Self(socket.into()))
@@ -67,7 +67,7 @@ impl Netlink {
     }
 
     /// Adds a bridge without STP, forwarding delay or multicast snooping, and returns its index.
-    pub fn add_bridge(&self, name: &str, mac: Mac) -> Result<u32, FabricError> {
+    pub(crate) fn add_bridge(&self, name: &str, mac: Mac) -> Result<u32, FabricError> {
         let options = vec![
             InfoBridge::StpState(BridgeStpState::Disabled),
             InfoBridge::ForwardDelay(0),
@@ -82,7 +82,7 @@ impl Netlink {
     /// Adds a veth pair in one request, so that each end is created in its final namespace. Only the switch's
     /// end is brought up here, because the kernel creates the host's end first and cannot bring it up without
     /// a peer.
-    pub fn connect_host(&self, pair: &VethPair<'_>) -> Result<(), FabricError> {
+    pub(crate) fn connect_host(&self, pair: &VethPair<'_>) -> Result<(), FabricError> {
         use LinkAttribute::{Address, Controller, Mtu, NetNsFd, NumRxQueues, NumTxQueues};
         let end = |name, mac: Mac, location| {
             let sizes = [pair.mtu.map(Mtu), pair.queues.map(NumTxQueues), pair.queues.map(NumRxQueues)];
@@ -95,14 +95,14 @@ impl Netlink {
 
     /// Adds a veth pair with both ends in this namespace, both up.
     #[cfg(ebpf)]
-    pub fn add_pair(&self, names: [&str; 2], mtu: Option<u32>) -> Result<(), FabricError> {
+    pub(crate) fn add_pair(&self, names: [&str; 2], mtu: Option<u32>) -> Result<(), FabricError> {
         let [near, far] = names.map(|name| link_message(name, mtu.map(LinkAttribute::Mtu)));
         self.add_link(names[0], near, InfoData::Veth(InfoVeth::Peer(far)))?;
         names.into_iter().try_for_each(|name| self.set_link(self.index_of(name)?, true))
     }
 
     /// Sets a link administratively up or down.
-    pub fn set_link(&self, index: u32, up: bool) -> Result<(), FabricError> {
+    pub(crate) fn set_link(&self, index: u32, up: bool) -> Result<(), FabricError> {
         let mut link = with_state(LinkMessage::default(), up);
         link.header.index = index;
         self.change(
@@ -113,12 +113,12 @@ impl Netlink {
     }
 
     /// Sets `gso_max_segs`. The kernel splits larger GSO batches before they reach the interface.
-    pub fn set_gso_max(&self, name: &str, segments: u32) -> Result<(), FabricError> {
+    pub(crate) fn set_gso_max(&self, name: &str, segments: u32) -> Result<(), FabricError> {
         let link = link_message(name, [LinkAttribute::GsoMaxSegs(segments)]);
         self.change(Message::SetLink(link), 0, &format!("set the GSO limit of {name} to {segments} segments"))
     }
 
-    pub fn add_root_qdisc(&self, index: u32, kind: &str) -> Result<(), FabricError> {
+    pub(crate) fn add_root_qdisc(&self, index: u32, kind: &str) -> Result<(), FabricError> {
         let mut qdisc = TcMessage::with_index(index as i32);
         qdisc.header.parent = TcHandle::ROOT;
         qdisc.attributes.push(TcAttribute::Kind(kind.into()));
@@ -126,7 +126,7 @@ impl Netlink {
     }
 
     /// Stops the bridge from forwarding between this port and other isolated ports.
-    pub fn isolate_port(&self, index: u32) -> Result<(), FabricError> {
+    pub(crate) fn isolate_port(&self, index: u32) -> Result<(), FabricError> {
         let mut link = LinkMessage::default();
         link.header.index = index;
         link.attributes.push(LinkAttribute::LinkInfo(vec![
@@ -137,7 +137,7 @@ impl Netlink {
     }
 
     /// Returns the numbers of bytes that an interface has received and sent.
-    pub fn rx_tx_bytes(&self, name: &str) -> Result<Option<(u64, u64)>, FabricError> {
+    pub(crate) fn rx_tx_bytes(&self, name: &str) -> Result<Option<(u64, u64)>, FabricError> {
         Ok(self.link(name)?.attributes.iter().find_map(|attribute| match attribute {
             LinkAttribute::Stats64(stats) => Some((stats.rx_bytes, stats.tx_bytes)),
             _ => None,
@@ -145,7 +145,7 @@ impl Netlink {
     }
 
     /// Gives an interface an address that can be used at once.
-    pub fn add_address(&self, index: u32, address: IpAddr, prefix_len: u8) -> Result<(), FabricError> {
+    pub(crate) fn add_address(&self, index: u32, address: IpAddr, prefix_len: u8) -> Result<(), FabricError> {
         let mut entry = AddressMessage::default();
         (entry.header.family, entry.header.index, entry.header.prefix_len) =
             (family(address), index, prefix_len);
@@ -162,7 +162,7 @@ impl Netlink {
     }
 
     /// Routes all IPv4 multicast through an interface.
-    pub fn route_multicast(&self, index: u32) -> Result<(), FabricError> {
+    pub(crate) fn route_multicast(&self, index: u32) -> Result<(), FabricError> {
         let mut route = RouteMessage::default();
         route.header = RouteHeader {
             address_family: AddressFamily::Inet,
@@ -177,18 +177,18 @@ impl Netlink {
         self.change(Message::NewRoute(route), REPLACE, "add a route for multicast")
     }
 
-    pub fn index_of(&self, name: &str) -> Result<u32, FabricError> {
+    pub(crate) fn index_of(&self, name: &str) -> Result<u32, FabricError> {
         Ok(self.link(name)?.header.index)
     }
 
     /// Returns whether an interface is operationally up, and can therefore transmit.
-    pub fn is_up(&self, name: &str) -> Result<bool, FabricError> {
+    pub(crate) fn is_up(&self, name: &str) -> Result<bool, FabricError> {
         let link = self.link(name)?;
         Ok(link.attributes.iter().any(|a| matches!(a, LinkAttribute::OperState(State::Up))))
     }
 
     /// Returns whether a bridge port is in the forwarding state.
-    pub fn port_forwards(&self, name: &str) -> Result<bool, FabricError> {
+    pub(crate) fn port_forwards(&self, name: &str) -> Result<bool, FabricError> {
         let link = self.link(name)?;
         let infos = link.attributes.iter().filter_map(|a| match a {
             LinkAttribute::LinkInfo(infos) => Some(infos),
@@ -204,7 +204,7 @@ impl Netlink {
 
     /// Returns whether an interface has addresses and none is tentative. Even without duplicate address
     /// detection, an IPv6 address is tentative until the kernel's work queue has processed it.
-    pub fn addresses_are_ready(&self, name: &str) -> Result<bool, FabricError> {
+    pub(crate) fn addresses_are_ready(&self, name: &str) -> Result<bool, FabricError> {
         let index = self.index_of(name)?;
         let all = self.query(Message::GetAddress(Default::default()), NLM_F_DUMP, "list addresses")?;
         let flags = all.iter().filter_map(|message| match message {
@@ -215,7 +215,7 @@ impl Netlink {
     }
 
     /// Removes an interface's dynamic neighbour entries.
-    pub fn flush_neighbours(&self, index: u32, family: AddressFamily) -> Result<(), FabricError> {
+    pub(crate) fn flush_neighbours(&self, index: u32, family: AddressFamily) -> Result<(), FabricError> {
         let action = format!("flush neighbours of link {index}");
         for message in self.query(Message::GetNeighbour(Default::default()), NLM_F_DUMP, &action)? {
             if let Message::NewNeighbour(entry) = message
@@ -232,7 +232,7 @@ impl Netlink {
     }
 
     /// Adds a permanent neighbour entry.
-    pub fn add_neighbour(&self, index: u32, address: IpAddr, mac: Mac) -> Result<(), FabricError> {
+    pub(crate) fn add_neighbour(&self, index: u32, address: IpAddr, mac: Mac) -> Result<(), FabricError> {
         use NeighbourAttribute::{Destination, LinkLayerAddress};
         let mut entry = NeighbourMessage::default();
         (entry.header.family, entry.header.ifindex) = (family(address), index);

@@ -24,7 +24,10 @@ pub(super) struct RelayThread {
 }
 
 impl RelayThread {
-    pub fn spawn(name: &str, run: impl FnOnce(&AtomicBool) + Send + 'static) -> Result<Self, FabricError> {
+    pub(crate) fn spawn(
+        name: &str,
+        run: impl FnOnce(&AtomicBool) + Send + 'static,
+    ) -> Result<Self, FabricError> {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = thread::Builder::new().name(name.into()).spawn(move || run(&stopped));

@@ -148,7 +148,7 @@ pub(super) struct Bbr {
 }
 
 impl Bbr {
-    pub fn new(limits: Limits) -> Self {
+    pub(crate) fn new(limits: Limits) -> Self {
         Self {
             limits,
             window: limits.window_min,
@@ -173,24 +173,24 @@ impl Bbr {
     }
 
     /// Forgets the path's model. The count of delivered bytes continues, because packets in flight refer to it.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self { delivery: self.delivery.clone(), ..Self::new(self.limits) };
     }
 
-    pub fn window(&self) -> u64 {
+    pub(crate) fn window(&self) -> u64 {
         self.rtt_probe.map_or(self.window, |probe| self.window.min(probe.window))
     }
 
-    pub fn has_met_congestion(&self) -> bool {
+    pub(crate) fn has_met_congestion(&self) -> bool {
         self.ceiling.is_some()
     }
 
-    pub fn paced_until(&self) -> u64 {
+    pub(crate) fn paced_until(&self) -> u64 {
         self.pacer.paused_until()
     }
 
     /// Records a packet of `bytes`. `in_flight` does not include it.
-    pub fn on_sent(&mut self, now: u64, bytes: u64, in_flight: u64) -> Transmission {
+    pub(crate) fn on_sent(&mut self, now: u64, bytes: u64, in_flight: u64) -> Transmission {
         let was_idle = self.pacer.on_sent(now, bytes) || in_flight == 0;
         if (was_idle && !self.was_full) || self.rtt_probe.is_some() {
             self.delivery.mark_app_limited(in_flight);
@@ -201,7 +201,7 @@ impl Bbr {
     }
 
     /// Records an ack, after which `in_flight` bytes remain.
-    pub fn on_ack(&mut self, now: u64, ack: &Ack, in_flight: u64, rtt: &Rtt) {
+    pub(crate) fn on_ack(&mut self, now: u64, ack: &Ack, in_flight: u64, rtt: &Rtt) {
         if let Some(sample) = ack.rtt {
             self.update_min_rtt(now, sample);
         }
@@ -230,7 +230,7 @@ impl Bbr {
     }
 
     /// Records the loss of `bytes` that were sent at `sent_at`.
-    pub fn on_loss(&mut self, now: u64, sent_at: u64, bytes: u64, in_flight: u64, rtt: &Rtt) {
+    pub(crate) fn on_loss(&mut self, now: u64, sent_at: u64, bytes: u64, in_flight: u64, rtt: &Rtt) {
         if self.round.is_congested || self.ceiling.is_some_and(|ceiling| sent_at < ceiling.set_at) {
             return;
         }
@@ -260,7 +260,7 @@ impl Bbr {
     }
 
     /// Records the ack of a packet that counted as lost. If all losses were spurious, this undoes the response to them.
-    pub fn on_lost_packet_acked(&mut self, was_spurious: bool, was_last: bool) {
+    pub(crate) fn on_lost_packet_acked(&mut self, was_spurious: bool, was_last: bool) {
         let Some(mut undo) = self.undo.take_if(|_| was_last || !was_spurious).filter(|_| was_spurious) else {
             return;
         };
@@ -272,7 +272,7 @@ impl Bbr {
         (self.round.lost, self.round.is_congested) = (0, false);
     }
 
-    pub fn min_rtt_ns(&self) -> u64 {
+    pub(crate) fn min_rtt_ns(&self) -> u64 {
         self.min_rtt.map_or(0, |(min_rtt, _)| min_rtt)
     }
 

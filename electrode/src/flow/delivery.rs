@@ -23,17 +23,17 @@ pub(super) struct DeliveryRate {
 }
 
 impl DeliveryRate {
-    pub fn delivered(&self) -> u64 {
+    pub(crate) fn delivered(&self) -> u64 {
         self.delivered
     }
 
     /// Records that the flow sends less than the path could carry, while `in_flight` bytes are unacknowledged.
-    pub fn mark_app_limited(&mut self, in_flight: u64) {
+    pub(crate) fn mark_app_limited(&mut self, in_flight: u64) {
         self.app_limited_upto = Some(self.delivered + in_flight);
     }
 
     /// Records a packet. `in_flight` does not include it.
-    pub fn on_sent(&mut self, now: u64, in_flight: u64) -> Transmission {
+    pub(crate) fn on_sent(&mut self, now: u64, in_flight: u64) -> Transmission {
         if in_flight == 0 {
             (self.delivered_at, self.previous_sent_at) = (now, now);
         }
@@ -45,7 +45,7 @@ impl DeliveryRate {
     /// Records an ack of `bytes`, of which `latest` was sent last, and returns the rate in bytes per nanosecond.
     /// Later samples count from `due_at`. An interval below `min_rtt` gives no sample, because the ack must belong
     /// to an earlier transmission.
-    pub fn on_ack(
+    pub(crate) fn on_ack(
         &mut self,
         now: u64,
         due_at: u64,

@@ -17,21 +17,21 @@ pub(super) struct Pacer {
 }
 
 impl Pacer {
-    pub fn set_rate(&mut self, bytes_per_ns: f64, burst_bytes_min: u64) {
+    pub(crate) fn set_rate(&mut self, bytes_per_ns: f64, burst_bytes_min: u64) {
         (self.rate, self.burst) = (bytes_per_ns, (bytes_per_ns * BURST_NS).max(burst_bytes_min as f64));
     }
 
-    pub fn paused_until(&self) -> u64 {
+    pub(crate) fn paused_until(&self) -> u64 {
         self.paused_until
     }
 
     /// Ends a pause early.
-    pub fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         self.paused_until = self.paused_until.min(self.updated_at);
     }
 
     /// Charges a packet. Returns whether the bucket had overflowed, so that the flow is slower than its pacing rate.
-    pub fn on_sent(&mut self, now: u64, bytes: u64) -> bool {
+    pub(crate) fn on_sent(&mut self, now: u64, bytes: u64) -> bool {
         if self.rate == 0.0 {
             return false;
         }

@@ -15,7 +15,7 @@ pub(super) struct Thresholds {
 
 impl Thresholds {
     /// Returns when a packet is lost, if the latest one that has arrived was sent `distance` packets later.
-    pub fn lost_at(self, sent_at: u64, distance: u64, rtt: &Rtt) -> u64 {
+    pub(crate) fn lost_at(self, sent_at: u64, distance: u64, rtt: &Rtt) -> u64 {
         match self.widened_for {
             0 if distance >= PACKET_THRESHOLD => 0,
             0 => sent_at.saturating_add(rtt.loss_delay_ns()),
@@ -25,7 +25,7 @@ impl Thresholds {
 
     /// Records the ack of a packet that counted as lost, and returns whether that loss was spurious. It was if the ack
     /// came before any retransmission, or too soon after the first one to be its response.
-    pub fn on_lost_packet_acked(&mut self, since_retransmission: Option<u64>, min_rtt: u64) -> bool {
+    pub(crate) fn on_lost_packet_acked(&mut self, since_retransmission: Option<u64>, min_rtt: u64) -> bool {
         let was_spurious = since_retransmission.is_none_or(|elapsed| elapsed < min_rtt / 2);
         self.widened_for = if was_spurious { WIDENED_LOSSES } else { self.widened_for.saturating_sub(1) };
         was_spurious

@@ -31,7 +31,6 @@ pub use self::sweep::{Sweep, sweep};
 use crate::error::{Error, Result};
 use crate::net::{ClsactFilter, Direction, Interface, Netlink, XdpMode, clsact_filters};
 
-
 /// Where a program is attached.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]

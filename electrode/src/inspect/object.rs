@@ -30,7 +30,7 @@ pub(super) struct Program {
 }
 
 impl Program {
-    pub fn by_id(id: u32) -> io::Result<Self> {
+    pub(crate) fn by_id(id: u32) -> io::Result<Self> {
         let fd = ObjectKind::Program.open(id)?;
         let mut map_ids = [0u32; MAPS_MAX];
         // SAFETY: all-zero is a valid bpf_prog_info; older kernels insist on zero padding.
@@ -103,7 +103,7 @@ pub(super) struct Maps {
 
 impl Maps {
     /// Opens a program's maps. Returns `None` if it has no control map.
-    pub fn of(program: &Program) -> Option<Self> {
+    pub(crate) fn of(program: &Program) -> Option<Self> {
         let (mut control, mut config, mut counters, mut constants) = (None, None, None, None);
         for &id in &program.map_ids {
             let Ok(map) = MapHandle::from_map_id(id) else { continue };
@@ -120,7 +120,7 @@ impl Maps {
     }
 
     /// Returns the endpoint's load-time constants, or `None` if they have the layout of another library version.
-    pub fn params(&self) -> Option<elec_params> {
+    pub(crate) fn params(&self) -> Option<elec_params> {
         let bytes = first_value(self.constants.as_ref()?)?;
         (bytes.len() == size_of::<rodata>())
             // SAFETY: the size matches, and the struct contains only integers.
@@ -128,7 +128,7 @@ impl Maps {
     }
 
     /// Returns a copy of the control map.
-    pub fn control(&self) -> Option<elec_control> {
+    pub(crate) fn control(&self) -> Option<elec_control> {
         let bytes = first_value(&self.control)?;
         (bytes.len() == size_of::<elec_control>())
             // SAFETY: the size matches, and the struct contains only integers.
@@ -136,7 +136,7 @@ impl Maps {
     }
 
     /// Returns the view, leader and members with which the programs were last enabled.
-    pub fn config(&self) -> Option<elec_config> {
+    pub(crate) fn config(&self) -> Option<elec_config> {
         let bytes = first_value(self.config.as_ref()?)?;
         (bytes.len() == size_of::<elec_config>())
             // SAFETY: the size matches, and the struct contains only integers.
@@ -144,7 +144,7 @@ impl Maps {
     }
 
     /// Returns the packet count of each verdict (outcome in the programs), summed over all CPUs.
-    pub fn counters(&self) -> Option<Vec<(Verdict, u64)>> {
+    pub(crate) fn counters(&self) -> Option<Vec<(Verdict, u64)>> {
         let counters = self.counters.as_ref()?;
         if counters.value_size() as usize != Verdict::ALL.len() * 8 {
             return None;

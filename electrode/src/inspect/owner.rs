@@ -35,7 +35,7 @@ pub(super) struct Holders {
 
 impl Holders {
     /// Scans /proc. Skips this process, which opens the objects in order to inspect them.
-    pub fn read(proc: &Path) -> io::Result<Self> {
+    pub(crate) fn read(proc: &Path) -> io::Result<Self> {
         let mut holders = Self::default();
         for entry in fs::read_dir(proc)?.filter_map(Result::ok) {
             let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
@@ -81,7 +81,7 @@ impl Holders {
     }
 
     /// Returns the processes that hold any of these programs or maps.
-    pub fn owners(&self, programs: &[u32], maps: &[u32]) -> Owners {
+    pub(crate) fn owners(&self, programs: &[u32], maps: &[u32]) -> Owners {
         let by_program = programs.iter().filter_map(|id| self.by_program.get(id));
         let by_map = maps.iter().filter_map(|id| self.by_map.get(id));
         let mut processes: Vec<_> = by_program.chain(by_map).flatten().cloned().collect();

@@ -29,7 +29,6 @@ use crate::read_cache::CacheEntry;
 use crate::types::{Epoch, OpNumber, ReplicaId};
 use crate::words::GateWord;
 
-
 /// What the hook does with a frame.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {

@@ -8,7 +8,7 @@ const UDP: u8 = libc::IPPROTO_UDP as u8;
 const HOP_LIMIT: u8 = 64;
 
 /// Returns the length of the Ethernet, IP and UDP headers for this address family.
-pub fn headers_bytes(own: SocketAddr) -> usize {
+pub(crate) fn headers_bytes(own: SocketAddr) -> usize {
     ETHERNET_BYTES + UDP_BYTES + if own.is_ipv4() { 20 } else { 40 }
 }
 
@@ -30,7 +30,7 @@ fn protocol_and_length(udp_bytes: u16) -> u64 {
 }
 
 /// Fills `frame`, whose length is that of the headers and the payload. `macs` are the destination and the source.
-pub fn write(frame: &mut [u8], macs: [[u8; 6]; 2], from: SocketAddr, to: SocketAddr, payload: &[u8]) {
+pub(crate) fn write(frame: &mut [u8], macs: [[u8; 6]; 2], from: SocketAddr, to: SocketAddr, payload: &[u8]) {
     let mut rest = frame;
     let mut put = |bytes: &[u8]| {
         rest.split_off_mut(..bytes.len()).expect("the frame is long enough").copy_from_slice(bytes);
@@ -66,7 +66,7 @@ pub fn write(frame: &mut [u8], macs: [[u8; 6]; 2], from: SocketAddr, to: SocketA
 
 /// Returns the source and payload of a frame, if its lengths and checksums are right. The ingress program has
 /// checked that it holds plain UDP for `own`.
-pub fn parse(frame: &[u8], own: SocketAddr) -> Option<(SocketAddr, &[u8])> {
+pub(crate) fn parse(frame: &[u8], own: SocketAddr) -> Option<(SocketAddr, &[u8])> {
     let number = |bytes: &[u8], at: usize| u16::from_be_bytes([bytes[at], bytes[at + 1]]);
     let (packet, mut from) = (frame.get(ETHERNET_BYTES..)?, own);
     let (addresses, udp) = if own.is_ipv4() {

@@ -41,7 +41,7 @@ pub(crate) struct NextHopTable {
 
 impl NextHopTable {
     /// Creates a table that has stored nothing yet. `own` is the source address, and `peers` has member indices and addresses.
-    pub fn open(
+    pub(crate) fn open(
         ifindex: u32,
         own: SocketAddr,
         peers: Vec<(usize, SocketAddr)>,
@@ -62,7 +62,7 @@ impl NextHopTable {
     }
 
     /// Adds a peer or changes its address.
-    pub fn set_peer(&mut self, peer: usize, to: SocketAddr) {
+    pub(crate) fn set_peer(&mut self, peer: usize, to: SocketAddr) {
         match self.peers.iter_mut().find(|(known, _)| *known == peer) {
             Some((_, addr)) => *addr = to,
             None => {
@@ -73,7 +73,7 @@ impl NextHopTable {
     }
 
     /// Reads the tables again. On failure, the old addresses remain.
-    pub fn refresh(&mut self) -> io::Result<()> {
+    pub(crate) fn refresh(&mut self) -> io::Result<()> {
         self.sink.set_ipsec_active(self.policies.covers_any());
         // Refresh the next hops even if the interface's own address cannot be read.
         let mac_result = self.netlink.link_layer(self.ifindex).map(|link| {
@@ -112,7 +112,7 @@ impl NextHopTable {
     }
 
     /// Applies a notification if it is about a neighbour.
-    pub fn update_neighbour(&self, message: &RouteNetlinkMessage) {
+    pub(crate) fn update_neighbour(&self, message: &RouteNetlinkMessage) {
         let Some(n) = parse_neighbour(message).filter(|n| n.ifindex == self.ifindex) else { return };
         for (i, &(peer, _)) in self.peers.iter().enumerate() {
             if self.via[i] == Some(n.addr) {

@@ -18,7 +18,7 @@ impl PartialEq for RawAddr {
 }
 
 impl RawAddr {
-    pub fn new(addr: SocketAddr) -> Self {
+    pub(crate) fn new(addr: SocketAddr) -> Self {
         // SAFETY: all-zero is a valid sockaddr_in6.
         let mut storage: libc::sockaddr_in6 = unsafe { mem::zeroed() };
         let bytes = match addr {
@@ -43,7 +43,7 @@ impl RawAddr {
         Self { storage, bytes: bytes as libc::socklen_t }
     }
 
-    pub fn get(&self) -> SocketAddr {
+    pub(crate) fn get(&self) -> SocketAddr {
         if i32::from(self.storage.sin6_family) == libc::AF_INET {
             let from: *const libc::sockaddr_in = (&raw const self.storage).cast();
             // SAFETY: the family says which type the storage holds.

@@ -32,13 +32,13 @@ use self::tx_thread::TxThread;
 use crate::sys::{PORTABLE, Ready};
 
 /// The most messages per system call. A message is one datagram, or a GSO or GRO batch.
-pub const BATCH: usize = 64;
+pub(crate) const BATCH: usize = 64;
 /// The size limit for received datagrams. Larger ones are dropped and counted.
 const DATAGRAM_BYTES_MAX: usize = crate::abi::JUMBO_MTU;
 
 /// Whether system calls are batched.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Default)]
-pub enum SyscallMode {
+pub(crate) enum SyscallMode {
     /// One system call for many datagrams.
     #[default]
     Batched,
@@ -81,7 +81,7 @@ enum Io {
 }
 
 /// Non-blocking UDP socket with a queue of datagrams to send and a ring of datagrams received.
-pub struct BatchSocket {
+pub(crate) struct BatchSocket {
     io: Io,
     syscall_mode: SyscallMode,
     tx: TxQueue,
@@ -95,18 +95,18 @@ pub struct BatchSocket {
 
 impl BatchSocket {
     /// Binds a socket with only the members' receive queue, which gets every datagram.
-    pub fn bind(addr: SocketAddr, syscall_mode: SyscallMode) -> io::Result<Self> {
+    pub(crate) fn bind(addr: SocketAddr, syscall_mode: SyscallMode) -> io::Result<Self> {
         Ok(Self::new(Io::Kernel(Port::bind(addr)?.into()), syscall_mode))
     }
 
     /// Like [`Self::bind`], but gives clients a receive queue of their own if the kernel can steer datagrams.
-    pub fn bind_steered(addr: SocketAddr, syscall_mode: SyscallMode) -> io::Result<Self> {
+    pub(crate) fn bind_steered(addr: SocketAddr, syscall_mode: SyscallMode) -> io::Result<Self> {
         Ok(Self::new(Io::Kernel(Port::bind(addr)?.steered().into()), syscall_mode))
     }
 
     /// A socket over a simulated network.
     #[cfg(feature = "simulation")]
-    pub fn simulated(transport: Box<dyn Transport>) -> Self {
+    pub(crate) fn simulated(transport: Box<dyn Transport>) -> Self {
         Self::new(Io::Simulated(transport), SyscallMode::Batched)
     }
 
@@ -127,7 +127,7 @@ impl BatchSocket {
     ///
     /// # Panics
     /// Panics if the network is simulated.
-    pub fn socket(&self) -> &Socket {
+    pub(crate) fn socket(&self) -> &Socket {
         self.receiver(Queue::Members).expect("a simulated network has no socket")
     }
 
@@ -139,7 +139,7 @@ impl BatchSocket {
     }
 
     /// Returns the sockets on which datagrams arrive.
-    pub fn receivers(&self) -> impl Iterator<Item = &Socket> {
+    pub(crate) fn receivers(&self) -> impl Iterator<Item = &Socket> {
         [Queue::Members, Queue::Clients].into_iter().filter_map(|queue| self.receiver(queue))
     }
 
@@ -155,14 +155,14 @@ impl BatchSocket {
     }
 
     #[cfg(test)]
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket()
             .local_addr()?
             .as_socket()
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "not an IP address"))
     }
 
-    pub fn stats(&self) -> SocketStats {
+    pub(crate) fn stats(&self) -> SocketStats {
         self.tx.stats
     }
 
@@ -172,12 +172,12 @@ impl BatchSocket {
     }
 
     /// Concatenates `parts` into a datagram in the send buffer. Returns its byte range, to pass to [`BatchSocket::queue`].
-    pub fn stage(&mut self, parts: &[&[u8]]) -> Range<usize> {
+    pub(crate) fn stage(&mut self, parts: &[&[u8]]) -> Range<usize> {
         self.tx.outbox.stage(parts)
     }
 
     /// Queues a staged datagram for `to`. It may be queued for several destinations.
-    pub fn queue(&mut self, staged: &Range<usize>, to: SocketAddr) {
+    pub(crate) fn queue(&mut self, staged: &Range<usize>, to: SocketAddr) {
         self.tx.outbox.queue(staged, to, GsoGroup::None, Queue::Members);
     }
 
@@ -225,13 +225,13 @@ impl BatchSocket {
     }
 
     /// Returns whether any datagram is queued for sending.
-    pub fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.tx.outbox.is_empty()
     }
 
     /// Sends the queued datagrams. A datagram that the kernel refuses is counted and treated as packet loss.
     /// Fails only if the socket is unusable.
-    pub fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.tx.refused.clear();
         match &mut self.io {
             Io::Kernel(port) => match &mut self.tx_thread {
@@ -283,7 +283,7 @@ impl BatchSocket {
     /// Sets UDP_GRO, with which one message can hold many datagrams. Does nothing with [`SyscallMode::Single`].
     ///
     /// Both queues need the same setting. GRO ignores steering, and consults one of the port's sockets by hash.
-    pub fn set_gro(&mut self, enabled: bool) {
+    pub(crate) fn set_gro(&mut self, enabled: bool) {
         if self.wants_gro {
             self.has_batches = [!enabled; 2];
         }
@@ -354,7 +354,7 @@ impl BatchSocket {
 
     /// Returns datagram `i` of the last [`BatchSocket::receive`], and its source. An oversized datagram is returned as empty.
     #[cfg(test)]
-    pub fn datagram(&self, i: usize) -> (&[u8], SocketAddr) {
+    pub(crate) fn datagram(&self, i: usize) -> (&[u8], SocketAddr) {
         self.ring.datagram(i)
     }
 

@@ -6,12 +6,10 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::trial::{self, Trial};
+use crate::kernel_version::{TCX, parse_version, release};
 
 /// The minimum kernel version for the fast path, which needs BPF compare-and-swap, `bpf_xdp_load_bytes` and BPF links.
 pub const MIN_KERNEL_VERSION: (u32, u32) = (6, 1);
-/// The first kernel version with tcx links. On older kernels, TC programs attach as filters on a clsact qdisc.
-pub const TCX: (u32, u32) = (6, 6);
-
 /// The running kernel.
 #[derive(Clone, Debug, Serialize)]
 pub struct Kernel {
@@ -105,22 +103,6 @@ impl Kernel {
 /// Before Linux 6.18, PREEMPT_RT still ran the softirq code of one CPU under a lock. `build` is the output of `uname -v`.
 fn preempts_programs(version: Option<(u32, u32)>, build: &str) -> bool {
     version >= Some((6, 18)) && build.split_whitespace().any(|word| word == "PREEMPT_RT")
-}
-
-fn release() -> String {
-    fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
-}
-
-/// Returns the running kernel's major and minor version.
-pub fn kernel_version() -> Option<(u32, u32)> {
-    parse_version(&release())
-}
-
-/// Parses the major and minor version from a release string such as `6.1.0-18-amd64` or `6.18-rc1`.
-fn parse_version(release: &str) -> Option<(u32, u32)> {
-    let (major, rest) = release.split_once('.')?;
-    let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
-    Some((major.parse().ok()?, rest[..digits].parse().ok()?))
 }
 
 fn read_number(path: &str) -> Option<u32> {

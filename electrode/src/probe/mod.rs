@@ -15,14 +15,14 @@ use std::fmt;
 use serde::Serialize;
 
 pub use self::interfaces::InterfaceReport;
-pub use self::kernel::{Kernel, MIN_KERNEL_VERSION, TCX, kernel_version};
+pub use self::kernel::{Kernel, MIN_KERNEL_VERSION};
 pub use self::trial::Trial;
+pub use crate::kernel_version::{TCX, kernel_version};
 pub use crate::privileges::capabilities::{Capabilities, CapabilityStatus};
 
 use crate::error::{Error, Result};
 use crate::inspect::Attachment;
 use crate::net::{Interface, TEMPLATE_ADDR_V4};
-
 
 /// The result of [`probe`].
 #[derive(Clone, Debug, Serialize)]
@@ -211,12 +211,6 @@ fn problems(has_ebpf: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec
         );
     }
     found
-}
-
-/// Whether the running kernel is at least this version.
-#[cfg(ebpf)]
-pub(crate) fn kernel_at_least(version: (u32, u32)) -> bool {
-    kernel_version().is_some_and(|v| v >= version)
 }
 
 /// Returns why the eBPF backend is unavailable, as far as that is known without attaching.

@@ -44,32 +44,24 @@ fn ipv4_address_equals_its_mapped_form() {
 
 #[test]
 fn f5_f6_f8_append_decisions() {
-    let gate = GateWord { state: GateState::Follow, busy: false, epoch: Epoch(5), op: OpNumber(10) };
-    let log = LogState {
-        gate,
-        slot: SlotTag { epoch: Epoch(5), last: OpNumber(3) },
-        released: OpNumber(3),
-        durable: None,
-        slot_payload_bytes: 100,
+    use Append::*;
+    for (first, last, expected) in [
+        (11, 11, New),
+        (11, 14, New),
+        (10, 10, Duplicate),
+        (2, 4, Duplicate),
+        (12, 12, Gap),
+        (10, 11, Overlap),
+    ] {
+        assert_eq!(position(OpNumber(10), OpNumber(first), OpNumber(last)), expected);
+    }
+    let slot = |epoch, released| {
+        check_slot(Epoch(5), SlotTag { epoch: Epoch(epoch), last: OpNumber(3) }, OpNumber(released))
     };
-    let decide = |log: LogState, first, last, payload_bytes| {
-        append_decision(&log, Incoming { first: OpNumber(first), last: OpNumber(last), payload_bytes })
-    };
-    assert_eq!(decide(log, 11, 11, 100), Append::New);
-    assert_eq!(decide(log, 11, 14, 0), Append::New);
-    assert_eq!(decide(log, 10, 10, 0), Append::Duplicate);
-    assert_eq!(decide(log, 2, 4, 500), Append::Duplicate, "a duplicate needs no room");
-    assert_eq!(decide(log, 12, 12, 0), Append::Gap);
-    assert_eq!(decide(log, 10, 11, 0), Append::Overlap);
-    assert_eq!(decide(log, 11, 11, 101), Append::TooLarge);
-    let unreleased = LogState { released: OpNumber(2), ..log };
-    assert_eq!(decide(unreleased, 11, 11, 0), Append::Full);
-    let drained = LogState { slot: SlotTag { epoch: Epoch(4), last: OpNumber(3) }, ..unreleased };
-    assert_eq!(decide(drained, 11, 11, 0), Append::New, "older epochs were drained");
-    let disk = LogState { durable: Some(OpNumber(8)), ..log };
-    assert_eq!(decide(disk, 8, 8, 0), Append::Duplicate);
-    assert_eq!(decide(disk, 9, 9, 0), Append::NotDurable);
-    assert_eq!(decide(disk, 11, 11, 0), Append::New);
+    assert_eq!((slot(5, 3), slot(5, 2)), (New, Full));
+    assert_eq!(slot(4, 2), New, "older epochs were drained");
+    assert_eq!(duplicate(OpNumber(9), None), Duplicate);
+    assert_eq!([8, 9].map(|last| duplicate(OpNumber(last), Some(OpNumber(8)))), [Duplicate, NotDurable]);
 }
 
 #[test]
@@ -79,14 +71,6 @@ fn f8_duplicate_needs_same_epoch() {
     assert!(!still_open(loaded, GateWord { epoch: Epoch(6), ..loaded }));
     assert!(!still_open(loaded, GateWord { state: GateState::Frozen, ..loaded }));
     assert!(!still_open(loaded, GateWord { state: GateState::Lead, ..loaded }));
-}
-
-#[test]
-fn f10_applied_commit_is_bounded_by_log() {
-    let word = words::tagged(Epoch(5), OpNumber(9));
-    assert_eq!(commit_to_apply(word, Epoch(5), OpNumber(20)), OpNumber(9));
-    assert_eq!(commit_to_apply(word, Epoch(5), OpNumber(7)), OpNumber(7));
-    assert_eq!(commit_to_apply(word, Epoch(6), OpNumber(20)), OpNumber(0), "another epoch");
 }
 
 #[test]

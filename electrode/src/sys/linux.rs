@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::{Poller, READY_MAX, Ready, checked, timespec};
 pub(crate) use crate::probe::unavailable_reason as ebpf_unavailable;
 
-pub const CLOCK_AWAKE: libc::clockid_t = libc::CLOCK_MONOTONIC;
-pub const CLOCK_WITH_SLEEP: libc::clockid_t = libc::CLOCK_BOOTTIME;
+pub(crate) const CLOCK_AWAKE: libc::clockid_t = libc::CLOCK_MONOTONIC;
+pub(crate) const CLOCK_WITH_SLEEP: libc::clockid_t = libc::CLOCK_BOOTTIME;
 
 /// Returns an ID that changes when the host reboots.
 pub fn boot_id() -> io::Result<String> {
@@ -19,12 +19,12 @@ pub fn boot_id() -> io::Result<String> {
 }
 
 impl Poller {
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         // SAFETY: the descriptor is new, so it has no other owner.
         Ok(Self(unsafe { OwnedFd::from_raw_fd(checked(libc::epoll_create1(libc::EPOLL_CLOEXEC))?) }))
     }
 
-    pub fn add(&self, source: BorrowedFd<'_>) -> io::Result<()> {
+    pub(crate) fn add(&self, source: BorrowedFd<'_>) -> io::Result<()> {
         let mut event = libc::epoll_event { events: libc::EPOLLIN as u32, u64: source.as_raw_fd() as u64 };
         // SAFETY: two open descriptors and an initialised event.
         checked(unsafe {
@@ -34,7 +34,7 @@ impl Poller {
     }
 
     /// Waits until a source is readable or `timeout` elapses.
-    pub fn wait(&self, timeout: Duration) -> io::Result<Ready> {
+    pub(crate) fn wait(&self, timeout: Duration) -> io::Result<Ready> {
         // SAFETY: all-zero is a valid epoll_event.
         let mut events: [libc::epoll_event; READY_MAX] = unsafe { std::mem::zeroed() };
         let (fd, spec) = (self.as_raw_fd(), timespec(timeout));
@@ -72,7 +72,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// Installs a seccomp filter for this thread, like that of a container runtime.
-    pub fn forbid_system_call(number: libc::c_long) {
+    pub(crate) fn forbid_system_call(number: libc::c_long) {
         let filter = |code: u32, jt: u8, jf: u8, k: u32| libc::sock_filter { code: code as u16, jt, jf, k };
         let mut program = [
             // Load the system call number, and return EPERM if it matches.

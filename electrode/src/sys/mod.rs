@@ -38,19 +38,19 @@ pub(crate) struct Ready {
 }
 
 impl Ready {
-    pub fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.len > 0
     }
 
     /// Returns whether `source` is known not to have been readable. A full list may be incomplete.
-    pub fn excludes(&self, source: RawFd) -> bool {
+    pub(crate) fn excludes(&self, source: RawFd) -> bool {
         self.len < READY_MAX && !self.sources[..self.len].contains(&source)
     }
 }
 
 #[cfg(feature = "tokio")]
 impl Poller {
-    pub fn try_clone(&self) -> io::Result<Self> {
+    pub(crate) fn try_clone(&self) -> io::Result<Self> {
         self.0.try_clone().map(Self)
     }
 }

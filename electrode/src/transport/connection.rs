@@ -38,7 +38,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub fn new(id: u64, payload_bytes: usize, liveness: Liveness) -> Self {
+    pub(crate) fn new(id: u64, payload_bytes: usize, liveness: Liveness) -> Self {
         Self {
             id,
             peer: Identity::default(),
@@ -57,17 +57,17 @@ impl Connection {
         }
     }
 
-    pub fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         self.id
     }
 
-    pub fn peer(&self) -> Identity {
+    pub(crate) fn peer(&self) -> Identity {
         self.peer
     }
 
     /// Sets the peer's identity. Returns whether frames may have been lost, because the peer has restarted or
     /// was unreachable. All frames to and from its previous incarnation are then discarded.
-    pub fn set_peer(&mut self, peer: Identity) -> bool {
+    pub(crate) fn set_peer(&mut self, peer: Identity) -> bool {
         let is_restart = self.peer != Identity::default() || self.is_unreachable();
         if is_restart {
             *self = Self::new(self.id, self.payload_bytes, self.liveness);
@@ -79,21 +79,21 @@ impl Connection {
     }
 
     /// Sets the size of later datagrams.
-    pub fn set_payload_bytes(&mut self, bytes: usize) {
+    pub(crate) fn set_payload_bytes(&mut self, bytes: usize) {
         self.payload_bytes = bytes;
     }
 
-    pub fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.liveness.is_silent()
     }
 
-    pub fn is_unreachable(&self) -> bool {
+    pub(crate) fn is_unreachable(&self) -> bool {
         self.liveness.is_unreachable()
     }
 
     /// Queues a ping if one is due. Returns `true` if the peer has now become unreachable. That discards all
     /// frames, and the peer will see it as a restart.
-    pub fn ping(&mut self, now: u64, words: &[u64]) -> bool {
+    pub(crate) fn ping(&mut self, now: u64, words: &[u64]) -> bool {
         let was_unreachable = self.is_unreachable();
         if !self.liveness.take_ping(now) {
             return false;
@@ -108,7 +108,7 @@ impl Connection {
 
     /// Records a datagram for the current connection. Returns `true` if that ends an unreachable period: the
     /// peer knows the new connection ID, so it receives again.
-    pub fn revive(&mut self) -> bool {
+    pub(crate) fn revive(&mut self) -> bool {
         let was_unreachable = self.is_unreachable();
         if was_unreachable {
             self.liveness.reset();
@@ -116,19 +116,19 @@ impl Connection {
         was_unreachable
     }
 
-    pub fn take_needs_probe(&mut self) -> bool {
+    pub(crate) fn take_needs_probe(&mut self) -> bool {
         std::mem::take(&mut self.needs_probe)
     }
 
-    pub fn request_ack(&mut self) {
+    pub(crate) fn request_ack(&mut self) {
         self.must_ack = true;
     }
 
-    pub fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.stream.len()
     }
 
-    pub fn deadline(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<u64> {
         let is_paced = self.may_send_more() && self.in_flight.has_room();
         let timers = [
             self.in_flight.deadline(),
@@ -147,7 +147,7 @@ impl Connection {
         self.packet_start(self.packet_ends.len()) < self.stream.len() && !self.is_silent()
     }
 
-    pub fn send(&mut self, kind: u8, body: &[u8]) {
+    pub(crate) fn send(&mut self, kind: u8, body: &[u8]) {
         self.stream.reserve(FRAME_HEADER_BYTES + body.len());
         self.stream.extend(wire::frame_header(kind, body));
         self.stream.extend(body);
@@ -159,7 +159,7 @@ impl Connection {
     /// - The frame does not fit in a datagram.
     /// - The peer's identity is unknown, so the peer would drop the datagram. This applies only while less
     ///   than a datagram of stream data is queued, so that frames for an unreachable peer do not pile up.
-    pub fn send_unreliable(&mut self, kind: u8, body: &[u8]) -> bool {
+    pub(crate) fn send_unreliable(&mut self, kind: u8, body: &[u8]) -> bool {
         let fits_after = |used: usize| used + FRAME_HEADER_BYTES + body.len() <= self.payload_bytes;
         if !fits_after(PREFIX_BYTES) || (self.peer == Identity::default() && fits_after(self.stream.len())) {
             return false;
@@ -176,7 +176,7 @@ impl Connection {
     }
 
     /// Passes the kind and body of each completed frame to `deliver`. Returns `None` for a malformed datagram.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         now: u64,
         kind: u8,
@@ -226,7 +226,7 @@ impl Connection {
         }
     }
 
-    pub fn retransmit(&mut self, now: u64) {
+    pub(crate) fn retransmit(&mut self, now: u64) {
         for number in self.in_flight.take_retransmissions(now) {
             self.queue_packet(number);
             self.needs_probe = true;
@@ -243,7 +243,7 @@ impl Connection {
         self.output.push(datagram);
     }
 
-    pub fn take_datagrams(&mut self, now: u64) -> impl Iterator<Item = Vec<u8>> {
+    pub(crate) fn take_datagrams(&mut self, now: u64) -> impl Iterator<Item = Vec<u8>> {
         while self.may_send_more() && self.in_flight.may_send(now) {
             let start = self.packet_start(self.packet_ends.len());
             let end = self.stream.len().min(start + self.payload_bytes - DATA_HEADER_BYTES);

@@ -80,7 +80,7 @@ fn directory_error(path: &Path) -> impl Fn(io::Error) -> Error {
 
 impl Directory {
     /// Starts the next incarnation. Returns the records that the previous one acknowledged and may not have persisted.
-    pub fn open(config: &Config) -> Result<(Self, Vec<Record>)> {
+    pub(crate) fn open(config: &Config) -> Result<(Self, Vec<Record>)> {
         let mut directory = Self::load(config).map_err(directory_error(&config.dir))?;
         let mut records = Vec::new();
         let acknowledged = directory.recover(&mut records)?;
@@ -184,25 +184,25 @@ impl Directory {
         matches!(self.state.acknowledged, AckedRecords::Journaled { .. } | AckedRecords::Volatile { .. })
     }
 
-    pub fn incarnation(&self) -> u32 {
+    pub(crate) fn incarnation(&self) -> u32 {
         self.state.incarnation
     }
 
-    pub fn pinned_log(&self) -> Option<&Path> {
+    pub(crate) fn pinned_log(&self) -> Option<&Path> {
         self.state.pinned_log.as_deref()
     }
 
-    pub fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         self.state.acknowledged == AckedRecords::Incomplete
     }
 
-    pub fn end_recovery(&mut self) -> Result<()> {
+    pub(crate) fn end_recovery(&mut self) -> Result<()> {
         if self.is_incomplete() { self.store(AckedRecords::Persisted) } else { Ok(()) }
     }
 
     /// Prepares the journal to receive a leader's broadcasts after `op`. Call this before the kernel starts
     /// acknowledging them. All earlier records must be persisted.
-    pub fn prepare_join(&mut self, view: View, op: u64, is_pinned: bool) -> Result<()> {
+    pub(crate) fn prepare_join(&mut self, view: View, op: u64, is_pinned: bool) -> Result<()> {
         self.release_all()?;
         if self.state.pinned_log.is_none() {
             return self.end_recovery();
@@ -217,7 +217,7 @@ impl Directory {
 
     /// Buffers a Prepare, which carries one fragment of a record, for the journal. If it is the last
     /// fragment, `index` is the record's log index.
-    pub fn append(&mut self, view: View, op: u64, payload: &[u8], index: Option<u64>) -> Result<()> {
+    pub(crate) fn append(&mut self, view: View, op: u64, payload: &[u8], index: Option<u64>) -> Result<()> {
         if !self.needs_journal() {
             return Ok(());
         }
@@ -227,22 +227,22 @@ impl Directory {
             .map_err(directory_error(&self.path))
     }
 
-    pub fn flush(&mut self) -> Result<()> {
+    pub(crate) fn flush(&mut self) -> Result<()> {
         self.journal.flush().map_err(directory_error(&self.path))
     }
 
-    pub fn release(&mut self, upto: (View, u64)) -> Result<()> {
+    pub(crate) fn release(&mut self, upto: (View, u64)) -> Result<()> {
         self.journal.release(upto).map_err(directory_error(&self.path))
     }
 
     /// Deletes the journal. The member must have stopped receiving broadcasts, and all records must be persisted.
-    pub fn release_all(&mut self) -> Result<()> {
+    pub(crate) fn release_all(&mut self) -> Result<()> {
         if self.needs_journal() { self.store(AckedRecords::Persisted) } else { Ok(()) }
     }
 
     /// Syncs the journal so that it survives a reboot, and removes the pinned log. The caller must have
     /// stopped the kernel's acknowledgements and drained its log.
-    pub fn close(&mut self) -> Result<()> {
+    pub(crate) fn close(&mut self) -> Result<()> {
         if let AckedRecords::Volatile { is_pinned, .. } = &mut self.state.acknowledged {
             *is_pinned = false;
             let acknowledged = self.recover(&mut Vec::new())?;

@@ -35,7 +35,7 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub fn new(recovered: Vec<Record>) -> Self {
+    pub(crate) fn new(recovered: Vec<Record>) -> Self {
         let mut follower = Self::default();
         recovered.into_iter().for_each(|record| follower.push(record, 0));
         follower
@@ -48,11 +48,11 @@ impl Follower {
         self.records.push_back(record);
     }
 
-    pub fn joined(&self) -> Option<Invitation> {
+    pub(crate) fn joined(&self) -> Option<Invitation> {
         self.joined
     }
 
-    pub fn join(&mut self, invitation: Invitation) {
+    pub(crate) fn join(&mut self, invitation: Invitation) {
         assert!(
             self.is_persisted(),
             "X4: joining would discard the journal of records that are not persisted"
@@ -60,18 +60,18 @@ impl Follower {
         *self = Self { joined: Some(invitation), ..Self::default() };
     }
 
-    pub fn leave(&mut self) -> Option<Invitation> {
+    pub(crate) fn leave(&mut self) -> Option<Invitation> {
         (self.assembler, self.commit) = Default::default();
         self.joined.take()
     }
 
     /// Resets the ack and gap state after the endpoint was frozen (stopped acknowledging). The endpoint does
     /// not keep its last ack or its out-of-order Prepares across a freeze, so this state would be stale.
-    pub fn on_frozen(&mut self) {
+    pub(crate) fn on_frozen(&mut self) {
         (self.acknowledged, self.gap) = (0, None);
     }
 
-    pub fn on_event(&mut self, event: Event<'_>, directory: &mut Directory) -> Result<()> {
+    pub(crate) fn on_event(&mut self, event: Event<'_>, directory: &mut Directory) -> Result<()> {
         match event {
             Event::Logged { view, last, payload, .. } => {
                 let record = self.assembler.push(view, payload);
@@ -88,29 +88,29 @@ impl Follower {
         Ok(())
     }
 
-    pub fn commit(&self) -> u64 {
+    pub(crate) fn commit(&self) -> u64 {
         self.commit
     }
 
-    pub fn has_record(&self) -> bool {
+    pub(crate) fn has_record(&self) -> bool {
         !self.records.is_empty()
     }
 
-    pub fn next_record(&mut self) -> Option<Record> {
+    pub(crate) fn next_record(&mut self) -> Option<Record> {
         self.records.pop_front()
     }
 
-    pub fn unpersisted_bytes(&self) -> usize {
+    pub(crate) fn unpersisted_bytes(&self) -> usize {
         self.unpersisted_bytes
     }
 
-    pub fn is_persisted(&self) -> bool {
+    pub(crate) fn is_persisted(&self) -> bool {
         self.unpersisted.is_empty()
     }
 
     /// Marks the records up to `upto` as persisted, except those that the caller has not taken yet. Returns
     /// the position of the last record that it marked.
-    pub fn set_persisted(&mut self, upto: (View, u64)) -> Option<(View, u64)> {
+    pub(crate) fn set_persisted(&mut self, upto: (View, u64)) -> Option<(View, u64)> {
         let taken = self.unpersisted.len() - self.records.len();
         let covered = self.unpersisted.partition_point(|record| record.position <= upto).min(taken);
         self.unpersisted_bytes -= self.unpersisted.range(..covered).map(|record| record.bytes).sum::<usize>();
@@ -120,19 +120,19 @@ impl Follower {
     /// Returns the op to acknowledge, if it has advanced. Only the ack of a record's last fragment waits
     /// until the record is persisted. Otherwise a record larger than the leader's congestion window could
     /// never be completed.
-    pub fn take_ack(&mut self, tail: OpNumber) -> Option<OpNumber> {
+    pub(crate) fn take_ack(&mut self, tail: OpNumber) -> Option<OpNumber> {
         let op = self.unpersisted.front().map_or(tail.0, |record| record.last_op - 1);
         (op > std::mem::replace(&mut self.acknowledged, op)).then_some(OpNumber(op))
     }
 
-    pub fn take_gap(&mut self, now: u64, tail: OpNumber) -> Option<RangeInclusive<u64>> {
+    pub(crate) fn take_gap(&mut self, now: u64, tail: OpNumber) -> Option<RangeInclusive<u64>> {
         self.gap.take_if(|(last, _)| *last <= tail.0);
         let (last, report_at) = self.gap.as_mut().filter(|(_, at)| *at <= now)?;
         *report_at = now + GAP_REPORT_NS;
         Some(tail.0 + 1..=*last)
     }
 
-    pub fn deadline(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<u64> {
         self.gap.map(|(_, at)| at)
     }
 }

@@ -24,43 +24,43 @@ pub(super) struct InFlight {
 
 impl InFlight {
     /// Creates the state for a peer that already has the packets up to `acked`.
-    pub fn new(acked: u64) -> Self {
+    pub(crate) fn new(acked: u64) -> Self {
         let sender = Sender::new(Limits::new(DATAGRAM_BYTES, WINDOW_BYTES, TIMEOUT_NS));
         Self { sender, acked, sent: acked, timer_started: 0 }
     }
 
-    pub fn acked(&self) -> u64 {
+    pub(crate) fn acked(&self) -> u64 {
         self.acked
     }
 
-    pub fn sent(&self) -> u64 {
+    pub(crate) fn sent(&self) -> u64 {
         self.sent
     }
 
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.sender.has_room() && self.sent - self.acked < PACKETS_MAX
     }
 
     /// Returns the earliest time at which the pacer admits a packet.
-    pub fn paced_until(&self) -> u64 {
+    pub(crate) fn paced_until(&self) -> u64 {
         self.sender.paced_until()
     }
 
     /// Returns whether the window and the pacer admit a new packet.
-    pub fn may_send(&self, now: u64) -> bool {
+    pub(crate) fn may_send(&self, now: u64) -> bool {
         self.has_room() && now >= self.paced_until()
     }
 
-    pub fn is_reachable(&self) -> bool {
+    pub(crate) fn is_reachable(&self) -> bool {
         self.sender.timeouts() < UNREACHABLE_TIMEOUTS
     }
 
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.sender.timeouts() >= ABANDON_TIMEOUTS
     }
 
     /// Records the first transmission of the next packet.
-    pub fn on_sent(&mut self, now: u64, payload_bytes: usize) {
+    pub(crate) fn on_sent(&mut self, now: u64, payload_bytes: usize) {
         if self.sent == self.acked {
             self.timer_started = now;
         }
@@ -69,7 +69,7 @@ impl InFlight {
     }
 
     /// Returns the number of newly acknowledged packets.
-    pub fn on_ack(&mut self, now: u64, number: u64) -> usize {
+    pub(crate) fn on_ack(&mut self, now: u64, number: u64) -> usize {
         if number <= self.acked || number > self.sent {
             return 0;
         }
@@ -78,12 +78,12 @@ impl InFlight {
         (number - std::mem::replace(&mut self.acked, number)) as usize
     }
 
-    pub fn on_gap(&mut self, now: u64, numbers: RangeInclusive<u64>) {
+    pub(crate) fn on_gap(&mut self, now: u64, numbers: RangeInclusive<u64>) {
         self.sender.on_overtaken(now, numbers);
     }
 
     /// Returns when [`Self::take_retransmissions`] next has work.
-    pub fn deadline(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<u64> {
         self.timeout_at().into_iter().chain(self.sender.retransmit_at()).min()
     }
 
@@ -93,7 +93,7 @@ impl InFlight {
 
     /// Returns the packets to retransmit. These are the lost packets and, if the timer has expired, the first
     /// and last unacknowledged packets as probes.
-    pub fn take_retransmissions(&mut self, now: u64) -> Vec<u64> {
+    pub(crate) fn take_retransmissions(&mut self, now: u64) -> Vec<u64> {
         let next = || (now >= self.sender.paced_until()).then(|| self.sender.next_retransmission(now))?;
         let mut numbers: Vec<u64> = std::iter::from_fn(next).collect();
         if self.timeout_at().is_some_and(|at| at <= now) {

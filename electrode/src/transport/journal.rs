@@ -42,7 +42,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub fn open(dir: &Path) -> io::Result<Self> {
+    pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let mut segments = Vec::new();
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
@@ -58,7 +58,7 @@ impl Journal {
     }
 
     /// Passes the view and payload of each frame to `visit`. Returns the last view and op, or `None` if the journal is missing or damaged.
-    pub fn read(&self, visit: &mut dyn FnMut(View, &[u8])) -> io::Result<Option<(View, u64)>> {
+    pub(crate) fn read(&self, visit: &mut dyn FnMut(View, &[u8])) -> io::Result<Option<(View, u64)>> {
         let mut end = None;
         for (number, _) in &self.segments {
             let contents = fs::read(self.path(*number))?;
@@ -88,7 +88,7 @@ impl Journal {
     }
 
     /// Starts a segment for the Prepares after `op`. Its first frame has no payload, and records only `view` and `op`.
-    pub fn start_segment(&mut self, view: View, op: u64) -> io::Result<()> {
+    pub(crate) fn start_segment(&mut self, view: View, op: u64) -> io::Result<()> {
         self.flush()?;
         let number = self.segments.back().map_or(0, |(number, _)| number + 1);
         (self.file, self.file_bytes) = (Some(crate::sys::files::create(self.path(number))?), 0);
@@ -97,7 +97,7 @@ impl Journal {
         self.flush()
     }
 
-    pub fn buffer(&mut self, view: View, op: u64, payload: &[u8]) {
+    pub(crate) fn buffer(&mut self, view: View, op: u64, payload: &[u8]) {
         let start = self.buffer.len();
         self.buffer.extend([0, payload.len() as u64, view.0, op].into_iter().flat_map(u64::to_le_bytes));
         self.buffer.extend_from_slice(payload);
@@ -107,7 +107,7 @@ impl Journal {
 
     /// Marks Prepare `op` as the end of record `index`, and starts a new segment if the current one is full.
     /// Segments are rotated only between records.
-    pub fn end_record(&mut self, view: View, op: u64, index: u64) -> io::Result<()> {
+    pub(crate) fn end_record(&mut self, view: View, op: u64, index: u64) -> io::Result<()> {
         match self.segments.back_mut() {
             Some((_, last)) if self.file_bytes + self.buffer.len() >= SEGMENT_BYTES => {
                 *last = (view, index);
@@ -117,7 +117,7 @@ impl Journal {
         }
     }
 
-    pub fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         if let Some(file) = &mut self.file {
             self.file_bytes += self.buffer.len();
             file.write_all(self.buffer.drain(..).as_slice())?;
@@ -125,13 +125,13 @@ impl Journal {
         Ok(())
     }
 
-    pub fn sync(&mut self) -> io::Result<()> {
+    pub(crate) fn sync(&mut self) -> io::Result<()> {
         self.flush()?;
         self.segments.iter().try_for_each(|(number, _)| File::open(self.path(*number))?.sync_all())
     }
 
     /// Deletes the full segments that hold only records up to this view and index.
-    pub fn release(&mut self, upto: (View, u64)) -> io::Result<()> {
+    pub(crate) fn release(&mut self, upto: (View, u64)) -> io::Result<()> {
         while let Some(&(number, _)) = self.segments.front().filter(|(_, last)| *last <= upto) {
             fs::remove_file(self.path(number))?;
             self.segments.pop_front();
@@ -139,7 +139,7 @@ impl Journal {
         Ok(())
     }
 
-    pub fn clear(&mut self) -> io::Result<()> {
+    pub(crate) fn clear(&mut self) -> io::Result<()> {
         self.file = None;
         self.release(AFTER_ALL_RECORDS)
     }

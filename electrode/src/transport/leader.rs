@@ -73,7 +73,7 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub fn new(view: View, index: u64, members: usize, me: ReplicaId) -> Self {
+    pub(crate) fn new(view: View, index: u64, members: usize, me: ReplicaId) -> Self {
         let zero = OpNumber(0);
         let round = Round::majority(members, me, zero..=zero, zero);
         let backlog = Backlog { prepares: VecDeque::new(), base: 0, bytes: 0, round };
@@ -88,23 +88,23 @@ impl Leader {
         }
     }
 
-    pub fn view(&self) -> View {
+    pub(crate) fn view(&self) -> View {
         self.view
     }
 
-    pub fn index(&self) -> u64 {
+    pub(crate) fn index(&self) -> u64 {
         self.index
     }
 
-    pub fn set_quorum(&mut self, voters: ReplicaSet, threshold: u32) {
+    pub(crate) fn set_quorum(&mut self, voters: ReplicaSet, threshold: u32) {
         (self.backlog.round.voters, self.backlog.round.threshold) = (voters, threshold);
     }
 
-    pub fn set_commit(&mut self, index: u64) {
+    pub(crate) fn set_commit(&mut self, index: u64) {
         self.backlog.round.commit = OpNumber(index);
     }
 
-    pub fn state(&self, peer: ReplicaId) -> PeerState {
+    pub(crate) fn state(&self, peer: ReplicaId) -> PeerState {
         match self.members.iter().find(|member| member.id == peer) {
             Some(member) if member.has_joined => PeerState::Joined { matched: member.matched },
             Some(_) => PeerState::Invited,
@@ -114,7 +114,7 @@ impl Leader {
 
     /// Invites a member to receive all Prepares after the last queued one. Starting there ensures that acks
     /// from an earlier invitation or incarnation do not count.
-    pub fn invite(&mut self, id: ReplicaId, serial: u64) -> Control {
+    pub(crate) fn invite(&mut self, id: ReplicaId, serial: u64) -> Control {
         self.exclude(id);
         let (op, index) = (self.backlog.tail(), self.index);
         let in_flight = InFlight::new(op);
@@ -129,11 +129,11 @@ impl Leader {
         Control::Invite { serial, view: self.view, op, index }
     }
 
-    pub fn exclude(&mut self, peer: ReplicaId) {
+    pub(crate) fn exclude(&mut self, peer: ReplicaId) {
         self.members.retain(|member| member.id != peer);
     }
 
-    pub fn on_control(&mut self, now: u64, from: ReplicaId, control: Control) {
+    pub(crate) fn on_control(&mut self, now: u64, from: ReplicaId, control: Control) {
         let Some(member) = self.members.iter_mut().find(|member| member.id == from) else { return };
         match control {
             Control::Joined { serial, accepts_gso } if serial == member.serial => {
@@ -145,7 +145,7 @@ impl Leader {
         }
     }
 
-    pub fn append(&mut self, index: u64, record: Vec<u8>, payload_bytes: usize) {
+    pub(crate) fn append(&mut self, index: u64, record: Vec<u8>, payload_bytes: usize) {
         if index < self.index || self.refused_index.is_some() {
             self.refused_index.get_or_insert(index);
             return;
@@ -170,7 +170,7 @@ impl Leader {
     }
 
     /// Fails if [`Self::append`] has refused a record (L19).
-    pub fn check_order(&self) -> Result<()> {
+    pub(crate) fn check_order(&self) -> Result<()> {
         let Some(last) = self.refused_index else { return Ok(()) };
         let reason =
             "a record's index must not be below the previous one: broadcast only new entries (duty 1)";
@@ -186,7 +186,7 @@ impl Leader {
         (backlog.base, self.sent) = (base, self.sent.max(base));
     }
 
-    pub fn count_acks(&mut self, endpoint: &mut Endpoint, now: u64) {
+    pub(crate) fn count_acks(&mut self, endpoint: &mut Endpoint, now: u64) {
         for member in &mut self.members {
             if member.in_flight.on_ack(now, endpoint.acked(member.id).0) > 0 {
                 member.matched = self.backlog.get(member.in_flight.acked()).index;
@@ -202,7 +202,7 @@ impl Leader {
     }
 
     /// Excludes the members that have failed or are `silent`, and returns those that got a retransmission.
-    pub fn retransmit(
+    pub(crate) fn retransmit(
         &mut self,
         endpoint: &mut Endpoint,
         now: u64,
@@ -225,7 +225,7 @@ impl Leader {
 
     /// Broadcasts queued Prepares while the congestion windows and pacers of a quorum admit them. Members whose
     /// window is full catch up by unicast.
-    pub fn send(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<()> {
+    pub(crate) fn send(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<()> {
         self.check_order()?;
         for Member { id, in_flight, .. } in self.members.iter_mut().filter(|member| member.has_joined) {
             while in_flight.sent() < self.sent && in_flight.may_send(now) {
@@ -254,16 +254,16 @@ impl Leader {
         Ok(())
     }
 
-    pub fn is_commit_announced(&self) -> bool {
+    pub(crate) fn is_commit_announced(&self) -> bool {
         self.announced_commit >= self.backlog.round.commit
     }
 
-    pub fn announce_commit(&mut self, endpoint: &mut Endpoint) -> Result<()> {
+    pub(crate) fn announce_commit(&mut self, endpoint: &mut Endpoint) -> Result<()> {
         self.announced_commit = self.backlog.round.commit;
         endpoint.send_commit(self.announced_commit, self.joined(|_| true))
     }
 
-    pub fn deadline(&self, now: u64) -> Option<u64> {
+    pub(crate) fn deadline(&self, now: u64) -> Option<u64> {
         let deadline = |in_flight: &InFlight| {
             in_flight
                 .deadline()

@@ -20,25 +20,25 @@ pub(super) struct Liveness {
 
 impl Liveness {
     /// Starts with a ping, which introduces this member.
-    pub fn new(peer_timeout: Duration) -> Self {
+    pub(crate) fn new(peer_timeout: Duration) -> Self {
         let interval_ns = u64::try_from((peer_timeout / SILENT_PINGS).as_nanos()).unwrap_or(u64::MAX);
         Self { interval_ns, ping_at: Some(0), pings: 0 }
     }
 
-    pub fn expect_ack(&mut self, now: u64) {
+    pub(crate) fn expect_ack(&mut self, now: u64) {
         self.ping_at.get_or_insert(now.saturating_add(self.interval_ns));
     }
 
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         (self.ping_at, self.pings) = (None, 0);
     }
 
-    pub fn deadline(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<u64> {
         self.ping_at
     }
 
     /// Returns whether to send a ping now.
-    pub fn take_ping(&mut self, now: u64) -> bool {
+    pub(crate) fn take_ping(&mut self, now: u64) -> bool {
         let is_due = self.ping_at.take_if(|at| *at <= now).is_some();
         if is_due {
             self.pings = self.pings.saturating_add(1);
@@ -48,11 +48,11 @@ impl Liveness {
     }
 
     /// The latest ping does not count, because its ack may be on its way.
-    pub fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.pings > SILENT_PINGS
     }
 
-    pub fn is_unreachable(&self) -> bool {
+    pub(crate) fn is_unreachable(&self) -> bool {
         self.pings > UNREACHABLE_PINGS
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn path_payload_bytes(endpoint: &Endpoint) -> usize {
 }
 
 impl Peers {
-    pub fn new(endpoint: &Endpoint, config: &Config) -> Self {
+    pub(crate) fn new(endpoint: &Endpoint, config: &Config) -> Self {
         let (me, incarnation) = (config.endpoint.me, config.endpoint.incarnation);
         let mut peers = Self {
             me,
@@ -91,7 +91,7 @@ impl Peers {
         peers
     }
 
-    pub fn resize(&mut self, endpoint: &Endpoint) {
+    pub(crate) fn resize(&mut self, endpoint: &Endpoint) {
         self.addresses = endpoint.members().to_vec();
         // The connection ID is the time in milliseconds. It distinguishes two processes that have the same
         // incarnation because both started with a new directory in the same second.
@@ -101,7 +101,7 @@ impl Peers {
     }
 
     /// Replaces the connection. A peer that has used the old one sees this as a restart.
-    pub fn reset(&mut self, endpoint: &mut Endpoint, peer: ReplicaId) {
+    pub(crate) fn reset(&mut self, endpoint: &mut Endpoint, peer: ReplicaId) {
         if let Some(connection) = self.connections.get_mut(peer.index()).filter(|_| peer != self.me) {
             *connection = Connection::new(connection.id() + 1, endpoint.payload_bytes_max(), self.liveness);
             endpoint.expect_incarnation(peer, 0);
@@ -109,7 +109,7 @@ impl Peers {
     }
 
     /// Replaces the set of removed peers, and returns those that were not removed before.
-    pub fn set_removed(&mut self, endpoint: &mut Endpoint, removed: ReplicaSet) -> ReplicaSet {
+    pub(crate) fn set_removed(&mut self, endpoint: &mut Endpoint, removed: ReplicaSet) -> ReplicaSet {
         let before = self.current();
         self.removed = removed.intersection(ReplicaSet::all(self.addresses.len())).without(self.me);
         endpoint.set_removed(self.removed);
@@ -123,41 +123,41 @@ impl Peers {
     }
 
     /// Returns the connection to `peer`, unless that is removed or unreachable.
-    pub fn get(&self, peer: ReplicaId) -> Option<&Connection> {
+    pub(crate) fn get(&self, peer: ReplicaId) -> Option<&Connection> {
         let connection = self.connections.get(peer.index())?;
         (self.current().contains(peer) && !connection.is_unreachable()).then_some(connection)
     }
 
-    pub fn get_mut(&mut self, peer: ReplicaId) -> Option<&mut Connection> {
+    pub(crate) fn get_mut(&mut self, peer: ReplicaId) -> Option<&mut Connection> {
         self.get(peer)?;
         Some(&mut self.connections[peer.index()])
     }
 
-    pub fn silent(&self) -> ReplicaSet {
+    pub(crate) fn silent(&self) -> ReplicaSet {
         self.current().iter().filter(|peer| self.connections[peer.index()].is_silent()).collect()
     }
 
-    pub fn queued_bytes(&self, peer: ReplicaId) -> usize {
+    pub(crate) fn queued_bytes(&self, peer: ReplicaId) -> usize {
         self.connections.get(peer.index()).map_or(0, Connection::queued_bytes)
     }
 
-    pub fn is_member(&self, address: SocketAddr) -> bool {
+    pub(crate) fn is_member(&self, address: SocketAddr) -> bool {
         self.addresses.iter().any(|member| same_address(*member, address))
     }
 
-    pub fn reject(&mut self, from: SocketAddr) {
+    pub(crate) fn reject(&mut self, from: SocketAddr) {
         self.incoming.push_back(Incoming::Rejected(from));
     }
 
     /// Reports a member's datagram from an unlisted address.
-    pub fn on_unlisted(&mut self, address: SocketAddr, payload: &[u8]) {
+    pub(crate) fn on_unlisted(&mut self, address: SocketAddr, payload: &[u8]) {
         self.incoming.push_back(match wire::parse_ping(payload) {
             Some((position, id)) => Incoming::Unlisted(Unlisted { id, position, address }),
             None => Incoming::Rejected(address),
         });
     }
 
-    pub fn receive(&mut self, now: u64, from: ReplicaId, incarnation: u32, payload: &[u8]) {
+    pub(crate) fn receive(&mut self, now: u64, from: ReplicaId, incarnation: u32, payload: &[u8]) {
         if self.try_receive(now, from, incarnation, payload).is_none() {
             self.reject(self.addresses[from.index()]);
         }
@@ -203,7 +203,7 @@ impl Peers {
     }
 
     /// Passes new incarnations to the endpoint, and returns the peers that have restarted.
-    pub fn take_restarted(&mut self, endpoint: &mut Endpoint) -> Result<ReplicaSet> {
+    pub(crate) fn take_restarted(&mut self, endpoint: &mut Endpoint) -> Result<ReplicaSet> {
         if let Some(known) = self.superseded_by {
             return Err(Error::Superseded { incarnation: self.incarnation, known });
         }
@@ -217,15 +217,15 @@ impl Peers {
             .collect())
     }
 
-    pub fn next_incoming(&mut self) -> Option<Incoming> {
+    pub(crate) fn next_incoming(&mut self) -> Option<Incoming> {
         self.incoming.pop_front()
     }
 
-    pub fn next_control(&mut self) -> Option<(ReplicaId, Control)> {
+    pub(crate) fn next_control(&mut self) -> Option<(ReplicaId, Control)> {
         self.controls.pop_front()
     }
 
-    pub fn send_control(&mut self, to: ReplicaId, control: &Control) {
+    pub(crate) fn send_control(&mut self, to: ReplicaId, control: &Control) {
         let (kind, body) = control.encode();
         match self.get_mut(to) {
             Some(connection) if matches!(control, Control::Gap { .. }) => {
@@ -237,7 +237,7 @@ impl Peers {
     }
 
     /// Runs the timers, and returns the peers that have become unreachable.
-    pub fn run_timers(&mut self, now: u64, payload_bytes: usize) -> ReplicaSet {
+    pub(crate) fn run_timers(&mut self, now: u64, payload_bytes: usize) -> ReplicaSet {
         let mut expired = ReplicaSet::EMPTY;
         for peer in self.current().iter() {
             let connection = &mut self.connections[peer.index()];
@@ -256,7 +256,7 @@ impl Peers {
     }
 
     /// Sends the path MTU probes that are due, and returns the peers that are newly behind a black hole.
-    pub fn probe_paths(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<ReplicaSet> {
+    pub(crate) fn probe_paths(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<ReplicaSet> {
         let changed = self.prober.poll(endpoint, now, |endpoint, peer, size| {
             let (connection, large) = (&self.connections[peer.index()], endpoint.payload_bytes_max());
             let bytes = if size == Probe::Large { large } else { large.min(MIN_MTU_PAYLOAD_BYTES) };
@@ -268,7 +268,7 @@ impl Peers {
         Ok(changed.intersection(self.prober.black_holes()))
     }
 
-    pub fn send(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<()> {
+    pub(crate) fn send(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<()> {
         for peer in self.current().iter() {
             self.connections[peer.index()]
                 .take_datagrams(now)
@@ -277,7 +277,7 @@ impl Peers {
         Ok(())
     }
 
-    pub fn deadline(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<u64> {
         if !self.incoming.is_empty() {
             return Some(0);
         }

@@ -21,18 +21,18 @@ pub(super) struct Warnings {
 }
 
 impl Warnings {
-    pub fn push(&mut self, text: String) {
+    pub(crate) fn push(&mut self, text: String) {
         if self.pending.len() == PENDING_MAX {
             self.pending.pop_front();
         }
         self.pending.push_back(text);
     }
 
-    pub fn pop(&mut self) -> Option<String> {
+    pub(crate) fn pop(&mut self) -> Option<String> {
         self.pending.pop_front()
     }
 
-    pub fn check(&mut self, endpoint: &Endpoint, silent: ReplicaSet, now: u64) {
+    pub(crate) fn check(&mut self, endpoint: &Endpoint, silent: ReplicaSet, now: u64) {
         for peer in silent.difference(std::mem::replace(&mut self.silent, silent)).iter() {
             let peer = format!("{PEER_NAME} at {}", endpoint.members()[peer.index()]);
             self.push(silence_under_overload(endpoint, &peer).unwrap_or_else(|| {

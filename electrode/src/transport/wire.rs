@@ -97,14 +97,14 @@ pub(super) struct PathProbe {
 
 impl PathProbe {
     /// Returns the frame's kind and body, padded to a datagram of `bytes`.
-    pub fn encode(self, bytes: usize) -> (u8, Vec<u8>) {
+    pub(crate) fn encode(self, bytes: usize) -> (u8, Vec<u8>) {
         let (kind, mut body) = Control::Left { serial: 0 }.encode();
         body.extend([self.size as u8, self.is_response.into()]);
         body.resize(body.len().max(bytes.saturating_sub(PREFIX_BYTES + FRAME_HEADER_BYTES)), 0);
         (kind, body)
     }
 
-    pub fn decode(kind: u8, body: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(kind: u8, body: &[u8]) -> Option<Self> {
         let Control::Left { serial: 0 } = Control::decode(kind, body)? else { return None };
         let [size, is_response] = take(&mut &body[8..])?;
         Some(Self { size: Probe::from_wire(size.into())?, is_response: is_response != 0 })
@@ -116,7 +116,7 @@ pub(super) const MESSAGE: u8 = 0;
 
 impl Control {
     /// Returns the frame's kind and body.
-    pub fn encode(&self) -> (u8, Vec<u8>) {
+    pub(crate) fn encode(&self) -> (u8, Vec<u8>) {
         let (kind, words): (u8, &[u64]) = match *self {
             Self::Invite { serial, view, op, index } => (1, &[serial, view.0, op, index]),
             Self::Joined { serial, accepts_gso } => (2, &[serial, accepts_gso.into()]),
@@ -126,7 +126,7 @@ impl Control {
         (kind, words.iter().flat_map(|word| word.to_le_bytes()).collect())
     }
 
-    pub fn decode(kind: u8, mut body: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(kind: u8, mut body: &[u8]) -> Option<Self> {
         let mut word = || take_word(&mut body);
         let serial = word()?;
         Some(match kind {
@@ -181,7 +181,7 @@ pub(super) struct Assembler(Option<Vec<u8>>);
 impl Assembler {
     /// Adds a fragment, and returns the record if it is now complete. Ignores the fragments of a record whose
     /// first fragment was not seen.
-    pub fn push(&mut self, view: View, payload: &[u8]) -> Option<Record> {
+    pub(crate) fn push(&mut self, view: View, payload: &[u8]) -> Option<Record> {
         let (flags, chunk) = payload.split_first()?;
         if flags & FIRST_FRAGMENT != 0 {
             self.0 = Some(Vec::new());

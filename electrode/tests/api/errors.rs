@@ -4,9 +4,9 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use electrode::config::{Acks, Backend, EndpointConfig, UdpSend};
-use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::internal::wire;
 use electrode::internal::wire::{Batch, Origin};
+use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::{Endpoint, Error, Event};
 use zerocopy::IntoBytes;
 

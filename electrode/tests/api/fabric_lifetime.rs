@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::common::hosts::{fabric, has_interface, interfaces, wait_until};
 use electrode::fabric::{Fabric, Family, NetNs, netns};
+use electrode_testkit::KillOnDrop;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo, LinkMessage};
@@ -169,16 +170,6 @@ fn child_with_a_fabric() {
     std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
     sleeper.kill().unwrap();
     sleeper.wait().unwrap();
-}
-
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        // Fails only if it is dead already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 fn is_running(pid: u32) -> bool {

@@ -3,11 +3,11 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use electrode::internal::abi::Kind;
 use electrode::config::{Backend, EndpointConfig, UdpSend};
+use electrode::internal::abi::Kind;
+use electrode::internal::wire;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::{Endpoint, Round};
-use electrode::internal::wire;
 
 /// The kinds of the packets that arrive before the message `end`.
 fn received(socket: &UdpSocket) -> Vec<Kind> {

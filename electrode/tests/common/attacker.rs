@@ -3,9 +3,9 @@
 
 use std::net::SocketAddr;
 
-use electrode::internal::abi::{FLAG_KEY_1, Header};
 use electrode::auth::{Key, Keys, SECRET_BYTES};
 use electrode::fabric::{Fabric, Host, NetNs};
+use electrode::internal::abi::{FLAG_KEY_1, Header};
 use electrode::internal::model::frame;
 use electrode::internal::model::frame::Checksum;
 use zerocopy::FromBytes;

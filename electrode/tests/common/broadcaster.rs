@@ -5,8 +5,8 @@ use std::net::UdpSocket;
 use electrode::Endpoint;
 use electrode::config::{Backend, EndpointConfig, Offloads};
 use electrode::fabric::Fabric;
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::internal::wire;
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::group::{PORT, open};
 use super::hosts::{DEADLINE, wait_until};

@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use electrode::{Verdict, Endpoint, Event, Round};
 use electrode::auth::{Key, Keys, SECRET_BYTES};
 use electrode::config::{Backend, EndpointConfig, TcMechanism};
 use electrode::fabric::{Fabric, Family, Host};
 use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::{Endpoint, Event, Round, Verdict};
 
 use super::hosts::{DEADLINE, fabric};
 use super::mock_peer::MockPeer;

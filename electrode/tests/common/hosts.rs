@@ -48,8 +48,10 @@ pub fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
 /// Attaches an XDP program that passes every packet to each bridge port, as native XDP on veth requires.
 #[cfg(feature = "ebpf")]
 pub fn attach_xdp_stubs(fabric: &Fabric) -> Vec<electrode::internal::PassStub> {
-    let attach =
-        |i| electrode::internal::attach_pass_stub(&fabric.port_name(i)).unwrap_or_else(|e| panic!("port {i}: {e}"));
+    let attach = |i| {
+        electrode::internal::attach_pass_stub(&fabric.port_name(i))
+            .unwrap_or_else(|e| panic!("port {i}: {e}"))
+    };
     fabric.switch().run(|| (0..fabric.hosts().len()).map(attach).collect()).unwrap()
 }
 

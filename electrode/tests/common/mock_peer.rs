@@ -4,13 +4,13 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use electrode::internal::abi::{Header, Kind};
 use electrode::auth;
 use electrode::auth::Keys;
 use electrode::fabric::{Fabric, Host};
-use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::internal::abi::{Header, Kind};
 use electrode::internal::wire;
 use electrode::internal::wire::{Batch, Origin};
+use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use zerocopy::IntoBytes;
 
 use super::group::PORT;

@@ -8,10 +8,10 @@ use crate::common::broadcaster::{followers_of, payloads, resolve, resolved_leade
 use crate::common::foreign::{ForeignHook, ForeignProgram, clsact_drop, command};
 use crate::common::group::{PORT, Recorder, group, kernel_count, members, poll_all, poll_all_until, round};
 use crate::common::hosts::fabric;
-use electrode::{Verdict, Endpoint, Round};
 use electrode::config::{Backend, TcMechanism};
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+use electrode::{Endpoint, Round, Verdict};
 
 /// Broadcasts one op. This uses `elec_broadcast` because, unlike `broadcast_message`, it records the peers
 /// whose copy was dropped.

@@ -8,11 +8,11 @@ use crate::common::group::{Recorder, open_follower};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::raw::set_option;
-use electrode::{Endpoint, Verdict};
 use electrode::config::Acks;
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::internal::model::frame;
 use electrode::internal::model::frame::Checksum;
+use electrode::{Endpoint, Verdict};
 
 const THREE_MONITOR_INTERVALS: Duration = Duration::from_millis(1600);
 

@@ -4,9 +4,9 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use electrode::internal::abi::HEADER_BYTES;
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism, UdpSend};
 use electrode::fabric::{Fabric, Family};
+use electrode::internal::abi::HEADER_BYTES;
 use electrode::{ClientPathStats, Endpoint, Error, Event, WakePolicy};
 use electrode_testkit::skip_on_this_kernel;
 
@@ -58,7 +58,7 @@ impl Echo {
     }
 
     fn stats(&self) -> ClientPathStats {
-        self.server.client_path_stats().unwrap()
+        self.server.stats().unwrap().client_path.unwrap()
     }
 
     fn run(&self, host: usize, line: &str) {
@@ -379,7 +379,7 @@ fn programs_exist_only_while_the_path_is_enabled() {
     assert_eq!(attached(), [2, 2]);
     drop(server);
     let server = open(&fabric, 1, 0, &|_| {});
-    assert_eq!((attached(), server.client_path_stats()), ([1, 1], None));
+    assert_eq!((attached(), server.stats().unwrap().client_path), ([1, 1], None));
     drop(server);
     for unsupported in
         [(Backend::Udp(UdpSend::Mmsg), TcMechanism::Auto), (Backend::Ebpf, TcMechanism::Clsact)]

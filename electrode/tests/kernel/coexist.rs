@@ -11,10 +11,10 @@ use crate::common::group::{PORT, Recorder, group, members, open_follower, poll_a
 use crate::common::hosts::{DEADLINE, attach_xdp_stubs, fabric};
 use crate::common::mechanisms;
 use crate::common::mock_peer::{MockPeer, Prepare, receive, receive_all, socket};
-use electrode::{Verdict, Endpoint, Error};
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism};
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::{Endpoint, Error, Verdict};
 
 /// Returns all supported ways to attach the ingress program.
 fn hooks() -> Vec<(Hook, TcMechanism)> {

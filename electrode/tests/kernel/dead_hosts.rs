@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use electrode::config::{Backend, UdpSend};
 use electrode::fabric::Family;
+use electrode::internal::wire;
 use electrode::types::ReplicaId;
 use electrode::{Endpoint, Verdict};
-use electrode::internal::wire;
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
 use crate::common::broadcaster::{followers_of, resolve};

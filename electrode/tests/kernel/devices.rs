@@ -8,10 +8,10 @@ use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
 use crate::common::group::{PORT, Recorder, commit, group, kernel_count, members, open, pair};
 use crate::common::hosts::{attach_xdp_stubs, fabric, wait_until};
-use electrode::{Endpoint, Verdict};
 use electrode::config::{Backend, EndpointConfig, Hook};
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::types::{ReplicaId, ReplicaSet};
+use electrode::{Endpoint, Verdict};
 use electrode_testkit::skip_on_this_kernel;
 
 const N: usize = 3;

@@ -7,12 +7,12 @@ use crate::common::attacker::keys;
 use crate::common::group::{Recorder, group, pair, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
-use electrode::{Verdict, Endpoint, Error};
 use electrode::auth::Keys;
 use electrode::config::{Acks, Backend, UdpSend};
 use electrode::endpoint::WakePolicy;
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::{Endpoint, Error, Verdict};
 
 const BACKENDS: [Backend; 2] = [Backend::Ebpf, Backend::Udp(UdpSend::Mmsg)];
 

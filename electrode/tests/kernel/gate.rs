@@ -10,10 +10,10 @@ use crate::common::group::{PORT, Recorder, kernel_count, open, round, user_space
 use crate::common::hosts::{DEADLINE, fabric, pin_to_cpu};
 use crate::common::mock_peer::{IDLE_TIMEOUT, MockPeer, Prepare};
 use crate::common::stress::{LogChecker, NextPrepare, Progress, grow_receive_buffer, unique_payload};
-use electrode::{Endpoint, Verdict};
 use electrode::config::{Backend, EndpointConfig, Offloads};
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::{Endpoint, Verdict};
 
 /// The number of freezes. It is large enough that the epoch, which counts the openings of the gate, wraps around.
 const FREEZES: u64 = 10_000;

@@ -2,11 +2,11 @@
 
 use std::net::UdpSocket;
 
-use electrode::{Endpoint, Verdict};
 use electrode::config::{Backend, UdpSend};
 use electrode::endpoint::Validity;
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::{Endpoint, Verdict};
 
 use crate::common::foreign::command;
 use crate::common::group::{Recorder, kernel_count, open, round};

@@ -10,11 +10,11 @@ use crate::common::group::{Recorder, commit_in_one_flush, group, kernel_count, k
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
 use crate::common::raw::set_option;
-use electrode::internal::abi::{FLAG_ACK_LATER, GSO_SEGMENTS_MAX, Header};
-use electrode::{Verdict, Endpoint, Round};
 use electrode::config::{Backend, Hook, UdpSend};
 use electrode::fabric::{Fabric, Family};
+use electrode::internal::abi::{FLAG_ACK_LATER, GSO_SEGMENTS_MAX, Header};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, Round, Verdict};
 
 /// Payload lengths, of which neither the first nor the last is the longest.
 const LENGTHS: [usize; 5] = [1100, 1301, 1300, 1067, 3];

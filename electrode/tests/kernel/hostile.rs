@@ -7,11 +7,11 @@ use crate::common::foreign::command;
 use crate::common::group::{PORT, Recorder, kernel_count, members, open, open_follower, round};
 use crate::common::hosts::{fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, socket};
-use electrode::internal::abi::Header;
-use electrode::{Verdict, Endpoint, Error};
 use electrode::config::{Backend, EndpointConfig};
 use electrode::fabric::{Fabric, Family};
+use electrode::internal::abi::Header;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, Error, Verdict};
 use zerocopy::{FromBytes, IntoBytes};
 
 const N: usize = 4;
@@ -198,15 +198,19 @@ fn local_peer_disables_ebpf() {
     require!(root);
     let fabric = fabric(2, Family::V4);
     let own = fabric.host(1).addr();
-    let config = EndpointConfig {
-        protected: false,
-        ..EndpointConfig::new(vec![(own, PORT).into(), (own, PORT + 1).into()], ReplicaId(0))
-    };
+    let mut config = EndpointConfig::new(vec![(own, PORT).into(), (own, PORT + 1).into()], ReplicaId(0));
+    config.protected = false;
     let choice = open_on_host_1(&fabric, config.clone()).unwrap().choice().clone();
     let reason = choice.reason.expect("a reason");
     assert_eq!(choice.backend, "udp");
     assert!(reason.contains("10.76.0.2:7001 is on this host") && reason.contains("namespaces"), "{reason}");
-    let error = open_on_host_1(&fabric, EndpointConfig { backend: Backend::Ebpf, ..config }).err().unwrap();
+    let error = open_on_host_1(&fabric, {
+        let mut config = config;
+        config.backend = Backend::Ebpf;
+        config
+    })
+    .err()
+    .unwrap();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
     assert_eq!(error.to_string(), reason);
 }

@@ -11,10 +11,10 @@ use crate::common::has_tcx;
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, socket};
 use crate::common::victim::{Attachment, Victim, config};
-use electrode::{Verdict, Endpoint, Error};
 use electrode::config::{Backend, TcMechanism, UdpSend};
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::{Endpoint, Error, Verdict};
 use electrode_testkit::by_tier;
 
 /// All attachments except native XDP, which on veth needs an extra program on the peer end.

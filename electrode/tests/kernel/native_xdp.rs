@@ -9,12 +9,12 @@ use crate::common::group::{
 };
 use crate::common::hosts::{DEADLINE, attach_xdp_stubs, fabric, fabric_with_offload, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
-use electrode::{Verdict, Endpoint, WakePolicy};
 use electrode::config::{Backend, EndpointConfig, Hook, UdpSend};
 use electrode::fabric::{Fabric, FabricConfig, Family};
+use electrode::internal::attach_pass_stub;
 use electrode::transport::{Config, Durability, PeerState, Transport};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::internal::attach_pass_stub;
+use electrode::{Endpoint, Verdict, WakePolicy};
 
 const N: usize = 5;
 
@@ -132,7 +132,13 @@ fn transport_falls_back_to_socket_acks_without_a_peer_program() {
         let id = u8::from(backend == Backend::Ebpf);
         let base = EndpointConfig::new(members(&fabric, 2), ReplicaId(id));
         let mut config = Config::new(
-            EndpointConfig { backend, hook: Hook::Xdp, protected: false, ..base },
+            {
+                let mut config = base;
+                config.backend = backend;
+                config.hook = Hook::Xdp;
+                config.protected = false;
+                config
+            },
             dir.path().join(id.to_string()),
         );
         (config.durability, config.peer_timeout) = (Durability::Memory, DEADLINE);

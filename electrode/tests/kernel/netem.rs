@@ -7,10 +7,10 @@ use crate::common::broadcaster::{followers_of, resolve};
 use crate::common::foreign::command;
 use crate::common::group::{Entry, Recorder, group, poll_all, round};
 use crate::common::hosts::{DEADLINE, fabric};
-use electrode::{Verdict, Endpoint, WakePolicy};
 use electrode::config::Backend;
 use electrode::fabric::Family;
 use electrode::types::{ReplicaId, ReplicaSet};
+use electrode::{Endpoint, Verdict, WakePolicy};
 
 const N: usize = 3;
 const OPS: u64 = 300;

@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use crate::common::group::{Recorder, group, poll_all_until, round};
 use crate::common::hosts::{DEADLINE, fabric};
-use electrode::{Stats, Verdict};
 use electrode::config::{Backend, EndpointConfig, Hook, Offloads, TcMechanism};
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+use electrode::{Stats, Verdict};
 
 fn ebpf(config: &mut EndpointConfig) {
     config.backend = Backend::Ebpf;

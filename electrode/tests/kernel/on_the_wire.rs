@@ -11,11 +11,11 @@ use crate::common::group::{PORT, Recorder, group, round};
 use crate::common::hosts::{DEADLINE, fabric, fabric_with_offload, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, receive_all, socket};
 use crate::common::raw::ifindex;
-use electrode::{Verdict, Endpoint};
 use electrode::config::{Backend, Hook};
 use electrode::fabric::{Fabric, Family};
-use electrode::types::{OpNumber, ReplicaSet};
 use electrode::internal::wire;
+use electrode::types::{OpNumber, ReplicaSet};
+use electrode::{Endpoint, Verdict};
 use socket2::SockRef;
 
 const N: usize = 4;

@@ -11,10 +11,10 @@ use crate::common::has_tcx;
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::victim::guards_of;
-use electrode::{Verdict, Endpoint, Result, privileges};
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism};
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::types::{ReplicaId, View};
+use electrode::{Endpoint, Result, Verdict, privileges};
 
 const CAP_NET_ADMIN: u32 = 12;
 const CAP_PERFMON: u32 = 38;

@@ -6,14 +6,14 @@ use std::time::Duration;
 use crate::common::group::{Recorder, open};
 use crate::common::hosts::{attach_xdp_stubs, fabric};
 use crate::common::mock_peer::{receive, socket};
-use electrode::{Endpoint, Verdict};
 use electrode::config::{Backend, Hook};
 use electrode::endpoint::Validity;
 use electrode::fabric::{Fabric, Family};
 use electrode::internal::read_cache::{QUERY_BYTES_MAX, RESPONSE_BYTES_MAX};
-use electrode::types::{OpNumber, ReplicaSet, View};
 use electrode::internal::wire;
 use electrode::internal::wire::Origin;
+use electrode::types::{OpNumber, ReplicaSet, View};
+use electrode::{Endpoint, Verdict};
 use zerocopy::IntoBytes;
 
 const LEASE_NS: u64 = 60_000_000_000;

@@ -6,8 +6,8 @@ use std::sync::Barrier;
 
 use electrode::auth::{Key, Keys, SECRET_BYTES};
 use electrode::config::{Backend, EndpointConfig, UdpSend};
-use electrode::internal::diagnostics::{FaultWatch, silence_under_overload};
 use electrode::fabric::{Fabric, Family};
+use electrode::internal::diagnostics::{FaultWatch, silence_under_overload};
 use electrode::types::ReplicaId;
 use electrode::{Endpoint, Error, Event, WakePolicy};
 
@@ -28,10 +28,14 @@ fn hosts(family: Family) -> Fabric {
 
 /// Calls `send` until the clients' queue has dropped 200 more packets.
 fn overflow(endpoint: &Endpoint, mut send: impl FnMut()) {
-    let before = endpoint.queue_drops().clients;
-    while endpoint.queue_drops().clients < before + 200 {
+    let before = endpoint.stats().unwrap().queue_drops.clients;
+    while endpoint.stats().unwrap().queue_drops.clients < before + 200 {
         send();
-        assert_eq!(endpoint.queue_drops().members, 0, "client traffic fills the members' queue");
+        assert_eq!(
+            endpoint.stats().unwrap().queue_drops.members,
+            0,
+            "client traffic fills the members' queue"
+        );
     }
 }
 

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use crate::common::group::{Entry, Recorder, group, kernel_count, open_with_gate_lease, pair, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
-use electrode::{Verdict, Endpoint, Round};
 use electrode::config::{Backend, TcMechanism, UdpSend};
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, Round, Verdict};
 
 fn await_verdict(endpoint: &Endpoint, verdict: Verdict, count: u64) {
     wait_until(verdict.name(), || endpoint.stats().unwrap().kernel(verdict) >= count);

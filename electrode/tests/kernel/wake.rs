@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use crate::common::group::{Recorder, open, pair, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
-use electrode::{Endpoint, Verdict};
-use electrode::internal::abi::Header;
 use electrode::config::Backend;
 use electrode::endpoint::WakePolicy;
 use electrode::fabric::{Fabric, Family};
+use electrode::internal::abi::Header;
 use electrode::types::{Epoch, OpNumber, ReplicaSet, View};
+use electrode::{Endpoint, Verdict};
 use zerocopy::IntoBytes;
 
 fn resolved_pair() -> (Fabric, MockPeer, Endpoint) {

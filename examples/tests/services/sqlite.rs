@@ -7,8 +7,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use electrode_replica::BackupSource;
-use electrode_replica::internal::client::session::Group;
 use electrode_replica::internal::client::StatusClient;
+use electrode_replica::internal::client::session::Group;
 use electrode_testkit::by_tier;
 use serde_json::{Value, json};
 
@@ -105,7 +105,7 @@ fn member_without_its_database_reports_it_until_that_is_back() {
     let cluster = Cluster::new(PROGRAM);
     sql(&cluster, "execute", json!([["CREATE TABLE t (n UNIQUE)"]]));
     on_each_member(&cluster, "SELECT count(*) FROM t");
-    let (file, away) =
+    let (file, downtime_s) =
         (cluster.path(2).join("state-0000000000000000/data.sqlite"), cluster.path(2).join("away"));
     let statuses = StatusClient::open(Group::with_key_of(&cluster.group).unwrap()).unwrap();
     let await_fault = |is_expected| {
@@ -115,10 +115,10 @@ fn member_without_its_database_reports_it_until_that_is_back() {
             (fault.contains("data.sqlite was deleted") == is_expected).then_some(())
         })
     };
-    fs::rename(&file, &away).unwrap();
+    fs::rename(&file, &downtime_s).unwrap();
     await_fault(true);
     sql(&cluster, "execute", json!([["REPLACE INTO t VALUES (1)"]]));
-    fs::rename(&away, &file).unwrap();
+    fs::rename(&downtime_s, &file).unwrap();
     await_fault(false);
     assert_eq!(on_each_member(&cluster, "SELECT count(*) FROM t"), [1; 3]);
 }

@@ -1,8 +1,11 @@
 //! Fuzzes client datagrams and their contents: [`Packet::parse`], [`Command::parse`] and [`Outcome::parse`].
 
-use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::types::{ReplicaId, View};
+use electrode_replica::internal::wire::Datagram;
 use electrode_replica::internal::wire::message;
-use electrode_replica::internal::wire::message::{CHANGE_VOTE_BYTES, ChangeReply, ChangeStatus, ChangeVote, ClientReply, ClientRequest, Fragment, FragmentAck, Packet, READ, ReadBatch, ReadBatchReply, ReplyStatus, SnapshotChunk, SnapshotRequest, encode_status_reply, encode_status_request};
+use electrode_replica::internal::wire::message::{
+    ClientReply, ClientRequest, Packet, READ, ReplyStatus, Write, encode_status_reply, encode_status_request,
+};
 use electrode_store::{Command, Expiry, Outcome, SetCondition, SetOptions, Strings, Watched};
 
 use super::Target;
@@ -66,7 +69,8 @@ pub(super) fn commands() -> Vec<Vec<u8>> {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let mut seeds = Vec::new();
+    let mut seeds: Vec<_> =
+        super::pinned::payloads().filter(|payload| payload[0] != message::TAG_PEER).collect();
     let mut add = |write: &dyn Fn(&mut Vec<u8>)| {
         let mut bytes = Vec::new();
         write(&mut bytes);
@@ -93,39 +97,13 @@ fn seeds() -> Vec<Vec<u8>> {
     add(&|out| ClientReply { result: b"\x06\x03", ..reply }.encode(out));
     add(&|out| ClientReply { status: ReplyStatus::NotLeader, result: b"", ..reply }.encode(out));
     add(&|out| ClientReply { status: ReplyStatus::Large, result: &large, ..reply }.encode(out));
-    // `asks` requests an ack for the fragment, and the ack's `have` is the number of bytes received.
-    let fragment =
-        Fragment { client: 4, request: 1, attempt: 2, total_bytes: 10, offset: 7, asks: true, bytes: b"abc" };
-    add(&|out| fragment.encode(out));
-    add(&|out| FragmentAck { client: 4, request: 1, have: 3 }.encode(out));
-    let query = SnapshotRequest { nonce: 9, op: OpNumber(1), oldest: OpNumber(2), offset: 3, bytes: 60 };
-    add(&|out| query.encode(out));
-    add(&|out| {
-        SnapshotChunk { nonce: 9, op: OpNumber(1), total_bytes: 8, offset: 5, bytes: b"abc" }.encode(out)
-    });
-    // A request to promote a member to voter, and its reply. `only_tries` selects a dry run, and `standing`
-    // is the change's status.
-    let change = ChangeVote { nonce: 9, member: ReplicaId(3), votes: true, only_tries: false };
-    add(&|out| change.encode(out));
-    add(&|out| ChangeReply { nonce: 9, standing: ChangeStatus::UnderWay, text: "later" }.encode(out));
-    let (mut read, mut reads, mut results) = (Vec::new(), Vec::new(), Vec::new());
-    ClientRequest { client: 4, request: READ | 1, attempt: 1, command: b"abc" }
-        .encode(&mut read)
-        .expect("it is short");
-    for _ in 0..2 {
-        ReadBatch::push(&mut reads, &read);
-        ReadBatchReply::push(&mut results, ReplicaId(1), b"abc");
-    }
-    add(&|out| ReadBatch { client: 9, number: 1, reads: &reads, bytes: 200 }.encode(out));
-    add(&|out| ReadBatchReply { client: 9, number: 1, view: View(3), results: &results }.encode(out));
-    add(&|out| encode_status_request(9, 0, out));
-    add(&|out| encode_status_request(9, 40, out));
-    add(&|out| encode_status_reply(9, b"{}", out));
     seeds
 }
 
 fn run(input: &[u8]) {
-    let Ok(packet) = bounded(0, || Packet::parse(input)) else { return };
+    // Only the messages with the tags from 24 on allocate.
+    let bytes_max = if input.first() >= Some(&24) { 4096 } else { 0 };
+    let Ok(packet) = bounded(bytes_max, || Packet::parse(input)) else { return };
     let mut written = Vec::new();
     match packet {
         Packet::Request(request) => {
@@ -145,41 +123,50 @@ fn run(input: &[u8]) {
             }
         }
         // A fragment of a large command or result, and its ack.
-        Packet::Part(part) => {
+        Packet::Fragment(part) => {
             part.encode(&mut written);
             assert!(part.offset as usize + part.bytes.len() <= part.total_bytes as usize);
         }
-        Packet::Have(ack) => ack.encode(&mut written),
+        Packet::FragmentAck(ack) => ack.encode(&mut written),
         Packet::StatusRequest { nonce, bytes } => {
             assert_eq!(bytes, input.len(), "the request size bounds the reply");
             encode_status_request(nonce, bytes, &mut written);
         }
-        Packet::ChangeVote(query) => {
-            assert_eq!(CHANGE_VOTE_BYTES, input.len(), "the request size bounds the reply");
-            query.encode(&mut written);
+        Packet::Conditional(conditions, write) => {
+            conditions.encode(&mut written);
+            match write {
+                Write::Request(request) => {
+                    request.encode(&mut written).expect("parsed input is within the limits")
+                }
+                Write::Fragment(fragment) => fragment.encode(&mut written),
+            }
         }
-        // A change of a member's address, and the member list.
-        Packet::ChangePlace(change) => change.encode(&mut written),
-        Packet::Roster(roster) => roster.encode(&mut written),
+        Packet::AdminRequest(request) => written = request.encode(),
+        Packet::AdminResponse(response) => written = response.encode(),
+        Packet::RecoveryRequest(request) => written = request.encode(),
+        Packet::RecoveryStatus(status) => written = status.encode(),
+        Packet::Beacon(beacon) => written = beacon.encode(),
+        Packet::MemberListRequest(change) => change.encode(&mut written),
+        Packet::MemberList(roster) => roster.encode(&mut written),
         // A batch of reads, and its reply.
-        Packet::Row(batch) => {
+        Packet::ReadBatch(batch) => {
             assert!(batch.requests().count() * 80 < input.len(), "each read has a minimum size");
             batch.requests().for_each(|request| check_command(request.command));
             batch.encode(&mut written);
         }
-        Packet::RowReply(batch) => {
+        Packet::ReadBatchReply(batch) => {
             batch.replies(std::iter::repeat((4, READ))).for_each(|reply| check_outcome(reply.result));
             batch.encode(&mut written);
         }
         // The reply to a membership change.
-        Packet::VoteAnswer(response) => response.encode(&mut written),
+        Packet::ChangeReply(response) => response.encode(&mut written),
         Packet::StatusReply { nonce, json } => encode_status_reply(nonce, json, &mut written),
         // A snapshot request, and a chunk of the snapshot.
-        Packet::GetCopy(query) => {
+        Packet::SnapshotRequest(query) => {
             assert_eq!(query.bytes, input.len(), "the request size bounds the reply");
             query.encode(&mut written);
         }
-        Packet::Copy(part) => part.encode(&mut written),
+        Packet::SnapshotChunk(part) => part.encode(&mut written),
         Packet::Peer(body) => written = [&[message::TAG_PEER], body].concat(),
     }
     assert_eq!(written, input, "the encoding is canonical");

@@ -1,10 +1,13 @@
-//! Fuzzes the parser of `cluster.toml`, [`ClusterConfig::parse`].
+//! Fuzzes the parser of `cluster.toml`, [`Group::parse`].
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use electrode_replica::{ClusterConfig, ConfigError, Durability};
-use electrode_replica::internal::config::{LOG_BYTES_MAX, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN};
+use electrode_replica::Group;
+use electrode_replica::internal::config::{
+    LOG_BYTES_MAX, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN,
+};
+use electrode_replica::{ConfigError, Durability};
 
 use super::Target;
 use crate::memory::bounded;
@@ -37,14 +40,17 @@ pub(super) const TARGET: Target = Target {
 };
 
 fn seeds() -> Vec<Vec<u8>> {
-    let config_for = |replicas: Vec<SocketAddr>| ClusterConfig {
-        is_memory_explicit: true,
-        ..ClusterConfig::new(1, replicas)
+    let config_for = |replicas: Vec<SocketAddr>| {
+        let mut config = Group::new(1, replicas);
+        config.set_durability(electrode_replica::Durability::Memory);
+        config
     };
     let ipv4 = config_for((1u8..=3).map(|i| ([10, 0, 0, i], 7100).into()).collect());
     let ipv6 = config_for((1u16..=5).map(|i| ([0xfd00, 0, 0, 0, 0, 0, 0, i], 7100).into()).collect());
-    let disk =
-        ClusterConfig { durability: Durability::Disk, log_slots: 1024, quorum_window: 512, ..ipv4.clone() };
+    let mut disk = ipv4.clone();
+    disk.durability = Durability::Disk;
+    disk.log_slots = 1024;
+    disk.quorum_window = 512;
     let mut seeds: Vec<Vec<u8>> = [&ipv4, &ipv6, &disk].map(|config| config.to_toml().into_bytes()).into();
     // Short files with values on either side of each limit.
     let lines = [
@@ -83,7 +89,7 @@ fn run(input: &[u8]) {
     // Invalid UTF-8 is rejected when the file is read, before parsing.
     let text = String::from_utf8_lossy(input);
     // The allocation limit is large because each dot in a TOML key opens a table, which takes about a kilobyte.
-    match bounded(2048 * text.len() + 65536, || ClusterConfig::parse(&text)) {
+    match bounded(2048 * text.len() + 65536, || Group::parse(&text)) {
         Ok(config) => check(&config),
         Err(ConfigError::Line { path, line, reason }) => {
             assert_eq!(path, None);
@@ -95,7 +101,7 @@ fn run(input: &[u8]) {
     }
 }
 
-fn check(config: &ClusterConfig) {
+fn check(config: &Group) {
     assert!((1..=32).contains(&config.replicas.len()));
     assert!(config.replicas.iter().all(|replica| replica.is_ipv6() == config.is_ipv6()), "one family");
     // Parsing does not resolve host names.
@@ -117,8 +123,7 @@ fn check(config: &ClusterConfig) {
     assert_ne!(config.config_hash(), 0);
 
     let text = config.to_toml();
-    let reparsed =
-        ClusterConfig::parse(&text).unwrap_or_else(|e| panic!("generated TOML is rejected: {e}\n{text}"));
+    let reparsed = Group::parse(&text).unwrap_or_else(|e| panic!("generated TOML is rejected: {e}\n{text}"));
     assert_eq!(&reparsed, config, "the configuration round-trips");
     assert_eq!(reparsed.config_hash(), config.config_hash());
     assert_eq!(reparsed.to_toml(), text);

@@ -8,15 +8,15 @@
 use std::net::SocketAddr;
 
 use electrode::internal::abi::Kind;
-use electrode::{Verdict, GateState};
-use electrode::internal::model::{frame, Action, Config, Kernel, Params, Round};
 use electrode::internal::model::frame::Checksum;
 use electrode::internal::model::params::{BUSY_TRIES, SWAP_TRIES};
+use electrode::internal::model::{Action, Config, Kernel, Params, Round, frame};
 use electrode::internal::read_cache::{CacheEntry, ClientHash, QUERY_HEADER_BYTES, Query, ReadBatch, slots};
-use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::internal::{wire, words};
 use electrode::internal::wire::Origin;
 use electrode::internal::words::GateWord;
+use electrode::internal::{wire, words};
+use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{GateState, Verdict};
 
 use zerocopy::IntoBytes;
 

@@ -6,6 +6,7 @@ mod cluster_config;
 mod frame;
 mod journal;
 mod peer_message;
+mod pinned;
 mod resp;
 mod snapshot;
 mod transport;

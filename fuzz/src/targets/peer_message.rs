@@ -1,11 +1,9 @@
 //! Fuzzes peer messages: [`codec::decode`] and `PeerMessage::is_plausible`.
 
-use bytes::Bytes;
-use electrode::types::{OpNumber, View};
-use electrode_replica::internal::core::Voters;
-use electrode_replica::internal::wire::{codec, PeerMessage, Refusal, ViewStart, Vote};
+use electrode::types::View;
 use electrode_replica::internal::wire::codec::MESSAGE_BYTES_MAX;
 use electrode_replica::internal::wire::message::{Packet, TAG_PEER};
+use electrode_replica::internal::wire::{PeerMessage, codec};
 
 use super::Target;
 use crate::memory::bounded;
@@ -27,50 +25,7 @@ pub(super) const TARGET: Target = Target {
 };
 
 fn seeds() -> Vec<Vec<u8>> {
-    let (view, op, nonce) = (View(7), OpNumber(300), 9);
-    // `origin` is the view whose log the new leader adopted.
-    let start = ViewStart { origin: View(5), length: op, last_op: OpNumber(301), commit: OpNumber(299) };
-    let (payload, bytes) = (Bytes::from_static(b"batch"), Bytes::from_static(b"bytes"));
-    let vote = Vote { last_normal_view: View(6), last_op: op, commit: OpNumber(3) };
-    let voters = Voters::initial(5);
-    let messages = [
-        PeerMessage::hello(u64::MAX, 3),
-        PeerMessage::welcome(1, u32::MAX, 0),
-        PeerMessage::Refused { incarnation: 3, reason: Refusal::Restarted { known: 2 } },
-        PeerMessage::Refused {
-            incarnation: 3,
-            reason: Refusal::ConfigMismatch { theirs: u64::MAX, yours: 0 },
-        },
-        // `have` is the sender's last op.
-        PeerMessage::NeedPrepares { view, have: op, upto: OpNumber((1 << 48) - 1) },
-        PeerMessage::Stable { view, op },
-        PeerMessage::Suspect { view },
-        PeerMessage::StartViewChange { view },
-        PeerMessage::Fetching { view },
-        PeerMessage::DoViewChange { view, vote },
-        PeerMessage::StartView { view, start },
-        PeerMessage::AskStartView { view },
-        PeerMessage::Recovery { nonce, view },
-        PeerMessage::RecoveryResponse { nonce, view, start: None },
-        PeerMessage::RecoveryResponse { nonce, view, start: Some(start) },
-        PeerMessage::NotNormal { nonce, recovering: true },
-        PeerMessage::GetState { view, after: OpNumber(1), upto: op },
-        PeerMessage::NewState { view, ordered_in: View(0), first: OpNumber(1), last: OpNumber(2), payload },
-        PeerMessage::StateGone { view, oldest: op },
-        PeerMessage::Nack { view, have: op, after: op, upto: OpNumber((1 << 48) - 1) },
-        PeerMessage::Backlog { view, limit: Some(op), delay_ns: u64::MAX },
-        PeerMessage::GetSnapshot { op: OpNumber(0), offset: 1 << 40 },
-        PeerMessage::GetSnapshotRange { op, offset: 1 << 40, end: 7 },
-        PeerMessage::SnapshotChunk { view, op, total_bytes: 9, offset: 4, bytes },
-        PeerMessage::Fingerprint { op, fingerprint: u64::MAX, oldest: OpNumber(1) },
-        PeerMessage::AskFingerprint { op },
-        // These two messages detect a rolled-back data directory: they report which incarnation (`life`) of a peer was last seen.
-        PeerMessage::Met { incarnation: 3, life: u32::MAX, in_view: view, held: op },
-        PeerMessage::Remembers { life: 2 },
-        PeerMessage::Voters { who: voters, members: 5 },
-        PeerMessage::DoViewChangeAmong { view, vote, who: voters },
-    ];
-    messages.iter().map(|message| codec::encode(message)[1..].to_vec()).collect()
+    super::pinned::payloads().filter_map(|payload| payload.strip_prefix(&[TAG_PEER]).map(Vec::from)).collect()
 }
 
 fn run(input: &[u8]) {

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 
 use electrode::config::EndpointConfig;
 use electrode::internal::simulation::Clock;
+use electrode::internal::wire::{Batch, Origin};
 use electrode::transport::{Config, Incoming, Transport};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::internal::wire::{Batch, Origin};
 use zerocopy::IntoBytes;
 
 use super::Target;
@@ -40,7 +40,11 @@ fn address(member: u8) -> SocketAddr {
 }
 
 fn endpoint_config() -> EndpointConfig {
-    EndpointConfig { protected: false, ..EndpointConfig::new(vec![address(0), address(1)], ReplicaId(0)) }
+    {
+        let mut config = EndpointConfig::new(vec![address(0), address(1)], ReplicaId(0));
+        config.protected = false;
+        config
+    }
 }
 
 #[derive(Clone, Default)]

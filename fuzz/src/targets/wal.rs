@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode_replica::internal::core::LogEntry;
-use electrode_replica::internal::storage::{Stepper, Files, SimFiles, Opened, STATE_FILE};
-use electrode_replica::internal::storage;
 use electrode_replica::StorageError;
+use electrode_replica::internal::core::LogEntry;
+use electrode_replica::internal::storage;
+use electrode_replica::internal::storage::{Files, Opened, STATE_FILE, SimFiles, Stepper};
 
 use super::Target;
 use crate::memory::bounded;
@@ -77,7 +77,7 @@ fn seeds() -> Vec<Vec<u8>> {
     add_seeds();
     opened.storage.install(View(4), OpNumber(3), None, &[batch(4, 6), batch(7, 7)]).expect("installed");
     add_seeds();
-    opened.storage.snapshot(OpNumber(5), Bytes::from_static(b"state at 5")).expect("background");
+    opened.storage.write_snapshot(storage::snapshot(OpNumber(5), b"state at 5".into())).expect("background");
     while stepper.run_housekeeping() || stepper.write() {}
     add_seeds();
     opened.storage.save_state(View(6), View(4)).expect("saved");
@@ -185,8 +185,8 @@ fn run(input: &[u8]) {
     let expected: Vec<LogEntry> = log.into_iter().chain(appended.then_some(next)).collect();
     assert_eq!(reopened.log, expected);
     assert_eq!(
-        (reopened.persisted.view, reopened.persisted.peer_storage_ids()),
-        (state.view, state.peer_storage_ids())
+        (reopened.persisted.view, &reopened.persisted.peer_storage_ids),
+        (state.view, &state.peer_storage_ids)
     );
     assert_eq!(reopened.persisted.last_normal_view, state.last_normal_view);
     assert_ne!(reopened.persisted.incarnation, state.incarnation, "each start has a new incarnation");

@@ -1,11 +1,11 @@
 //! Fuzzes the datagram header parser, [`electrode::internal::wire::parse`] (F1).
 
-use electrode::internal::{abi, wire};
-use electrode::internal::abi::Kind;
-use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::internal::wire::{Batch, Origin};
 use electrode::GateState;
+use electrode::internal::abi::Kind;
+use electrode::internal::wire::{Batch, Origin};
 use electrode::internal::words::GateWord;
+use electrode::internal::{abi, wire};
+use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use zerocopy::IntoBytes;
 
 use super::Target;

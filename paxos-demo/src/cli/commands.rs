@@ -31,6 +31,7 @@ fn run_experiment(experiment: Experiment) -> Result<u8, Box<dyn Error>> {
     // The experiments without this handler keep the default signal action.
     let on_signals = || lab::stop::Stop::on_signals().map_err(system_error("handle signals"));
     Ok(match experiment {
+        #[cfg(feature = "simulation")]
         Experiment::Simulate(args) => crate::simulate::simulate(&args)?,
         Experiment::Cluster {
             args: ClusterArgs { rolling_restart: true, data_dir: Some(dir), .. }, ..

@@ -66,11 +66,15 @@ fn client_options_may_precede_or_follow_request() {
         "status --wait safe --timeout-ms 70 --netns n --config c",
     ] {
         let parsed = parse(&format!("client {line}"));
-        let Ok(Invocation::Admin(AdminCommand::Client(client))) = parsed else { panic!("{line}: {parsed:?}") };
+        let Ok(Invocation::Admin(AdminCommand::Client(client))) = parsed else {
+            panic!("{line}: {parsed:?}")
+        };
         assert_eq!((client.timeout_ms, client.netns.as_deref()), (Some(70), Some(Path::new("n"))));
         assert_eq!(client.config, Path::new("c"));
     }
-    let Ok(Invocation::Admin(AdminCommand::Client(client))) = parse("client get k") else { panic!("--config has a default") };
+    let Ok(Invocation::Admin(AdminCommand::Client(client))) = parse("client get k") else {
+        panic!("--config has a default")
+    };
     assert_eq!(client.config, Path::new("cluster.toml"));
 }
 
@@ -81,7 +85,8 @@ fn systemd_unit_parses_and_allows_graceful_stop() {
         |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).expect(key);
     let (_, line) = value("ExecStart").split_once(' ').unwrap();
     for first_start in ["", "--bootstrap"] {
-        let Ok(Invocation::Replica { replica, .. }) = parse(&line.replace("$FIRST_START", first_start)) else {
+        let Ok(Invocation::Replica { replica, .. }) = parse(&line.replace("$FIRST_START", first_start))
+        else {
             panic!("{line}")
         };
         assert_eq!((replica.id, replica.bootstrap), (2, !first_start.is_empty()));

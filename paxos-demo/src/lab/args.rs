@@ -12,8 +12,8 @@ use self::values::{
 use crate::lab::report::Batch;
 use crate::lab::workload::Skew;
 use crate::server::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, Switch};
-use electrode_replica::{Durability, Timeouts};
 use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT};
+use electrode_replica::{Durability, Timeouts};
 
 /// Options of `cluster`.
 #[derive(Debug, Args)]
@@ -109,7 +109,7 @@ pub struct BenchArgs {
     /// Send each request in its own packet, like clients on separate hosts. By default, simultaneous requests are sent
     /// as one batch, which is cheaper.
     #[arg(long = "no-gso")]
-    pub apart: bool,
+    pub no_gso: bool,
     /// Load generator threads, each with its own socket and at least one client. On one machine, kernel-served reads
     /// use the CPU time of the requesting thread.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
@@ -182,7 +182,7 @@ pub struct LoadArgs {
     /// Send each request in its own packet, like clients on separate hosts. By default, simultaneous requests are sent
     /// as one batch, which is cheaper.
     #[arg(long = "no-gso")]
-    pub apart: bool,
+    pub no_gso: bool,
     /// Measurement duration per run, in seconds, after a warm-up of half a second.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
@@ -280,7 +280,7 @@ pub struct RejoinArgs {
     /// Unmeasured delay between killing and restarting the follower. A virtual machine may stall during it, while its
     /// host reclaims the freed memory.
     #[arg(long = "downtime", default_value_t = 0, value_name = "SECONDS")]
-    pub away: u16,
+    pub downtime_s: u16,
     /// Duration of the baseline windows. Choose about the duration of the transfer, so that rare machine stalls affect
     /// both equally.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]

@@ -51,7 +51,7 @@ pub(crate) fn run(args: &BenchArgs, options: &BenchOptions, stop: &Stop) -> Resu
     for spec in &mut plan {
         spec.program.clone_from(&testbed.program);
         // Clients on separate hosts cannot share a packet.
-        spec.setting.apart |= options.leader_host;
+        spec.setting.no_gso |= options.leader_host;
         spec.setting.generators.take_if(|_| options.leader_host);
     }
     let steps = if options.leader_host { leader_host::comparisons(&plan).count() } else { plan.len() };

@@ -45,9 +45,8 @@ use crate::server::privileges;
 use crate::store::client::{Client, open_socket};
 use crate::store::session::Group;
 use electrode_replica::internal::client::NodeStatus;
-use electrode_replica::{RoleName, ClusterConfig, Durability};
 use electrode_replica::internal::config::edit;
-
+use electrode_replica::{Durability, RoleName};
 
 /// The replicas' port on their virtual hosts. Groups that share hosts use consecutive ports.
 const PORT: u16 = 7100;
@@ -82,7 +81,7 @@ pub struct Cluster {
     settings: ConfigFiles,
     dir: Dir,
     spec: Spec,
-    config: ClusterConfig,
+    config: electrode_replica::Group,
 }
 
 impl Cluster {
@@ -152,11 +151,9 @@ impl Cluster {
             Topology::Loopback { .. } => Ok(XdpPorts::default()),
         }
         .map_err(ClusterError::XdpPorts)?;
-        let mut config = ClusterConfig::new(1 + u32::from(spec.group_index()), addresses);
-        // `observers` is the number of learners.
-        config.observers = spec.observers;
-        (config.durability, config.is_memory_explicit) =
-            (spec.durability, spec.durability == Durability::Memory);
+        let mut config = electrode_replica::Group::new(1 + u32::from(spec.group_index()), addresses);
+        config.observers = spec.learners;
+        config.set_durability(spec.durability);
         // No other machine can reach the virtual hosts.
         config.protected = false;
         config.offloads = spec.offloads;
@@ -171,7 +168,7 @@ impl Cluster {
         config.quorum_window = config.quorum_window.min(spec.log_slots);
         config.key_file = spec.authenticated.then(|| KEY_FILE.into());
         // Validate once here, instead of letting every replica fail.
-        ClusterConfig::parse(&config.to_toml())?;
+        electrode_replica::Group::parse(&config.to_toml())?;
 
         let kernel_logs = KernelLogs::prepare(&spec)?;
         let dir = if sync_us.is_some() { Dir::in_memory()? } else { Dir::new(spec.data_dir.as_deref())? };
@@ -198,7 +195,9 @@ impl Cluster {
         }
         let replicas = (0..spec.replicas).map(|_| None).collect();
         let has_started = (0..spec.replicas)
-            .map(|id| data_dir(dir.path(), id).join(electrode_replica::internal::storage::STATE_FILE).exists())
+            .map(|id| {
+                data_dir(dir.path(), id).join(electrode_replica::internal::storage::STATE_FILE).exists()
+            })
             .collect();
         let programs = vec![spec.program.clone(); spec.replicas];
         Ok(Self {
@@ -324,7 +323,7 @@ impl Cluster {
     }
 
     /// Returns the group's configuration.
-    pub fn config(&self) -> &ClusterConfig {
+    pub fn config(&self) -> &electrode_replica::Group {
         &self.config
     }
 

@@ -18,9 +18,8 @@ use crate::lab::error::BenchError;
 use crate::lab::runner::{self, Results};
 use crate::lab::stop::Stop;
 use crate::lab::workload::Load;
-use electrode_replica::internal::client::NodeStatus;
 use electrode_replica::RoleName;
-
+use electrode_replica::internal::client::NodeStatus;
 
 /// How long a group may take to recover. It normally needs about a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);

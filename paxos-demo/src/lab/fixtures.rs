@@ -1,17 +1,17 @@
 //! Test data that the lab's unit tests share.
 
-use electrode_replica::internal::client::NodeStatus;
 use electrode_replica::RoleName;
+use electrode_replica::internal::client::NodeStatus;
 use electrode_replica::internal::config::OffloadChoice;
 
 use super::report::{Host, Latency, Run, Setting};
 
-pub fn setting() -> Setting {
+pub(crate) fn setting() -> Setting {
     Setting { replicas: 5, clients: 16, ..Setting::default() }
 }
 
 /// Returns a run whose latency and CPU time are inversely proportional to `rps`.
-pub fn run(backend: &str, repeat: usize, rps: f64) -> Run {
+pub(crate) fn run(backend: &str, repeat: usize, rps: f64) -> Run {
     let us = 1e6 / rps;
     Run {
         backend: backend.to_owned(),
@@ -29,12 +29,12 @@ pub fn run(backend: &str, repeat: usize, rps: f64) -> Run {
     }
 }
 
-pub fn host() -> Host {
+pub(crate) fn host() -> Host {
     Host { kernel: "6.18.44".into(), cpus: 2, hook: "tc".into(), fabric: "bridge".into(), commit: "c".into() }
 }
 
 /// Returns the status of a member of a group that replica 0 leads.
-pub fn status(id: u8) -> NodeStatus {
+pub(crate) fn status(id: u8) -> NodeStatus {
     let role = if id == 0 { RoleName::Leader } else { RoleName::Follower };
     let json = serde_json::json!({
         "id": id, "view": 0, "last_normal_view": 0, "role": role, "leader": 0, "last_op": 1, "commit": 1,

@@ -40,7 +40,7 @@ pub(super) struct Window<'a, 'b> {
 impl<'a> HalfLoad<'a> {
     /// Measures the group's closed-loop throughput for at most `duration`, and returns a load at half that
     /// rate. The load's burst size (`together`) is the number of clients.
-    pub fn calibrate(
+    pub(crate) fn calibrate(
         cluster: &mut Cluster,
         closed_loop: Load,
         duration: Duration,
@@ -56,11 +56,11 @@ impl<'a> HalfLoad<'a> {
     }
 
     /// Returns the rate in requests per second.
-    pub fn rate(&self) -> f64 {
+    pub(crate) fn rate(&self) -> f64 {
         self.load.rate.unwrap_or_default()
     }
 
-    pub fn measure_baseline(
+    pub(crate) fn measure_baseline(
         &mut self,
         cluster: &mut Cluster,
         duration: Duration,
@@ -69,7 +69,7 @@ impl<'a> HalfLoad<'a> {
     }
 
     /// Loads a group until `work` returns.
-    pub fn measure_during<T>(
+    pub(crate) fn measure_during<T>(
         &mut self,
         cluster: &mut Cluster,
         work: impl FnOnce(&mut Window<'_, '_>) -> Result<T, BenchError>,
@@ -91,17 +91,17 @@ impl<'a> HalfLoad<'a> {
 impl Window<'_, '_> {
     /// Waits one interval and returns the replicas' statuses. Baseline windows poll too, so that all windows
     /// have the same overhead.
-    pub fn poll(&mut self) -> Result<Vec<Option<NodeStatus>>, BenchError> {
+    pub(crate) fn poll(&mut self) -> Result<Vec<Option<NodeStatus>>, BenchError> {
         self.monitor.until(self.monitor.elapsed() + POLL_INTERVAL)?;
         Ok(self.monitor.clusters()[0].statuses(POLL_INTERVAL)?)
     }
 
-    pub fn monitor(&self) -> &LoadMonitor<'_> {
+    pub(crate) fn monitor(&self) -> &LoadMonitor<'_> {
         self.monitor
     }
 
     /// Polls until the window has lasted for `target`.
-    pub fn until(&mut self, target: Duration) -> Result<(), BenchError> {
+    pub(crate) fn until(&mut self, target: Duration) -> Result<(), BenchError> {
         while self.monitor.elapsed() < target {
             self.poll()?;
         }

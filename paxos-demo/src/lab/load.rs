@@ -28,9 +28,9 @@ use crate::lab::workload::{self, Control, LoadError, Phase};
 use crate::store::client::{Client, ClientError, open_socket};
 use crate::store::session::{Group, random_id};
 use crate::store::{Command, Strings};
+use electrode_replica::ConfigError;
 use electrode_replica::internal::client::{leader, voters};
 use electrode_replica::internal::config::KeyFileError;
-use electrode_replica::{ClusterConfig, ConfigError};
 
 /// The prefix of the generator's keys.
 pub const PREFIX: &str = "electrode-load:";
@@ -103,7 +103,7 @@ fn merge(paths: &[PathBuf]) -> Result<LoadReport, BenchError> {
 }
 
 fn run_all(args: &LoadArgs, start: Option<Instant>, stop: &Stop) -> Result<LoadReport, LoadRunError> {
-    let config = ClusterConfig::load(&args.config)?;
+    let config = electrode_replica::Group::load_partial(&args.config)?;
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let mut client =
         Client::open(Group::with_key_of(&config)?).map_err(BenchError::system("open a socket"))?;
@@ -146,7 +146,7 @@ fn run_all(args: &LoadArgs, start: Option<Instant>, stop: &Stop) -> Result<LoadR
 }
 
 /// Returns every combination of the options, completed from the group's configuration.
-fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Setting> {
+fn settings(args: &LoadArgs, config: &electrode_replica::Group, replicas: usize) -> Vec<Setting> {
     let base = Setting {
         replicas,
         batch: Batch(config.batching),
@@ -158,7 +158,7 @@ fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Set
         no_kernel_reads: !config.kernel_reads,
         two_threads: config.leader_threads > 1,
         // `--no-gso`: clients send each request in its own packet.
-        apart: args.apart,
+        no_gso: args.no_gso,
         ..Setting::default()
     };
     let settings = vary(vec![base], &args.clients, |s, clients| s.clients = clients);

@@ -35,8 +35,7 @@ pub fn run(args: &RegroupArgs, stop: &Stop) -> Result<u8, BenchError> {
 
 fn measure(args: &RegroupArgs, stop: &Stop, progress: &mut Progress) -> Result<Results, BenchError> {
     let spec = Spec::of(MEMBERS, &args.group).map_err(BenchError::system("locate this executable"))?;
-    // `observers` is the number of learners.
-    let mut changing = Cluster::start(Spec { observers: LEARNERS, ..spec.clone() }, stop)?;
+    let mut changing = Cluster::start(Spec { learners: LEARNERS, ..spec.clone() }, stop)?;
     let mut steady = Cluster::start(spec, stop)?;
     let config = changing.config();
     let members = match changing.fabric() {

@@ -21,8 +21,8 @@ use crate::lab::stop::Stop;
 use crate::lab::testbed::RejoinOptions;
 use crate::store::Strings;
 use crate::store::command::Command;
-use electrode_replica::{Durability, RoleName};
 use electrode_replica::internal::client::{NodeStatus, leader};
+use electrode_replica::{Durability, RoleName};
 
 /// The size of the values that fill the store.
 const VALUE_BYTES: usize = 1000;
@@ -106,8 +106,7 @@ fn measure(
         if options.wipe {
             cluster.wipe(id).map_err(system("delete a follower's data directory"))?;
         }
-        // `away` is the `--downtime` option: the seconds for which the follower stays down.
-        stop.pause(Duration::from_secs(args.away.into()))?;
+        stop.pause(Duration::from_secs(args.downtime_s.into()))?;
         let sent_before = bytes_sent(&cluster)?.unwrap_or_default();
         let started = Instant::now();
         cluster.restart(id)?;

@@ -13,12 +13,11 @@ use serde::{Deserialize, Serialize};
 use super::workload::{Load, Outcome};
 use crate::server::choices::BackendChoice;
 use electrode_replica::internal::client::Node;
-use electrode_replica::{Batching, Durability};
 use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice};
+use electrode_replica::{Batching, Durability};
 
 pub use self::pairs::{Pairs, Repeat};
 pub use self::summary::{Series, Summary, name, series, summarise};
-
 
 /// Version of the schema.
 pub const SCHEMA: u32 = 1;
@@ -133,7 +132,8 @@ pub struct Setting {
     pub two_threads: bool,
     /// Whether each request was sent as its own packet, without GSO.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub apart: bool,
+    #[serde(rename = "apart")]
+    pub no_gso: bool,
     /// The number of generator threads, or `None` for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generators: Option<u8>,
@@ -156,7 +156,7 @@ impl Default for Setting {
             no_leases: false,
             no_kernel_reads: false,
             two_threads: false,
-            apart: false,
+            no_gso: false,
             generators: None,
         }
     }
@@ -164,13 +164,13 @@ impl Default for Setting {
 
 impl Setting {
     pub(super) fn load(&self) -> Load {
-        let Self { clients, payload_bytes, rate_rps, reads, apart: no_gso, keys, .. } = *self;
+        let Self { clients, payload_bytes, rate_rps, reads, no_gso, keys, .. } = *self;
         Load {
             clients,
             payload_bytes,
             rate: rate_rps.map(f64::from),
             reads,
-            apart: no_gso,
+            no_gso,
             // The burst size: requests arrive one at a time.
             together: 1,
             keys,
@@ -221,7 +221,7 @@ impl std::fmt::Display for Setting {
         if self.two_threads {
             write!(f, ", two threads")?;
         }
-        if self.apart {
+        if self.no_gso {
             write!(f, ", no client GSO")?;
         }
         Ok(())

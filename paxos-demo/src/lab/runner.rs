@@ -50,12 +50,12 @@ pub(super) fn bad_responses(count: u64) -> Vec<String> {
 }
 
 impl Results {
-    pub fn new(text: String, report: &impl serde::Serialize, errors: Vec<String>) -> Self {
+    pub(crate) fn new(text: String, report: &impl serde::Serialize, errors: Vec<String>) -> Self {
         let json = serde_json::to_string_pretty(report).expect("numbers and strings serialise");
         Self { text, json, errors, ..Self::default() }
     }
 
-    pub fn publish(&self, json: Option<&Path>) -> Result<u8, BenchError> {
+    pub(crate) fn publish(&self, json: Option<&Path>) -> Result<u8, BenchError> {
         println!("{}", self.text);
         if let Some(path) = json {
             report_files::write(path, &self.json)?;
@@ -67,7 +67,7 @@ impl Results {
     }
 
     /// Prints the errors or the success line, and returns the exit code.
-    pub fn verdict(&self) -> u8 {
+    pub(crate) fn verdict(&self) -> u8 {
         if !self.errors.is_empty() {
             self.errors.iter().for_each(|error| eprintln!("error: {error}"));
             return EXIT_FAILED;

@@ -35,7 +35,6 @@ use crate::lab::stop::Stop;
 use crate::lab::workload::{Load, Outcome};
 use crate::server::choices::{BackendChoice, Switch};
 
-
 /// The sampling interval. Short runs sample more often, to get [`SAMPLES_MIN`] samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MIN: f64 = 12.0;

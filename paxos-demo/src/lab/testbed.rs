@@ -99,7 +99,7 @@ pub(crate) struct Testbed {
 
 impl Testbed {
     /// The IDs of all its options.
-    pub const OPTIONS: [&str; 7] =
+    pub(crate) const OPTIONS: [&str; 7] =
         ["program", "rtt_ms", "loss_percent", "link_mbit", "queue_kb", "reorder_percent", "alternate_rtt_ms"];
 }
 
@@ -145,7 +145,7 @@ pub(crate) struct BenchOptions {
 
 impl BenchOptions {
     /// Returns a line of the report for each condition that is set.
-    pub fn conditions(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn conditions(&self) -> impl Iterator<Item = String> {
         let disks = self
             .sync_us
             .map(|us| format!("Emulated disks: the data is on tmpfs, and each sync takes {us} us longer."));

@@ -14,7 +14,9 @@ use super::seeds::run_seed;
 use crate::exit::{EXIT_DONE, EXIT_FAILED, EXIT_USAGE};
 use electrode_replica::Durability;
 use electrode_replica::internal::core::{PlantedBug, UnknownPlantedBug};
-use electrode_replica::internal::simulate::{panic_message, Coverage, Outcome, PLANT_HINT, Programs, Setting, operator};
+use electrode_replica::internal::simulate::{
+    Case, Coverage, Outcome, PLANT_HINT, Programs, Setting, operator, panic_message,
+};
 
 type RunSeed = fn(u64, &Setting) -> Outcome;
 
@@ -117,15 +119,15 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
         summary.responses,
         summary.virtual_ns as f64 / 1e9
     );
-    let Coverage {
-        lives: incarnations,
-        views,
-        installs,
-        snapshots,
-        played_back: replayed,
-        elections: voter_changes,
-        ..
-    } = summary.coverage;
+    let [incarnations, views, installs, snapshots, replayed, voter_changes] = [
+        Case::ProcessStart,
+        Case::View,
+        Case::LogInstall,
+        Case::SnapshotInstall,
+        Case::Replay,
+        Case::VoterChange,
+    ]
+    .map(|case| summary.coverage[case]);
     if args.operator {
         println!("{incarnations} incarnations, {views} views started, {voter_changes} membership changes");
     } else {

@@ -4,8 +4,8 @@ use fastrand::Rng;
 
 use super::expiry::is_expiry_seed;
 use super::workload::StoreWorkload;
-use electrode_replica::internal::simulate::{FaultProfile, MS, Outcome, Programs, Setting, Violation};
 use electrode_replica::internal::simulate;
+use electrode_replica::internal::simulate::{FaultProfile, MS, Outcome, Programs, Setting, Violation};
 
 /// Runs one seed.
 pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {

@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use super::command::run_seeds;
 use super::seeds::{run_schedule, run_seed, run_with_faults};
-use super::{Outcome, Setting};
+use super::{Case, Outcome, Setting};
 use electrode_replica::Durability;
 use electrode_replica::internal::core::PlantedBug;
 use electrode_replica::internal::simulate::{FaultProfile, LinkModel, MS, Odds, operator};
@@ -62,19 +62,12 @@ fn no_rule_is_broken() {
     if let Some(outcome) = summary.violation {
         panic!("seed {}: {}", outcome.seed, outcome.violation.expect("the seed failed"));
     }
-    // `played_back` counts old packets that were replayed.
     let coverage = summary.coverage;
-    let enough =
-        [coverage.views, coverage.snapshots, coverage.played_back].iter().all(|times| *times > clean_seeds());
+    let enough = [coverage[Case::View], coverage[Case::SnapshotInstall], coverage[Case::Replay]]
+        .iter()
+        .all(|times| *times > clean_seeds());
     assert!(enough, "insufficient coverage: {coverage:?}");
-    let mut split_commands = 0;
-    let splits_enough = (0..clean_seeds()).any(|seed| {
-        let lines = run_seed(seed, &Setting { trace: true, ..Setting::default() }).lines;
-        let count = lines.last().and_then(|line| line.split_once("split to fill a batch: "));
-        split_commands += count.map_or(0, |(_, count)| count.parse().unwrap());
-        split_commands > clean_seeds() / 2
-    });
-    assert!(splits_enough, "only {split_commands} commands were split");
+    assert!(coverage[Case::SplitCommand] > clean_seeds() / 2, "too few commands were split: {coverage:?}");
 }
 
 /// A group starts with two members, adds two more, and loses data directories. An initial member may then not
@@ -87,15 +80,14 @@ fn member_without_known_peers_asks_for_new_config() {
     for seed in by_tier(&[28, 16][..], &[]).iter().copied().chain(0..300) {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, Some(4), Some(Durability::Process));
-        // Two learners (`observers`) join through the log. Voters change, members are lost and disks are restored frequently.
-        (faults.observers, faults.grows, faults.watches) = (2, true, false);
+        // Two learners join through the log. Voters change, members are lost and disks are restored frequently.
+        (faults.learners, faults.grows, faults.watches) = (2, true, false);
         (faults.vote_every_ns, faults.gone_every_ns, faults.restore_every_ns) = (20 * MS, 300 * MS, 30 * MS);
         // Keep fsync fast, because a membership change needs voters that make progress.
         faults.fsync_ns_max = MS;
-        let outcome = run_with_faults(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
+        let outcome = run_with_faults(faults, rng, seed, &Setting::default());
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
-        config_updates +=
-            outcome.lines.iter().filter(|line| line.ends_with("gets a new cluster.toml")).count();
+        config_updates += outcome.coverage[Case::ConfigUpdate];
         if config_updates > 0 && seed >= by_tier(0, 60) {
             println!("stopped at seed {seed}");
             break;
@@ -112,9 +104,9 @@ fn groups_with_torn_logs_resume_unattended() {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, None, Some(Durability::Disk));
         (faults.power_loss_every_ns, faults.gone_every_ns, faults.restore_every_ns) = (100 * MS, 0, 0);
-        let outcome = run_with_faults(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
+        let outcome = run_with_faults(faults, rng, seed, &Setting::default());
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
-        outcome.lines.iter().any(|line| line.contains("ResumesVoting"))
+        outcome.coverage[Case::ResumedVoting] > 0
     };
     let resumed = seeds(12, 60).filter(|seed| has_resumed(*seed)).count();
     // Few seeds make a replica resume, and any change of the timing moves them.
@@ -137,10 +129,10 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
         });
         let faults = FaultProfile { link, ..FaultProfile::draw(&mut rng, None, None) };
         // Inject faults for one second.
-        let setting = Setting { trace: true, faults_ms: Some(1000), ..Setting::default() };
+        let setting = Setting { faults_ms: Some(1000), ..Setting::default() };
         let outcome = run_with_faults(faults, rng, seed, &setting);
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
-        dropped += outcome.lines.iter().filter(|line| line.ends_with("queue is full")).count();
+        dropped += outcome.coverage[Case::FullQueue];
     }
     assert!(dropped > 0 || is_search(), "no queue overflowed");
 }
@@ -204,25 +196,29 @@ fn assert_passes_without_bug(run: impl Fn(&Setting) -> Outcome) {
 fn operator_loses_no_write_and_repairs_group() {
     let summary = run_seeds(operator::run_seed, 0, by_tier(100, 1000), &Setting::default(), None);
     assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
-    // `elections` counts membership changes.
-    assert!(summary.coverage.elections > summary.seeds, "the groups did not grow");
+    assert!(summary.coverage[Case::VoterChange] > summary.seeds, "the groups did not grow");
+    let [upgrades, skipped] =
+        [Case::ApplicationUpgrade, Case::SkippedApplicationUpgrade].map(|case| summary.coverage[case]);
+    assert!(upgrades > skipped, "{upgrades} upgrades were checked, and {skipped} skipped");
 }
 
+/// Each of these cases once made a checker report a correct run. If a change of timing moves a case away from its
+/// recorded schedule, the test tries the following ones, and prints the one to record.
 #[test]
 fn operator_passes_rare_histories() {
-    let seeds = [
-        // The only voter starts an automatic recovery and dies in the same step. No running member knows that it is the only one.
-        3_942_272_637_027,
-        // A write succeeds just before the group is created again with empty directories, and the new group answers its read.
-        139_999_281_096,
-        // A restored cluster.toml has an outdated address of a follower, which later becomes the leader.
-        406_139_420_078,
-        // A member loses its state machine's files, and a state transfer replaces them before the next probe.
-        2_746_490_680_088,
-    ];
-    for seed in seeds {
-        let violation = operator::run_seed(seed, &Setting::default()).violation;
-        assert_eq!(violation.map(|violation| violation.to_string()), None, "seed {seed}");
+    for (case, seed, first) in [
+        (Case::RecoveryByDeadCoordinator, 3_942_272_637_027, 0),
+        (Case::ReadOfGivenUpWrite, 139_999_281_096, 0),
+        (Case::OutdatedFollowerAddress, 406_139_420_078, 0),
+        (Case::TransferOverLostFiles, 2_746_490_680_088, 0),
+    ] {
+        let reaches_case = |schedule: &u64| {
+            let outcome = operator::run_schedule(seed, *schedule, &Setting::default());
+            assert_eq!(outcome.violation, None, "seed {seed}, schedule {schedule}");
+            outcome.coverage[case] > 0
+        };
+        let schedule = (first..first + SCHEDULES_PER_BUG).find(reaches_case);
+        println!("{case:?}: schedule {}", schedule.unwrap_or_else(|| panic!("seed {seed} misses {case:?}")));
     }
 }
 

@@ -7,8 +7,8 @@ use super::check::ttl::{LOCK_KEY, TtlChecker, expiring_key};
 use super::expiry::{ExpiryWorkload, STATE_BYTES_MAX};
 use crate::store::{COMMAND_HEADER_BYTES, Command, KvStore, Outcome, Strings, Watched};
 use electrode_replica::internal::client::session::{Commands, RequestError};
-use electrode_replica::internal::simulate::{FaultProfile, MS, Checked, Committed, Violation};
 use electrode_replica::internal::simulate::workload::{Context, Response, Workload};
+use electrode_replica::internal::simulate::{Checked, Committed, FaultProfile, MS, Violation};
 use electrode_replica::{Factory, RequestKind, StateMachine};
 
 /// How long the leader stalls at the end of an idle period.

@@ -22,13 +22,13 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub fn on_membership_changed(&mut self) {
+    pub(crate) fn on_membership_changed(&mut self) {
         self.are_voters_set = false;
     }
 
     /// Synchronises the role and follower progress between raft-rs and the transport. It changes no entries,
     /// so it may run between `ready` and `advance`.
-    pub fn reconcile<T: Storage>(
+    pub(crate) fn reconcile<T: Storage>(
         &mut self,
         raw: &mut RawNode<T>,
         transport: &mut Transport,

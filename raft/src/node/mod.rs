@@ -18,7 +18,6 @@ use std::task::Waker;
 
 use electrode::Endpoint;
 use electrode::auth::Keys;
-use electrode::config::EndpointConfig;
 use electrode::transport::{self, Durability, Transport, Unlisted};
 use raft::{RawNode, Storage};
 use slog::Logger;
@@ -107,12 +106,10 @@ impl<T: Storage> Node<T> {
         let logger = logger.new(slog::o!("raft_id" => raft_config.id));
         let batching = Batching::new(&config);
 
-        let endpoint = EndpointConfig {
-            members: members.addresses(),
-            me: members.me(),
-            may_grow: true,
-            ..config.endpoint
-        };
+        let mut endpoint = config.endpoint;
+        endpoint.members = members.addresses();
+        endpoint.me = members.me();
+        endpoint.may_grow = true;
         let (mut settings, log) = (transport::Config::new(endpoint, config.dir), &raw.raft.raft_log);
         settings.durability = match config.acks {
             Acks::AfterSync => Durability::Synced,

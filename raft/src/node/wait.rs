@@ -25,7 +25,7 @@ pub(super) struct Batching {
 }
 
 impl Batching {
-    pub fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         let drain_interval = if config.acks == Acks::Kernel { config.drain_interval } else { Duration::ZERO };
         let drain_slots = config.endpoint.log_slots.div_ceil(4).into();
         Self { drain_interval, drain_slots, entries_seen: 0, forwarded_at: None }

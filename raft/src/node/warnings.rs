@@ -13,12 +13,12 @@ pub(super) struct Warnings {
 }
 
 impl Warnings {
-    pub fn new(logger: Logger) -> Self {
+    pub(crate) fn new(logger: Logger) -> Self {
         Self { logger, warned_at: BTreeMap::new() }
     }
 
     /// Logs `text`, unless a warning with the same `cause` was logged recently.
-    pub fn warn(&mut self, cause: &'static str, text: std::fmt::Arguments<'_>) {
+    pub(crate) fn warn(&mut self, cause: &'static str, text: std::fmt::Arguments<'_>) {
         if self.warned_at.get(cause).is_none_or(|at| at.elapsed() >= INTERVAL) {
             self.warned_at.insert(cause, Instant::now());
             slog::warn!(self.logger, "{}", text);

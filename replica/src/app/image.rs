@@ -43,9 +43,8 @@ pub(super) fn digest<A: App>(state: &A) -> StateDigest {
 
 fn encode_now<A: App>(state: &A) -> Image {
     let mut bytes = Vec::new();
-    let encoded = catch_unwind(AssertUnwindSafe(|| {
-        pack_state(state, &mut bytes).map_err(|error| error.to_string())
-    }));
+    let encoded =
+        catch_unwind(AssertUnwindSafe(|| pack_state(state, &mut bytes).map_err(|error| error.to_string())));
     let length = bytes.len();
     match encoded.unwrap_or_else(|panic| Err(panic_message(&*panic))) {
         Ok(()) => Image::new(A::VERSION, move |out| out.write_all(&bytes)).with_bytes(length),

@@ -20,14 +20,14 @@ pub(super) struct PendingFile {
 
 impl PendingFile {
     /// Returns the file that `path` leads to, and the name of its temporary file. A rename would replace a symbolic link itself.
-    pub fn paths(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
+    pub(crate) fn paths(path: &Path) -> io::Result<(PathBuf, PathBuf)> {
         let target = if path.is_symlink() { path.canonicalize()? } else { path.to_owned() };
         let mut pending = target.clone();
         pending.as_mut_os_string().push(".part");
         Ok((target, pending))
     }
 
-    pub fn create(target: &Path) -> io::Result<Self> {
+    pub(crate) fn create(target: &Path) -> io::Result<Self> {
         let (target, path) = Self::paths(target)?;
         if target.exists() && !target.is_file() {
             return Err(io::Error::other("not a regular file"));
@@ -52,7 +52,7 @@ impl PendingFile {
     }
 
     /// Replaces the target. The replacement is durable when this returns.
-    pub fn commit(self) -> io::Result<()> {
+    pub(crate) fn commit(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.path, &self.target)?;
         let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());

@@ -25,7 +25,7 @@ pub(crate) struct Restore {
 
 impl Restore {
     /// Checks the backup and the data directory, and changes neither.
-    pub fn prepare(file: &Path, dir: Option<&Path>) -> Result<Self, BackupError> {
+    pub(crate) fn prepare(file: &Path, dir: Option<&Path>) -> Result<Self, BackupError> {
         let restore = Self { backup: Backup::open(file)?, dir: dir.map(Path::to_owned) };
         if !(1..=OP_MAX).contains(&restore.backup.summary.op) {
             return Err(BackupError::Corrupt(SnapshotError::Inconsistent("its op number is out of range")));
@@ -52,15 +52,14 @@ impl Restore {
     }
 
     /// Repeats the check now that the directory is locked, and marks it as restored.
-    pub fn claim(&self, stored: &mut Opened) -> Result<(), BackupError> {
-        // `first_life` is true until the member has joined a view.
-        self.check_unused(stored.first_life, stored.meta())?;
+    pub(crate) fn claim(&self, stored: &mut Opened) -> Result<(), BackupError> {
+        self.check_unused(stored.is_first_start, stored.meta())?;
         stored.meta_mut().mark_restored();
         Ok(stored.save_meta()?)
     }
 
     /// Loads the backup into `machine` and, if the log is `durable`, into the storage. The old group's membership is left out.
-    pub fn install<M: StateMachine>(
+    pub(crate) fn install<M: StateMachine>(
         self,
         machine: M,
         stored: &mut Opened,

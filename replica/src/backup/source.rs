@@ -19,7 +19,7 @@ use crate::client::roles::{backup_donor, backup_donors};
 use crate::client::session::Group;
 use crate::client::socket::{Socket, SocketSet, open_socket};
 use crate::client::status_client::{RESPONSE_TIMEOUT, StatusClient};
-use crate::config::{self, ClusterConfig, Durability};
+use crate::config::{self, Durability};
 use crate::core::snapshot::encoded::Summary;
 use crate::core::snapshot::{Measurement, Snapshot};
 use crate::machine::{StateMachine, catch_app_panic};
@@ -281,7 +281,7 @@ impl fmt::Debug for BackupSource {
 }
 
 /// Asks the members for their addresses, because the configuration may be outdated.
-fn discover(config: &ClusterConfig) -> Result<Group, BackupError> {
+fn discover(config: &crate::Group) -> Result<Group, BackupError> {
     let mut members = Membership::connect(config).map_err(BackupError::io("connect to the group"))?;
     members.list_within(DISCOVERY_TIMEOUT).map_err(BackupError::io("query the replicas"))?;
     Ok(members.group().clone())

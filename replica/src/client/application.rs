@@ -18,13 +18,13 @@ pub(crate) struct ApplicationCheck {
 
 impl ApplicationCheck {
     /// Returns `None` for an application without a name, which accepts any group.
-    pub fn of(name: &str) -> Option<Self> {
+    pub(crate) fn of(name: &str) -> Option<Self> {
         let expected = crate::machine_id::abbreviate(name)?;
         Some(Self { expected, nonce: super::session::random_id(), ask_at: None })
     }
 
     /// Returns the request that is due, for all members.
-    pub fn request(&mut self, group: &Group, now: Instant) -> Option<Vec<u8>> {
+    pub(crate) fn request(&mut self, group: &Group, now: Instant) -> Option<Vec<u8>> {
         self.ask_at.is_none_or(|at| now >= at).then(|| {
             let mut datagram = Vec::new();
             group.encode_short_status_request(self.nonce, &mut datagram);
@@ -34,7 +34,7 @@ impl ApplicationCheck {
     }
 
     /// Returns the verdict, if `packet` gives one. A member outside a view does not count, because it may be the odd one out.
-    pub fn on_packet(&self, packet: &Packet<'_>) -> Option<Result<(), String>> {
+    pub(crate) fn on_packet(&self, packet: &Packet<'_>) -> Option<Result<(), String>> {
         let Packet::StatusReply { nonce, json } = *packet else { return None };
         let report = StatusReport::parse(json).ok().filter(|_| nonce == self.nonce)?;
         matches!(report.status.replica.role, RoleName::Leader | RoleName::Follower).then(|| {

@@ -35,21 +35,21 @@ pub(crate) struct BusyPoll {
 }
 
 impl BusyPoll {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (slice_ns, responses, backoff_calls, calls_to_skip) = Default::default();
         Self { slice_ns, poller: Semaphore::new(1), responses, backoff_calls, calls_to_skip }
     }
 
-    pub fn slice(&self) -> Duration {
+    pub(crate) fn slice(&self) -> Duration {
         Duration::from_nanos(self.slice_ns.load(Relaxed))
     }
 
-    pub fn set_slice(&self, time: Duration) {
+    pub(crate) fn set_slice(&self, time: Duration) {
         self.slice_ns.store(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Relaxed);
     }
 
     /// Moves responses to the caller that is polling, if there is one.
-    pub fn forward_to_poller(&self, completed: &mut Vec<(Request, Outcome)>) {
+    pub(crate) fn forward_to_poller(&self, completed: &mut Vec<(Request, Outcome)>) {
         if !completed.is_empty()
             && let Some(responses) = &mut *lock(&self.responses)
         {
@@ -58,13 +58,13 @@ impl BusyPoll {
     }
 
     /// Makes this caller the poller. Returns `None` if polling is disabled or backing off, or if another caller is polling.
-    pub fn try_claim(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) fn try_claim(&self) -> Option<SemaphorePermit<'_>> {
         let skip = || self.calls_to_skip.fetch_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_ok();
         if self.slice_ns.load(Relaxed) == 0 || skip() { None } else { self.poller.try_acquire().ok() }
     }
 
     /// Waits for a response, and polls until the first responses arrive or the time is up.
-    pub async fn wait(
+    pub(crate) async fn wait(
         &self,
         permit: SemaphorePermit<'_>,
         mut completion: Receiver<Completion>,

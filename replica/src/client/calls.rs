@@ -80,7 +80,7 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    pub fn new(group: Group, target: usize, requests_max: usize) -> Self {
+    pub(crate) fn new(group: Group, target: usize, requests_max: usize) -> Self {
         Self {
             group,
             slots: Vec::new(),
@@ -105,7 +105,7 @@ impl Calls {
     }
 
     /// Returns when to call [`Self::on_time`].
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         if let Some(sync) = self.ready_syncs.front() {
             return sync.queued_at;
         }
@@ -125,7 +125,7 @@ impl Calls {
     }
 
     /// Starts a call, or queues it behind earlier ones.
-    pub fn submit(&mut self, call: Request, now: Instant) {
+    pub(crate) fn submit(&mut self, call: Request, now: Instant) {
         if self.has_room() && self.waiting.oldest_queued_at().is_none() {
             self.start(call, now)
         } else {
@@ -261,12 +261,12 @@ impl Calls {
     }
 
     /// Handles a response. Returns whether it was for one of these sessions.
-    pub fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) -> bool {
+    pub(crate) fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) -> bool {
         // `Part` is a fragment of a large result, and `Have` acknowledges fragments of a large command.
         let session = match packet {
             Packet::Reply(reply) => reply.client,
-            Packet::Have(ack) => ack.client,
-            Packet::Part(fragment) => fragment.client,
+            Packet::FragmentAck(ack) => ack.client,
+            Packet::Fragment(fragment) => fragment.client,
             _ => return false,
         };
         let Some(&index) = self.by_session.get(&session) else { return false };
@@ -318,7 +318,7 @@ impl Calls {
     }
 
     /// Starts queued calls and fires the timers that are due.
-    pub fn on_time(&mut self, now: Instant) {
+    pub(crate) fn on_time(&mut self, now: Instant) {
         self.start_ready_syncs(now);
         self.start_waiting(now, true);
         if self.next_timer.is_none_or(|at| now < at) {
@@ -340,7 +340,7 @@ impl Calls {
     }
 
     /// Queues the `new` calls without starting any, and fails those that have waited too long for a response from the group.
-    pub fn hold(&mut self, new: impl IntoIterator<Item = Request>, now: Instant) {
+    pub(crate) fn hold(&mut self, new: impl IntoIterator<Item = Request>, now: Instant) {
         new.into_iter().for_each(|call| self.waiting.push(call, now));
         while self.queue_deadline().is_some_and(|at| now >= at)
             && let Some(call) = self.waiting.pop()
@@ -353,12 +353,12 @@ impl Calls {
     }
 
     /// Returns when the oldest queued call times out.
-    pub fn queue_deadline(&self) -> Option<Instant> {
+    pub(crate) fn queue_deadline(&self) -> Option<Instant> {
         self.waiting.oldest_queued_at().map(|since| since + self.queue_timeout())
     }
 
     /// Queues the `new` calls and fails all calls that have timed out, without sending anything.
-    pub fn expire(&mut self, new: impl IntoIterator<Item = Request>, now: Instant) {
+    pub(crate) fn expire(&mut self, new: impl IntoIterator<Item = Request>, now: Instant) {
         new.into_iter().for_each(|call| self.waiting.push(call, now));
         self.start_waiting(now, false);
         // These calls have no effect, so their sessions may start. They then time out like all others.
@@ -384,7 +384,7 @@ impl Calls {
     }
 
     /// Resends all calls in flight to a new leader.
-    pub fn on_new_leader(&mut self, leader: usize, now: Instant) {
+    pub(crate) fn on_new_leader(&mut self, leader: usize, now: Instant) {
         self.target = leader;
         for index in 0..self.slots.len() {
             let Slot { session, call, .. } = &mut self.slots[index];
@@ -462,12 +462,12 @@ impl Calls {
     }
 
     /// Takes the payloads to send. Return the buffer with [`Self::recycle`].
-    pub fn take_outgoing(&mut self) -> Option<Packets> {
+    pub(crate) fn take_outgoing(&mut self) -> Option<Packets> {
         (!self.outgoing.is_empty()).then(|| std::mem::take(&mut self.outgoing))
     }
 
     /// Takes back a buffer for reuse.
-    pub fn recycle(&mut self, mut buffer: Packets) {
+    pub(crate) fn recycle(&mut self, mut buffer: Packets) {
         buffer.clear();
         if self.outgoing.is_empty() {
             self.outgoing = buffer;
@@ -475,17 +475,17 @@ impl Calls {
     }
 
     /// Wakes the callers of completed calls.
-    pub fn wake_callers(&mut self) {
+    pub(crate) fn wake_callers(&mut self) {
         complete_all(&mut self.completed);
     }
 
     /// Takes the completed calls, so that their callers can be woken after `self` is unlocked.
-    pub fn swap_completed(&mut self, empty: &mut Vec<(Request, Outcome)>) {
+    pub(crate) fn swap_completed(&mut self, empty: &mut Vec<(Request, Outcome)>) {
         std::mem::swap(&mut self.completed, empty);
     }
 
     /// Fails all calls at shutdown. Each error tells whether the write may have been applied.
-    pub fn stop(&mut self, reason: &str) {
+    pub(crate) fn stop(&mut self, reason: &str) {
         while let Some(call) = self.waiting.pop() {
             self.completed.push((call, Err(not_started(reason))));
         }

@@ -38,7 +38,7 @@ pub(crate) fn complete_directly(completed: &mut Vec<(Request, Outcome)>) {
 
 impl CompletionBatch {
     /// Delivers responses until none is left.
-    pub fn drain(self: &Arc<Self>) {
+    pub(crate) fn drain(self: &Arc<Self>) {
         // The lock must not be held while waking a caller.
         let next = || lock(&self.0).pop_front();
         while let Some((request, outcome)) = next() {

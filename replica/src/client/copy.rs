@@ -2,9 +2,7 @@
 //! as the client requests them.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Seek, Write};
-use std::net::UdpSocket;
+use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use electrode::flow::{Limits, Requester};
@@ -51,34 +49,13 @@ pub enum CopyError {
 
 /// The progress of a download.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The last op that the snapshot includes.
     pub op: OpNumber,
     /// Bytes received.
     pub bytes: u64,
     /// The snapshot's size.
     pub total_bytes: u64,
-}
-
-/// Downloads a member's snapshot, taken at `oldest` or a later op, into an empty file.
-pub fn copy_state(
-    socket: &UdpSocket,
-    group: &Group,
-    member: usize,
-    oldest: OpNumber,
-    mut file: &File,
-    mut on_progress: impl FnMut(Progress),
-) -> Result<Progress, CopyError> {
-    loop {
-        file.set_len(0)?;
-        file.rewind()?;
-        if let Some(Summary { op, total_bytes, .. }) =
-            stream_state(socket, group, member, oldest, &mut file, &mut on_progress)?
-        {
-            file.sync_all()?;
-            return Ok(Progress { op: OpNumber(op), bytes: total_bytes, total_bytes });
-        }
-    }
 }
 
 /// Writes the state to `out` in order, and verifies its checksum. Returns `None` if the member has switched
@@ -106,7 +83,7 @@ pub(crate) fn stream_state(
         }
         transfer.send_requests()?;
         let Some((length, _)) = socket.receive_from(&mut buffer, transfer.deadline())? else { continue };
-        if let Some(Packet::Copy(chunk)) = group.parse(group.decrypt(&mut buffer[..length]))
+        if let Some(Packet::SnapshotChunk(chunk)) = group.parse(group.decrypt(&mut buffer[..length]))
             && chunk.nonce == transfer.nonce
         {
             if chunk == SnapshotChunk::refusal(transfer.nonce) {

@@ -15,12 +15,12 @@ pub(crate) struct Doorbell {
 }
 
 impl Doorbell {
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         Ok(Self { fd: EventFd::new()?, armed: AtomicBool::new(false) })
     }
 
     /// Wakes the listener if it is armed. Call this after publishing the work.
-    pub fn ring(&self) {
+    pub(crate) fn ring(&self) {
         fence(Ordering::SeqCst);
         if self.armed.swap(false, Ordering::SeqCst) {
             // The eventfd cannot overflow, because it is signalled at most once per arming.
@@ -44,13 +44,13 @@ pub(crate) struct Listener {
 
 impl Listener {
     /// Makes the next ring signal the descriptor. The caller must check for work once more before sleeping.
-    pub fn arm(&mut self, doorbell: &Doorbell) {
+    pub(crate) fn arm(&mut self, doorbell: &Doorbell) {
         doorbell.armed.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
     }
 
     /// Disarms the doorbell after a wake-up, and drains the descriptor.
-    pub fn disarm(&mut self, doorbell: &Doorbell) {
+    pub(crate) fn disarm(&mut self, doorbell: &Doorbell) {
         self.unread += u64::from(!doorbell.armed.swap(false, Ordering::SeqCst));
         if self.unread > 0 {
             self.unread -= doorbell.fd.take().unwrap_or(0);

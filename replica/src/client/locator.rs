@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::session::random_id;
 use crate::config::lookups::{Lookups, PendingLookups};
-use crate::config::{ClusterConfig, Durability, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, hosts};
+use crate::config::{Durability, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, hosts};
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus};
 
@@ -103,7 +103,7 @@ pub(crate) struct Locator {
 
 impl Locator {
     /// Returns `None` if no member has a host name, and no sync needs the cluster ID.
-    pub fn new(config: &ClusterConfig, bugs: PlantedBugs, now: Instant) -> Option<Self> {
+    pub(crate) fn new(config: &crate::Group, bugs: PlantedBugs, now: Instant) -> Option<Self> {
         let names = &config.host_names.addresses;
         let member = |(index, address): (usize, &SocketAddr)| Member {
             host: names.get(&index).map(|name| hosts::split(name).0.to_owned()),

@@ -12,16 +12,16 @@ use electrode::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
 use self::probe::MemberProbe;
+use super::local_listeners::Candidates;
 use super::session::{Group, random_id};
 use super::socket::{Socket, SocketSet, open_socket};
 use super::status_client::{StatusClient, leader};
 use super::status_report::node_statuses;
 use crate::ambient;
-use crate::config::ClusterConfig;
 pub use crate::core::identity::{Recovery, RecoveryError};
 use crate::wire::address::MemberAddresses;
 use crate::wire::message::{ChangeStatus, Packet};
-use crate::wire::recovery::{Datagram, Response, Step};
+use crate::wire::recovery::{Datagram, Step};
 
 /// The interval between requests. Each request lets the leader advance the change by one step.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -64,7 +64,7 @@ pub struct Member {
     pub answers: bool,
     /// Whether it was [removed for good](Membership::forget).
     pub removed: bool,
-    /// The group's [protocol version](Membership::upgrade) according to this member. `None` if it is down or runs a release before 0.1.2.
+    /// The group's [protocol version](Membership::upgrade) according to this member. `None` if it is down.
     pub protocol_version: Option<u8>,
 }
 
@@ -104,6 +104,7 @@ pub struct Membership {
     group: Group,
     /// The members that this host reaches at another address than the one that they advertise.
     local_addresses: Vec<(usize, SocketAddr)>,
+    listeners: Option<Box<Candidates>>,
     timeout: Duration,
     dry_run: bool,
     on_progress: Box<dyn FnMut(&str) + Send>,
@@ -124,9 +125,10 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the socket cannot be opened or the key file cannot be loaded.
-    pub fn connect(config: &ClusterConfig) -> io::Result<Self> {
+    pub fn connect(config: &crate::Group) -> io::Result<Self> {
         let group = Group::with_key_of(config).map_err(io::Error::other)?;
-        Ok(Self::with_socket(Arc::new(SocketSet::new(open_socket(&group)?)), group))
+        let socket = Arc::new(SocketSet::new(open_socket(&group)?));
+        Ok(Self { listeners: Candidates::of(config).map(Box::new), ..Self::with_socket(socket, group) })
     }
 
     pub(crate) fn with_socket(socket: Arc<dyn Socket>, group: Group) -> Self {
@@ -134,6 +136,7 @@ impl Membership {
             socket,
             group,
             local_addresses: Vec::new(),
+            listeners: None,
             timeout: Self::TIMEOUT,
             dry_run: false,
             on_progress: Box::new(|_| ()),
@@ -158,12 +161,12 @@ impl Membership {
         Self { on_progress: Box::new(on_progress), ..self }
     }
 
-    /// Contacts `member` at `address`, whatever the members report. Without hairpin NAT, a host reaches its own
-    /// member only at the listen address.
-    #[doc(hidden)]
-    pub fn set_local_address(&mut self, member: usize, address: SocketAddr) {
-        self.local_addresses.push((member, address));
-        self.set_addresses(self.group.members().to_vec());
+    /// From now on, contacts the members on this host at their listen addresses, whatever the members report.
+    fn use_listen_addresses(&mut self) {
+        if let Some(listeners) = &self.listeners {
+            self.local_addresses = listeners.confirm(Arc::clone(&self.socket));
+            self.set_addresses(self.group.members().to_vec());
+        }
     }
 
     fn set_addresses(&self, mut addresses: Vec<SocketAddr>) {
@@ -174,6 +177,7 @@ impl Membership {
     }
 
     /// Returns the group as currently known.
+    #[doc(hidden)]
     pub fn group(&self) -> &Group {
         &self.group
     }
@@ -299,7 +303,7 @@ impl Membership {
     ///
     /// # Errors
     /// [`MembershipError::Refused`] if `to` is not a voter or does not catch up in time, and [`MembershipError::NoLeader`]
-    /// if there is no leader or it runs an older release.
+    /// if there is no leader.
     pub fn transfer_leadership(&mut self, to: Option<usize>) -> Result<usize, MembershipError> {
         let to = to.map(id).transpose()?;
         self.list()?;
@@ -328,11 +332,11 @@ impl Membership {
             let mut status = None;
             // Only the leader acts on the request. The other members supply its address.
             self.poll_members(&mut probe, Some(step), |packet| match packet {
-                // The reply to a membership change; `standing` is its status.
-                Packet::VoteAnswer(reply)
-                    if reply.nonce == nonce && reply.standing != ChangeStatus::NotLeader =>
+                // The reply to a membership change; `status` is its status.
+                Packet::ChangeReply(reply)
+                    if reply.nonce == nonce && reply.status != ChangeStatus::NotLeader =>
                 {
-                    status = Some((reply.standing, reply.text.to_owned()));
+                    status = Some((reply.status, reply.text.to_owned()));
                 }
                 _ => {}
             })?;
@@ -375,7 +379,7 @@ impl Membership {
     ) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
         for member in self.group.active().iter() {
-            let change = step.map(|step| probe.requests(member, step)).unwrap_or_default();
+            let change = step.and_then(|step| probe.request(member, step));
             for payload in change.into_iter().chain([probe.inspect_request().encode(), probe.list_request()])
             {
                 self.group.encode_payload(&payload, &mut packet);
@@ -387,24 +391,16 @@ impl Membership {
             let Some((length, from)) = self.socket.receive_from(&mut buffer, end)? else { continue };
             let datagram = self.group.decrypt(&mut buffer[..length]);
             match self.group.parse(datagram) {
-                Some(Packet::Roster(list)) => probe.on_member_list(&list, from),
-                Some(other) => {
-                    probe.on_packet(&other, from);
-                    on_packet(other);
-                }
-                None => {
-                    parse_response(datagram).into_iter().for_each(|response| probe.on_inspected(&response))
-                }
+                Some(Packet::MemberList(list)) => probe.on_member_list(&list, from),
+                Some(Packet::AdminResponse(response)) => probe.on_inspected(&response),
+                Some(other) => on_packet(other),
+                None => {}
             }
         }
         self.set_addresses(probe.members().iter().map(|member| member.address).collect());
         self.group.mark_removed(probe.removed);
         Ok(())
     }
-}
-
-fn parse_response(datagram: &[u8]) -> Option<Response> {
-    Response::parse(electrode::internal::wire::parse(datagram).ok()?.1)
 }
 
 fn id(member: usize) -> Result<ReplicaId, MembershipError> {

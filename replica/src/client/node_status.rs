@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use electrode::{Verdict, Endpoint, Traffic};
 use electrode::types::ReplicaId;
+use electrode::{Endpoint, Traffic, Verdict};
 use serde::{Deserialize, Serialize};
 
 use super::status_report::{StatusReport, known_variant};
@@ -124,7 +124,8 @@ pub struct Reloads {
     pub refused: bool,
     /// The report of the last reload. It is included for a few seconds, if it fits in the datagram.
     #[serde(skip_serializing_if = "String::is_empty")]
-    pub said: String,
+    #[serde(rename = "said")]
+    pub report: String,
 }
 
 /// The status of a replica's process.
@@ -151,7 +152,8 @@ pub struct Node {
     pub bypassed: Option<String>,
     /// The members behind a path MTU black hole.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub narrow: Vec<ReplicaId>,
+    #[serde(rename = "narrow")]
+    pub black_holes: Vec<ReplicaId>,
     /// The IDs of the keys in use, or `None` without authentication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyIds>,
@@ -173,8 +175,8 @@ impl Node {
     /// Collects the backend and the counters of an endpoint.
     pub fn of(endpoint: &Endpoint) -> electrode::Result<Self> {
         let choice = endpoint.choice();
-        let (stats, drops) = (endpoint.stats()?, endpoint.queue_drops());
-        let client_path = endpoint.client_path_stats().unwrap_or_default();
+        let stats = endpoint.stats()?;
+        let (drops, client_path) = (stats.queue_drops, stats.client_path.unwrap_or_default());
         let is_idle = choice.hook != "none" && !endpoint.has_offloads();
         let by_name = |pairs: &[(Verdict, u64)]| {
             let occurred = pairs.iter().filter(|(_, n)| *n > 0);

@@ -12,18 +12,18 @@ pub(crate) struct Packets {
 }
 
 impl Packets {
-    pub fn push(&mut self, tag: usize, packet: &[u8]) {
+    pub(crate) fn push(&mut self, tag: usize, packet: &[u8]) {
         self.push_with(tag, |out| out.extend_from_slice(packet));
     }
 
     /// Appends the packet that `write` appends to its argument.
-    pub fn push_with(&mut self, tag: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn push_with(&mut self, tag: usize, write: impl FnOnce(&mut Vec<u8>)) {
         write(&mut self.bytes);
         self.packets.push((tag, self.bytes.len()));
     }
 
     /// Returns the tag and bytes of each packet, in order.
-    pub fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
         let mut start = 0;
         self.packets.iter().map(move |&(tag, end)| {
             let packet = &self.bytes[start..end];
@@ -32,25 +32,25 @@ impl Packets {
         })
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.packets.len()
     }
 
     /// Returns the total length of all packets.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.packets.is_empty()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.clear_to(RETAINED_BYTES);
     }
 
     /// Removes all packets, and retains at most `capacity` bytes of memory.
-    pub fn clear_to(&mut self, capacity: usize) {
+    pub(crate) fn clear_to(&mut self, capacity: usize) {
         self.bytes.clear();
         self.bytes.shrink_to(capacity);
         self.packets.clear();

@@ -66,7 +66,7 @@ pub(crate) struct Request {
 
 impl Request {
     /// Returns whether the request can be dropped. An ordered write is part of its sequence even without a caller.
-    pub fn is_abandoned(&self) -> bool {
+    pub(crate) fn is_abandoned(&self) -> bool {
         self.responder.is_closed() && !matches!(self.mode, Mode::Ordered(..))
     }
 }
@@ -93,27 +93,27 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub fn pending(&self) -> MutexGuard<'_, Pending> {
+    pub(crate) fn pending(&self) -> MutexGuard<'_, Pending> {
         lock(&self.pending)
     }
 
     /// Makes the consumer run its loop once more, to see a flag or command that was set before this call.
-    pub fn notify(&self) {
+    pub(crate) fn notify(&self) {
         self.pending().notified = true;
         self.doorbell.ring();
     }
 
     #[cfg(feature = "simulation")]
-    pub fn has_requests(&self) -> bool {
+    pub(crate) fn has_requests(&self) -> bool {
         !self.pending().requests.is_empty()
     }
 
-    pub fn stop_reason(&self) -> Reason {
+    pub(crate) fn stop_reason(&self) -> Reason {
         Reason::Stopped(self.pending().closed.as_deref().unwrap_or(THREAD_ENDED).to_owned())
     }
 
     /// Submits a request and waits for its response.
-    pub async fn submit(
+    pub(crate) async fn submit(
         self: Arc<Self>,
         kind: RequestKind,
         bytes: Vec<u8>,
@@ -126,7 +126,7 @@ impl Queue {
     /// Applies backpressure: if the queue is full, waits until the earlier requests have started, and returns
     /// the start time of the wait. No capacity is reserved, because the caller may never poll the future
     /// again.
-    pub async fn wait_for_capacity(&self) -> Result<Option<Instant>, WriteError> {
+    pub(crate) async fn wait_for_capacity(&self) -> Result<Option<Instant>, WriteError> {
         if Arc::strong_count(&self.counter) <= self.requests_max {
             return Ok(None);
         }
@@ -137,7 +137,7 @@ impl Queue {
     }
 
     /// Passes a request to the consumer, which completes it whether or not its caller is polled.
-    pub fn enqueue(
+    pub(crate) fn enqueue(
         &self,
         kind: RequestKind,
         bytes: Vec<u8>,
@@ -161,7 +161,10 @@ impl Queue {
     }
 
     /// Waits for the response to an enqueued request.
-    pub async fn response(&self, completion: oneshot::Receiver<Completion>) -> Result<Vec<u8>, WriteError> {
+    pub(crate) async fn response(
+        &self,
+        completion: oneshot::Receiver<Completion>,
+    ) -> Result<Vec<u8>, WriteError> {
         let completed = match self.busy_poll.try_claim() {
             // The box keeps the futures of all other calls small.
             Some(permit) => Box::pin(self.busy_poll.wait(permit, completion)).await,
@@ -175,12 +178,12 @@ impl Queue {
     }
 
     /// Takes all queued requests. Another thread calls this while the consumer is blocked.
-    pub fn steal(&self) -> VecDeque<Request> {
+    pub(crate) fn steal(&self) -> VecDeque<Request> {
         std::mem::take(&mut self.pending().requests)
     }
 
     /// Fails the queued requests and all later ones.
-    pub fn close(&self, reason: &str) {
+    pub(crate) fn close(&self, reason: &str) {
         self.pending().closed.get_or_insert_with(|| reason.to_owned());
         for request in self.steal() {
             let _ = request.responder.send((Err(not_started(reason)), None));
@@ -188,7 +191,7 @@ impl Queue {
     }
 
     /// Submits a request that has neither a command nor a result.
-    pub fn call(self: &Arc<Self>, mode: Mode) -> Call<(), Reason> {
+    pub(crate) fn call(self: &Arc<Self>, mode: Mode) -> Call<(), Reason> {
         let queue = Arc::clone(self);
         Call::new(async move {
             let completion =
@@ -198,7 +201,7 @@ impl Queue {
     }
 
     /// Submits a linearizable read.
-    pub async fn read(self: Arc<Self>, query: Vec<u8>) -> Result<Vec<u8>, Reason> {
+    pub(crate) async fn read(self: Arc<Self>, query: Vec<u8>) -> Result<Vec<u8>, Reason> {
         self.submit(RequestKind::Read, query, None).await.map_err(WriteError::into_reason)
     }
 }
@@ -218,7 +221,7 @@ pub(crate) struct Consumer {
 
 impl Consumer {
     /// Creates a queue whose writers wait while it has `requests_max` requests.
-    pub fn new(requests_max: usize) -> io::Result<Self> {
+    pub(crate) fn new(requests_max: usize) -> io::Result<Self> {
         let queue = Arc::new(Queue {
             pending: Mutex::default(),
             counter: Arc::default(),
@@ -230,7 +233,7 @@ impl Consumer {
     }
 
     /// Takes a burst of requests and all packets.
-    pub fn take(&mut self) -> (impl ExactSizeIterator<Item = Request>, &Packets) {
+    pub(crate) fn take(&mut self) -> (impl ExactSizeIterator<Item = Request>, &Packets) {
         self.packets.clear();
         let mut pending = self.queue.pending();
         let count = pending.requests.len().min(BURST);
@@ -240,13 +243,13 @@ impl Consumer {
     }
 
     /// Arms the doorbell until [`Self::unpark`]. Returns whether the thread may sleep.
-    pub fn park(&mut self) -> bool {
+    pub(crate) fn park(&mut self) -> bool {
         self.listener.arm(&self.queue.doorbell);
         let mut pending = self.queue.pending();
         !std::mem::take(&mut pending.notified) && pending.requests.is_empty() && pending.packets.is_empty()
     }
 
-    pub fn unpark(&mut self) {
+    pub(crate) fn unpark(&mut self) {
         self.listener.disarm(&self.queue.doorbell);
     }
 }

@@ -13,7 +13,6 @@ use super::packets::Packets;
 use super::session::{Group, random_id};
 use crate::wire::message::{ClientReply, Packet, READ, ReadBatch};
 
-
 /// How long a member gets batches after a response from its kernel.
 const BATCHING_PERIOD: Duration = Duration::from_secs(1);
 /// How long batches are limited to the minimum MTU after a loss.
@@ -152,7 +151,7 @@ impl ReadBatcher {
         };
         match packet {
             // The response to a read batch.
-            Packet::RowReply(batch) => {
+            Packet::ReadBatchReply(batch) => {
                 let sent = self.sent.get((batch.number % SENT_MAX) as usize);
                 let Some(sent) = sent.filter(|sent| (batch.client, batch.number) == (self.id, sent.number))
                 else {

@@ -122,7 +122,7 @@ impl<A: Api> Client<A> {
     ///
     /// - [`Reason::WritesLost`] if the group was recovered or created again after a write that no sync had covered. Every later
     ///   call fails too, until [`Self::reset_sync`], so that each task that shares this client learns of it.
-    /// - [`Reason::SyncUnavailable`] with durability `memory`, or while a voter runs an older release.
+    /// - [`Reason::SyncUnavailable`] with durability `memory`.
     /// - Otherwise as for a read. It is always safe to retry or cancel the call.
     #[doc(alias = "fsync", alias = "flush", alias = "durable")]
     pub fn sync(&self) -> Call<(), Reason> {

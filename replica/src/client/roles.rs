@@ -26,8 +26,9 @@ pub fn backup_donor(statuses: &[Option<NodeStatus>], initial_voters: usize) -> O
     let replicas = || statuses.iter().flatten().map(|status| &status.replica);
     let leader = leader(statuses)?;
     let same_view = || replicas().filter(|replica| replica.view == leader.view);
-    // Count only voters: `observes` marks a learner.
-    if same_view().filter(|replica| !replica.observes).count() <= voters(statuses, initial_voters).len() / 2 {
+    // Count only voters: `is_learner` marks a learner.
+    if same_view().filter(|replica| !replica.is_learner).count() <= voters(statuses, initial_voters).len() / 2
+    {
         return None;
     }
     Some((*backup_donors(statuses).last()?, leader.last_op))

@@ -75,7 +75,10 @@ pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
     let socket = source.map_or_else(|| UdpSocket::bind(any), Ok)?;
     electrode::internal::sys::socket::Buffer::Receive.grow(&socket, RECEIVE_BUFFER_BYTES)?;
     let from = socket.local_addr()?.ip();
-    let paths = group.members().iter().filter_map(|to| electrode::internal::diagnostics::path_payload_bytes(from, *to));
+    let paths = group
+        .members()
+        .iter()
+        .filter_map(|to| electrode::internal::diagnostics::path_payload_bytes(from, *to));
     let bytes = if has_family { paths.min().unwrap_or(usize::MAX) } else { PAYLOAD_BYTES_MAX_IPV6 as usize };
     group.set_path_payload_bytes(bytes);
     Ok(socket)
@@ -87,11 +90,6 @@ fn bind_both_families() -> io::Result<UdpSocket> {
     socket.set_only_v6(false)?;
     socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into())?;
     Ok(socket.into())
-}
-
-/// Receives a datagram and returns its length, or `None` if none arrives by `deadline`.
-pub fn receive(socket: &UdpSocket, buffer: &mut [u8], deadline: Instant) -> io::Result<Option<usize>> {
-    Ok(socket.receive_from(buffer, deadline)?.map(|(length, _)| length))
 }
 
 /// Turns a [transient error](is_transient) into `None`.

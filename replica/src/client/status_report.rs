@@ -68,7 +68,7 @@ pub(super) fn known_variant<'de, D: Deserializer<'de>, T: DeserializeOwned>(
 }
 
 impl StatusReport {
-    pub fn new(status: NodeStatus, acks: Option<AckStatus>) -> Self {
+    pub(crate) fn new(status: NodeStatus, acks: Option<AckStatus>) -> Self {
         Self {
             status,
             group: GroupStatus::default(),
@@ -86,15 +86,15 @@ impl StatusReport {
     }
 
     /// Reads the JSON of a reply. A field of the wrong type is an error, so that it cannot pass for a healthy one.
-    pub fn parse(json: &[u8]) -> serde_json::Result<Self> {
+    pub(crate) fn parse(json: &[u8]) -> serde_json::Result<Self> {
         serde_json::from_slice(json)
     }
 
-    pub fn ack_status(&self) -> Option<AckStatus> {
+    pub(crate) fn ack_status(&self) -> Option<AckStatus> {
         Some(AckStatus { acks: self.acks?, unsynced_ms: self.unsynced_ms, log_syncs: self.log_syncs })
     }
 
-    pub fn progress(&self) -> Option<ProgressReport> {
+    pub(crate) fn progress(&self) -> Option<ProgressReport> {
         Some(ProgressReport::new(self.status.replica.last_op, self.unacked.clone()?))
     }
 
@@ -102,7 +102,7 @@ impl StatusReport {
     ///
     /// The reply omits the node's counters first, then the group status, and then the acks and the volume's fault.
     /// It always keeps the fields that the safe-to-stop check reads.
-    pub fn into_reply(mut self, nonce: u64, bytes_max: usize) -> Option<Vec<u8>> {
+    pub(crate) fn into_reply(mut self, nonce: u64, bytes_max: usize) -> Option<Vec<u8>> {
         self.clone()
             .shed_counters(nonce, bytes_max)
             .or_else(|| {
@@ -134,7 +134,7 @@ impl StatusReport {
                 self.encode(nonce, bytes_max)
             })
             .or_else(|| {
-                self.status.node.reloads.as_mut()?.said.clear();
+                self.status.node.reloads.as_mut()?.report.clear();
                 self.encode(nonce, bytes_max)
             })
     }

@@ -13,7 +13,7 @@ pub(super) struct WaitQueue {
 }
 
 impl WaitQueue {
-    pub fn push(&mut self, mut request: Request, now: Instant) {
+    pub(crate) fn push(&mut self, mut request: Request, now: Instant) {
         if self.requests.len() >= self.prune_at {
             self.requests.retain(|request| !request.is_abandoned());
             self.prune_at = 2 * self.requests.len();
@@ -26,11 +26,11 @@ impl WaitQueue {
     }
 
     /// Returns when the oldest request was queued.
-    pub fn oldest_queued_at(&self) -> Option<Instant> {
+    pub(crate) fn oldest_queued_at(&self) -> Option<Instant> {
         self.requests.front()?.queued_at
     }
 
-    pub fn pop(&mut self) -> Option<Request> {
+    pub(crate) fn pop(&mut self) -> Option<Request> {
         self.prune_at = self.prune_at.min(2 * self.requests.len());
         self.requests.pop_front()
     }

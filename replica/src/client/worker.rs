@@ -40,7 +40,7 @@ pub(crate) struct Worker<S> {
 }
 
 impl Worker<UdpSocket> {
-    pub fn run(mut self, stop: &AtomicBool) {
+    pub(crate) fn run(mut self, stop: &AtomicBool) {
         let reason = loop {
             if stop.load(Ordering::Relaxed) {
                 break "the client was dropped".to_owned();
@@ -75,7 +75,11 @@ impl Worker<UdpSocket> {
 }
 
 impl<S: Transmit + Receive> Worker<S> {
-    pub fn new(group: Group, sockets: Arc<SocketSet<S>>, locator: Option<Locator>) -> io::Result<Self> {
+    pub(crate) fn new(
+        group: Group,
+        sockets: Arc<SocketSet<S>>,
+        locator: Option<Locator>,
+    ) -> io::Result<Self> {
         Ok(Self {
             calls: Calls::new(group.clone().without_key(), 0, REQUESTS_MAX),
             read_batcher: ReadBatcher::default(),
@@ -89,12 +93,12 @@ impl<S: Transmit + Receive> Worker<S> {
         })
     }
 
-    pub fn queue(&self) -> &Arc<Queue> {
+    pub(crate) fn queue(&self) -> &Arc<Queue> {
         &self.consumer.queue
     }
 
     /// Does the work that is due, without blocking. Returns whether a call or a datagram has arrived.
-    pub fn step(&mut self, look_up: impl FnOnce(Vec<String>, &Lookups)) -> io::Result<bool> {
+    pub(crate) fn step(&mut self, look_up: impl FnOnce(Vec<String>, &Lookups)) -> io::Result<bool> {
         let (requests, _) = self.consumer.take();
         let has_requests = requests.len() > 0;
         match self.application_check {

@@ -11,8 +11,8 @@ use toml::Spanned;
 use super::group::Group;
 use super::hosts::{self, Resolver};
 use super::{
-    Batching, ClusterConfig, ConfigError, Durability, HostNames, LOG_BYTES_MAX, LOG_SLOTS_DEFAULT,
-    LOG_SLOTS_MAX, LOSS_WINDOW_MS, LogLevel, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT,
+    Batching, ConfigError, Durability, HostNames, LOG_BYTES_MAX, LOG_SLOTS_DEFAULT, LOG_SLOTS_MAX,
+    LOSS_WINDOW_MS, LogLevel, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT,
     PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, STATE_BYTES_MIN, Timeouts, line_of,
     slot_bytes,
 };
@@ -105,18 +105,16 @@ pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, Co
             "auto_recover needs adaptive_sync: remove one of the two settings",
         );
     }
-    let config = validate(text, &raw, resolver)?;
+    let group = validate(text, &raw, resolver)?;
     let group = Group {
-        listen_addresses: listen_addresses(text, raw.replicas.get_ref(), &config.replicas)?,
-        config,
+        listen_addresses: listen_addresses(text, raw.replicas.get_ref(), &group.replicas)?,
         state_bytes_max,
         loss_window: ms.map(Duration::from_millis),
         client_path: raw.client_path,
         adaptive_sync,
         auto_recover: auto_recover.is_some(),
-        joins: false,
-        key_paths: Default::default(),
         auto_bootstrap: raw.auto_bootstrap.unwrap_or(false),
+        ..group
     };
     if raw.durability.is_none() {
         return Err(ConfigError::at(text, 0..0, missing_durability(&group)));
@@ -190,7 +188,7 @@ fn checked_number<T: Copy + Display>(
     }
 }
 
-fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<ClusterConfig, ConfigError> {
+fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<Group, ConfigError> {
     if raw.key_file.as_ref().is_some_and(|key_file| key_file.get_ref().is_empty()) {
         let reason = "key_file is empty: set it to the path of a key file, or remove the line";
         return invalid(text, raw.key_file.as_ref(), reason);
@@ -247,9 +245,7 @@ fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<
     let leader_threads =
         checked_number(text, "leader_threads", &raw.leader_threads, "1 or 2", |n| n == 1 || n == 2)?;
 
-    Ok(ClusterConfig {
-        group: raw.group,
-        replicas,
+    Ok(Group {
         first_addresses,
         host_names,
         observers: learners,
@@ -270,6 +266,7 @@ fn validate(text: &str, raw: &RawConfig, resolver: &mut Resolver<'_>) -> Result<
         client_key_file: raw.client_key_file.as_ref().map(|key_file| key_file.get_ref().into()),
         protected: raw.protected.unwrap_or(true),
         log_level: raw.log_level,
+        ..Group::new(raw.group, replicas)
     })
 }
 
@@ -467,7 +464,7 @@ fn check_timeouts(timeouts: &Timeouts) -> Result<(), String> {
 
 /// Returns the lines that every saved file has. Release 0.1.6 has other defaults for them, and must read the file alike.
 pub(super) fn safety_settings(group: &Group) -> String {
-    let durability = match group.missing_durability() {
+    let durability = match group.durability_warning() {
         Some(_) => "# Add a `durability` line here.".into(),
         None => format!("durability = \"{}\"", group.durability),
     };

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -11,9 +10,12 @@ use std::time::Duration;
 use electrode::MEMBERS_MAX;
 
 use super::hosts::{self, Resolver};
-use super::{ClusterConfig, ConfigError, Durability, file, read, text};
+use super::{
+    Batching, ConfigError, Durability, HostNames, LOG_SLOTS_DEFAULT, LogLevel, MTU_DEFAULT, OffloadChoice,
+    PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, QUORUM_WINDOW_DEFAULT, Timeouts, file, read, text,
+};
 
-/// The configuration that a group's members and clients share. It dereferences to [`ClusterConfig`].
+/// The configuration that a group's members and clients share.
 ///
 /// # Examples
 ///
@@ -28,7 +30,56 @@ use super::{ClusterConfig, ConfigError, Durability, file, read, text};
 #[doc(alias = "Cluster")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    pub(super) config: ClusterConfig,
+    /// The group number. Packets of other groups are ignored (F1).
+    pub group: u32,
+    /// Address and port of each replica; the position is the replica's index.
+    pub replicas: Vec<SocketAddr>,
+    /// The original addresses of the replicas that have moved. They still identify those replicas.
+    pub first_addresses: BTreeMap<usize, SocketAddr>,
+    /// The replicas that are configured by host name. `replicas` holds the resolved addresses.
+    pub host_names: HostNames,
+    /// The number of learners, which are the last entries of `replicas`.
+    pub observers: usize,
+    /// The durability of an acknowledged write.
+    pub durability: Durability,
+    /// Whether durability `memory` was chosen. Otherwise that value means that there is no choice yet, and nodes and
+    /// clients refuse the group.
+    pub(crate) is_memory_explicit: bool,
+    /// The protocol steps that are offloaded to the kernel.
+    pub offloads: OffloadChoice,
+    /// How the leader fills a Prepare.
+    pub batching: Batching,
+    /// Whether the leader serves reads locally while it holds a lease. It is off by default, because a leader whose
+    /// clock stands still, as in a paused virtual machine, then serves stale reads.
+    pub read_leases: bool,
+    /// Whether the leader's kernel read cache serves repeated reads during the lease.
+    pub kernel_reads: bool,
+    /// Whether followers serve reads, including those of their own process, as quorum reads.
+    pub follower_reads: bool,
+    /// Threads that send a leader's Prepares: 1 or 2.
+    pub leader_threads: u8,
+    /// Timeouts.
+    pub timeouts: Timeouts,
+    /// Slots of a replica's kernel log, a power of two. The log is locked memory, and each slot takes the payload
+    /// of the largest Prepare plus 72 bytes.
+    pub log_slots: u32,
+    /// Maximum payload of a client's datagram. Without jumbo frames, it is also the maximum payload of a Prepare.
+    pub payload_bytes_max: u32,
+    /// The MTU. Above 1500, Prepares use jumbo frames if every member enables them and the path MTU allows it.
+    pub mtu: u32,
+    /// Quorum rounds in flight, a power of two. It limits the [ops in flight](Self::window_ops), and so the size of
+    /// a command, which may take only half of those ops so that other requests cannot starve it.
+    pub quorum_window: u32,
+    /// The group's key file (see `paxos-demo keygen`), relative to the configuration file's directory.
+    /// [`Self::load`] resolves the path. Without a key file, nothing is authenticated.
+    pub key_file: Option<PathBuf>,
+    /// The clients' key file, resolved like `key_file`. If it is set, members ignore clients without a key.
+    pub client_key_file: Option<PathBuf>,
+    /// Whether members refuse settings that admit strangers or that a reboot defeats. It is `true` by default. A group beyond
+    /// loopback then needs both key files, and keeps no log on tmpfs. Front ends such as Redis require passwords from other hosts.
+    pub protected: bool,
+    /// The log level, for programs that take it from this file.
+    pub log_level: LogLevel,
     /// The limit on the state's size. It applies only to the member that is started with this configuration.
     pub(crate) state_bytes_max: Option<u64>,
     pub(crate) loss_window: Option<Duration>,
@@ -39,12 +90,12 @@ pub struct Group {
     /// Whether a member with an empty directory asks its peers if the group has run before (D16).
     pub(crate) joins: bool,
     pub(crate) listen_addresses: BTreeMap<u8, SocketAddr>,
-    pub(super) key_paths: KeyPaths,
+    pub(crate) key_paths: KeyPaths,
 }
 
 /// The key files of a loaded group, each as its resolved path and its path as written in cluster.toml.
 #[derive(Clone, Debug, Default, Eq)]
-pub(super) struct KeyPaths(Vec<(PathBuf, PathBuf)>);
+pub(crate) struct KeyPaths(Vec<(PathBuf, PathBuf)>);
 
 /// Always equal, because the spelling of a path is not a setting.
 impl PartialEq for KeyPaths {
@@ -57,7 +108,46 @@ impl Group {
     /// Creates the configuration of group `number` from its members' addresses, in index order. You must then
     /// [choose its durability](Self::set_durability), and beyond loopback name its key files. [`Self::init`] does both.
     pub fn new(number: u32, members: Vec<SocketAddr>) -> Self {
-        ClusterConfig::new(number, members).into()
+        let ipv6 = members.first().is_some_and(SocketAddr::is_ipv6);
+        Self {
+            group: number,
+            replicas: members,
+            first_addresses: BTreeMap::new(),
+            host_names: HostNames::default(),
+            observers: 0,
+            durability: Durability::Memory,
+            is_memory_explicit: false,
+            offloads: OffloadChoice::default(),
+            batching: Batching::default(),
+            read_leases: false,
+            kernel_reads: true,
+            follower_reads: false,
+            leader_threads: 1,
+            timeouts: Timeouts::default(),
+            log_slots: LOG_SLOTS_DEFAULT,
+            payload_bytes_max: if ipv6 { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT },
+            mtu: MTU_DEFAULT,
+            quorum_window: QUORUM_WINDOW_DEFAULT,
+            key_file: None,
+            client_key_file: None,
+            protected: true,
+            log_level: LogLevel::Info,
+            state_bytes_max: None,
+            loss_window: None,
+            client_path: false,
+            adaptive_sync: true,
+            auto_recover: false,
+            auto_bootstrap: false,
+            joins: false,
+            key_paths: KeyPaths::default(),
+            listen_addresses: BTreeMap::new(),
+        }
+    }
+
+    /// Parses and validates the text of a file. Host names are not resolved, and get the unspecified address.
+    #[doc(hidden)]
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
+        file::parse(text, &mut hosts::unspecified)
     }
 
     /// Reads a `cluster.toml`.
@@ -88,6 +178,7 @@ impl Group {
     /// # Errors
     ///
     /// Fails if the file is unreadable or invalid.
+    #[doc(hidden)]
     pub fn load_unresolved(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         Self::load_with(path.as_ref(), &mut hosts::unspecified)
     }
@@ -117,7 +208,7 @@ impl Group {
 
     fn with_key_paths(&self, choose: impl Fn(&Path, &Path) -> PathBuf) -> Self {
         let mut group = self.clone();
-        for file in [&mut group.config.key_file, &mut group.config.client_key_file].into_iter().flatten() {
+        for file in [&mut group.key_file, &mut group.client_key_file].into_iter().flatten() {
             if let Some((resolved, written)) = self.key_paths.0.iter().find(|(resolved, _)| resolved == file)
             {
                 *file = choose(resolved, written);
@@ -128,8 +219,7 @@ impl Group {
 
     /// Chooses the durability. Unlike an assignment to the field, this also confirms `memory`, without which nodes and clients refuse it.
     pub fn set_durability(&mut self, durability: Durability) {
-        (self.config.durability, self.config.is_memory_explicit) =
-            (durability, durability == Durability::Memory);
+        (self.durability, self.is_memory_explicit) = (durability, durability == Durability::Memory);
     }
 
     /// Sets `client_path`, which is off by default. It lowers the CPU time per request of remote clients, whose packets then
@@ -156,7 +246,10 @@ impl Group {
 
     /// Returns why nodes and clients would refuse the group, if no durability has been [chosen](Self::set_durability) for it.
     pub fn durability_warning(&self) -> Option<&'static str> {
-        self.missing_durability()
+        (self.durability == Durability::Memory && !self.is_memory_explicit).then_some(
+            "the group has no durability: call Group::set_durability with Disk, Process or Memory. A group that has run \
+             without that call must keep its mode, so call `set_durability(Durability::Memory)` for it",
+        )
     }
 
     /// Returns the `listen_address` of a member behind NAT.
@@ -188,7 +281,7 @@ impl Group {
             .map_err(|(line, reason)| ConfigError::Line { path: None, line, reason })
             .and_then(|text| file::parse(text, resolver))
             .map_err(|error| error.in_file(path))?;
-        for file in [&mut group.config.key_file, &mut group.config.client_key_file].into_iter().flatten() {
+        for file in [&mut group.key_file, &mut group.client_key_file].into_iter().flatten() {
             let resolved = path.parent().unwrap_or(path).join(&file);
             group.key_paths.0.push((resolved.clone(), std::mem::replace(file, resolved)));
         }
@@ -230,36 +323,5 @@ impl Group {
             }
         }
         Err(last_error.expect("every attempt failed"))
-    }
-}
-
-impl From<ClusterConfig> for Group {
-    fn from(config: ClusterConfig) -> Self {
-        Self {
-            config,
-            state_bytes_max: None,
-            loss_window: None,
-            client_path: false,
-            adaptive_sync: true,
-            auto_recover: false,
-            auto_bootstrap: false,
-            joins: false,
-            key_paths: KeyPaths::default(),
-            listen_addresses: BTreeMap::new(),
-        }
-    }
-}
-
-impl Deref for Group {
-    type Target = ClusterConfig;
-
-    fn deref(&self) -> &ClusterConfig {
-        &self.config
-    }
-}
-
-impl DerefMut for Group {
-    fn deref_mut(&mut self) -> &mut ClusterConfig {
-        &mut self.config
     }
 }

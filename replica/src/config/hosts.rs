@@ -6,8 +6,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use super::ClusterConfig;
-
 /// How long a lookup is waited for if there is a way to do without it. The resolver's own timeout is 10 s or more.
 pub(crate) const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 
@@ -147,7 +145,7 @@ pub(crate) fn choose(found: &[Vec<SocketAddr>]) -> Vec<SocketAddr> {
     found.iter().filter_map(|addresses| addresses.iter().min_by_key(order).copied()).collect()
 }
 
-impl ClusterConfig {
+impl super::Group {
     /// Returns the original address or host name of a replica, which identifies it in the group.
     ///
     /// # Panics
@@ -181,7 +179,6 @@ impl ClusterConfig {
     pub fn set_address(&mut self, replica: usize, address: SocketAddr) {
         if replica == self.replicas.len() {
             self.replicas.push(address);
-            // `observers` is the number of learners.
             self.observers += 1;
         }
         let before = std::mem::replace(&mut self.replicas[replica], address);
@@ -239,7 +236,7 @@ mod tests {
             let text = format!(
                 "group = 1\ndurability = 'memory'\nreplicas = [{{ index = 0, address = '{host}:7100' }}]"
             );
-            ClusterConfig::parse(&text).unwrap().config_hash()
+            crate::Group::parse(&text).unwrap().config_hash()
         };
         assert_eq!(hash("db0.test."), hash("db0.test"));
         let file = "10.0.0.1 a DB0.test\n10.0.0.2 b # db0.test\n\n10.0.0.3 db0.test.example";

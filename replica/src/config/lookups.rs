@@ -35,7 +35,7 @@ pub(crate) struct PendingLookups {
 
 impl PendingLookups {
     /// Calls `look_up` for the hosts that have no pending lookup.
-    pub fn start<'a>(
+    pub(crate) fn start<'a>(
         &mut self,
         hosts: impl Iterator<Item = &'a str>,
         look_up: impl FnOnce(Vec<String>, &Lookups),
@@ -46,13 +46,13 @@ impl PendingLookups {
         }
     }
 
-    pub fn take_results(&mut self) -> Vec<(String, io::Result<Vec<IpAddr>>)> {
+    pub(crate) fn take_results(&mut self) -> Vec<(String, io::Result<Vec<IpAddr>>)> {
         let results = if self.is_empty() { Vec::new() } else { std::mem::take(&mut *lock(&self.results)) };
         results.iter().for_each(|(host, _)| _ = self.hosts.remove(host));
         results
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.hosts.is_empty()
     }
 }

@@ -33,7 +33,7 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Fails if the group is [protected](crate::ClusterConfig::protected), lacks `key_file` or `client_key_file`, and has an
+    /// Fails if the group is [protected](crate::Group::protected), lacks `key_file` or `client_key_file`, and has an
     /// address beyond loopback. A host name that has not resolved counts as one.
     pub fn check_keys(&self) -> Result<(), Unprotected> {
         let lacks_keys = self.protected && (self.key_file.is_none() || self.client_key_file.is_none());

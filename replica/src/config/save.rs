@@ -11,7 +11,7 @@ use super::{ConfigError, file, hosts, read, save_config, text};
 /// Gives the file at `path` the settings of `group`.
 pub(super) fn save(path: &Path, group: &Group) -> Result<(), ConfigError> {
     let failed = |source| ConfigError::Write { path: path.to_owned(), source };
-    if let Some(reason) = group.missing_durability() {
+    if let Some(reason) = group.durability_warning() {
         return Err(failed(io::Error::new(io::ErrorKind::InvalidInput, reason)));
     }
     let generated = file::write(group);

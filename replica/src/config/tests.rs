@@ -20,17 +20,17 @@ index = 2
 address = "10.0.0.3:7100"
 "#;
 
-fn in_memory(group: u32, replicas: Vec<SocketAddr>) -> ClusterConfig {
-    ClusterConfig { is_memory_explicit: true, ..ClusterConfig::new(group, replicas) }
+fn in_memory(group: u32, replicas: Vec<SocketAddr>) -> Group {
+    Group { is_memory_explicit: true, ..Group::new(group, replicas) }
 }
 
-fn three_replicas() -> ClusterConfig {
-    ClusterConfig::parse(VALID).expect("a good file")
+fn three_replicas() -> Group {
+    Group::parse(VALID).expect("a good file")
 }
 
 /// Returns the line and reason with which `text` is rejected.
 fn parse_error(text: &str) -> (usize, String) {
-    match ClusterConfig::parse(text) {
+    match Group::parse(text) {
         Err(ConfigError::Line { line, reason, .. }) => (line, reason),
         other => panic!("expected a refused line, got {other:?}"),
     }
@@ -81,7 +81,7 @@ fn encoding_problems_are_diagnosed() {
     let path = dir.path().join("cluster.toml");
     let load = |bytes: &[u8]| {
         std::fs::write(&path, bytes).unwrap();
-        ClusterConfig::load(&path).map_err(|error| error.to_string())
+        Group::load_partial(&path).map_err(|error| error.to_string())
     };
     assert_eq!(load(format!("\u{feff}{VALID}").as_bytes()), Ok(three_replicas()));
     let utf16: Vec<u8> = format!("\u{feff}{VALID}").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -97,7 +97,7 @@ fn encoding_problems_are_diagnosed() {
     }
     // A file larger than memory is rejected by its size, without being read.
     std::fs::File::create(&path).unwrap().set_len(1 << 42).unwrap();
-    assert!(ClusterConfig::load(&path).unwrap_err().to_string().contains("exceeds the 64 KiB limit"));
+    assert!(Group::load_partial(&path).unwrap_err().to_string().contains("exceeds the 64 KiB limit"));
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn durability_modes_parse() {
         [("memory", Durability::Memory), ("process", Durability::Process), ("disk", Durability::Disk)]
     {
         let text = VALID.replace("\"memory\"", &format!("\"{name}\""));
-        assert_eq!(ClusterConfig::parse(&text).unwrap().durability, mode);
+        assert_eq!(Group::parse(&text).unwrap().durability, mode);
     }
 }
 
@@ -114,9 +114,9 @@ fn durability_modes_parse() {
 fn client_key_requires_member_key() {
     let with = |more: &str| VALID.replace("group = 7", &format!("group = 7\n{more}"));
     let both = with("key_file = \"k\"\nclient_key_file = \"c\"");
-    let config = ClusterConfig::parse(&both).unwrap();
+    let config = Group::parse(&both).unwrap();
     assert_eq!(config.client_key_file, Some("c".into()));
-    assert_eq!(ClusterConfig::parse(&config.to_toml()).unwrap(), config);
+    assert_eq!(Group::parse(&config.to_toml()).unwrap(), config);
     assert_rejected(&with("client_key_file = \"c\""), 3, "set both");
     assert_rejected(&both.replace("\"c\"", "\"\""), 4, "set both");
 }
@@ -131,12 +131,12 @@ fn invisible_character_in_address_is_reported() {
 
 #[test]
 fn optional_settings_round_trip() {
-    let mut config = ClusterConfig::parse(VALID).unwrap();
+    let mut config = Group::parse(VALID).unwrap();
     assert!(config.protected && !config.read_leases);
     (config.protected, config.read_leases, config.kernel_reads) = (false, true, false);
     (config.follower_reads, config.leader_threads) = (true, 2);
     config.log_level = LogLevel::Warn;
-    assert_eq!(ClusterConfig::parse(&config.to_toml()).unwrap(), config);
+    assert_eq!(Group::parse(&config.to_toml()).unwrap(), config);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn key_file_is_relative_to_config() {
     let path = dir.path().join("cluster.toml");
     for (name, found) in [("k.toml", dir.path().join("k.toml")), ("/etc/k", "/etc/k".into())] {
         std::fs::write(&path, with(name)).unwrap();
-        assert_eq!(ClusterConfig::load(&path).unwrap().key_file, Some(found));
+        assert_eq!(Group::load_partial(&path).unwrap().key_file, Some(found));
     }
 }
 
@@ -161,8 +161,7 @@ fn state_bytes_max_is_per_member() {
     for (text, expected) in [(VALID.to_owned(), None), (with("4_194_304"), Some(4 << 20))] {
         std::fs::write(&path, text).unwrap();
         let member = group::Group::load(&path).unwrap();
-        let config = member.config;
-        assert_eq!((config, member.state_bytes_max), (three_replicas(), expected));
+        assert_eq!(member, Group { state_bytes_max: expected, ..three_replicas() });
     }
 }
 
@@ -231,7 +230,7 @@ fn one_to_32_replicas() {
     assert_rejected("group = 1\nreplicas = []\n", 2, "1 to 32");
     let members = |n: u16| (0..n).map(|i| SocketAddr::from(([127, 0, 0, 1], 7000 + i))).collect::<Vec<_>>();
     let many = in_memory(1, members(32));
-    assert_eq!(ClusterConfig::parse(&many.to_toml()).unwrap(), many);
+    assert_eq!(Group::parse(&many.to_toml()).unwrap(), many);
     assert!(parse_error(&in_memory(1, members(33)).to_toml()).1.contains("33 replicas"));
 }
 
@@ -247,17 +246,17 @@ fn sizes_are_powers_of_two_within_memory() {
     assert_rejected(&with("payload_bytes_max = 1393"), 3, "1100 to 1392");
     // Too small for the largest write response.
     assert_rejected(&with("payload_bytes_max = 1099"), 3, "1100 to 1392");
-    assert_eq!(ClusterConfig::parse(&with("payload_bytes_max = 1100")).unwrap().payload_bytes_max, 1100);
-    assert_eq!(ClusterConfig::parse(&with("log_slots = 64")).unwrap().quorum_window, 64);
+    assert_eq!(Group::parse(&with("payload_bytes_max = 1100")).unwrap().payload_bytes_max, 1100);
+    assert_eq!(Group::parse(&with("log_slots = 64")).unwrap().quorum_window, 64);
 }
 
 #[test]
 fn mtu_is_per_member() {
     let with = |line: &str| VALID.replace("group = 7", &format!("group = 7\n{line}"));
-    let [plain, jumbo] = ["", "mtu = 9000"].map(|line| ClusterConfig::parse(&with(line)).unwrap());
+    let [plain, jumbo] = ["", "mtu = 9000"].map(|line| Group::parse(&with(line)).unwrap());
     assert_eq!((plain.prepare_bytes_max(), jumbo.prepare_bytes_max()), (1392, 8892));
     assert_eq!(plain.config_hash(), jumbo.config_hash());
-    assert_eq!(ClusterConfig::parse(&jumbo.to_toml()).unwrap(), jumbo);
+    assert_eq!(Group::parse(&jumbo.to_toml()).unwrap(), jumbo);
     assert!(!plain.to_toml().contains("mtu"), "0.1.0 rejects the key");
     assert_rejected(&with("mtu = 1400"), 3, "1500 to 9000");
     assert_rejected(&with("mtu = 9001"), 3, "1500 to 9000");
@@ -268,7 +267,7 @@ fn mtu_is_per_member() {
 #[test]
 fn ipv6_reduces_payload_limit() {
     let v6 = "group = 1\ndurability = 'memory'\n[[replicas]]\nindex = 0\naddress = \"[fd00::1]:7100\"\n";
-    let config = ClusterConfig::parse(v6).unwrap();
+    let config = Group::parse(v6).unwrap();
     assert!(config.is_ipv6());
     assert_eq!(config.payload_bytes_max, 1372);
     assert_rejected(&v6.replace("group = 1", "group = 1\npayload_bytes_max = 1392"), 2, "IPv6");
@@ -285,7 +284,7 @@ fn a_leader_has_one_thread_or_two() {
 fn timeouts_are_bounded_and_consistent() {
     let with = |line: &str| format!("{VALID}\n[timeouts]\n{line}\n");
     assert_eq!(
-        ClusterConfig::parse(&with("resend_timeout_ms = 7")).unwrap().timeouts,
+        Group::parse(&with("resend_timeout_ms = 7")).unwrap().timeouts,
         Timeouts { resend_timeout_ms: 7, ..Timeouts::default() }
     );
     assert!(parse_error(&with("resend_timeout_ms = 0")).1.contains("resend_timeout_ms = 0"));
@@ -298,9 +297,9 @@ fn timeouts_are_bounded_and_consistent() {
 fn errors_include_path() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("cluster.toml");
-    assert!(ClusterConfig::load(&path).unwrap_err().to_string().contains("cannot read"));
+    assert!(Group::load_partial(&path).unwrap_err().to_string().contains("cannot read"));
     std::fs::write(&path, VALID.replace("group = 7", "group = 7\nx = 1")).unwrap();
-    let error = ClusterConfig::load(&path).unwrap_err().to_string();
+    let error = Group::load_partial(&path).unwrap_err().to_string();
     assert!(error.contains("cluster.toml: line 3: unknown field `x`"), "{error}");
 }
 
@@ -308,7 +307,7 @@ fn errors_include_path() {
 fn hash_covers_what_members_must_agree_on() {
     let base = three_replicas();
     let mut seen = vec![base.config_hash()];
-    let mut differs = |change: &dyn Fn(&mut ClusterConfig)| {
+    let mut differs = |change: &dyn Fn(&mut Group)| {
         let mut config = base.clone();
         change(&mut config);
         assert!(!seen.contains(&config.config_hash()));
@@ -367,14 +366,14 @@ proptest! {
         config.payload_bytes_max = payload;
         config.timeouts.resend_timeout_ms = resend;
         config.key_file = key_file.map(Into::into);
-        let parsed = ClusterConfig::parse(&config.to_toml()).map_err(|e| TestCaseError::fail(e.to_string()))?;
+        let parsed = Group::parse(&config.to_toml()).map_err(|e| TestCaseError::fail(e.to_string()))?;
         prop_assert_eq!(&parsed, &config);
         prop_assert_eq!(parsed.config_hash(), config.config_hash());
     }
 
     #[test]
     fn any_text_is_refused_without_panic(text in "[a-z=\\[\\]\" \n0-9.:]{0,200}") {
-        prop_assert!(ClusterConfig::parse(&text).is_err());
+        prop_assert!(Group::parse(&text).is_err());
     }
 }
 
@@ -387,7 +386,6 @@ fn host_name_identifies_member_across_address_changes() {
             "db2.example" => Ok(vec![ip]),
             _ => Err(io::ErrorKind::NotFound.into()),
         })
-        .map(|group| group.config)
     };
     let (original, moved) = (parse(&named, "10.0.0.3").unwrap(), parse(&named, "10.0.0.7").unwrap());
     assert_eq!(
@@ -422,7 +420,7 @@ fn a_listen_address_is_validated_and_does_not_identify_the_group() {
     for listen in ["0.0.0.0:7200", "172.17.0.2:7100"] {
         let group = parse(listen).unwrap();
         assert_eq!(group.listen_address(0), listen.parse().ok());
-        assert_eq!(group.config_hash(), ClusterConfig::parse(plain).unwrap().config_hash());
+        assert_eq!(group.config_hash(), Group::parse(plain).unwrap().config_hash());
     }
     for listen in ["", "db0:7100", "0.0.0.0:0", "239.0.0.1:7100", "[::]:7100"] {
         let error = parse(listen).unwrap_err().to_string();
@@ -461,8 +459,6 @@ fn a_group_keeps_every_setting_when_it_is_saved() {
             crate::Group::load(elsewhere.path()).unwrap().key_file,
             std::path::absolute(dir.join("group.key")).ok()
         );
-        ClusterConfig::load(&path).unwrap().save(&path).unwrap();
-        assert_eq!(ClusterConfig::load(&path).unwrap(), *group);
     }
 }
 
@@ -482,13 +478,11 @@ fn saved_file_spells_out_the_settings_whose_defaults_differ_between_releases() {
 fn group_without_a_durability_is_neither_saved_nor_loaded() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut group = crate::Group::new(7, three_replicas().replicas);
-    for saved in [group.save(file.path()), ClusterConfig::save(&group, file.path())] {
-        assert!(saved.unwrap_err().to_string().contains("set_durability"));
-    }
+    assert!(group.save(file.path()).unwrap_err().to_string().contains("set_durability"));
     assert_eq!(std::fs::read(&file).unwrap(), b"");
     assert_rejected(&group.to_toml(), 1, "`durability` is missing");
     group.set_durability(Durability::Memory);
-    assert_eq!(ClusterConfig::parse(&group.to_toml()).unwrap(), three_replicas());
+    assert_eq!(Group::parse(&group.to_toml()).unwrap(), three_replicas());
 }
 
 #[test]

@@ -98,10 +98,10 @@ pub enum Action {
         /// The member.
         peer: ReplicaId,
         /// Its storage ID.
-        born: u32,
+        storage_id: u32,
     },
     /// Persist the replica's metadata before executing later actions (D7).
-    SavePast(ReplicaMeta),
+    SaveMeta(ReplicaMeta),
     /// Persist the views before executing later actions (D3).
     SaveState {
         /// Current view.
@@ -122,19 +122,12 @@ pub enum Action {
         /// The batches after `keep` or the snapshot.
         entries: Vec<LogEntry>,
     },
-    /// In `disk` mode, store a snapshot in the background. The log up to its op may then be compacted.
-    StoreSnapshot {
-        /// Its last op.
-        op: OpNumber,
-        /// The encoded snapshot.
-        bytes: Bytes,
-    },
     /// In `disk` mode, acknowledge ops that are now synced.
     Acknowledge {
         /// Last op.
         op: OpNumber,
     },
-    /// Encode a snapshot, preferably on another thread, and pass it to `Replica::on_snapshot`.
+    /// Encode a snapshot on another thread. A streamed one goes to `Replica::on_snapshot_stream`, and any other to the storage.
     EncodeSnapshot(Box<Snapshot>),
     /// Count acks only from this incarnation of a member (L2).
     ExpectIncarnation {
@@ -146,7 +139,7 @@ pub enum Action {
     /// Log a warning for the operator.
     Warn(Warning),
     /// Log an event for the operator.
-    Say(ReplicaEvent),
+    Report(ReplicaEvent),
     /// Stop the replica. It ignores all further input.
     Fatal(Fatal),
 }
@@ -182,13 +175,13 @@ pub enum Warning {
     },
     /// The data directory was rolled back: peers know a later state of this replica.
     #[error(
-        "rollback detected: the data directory is an older copy that lacks incarnation {life} of this \
+        "rollback detected: the data directory is an older copy that lacks incarnation {incarnation} of this \
          replica, or writes acknowledged since. This replica does not vote until it has fetched the \
          missing ops from the others"
     )]
-    Forgot {
+    RolledBack {
         /// The incarnation that a peer remembers.
-        life: u32,
+        incarnation: u32,
     },
     /// The rollback was detected only after this replica had rejoined the group.
     #[error(
@@ -209,7 +202,7 @@ pub enum Warning {
     },
     /// A peer rejected this replica, which can continue without that peer.
     #[error("rejected by replica {by}: {reason}")]
-    TurnedAway {
+    Refused {
         /// The member.
         by: ReplicaId,
         /// The reason.
@@ -291,7 +284,7 @@ impl Warning {
             Self::PeerConfigMismatch { peer: member, .. }
             | Self::PeerRestarted { peer: member, .. }
             | Self::OtherFounding { member }
-            | Self::TurnedAway { by: member, .. }
+            | Self::Refused { by: member, .. }
             | Self::Silent { member }
             | Self::WrongClock { member, .. }
             | Self::Full { member, .. } => EventFields::member(member),
@@ -299,9 +292,10 @@ impl Warning {
             Self::Diverged { leader, differ, .. } => {
                 EventFields { op: Some(differ), ..EventFields::member(leader) }
             }
-            Self::Forgot { .. } | Self::ServedFromCopy | Self::Missing { .. } | Self::QuestionPanicked => {
-                EventFields::default()
-            }
+            Self::RolledBack { .. }
+            | Self::ServedFromCopy
+            | Self::Missing { .. }
+            | Self::QuestionPanicked => EventFields::default(),
         }
     }
 }
@@ -320,7 +314,7 @@ fn format_op_range(last_matching: OpNumber, first_differing: OpNumber) -> String
 pub enum Fatal {
     /// A peer has seen a later incarnation with this replica's ID.
     #[error(
-        "duplicate replica ID: replica {by} has seen incarnation {life}, but this process is incarnation \
+        "duplicate replica ID: replica {by} has seen incarnation {incarnation}, but this process is incarnation \
          {mine}. Check whether a copy of the data directory is in use, possibly on another host. Only one \
          process may run; the newer one has taken over"
     )]
@@ -328,13 +322,13 @@ pub enum Fatal {
         /// The peer that reported it.
         by: ReplicaId,
         /// The incarnation of the other process.
-        life: u32,
+        incarnation: u32,
         /// The incarnation of this process.
         mine: u32,
     },
     /// A peer that this replica depends on has rejected it.
     #[error("rejected by replica {by}: {reason}")]
-    TurnedAway {
+    Refused {
         /// The member.
         by: ReplicaId,
         /// The reason.

@@ -57,11 +57,6 @@ impl<M: StateMachine> Replica<M> {
         self.donor.set_device_paces(device_paces);
     }
 
-    /// Sets the oldest protocol version that can run with the group's configuration.
-    pub(crate) fn require_version(&mut self, version: Version) {
-        self.handshake.require_version(version);
-    }
-
     /// Restores snapshots on the caller's thread, so that a simulation decides when they reach the disk.
     #[cfg(feature = "simulation")]
     pub(crate) fn restore_inline(&mut self) {
@@ -98,8 +93,7 @@ impl<M: StateMachine> Replica<M> {
         assert!(self.ctx.config.member_count() < MEMBERS_MAX, "too many members");
         self.ctx.advance(now);
         let others = self.peers.others();
-        // `observers` is the number of learners.
-        self.ctx.config.observers += 1;
+        self.ctx.config.learners += 1;
         self.peers.add(&self.ctx);
         self.handshake.schedule_hello(&self.ctx, 0);
         self.update_batch_limit();
@@ -108,13 +102,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns whether a membership request is outdated and must be ignored (M10).
-    pub(crate) fn is_request_outdated(
-        &mut self,
-        nonce: u64,
-        observed: Option<(u32, OpNumber)>,
-        step: Step,
-    ) -> bool {
-        self.membership.requests.is_outdated(&self.ctx, &self.state, (nonce, step), observed)
+    pub(crate) fn is_request_outdated(&self, seen: (u32, OpNumber), step: Step) -> bool {
+        super::membership::is_outdated(&self.ctx, &self.state, step, seen)
     }
 
     /// Takes the next step to promote or demote a member.
@@ -179,7 +168,7 @@ impl<M: StateMachine> Replica<M> {
             is_transferring,
             dry_run,
         }) {
-            Ok(Change::Version) => peers.upgrade(ctx, state, crate::wire::info::Version::LATEST),
+            Ok(Change::Version) => peers.upgrade(ctx, state, Version::LATEST),
             Ok(Change::Address(entry)) => self.prepare_internal(&entry.bytes()),
             Ok(Change::Voters(voters)) => {
                 self.prepare_internal(&voters.mask().to_le_bytes());
@@ -215,7 +204,7 @@ impl<M: StateMachine> Replica<M> {
 }
 
 #[derive(Debug)]
-pub struct LeadershipTransfer {
+pub(crate) struct LeadershipTransfer {
     /// The leader stops waiting for ops in flight at this time.
     deadline: u64,
     /// True if the replica started the transfer itself. The driver does not poll such a transfer.

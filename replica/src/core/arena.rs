@@ -11,7 +11,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// An allocator that splits [`Bytes`] off a shared buffer.
 #[derive(Debug)]
-pub struct Arena {
+pub(crate) struct Arena {
     chunk: BytesMut,
 }
 
@@ -23,12 +23,12 @@ impl Default for Arena {
 
 impl Arena {
     /// Returns a copy of `bytes`.
-    pub fn copy(&mut self, bytes: &[u8]) -> Bytes {
+    pub(crate) fn copy(&mut self, bytes: &[u8]) -> Bytes {
         self.build(bytes.len(), |chunk| chunk.extend_from_slice(bytes))
     }
 
     /// Returns the bytes that `write` appends, which should be at most `bytes_max`.
-    pub fn build(&mut self, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    pub(crate) fn build(&mut self, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         assert!(self.chunk.is_empty(), "each write is split off whole");
         self.chunk.reserve(bytes_max);
         write(&mut self.chunk);

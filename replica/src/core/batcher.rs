@@ -9,14 +9,14 @@
 //! let them share a GSO batch.
 
 use super::arena::split_off_written;
-pub use crate::config::Batching;
+pub(crate) use crate::config::Batching;
 use crate::wire::batch::{self, BATCH_HEADER_BYTES, BatchEntry, ENTRY_HEADER_BYTES};
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 
 /// The payload of a future Prepare.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Batch {
+pub(crate) struct Batch {
     /// Number of ops.
     pub ops: u64,
     /// When the first op was queued, according to [`Batcher::set_now`].
@@ -35,13 +35,12 @@ struct ClosedBatch {
     ops: u64,
     since: u64,
     payload: BytesMut,
-    has_fragment: bool,
     continues_command: bool,
 }
 
 /// The queue of requests that have no op number yet.
 #[derive(Debug)]
-pub struct Batcher {
+pub(crate) struct Batcher {
     batching: Batching,
     payload_bytes_max: usize,
     closed: VecDeque<ClosedBatch>,
@@ -59,7 +58,7 @@ pub struct Batcher {
 
 impl Batcher {
     /// Creates an empty queue for payloads of at most `payload_bytes_max`.
-    pub fn new(batching: Batching, payload_bytes_max: usize) -> Self {
+    pub(crate) fn new(batching: Batching, payload_bytes_max: usize) -> Self {
         Self {
             batching,
             payload_bytes_max,
@@ -77,22 +76,22 @@ impl Batcher {
     }
 
     /// Sets the batching policy for later requests.
-    pub fn set_batching(&mut self, batching: Batching) {
+    pub(crate) fn set_batching(&mut self, batching: Batching) {
         self.batching = batching;
     }
 
     /// Sets the payload limit for later requests.
-    pub fn set_payload_bytes_max(&mut self, payload_bytes_max: usize) {
+    pub(crate) fn set_payload_bytes_max(&mut self, payload_bytes_max: usize) {
         self.payload_bytes_max = payload_bytes_max;
     }
 
     /// Sets the arrival time recorded for later requests.
-    pub fn set_now(&mut self, now: u64) {
+    pub(crate) fn set_now(&mut self, now: u64) {
         self.now = now;
     }
 
     /// Returns the number of ops that `command` needs.
-    pub fn ops_of(&self, command: &[u8]) -> usize {
+    pub(crate) fn ops_of(&self, command: &[u8]) -> usize {
         command.len().div_ceil(self.fragment_bytes()).max(1)
     }
 
@@ -105,7 +104,8 @@ impl Batcher {
     ///
     /// # Panics
     /// If it needs more than 65535 ops.
-    pub fn push_request(&mut self, client: u64, request: u64, command: &[u8]) {
+    #[cfg(test)]
+    pub(crate) fn push_request(&mut self, client: u64, request: u64, command: &[u8]) {
         self.push_filling(client, request, command, false, |_| false);
     }
 
@@ -164,11 +164,6 @@ impl Batcher {
         }
     }
 
-    /// Returns whether the next batch contains a fragment of a command.
-    pub fn next_has_fragment(&self) -> bool {
-        self.closed.front().map_or(self.open_has_fragment, |batch| batch.has_fragment)
-    }
-
     /// Returns whether the next batch starts with the rest of a command whose first fragments were taken.
     pub(super) fn next_continues_command(&self) -> bool {
         self.closed.front().map_or(self.open_continues_command, |batch| batch.continues_command)
@@ -180,12 +175,12 @@ impl Batcher {
     }
 
     /// Returns whether the next batch is closed or contains a fragment, so that it should not wait for more requests.
-    pub fn next_is_ready(&self) -> bool {
+    pub(crate) fn next_is_ready(&self) -> bool {
         !self.closed.is_empty() || self.open_has_fragment
     }
 
     /// Queues an entry, which must fit a payload alone.
-    pub fn push(&mut self, entry: BatchEntry<'_>) {
+    pub(crate) fn push(&mut self, entry: BatchEntry<'_>) {
         let bytes = entry.encoded_bytes();
         debug_assert!(BATCH_HEADER_BYTES + bytes <= self.payload_bytes_max);
         let is_unbatched = self.batching == Batching::One;
@@ -207,7 +202,7 @@ impl Batcher {
     }
 
     /// Removes the next batch, full or not, and stamps it with the cluster time `time_ms`. Returns `None` if the queue is empty.
-    pub fn take(&mut self, time_ms: u64) -> Option<Batch> {
+    pub(crate) fn take(&mut self, time_ms: u64) -> Option<Batch> {
         let ClosedBatch { ops, since, mut payload, .. } = match self.closed.pop_front() {
             Some(batch) => batch,
             None if self.open_ops > 0 => self.close(),
@@ -221,21 +216,21 @@ impl Batcher {
     }
 
     /// Returns the number of queued ops.
-    pub fn queued_ops(&self) -> u64 {
+    pub(crate) fn queued_ops(&self) -> u64 {
         self.queued_ops
     }
 
     /// Returns the encoded size of the queued ops.
-    pub fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
 
     fn close(&mut self) -> ClosedBatch {
+        self.open_has_fragment = false;
         ClosedBatch {
             ops: std::mem::take(&mut self.open_ops),
             since: self.open_since,
             payload: split_off_written(&mut self.open),
-            has_fragment: std::mem::take(&mut self.open_has_fragment),
             continues_command: std::mem::take(&mut self.open_continues_command),
         }
     }
@@ -289,15 +284,13 @@ mod tests {
             }
             prop_assert_eq!(batcher.queued_ops(), ops);
             prop_assert!(batcher.queued_bytes() >= sizes.iter().sum());
-            let (mut partial, mut found, mut has_fragment) = (Partial::default(), Vec::new(), batcher.next_has_fragment());
+            let (mut partial, mut found) = (Partial::default(), Vec::new());
             prop_assert!(!batcher.next_continues_command());
             while let Some(batch) = batcher.take(0) {
                 prop_assert!(batch.payload.len() <= MAX);
                 let entries: Vec<_> = open(&batch.payload).unwrap().1.map(Result::unwrap).collect();
                 let is_cut = entries.last().is_some_and(|entry| entry.part + 1 < entry.parts);
                 prop_assert_eq!(batcher.next_continues_command(), is_cut);
-                prop_assert_eq!(has_fragment, entries.iter().any(|entry| entry.parts > 0));
-                has_fragment = batcher.next_has_fragment();
                 for entry in entries {
                     if let Some(command) = partial.join(&entry) {
                         found.push((entry.request as usize, command.to_vec()));

@@ -62,7 +62,7 @@ struct Session {
 /// The sessions, linked in order of their last commit. Slots are reused, so a commit in the steady state
 /// allocates nothing unless its result is long.
 #[derive(Debug)]
-pub struct ClientTable {
+pub(crate) struct ClientTable {
     slots: HashMap<u64, u32, ahash::RandomState>,
     sessions: Vec<Session>,
     evicted: Evicted,
@@ -80,7 +80,7 @@ pub struct ClientTable {
 
 impl ClientTable {
     /// Creates an empty table for at most `capacity` sessions. All replicas must use the same capacity.
-    pub fn new(capacity: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         assert!(capacity > 0 && capacity < NIL as usize, "capacity of the client table");
         Self {
             slots: HashMap::default(),
@@ -97,7 +97,7 @@ impl ClientTable {
     }
 
     /// Looks up a request without affecting the eviction order.
-    pub fn lookup(&self, client: u64, request: u64) -> Lookup<'_> {
+    pub(crate) fn lookup(&self, client: u64, request: u64) -> Lookup<'_> {
         let Some(&slot) = self.slots.get(&client) else { return Lookup::Unknown };
         let session = &self.sessions[slot as usize];
         match request.cmp(&session.request) {
@@ -130,7 +130,12 @@ impl ClientTable {
 
     /// Commits `request` and returns the result that `execute` appends to an empty buffer. Returns `None`
     /// without calling `execute` if this or a later request of the session has already committed.
-    pub fn commit(&mut self, client: u64, request: u64, execute: impl FnOnce(&mut Vec<u8>)) -> Option<&[u8]> {
+    pub(crate) fn commit(
+        &mut self,
+        client: u64,
+        request: u64,
+        execute: impl FnOnce(&mut Vec<u8>),
+    ) -> Option<&[u8]> {
         let slot = match self.slots.get(&client) {
             Some(&slot) if request <= self.sessions[slot as usize].request => return None,
             Some(&slot) => {
@@ -166,18 +171,13 @@ impl ClientTable {
     }
 
     /// Returns a copy of the sessions for a snapshot.
-    pub fn snapshot(&self) -> Sessions {
+    pub(crate) fn snapshot(&self) -> Sessions {
         Sessions { sessions: self.sessions.clone(), oldest: self.oldest }
     }
 
     /// Number of sessions.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slots.len()
-    }
-
-    /// Whether no session is known.
-    pub fn is_empty(&self) -> bool {
-        self.slots.is_empty()
     }
 
     /// Returns an unlinked slot for a new session, evicting the oldest session at capacity.
@@ -232,7 +232,7 @@ impl ClientTable {
 
 /// A point-in-time copy of a table's sessions.
 #[derive(Clone, Debug)]
-pub struct Sessions {
+pub(crate) struct Sessions {
     sessions: Vec<Session>,
     oldest: u32,
 }
@@ -240,7 +240,7 @@ pub struct Sessions {
 impl Sessions {
     /// Iterates over `(client, request, result)` in eviction order. Committing them to an empty table in this
     /// order reproduces the table.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, u64, &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, u64, &[u8])> {
         let mut next = self.oldest;
         std::iter::from_fn(move || {
             let session = self.sessions.get(next as usize)?;
@@ -250,13 +250,8 @@ impl Sessions {
     }
 
     /// Number of sessions.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.sessions.len()
-    }
-
-    /// Returns whether there are no sessions.
-    pub fn is_empty(&self) -> bool {
-        self.sessions.is_empty()
     }
 }
 

@@ -25,15 +25,15 @@ pub struct ReplicaConfig {
     /// Number of initial voters.
     pub members: usize,
     /// Number of learners, whose IDs follow those of the voters.
-    pub observers: usize,
+    pub learners: usize,
     /// This process's incarnation. It must be non-zero and grow with each restart.
     pub incarnation: u32,
     /// The storage ID of the data directory (D6).
-    pub born: u32,
+    pub storage_id: u32,
     /// The storage ID of each peer, by index (D6). 0 or a missing element means that the peer is unknown.
-    pub met: Vec<u32>,
+    pub peer_storage_ids: Vec<u32>,
     /// The stored metadata, which includes the incarnation history (D7).
-    pub past: ReplicaMeta,
+    pub meta: ReplicaMeta,
     /// Hash of the settings that all members must agree on, including `client_sessions_max`.
     pub config_hash: u64,
     /// Largest payload of a datagram.
@@ -77,13 +77,13 @@ pub struct ReplicaConfig {
     /// The duration of the lease grant (L12): after a message from its leader, this replica votes for no
     /// other leader for this long. With 0, it grants no lease, and reads that would rely on its grant use
     /// ReadIndex instead. Must not change during an incarnation.
-    pub vow_ns: u64,
+    pub lease_grant_ns: u64,
     /// The longest lease grant of any member.
-    pub vow_ns_max: u64,
+    pub lease_grant_ns_max: u64,
     /// Whether the leader records repeated queries for the kernel read cache (L14).
-    pub kernel_answers: bool,
+    pub has_read_cache: bool,
     /// Whether this replica advertises that it accepts Prepares in GSO batches (F12).
-    pub takes_trains: bool,
+    pub supports_gso: bool,
     /// Whether a follower serves quorum reads (L16).
     pub follower_reads: bool,
     /// Resolution of the coarse clock with which the kernel timestamps the leader's packets.
@@ -109,7 +109,7 @@ pub struct ReplicaConfig {
     /// How long the first leader, once it has a quorum, waits for the remaining members.
     pub formation_wait_ns: u64,
     /// Whether a new group needs all its voters to start (D6).
-    pub begins_with_all: bool,
+    pub waits_for_all: bool,
 }
 
 /// Why a configuration is refused.
@@ -141,41 +141,41 @@ pub enum ReplicaConfigError {
 /// The headers plus a minimal useful command.
 const PAYLOAD_BYTES_MIN: usize = COMMAND_OVERHEAD + 70;
 
-// The fields `born`, `met` and `past` keep their released names. Other code uses these methods.
+// The fields `storage_id`, `met` and `past` keep their released names. Other code uses these methods.
 impl ReplicaConfig {
     /// Returns the storage ID of the data directory (D6).
     pub fn storage_id(&self) -> u32 {
-        self.born
+        self.storage_id
     }
 
     /// Returns the storage ID of each peer, by index. 0 or a missing element means that the peer is unknown.
     pub fn peer_storage_ids(&self) -> &[u32] {
-        &self.met
+        &self.peer_storage_ids
     }
 
     /// Returns the stored metadata, which includes the incarnation history (D7).
     pub fn meta(&self) -> &ReplicaMeta {
-        &self.past
+        &self.meta
     }
 
     #[cfg(test)]
     pub(crate) fn meta_mut(&mut self) -> &mut ReplicaMeta {
-        &mut self.past
+        &mut self.meta
     }
 
     #[cfg(test)]
     pub(crate) fn with_storage_id(self, storage_id: u32) -> Self {
-        Self { born: storage_id, ..self }
+        Self { storage_id, ..self }
     }
 
     #[cfg(test)]
     pub(crate) fn with_peer_storage_ids(self, peer_storage_ids: Vec<u32>) -> Self {
-        Self { met: peer_storage_ids, ..self }
+        Self { peer_storage_ids, ..self }
     }
 
     #[cfg(test)]
     pub(crate) fn with_meta(self, meta: ReplicaMeta) -> Self {
-        Self { past: meta, ..self }
+        Self { meta, ..self }
     }
 }
 
@@ -190,11 +190,11 @@ impl ReplicaConfig {
         Self {
             me,
             members,
-            observers: 0,
+            learners: 0,
             incarnation,
-            born: incarnation,
-            met: Vec::new(),
-            past: ReplicaMeta::default(),
+            storage_id: incarnation,
+            peer_storage_ids: Vec::new(),
+            meta: ReplicaMeta::default(),
             config_hash,
             // Leaves room for the longer IPv6 header, so that a group may mix address families.
             payload_bytes_max: abi::PAYLOAD_BYTES_MAX - 20,
@@ -216,12 +216,12 @@ impl ReplicaConfig {
             hello_ns: 20 * MS,
             hello_max_ns: 1000 * MS,
             formation_wait_ns: 200 * MS,
-            begins_with_all: true,
+            waits_for_all: true,
             leader_timeout_ns: 300 * MS,
-            vow_ns: 300 * MS,
-            vow_ns_max: 300 * MS,
-            kernel_answers: false,
-            takes_trains: false,
+            lease_grant_ns: 300 * MS,
+            lease_grant_ns_max: 300 * MS,
+            has_read_cache: false,
+            supports_gso: false,
             follower_reads: false,
             clock_step_ns: electrode::internal::clock::COARSE_LAG_NS,
             step_down_ns: 600 * MS,
@@ -238,7 +238,7 @@ impl ReplicaConfig {
 
     /// Returns the number of voters and learners.
     pub fn member_count(&self) -> usize {
-        self.members + self.observers
+        self.members + self.learners
     }
 
     /// Returns all members except this replica.
@@ -266,10 +266,10 @@ impl ReplicaConfig {
         self.resend_ns.min(self.leader_timeout_ns / 4).max(1)
     }
 
-    /// Returns the duration of the lease grant that a leader may rely on. It is shorter than `vow_ns`,
+    /// Returns the duration of the lease grant that a leader may rely on. It is shorter than `lease_grant_ns`,
     /// because the kernel programs use a coarse clock.
     pub(super) fn announced_grant_ns(&self) -> u64 {
-        self.vow_ns.saturating_sub(self.clock_step_ns)
+        self.lease_grant_ns.saturating_sub(self.clock_step_ns)
     }
 
     /// Returns how many bytes of a snapshot fit in one datagram.

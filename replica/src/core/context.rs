@@ -21,10 +21,10 @@ use crate::wire::address::{ENTRIES_PER_REPLY, MemberAddress};
 use crate::wire::peer::PeerMessage;
 
 /// A deadline that never comes.
-pub const NEVER: u64 = u64::MAX;
+pub(crate) const NEVER: u64 = u64::MAX;
 
 #[derive(Debug)]
-pub struct Context {
+pub(crate) struct Context {
     pub config: ReplicaConfig,
     /// Monotonic nanoseconds.
     pub now: u64,
@@ -39,8 +39,6 @@ pub struct Context {
     pub admitted: ReplicaSet,
     /// A restarted replica takes part in no view until it has completed the handshake with all peers, or until this time (D7).
     pub awaits_peers_until: Option<u64>,
-    /// Whether the driver runs the state machine's jobs. Otherwise the core runs them inline.
-    pub external_jobs: bool,
     /// Whether the core polls the snapshot restore thread instead of blocking on it. Simulations leave this
     /// off, because the outputs would depend on thread timing.
     pub polls_restores: bool,
@@ -63,14 +61,14 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(now: u64, config: ReplicaConfig) -> Self {
+    pub(crate) fn new(now: u64, config: ReplicaConfig) -> Self {
         let (counters, responses, payloads, output) = Default::default();
         let removed = config.meta().addresses.removed().without(config.me);
         Self {
             start_id: config.meta().starts.current(),
             admitted: ReplicaSet::EMPTY,
             awaits_peers_until: None,
-            uses_lease: config.vow_ns > 0,
+            uses_lease: config.lease_grant_ns > 0,
             has_lost_some: Default::default(),
             application: None,
             config,
@@ -78,7 +76,6 @@ impl Context {
             removed,
             wall_clock_ms: 0,
             failure: None,
-            external_jobs: false,
             polls_restores: false,
             counters,
             leader_failures: 0,
@@ -90,47 +87,47 @@ impl Context {
     }
 
     /// Advances the time to `now`. The time never decreases, even if the driver's clock does.
-    pub fn advance(&mut self, now: u64) {
+    pub(crate) fn advance(&mut self, now: u64) {
         self.now = self.now.max(now);
     }
 
     /// Returns whether `at` is at most `window_ns` ago. Returns false for [`NEVER`].
-    pub fn is_within(&self, at: u64, window_ns: u64) -> bool {
+    pub(crate) fn is_within(&self, at: u64, window_ns: u64) -> bool {
         at != NEVER && at >= self.now.saturating_sub(window_ns)
     }
 
     /// Returns whether a test has enabled the deliberate bug `bug`.
-    pub fn planted(&self, bug: PlantedBug) -> bool {
+    pub(crate) fn planted(&self, bug: PlantedBug) -> bool {
         self.config.plants.has(bug)
     }
 
     /// Counts an input that belongs to another view, role or incarnation.
-    pub fn ignore(&mut self) {
+    pub(crate) fn ignore(&mut self) {
         self.counters.ignored += 1;
     }
 
-    pub fn push(&mut self, action: Action) {
+    pub(crate) fn push(&mut self, action: Action) {
         self.output.push(action);
     }
 
     /// Returns a batch of the log with its real payload. If that is unreadable, the driver stops before any later action.
-    pub fn load(&mut self, entry: &LogEntry) -> Option<LogEntry> {
+    pub(crate) fn load(&mut self, entry: &LogEntry) -> Option<LogEntry> {
         let loaded = self.stored_batches.load(entry).map(Cow::into_owned);
         loaded.map_err(|fatal| self.push(Action::Fatal(fatal))).ok()
     }
 
     /// Queues an event for the operator's log.
-    pub fn report(&mut self, event: ReplicaEvent) {
-        self.push(Action::Say(event));
+    pub(crate) fn report(&mut self, event: ReplicaEvent) {
+        self.push(Action::Report(event));
     }
 
-    pub fn warn(&mut self, warning: Warning) {
+    pub(crate) fn warn(&mut self, warning: Warning) {
         self.push(Action::Warn(warning));
     }
 
     /// Runs application code on a request that is not logged. A panic there must fail only that request.
     #[inline]
-    pub fn catch_panic<T>(&mut self, inspect: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn catch_panic<T>(&mut self, inspect: impl FnOnce() -> T) -> Option<T> {
         catch_app_panic(inspect)
             .map_err(|cause| self.failure = Some(format!("rejected a request, because {cause}")))
             .ok()
@@ -138,7 +135,7 @@ impl Context {
 
     /// Whether clients must not learn a logged address (M12). If it was in the data directory at the start, this
     /// process may be a copy, and the address that of the original group. Only the member's handshake rules that out.
-    pub fn withholds(&self, entry: &MemberAddress) -> bool {
+    pub(crate) fn withholds(&self, entry: &MemberAddress) -> bool {
         let MemberAddress { member, address, .. } = *entry;
         !self.admitted.with(self.config.me).contains(member)
             && !self.removed.contains(member)
@@ -147,32 +144,36 @@ impl Context {
     }
 
     /// Encodes as many logged addresses as fit any reply to a client.
-    pub fn encode_addresses<'a>(&self, entries: impl Iterator<Item = &'a MemberAddress>) -> Vec<u8> {
+    pub(crate) fn encode_addresses<'a>(&self, entries: impl Iterator<Item = &'a MemberAddress>) -> Vec<u8> {
         let encode =
             |entry: &MemberAddress| if self.withholds(entry) { entry.blank().bytes() } else { entry.bytes() };
         entries.take(ENTRIES_PER_REPLY).flat_map(encode).collect()
     }
 
-    pub fn send(&mut self, to: ReplicaId, message: PeerMessage) {
-        let participates =
-            self.start_id == 0 || self.admitted.contains(to) && self.awaits_peers_until.is_none();
+    pub(crate) fn send(&mut self, to: ReplicaId, message: PeerMessage) {
+        let participates = self.admitted.contains(to) && self.awaits_peers_until.is_none();
         if !self.removed.contains(to) && (participates || message.view().is_none()) {
             self.push(Action::Send { to, message });
         }
     }
 
-    pub fn broadcast(&mut self, message: &PeerMessage) {
+    pub(crate) fn broadcast(&mut self, message: &PeerMessage) {
         self.config.others().iter().for_each(|to| self.send(to, message.clone()));
     }
 
     /// Sends a Hello with the configuration hash and storage ID. It also serves as a ping, and makes
     /// the peer resend its info message.
-    pub fn send_hello(&mut self, to: ReplicaId) {
+    pub(crate) fn send_hello(&mut self, to: ReplicaId) {
         self.send(to, PeerMessage::hello(self.config.config_hash, self.config.storage_id()));
     }
 
     /// Queues a datagram of at most `bytes_max` for a client.
-    pub fn send_datagram(&mut self, to: SocketAddr, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) {
+    pub(crate) fn send_datagram(
+        &mut self,
+        to: SocketAddr,
+        bytes_max: usize,
+        write: impl FnOnce(&mut BytesMut),
+    ) {
         self.output.push_reply(to, bytes_max, write);
     }
 }

@@ -152,6 +152,12 @@ pub enum ReplicaEvent {
         /// The group's version.
         version: u8,
     },
+    /// A member runs a release before 0.1.3.
+    #[error("ignoring replica {member}: its release is too old for this one. Upgrade it to 0.1.6 or later")]
+    UsesOldHandshake {
+        /// The member.
+        member: ReplicaId,
+    },
     /// A member was removed permanently, and is sent no more messages (M9).
     #[error("replica {member} was removed for good")]
     Removed {
@@ -313,6 +319,7 @@ impl ReplicaEvent {
                 | Self::LossAccepted { .. }
                 | Self::RecoversGroup { .. }
                 | Self::Outdated { .. }
+                | Self::UsesOldHandshake { .. }
                 | Self::StateDiffers { .. }
                 | Self::SlowRestore { .. }
                 | Self::TransferRestarts
@@ -348,6 +355,7 @@ impl ReplicaEvent {
             | Self::AwaitsLogs { .. }
             | Self::AwaitsOperator { .. } => {}
             Self::Outdated { member: other, .. }
+            | Self::UsesOldHandshake { member: other }
             | Self::Removed { member: other }
             | Self::Conflict { member: other } => member = Some(other),
             Self::Back { member: other } | Self::LeftToLeader { member: other, .. } => member = Some(other),
@@ -374,7 +382,4 @@ pub enum ViewChangeReason {
     /// Other members have left the view.
     #[error("other members started a view change")]
     Others,
-    /// A new group moves to the newest protocol version that all its members have.
-    #[error("the group is moving to protocol version 2")]
-    Upgrade,
 }

@@ -16,12 +16,12 @@ pub(super) struct Fingerprints {
 
 impl Fingerprints {
     /// Starts with the state after `op`.
-    pub fn new(op: OpNumber, fingerprint: u64) -> Self {
+    pub(crate) fn new(op: OpNumber, fingerprint: u64) -> Self {
         Self { last: op, fingerprints: VecDeque::from([fingerprint]) }
     }
 
     /// Records the next applied op.
-    pub fn push(&mut self, op: OpNumber, fingerprint: u64) {
+    pub(crate) fn push(&mut self, op: OpNumber, fingerprint: u64) {
         if self.fingerprints.len() == OPS_MAX {
             self.fingerprints.pop_front();
         }
@@ -30,12 +30,12 @@ impl Fingerprints {
     }
 
     /// Returns the oldest retained op.
-    pub fn first(&self) -> OpNumber {
+    pub(crate) fn first(&self) -> OpNumber {
         OpNumber((self.last.0 + 1).saturating_sub(self.fingerprints.len() as u64))
     }
 
     /// Returns the fingerprint after `op`, unless that op is too new or too old.
-    pub fn get(&self, op: OpNumber) -> Option<u64> {
+    pub(crate) fn get(&self, op: OpNumber) -> Option<u64> {
         let back = usize::try_from(self.last.0.checked_sub(op.0)?).ok()?;
         let index = self.fingerprints.len().checked_sub(back + 1)?;
         self.fingerprints.get(index).copied()

@@ -70,17 +70,17 @@ fn smooth(average: &mut u64, sample: u64) {
 }
 
 impl GroupCommit {
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.sync_ns > 0 && self.commit_ns <= COMMIT_SYNCS_MAX * self.sync_ns
     }
 
     /// Whether the queued ops are the rest of a group, so that even a batch that is not full must follow at once.
-    pub fn is_sending(&self) -> bool {
+    pub(crate) fn is_sending(&self) -> bool {
         self.is_sending
     }
 
     /// Records that the leader has synced `synced_ops` ops, the last of them `sync_ns` after it was sent.
-    pub fn on_synced(&mut self, now: u64, sync_ns: u64, synced_ops: u64, queued_ops: u64) {
+    pub(crate) fn on_synced(&mut self, now: u64, sync_ns: u64, synced_ops: u64, queued_ops: u64) {
         smooth(&mut self.sync_ns, sync_ns);
         // Any wait below one sync beats two groups that take turns.
         self.waits_until = now + sync_ns.min(self.sync_ns) * 3 / 4;
@@ -91,19 +91,19 @@ impl GroupCommit {
     }
 
     /// Records that a batch has committed `commit_ns` after it was sent.
-    pub fn on_committed(&mut self, commit_ns: u64) {
+    pub(crate) fn on_committed(&mut self, commit_ns: u64) {
         if self.sync_ns > 0 {
             smooth(&mut self.commit_ns, commit_ns);
         }
     }
 
     /// Records that the queue is empty, so that later ops form a new group.
-    pub fn on_sent_all(&mut self) {
+    pub(crate) fn on_sent_all(&mut self) {
         self.is_sending = false;
     }
 
     /// Returns until when the queued ops are held, or `None` if they may be sent.
-    pub fn hold_until(&mut self, now: u64, last: LastGroup, ops: u64, bytes: usize) -> Option<u64> {
+    pub(crate) fn hold_until(&mut self, now: u64, last: LastGroup, ops: u64, bytes: usize) -> Option<u64> {
         if self.is_sending || !self.is_active() {
             return None;
         }
@@ -149,20 +149,20 @@ pub(super) struct SyncDelay {
 
 impl SyncDelay {
     /// Records a batch. `is_first` says that all earlier ones are synced. Only such a batch starts a delay.
-    pub fn on_logged(&mut self, now: u64, is_first: bool) {
+    pub(crate) fn on_logged(&mut self, now: u64, is_first: bool) {
         self.busy_at = now;
         if is_first {
             self.until = now + (self.sync_ns / 2).min(SYNC_DELAY_NS_MAX);
         }
     }
 
-    pub fn on_synced(&mut self, now: u64, log: &Log, op: OpNumber) {
+    pub(crate) fn on_synced(&mut self, now: u64, log: &Log, op: OpNumber) {
         let sync_ns = if ends_inside_short_command(log, op) { 0 } else { now.saturating_sub(self.busy_at) };
         *self = Self { until: 0, busy_at: now, sync_ns };
     }
 
     /// Returns until when the sync of `log` should wait, or `None` if it should start.
-    pub fn until(&self, now: u64, log: &Log) -> Option<u64> {
+    pub(crate) fn until(&self, now: u64, log: &Log) -> Option<u64> {
         (now < self.until && ends_inside_short_command(log, log.last_op())).then_some(self.until)
     }
 }

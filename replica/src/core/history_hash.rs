@@ -22,7 +22,7 @@ pub(super) struct Op {
 }
 
 impl Op {
-    pub fn new(number: OpNumber, clock_ms: u64, entry: &BatchEntry<'_>) -> Self {
+    pub(crate) fn new(number: OpNumber, clock_ms: u64, entry: &BatchEntry<'_>) -> Self {
         let fragment = u64::from(entry.part) << 16 | u64::from(entry.parts);
         Self { number, words: [clock_ms, entry.client, entry.request, fragment] }
     }
@@ -38,7 +38,7 @@ pub(super) struct HistoryHash {
 
 impl HistoryHash {
     /// Starts with the state after `op`.
-    pub fn new(op: OpNumber, chain: HashChain, state_digest: u64) -> Self {
+    pub(crate) fn new(op: OpNumber, chain: HashChain, state_digest: u64) -> Self {
         Self {
             chain,
             fingerprints: Fingerprints::new(op, fingerprint(chain, state_digest)),
@@ -46,42 +46,42 @@ impl HistoryHash {
         }
     }
 
-    pub fn chain(&self) -> HashChain {
+    pub(crate) fn chain(&self) -> HashChain {
         assert!(self.deferred.is_empty(), "the history hash lacks applied fragments");
         self.chain
     }
 
-    pub fn fingerprints(&self) -> &Fingerprints {
+    pub(crate) fn fingerprints(&self) -> &Fingerprints {
         &self.fingerprints
     }
 
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.chain = HashChain::default();
     }
 
     /// Appends an op. All deferred fragments must have been hashed.
     #[inline]
-    pub fn push(&mut self, op: Op, command: &[u8], result: Option<&[u8]>, state_digest: u64) {
+    pub(crate) fn push(&mut self, op: Op, command: &[u8], result: Option<&[u8]>, state_digest: u64) {
         assert!(self.deferred.is_empty(), "ops are hashed in order");
         let chain = self.begin(op, command.len()).chunk(command);
         self.end(op, chain, result, state_digest);
     }
 
     /// Records a fragment that lies at `range` in an incomplete command.
-    pub fn defer(&mut self, op: Op, range: Range<usize>, state_digest: u64) {
+    pub(crate) fn defer(&mut self, op: Op, range: Range<usize>, state_digest: u64) {
         self.deferred.push((op, range, state_digest));
     }
 
     /// Hashes the deferred fragments of `command`.
     #[inline]
-    pub fn flush(&mut self, command: &[u8]) {
+    pub(crate) fn flush(&mut self, command: &[u8]) {
         if !self.deferred.is_empty() {
             Deferred { history: self, command }.hash(HashChain::default(), &[], &[]);
         }
     }
 
     /// Offers the deferred fragments of `command` to a state machine, if there are any.
-    pub fn deferred<'a>(&'a mut self, command: &'a [u8]) -> Option<impl HashBeside + 'a> {
+    pub(crate) fn deferred<'a>(&'a mut self, command: &'a [u8]) -> Option<impl HashBeside + 'a> {
         (!self.deferred.is_empty()).then_some(Deferred { history: self, command })
     }
 

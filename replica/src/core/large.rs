@@ -17,22 +17,21 @@ mod validation;
 mod wait_list;
 
 pub use assemblies::{Added, ReassemblyBuffers};
-pub use partial::Partial;
+pub(crate) use partial::Partial;
 pub use results::Results;
 pub(crate) use validation::{Allowance, Validator};
 pub(super) use wait_list::{Resume, Waiter};
 
-pub use crate::wire::message::{WINDOW_FRAGMENTS, checksum};
-
+pub(crate) use crate::wire::message::checksum;
 
 /// Longest command: a value of 1 MiB plus overhead.
 pub const COMMAND_BYTES_MAX: usize = (1 << 20) + 64 * 1024;
 /// Longest result of a read: two such values plus overhead.
-pub const RESULT_BYTES_MAX: usize = (2 << 20) + 64 * 1024;
+pub(crate) const RESULT_BYTES_MAX: usize = (2 << 20) + 64 * 1024;
 
 /// Returns the longest command, given the fragment size and the window. A command may use half of the window,
 /// so that other requests cannot starve it.
-pub fn command_bytes_max(fragment_bytes: usize, window_ops: u64) -> usize {
+pub(crate) fn command_bytes_max(fragment_bytes: usize, window_ops: u64) -> usize {
     let fragments = usize::try_from(window_ops / 2).unwrap_or(usize::MAX).clamp(1, usize::from(u16::MAX));
     fragment_bytes.saturating_mul(fragments).min(COMMAND_BYTES_MAX)
 }

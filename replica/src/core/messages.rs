@@ -7,7 +7,7 @@ use super::membership::Membership;
 use super::peers::Missing;
 use super::plant::PlantedBug;
 use super::transfer::{Chunk, Donor, Download, Fetch, Restorer};
-use super::{Action, Context, Intent, Replica, Role, ViewChangeReason, hang_timeout_ns};
+use super::{Action, Context, Intent, Replica, ReplicaEvent, Role, ViewChangeReason, hang_timeout_ns};
 use crate::machine::StateMachine;
 use crate::wire::compat;
 use crate::wire::peer::{PeerMessage, Refusal, ViewStart};
@@ -58,40 +58,34 @@ impl<M: StateMachine> Replica<M> {
                 _ => self.ctx.push(Action::Send { to: from, message: refusal }),
             };
         }
-        let message = compat::modernize(message, ctx.config.members);
-        let (own_incarnation, is_admitted) =
-            (ctx.config.incarnation, peers[from].incarnation() == Some(incarnation));
-        if compat::starts_legacy_handshake(&message, own_incarnation, state.meta().cluster_id()) {
-            peers[from].mark_legacy(incarnation);
-        }
-        let is_legacy = ctx.start_id == 0
-            || peers[from].is_legacy(incarnation)
-            || ctx.planted(PlantedBug::ReplayedHelloCountsAsAlive) && !is_admitted;
+        let message = compat::with_voters(message, ctx.config.members);
+        let is_admitted = peers[from].incarnation() == Some(incarnation);
         match message {
-            // These handshake messages were meant for an earlier incarnation of this replica.
-            PeerMessage::Welcome { incarnation, .. }
-            | PeerMessage::Refused { incarnation, .. }
-            | PeerMessage::Met { incarnation, .. }
-                if incarnation != own_incarnation =>
+            // These were meant for an earlier incarnation of this replica.
+            PeerMessage::Welcome { incarnation, .. } | PeerMessage::Refused { incarnation, .. }
+                if incarnation != ctx.config.incarnation =>
             {
                 ctx.ignore()
             }
-            PeerMessage::Challenge { nonce } if ctx.start_id != 0 => {
-                self.on_challenge(from, incarnation, nonce)
+            // A refusal would stop the peer, whose log the group may need after its upgrade.
+            PeerMessage::Welcome { .. } => {
+                self.report_outdated(from, ReplicaEvent::UsesOldHandshake { member: from })
             }
-            PeerMessage::Introduction(theirs) if ctx.start_id != 0 => {
-                self.on_introduction(from, incarnation, &theirs)
-            }
+            PeerMessage::Challenge { nonce } => self.on_challenge(from, incarnation, nonce),
+            PeerMessage::Introduction(theirs) => self.on_introduction(from, incarnation, &theirs),
             PeerMessage::Identity(theirs) if is_admitted => self.on_identity(from, incarnation, &theirs),
-            PeerMessage::Hello { .. } if is_admitted && !is_legacy => {
+            PeerMessage::Hello { .. } if is_admitted => {
                 peers.send_info(ctx, state, from);
                 self.send_identity(from);
             }
-            PeerMessage::Hello { .. } | PeerMessage::Welcome { .. } if is_legacy => {
-                self.on_legacy_handshake(from, incarnation, &message)
-            }
-            PeerMessage::Met { .. } | PeerMessage::Remembers { .. } | PeerMessage::Founding { .. } => {
-                self.on_legacy_handshake(from, incarnation, &message)
+            PeerMessage::ClusterId { number: cluster_id, asks, .. } => {
+                peers[from].on_cluster_id(incarnation, cluster_id);
+                let from_leader = is_admitted && state.follows(from, state.view());
+                handshake.adopt_cluster_id(ctx, state, peers, if from_leader { cluster_id } else { 0 });
+                if asks && is_admitted {
+                    let number = state.meta().cluster_id();
+                    ctx.send(from, PeerMessage::ClusterId { number, answers: incarnation, asks: false });
+                }
             }
             PeerMessage::Refused { reason, .. } => peers.on_refused(ctx, state, from, incarnation, reason),
             PeerMessage::Info(info) => {
@@ -164,11 +158,6 @@ impl<M: StateMachine> Replica<M> {
             {
                 ctx.ignore()
             }
-            PeerMessage::NeedPrepares { view, have: last_op, upto }
-                if !self.peers[from].supports(compat::STREAMS_LOG) =>
-            {
-                self.on_missing(from, view, last_op, Missing::Requested(upto))
-            }
             PeerMessage::NeedPrepares { view, have: last_op, upto } => {
                 self.on_missing(from, view, last_op, Missing::UpTo(upto))
             }
@@ -186,10 +175,10 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::CheckState { op } if from_leader => _ = self.begin_state_check(op),
             PeerMessage::StateReport(report) => self.on_state_report(from, report),
             // Address gossip: a checksum of all member addresses, and one member's address.
-            PeerMessage::Places { sum: checksum } => Membership::on_gossip(ctx, state, from, checksum),
-            PeerMessage::Place(address) if state.learn_addresses(ctx, [&address]) => self.drop_removed(),
+            PeerMessage::AddressDigest { sum: checksum } => Membership::on_gossip(ctx, state, from, checksum),
+            PeerMessage::Address(address) if state.learn_addresses(ctx, [&address]) => self.drop_removed(),
 
-            PeerMessage::Suspect { view } => self.on_pre_vote(from, view),
+            PeerMessage::PreVote { view } => self.on_pre_vote(from, view),
             PeerMessage::StartViewChange { view } => self.on_start_view_change(from, view),
             PeerMessage::DoViewChangeAmong { view, vote, who: voters } => {
                 self.on_do_view_change(from, view, (vote, voters))

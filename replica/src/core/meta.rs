@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 const RANGES_MAX: usize = 1000;
 /// Returns whether a storage ID belongs to the replacement of a lost data directory (D9). Such an ID is
 /// random and has its top bit set. All other storage IDs equal their directory's first incarnation.
-pub fn is_replacement(storage_id: u32) -> bool {
+pub(crate) fn is_replacement(storage_id: u32) -> bool {
     storage_id & crate::wire::compat::REPLACEMENT_BIT != 0
 }
 
@@ -191,11 +191,6 @@ impl ReplicaMeta {
         // The timeline has its own set of fenced members, and votes and acks from before it no longer count.
         self.fenced.clear();
         self.peer_incarnations.clear();
-    }
-
-    /// Makes the next incarnation higher than `known`, without recording `known` as an incarnation of this directory.
-    pub(super) fn skip_incarnations(&mut self, known: u32) {
-        self.add(known + 1);
     }
 
     /// Returns the last recorded incarnation, from which the next one is derived.

@@ -14,19 +14,19 @@
 //! | peers | `peers` | one record per member |
 //! | state | `state`, `context` | view, role, log and commit number, with their invariants; the output queue |
 
-pub mod arena;
-pub mod batcher;
-pub mod client_table;
-pub mod in_flight;
-pub mod large;
-pub mod log;
-pub mod plant;
-pub mod reply_counters;
-pub mod service;
-pub mod snapshot;
-pub mod stages;
-pub mod status;
-pub mod stored_batches;
+pub(crate) mod arena;
+pub(crate) mod batcher;
+pub(crate) mod client_table;
+pub(crate) mod in_flight;
+pub(crate) mod large;
+pub(crate) mod log;
+pub(crate) mod plant;
+pub(crate) mod reply_counters;
+pub(crate) mod service;
+pub(crate) mod snapshot;
+pub(crate) mod stages;
+pub(crate) mod status;
+pub(crate) mod stored_batches;
 
 mod action;
 mod admin;
@@ -61,21 +61,21 @@ mod time;
 mod transfer;
 mod view_change;
 
-pub use crate::config::WINDOW_OPS;
-pub use crate::wire::compat::leader_of;
 pub(crate) use crate::wire::log_report::LogReports;
-pub use crate::wire::log_report::{LogReport, LogState};
+pub(crate) use crate::wire::log_report::{LogReport, LogState};
 pub use crate::wire::voters::Voters;
-pub use action::{Action, BatchFlaw, Fatal, GateRole, Warning};
-pub use config::{CLIENT_SESSIONS_MAX, ReplicaConfig, ReplicaConfigError};
-pub use durability::{SyncPolicy, SyncStatus};
-pub use events::{EventFields, MachineCall, ReplicaEvent, ViewChangeReason};
-pub use executor::MachineLoad;
+pub use action::{Action, Fatal};
+pub(crate) use action::{GateRole, Warning};
+pub(crate) use config::ReplicaConfigError;
+pub use config::{CLIENT_SESSIONS_MAX, ReplicaConfig};
+pub(crate) use durability::{SyncPolicy, SyncStatus};
+pub(crate) use events::{EventFields, MachineCall, ReplicaEvent, ViewChangeReason};
+pub(crate) use executor::MachineLoad;
 pub(crate) use executor::{Job, PinnedState, hang_timeout_ns};
-pub use membership::{ChangeProgress, ChangeRejection, WaitReason};
-pub use meta::{ReplicaMeta, is_replacement};
+pub(crate) use membership::{ChangeProgress, WaitReason};
+pub(crate) use meta::{ReplicaMeta, is_replacement};
 pub(crate) use normal::LogClaim;
-pub use read::CacheFill;
+pub(crate) use read::CacheFill;
 pub use start::{StartError, StoredState};
 
 use crate::machine::StateMachine;
@@ -83,7 +83,6 @@ use context::{Context, NEVER};
 use peers::Peers;
 use roles::Intent;
 use state::{Role, State};
-
 
 /// One member of the group.
 #[derive(Debug)]
@@ -138,7 +137,6 @@ impl<M: StateMachine> Replica<M> {
     /// Queued requests become Prepares only when no other action is left, so a burst of requests shares a batch.
     pub fn next_action(&mut self) -> Option<Action> {
         self.ctx.output.pop().or_else(|| {
-            self.upgrade_new_group();
             let time_ms = self.cluster_time_ms();
             if self.state.is_leader() {
                 self.admit_transfers();
@@ -197,7 +195,7 @@ impl<M: StateMachine> Replica<M> {
         let role = self.ctx.awaits_peers_until.unwrap_or(role);
         let any_role =
             self.handshake.deadline().min(self.donor.deadline()).min(self.membership.deadline(&self.state));
-        let machine = if self.has_inline_reads() { self.ctx.now } else { self.backlog.deadline() };
+        let machine = self.backlog.deadline();
         Some(
             role.min(any_role).min(machine).min(self.syncs.deadline(&self.ctx)).min(self.features_deadline()),
         )
@@ -215,10 +213,6 @@ impl<M: StateMachine> Replica<M> {
         self.sync_tick();
         self.features_tick();
         self.try_finish_bootstrap();
-        if self.has_inline_reads() {
-            self.run_reads();
-            self.answer_reads(false);
-        }
         self.poll_restore();
         let Self { ctx, state, peers, .. } = self;
         self.backlog.tick(ctx, state, peers, self.executor.current_call());
@@ -258,10 +252,6 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         state.check_invariants();
-        assert!(
-            self.ctx.external_jobs || state.applied() == state.commit(),
-            "committed ops are applied at once"
-        );
         assert_eq!(
             self.intent.is_some(),
             state.role() == Role::Freezing,

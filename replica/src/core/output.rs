@@ -16,19 +16,19 @@ enum Item {
 }
 
 #[derive(Debug, Default)]
-pub struct Output {
+pub(crate) struct Output {
     items: VecDeque<Item>,
     replies: BytesMut,
     reply_lengths: VecDeque<usize>,
 }
 
 impl Output {
-    pub fn push(&mut self, action: Action) {
+    pub(crate) fn push(&mut self, action: Action) {
         self.items.push_back(Item::Action(action));
     }
 
     #[inline]
-    pub fn push_reply(&mut self, to: SocketAddr, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) {
+    pub(crate) fn push_reply(&mut self, to: SocketAddr, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) {
         let start = self.replies.len();
         self.replies.reserve(bytes_max);
         write(&mut self.replies);
@@ -40,7 +40,7 @@ impl Output {
     }
 
     #[inline]
-    pub fn pop(&mut self) -> Option<Action> {
+    pub(crate) fn pop(&mut self) -> Option<Action> {
         match self.items.pop_front()? {
             Item::Action(action) => Some(action),
             Item::Replies { to, count } => {
@@ -57,7 +57,7 @@ impl Output {
 
     /// If replies to one address come next, passes them to `send` and removes them.
     #[inline]
-    pub fn pop_replies<R>(
+    pub(crate) fn pop_replies<R>(
         &mut self,
         send: impl FnOnce(SocketAddr, &mut dyn Iterator<Item = &[u8]>) -> R,
     ) -> Option<R> {
@@ -74,7 +74,7 @@ impl Output {
     }
 
     /// Removes the next append from the queue, unless a log replacement (`InstallLog`) is queued before it.
-    pub fn pop_append(&mut self) -> Option<LogEntry> {
+    pub(crate) fn pop_append(&mut self) -> Option<LogEntry> {
         let writes_log =
             |item: &Item| matches!(item, Item::Action(Action::LogAppend(_) | Action::InstallLog { .. }));
         let at = self.items.iter().position(writes_log)?;

@@ -27,7 +27,7 @@ pub(super) struct LoadSample {
 
 impl Pacer {
     /// Returns the load since the previous call, or `None` if the replica is idle. Call this once per burst.
-    pub fn sample(&mut self, now: u64, commit: OpNumber) -> Option<LoadSample> {
+    pub(crate) fn sample(&mut self, now: u64, commit: OpNumber) -> Option<LoadSample> {
         let start_commit = self.commit.replace(commit).unwrap_or(commit);
         let elapsed_ns = now - std::mem::replace(&mut self.sampled_at, now);
         if commit > start_commit {

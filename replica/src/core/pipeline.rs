@@ -37,7 +37,7 @@ struct BackloggedWrite {
 }
 
 #[derive(Debug)]
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     backlog: VecDeque<BackloggedWrite>,
     backlog_ops: u64,
     backlog_bytes: usize,
@@ -59,7 +59,7 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn new(ctx: &Context) -> Self {
+    pub(crate) fn new(ctx: &Context) -> Self {
         let batcher = Batcher::new(ctx.config.batching, ctx.config.batch_bytes_max());
         let (backlog, in_flight) = Default::default();
         Self {
@@ -80,55 +80,55 @@ impl Pipeline {
     }
 
     /// Returns the time since which ops have been in flight without any commit.
-    pub fn stalled_since(&self) -> u64 {
+    pub(crate) fn stalled_since(&self) -> u64 {
         self.stalled_since
     }
 
     /// Returns when [`Self::take`] may have a batch although no ack has arrived.
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.held_until
     }
 
-    pub fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         self.batcher.queued_ops() > 0 || !self.backlog.is_empty()
     }
 
-    pub fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.batcher.queued_bytes() + self.backlog_bytes
     }
 
     /// Returns the number of unapplied ops that a new write would follow.
-    pub fn ops_ahead(&self, state: &State) -> u64 {
+    pub(crate) fn ops_ahead(&self, state: &State) -> u64 {
         state.last_op().0 - state.applied().0 + self.batcher.queued_ops() + self.backlog_ops
     }
 
     /// Returns how many bytes of uploads to admit. The backlog must take them, although the last op of each may be almost empty.
-    pub fn upload_budget(&self, ctx: &Context) -> usize {
+    pub(crate) fn upload_budget(&self, ctx: &Context) -> usize {
         let ops = (BACKLOG_WINDOWS * ctx.config.window_ops).saturating_sub(self.backlog_ops);
         // Writes of one op do not count against the window, so that they cannot starve uploads.
         let waiting = (self.backlog_ops as usize - self.backlog.len()) * self.batcher.fragment_bytes();
         (ops as usize * self.batcher.fragment_bytes() / 2).min(self.upload_window.saturating_sub(waiting))
     }
 
-    pub fn keeps_up(&self, ctx: &Context) -> bool {
+    pub(crate) fn keeps_up(&self, ctx: &Context) -> bool {
         self.backlog.is_empty() && self.queueing_ns(ctx.now) < ctx.config.leader_timeout_ns
     }
 
-    pub fn resize_upload_window(&mut self, now: u64, by_bytes: isize) {
+    pub(crate) fn resize_upload_window(&mut self, now: u64, by_bytes: isize) {
         let window = self.upload_window.saturating_add_signed(by_bytes);
         self.upload_window = window.clamp(*UPLOAD_WINDOW_BYTES.start(), *UPLOAD_WINDOW_BYTES.end());
         self.resized_at = now;
     }
 
     /// Makes room for another upload if none has finished for a while, so that slow clients cannot keep the group idle.
-    pub fn on_uploads_waiting(&mut self, ctx: &Context) {
+    pub(crate) fn on_uploads_waiting(&mut self, ctx: &Context) {
         if ctx.now >= self.resized_at.saturating_add(ctx.config.leader_timeout_ns) && self.keeps_up(ctx) {
             self.resize_upload_window(ctx.now, ctx.config.command_bytes_max() as isize);
         }
     }
 
     /// Returns how long the oldest write has waited in the backlog, plus how long the oldest batch has been in flight.
-    pub fn queueing_ns(&self, now: u64) -> u64 {
+    pub(crate) fn queueing_ns(&self, now: u64) -> u64 {
         let starts = [
             self.backlog.front().map(|write| write.since),
             self.in_flight.front().map(|(_, sent_at)| *sent_at),
@@ -136,30 +136,36 @@ impl Pipeline {
         starts.into_iter().flatten().map(|start| now.saturating_sub(start)).sum()
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && !self.has_queued()
     }
 
-    pub fn is_full(&self, ctx: &Context) -> bool {
+    pub(crate) fn is_full(&self, ctx: &Context) -> bool {
         self.in_flight.len() >= ctx.config.pipeline_batches
     }
 
     /// Returns whether `ops` more ops fit the window. Queued and unapplied ops both count, because the fast
     /// path has a limited number of slots for counting acks (L1).
-    pub fn has_room(&self, ctx: &Context, state: &State, ops: usize) -> bool {
+    pub(crate) fn has_room(&self, ctx: &Context, state: &State, ops: usize) -> bool {
         let unapplied = state.last_op().0 - state.applied().0 + self.batcher.queued_ops();
         unapplied + ops as u64 <= ctx.config.window_ops && unapplied < self.unapplied_max
     }
 
     /// Narrows the window for a slow state machine.
-    pub fn limit_unapplied(&mut self, ops: u64) {
+    pub(crate) fn limit_unapplied(&mut self, ops: u64) {
         self.unapplied_max = ops;
     }
 
     /// Queues a write. Writes that find the window full wait in order of arrival, so that small ones cannot starve large ones.
     /// Returns false if the backlog is full, if its oldest write has waited for ten leader timeouts, or if
     /// nothing has committed for one leader timeout.
-    pub fn push_write(&mut self, ctx: &Context, state: &State, caller: Caller, command: &[u8]) -> bool {
+    pub(crate) fn push_write(
+        &mut self,
+        ctx: &Context,
+        state: &State,
+        caller: Caller,
+        command: &[u8],
+    ) -> bool {
         let ops = self.batcher.ops_of(command);
         if self.backlog.is_empty() && self.has_room(ctx, state, ops) {
             self.batch(ctx, state, ctx.now, caller, command);
@@ -184,7 +190,7 @@ impl Pipeline {
     }
 
     /// Queues a cancellation like a write.
-    pub fn push_cancellation(
+    pub(crate) fn push_cancellation(
         &mut self,
         ctx: &Context,
         state: &State,
@@ -210,7 +216,7 @@ impl Pipeline {
 
     /// Returns whether the sent ops end between two commands. If not, stops filling batches for a while, because
     /// filled batches rarely end there and the caller would wait forever under load.
-    pub fn poll_command_boundary(&mut self, ctx: &Context) -> bool {
+    pub(crate) fn poll_command_boundary(&mut self, ctx: &Context) -> bool {
         let is_cut = self.batcher.next_continues_command();
         if is_cut {
             self.fills_from = ctx.now + ctx.config.step_down_ns;
@@ -219,7 +225,7 @@ impl Pipeline {
     }
 
     /// Moves writes from the backlog to the batcher, as far as the window has room.
-    pub fn admit_backlog(&mut self, ctx: &Context, state: &State) {
+    pub(crate) fn admit_backlog(&mut self, ctx: &Context, state: &State) {
         // Recompute the write's op count, because the path MTU may have changed since it arrived.
         let ops_now = |batcher: &Batcher, next: &BackloggedWrite| {
             batcher.ops_of(&next.command).min(ctx.config.window_ops as usize)
@@ -234,14 +240,14 @@ impl Pipeline {
     }
 
     /// Queues an op that does nothing.
-    pub fn push_barrier(&mut self, ctx: &mut Context) {
+    pub(crate) fn push_barrier(&mut self, ctx: &mut Context) {
         ctx.counters.barriers += 1;
         self.batcher.set_now(ctx.now);
         self.batcher.push(BatchEntry::NO_OP);
     }
 
     /// Queues a barrier, unless an op is queued already or the window is full.
-    pub fn ensure_next_op(&mut self, ctx: &mut Context, state: &State) {
+    pub(crate) fn ensure_next_op(&mut self, ctx: &mut Context, state: &State) {
         if !self.has_queued() && self.has_room(ctx, state, 1) {
             self.push_barrier(ctx);
         }
@@ -250,7 +256,13 @@ impl Pipeline {
     /// Takes the next batch if it may be sent now. Up to `pipeline_batches` may be in flight, unless they wait for
     /// their group. Any further batch must be full or end a burst or a group, and the congestion windows and pacers of
     /// a quorum must admit it.
-    pub fn take(&mut self, ctx: &Context, state: &State, peers: &Peers, time_ms: u64) -> Option<Batch> {
+    pub(crate) fn take(
+        &mut self,
+        ctx: &Context,
+        state: &State,
+        peers: &Peers,
+        time_ms: u64,
+    ) -> Option<Batch> {
         self.held_until = NEVER;
         let is_in_burst = std::mem::take(&mut self.is_in_burst);
         let ops = self.batcher.queued_ops();
@@ -293,13 +305,13 @@ impl Pipeline {
         admits
     }
 
-    pub fn on_sent(&mut self, now: u64, last: OpNumber) {
+    pub(crate) fn on_sent(&mut self, now: u64, last: OpNumber) {
         self.in_flight.push_back((last, now));
         self.stalled_since = self.stalled_since.min(now);
     }
 
     /// Records that this leader has stored the ops `previous + 1 ..= op`. `is_synced` says whether that took a sync.
-    pub fn on_stored(&mut self, now: u64, previous: OpNumber, op: OpNumber, is_synced: bool) {
+    pub(crate) fn on_stored(&mut self, now: u64, previous: OpNumber, op: OpNumber, is_synced: bool) {
         if !is_synced {
             self.groups = GroupCommit::default();
         } else if let Some(at) = self.in_flight.partition_point(|(last, _)| *last <= op).checked_sub(1) {
@@ -309,7 +321,7 @@ impl Pipeline {
         }
     }
 
-    pub fn on_commit(&mut self, now: u64, commit: OpNumber, latencies: &mut Stages) {
+    pub(crate) fn on_commit(&mut self, now: u64, commit: OpNumber, latencies: &mut Stages) {
         let mut newest_ns = None;
         while let Some((_, sent_at)) = self.in_flight.front().filter(|(last, _)| *last <= commit) {
             latencies.committed.record(*newest_ns.insert(now - sent_at));

@@ -7,7 +7,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-
 macro_rules! plants {
     ($($id:ident, $name:ident, $rule:literal, $text:literal;)*) => {
         /// A planted bug.
@@ -83,7 +82,7 @@ plants! {
     P27, QuorumReadAsksTooFew, "L16", "a quorum read asks one member too few";
     P28, ReadReusesEarlierQuorumRead, "L16", "a read reuses a quorum read that started before it arrived";
     K1, AnyTagAccepted, "F4", "the kernel accepts any authentication tag";
-    K2, ReplayedHelloCountsAsAlive, "U9", "a replayed Hello counts as a heartbeat";
+    K2, ReplayedIntroductionCounts, "D18", "an Introduction counts although it does not echo the current challenge";
     S1, PeerAwaitsViewForever, "C10", "scenario only: a member that once waited for a view counts as waiting forever";
     S2, SlowDiskCountsAsUnreachable, "C10", "scenario only: a leader times out slow disks as quickly as unreachable members";
     S3, DamagedTailTreatedAsTorn, "D7", "scenario only: a damaged log tail is treated as a torn write";

@@ -274,8 +274,7 @@ impl<M: StateMachine> Replica<M> {
             view: self.view(),
             last_normal_view: self.state.last_normal_view(),
             role: self.role(),
-            // `observes` is true for a learner.
-            observes: !voters.has(self.ctx.config.me),
+            is_learner: !voters.has(self.ctx.config.me),
             voters: (voters.since > OpNumber(0)).then(|| voters.voters().iter().collect()),
             leader: self.leader(),
             last_op: self.log().last_op(),

@@ -32,7 +32,7 @@ use crate::wire::peer::{PeerMessage, ViewStart};
 const AUTO_RECOVERY_WAITS: u64 = 5;
 
 #[derive(Debug, Default)]
-pub struct Recovery {
+pub(crate) struct Recovery {
     nonce: u64,
     round: Round,
     /// The time since which no member has been able to serve the recovery.
@@ -62,16 +62,16 @@ pub(super) struct Round {
 }
 
 impl Recovery {
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.request_at.min(self.timeout_at)
     }
 
-    pub fn has_donor(&self) -> bool {
+    pub(crate) fn has_donor(&self) -> bool {
         self.target.is_some()
     }
 
     /// Returns what the group waits for, once that has been reported or an automatic recovery is due.
-    pub fn pending(&self) -> Option<PendingRecovery> {
+    pub(crate) fn pending(&self) -> Option<PendingRecovery> {
         match self.reported.filter(|_| self.stuck_since.is_some()) {
             _ if self.has_donor() => None,
             Some(ReplicaEvent::AwaitsOperator { .. }) => Some(PendingRecovery::Needed),
@@ -80,18 +80,18 @@ impl Recovery {
         }
     }
 
-    pub fn nonce(&self) -> u64 {
+    pub(crate) fn nonce(&self) -> u64 {
         self.nonce
     }
 
-    pub fn on_role(&mut self, member: ReplicaId, role: Role) {
+    pub(crate) fn on_role(&mut self, member: ReplicaId, role: Role) {
         let update =
             |set: ReplicaSet, expected| if role == expected { set.with(member) } else { set.without(member) };
         self.round.recovering = update(self.round.recovering, Role::Recovering);
         self.round.changing_view = update(self.round.changing_view, Role::ViewChange);
     }
 
-    pub fn on_log_report(&mut self, member: ReplicaId, log: LogReport, view: Option<View>) {
+    pub(crate) fn on_log_report(&mut self, member: ReplicaId, log: LogReport, view: Option<View>) {
         self.round.logs.add(member, log);
         self.round.synced[member.index()] = view;
     }
@@ -144,7 +144,7 @@ impl<M: StateMachine> Replica<M> {
         if is_waiting {
             self.ctx.send(from, PeerMessage::NotNormal { nonce, recovering });
         }
-        if self.has_synced_log() && self.peers[from].start_id() != 0 {
+        if self.has_synced_log() {
             self.peers[from].activity.may_copy_log = self.state.has_log();
             self.ctx.send(
                 from,
@@ -159,7 +159,6 @@ impl<M: StateMachine> Replica<M> {
         let Self { ctx, state, .. } = self;
         let (is_ahead, is_leader) = (view > state.view(), from == state.leader());
         let is_ignored = !state.is_normal()
-            || (is_ahead && !state.may_have_promised(from) && self.peers[from].start_id() == 0)
             // The request is from the current leader, which is alive, so it is a delayed duplicate.
             || (is_leader && !is_ahead && !self.pre_vote.is_leader_silent(ctx, state));
         if is_ignored {

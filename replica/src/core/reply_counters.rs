@@ -3,7 +3,6 @@
 use crate::machine::RequestKind;
 use crate::wire::message::{ClientReply, READ, ReplyStatus};
 
-
 const OUTCOMES: usize = 7;
 
 /// How a request ended.

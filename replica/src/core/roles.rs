@@ -25,7 +25,7 @@ const SNAPSHOT_TRIES: u32 = 3;
 
 /// What to do once the gate is frozen.
 #[derive(Debug)]
-pub enum Intent {
+pub(crate) enum Intent {
     ChangeView {
         view: View,
         reason: ViewChangeReason,
@@ -291,7 +291,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
         (self.divergence, self.bad_snapshots) = Default::default();
         self.state.restore(op);
-        self.executor.replace(&self.ctx, &self.state, service);
+        self.executor.replace(&self.state, service);
         self.adopt_membership();
     }
 

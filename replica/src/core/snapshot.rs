@@ -34,9 +34,9 @@ pub(crate) use self::decode::decode;
 pub(crate) use self::measure::Measurement;
 pub use self::origin::Origin;
 pub(crate) use self::staging::StagedSnapshot;
-pub use self::staging::Staging;
+pub(crate) use self::staging::Staging;
 pub(crate) use self::stream::RETAINED_BYTES;
-pub use self::stream::SnapshotStream;
+pub(crate) use self::stream::SnapshotStream;
 pub use self::verifier::Verifier;
 use crate::core::client_table::{ClientTable, Sessions};
 use crate::core::large::Partial;
@@ -50,7 +50,6 @@ use bytes::Bytes;
 use electrode::cpu_yield::CpuYield;
 use electrode::types::OpNumber;
 use std::fmt;
-use std::fs::File;
 use std::io::{self, Write};
 use thiserror::Error;
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
@@ -362,11 +361,6 @@ fn checksum(bytes: &[u8]) -> u64 {
         cpu_yield.after_step();
     }
     checksum.chain.value()
-}
-
-/// Verifies the checksum of a snapshot file in constant memory.
-pub fn verify(file: &File, total_bytes: u64) -> io::Result<Result<(), SnapshotError>> {
-    Ok(encoded::check(file, total_bytes)?.map(drop))
 }
 
 fn length_u32(bytes: &[u8]) -> U32 {

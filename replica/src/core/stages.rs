@@ -1,6 +1,5 @@
 //! Cheap latency histograms for the stages of the leader's batches.
 
-
 /// The upper bound of the first bucket. Bounds double, and the last bucket is unbounded.
 const FIRST_NS: u64 = 16_000;
 const BUCKETS: usize = 20;

@@ -18,11 +18,9 @@ use super::stored_batches::StoredBatches;
 use super::transfer::Restorer;
 use super::{
     Action, Context, NEVER, Peers, Replica, ReplicaConfig, ReplicaConfigError, ReplicaEvent, Role, State,
-    ViewChangeReason, Warning,
+    Warning,
 };
 use crate::machine::{Factory, StateMachine};
-use crate::wire::compat;
-use crate::wire::info::Version;
 
 /// The state that earlier incarnations have stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +65,7 @@ pub enum StartError {
 }
 
 #[derive(Debug, Default)]
-pub struct Bootstrap {
+pub(crate) struct Bootstrap {
     /// When the first leader, which already has a quorum, stops waiting for the remaining voters.
     open_at: Option<u64>,
     /// The initial voters that were last reported as missing.
@@ -75,7 +73,7 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.open_at.unwrap_or(NEVER)
     }
 }
@@ -93,13 +91,18 @@ impl<M: StateMachine + Default> Replica<M> {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Starts a replica from its stored state, with a state machine from `factory`.
+    /// Starts a replica from its stored state, with a state machine from `factory`. It is for tests, which have no storage that
+    /// records the start, so the start ID defaults to the incarnation.
     pub fn start_with(
         now: u64,
-        config: ReplicaConfig,
+        mut config: ReplicaConfig,
         stored: StoredState,
         factory: Factory<M>,
     ) -> Result<Self, StartError> {
+        if config.meta().starts.current() == 0 {
+            let random = config.incarnation.into();
+            config.meta.starts.record_start(super::identity::Entropy { unix_ms: 0, random });
+        }
         Self::start_loaded(now, config, stored, factory, None, StoredBatches::default())
     }
 
@@ -142,7 +145,7 @@ impl<M: StateMachine> Replica<M> {
             peers: Peers::new(&ctx, views.is_none()),
             handshake: Handshake::new(&ctx, views.is_some()),
             exchange: Exchange::new(&mut ctx, views.is_some()),
-            executor: Executor::new(&mut ctx, service),
+            executor: Executor::new(&ctx, service),
             backlog: Default::default(),
             deferred: Default::default(),
             leader: Leader::new(&ctx, &state),
@@ -177,8 +180,7 @@ impl<M: StateMachine> Replica<M> {
             ctx,
         };
         replica.pre_vote.restart(now, replica.ctx.config.formation_timeout_ns);
-        if !replica.addresses().is_empty()
-            && !replica.ctx.planted(PlantedBug::RestartUsesConfiguredAddresses)
+        if !replica.addresses().is_empty() && !replica.ctx.planted(PlantedBug::RestartUsesConfiguredAddresses)
         {
             // Pass the stored member addresses to the endpoint.
             replica.ctx.push(Action::FollowPlaces);
@@ -194,6 +196,10 @@ impl<M: StateMachine> Replica<M> {
         replica.peers.upgrade_if_agreed(&mut replica.ctx, &mut replica.state);
         replica.identity_tick();
         replica.try_finish_bootstrap();
+        // A lone voter has committed its log by now. The files of a state machine on disk need the driver.
+        if !replica.executor.waits_for_storage() {
+            replica.run_jobs();
+        }
         Ok(replica)
     }
 
@@ -257,20 +263,6 @@ impl<M: StateMachine> Replica<M> {
                 // As after an election, the acks for a no-op show what each follower holds.
                 self.pipeline.push_barrier(&mut self.ctx);
             }
-        }
-    }
-
-    /// Moves a new group to protocol version 2 if that is the newest that all members support. A leader that
-    /// runs release 0.1.1 does not do this, so its followers start the view change.
-    pub(super) fn upgrade_new_group(&mut self) {
-        if !self.state.is_normal() || !self.peers.take_initial_upgrade(&self.state) {
-            return;
-        }
-        let leader = self.state.leader();
-        if self.state.is_leader() {
-            self.start_internal_transfer();
-        } else if !self.peers[leader].supports(Version::REMOVAL) {
-            self.change_view_to(compat::first_reconfigurable_view(leader), ViewChangeReason::Upgrade);
         }
     }
 

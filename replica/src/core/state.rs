@@ -19,7 +19,7 @@ use crate::wire::info::Version;
 use crate::wire::voters::Voters;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     /// In the initial handshake of a new group.
     Forming,
     Leader,
@@ -33,7 +33,7 @@ pub enum Role {
 }
 
 #[derive(Debug)]
-pub struct State {
+pub(crate) struct State {
     me: ReplicaId,
     initial_voters: usize,
     /// Disables the assertions. Deliberately planted bugs break the invariants, and the simulator's checkers
@@ -65,7 +65,7 @@ pub struct State {
 /// Transitions.
 impl State {
     /// Creates the state from the stored metadata. `views` holds the stored view and last normal view, if any.
-    pub fn new(config: &ReplicaConfig, views: Option<(View, View)>) -> Self {
+    pub(crate) fn new(config: &ReplicaConfig, views: Option<(View, View)>) -> Self {
         let (view, last_normal_view) = views.unwrap_or_default();
         Self {
             me: config.me,
@@ -90,7 +90,7 @@ impl State {
 
     /// Disables the assertions, so that a test can jump directly to a state.
     #[cfg(test)]
-    pub fn unchecked(&mut self) -> &mut Self {
+    pub(crate) fn unchecked(&mut self) -> &mut Self {
         self.has_planted_bugs = true;
         self
     }
@@ -101,7 +101,7 @@ impl State {
         assert!(holds || self.has_planted_bugs, "{invariant} ({:?} in view {})", self.role, self.view);
     }
 
-    pub fn set_role(&mut self, role: Role) {
+    pub(crate) fn set_role(&mut self, role: Role) {
         self.require(self.role != Role::Stopped, "a stopped replica stays stopped");
         self.require(
             self.is_normal() == (role == Role::Freezing),
@@ -121,35 +121,35 @@ impl State {
     }
 
     /// Stops the replica. The driver then freezes the gate.
-    pub fn stop(&mut self, ctx: &mut Context, reason: Fatal) {
+    pub(crate) fn stop(&mut self, ctx: &mut Context, reason: Fatal) {
         self.role = Role::Stopped;
         ctx.push(Action::Fatal(reason));
     }
 
-    pub fn set_view(&mut self, view: View) {
+    pub(crate) fn set_view(&mut self, view: View) {
         self.require(view >= self.view, "the view never decreases");
         self.require(!self.is_normal(), "the view changes only while the gate is frozen (U3)");
         (self.view, self.leader) = (view, self.leader_of(view));
     }
 
     /// Records that the log is now a prefix of the log of `view`.
-    pub fn set_last_normal_view(&mut self, view: View) {
+    pub(crate) fn set_last_normal_view(&mut self, view: View) {
         self.require(!self.is_normal(), "the log is replaced only while the gate is frozen (U6)");
         self.last_normal_view = view.min(self.view);
     }
 
     /// Persists the view and the last normal view. The driver executes no further action until both are on disk (D3).
-    pub fn save_views(&self, ctx: &mut Context) {
+    pub(crate) fn save_views(&self, ctx: &mut Context) {
         ctx.push(Action::SaveState { view: self.view, last_normal_view: self.last_normal_view });
     }
 
-    pub fn append(&mut self, entry: LogEntry) -> Result<(), NotContiguous> {
+    pub(crate) fn append(&mut self, entry: LogEntry) -> Result<(), NotContiguous> {
         self.require(!self.is_normal() || entry.view == self.view, "only the view's leader extends its log");
         self.log.append(entry)
     }
 
     /// Discards the ops after `keep`. Fails if that would split a batch, which no correct peer asks for.
-    pub fn truncate(&mut self, keep: OpNumber) -> Result<(), NotContiguous> {
+    pub(crate) fn truncate(&mut self, keep: OpNumber) -> Result<(), NotContiguous> {
         assert!(keep >= self.commit, "committed ops are never discarded");
         self.require(!self.is_normal(), "the log is truncated only while the gate is frozen (U6)");
         if let Some(&LogEntry { first, last, .. }) = self.log.get(keep).filter(|entry| entry.last > keep) {
@@ -160,7 +160,7 @@ impl State {
     }
 
     /// Resets the log to continue after a snapshot at `op`.
-    pub fn restore(&mut self, op: OpNumber) {
+    pub(crate) fn restore(&mut self, op: OpNumber) {
         self.require(
             op >= self.commit && !self.is_normal(),
             "a snapshot only moves a frozen replica forward",
@@ -170,7 +170,7 @@ impl State {
     }
 
     /// Advances the commit number to `op`, but not beyond the end of the log (F10). Returns whether it advanced.
-    pub fn commit_to(&mut self, op: OpNumber) -> bool {
+    pub(crate) fn commit_to(&mut self, op: OpNumber) -> bool {
         self.require(self.is_normal(), "ops commit only on the log of the current view");
         let op = op.min(self.last_op());
         let grows = op > self.commit;
@@ -186,21 +186,21 @@ impl State {
         grows
     }
 
-    pub fn history_mut(&mut self) -> &mut History {
+    pub(crate) fn history_mut(&mut self) -> &mut History {
         &mut self.history
     }
 
     /// Records in the commit history that the current view starts with the log that ends at `origin`. The
     /// leader adds its process's random start ID, which reveals if a view is ever started twice. Other
     /// members record 0.
-    pub fn record_start(&mut self, ctx: &Context, origin: Position) {
+    pub(crate) fn record_start(&mut self, ctx: &Context, origin: Position) {
         let id = if self.is_own_view() { ctx.start_id as u32 } else { 0 };
         self.history.add(StartedView { view: self.view, origin, id });
     }
 
     /// Switches to the timeline (branch of history) that an operator's `recover` started. This is the only
     /// way in which a replica forgets a commit (D13).
-    pub fn enter_timeline(&mut self, ctx: &mut Context, timeline: Timeline) {
+    pub(crate) fn enter_timeline(&mut self, ctx: &mut Context, timeline: Timeline) {
         if self.last_op() == OpNumber(0) {
             // A replica with an empty log may have learnt its addresses from a member with a conflicting history.
             self.meta.addresses.rewind(OpNumber(0));
@@ -211,42 +211,42 @@ impl State {
     }
 
     #[inline]
-    pub fn mark_applied(&mut self, op: OpNumber) {
+    pub(crate) fn mark_applied(&mut self, op: OpNumber) {
         self.require((self.applied..=self.commit).contains(&op), "committed ops are applied in order");
         self.applied = op;
     }
 
     /// Records that the log is on disk up to `op`.
-    pub fn mark_durable(&mut self, op: OpNumber) {
+    pub(crate) fn mark_durable(&mut self, op: OpNumber) {
         self.require(op <= self.last_op(), "only logged ops are stored");
         self.durable = self.durable.map(|_| op);
     }
 
     /// Records that the background sync of `process` mode has reached `op`.
-    pub fn mark_synced(&mut self, op: OpNumber) {
+    pub(crate) fn mark_synced(&mut self, op: OpNumber) {
         self.synced = self.synced.max(Some(op.min(self.last_op())));
     }
 
     /// Records that the whole log is stored and synced, as after a restart or the installation of a log.
-    pub fn mark_log_stored(&mut self) {
+    pub(crate) fn mark_log_stored(&mut self) {
         self.mark_durable(self.last_op());
         self.synced = self.synced.and(self.durable);
     }
 
     /// Drops applied batches up to `op`, oldest first, until the log has at most `bytes_max`.
-    pub fn compact(&mut self, op: OpNumber, bytes_max: usize) {
+    pub(crate) fn compact(&mut self, op: OpNumber, bytes_max: usize) {
         self.log.shrink_to(bytes_max, op.min(self.applied));
     }
 
     /// Changes the stored metadata. The driver executes no further action until it is on disk.
-    pub fn update_meta(&mut self, ctx: &mut Context, change: impl FnOnce(&mut ReplicaMeta)) {
+    pub(crate) fn update_meta(&mut self, ctx: &mut Context, change: impl FnOnce(&mut ReplicaMeta)) {
         change(&mut self.meta);
-        ctx.push(Action::SavePast(self.meta.clone()));
+        ctx.push(Action::SaveMeta(self.meta.clone()));
     }
 
     /// Updates the committed voters from the log, or from `applied`, the voters in the applied state. Also
     /// persists them, in case the next incarnation has no log.
-    pub fn set_committed_voters(&mut self, ctx: &mut Context, applied: Option<Voters>) {
+    pub(crate) fn set_committed_voters(&mut self, ctx: &mut Context, applied: Option<Voters>) {
         let known = [self.committed_voters, self.log.voters_at(self.commit), applied];
         let latest = known.into_iter().flatten().max_by_key(|voters| voters.since);
         if std::mem::replace(&mut self.committed_voters, latest) != latest
@@ -262,19 +262,19 @@ impl State {
         }
     }
 
-    pub fn report_voters(&mut self, voters: Voters) {
+    pub(crate) fn report_voters(&mut self, voters: Voters) {
         if voters.size() > 0 && voters.since > self.reported_voters.map_or(OpNumber(0), |known| known.since) {
             self.reported_voters = Some(voters);
         }
     }
 
     /// Discards a reported voter change that comes after `op`.
-    pub fn discard_reported_voters(&mut self, op: OpNumber) {
+    pub(crate) fn discard_reported_voters(&mut self, op: OpNumber) {
         self.reported_voters.take_if(|reported| reported.since > op);
     }
 
     /// Stores the member addresses that are newer than the known ones (M7). Returns whether there were any.
-    pub fn learn_addresses<'a>(
+    pub(crate) fn learn_addresses<'a>(
         &mut self,
         ctx: &mut Context,
         addresses: impl IntoIterator<Item = &'a MemberAddress>,
@@ -290,7 +290,7 @@ impl State {
 
     /// Panics if an invariant is broken that relates several fields or needs a scan of the log.
     #[cfg(any(test, feature = "simulation"))]
-    pub fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.require(self.last_normal_view <= self.view, "the last normal view is not in the future");
         self.require(self.commit <= self.last_op(), "the log holds the committed ops");
         self.require(self.log.first_op() <= self.applied.next(), "only applied ops are compacted");
@@ -303,73 +303,73 @@ impl State {
 
 /// Queries.
 impl State {
-    pub fn role(&self) -> Role {
+    pub(crate) fn role(&self) -> Role {
         self.role
     }
 
-    pub fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
 
-    pub fn is_follower(&self) -> bool {
+    pub(crate) fn is_follower(&self) -> bool {
         self.role == Role::Follower
     }
 
     /// Whether the replica is in normal operation, as leader or follower.
-    pub fn is_normal(&self) -> bool {
+    pub(crate) fn is_normal(&self) -> bool {
         self.is_leader() || self.is_follower()
     }
 
     /// Whether the replica has joined a view and still has that view's log.
-    pub fn has_log(&self) -> bool {
+    pub(crate) fn has_log(&self) -> bool {
         !matches!(self.role, Role::Forming | Role::Recovering | Role::Stopped)
     }
 
     /// Whether the state machine includes everything that an earlier incarnation applied.
-    pub fn is_loaded(&self) -> bool {
+    pub(crate) fn is_loaded(&self) -> bool {
         self.load_target.is_some_and(|target| self.applied >= target) && self.role != Role::Recovering
     }
 
-    pub fn view(&self) -> View {
+    pub(crate) fn view(&self) -> View {
         self.view
     }
 
-    pub fn last_normal_view(&self) -> View {
+    pub(crate) fn last_normal_view(&self) -> View {
         self.last_normal_view
     }
 
-    pub fn leader(&self) -> ReplicaId {
+    pub(crate) fn leader(&self) -> ReplicaId {
         self.leader
     }
 
-    pub fn leader_of(&self, view: View) -> ReplicaId {
+    pub(crate) fn leader_of(&self, view: View) -> ReplicaId {
         leader_of(view, self.initial_voters)
     }
 
     /// Whether this replica leads the current view, or will once the view starts.
-    pub fn is_own_view(&self) -> bool {
+    pub(crate) fn is_own_view(&self) -> bool {
         self.leader == self.me
     }
 
-    pub fn follows(&self, leader: ReplicaId, view: View) -> bool {
+    pub(crate) fn follows(&self, leader: ReplicaId, view: View) -> bool {
         self.is_follower() && (leader, view) == (self.leader, self.view)
     }
 
-    pub fn log(&self) -> &Log {
+    pub(crate) fn log(&self) -> &Log {
         &self.log
     }
 
-    pub fn last_op(&self) -> OpNumber {
+    pub(crate) fn last_op(&self) -> OpNumber {
         self.log.last_op()
     }
 
-    pub fn commit(&self) -> OpNumber {
+    pub(crate) fn commit(&self) -> OpNumber {
         self.commit
     }
 
     /// Returns the commit number that a leader sends. It covers only applied ops, so that no follower exposes
     /// a write that reads at the leader would miss (L18).
-    pub fn announced_commit(&self, ctx: &Context) -> OpNumber {
+    pub(crate) fn announced_commit(&self, ctx: &Context) -> OpNumber {
         if ctx.planted(PlantedBug::UnappliedCommitsAnnounced) {
             self.commit
         } else {
@@ -378,14 +378,14 @@ impl State {
     }
 
     /// Returns the last op of the last fully applied batch. Logs are truncated and extended only at batch boundaries.
-    pub fn last_applied_batch(&self) -> OpNumber {
+    pub(crate) fn last_applied_batch(&self) -> OpNumber {
         let next = if self.applied < self.commit { self.log.get(self.applied.next()) } else { None };
         next.map_or(self.applied, |batch| OpNumber(batch.first.0 - 1))
     }
 
     /// Returns the last op that is known to be committed, if the log ends at `log`. After a restart, only the
     /// commit history knows more than the snapshot.
-    pub fn known_commit(&self, log: Position) -> OpNumber {
+    pub(crate) fn known_commit(&self, log: Position) -> OpNumber {
         let timeline = &self.meta.timeline;
         if timeline.start.view < log.view && log.view < timeline.view {
             // A recovery has given up the view of this log.
@@ -396,73 +396,73 @@ impl State {
         whole_batches.max(self.commit)
     }
 
-    pub fn applied(&self) -> OpNumber {
+    pub(crate) fn applied(&self) -> OpNumber {
         self.applied
     }
 
     /// The last op that this replica may acknowledge (L4).
-    pub fn stored_op(&self) -> OpNumber {
+    pub(crate) fn stored_op(&self) -> OpNumber {
         self.durable.unwrap_or(self.last_op())
     }
 
     /// The last op that survives a power loss, if the log is stored.
-    pub fn synced_op(&self) -> OpNumber {
+    pub(crate) fn synced_op(&self) -> OpNumber {
         self.synced.unwrap_or(self.stored_op())
     }
 
     /// Whether the durability is `process`.
-    pub fn syncs_in_background(&self) -> bool {
+    pub(crate) fn syncs_in_background(&self) -> bool {
         self.synced.is_some()
     }
 
-    pub fn meta(&self) -> &ReplicaMeta {
+    pub(crate) fn meta(&self) -> &ReplicaMeta {
         &self.meta
     }
 
-    pub fn history(&self) -> &History {
+    pub(crate) fn history(&self) -> &History {
         &self.history
     }
 
     /// Whether a later view is known to have started.
-    pub fn is_obsolete(&self, view: View) -> bool {
+    pub(crate) fn is_obsolete(&self, view: View) -> bool {
         Some(view) < self.history.last_view() || view < self.meta.timeline.view
     }
 
     /// Whether neither the current view nor a later one is known to have started.
-    pub fn is_view_unused(&self) -> bool {
+    pub(crate) fn is_view_unused(&self) -> bool {
         !self.is_obsolete(self.view) && self.history.last_view() != Some(self.view)
     }
 
     /// Whether a view that started with the log that ends at `origin` lacks an op that is known to be committed (D17).
-    pub fn loses_committed_op(&self, view: View, origin: Position) -> bool {
+    pub(crate) fn loses_committed_op(&self, view: View, origin: Position) -> bool {
         self.history.rules_out(StartedView { view, origin, id: 0 })
             || view > self.last_normal_view && origin.op < self.commit
     }
 
     /// The group's protocol version.
-    pub fn version(&self) -> Version {
+    pub(crate) fn version(&self) -> Version {
         self.meta.protocol_version.unwrap_or(self.view_version())
     }
 
     /// Returns the protocol version whose election and ordering rules apply in the current view. It follows
     /// from the view number, so all members of a view agree on it, whereas they learn the group's version at
     /// different times. The leader starts a view of version 2 when the group first needs one (M5, M6).
-    pub fn view_version(&self) -> Version {
+    pub(crate) fn view_version(&self) -> Version {
         compat::version_of(self.view)
     }
 
-    pub fn committed_voters(&self) -> Voters {
+    pub(crate) fn committed_voters(&self) -> Voters {
         self.committed_voters.unwrap_or_else(|| Voters::initial(self.initial_voters))
     }
 
     /// Returns the voters whose acks count for `op`. A voter change takes effect as soon as it is in the log,
     /// even if uncommitted (M1).
-    pub fn voters_at(&self, op: OpNumber) -> Voters {
+    pub(crate) fn voters_at(&self, op: OpNumber) -> Voters {
         self.log.voters_at(op).unwrap_or_else(|| self.committed_voters())
     }
 
     /// The current voters. A replica that lacks committed ops relies on its stored metadata and on its peers.
-    pub fn voters(&self) -> Voters {
+    pub(crate) fn voters(&self) -> Voters {
         let is_behind = self.role == Role::ViewChange && self.last_op() < self.history.committed.op;
         if is_behind || matches!(self.role, Role::Forming | Role::Recovering) {
             self.latest_voters()
@@ -480,23 +480,23 @@ impl State {
     }
 
     /// Whether `member` is a voter according to the local log or, since that log may be outdated, according to a peer.
-    pub fn may_be_voter(&self, member: ReplicaId) -> bool {
+    pub(crate) fn may_be_voter(&self, member: ReplicaId) -> bool {
         self.voters().has(member) || self.latest_voters().has(member)
     }
 
     /// Whether a quorum may have relied on a vote or ack of `member`. Once voters can change, that applies to learners too (M4).
-    pub fn may_have_promised(&self, member: ReplicaId) -> bool {
+    pub(crate) fn may_have_promised(&self, member: ReplicaId) -> bool {
         self.view_version().has_dynamic_voters() || member.index() < self.initial_voters
     }
 
     /// Whether this replica takes part in elections. Once voters can change, every member does, because it
     /// may have been promoted without knowing.
-    pub fn takes_part_in_elections(&self) -> bool {
+    pub(crate) fn takes_part_in_elections(&self) -> bool {
         self.view_version().has_dynamic_voters() || self.may_be_voter(self.me)
     }
 
     /// The first view from `lowest` on whose leader is a voter other than `except`.
-    pub fn view_from(&self, lowest: View, except: Option<ReplicaId>) -> View {
+    pub(crate) fn view_from(&self, lowest: View, except: Option<ReplicaId>) -> View {
         let mut views = (0..=MEMBERS_MAX as u64).map(|ahead| View(lowest.0.saturating_add(ahead)));
         let is_suitable = |view: &View| {
             let leader = self.leader_of(*view);
@@ -507,11 +507,11 @@ impl State {
     }
 
     /// Iterates over the next views, far enough that each other member leads one of them.
-    pub fn later_views(&self) -> impl Iterator<Item = View> {
+    pub(crate) fn later_views(&self) -> impl Iterator<Item = View> {
         (1..MEMBERS_MAX as u64).map(|ahead| View(self.view.0 + ahead))
     }
 
-    pub fn next_view(&self) -> View {
+    pub(crate) fn next_view(&self) -> View {
         self.view_from(self.view.next().max(self.meta.timeline.view), None)
     }
 }

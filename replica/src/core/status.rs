@@ -36,7 +36,8 @@ pub struct Status {
     pub role: RoleName,
     /// Whether this replica is a learner.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub observes: bool,
+    #[serde(rename = "observes")]
+    pub is_learner: bool,
     /// The voters known to this replica; `None` if they have never changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<Vec<ReplicaId>>,
@@ -114,7 +115,8 @@ pub struct Counters {
     pub reads_by_lease: u64,
     /// Quorum reads served as a follower.
     #[serde(skip_serializing_if = "is_zero")]
-    pub reads_by_tails: u64,
+    #[serde(rename = "reads_by_tails")]
+    pub quorum_reads: u64,
     /// Queries sent to a quorum, for those quorum reads and for reads at the leader.
     #[serde(skip_serializing_if = "is_zero")]
     pub tail_questions: u64,

@@ -16,14 +16,13 @@ use super::context::Context;
 use super::peers::Peers;
 use super::plant::PlantedBug;
 use super::state::State;
-use crate::wire::info::Version;
 
 const MS: u64 = 1_000_000;
 /// A clock that deviates from the median by more than this is reported as wrong.
 const SKEW_WARNING_MS: u64 = 10_000;
-/// How long a leader waits for other members' clock reports before it trusts its own clock. Release 0.1.0 sends no such reports.
+/// How long a leader waits for other members' clock reports before it trusts its own clock.
 const TIMEOUT_NS: u64 = 10_000 * MS;
-/// Replaces [`TIMEOUT_NS`] in a new group, and when the quorum includes members that are too old to report their clocks.
+/// Replaces [`TIMEOUT_NS`] in a new group, and when a quorum lacks only this member's clock.
 const SHORT_TIMEOUT_NS: u64 = 1000 * MS;
 /// A clock confirms the extrapolated time if they differ by no more than this.
 const AGREEMENT_MS: u64 = 50;
@@ -32,7 +31,7 @@ const MIN_VALID_MS: u64 = 1_000_000_000_000;
 
 /// This replica's estimate of the cluster time. In its methods, `applied_ms` is the timestamp of the last applied batch.
 #[derive(Debug, Default)]
-pub struct ClusterTime {
+pub(crate) struct ClusterTime {
     /// The latest cluster time seen, and the monotonic time at which it was seen.
     latest: (u64, u64),
     leading: Option<LeaderTime>,
@@ -66,19 +65,19 @@ fn medians(ctx: &Context, peers: &mut Peers, voters: ReplicaSet) -> (ReplicaSet,
 
 impl ClusterTime {
     /// Discards the leader's time state after a role change.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.leading = None;
     }
 
     /// Extrapolates the cluster time with the monotonic clock, or returns 0 if it is unknown. The result lags
     /// if the last batch was applied late, as during log replay.
-    pub fn extrapolated_ms(&self, now: u64) -> u64 {
+    pub(crate) fn extrapolated_ms(&self, now: u64) -> u64 {
         let (time_ms, at) = self.latest;
         if time_ms < MIN_VALID_MS { 0 } else { time_ms.saturating_add((now - at) / MS) }
     }
 
     /// Returns by how many seconds this leader's cluster time is ahead of its clock, unless that is within the usual skew.
-    pub fn lead_s(&self, ctx: &Context) -> Option<u64> {
+    pub(crate) fn lead_s(&self, ctx: &Context) -> Option<u64> {
         let lead_ms = self.leading.as_ref()?.ms.saturating_sub(ctx.wall_clock_ms);
         (lead_ms > SKEW_WARNING_MS && ctx.wall_clock_ms >= MIN_VALID_MS).then_some(lead_ms / 1000)
     }
@@ -88,7 +87,7 @@ impl ClusterTime {
     }
 
     /// Returns the timestamp for the next batch.
-    pub fn now_ms(&mut self, ctx: &Context, state: &State, peers: &mut Peers, applied_ms: u64) -> u64 {
+    pub(crate) fn now_ms(&mut self, ctx: &Context, state: &State, peers: &mut Peers, applied_ms: u64) -> u64 {
         if ctx.planted(PlantedBug::BatchesStampedWithLocalClock) {
             return ctx.wall_clock_ms;
         }
@@ -106,16 +105,11 @@ impl ClusterTime {
         let clock_ms = |origin: i64| u64::try_from(origin.saturating_add((now / MS) as i64)).unwrap_or(0);
         let ([low, high], has_quorum) =
             (origins.map_or([0; 2], |origins| origins.map(clock_ms)), voters.is_quorum(known));
-        let quorum_cannot_report = || {
-            let old = peers
-                .responsive(ctx)
-                .iter()
-                .filter(|member| !peers[*member].supports(Version::RECONFIGURATION));
-            voters.is_quorum(old.chain(known.iter()).collect())
-        };
         let timeout_ns = if has_quorum {
             ctx.config.leader_timeout_ns.min(SHORT_TIMEOUT_NS)
-        } else if !self.is_confirmed() && (applied_ms < MIN_VALID_MS || quorum_cannot_report()) {
+        } else if !self.is_confirmed()
+            && (applied_ms < MIN_VALID_MS || voters.is_quorum(known.with(ctx.config.me)))
+        {
             SHORT_TIMEOUT_NS
         } else {
             TIMEOUT_NS
@@ -148,7 +142,13 @@ impl ClusterTime {
     }
 
     /// Returns whether the time is confirmed, so that this leader may accept writes. If not, requests the missing clock reports.
-    pub fn confirm(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, applied_ms: u64) -> bool {
+    pub(crate) fn confirm(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        peers: &mut Peers,
+        applied_ms: u64,
+    ) -> bool {
         if self.is_confirmed()
             || ctx.wall_clock_ms.max(applied_ms) < MIN_VALID_MS
             || ctx.planted(PlantedBug::BatchesStampedWithLocalClock)
@@ -165,7 +165,7 @@ impl ClusterTime {
     }
 
     /// Warns about the clocks that have become wrong since the last call.
-    pub fn report_wrong_clocks(&mut self, ctx: &mut Context, peers: &mut Peers, voters: ReplicaSet) {
+    pub(crate) fn report_wrong_clocks(&mut self, ctx: &mut Context, peers: &mut Peers, voters: ReplicaSet) {
         let (known, Some([median, _])) = medians(ctx, peers, voters) else { return };
         // Of two clocks, either may be the wrong one.
         if known.len() >= voters.len().min(3) {

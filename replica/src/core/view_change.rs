@@ -30,7 +30,7 @@ const REMAINING_SYNCS: u64 = 3;
 const SYNC_TIMEOUTS_MAX: u64 = 40;
 
 #[derive(Debug, Default)]
-pub struct Election {
+pub(crate) struct Election {
     /// Whether this replica may vote for the view. False if it had already joined the view before a restart.
     has_vote: bool,
     /// The log that the view starts with, once it is known.
@@ -59,24 +59,24 @@ pub struct Election {
 }
 
 impl Election {
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.announce_at.min(self.vote_at).min(self.timeout_at)
     }
 
-    pub fn reset_backoff(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         (self.attempts, self.has_declined, self.reported_missing_commit) = (0, false, None);
     }
 
     /// Whether the elections have been reported to fail because no voter has a committed op (D17).
-    pub fn lacks_commit(&self) -> bool {
+    pub(crate) fn lacks_commit(&self) -> bool {
         self.reported_missing_commit.is_some()
     }
 
-    pub fn has_vote(&self) -> bool {
+    pub(crate) fn has_vote(&self) -> bool {
         self.has_vote
     }
 
-    pub fn is_decided(&self) -> bool {
+    pub(crate) fn is_decided(&self) -> bool {
         self.start.is_some()
     }
 
@@ -98,8 +98,7 @@ impl Election {
 }
 
 fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
-    let last_entry =
-        state.log().get(state.last_op()).filter(|_| ctx.planted(PlantedBug::ViewFromLastEntry));
+    let last_entry = state.log().get(state.last_op()).filter(|_| ctx.planted(PlantedBug::ViewFromLastEntry));
     let last_normal_view = last_entry.map_or(state.last_normal_view(), |entry| entry.view);
     (
         Vote { last_normal_view, last_op: state.last_op(), commit: state.commit() },

@@ -3,7 +3,7 @@
 mod inspect;
 mod planned_stop;
 pub(super) mod probes;
-pub mod safe_to_stop;
+pub(crate) mod safe_to_stop;
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;

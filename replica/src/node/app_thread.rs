@@ -13,7 +13,7 @@ pub(super) struct AppThread<T> {
 }
 
 impl<T: Send + 'static> AppThread<T> {
-    pub fn spawn(name: String, run: impl FnOnce() -> T + Send + 'static) -> io::Result<Self> {
+    pub(crate) fn spawn(name: String, run: impl FnOnce() -> T + Send + 'static) -> io::Result<Self> {
         let (alive, ended) = channel();
         let thread = thread::Builder::new().name(name).spawn(move || {
             let _alive = alive;
@@ -24,7 +24,7 @@ impl<T: Send + 'static> AppThread<T> {
 
     /// Waits for the thread to end, and returns its result or panic. Returns `None` on timeout, or if the
     /// thread was already joined.
-    pub fn join_within(&mut self, timeout: Duration) -> Option<thread::Result<T>> {
+    pub(crate) fn join_within(&mut self, timeout: Duration) -> Option<thread::Result<T>> {
         let has_ended = self.ended.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected);
         self.thread.take_if(|_| has_ended).map(JoinHandle::join)
     }

@@ -46,9 +46,10 @@ use self::addresses::Addresses;
 use self::diagnostics::Diagnostics;
 use self::events::Events;
 pub(super) use self::events::Hints;
-pub use self::events::{Notice, NoticeCallback, Remedy};
+pub(crate) use self::events::NoticeCallback;
+pub use self::events::{Notice, Remedy};
 use self::inbox::Inbox;
-pub use self::inbox::Observer;
+pub(crate) use self::inbox::Observer;
 use self::leadership_transfer::RemoteTransfer;
 use self::local::Local;
 use self::pacing::SnapshotPacer;
@@ -59,20 +60,23 @@ use self::sleep::SleepPlanner;
 use self::tasks::Tasks;
 pub(super) use self::tasks::{LocalState, Task};
 use self::timer::StepTimer;
+use self::volume::VolumeWatch;
 use self::work::{Host, run_work, work_and_send};
 use crate::client::calls::Calls;
 use crate::client::node_status::Leaving;
+use crate::config::{group::Group, slot_bytes};
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::{EventFields, Fatal, Replica};
 use crate::machine::StateMachine;
-use crate::node::local::LocalTransport;
+use crate::machine::on_disk::Directories;
+use crate::node::key_source::KeySource;
 use crate::node::memory::MemoryWatch;
 use crate::node::metrics::Monitor;
 use crate::node::reachability::Reachability;
-use crate::storage::encoder::{Encoder, ThreadEncoder};
-use crate::storage::{Storage, StorageError};
-use crate::util::lock;
-
+use crate::node::settings::{ReloadHook, SettingsSource};
+use crate::storage::encoder::Encoder;
+use crate::storage::{KernelLog, RestoringFiles, Storage, StorageError};
+use crate::util::{lock, random_id};
 
 /// The maximum number of datagrams received before the replica's actions are executed.
 const POLL_BUDGET: usize = 256;
@@ -83,6 +87,7 @@ const INPUT_RULE_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// An error that stops a replica.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum DriverError {
     /// The endpoint failed.
     #[error(transparent)]
@@ -99,18 +104,45 @@ fn io_error(what: &'static str) -> impl FnOnce(std::io::Error) -> DriverError {
     move |source| electrode::Error::Io { what, source }.into()
 }
 
+/// What an opened member contributes to its driver.
+pub(super) struct MemberParts {
+    pub group: Group,
+    pub endpoint: Endpoint,
+    pub replica: Replica<Box<dyn StateMachine>>,
+    pub storage: Box<dyn Storage>,
+    /// The data directory, if there is one.
+    pub files: Option<Arc<RestoringFiles>>,
+    pub pinned_log: Option<KernelLog>,
+    /// The directories of a state machine on disk.
+    pub state_dirs: Option<Arc<Directories>>,
+    pub keys: Option<KeySource>,
+    pub loss_window: Duration,
+    pub encoder: Box<dyn Encoder>,
+}
+
+/// What connects a driver with the rest of its process.
+pub(super) struct NodeParts {
+    pub local: Local,
+    pub notices: Option<Box<NoticeCallback>>,
+    pub hints: Option<Hints>,
+    pub monitor: Monitor,
+    /// The stop announcement that status replies carry.
+    pub leaving: Arc<Mutex<Leaving>>,
+    pub settings: SettingsSource,
+    pub on_reload: Option<Box<ReloadHook>>,
+}
+
 /// A replica with its endpoint.
-pub struct Driver<M> {
+pub(crate) struct Driver {
     endpoint: Endpoint,
-    replica: Replica<M>,
+    replica: Replica<Box<dyn StateMachine>>,
     /// The bugs that the simulator has planted to test its checkers.
     bugs: PlantedBugs,
     peers: ReplicaSet,
     addresses: Addresses,
-    /// Like `memory` and `volume`, it exists only in a node.
-    reachability: Option<Box<Reachability>>,
+    reachability: Box<Reachability>,
     memory: Option<MemoryWatch>,
-    volume: Option<Box<volume::VolumeWatch>>,
+    volume: Option<Box<VolumeWatch>>,
     remote_transfer: Option<RemoteTransfer>,
     pacer: SnapshotPacer,
     sleep: SleepPlanner,
@@ -122,29 +154,40 @@ pub struct Driver<M> {
     encoder: Box<dyn Encoder>,
     pub(super) background: background::Background,
     inbox: Inbox,
+    events: Events,
+    /// The clients in this process, until the node stops.
+    local: Option<Local>,
     diagnostics: Diagnostics,
     read_cache: ReadCache,
     timer: StepTimer,
     tasks: Tasks,
     #[cfg(feature = "simulation")]
-    running_job: slow_machine::RunningJob<M>,
+    running_job: slow_machine::RunningJob,
     /// Health and metrics requests from this process.
     monitor: Monitor,
     pub(super) reloader: Reloader,
     leaving: Arc<Mutex<Leaving>>,
 }
 
-impl<M: StateMachine> Driver<M> {
-    /// Creates a driver from an open endpoint, a new replica and its storage.
-    pub fn new(
-        mut endpoint: Endpoint,
-        mut replica: Replica<M>,
-        storage: Box<dyn Storage>,
-        log_slots: u32,
-    ) -> Result<Self, DriverError> {
+impl Driver {
+    pub(super) fn new(member: MemberParts, node: NodeParts) -> Result<Self, DriverError> {
+        let MemberParts {
+            group,
+            mut endpoint,
+            mut replica,
+            storage,
+            files,
+            pinned_log,
+            state_dirs,
+            keys,
+            loss_window,
+            encoder,
+        } = member;
+        let NodeParts { local, notices, hints, monitor, leaving, settings, on_reload } = node;
         if let Some(fd) = storage.fd() {
             endpoint.wake_on(fd)?;
         }
+        endpoint.wake_on(local.consumer.queue.doorbell.as_fd())?;
         replica.set_snapshot_staging(storage.snapshot_staging());
         let mut acks_early = endpoint.is_log_pinned() || !replica.config().durable;
         if let Some(status) = storage.sync_status() {
@@ -154,94 +197,65 @@ impl<M: StateMachine> Driver<M> {
                 acks_early = false;
             }
         }
-        let mut persistence = Persistence::new(storage, acks_early);
-        persistence.stored_timeline = replica.config().meta().timeline.id;
-        let mut inbox = Inbox::default();
-        inbox.events.replica = replica.config().me.0;
-        inbox.path_mtu.schedule_probe(replica.peers());
-        Ok(Self {
-            addresses: Addresses::new(endpoint.members().to_vec()),
-            reachability: None,
+        // This is how much the kernel can acknowledge before this process has written it.
+        let slots = if endpoint.is_log_pinned() && endpoint.logs_in_kernel() { group.log_slots } else { 0 };
+        let kernel_log_bytes = u64::from(slots) * slot_bytes(group.prepare_bytes_max());
+        let volume = files
+            .map(|files| VolumeWatch::new(files, storage.log_space(), kernel_log_bytes, &mut replica).into());
+        let addresses = Addresses::new(&group);
+        let mut reachability = Box::new(Reachability::new(random_id(), replica.config().second_ns()));
+        reachability.set_addresses(addresses.advertised());
+        let mut driver = Self {
+            addresses,
+            reachability,
             memory: None,
-            volume: None,
+            volume,
             remote_transfer: None,
             pacer: SnapshotPacer::default(),
             endpoint,
             bugs: replica.config().plants,
             peers: replica.peers(),
-            sleep: SleepPlanner::new(log_slots),
-            replica,
+            sleep: SleepPlanner::new(group.log_slots),
             cpu_yields: 0,
             unflushed_broadcasts: Vec::new(),
-            persistence,
-            encoder: Box::new(ThreadEncoder::default()),
+            persistence: Persistence::new(storage, pinned_log, state_dirs, acks_early, &mut replica),
+            encoder,
             background: Default::default(),
-            inbox,
-            diagnostics: Diagnostics::default(),
+            inbox: Inbox::new(&group, replica.peers()),
+            events: Events::new(replica.config().me.0, notices, hints),
+            local: Some(local),
+            diagnostics: Diagnostics::new(loss_window),
             read_cache: ReadCache::default(),
             timer: StepTimer::default(),
             tasks: Tasks::default(),
             #[cfg(feature = "simulation")]
             running_job: None,
-            monitor: Monitor::default(),
-            reloader: Reloader::default(),
-            leaving: Arc::default(),
-        })
-    }
-
-    /// Sets the monitor whose requests the driver serves.
-    pub fn set_monitor(&mut self, monitor: Monitor) {
-        self.monitor = monitor;
-    }
-
-    /// Sets the callback for log messages.
-    pub fn set_notice_callback(&mut self, callback: impl FnMut(Notice<'_>) + Send + 'static) {
-        self.inbox.events.callback = Some(Box::new(callback));
+            monitor,
+            reloader: Reloader::new(settings, keys, on_reload),
+            leaving,
+            replica,
+        };
+        driver.poll_log_space();
+        Ok(driver)
     }
 
     /// Logs a warning.
-    pub fn warn(&mut self, warning: &str) {
-        self.inbox.events.warn(warning);
-    }
-
-    pub(crate) fn set_hints(&mut self, hints: Option<Hints>) {
-        self.inbox.events.hints = hints;
-    }
-
-    pub(super) fn open_local(
-        &mut self,
-        requests_max: usize,
-        busy_poll: Duration,
-    ) -> Result<&mut Local, DriverError> {
-        let local = Local::new(requests_max).map_err(io_error("eventfd"))?;
-        local.transport.set_busy_poll(busy_poll);
-        self.endpoint.wake_on(local.consumer.queue.doorbell.as_fd())?;
-        Ok(self.inbox.local.insert(local))
-    }
-
-    /// Opens the local transport. Under light load, its clients poll for responses for `busy_poll` before they sleep.
-    pub fn open_local_transport(&mut self, busy_poll: Duration) -> Result<LocalTransport, DriverError> {
-        Ok(self.open_local(0, busy_poll)?.transport.clone())
+    pub(crate) fn warn(&mut self, warning: &str) {
+        self.events.warn(warning);
     }
 
     /// Takes the pending local calls and tasks, so that they can be failed once the cause of the stop is known.
     pub(super) fn take_pending_calls(&mut self) -> (Option<Local>, Tasks) {
-        self.inbox.events.callback = None;
-        (self.inbox.local.take(), std::mem::take(&mut self.tasks))
+        self.events.callback = None;
+        (self.local.take(), std::mem::take(&mut self.tasks))
     }
 
     pub(super) fn on_read_failed(&mut self, cause: &str) {
         self.replica.on_read_failed(cause);
     }
 
-    /// Sets the stop announcement that status replies carry.
-    pub fn set_leaving(&mut self, leaving: Arc<Mutex<Leaving>>) {
-        self.leaving = leaving;
-    }
-
     /// Runs one iteration of the event loop. Returns the sleep time and wake policy, or `None` if the next step is due at once.
-    #[inline(never)] // Lets dependent crates share one instantiation of this generic function.
-    pub fn step(&mut self) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
+    pub(crate) fn step(&mut self) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
         step(self)
     }
 
@@ -265,7 +279,7 @@ impl<M: StateMachine> Driver<M> {
         self.poll_memory();
         self.poll_volume();
         self.poll_path_mtu()?;
-        self.pacer.poll(&mut self.endpoint, &mut self.replica, &mut self.inbox.events);
+        self.pacer.poll(&mut self.endpoint, &mut self.replica, &mut self.events);
         Ok(Some(events))
     }
 
@@ -282,37 +296,32 @@ impl<M: StateMachine> Driver<M> {
         Ok(self.end_step(events).filter(|_| self.all_actions_executed()))
     }
 
-    /// Replaces the threaded snapshot encoder, so that a simulation stays deterministic.
-    pub fn encode_with(&mut self, encoder: Box<dyn Encoder>) {
-        self.encoder = encoder;
-    }
-
     /// Returns the endpoint.
-    pub fn endpoint_mut(&mut self) -> &mut Endpoint {
+    pub(crate) fn endpoint_mut(&mut self) -> &mut Endpoint {
         &mut self.endpoint
     }
 
     /// Returns the replica.
-    pub fn replica(&self) -> &Replica<M> {
+    pub(crate) fn replica(&self) -> &Replica<Box<dyn StateMachine>> {
         &self.replica
     }
 
-    pub(crate) fn replica_mut(&mut self) -> &mut Replica<M> {
+    pub(crate) fn replica_mut(&mut self) -> &mut Replica<Box<dyn StateMachine>> {
         &mut self.replica
     }
 
     /// Returns whether all of the replica's actions were executed. A full disk can block them.
-    pub fn all_actions_executed(&self) -> bool {
+    pub(crate) fn all_actions_executed(&self) -> bool {
         self.persistence.pending.is_none()
     }
 
     /// Passes all of the replica's events and actions to `observer`.
-    pub fn observe(&mut self, observer: Box<dyn Observer>) {
+    pub(crate) fn observe(&mut self, observer: Box<dyn Observer>) {
         self.inbox.observer = Some(observer);
     }
 
     fn poll_local(&mut self) {
-        let Some(local) = &mut self.inbox.local else { return };
+        let Some(local) = &mut self.local else { return };
         let (requests, packets) = local.poll(&mut self.replica, self.timer.start_ns);
         self.endpoint.count_events(requests + packets);
         if packets > 0 {
@@ -321,7 +330,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn calls(&self) -> Option<MutexGuard<'_, Calls>> {
-        self.inbox.local.as_ref()?.calls.as_deref().map(lock)
+        self.local.as_ref()?.calls.as_deref().map(lock)
     }
 
     /// Sends the packets of the node's own sessions.
@@ -333,7 +342,7 @@ impl<M: StateMachine> Driver<M> {
                 local::deliver(&mut self.replica, now, local::NODE, payload);
             } else if self.forwarding_targets().contains(ReplicaId(member as u8)) {
                 let forward = |endpoint: &mut Endpoint, to| endpoint.send_client_messages(to, [payload]);
-                send_with(&mut self.endpoint, &mut self.inbox.events, ReplicaId(member as u8), forward)?;
+                send_with(&mut self.endpoint, &mut self.events, ReplicaId(member as u8), forward)?;
             }
         }
         if outgoing.iter().any(|(member, _)| member == me) {
@@ -365,13 +374,13 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn read_clocks(&mut self) {
-        self.inbox.local.iter_mut().for_each(Local::begin_step);
+        self.local.iter_mut().for_each(Local::begin_step);
         self.replica.set_wall_clock(self.endpoint.unix_ms());
     }
 
     /// Updates the status and wakes the local clients that have responses.
     fn publish(&mut self) {
-        if let Some(local) = &mut self.inbox.local {
+        if let Some(local) = &mut self.local {
             // Publish the status first, so that a caller never sees a status that is older than its response.
             local.status.iter_mut().for_each(|status| status.publish(&self.replica));
             local.transport.set_volumes_full(self.replica.has_full_volumes());
@@ -382,7 +391,7 @@ impl<M: StateMachine> Driver<M> {
     fn end_step(&mut self, events: usize) -> Option<(Duration, WakePolicy)> {
         self.persistence.end_step(&self.replica, self.timer.start_ns);
         self.publish();
-        let retry_at = self.inbox.local.as_ref().and_then(Local::deadline);
+        let retry_at = self.local.as_ref().and_then(Local::deadline);
         self.sleep
             .plan(&self.endpoint, &self.replica, &self.persistence, events, retry_at)
             .filter(|_| !self.has_work() && !self.persistence.has_unhandled_sync())
@@ -395,26 +404,27 @@ impl<M: StateMachine> Driver<M> {
         self.endpoint.set_gso(self.replica.sends_gso());
         let delay_ns = INPUT_RULE_TIMEOUTS * self.replica.config().leader_timeout_ns;
         self.endpoint.enforce_input_rules(Duration::from_nanos(delay_ns).min(INPUT_RULE_DELAY_MAX));
-        self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.inbox.events);
-        self.diagnostics.check_replica(&self.replica, &mut self.inbox.events);
-        self.diagnostics.check_transfer(now, self.replica.transfer(), &mut self.inbox.events);
+        self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.events);
+        self.diagnostics.check_replica(&self.replica, &mut self.events);
+        self.diagnostics.check_transfer(now, self.replica.transfer(), &mut self.events);
         let events = self.take_events(now, POLL_BUDGET)?;
         self.poll_storage(now)?;
         self.persistence.mark_sync_handled();
-        if let Some((op, bytes)) = self.encoder.take() {
-            self.replica.on_snapshot(now, op, bytes);
-        }
-        if let Some((op, stream)) = self.encoder.take_stream() {
-            self.replica.on_snapshot_stream(now, op, stream);
-        }
-        self.background.poll(&mut self.replica, &mut self.inbox.events, now);
+        let failure = match self.encoder.poll() {
+            Some(Ok((op, stream))) => {
+                self.replica.on_snapshot_stream(now, op, stream);
+                None
+            }
+            other => other.and_then(Result::err),
+        };
+        self.background.poll(&mut self.replica, &mut self.events, now);
         if self.persistence.storage.take_snapshot_overflow() {
             self.replica.on_snapshot_discarded();
             self.persistence.has_snapshot_overflow = true;
         }
-        if let Some(reason) = self.encoder.failure().or_else(|| self.persistence.storage.snapshot_failure()) {
+        if let Some(reason) = failure.or_else(|| self.persistence.storage.snapshot_failure()) {
             self.replica.on_snapshot_fault(now, None);
-            self.inbox.events.warn(&format!(
+            self.events.warn(&format!(
                 "cannot create a snapshot: {reason}; this replica cannot serve state transfers or compact \
                  its log on disk"
             ));
@@ -425,8 +435,16 @@ impl<M: StateMachine> Driver<M> {
     /// Passes the kernel's events, and at most `datagrams` datagrams, to the replica.
     fn take_events(&mut self, now: u64, datagrams: usize) -> Result<usize, DriverError> {
         self.replica.set_unlinked_files(self.has_unlinked_files());
-        let Self { endpoint, replica, inbox, persistence, .. } = self;
-        let mut sink = EventSink { replica, storage: &mut *persistence.storage, inbox, now, result: Ok(()) };
+        let Self { endpoint, replica, inbox, persistence, events, local, .. } = self;
+        let mut sink = EventSink {
+            replica,
+            storage: &mut *persistence.storage,
+            inbox,
+            events,
+            local: local.as_mut(),
+            now,
+            result: Ok(()),
+        };
         let polled = endpoint.elec_poll_message(datagrams, &mut |event| sink.dispatch(&event));
         sink.result?;
         self.inbox.retries.drain(..).for_each(|client| self.endpoint.report_client_retry(client));
@@ -439,7 +457,7 @@ impl<M: StateMachine> Driver<M> {
 
     fn poll_storage(&mut self, now: u64) -> Result<(), DriverError> {
         if let Some(durable) = self.persistence.poll(&mut self.replica, now)? {
-            self.diagnostics.check_disk(now, durable, self.replica.is_storing(), &mut self.inbox.events);
+            self.diagnostics.check_disk(now, durable, self.replica.is_storing(), &mut self.events);
         }
         Ok(())
     }
@@ -478,7 +496,7 @@ impl<M: StateMachine> Driver<M> {
 }
 
 /// Implements [`Driver::step`]. Another thread may take steps while `host` runs application code.
-fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, WakePolicy)>, H::Error> {
+fn step<H: Host>(host: &mut H) -> Result<Option<(Duration, WakePolicy)>, H::Error> {
     let Some(mut events) = host.driver().poll_inputs()? else {
         // The disk is blocked, but local reads do not need it, so they still run.
         return run_work(host).map(|_| None);
@@ -506,7 +524,7 @@ fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, W
 }
 
 /// Replies to the requests that already have a quorum, without polling the socket. Returns the number of events.
-fn reply_to_committed<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<usize, H::Error> {
+fn reply_to_committed<H: Host>(host: &mut H) -> Result<usize, H::Error> {
     let driver = host.driver();
     driver.timer.start_ns = driver.endpoint.now_ns();
     driver.poll_storage(driver.timer.start_ns)?;

@@ -21,6 +21,7 @@ use crate::config::lookups::{self, Lookups};
 use crate::core::ReplicaConfig;
 use crate::core::plant::PlantedBugs;
 use crate::node::memory;
+use crate::storage::encoder::{Encoder, ThreadEncoder};
 use crate::storage::files::{Files, RealFiles};
 use crate::storage::{self, StorageError};
 
@@ -65,6 +66,10 @@ pub(crate) trait Environment: Debug + RefUnwindSafe + Send + Sync + UnwindSafe {
 
     /// Returns the default limit on a member's state, and adds a warning if the eBPF maps lower it.
     fn state_bytes_max(&self, sharing: memory::Sharing, warnings: &mut Vec<String>) -> Option<u64>;
+
+    fn encoder(&self) -> Box<dyn Encoder> {
+        Box::new(ThreadEncoder::default())
+    }
 
     fn planted_bugs(&self) -> PlantedBugs {
         PlantedBugs::NONE

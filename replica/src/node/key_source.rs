@@ -2,20 +2,19 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::Endpoint;
 
 use crate::client::session::Group;
 use crate::config::key_file::{KeyFile, KeyFileError, KeyIds};
-use crate::node::environment::{self, Environment};
+use crate::node::environment::Environment;
 use crate::node::settings::ReloadError;
 
 /// A replica's key file, and the keys in use.
 #[derive(Debug)]
-pub struct KeySource {
+pub(crate) struct KeySource {
     path: PathBuf,
-    requested: Arc<AtomicBool>,
+    requested: bool,
     key_ids: KeyIds,
     /// The ID and the fingerprint of each key in use.
     pub(super) fingerprints: Vec<(u32, u32)>,
@@ -26,27 +25,14 @@ pub struct KeySource {
 }
 
 impl KeySource {
-    /// Creates a source that reloads `path` whenever `requested` is set.
-    pub fn new(path: PathBuf, requested: Arc<AtomicBool>) -> Self {
-        Self { requested, ..Self::in_environment(environment::system(), path) }
-    }
-
-    pub(super) fn in_environment(environment: Arc<dyn Environment>, path: PathBuf) -> Self {
+    pub(super) fn new(environment: Arc<dyn Environment>, path: PathBuf) -> Self {
         let (requested, key_ids, fingerprints, summary) = Default::default();
         Self { path, requested, key_ids, fingerprints, summary, clients: None, environment }
     }
 
-    /// Creates a source that reloads `path` on SIGHUP, which then no longer terminates the process.
-    #[cfg(feature = "hangup")]
-    pub fn on_hangup(path: PathBuf) -> std::io::Result<Self> {
-        let requested = Arc::new(AtomicBool::new(false));
-        signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&requested))?;
-        Ok(Self::new(path, requested))
-    }
-
     /// Keeps the client key of `clients` up to date.
     #[must_use]
-    pub fn with_clients(self, clients: Group) -> Self {
+    pub(crate) fn with_clients(self, clients: Group) -> Self {
         Self { clients: Some(clients), ..self }
     }
 
@@ -60,11 +46,6 @@ impl KeySource {
         }
     }
 
-    /// Reads the file for the first time.
-    pub fn read(&mut self) -> Result<KeyFile, KeyFileError> {
-        self.read_for_member(true)
-    }
-
     pub(super) fn read_for_member(&mut self, clients_need_key: bool) -> Result<KeyFile, KeyFileError> {
         self.environment.read_keys(&self.path, clients_need_key).inspect(|file| self.apply_keys(file))
     }
@@ -74,23 +55,18 @@ impl KeySource {
     }
 
     /// Returns the IDs of the keys in use.
-    pub fn key_ids(&self) -> &KeyIds {
+    pub(crate) fn key_ids(&self) -> &KeyIds {
         &self.key_ids
     }
 
+    pub(super) fn request(&mut self) {
+        self.requested = true;
+    }
+
     /// Reloads the file if requested, and passes its keys to the endpoint. An invalid file changes nothing.
-    /// Returns a success or error message for the operator.
-    pub fn reload(&mut self, endpoint: &mut Endpoint) -> Option<Result<String, String>> {
-        self.poll(endpoint).map(|(result, report)| if result.is_ok() { Ok(report) } else { Err(report) })
-    }
-
-    pub(super) fn request(&self) {
-        self.requested.store(true, Ordering::Relaxed);
-    }
-
-    /// Like [`Self::reload`], with a typed result next to the report.
+    /// Returns the result, and a report for the operator.
     pub(super) fn poll(&mut self, endpoint: &mut Endpoint) -> Option<(Result<(), ReloadError>, String)> {
-        if !self.requested.swap(false, Ordering::Relaxed) {
+        if !std::mem::take(&mut self.requested) {
             return None;
         }
         let file = self.environment.read_keys(&self.path, endpoint.authenticates_clients());

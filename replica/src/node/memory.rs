@@ -51,7 +51,7 @@ pub(crate) struct MemoryWatch {
 }
 
 impl MemoryWatch {
-    pub fn start(configured: u64, is_default: bool, sharing: Sharing) -> io::Result<Self> {
+    pub(crate) fn start(configured: u64, is_default: bool, sharing: Sharing) -> io::Result<Self> {
         let (sample, (_shutdown, stopped)) = (Arc::new(AtomicI64::new(NO_SAMPLE)), channel());
         let default_bytes = Arc::<AtomicU64>::default();
         let (latest, latest_default) = (Arc::clone(&sample), Arc::clone(&default_bytes));
@@ -69,20 +69,20 @@ impl MemoryWatch {
 
     /// Takes the samples that a simulation stores in `sample`.
     #[cfg(feature = "simulation")]
-    pub fn simulated(configured: u64, sample: Arc<AtomicI64>) -> Self {
+    pub(crate) fn simulated(configured: u64, sample: Arc<AtomicI64>) -> Self {
         sample.store(NO_SAMPLE, Ordering::Relaxed);
         Self { configured, is_default: false, sample, default_bytes: Arc::default(), _shutdown: channel().0 }
     }
 
     /// Lets the default follow a change of the memory limit, and returns it if it has changed.
-    pub fn follow_memory_limit(&mut self) -> Option<u64> {
+    pub(crate) fn follow_memory_limit(&mut self) -> Option<u64> {
         let default = self.default_bytes.load(Ordering::Relaxed);
         (self.is_default && default != 0 && std::mem::replace(&mut self.configured, default) != default)
             .then_some(default)
     }
 
     /// Returns the state limit after each new sample.
-    pub fn poll(&self, state_bytes: impl FnOnce() -> u64) -> Option<u64> {
+    pub(crate) fn poll(&self, state_bytes: impl FnOnce() -> u64) -> Option<u64> {
         (self.sample.load(Ordering::Relaxed) != NO_SAMPLE)
             .then(|| self.sample.swap(NO_SAMPLE, Ordering::Relaxed))
             .filter(|free_bytes| *free_bytes != NO_SAMPLE)

@@ -7,59 +7,50 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::client::node_status::{AckStatus, GroupStatus, NodeStatus};
+use crate::client::status_report::StatusReport;
 use crate::core::MachineLoad;
 use crate::core::reply_counters::ReplyCounters;
 use crate::core::stages::Stages;
 use crate::util::lock;
 
-
-/// A sample of a member's status and metrics.
+/// A member's state at one moment, from which its health and its metrics are derived.
 #[derive(Clone, Debug)]
-pub struct Metrics {
+pub(super) struct Sample {
     /// The contents of a status reply.
-    pub status: NodeStatus,
+    pub report: StatusReport,
     /// The latencies of a leader's batches, by stage.
     pub stages: Stages,
     /// The counts of responses to clients.
-    pub answers: ReplyCounters,
-    /// The number of ops that each member has not acknowledged. It is `None` on a follower, and for the leader itself.
-    pub lag_ops: Vec<Option<u64>>,
-    /// Whether each member is unreachable.
-    pub silent: Vec<bool>,
+    pub replies: ReplyCounters,
     /// How busy the state machine is.
     pub machine: MachineLoad,
-}
-
-impl Metrics {
-    /// Returns whether the member leads or is in contact with its leader, and its state machine is healthy.
-    pub fn is_ready(&self) -> bool {
-        !self.status.node.cut_off && !self.machine.is_hung && !self.machine.is_failing
-    }
-}
-
-/// The part of a sample that [`Metrics`] cannot take without breaking its API.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Details {
-    pub acks: Option<AckStatus>,
-    /// Why the group cannot rely on this member, although it may be in contact with its leader.
-    pub unready_reason: Option<String>,
-    /// `None` without a data directory.
-    pub volume: Option<VolumeDetails>,
-    pub group: Option<GroupDetails>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct GroupDetails {
-    pub status: GroupStatus,
+    pub members: Vec<MemberSample>,
     pub voters: u64,
     pub has_quorum: bool,
     pub leader_failures: u64,
+    /// Why the group cannot rely on this member, unless its role or its state machine explains that.
+    pub unready_reason: Option<String>,
+    /// `None` without a data directory.
+    pub volume: Option<VolumeSample>,
+}
+
+impl Sample {
+    /// Returns whether the group can rely on the member.
+    pub(crate) fn is_ready(&self) -> bool {
+        let is_healthy = !self.machine.is_hung && !self.machine.is_failing;
+        is_healthy && !self.report.status.node.cut_off && self.unready_reason.is_none()
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct MemberSample {
+    /// The number of ops that the member has not acknowledged. It is `None` on a follower, and for the leader itself.
+    pub lag_ops: Option<u64>,
+    pub is_unreachable: bool,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct VolumeDetails {
-    pub is_writable: bool,
+pub(super) struct VolumeSample {
     pub is_low: bool,
     pub report: crate::storage::VolumeReport,
 }
@@ -67,26 +58,17 @@ pub(super) struct VolumeDetails {
 #[derive(Debug, Default)]
 struct Shared {
     requested: AtomicBool,
-    latest: Mutex<Option<(Metrics, Details)>>,
+    latest: Mutex<Option<Sample>>,
     published: Condvar,
 }
 
 /// Requests metrics from a member's driver. Clones refer to the same member.
 #[derive(Clone, Debug, Default)]
-pub struct Monitor(Arc<Shared>);
+pub(crate) struct Monitor(Arc<Shared>);
 
 impl Monitor {
     /// Returns the current metrics, or `None` if the driver hangs or has stopped.
-    pub fn sample(&self, timeout: Duration) -> Option<Metrics> {
-        self.request(timeout).map(|(metrics, _)| metrics)
-    }
-
-    /// Like [`Self::sample`], but returns OpenMetrics text that includes the details.
-    pub(super) fn openmetrics(&self, timeout: Duration) -> Option<String> {
-        self.request(timeout).map(|(metrics, details)| metrics.render(&details))
-    }
-
-    pub(super) fn request(&self, timeout: Duration) -> Option<(Metrics, Details)> {
+    pub(super) fn sample(&self, timeout: Duration) -> Option<Sample> {
         let mut latest = lock(&self.0.latest);
         *latest = None;
         self.0.requested.store(true, Ordering::Release);
@@ -106,8 +88,8 @@ impl Monitor {
         self.0.requested.load(Ordering::Relaxed) && self.0.requested.swap(false, Ordering::Acquire)
     }
 
-    pub(super) fn publish(&self, metrics: Metrics, details: Details) {
-        *lock(&self.0.latest) = Some((metrics, details));
+    pub(super) fn publish(&self, sample: Sample) {
+        *lock(&self.0.latest) = Some(sample);
         self.0.published.notify_all();
     }
 }

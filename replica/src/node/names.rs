@@ -5,14 +5,13 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use crate::config::group::Group;
+use crate::config::hosts;
 use crate::config::lookups::PendingLookups;
-use crate::config::{ConfigError, hosts};
-use crate::node::environment::{self, Environment};
+use crate::node::environment::Environment;
 use crate::storage::layout::HOSTS_FILE;
 use crate::util::lock;
 
@@ -24,38 +23,6 @@ const DISPUTE_SECONDS: u64 = 60;
 
 /// Addresses by host.
 pub(super) type HostAddresses = BTreeMap<String, Vec<IpAddr>>;
-
-/// Reads a member's cluster.toml, and waits until its host names resolve, because the hosts of a new group
-/// start in any order. A name that no longer resolves keeps its address from the last start. `notify` gets
-/// the reason for waiting.
-pub fn load(
-    path: &Path,
-    data_dir: Option<&Path>,
-    mut notify: impl FnMut(&str),
-) -> Result<Group, ConfigError> {
-    let cached = read_cached(&*environment::system(), data_dir);
-    let mut last_message = String::new();
-    loop {
-        let mut look_up =
-            |host: &str| hosts::system(host).or_else(|error| cached.get(host).cloned().ok_or(error));
-        match Group::load_with(path, &mut look_up) {
-            Err(error @ ConfigError::UnknownHost { .. }) => {
-                let text = format!("{error} This replica waits until the name resolves");
-                if last_message != text {
-                    notify(&text);
-                    last_message = text;
-                }
-                std::thread::sleep(Duration::from_secs(1));
-            }
-            loaded => return loaded,
-        }
-    }
-}
-
-/// Caches the group's resolved addresses for [`load`].
-pub fn remember(group: &Group, data_dir: &Path) -> io::Result<()> {
-    write_cached(&*environment::system(), host_addresses(group), data_dir)
-}
 
 fn write_cached(environment: &dyn Environment, mut cached: HostAddresses, data_dir: &Path) -> io::Result<()> {
     cached.retain(|_, addresses| !addresses[0].is_unspecified());
@@ -135,7 +102,7 @@ pub(super) struct NameCache {
 
 impl NameCache {
     /// Starts with the addresses in `group`.
-    pub fn new(environment: Arc<dyn Environment>, group: &Group) -> Self {
+    pub(crate) fn new(environment: Arc<dyn Environment>, group: &Group) -> Self {
         let resolutions =
             host_addresses(group).into_iter().map(|(host, ips)| (host, Resolution::Known(ips))).collect();
         Self {
@@ -154,7 +121,7 @@ impl NameCache {
 
     /// Starts to resolve the group's names. Until a name resolves, it has its address in `fallback`, or else
     /// that of the last run.
-    pub fn resolve(
+    pub(crate) fn resolve(
         environment: Arc<dyn Environment>,
         group: &Group,
         data_dir: Option<&Path>,
@@ -175,13 +142,13 @@ impl NameCache {
     }
 
     /// Records the results of finished lookups. Returns whether all lookups have finished.
-    pub fn receive(&mut self) -> bool {
+    pub(crate) fn receive(&mut self) -> bool {
         self.lookups.take_results().into_iter().for_each(|(host, result)| self.record(host, result));
         self.lookups.is_empty()
     }
 
     /// Returns the members whose names are not known to resolve. They may still have an address from earlier.
-    pub fn unresolved_members(&self, group: &Group) -> ReplicaSet {
+    pub(crate) fn unresolved_members(&self, group: &Group) -> ReplicaSet {
         let named = group.host_names.addresses.iter();
         named
             .filter(|(_, name)| !self.resolving.contains(hosts::split(name).0))
@@ -190,14 +157,14 @@ impl NameCache {
     }
 
     /// Makes the next lookups start within a second.
-    pub fn request_lookups(&mut self) {
+    pub(crate) fn request_lookups(&mut self) {
         self.is_in_doubt = true;
     }
 
     /// Receives results, and starts the lookups that are due. An answer that `displaces` a responding member may come
     /// from an outdated cache, and is ignored for a while (M11). `second_ns` is shorter in a simulation.
     #[inline]
-    pub fn poll(&mut self, now: u64, second_ns: u64, displaces: impl Fn(&str, &[IpAddr]) -> bool) {
+    pub(crate) fn poll(&mut self, now: u64, second_ns: u64, displaces: impl Fn(&str, &[IpAddr]) -> bool) {
         if self.resolutions.is_empty() {
             return;
         }
@@ -252,14 +219,14 @@ impl NameCache {
     }
 
     /// Writes the group's addresses to the cache file in `data_dir`, which [`Self::save`] then keeps current.
-    pub fn create_file(&mut self, group: &Group, data_dir: PathBuf) -> io::Result<()> {
+    pub(crate) fn create_file(&mut self, group: &Group, data_dir: PathBuf) -> io::Result<()> {
         let file = Arc::new(CacheFile { data_dir, pending: Mutex::default(), writing: Mutex::default() });
         let (file, addresses) = self.file.insert((file, host_addresses(group)));
         write_cached(&*self.environment, addresses.clone(), &file.data_dir)
     }
 
     /// Caches the group's addresses for the next start, if they have changed.
-    pub fn save(&mut self, group: &Group) {
+    pub(crate) fn save(&mut self, group: &Group) {
         let addresses = host_addresses(group);
         let Some((file, saved)) = self.file.as_mut().filter(|(_, saved)| *saved != addresses) else { return };
         saved.clone_from(&addresses);
@@ -278,7 +245,7 @@ impl NameCache {
     /// names can resolve to the same address and port. Member `me` always keeps its own address. Between two
     /// peers, a current DNS record wins over a stale one; otherwise neither keeps the address. A peer with no
     /// address left counts as unresolved.
-    pub fn look_up_for(&mut self, group: &Group, me: usize, host: &str) -> io::Result<Vec<IpAddr>> {
+    pub(crate) fn look_up_for(&mut self, group: &Group, me: usize, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut addresses = self.look_up(host)?;
         let resolutions = &self.resolutions;
         let host_of = |member| group.host_names.addresses.get(&member).map(|name| hosts::split(name).0);
@@ -305,7 +272,7 @@ impl NameCache {
     }
 
     /// Returns another member that has the address and port to which the name of `member` currently resolves.
-    pub fn conflict(&self, group: &Group, member: usize) -> Option<usize> {
+    pub(crate) fn conflict(&self, group: &Group, member: usize) -> Option<usize> {
         let resolutions = &self.resolutions;
         let resolved =
             |member| match resolutions.get(hosts::split(group.host_names.addresses.get(&member)?).0) {
@@ -320,12 +287,12 @@ impl NameCache {
     }
 
     /// Returns whether the result of any lookup has changed since the last call.
-    pub fn take_changed(&mut self) -> bool {
+    pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
 
     /// Returns the cached addresses of `host`. Otherwise requests a lookup, and returns the error of the last one or `WouldBlock`.
-    pub fn look_up(&mut self, host: &str) -> io::Result<Vec<IpAddr>> {
+    pub(crate) fn look_up(&mut self, host: &str) -> io::Result<Vec<IpAddr>> {
         if let Some(Resolution::Known(addresses) | Resolution::Stale(addresses)) = self.resolutions.get(host)
         {
             return Ok(addresses.clone());
@@ -346,29 +313,22 @@ mod tests {
         "group = 1\ndurability = 'memory'\n[[replicas]]\nindex = 0\naddress = \"localhost:7100\"\n";
 
     #[test]
-    fn unresolvable_host_keeps_cached_address() {
-        let dir = tempfile::tempdir().unwrap();
+    fn resolved_addresses_are_cached_in_the_data_directory() {
+        let (dir, environment) = (tempfile::tempdir().unwrap(), crate::node::environment::system());
         let file = dir.path().join("cluster.toml");
         std::fs::write(&file, NAMED).unwrap();
-        let group = load(&file, Some(dir.path()), |text| panic!("{text}")).unwrap();
+        let group = Group::load(&file).unwrap();
         assert!(group.replicas[0].ip().is_loopback());
-        remember(&group, dir.path()).unwrap();
-
-        let cached = std::fs::read_to_string(dir.path().join(HOSTS_FILE)).unwrap();
-        // Names under `.invalid` never resolve.
-        let gone = |text: &str| text.replace("localhost", "gone.invalid");
-        std::fs::write(dir.path().join(HOSTS_FILE), gone(&cached)).unwrap();
-        std::fs::write(&file, gone(NAMED)).unwrap();
-        assert_eq!(load(&file, Some(dir.path()), |text| panic!("{text}")).unwrap().replicas, group.replicas);
+        write_cached(&*environment, host_addresses(&group), dir.path()).unwrap();
+        assert_eq!(read_cached(&*environment, Some(dir.path()))["localhost"], [group.replicas[0].ip()]);
     }
 
     #[test]
     fn reused_address_prefers_current_dns_record() {
         let entries = [0, 1, 2].map(|id| format!("{{ index = {id}, address = 'db{id}:7100' }}")).join(",");
         let group: Group =
-            crate::ClusterConfig::parse(&format!("group = 1\ndurability = 'memory'\nreplicas = [{entries}]"))
-                .unwrap()
-                .into();
+            crate::Group::parse(&format!("group = 1\ndurability = 'memory'\nreplicas = [{entries}]"))
+                .unwrap();
         let ip = |host| IpAddr::from([host; 4]);
         let (known, stale) =
             (|host| Resolution::Known(vec![ip(host)]), |host| Resolution::Stale(vec![ip(host)]));
@@ -380,7 +340,7 @@ mod tests {
             ([known(1), known(1), stale(1)], [1, 0, 0], Some(0)),
             ([stale(1), known(1), known(3)], [1, 0, 3], Some(0)),
         ] {
-            let mut names = NameCache::new(environment::system(), &group);
+            let mut names = NameCache::new(crate::node::environment::system(), &group);
             names.resolutions.values_mut().zip(resolutions).for_each(|(slot, resolution)| *slot = resolution);
             let found = group.resolve_all(&mut |host| names.look_up_for(&group, 0, host)).unwrap();
             assert_eq!(found, expected.map(|host| (ip(host), 7100).into()));
@@ -395,12 +355,11 @@ mod tests {
         let entries =
             [0, 1, 2].map(|id| format!("{{ index = {id}, address = 'db{id}.invalid:7100' }}")).join(",");
         let mut group: Group =
-            crate::ClusterConfig::parse(&format!("group = 1\ndurability = 'memory'\nreplicas = [{entries}]"))
-                .unwrap()
-                .into();
+            crate::Group::parse(&format!("group = 1\ndurability = 'memory'\nreplicas = [{entries}]"))
+                .unwrap();
         let ip = |host| IpAddr::from([host; 4]);
         group.replicas = [1, 2, 3].map(|host| (ip(host), 7100).into()).into();
-        let mut names = NameCache::new(environment::system(), &group);
+        let mut names = NameCache::new(crate::node::environment::system(), &group);
         // With its refresh in the future, the cache starts no real lookup.
         (names.refreshed_at, names.is_refresh_due) = (Some(u64::MAX), false);
         let mut answer = |second, responding, host| {
@@ -424,8 +383,10 @@ mod tests {
 
     #[test]
     fn lookup_runs_in_background() {
-        let mut names =
-            NameCache::new(environment::system(), &Group::new(1, vec![([127, 0, 0, 1], 7100).into()]));
+        let mut names = NameCache::new(
+            crate::node::environment::system(),
+            &Group::new(1, vec![([127, 0, 0, 1], 7100).into()]),
+        );
         assert_eq!(names.look_up("localhost").unwrap_err().kind(), io::ErrorKind::WouldBlock);
         while !names.take_changed() {
             names.poll(0, 1, |_, _| false);

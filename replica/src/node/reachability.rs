@@ -55,12 +55,12 @@ pub(super) struct Reachability {
 
 impl Reachability {
     /// `second_ns` is shorter in a simulation.
-    pub fn new(random: u64, second_ns: u64) -> Self {
+    pub(crate) fn new(random: u64, second_ns: u64) -> Self {
         Self { interval_ns: second_ns / RATE, nonce_offset: random, send_at: 0, peers: Default::default() }
     }
 
     /// Sets the addresses in use, which are unspecified if unknown. The path to a new address is tested at once.
-    pub fn set_addresses(&mut self, addresses: &[SocketAddr]) {
+    pub(crate) fn set_addresses(&mut self, addresses: &[SocketAddr]) {
         for (peer, address) in self.peers.iter_mut().zip(addresses) {
             let address = Some(*address).filter(|address| !address.ip().is_unspecified());
             if peer.address != address {
@@ -69,12 +69,12 @@ impl Reachability {
         }
     }
 
-    pub fn is_due(&self, now: u64) -> bool {
+    pub(crate) fn is_due(&self, now: u64) -> bool {
         now >= self.send_at
     }
 
     /// Returns the periodic beacons for `members`.
-    pub fn tick(&mut self, now: u64, members: ReplicaSet) -> Vec<(ReplicaId, Beacon)> {
+    pub(crate) fn tick(&mut self, now: u64, members: ReplicaSet) -> Vec<(ReplicaId, Beacon)> {
         self.send_at = now + self.interval_ns;
         let (addressed, responding) = (self.matching(|peer| peer.address.is_some()), self.responding(now));
         let beacon = |member: ReplicaId| {
@@ -93,7 +93,7 @@ impl Reachability {
     }
 
     /// Handles a beacon from the address in use for `member`, and returns the response.
-    pub fn on_beacon(&mut self, now: u64, member: ReplicaId, beacon: &Beacon) -> Option<Beacon> {
+    pub(crate) fn on_beacon(&mut self, now: u64, member: ReplicaId, beacon: &Beacon) -> Option<Beacon> {
         let peer = self.peers.get_mut(member.index())?;
         if now.wrapping_add(self.nonce_offset).wrapping_sub(beacon.echo) <= ECHO_AGE_MAX * self.interval_ns {
             let continues = peer.is_confirmed_within(now, SILENT * self.interval_ns);
@@ -111,17 +111,17 @@ impl Reachability {
     }
 
     /// Returns the members that have confirmed one of the last few beacons.
-    pub fn responding(&self, now: u64) -> ReplicaSet {
+    pub(crate) fn responding(&self, now: u64) -> ReplicaSet {
         self.matching(|peer| peer.is_confirmed_within(now, SILENT * self.interval_ns))
     }
 
-    pub fn reached(&self, now: u64) -> ReplicaSet {
+    pub(crate) fn reached(&self, now: u64) -> ReplicaSet {
         self.matching(|peer| peer.is_confirmed_within(now, TIMEOUT * self.interval_ns))
     }
 
     /// Returns the members that a peer reaches and this one does not, possibly including itself. Those that are down
     /// or run an older release are not among them.
-    pub fn unreached(&self, now: u64) -> ReplicaSet {
+    pub(crate) fn unreached(&self, now: u64) -> ReplicaSet {
         let reported = self.responding(now).iter().flat_map(|peer| self.peers[peer.index()].reports.iter());
         reported.collect::<ReplicaSet>().difference(self.reached(now))
     }

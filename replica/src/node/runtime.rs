@@ -16,7 +16,7 @@ use self::snapshot_probe::SnapshotProbe;
 use self::watchdog::{STOP_TIMEOUTS, Watchdog};
 use crate::client::queue::set_owner_thread;
 use crate::core::{MachineCall, hang_timeout_ns};
-use crate::machine::{StateMachine, panic_message};
+use crate::machine::panic_message;
 use crate::node::app_thread::AppThread;
 use crate::node::driver::Driver;
 use crate::node::driver::Task;
@@ -56,8 +56,8 @@ pub(crate) struct Control {
 }
 
 /// Runs a node until it stops. A panic of the application stops only this node.
-pub(super) fn run<M: StateMachine>(
-    driver: Driver<M>,
+pub(super) fn run(
+    driver: Driver,
     commands: Receiver<Command>,
     status: &watch::Sender<Status>,
     mut watchdog: Watchdog,
@@ -66,7 +66,7 @@ pub(super) fn run<M: StateMachine>(
     let control = Control { commands, probe: SnapshotProbe::new(), transfer: None, shutdown: None };
     let control = Arc::new(Mutex::new(Some(control)));
     let (shared, timeout, clock) = (Arc::clone(&control), hang_timeout(&driver), watchdog.clock());
-    let poll_control = move |driver: &mut Driver<M>| lock(&shared).as_mut()?.poll(driver);
+    let poll_control = move |driver: &mut Driver| lock(&shared).as_mut()?.poll(driver);
     let ended = driver.run_with_standby(&*clock, poll_control, &mut || watchdog.check(timeout));
     // Take the control state, so that dropping it fails the queued commands even if the driver's thread never ends.
     let control = match control.try_lock() {
@@ -82,14 +82,14 @@ pub(super) fn run<M: StateMachine>(
     notices.into_iter().for_each(|mut thread| _ = thread.join_within(NOTICES_TIMEOUT));
 }
 
-fn hang_timeout(driver: &Driver<impl StateMachine>) -> Duration {
+fn hang_timeout(driver: &Driver) -> Duration {
     Duration::from_nanos(hang_timeout_ns(driver.replica().config()))
 }
 
 /// Closes the log and publishes the stop. The driver is dropped on another thread, because dropping it runs
 /// application code, which may hang.
-fn close<M: StateMachine>(
-    LoopExit { mut driver, outcome, thread }: LoopExit<M>,
+fn close(
+    LoopExit { mut driver, outcome, thread }: LoopExit,
     mut control: Option<Control>,
     status: &watch::Sender<Status>,
     watchdog: &mut Watchdog,
@@ -153,12 +153,12 @@ fn publish_stop(stopped: Option<Stopped>, status: &watch::Sender<Status>, watchd
 impl Control {
     /// Creates one that takes no trial snapshots, because those run on a thread.
     #[cfg(feature = "simulation")]
-    pub fn simulated(commands: Receiver<Command>) -> Self {
+    pub(crate) fn simulated(commands: Receiver<Command>) -> Self {
         Self { commands, probe: SnapshotProbe::Ended, transfer: None, shutdown: None }
     }
 
     /// Executes queued commands. Returns the maximum sleep after the next step, or `None` to stop.
-    pub fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<Duration> {
+    pub(crate) fn poll(&mut self, driver: &mut Driver) -> Option<Duration> {
         let mut count = 0;
         for command in self.commands.try_iter().take(COMMANDS_PER_STEP_MAX) {
             count += 1;

@@ -6,17 +6,14 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{
-    Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, Unprotected, timeout_fields,
-};
+use crate::config::{Batching, ConfigError, Durability, Timeouts, Unprotected, timeout_fields};
 use crate::core::ReplicaConfig;
-use crate::node::environment::{self, Environment};
+use crate::node::environment::Environment;
 use crate::node::names::{self, NameCache};
 
 /// Applies the members' addresses, and describes the changes.
@@ -27,15 +24,14 @@ pub(super) type ReloadHook = dyn FnMut(&Group) -> Option<String> + Send;
 
 /// A member's configuration file, and the settings in effect.
 #[derive(Debug)]
-pub struct SettingsSource {
+pub(crate) struct SettingsSource {
     /// The path of cluster.toml. If it is `None`, only host names are tracked.
     pub(super) path: Option<PathBuf>,
-    requested: Arc<AtomicBool>,
+    requested: bool,
     pub(super) current: Group,
     /// The durability in the file, which the command line may have overridden.
     durability: Option<Durability>,
     listen_addresses: BTreeMap<u8, SocketAddr>,
-    set_log_level: fn(LogLevel),
     names: NameCache,
     pub(super) environment: Arc<dyn Environment>,
     /// Whether a reload is waiting for a host name to resolve.
@@ -90,17 +86,8 @@ pub enum ReloadError {
 }
 
 impl SettingsSource {
-    /// Creates a source that reloads `path` whenever `requested` is set. `current` holds the settings in
-    /// effect, including overrides.
-    pub fn new(path: PathBuf, requested: Arc<AtomicBool>, current: Group) -> Self {
-        Self { requested, ..Self::with_path(environment::system(), Some(path), current) }
-    }
-
-    pub(super) fn with_path(
-        environment: Arc<dyn Environment>,
-        path: Option<PathBuf>,
-        current: Group,
-    ) -> Self {
+    /// `current` holds the settings in effect, including overrides.
+    pub(super) fn new(environment: Arc<dyn Environment>, path: Option<PathBuf>, current: Group) -> Self {
         let names = NameCache::new(Arc::clone(&environment), &current);
         let file = path.as_ref().and_then(|path| {
             let mut known = NameCache::new(Arc::clone(&environment), &current);
@@ -109,37 +96,12 @@ impl SettingsSource {
                 .ok()
         });
         let listen_addresses = file.as_ref().unwrap_or(&current).listen_addresses.clone();
-        let (requested, durability) = (Arc::default(), file.map(|file| file.durability));
-        Self {
-            path,
-            requested,
-            current,
-            durability,
-            listen_addresses,
-            set_log_level: drop,
-            names,
-            environment,
-            awaits_dns: false,
-        }
+        let (requested, durability) = (false, file.map(|file| file.durability));
+        Self { path, requested, current, durability, listen_addresses, names, environment, awaits_dns: false }
     }
 
-    /// Creates a source that reloads `path` on SIGHUP, which then no longer terminates the process.
-    #[cfg(feature = "hangup")]
-    pub fn on_hangup(path: PathBuf, current: Group) -> std::io::Result<Self> {
-        let requested = Arc::new(AtomicBool::new(false));
-        signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&requested))?;
-        Ok(Self::new(path, requested, current))
-    }
-
-    /// Calls `set` with the file's log level, now and whenever it changes.
-    #[must_use]
-    pub fn with_log(self, set: fn(LogLevel)) -> Self {
-        set(self.current.log_level);
-        Self { set_log_level: set, ..self }
-    }
-
-    pub(super) fn request(&self) {
-        self.requested.store(true, Ordering::Relaxed);
+    pub(super) fn request(&mut self) {
+        self.requested = true;
     }
 
     /// Caches the addresses of the host names in `data_dir`, now and whenever they change.
@@ -170,7 +132,7 @@ impl SettingsSource {
 
     /// Returns whether a reload is due, and clears the request.
     pub(super) fn take_request(&mut self) -> bool {
-        self.requested.swap(false, Ordering::Relaxed) || (self.awaits_dns && self.names.take_changed())
+        std::mem::take(&mut self.requested) || (self.awaits_dns && self.names.take_changed())
     }
 
     /// Applies changed DNS results, and describes the changes.
@@ -240,7 +202,6 @@ impl SettingsSource {
             changes.push(format!("batching = \"{batching}\""));
         }
         if new.log_level != self.current.log_level {
-            (self.set_log_level)(new.log_level);
             changes.push(new.log_level.to_toml_line());
         }
         match new.state_bytes_max {
@@ -262,7 +223,7 @@ impl SettingsSource {
     }
 }
 
-fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), ReloadError> {
+fn check(old: &Group, new: &Group, me: ReplicaId) -> Result<(), ReloadError> {
     let fixed = [
         ("the number of voters", old.voters() != new.voters()),
         ("group", old.group != new.group),
@@ -279,7 +240,6 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         return Err(ReloadError::IncompatibleTimeouts { heartbeat_ms, timeout_ms });
     }
     let needs_restart = [
-        // `observers` is the number of learners.
         ("the replica list by removing an entry", old.observers > new.observers),
         ("this replica's own address", old.replicas.get(me.index()) != new.replicas.get(me.index())),
         ("key_file", old.key_file != new.key_file),
@@ -319,7 +279,7 @@ fn changed_timeouts(old: &Timeouts, new: &Timeouts) -> Vec<String> {
 }
 
 /// Applies the settings that a reload can change.
-pub(super) fn apply_timing(replica: &mut ReplicaConfig, group: &ClusterConfig) {
+pub(super) fn apply_timing(replica: &mut ReplicaConfig, group: &Group) {
     const MS: u64 = 1_000_000;
     let timeouts = &group.timeouts;
     replica.batching = group.batching;
@@ -341,8 +301,7 @@ mod tests {
                         [[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\n";
 
     fn reload_error(change: impl Fn(String) -> String) -> Option<String> {
-        let [old, new] =
-            [FILE.to_owned(), change(FILE.to_owned())].map(|text| ClusterConfig::parse(&text).unwrap());
+        let [old, new] = [FILE.to_owned(), change(FILE.to_owned())].map(|text| Group::parse(&text).unwrap());
         check(&old, &new, ReplicaId(0)).err().map(|error| error.to_string())
     }
 
@@ -379,7 +338,7 @@ mod tests {
             format!("{FILE}[[replicas]]\nindex = 2\naddress = \"10.0.0.{host}:7100\"\nvotes = false\n")
         };
         let [without, wrong, right] =
-            [FILE.to_owned(), with(33), with(3)].map(|text| ClusterConfig::parse(&text).unwrap());
+            [FILE.to_owned(), with(33), with(3)].map(|text| Group::parse(&text).unwrap());
         let accepted = [(&without, &wrong), (&wrong, &right), (&right, &without)]
             .map(|(old, new)| check(old, new, ReplicaId(0)).is_ok());
         assert_eq!(accepted, [true, true, false]);

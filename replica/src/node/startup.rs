@@ -340,7 +340,7 @@ impl Startup {
     fn probe_peers(&mut self, group: Group, names: Box<NameCache>) -> Result<Progress, OpenError> {
         let peers = session::Group::new(&group);
         if let Some(file) = group.key_file.clone() {
-            KeySource::in_environment(Arc::clone(&self.environment), file)
+            KeySource::new(Arc::clone(&self.environment), file)
                 .with_clients(peers.clone())
                 .read_for_member(group.client_key_file.is_some())?;
         }

@@ -44,14 +44,14 @@ thread_local!(static CURRENT: RefCell<SnapshotEncoding> = RefCell::default());
 impl SnapshotEncoding {
     /// Makes this the encoding of the snapshots that `take` starts. It is no argument of `StateMachine::image`, because
     /// an application may wrap a typed state machine in one of its own.
-    pub fn apply_to<T>(self, take: impl FnOnce() -> T) -> T {
+    pub(crate) fn apply_to<T>(self, take: impl FnOnce() -> T) -> T {
         let former = CURRENT.replace(self);
         let taken = take();
         CURRENT.set(former);
         taken
     }
 
-    pub fn current() -> Self {
+    pub(crate) fn current() -> Self {
         CURRENT.with_borrow(Self::clone)
     }
 }

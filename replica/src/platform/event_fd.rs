@@ -13,7 +13,7 @@ pub(crate) struct EventFd {
 }
 
 impl EventFd {
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         #[cfg(target_os = "linux")]
         if !electrode::internal::sys::PORTABLE {
             use rustix::event::{EventfdFlags, eventfd};
@@ -32,13 +32,13 @@ impl EventFd {
         Ok(Self { reader: reader.into(), writer: Some(writer.into()) })
     }
 
-    pub fn signal(&self) -> io::Result<()> {
+    pub(crate) fn signal(&self) -> io::Result<()> {
         rustix::io::write(self.writer.as_ref().unwrap_or(&self.reader), &1u64.to_ne_bytes())?;
         Ok(())
     }
 
     /// Consumes pending signals and returns their number. Fails with `WouldBlock` if there is none.
-    pub fn take(&self) -> io::Result<u64> {
+    pub(crate) fn take(&self) -> io::Result<u64> {
         let mut counts = [[0; 8]; 8];
         rustix::io::read(&self.reader, counts.as_flattened_mut())?;
         Ok(counts.into_iter().map(u64::from_ne_bytes).sum())

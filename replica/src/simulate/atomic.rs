@@ -4,8 +4,8 @@
 
 use std::hash::Hash;
 
-use electrode::{Verdict, GateState};
 use electrode::internal::model::{Action, Control, Kernel, Outcome};
+use electrode::{GateState, Verdict};
 
 use super::bytecode;
 use super::machine::Machine;

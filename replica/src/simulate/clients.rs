@@ -10,7 +10,6 @@ use super::fault_profile::FaultProfile;
 use super::workload::Workload;
 use crate::client::read_batch::ReadBatcher;
 use crate::client::session::{Group, Session};
-use crate::config::ClusterConfig;
 
 pub(super) struct Client {
     pub addr: SocketAddr,
@@ -29,7 +28,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub fn record_request(&mut self) {
+    pub(crate) fn record_request(&mut self) {
         self.request = (self.session.id(), self.session.request());
         self.datagrams = self.session.packets().map(<[u8]>::to_vec).collect();
     }
@@ -53,7 +52,7 @@ pub(super) struct Clients {
 impl Clients {
     pub(super) fn new(
         profile: &FaultProfile,
-        config: &ClusterConfig,
+        config: &crate::Group,
         rng: &mut Rng,
         workload: Box<dyn Workload>,
     ) -> Self {

@@ -1,9 +1,9 @@
 //! Simulated ingress: queues frames on CPUs, steps the kernel programs, and executes their verdicts.
 
+use electrode::GateState;
 use electrode::internal::abi::Kind;
 use electrode::internal::model::{Action, Outcome, Run, Step, frame};
 use electrode::internal::wire;
-use electrode::GateState;
 use electrode::internal::words::GateWord;
 
 use super::bytecode::Programs;

@@ -15,6 +15,7 @@ use electrode::types::{OpNumber, View};
 
 use super::bytecode::{self, Programs};
 use super::check::Violation;
+use super::encoder::SimEncoder;
 use super::fault_profile::{MS, PAYLOAD_BYTES, Timeouts};
 use super::kernel_path::{SimKernel, read_pinned_log};
 use super::keys;
@@ -26,15 +27,16 @@ use super::watched_path::WatchedPath;
 use super::world::{Shared, World, lock};
 use crate::client::session;
 use crate::client::socket::Socket;
+use crate::config::ConfigError;
 use crate::config::group::Group;
 use crate::config::key_file::{KeyFile, KeyFileError};
 use crate::config::lookups::Lookups;
-use crate::config::{ClusterConfig, ConfigError};
 use crate::core::ReplicaConfig;
 use crate::core::identity::Entropy;
 use crate::core::log::LogEntry;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::node::environment::Environment;
+use crate::storage::encoder::Encoder;
 use crate::storage::files::Files;
 use crate::storage::{self, IfEmpty, PinnedLog, StorageError};
 
@@ -76,7 +78,7 @@ impl Environment for SimEnvironment {
     fn read_config(&self, _: &Path) -> Result<Vec<u8>, ConfigError> {
         let mut group = lock(&self.shared).config_of(self.node);
         // `adjust_group` restores these.
-        copy_limits(&ClusterConfig::new(1, group.replicas.clone()), &mut group);
+        copy_limits(&Group::new(1, group.replicas.clone()), &mut group);
         Ok(group.to_toml().into_bytes())
     }
 
@@ -118,18 +120,15 @@ impl Environment for SimEnvironment {
         let segment_bytes =
             if lock(&shared).profile.has_operator { OPERATOR_SEGMENT_BYTES } else { SEGMENT_BYTES };
         let open = || settings.open_simulated(files, pinned, entropy, bugs, segment_bytes);
-        let (mut opened, stepper) = write_files(&shared, node, "opening the directory", open)?;
+        let (opened, stepper) = write_files(&shared, node, "opening the directory", open)?;
 
         let mut world = lock(&shared);
-        if settings.if_empty == IfEmpty::New && !opened.first_life {
+        if settings.if_empty == IfEmpty::New && !opened.is_first_start {
             world.report(Err(Violation::new(
                 "C31",
                 node,
                 "a bootstrap opens a directory whose group has formed",
             )));
-        }
-        if world.uses_legacy_handshake(node) {
-            *opened.meta_mut().starts = Default::default();
         }
         let machine = &mut world.nodes[node];
         (machine.stepper, machine.pinned_log, machine.lost_power) = (stepper, None, false);
@@ -206,6 +205,10 @@ impl Environment for SimEnvironment {
         lock(&self.shared).clients.workload.state_bytes_max()
     }
 
+    fn encoder(&self) -> Box<dyn Encoder> {
+        Box::new(SimEncoder::new(self.shared.clone()))
+    }
+
     fn planted_bugs(&self) -> PlantedBugs {
         lock(&self.shared).bugs
     }
@@ -218,10 +221,9 @@ impl Environment for SimEnvironment {
         let world = lock(&self.shared);
         let profile = &world.profile;
         let Timeouts { leader_timeout_ns, view_change_timeout_ns, .. } = profile.times;
-        // `vow_ns` is the duration of a lease grant. The node has set it.
-        config.vow_ns_max = leader_timeout_ns;
+        config.lease_grant_ns_max = leader_timeout_ns;
         if !profile.grants_leases(self.node) {
-            config.vow_ns = 0;
+            config.lease_grant_ns = 0;
         }
         config.view_change_timeout_ns = view_change_timeout_ns;
         config.formation_wait_ns = 20 * MS;
@@ -246,21 +248,12 @@ impl Environment for SimEnvironment {
     }
 }
 
-fn copy_limits(from: &ClusterConfig, to: &mut ClusterConfig) {
+fn copy_limits(from: &Group, to: &mut Group) {
     (to.log_slots, to.quorum_window, to.payload_bytes_max) =
         (from.log_slots, from.quorum_window, from.payload_bytes_max);
 }
 
 impl World {
-    /// In every fifth seed, the members move from the legacy handshake to the current one as they restart.
-    pub(super) fn mixes_handshakes(&self) -> bool {
-        self.seed % 5 == 4 && !self.has_bad_disk() && !self.profile.has_operator
-    }
-
-    fn uses_legacy_handshake(&self, node: usize) -> bool {
-        self.mixes_handshakes() && self.nodes[node].starts as usize <= 2 * node
-    }
-
     /// In the other seeds, a thread restores each snapshot, and the process waits for it.
     pub(super) fn restores_inline(&self) -> bool {
         self.profile.has_operator || self.seed.is_multiple_of(2)
@@ -271,8 +264,8 @@ impl World {
         if self.profile.has_operator {
             return Entropy { unix_ms: machine.epoch_ms + self.now / MS, random };
         }
-        // The legacy handshake needs incarnations that increase even after a restore, as those from a real clock
-        // do. The low bits of the random number are the step from the directory's last incarnation.
+        // Incarnations increase even after a restore, as those from a real clock do.
+        // The low bits of the random number are the step from the directory's last incarnation.
         const STEP_MASK: u32 = 0xfff;
         let last = machine.volume.confirmed.incarnation & STEP_MASK;
         let step = (machine.starts - 1).saturating_sub(last);

@@ -7,7 +7,6 @@ use fastrand::Rng;
 
 use crate::config::Durability;
 
-
 /// A microsecond in nanoseconds.
 pub(super) const US: u64 = 1_000;
 /// A millisecond in nanoseconds.
@@ -62,7 +61,7 @@ pub struct FaultProfile {
     pub times: Timeouts,
     pub members: usize,
     /// The number of learners, which have the highest indexes.
-    pub observers: usize,
+    pub learners: usize,
     pub durability: Durability,
     /// The group has keys, which rotate during the run. Forged frames lack only the key.
     pub authenticated: bool,
@@ -95,7 +94,7 @@ pub struct FaultProfile {
     pub patience_ms: u64,
     /// How long faults are injected.
     pub faults_ns: u64,
-    /// The maximum duration of a state machine job while faults are injected. With `None`, commits are applied at once.
+    /// The maximum duration of a state machine job while faults are injected. With `None`, each job runs to its end at once.
     pub job_ns_max: Option<u64>,
 
     // Network faults.
@@ -204,7 +203,7 @@ impl FaultProfile {
             },
             durability: if rng.u8(0..3) == 0 { Durability::Process } else { Durability::Disk },
             full_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
-            observers: [0, 0, 0, 0, 0, 1, 1, 2][rng.usize(0..8)],
+            learners: [0, 0, 0, 0, 0, 1, 1, 2][rng.usize(0..8)],
             vote_every_ns: [0, 0, 0, 60 * MS, 200 * MS][rng.usize(0..5)],
             watches: rng.u8(0..5) == 0,
             grows: rng.u8(0..3) > 0,
@@ -240,7 +239,7 @@ impl FaultProfile {
             },
             members: size,
             // An explicit group size counts voters.
-            observers: if members.is_some() { 0 } else { rare.observers.min(size - 2) },
+            learners: if members.is_some() { 0 } else { rare.learners.min(size - 2) },
             durability: durability.unwrap_or([Durability::Memory, rare.durability][rng.usize(0..2)]),
             clients: rng.usize(1..7),
             log_slots: [4, 4, 8, 16][rng.usize(0..4)],
@@ -314,7 +313,7 @@ impl FaultProfile {
     }
 
     pub(super) fn voters(&self) -> usize {
-        self.members - self.observers
+        self.members - self.learners
     }
 
     /// Returns a host's clock rate, in thousandths of real time.

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::wire::{codec, message::Packet, peer::PeerMessage};
+use electrode::internal::abi::Header;
 use electrode::internal::model::frame;
 use electrode::internal::model::frame::Checksum;
-use electrode::internal::abi::Header;
 use electrode::internal::wire;
 
 pub(super) type Frame = Arc<[u8]>;

@@ -1,9 +1,9 @@
 //! Stalls a kernel program from just before a freeze until after the gate has opened again. Stalls of random length
 //! rarely span both, and rarely hold the Prepare that matters.
 
+use electrode::GateState;
 use electrode::internal::abi::Kind;
 use electrode::internal::model::Run;
-use electrode::GateState;
 
 use super::fault_profile::MS;
 use super::frame::header;

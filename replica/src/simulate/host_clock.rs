@@ -15,25 +15,25 @@ pub(super) struct HostClock {
 }
 
 impl HostClock {
-    pub fn halted_until(&self) -> u64 {
+    pub(crate) fn halted_until(&self) -> u64 {
         self.halted_until
     }
 
-    pub fn halt(&mut self, now: u64, until: u64) {
+    pub(crate) fn halt(&mut self, now: u64, until: u64) {
         self.halted_ns += until.saturating_sub(now.max(self.halted_until));
         self.halted_until = self.halted_until.max(until);
     }
 
-    pub fn running_ns(&self, now: u64) -> u64 {
+    pub(crate) fn running_ns(&self, now: u64) -> u64 {
         now.max(self.halted_until) - self.halted_ns
     }
 
-    pub fn advance(&self, now: u64) {
+    pub(crate) fn advance(&self, now: u64) {
         self.running_ns.store(self.running_ns(now), Ordering::Relaxed);
     }
 
     /// Returns the clock that the host's endpoint reads.
-    pub fn share(&self, now: u64) -> Arc<AtomicU64> {
+    pub(crate) fn share(&self, now: u64) -> Arc<AtomicU64> {
         self.advance(now);
         Arc::clone(&self.running_ns)
     }

@@ -7,15 +7,17 @@
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::BorrowedFd;
 
-use electrode::{Result, Verdict, GateState};
-use electrode::internal::abi::BUSY_SHIFT;
 use electrode::auth::Keys;
+use electrode::internal::abi::BUSY_SHIFT;
 use electrode::internal::model::{Kernel, Slot};
 use electrode::internal::read_cache::{CacheEntry, ClientHash};
-use electrode::internal::simulation::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
-use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::internal::simulation::{
+    CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake,
+};
 use electrode::internal::words;
 use electrode::internal::words::GateWord;
+use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{GateState, Result, Verdict};
 
 use super::check::Violation;
 use super::effect::{Killed, effect};
@@ -324,7 +326,7 @@ impl FastPath for SimKernel {
     }
 
     /// Returns how many broadcast templates the egress program has seen.
-    fn carriers_met(&self) -> Option<u64> {
+    fn templates_seen(&self) -> Option<u64> {
         Some(lock(&self.shared).nodes[self.node].templates)
     }
 

@@ -9,8 +9,8 @@ use electrode::auth;
 use electrode::config::{Acks, EndpointConfig};
 use electrode::internal::model::params::{BUSY_TRIES, SWAP_TRIES};
 use electrode::internal::model::{Kernel, Params, PlantedBugs as KernelPlants, Run};
-use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::internal::words::mac_word;
+use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::bytecode::Object;
 use super::dns::DnsView;
@@ -28,7 +28,7 @@ use crate::node::{Admin, StartMode, Startup};
 use crate::storage::IfEmpty;
 use crate::storage::disk::Stepper;
 
-pub(super) type Driver = crate::node::driver::Driver<Box<dyn StateMachine>>;
+pub(super) use crate::node::driver::Driver;
 pub(super) type Replica = crate::core::Replica<Box<dyn StateMachine>>;
 
 /// The size of the kernel read cache. It is small, to force evictions.

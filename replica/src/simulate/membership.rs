@@ -12,6 +12,7 @@ use super::machine::{ConfigFile, Driver, RestartMode};
 use super::world::{RequestedChange, World};
 use crate::config::group::Group;
 use crate::core::ChangeProgress;
+use crate::simulate::coverage::Case;
 
 /// How long the operator repeats a request.
 const REQUEST_TIMEOUT_NS: u64 = 100 * MS;
@@ -104,6 +105,7 @@ impl World {
             return false;
         }
         self.nodes[node].config_file = ConfigFile::Current;
+        self.checker.coverage[Case::ConfigUpdate] += 1;
         trace!(self, "r{node} gets a new cluster.toml");
         true
     }

@@ -42,6 +42,7 @@ mod atomic;
 mod bytecode;
 mod check;
 mod clients;
+mod coverage;
 mod cpu;
 mod damage;
 mod dns;
@@ -49,7 +50,7 @@ mod effect;
 mod encoder;
 mod environment;
 mod event_loop;
-pub mod fault_profile;
+pub(crate) mod fault_profile;
 mod faults;
 mod frame;
 mod gate_races;
@@ -62,7 +63,7 @@ mod membership;
 mod network;
 mod observer;
 pub mod operator;
-pub mod panics;
+pub(crate) mod panics;
 mod processes;
 mod recordings;
 mod refusals;
@@ -81,9 +82,9 @@ pub mod workload;
 mod world;
 
 pub use bytecode::Programs;
-pub use check::{Checked, Committed, Coverage, Violation};
+pub use check::{Checked, Committed, Violation};
+pub use coverage::{Case, Coverage};
 pub use run::{Outcome, Setting, run_workload};
 pub use stepped::SteppedNode;
-
 
 pub const PLANT_HINT: &str = "`--plant list` lists them";

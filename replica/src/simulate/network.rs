@@ -4,11 +4,11 @@ use std::hash::Hasher;
 use std::net::SocketAddr;
 use std::sync::Weak;
 
-use electrode::internal::abi::{HEADER_BYTES, Header, Kind};
 use electrode::Verdict;
+use electrode::internal::abi::{HEADER_BYTES, Header, Kind};
 use electrode::internal::model::frame;
-use electrode::types::OpNumber;
 use electrode::internal::wire;
+use electrode::types::OpNumber;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::check::Ack;
@@ -17,6 +17,7 @@ use super::frame::{Frame, build, header};
 use super::keys;
 use super::trace::WordHasher;
 use super::world::{PORT, SimEvent, World};
+use crate::simulate::coverage::Case;
 use crate::storage::Durability;
 use crate::wire::codec;
 use crate::wire::history::Position;
@@ -94,6 +95,7 @@ impl World {
         }
         let enqueue = |model| self.links[from][to].enqueue(model, frame.len(), self.now, &mut self.rng);
         let Some(delay) = self.profile.link.map_or(Some(0), enqueue) else {
+            self.checker.coverage[Case::FullQueue] += 1;
             return trace!(self, "r{from} to r{to}: the link's queue is full");
         };
         let clogged = self.links[from][to].clogged_until;

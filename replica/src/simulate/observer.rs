@@ -10,6 +10,7 @@ use super::volume::loaded_log;
 use super::world::{Shared, World, lock};
 use crate::core::{Action, GateRole, ReplicaEvent, Warning};
 use crate::node::driver::Observer;
+use crate::simulate::coverage::Case;
 use crate::storage::Opened;
 
 /// Reports a replica's events and actions to the checker.
@@ -54,9 +55,9 @@ impl Observer for CheckerObserver {
             let lease_check = check_no_older_lease(&world, node, *view);
             world.report(lease_check);
         }
-        // `Say` reports an event to the operator.
+        // `Report` reports an event to the operator.
         world.nodes[node].awaits_operator |=
-            matches!(action, Action::Say(ReplicaEvent::AwaitsOperator { .. }));
+            matches!(action, Action::Report(ReplicaEvent::AwaitsOperator { .. }));
         let World { checker, nodes, .. } = &mut *world;
         let disk = &nodes[self.node].volume.confirmed;
         let checked = match action {
@@ -70,7 +71,8 @@ impl Observer for CheckerObserver {
                 checker.on_open_gate(self.node, *role == GateRole::Lead, *view, *last_op, disk)
             }
             Action::Send { message, .. } => checker.on_send(self.node, message, disk),
-            Action::Say(ReplicaEvent::ResumesVoting { view, .. }) => {
+            Action::Report(ReplicaEvent::ResumesVoting { view, .. }) => {
+                checker.coverage[Case::ResumedVoting] += 1;
                 checker.on_resume_voting(self.node, *view, disk)
             }
             Action::Warn(warning @ Warning::Diverged { .. }) => {

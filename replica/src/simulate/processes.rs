@@ -5,7 +5,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::check::Violation;
 use super::effect::{Killed, effect};
-use super::encoder::SimEncoder;
 use super::environment::SimEnvironment;
 use super::fault_profile::{MS, PAYLOAD_BYTES, US};
 use super::machine::{ConfigFile, Driver, Process, RestartMode};
@@ -25,10 +24,10 @@ use crate::node::memory::MemoryWatch;
 use crate::node::runtime::Control;
 use crate::node::startup::open::{OpenError, OpenOptions, Opened};
 use crate::node::startup::{POLL_INTERVAL, Progress, StartMode, Startup};
+use crate::simulate::coverage::Case;
 use crate::storage::files::Files as _;
 use crate::storage::layout::BOOTSTRAP_FILE;
 use crate::storage::{IfEmpty, StorageError};
-use crate::wire::compat::REPLACEMENT_BIT;
 use crate::wire::peer::Refusal;
 
 const CONFIG_FILE: &str = "cluster.toml";
@@ -135,7 +134,7 @@ pub(super) fn start(shared: &Shared, node: usize) {
         let at = world.now + 100 * US;
         return world.schedule(at, SimEvent::Start { node });
     }
-    world.checker.coverage.lives += 1;
+    world.checker.coverage[Case::ProcessStart] += 1;
     let machine = &mut world.nodes[node];
     if let Some(object) = machine.object.take() {
         object.fetch(&mut machine.kernel);
@@ -259,8 +258,13 @@ fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Res
         }
     }
     opened.warnings().iter().for_each(|warning| lock(shared).on_output(node, format!("warning: {warning}")));
-    let node_options =
-        NodeOptions { hints: Some(hint), config_file: Some(CONFIG_FILE.into()), ..NodeOptions::default() };
+    let world = shared.clone();
+    let node_options = NodeOptions {
+        direct_notices: Some(Box::new(move |notice| lock(&world).on_output(node, notice.to_string()))),
+        hints: Some(hint),
+        config_file: Some(CONFIG_FILE.into()),
+        ..NodeOptions::default()
+    };
     let Assembled { mut driver, commands, admin, watchdog, .. } =
         assemble(factory, opened, node_options, clients)?;
 
@@ -272,16 +276,11 @@ fn open_node(shared: &Shared, node: usize, group: Group, mode: StartMode) -> Res
     if restores_inline {
         driver.replica_mut().restore_inline();
     }
-    driver.encode_with(Box::new(SimEncoder::new(shared.clone())));
     driver.observe(Box::new(CheckerObserver { shared: shared.clone(), node }));
-    let world = shared.clone();
-    driver.set_notice_callback(move |notice| lock(&world).on_output(node, notice.to_string()));
     let World { nodes, profile, .. } = &mut *lock(shared);
     let machine = &mut nodes[node];
-    if profile.job_ns_max.is_some() {
-        driver.replica_mut().enable_external_jobs(profile.tests_applications);
-    }
     if profile.tests_applications {
+        driver.replica_mut().poll_background_threads();
         driver.watch_memory(|limit| Ok(MemoryWatch::simulated(limit, machine.free_memory.clone())));
         machine.watchdog = Some(watchdog);
     }
@@ -397,21 +396,14 @@ impl World {
     /// Returns whether a wiped disk (D6), an old cluster's disk (D8) or a full disk explains a driver error.
     fn is_expected_exit(&self, node: usize, error: &DriverError) -> bool {
         match error {
-            // The legacy handshake admits only a higher incarnation, which the replacement of a replacement
-            // may lack. The member has stored a higher one, and its message tells the operator to start it again.
-            DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::Restarted { known }, .. })
-                if self.mixes_handshakes() && known & REPLACEMENT_BIT != 0 =>
-            {
-                true
-            }
             // A restored copy can draw an incarnation again (D7). Its next start draws another.
-            DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::REPEATED, .. })
+            DriverError::Fatal(Fatal::Refused { reason: Refusal::REPEATED, .. })
                 if self.profile.restore_every_ns > 0 =>
             {
                 true
             }
             // A peer has rejected this member.
-            DriverError::Fatal(Fatal::TurnedAway { .. }) => self.nodes[node].restart != RestartMode::Normal,
+            DriverError::Fatal(Fatal::Refused { .. }) => self.nodes[node].restart != RestartMode::Normal,
             // The cluster IDs differ. That is also expected of a wiped member, which may have joined the old cluster.
             DriverError::Fatal(Fatal::OtherFounding { .. }) => {
                 let is_new = matches!(self.nodes[node].restart, RestartMode::Wiped { .. });

@@ -7,6 +7,7 @@ use super::fault_profile::{MS, US};
 use super::frame::Frame;
 use super::links::RecordedFrame;
 use super::world::{SimEvent, World};
+use crate::simulate::coverage::Case;
 
 /// How many of a link's earliest and latest frames are recorded.
 const FIRST_MAX: usize = 60;
@@ -68,7 +69,7 @@ impl World {
         let mut at = self.now;
         for frame in frames.into_iter().skip(start).take(BURST_MAX) {
             at += self.rng.u64(0..=gap);
-            self.checker.coverage.played_back += 1;
+            self.checker.coverage[Case::Replay] += 1;
             self.schedule(at, SimEvent::Arrive { node: to, frame });
         }
         trace!(self, "frames from r{from} to r{to} are replayed");

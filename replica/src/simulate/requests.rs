@@ -193,6 +193,6 @@ impl World {
     /// Returns whether the network drops this frame because it reports a member's wall-clock time.
     pub(super) fn loses_clock_report(&self, frame: &[u8]) -> bool {
         self.clients.workload.loses_clock_reports(self.now)
-            && matches!(peer_message(frame), Some(PeerMessage::Host { .. } | PeerMessage::Info(_)))
+            && matches!(peer_message(frame), Some(PeerMessage::Info(_)))
     }
 }

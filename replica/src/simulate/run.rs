@@ -6,7 +6,8 @@ use electrode::Verdict;
 use fastrand::Rng;
 
 use super::bytecode::Programs;
-use super::check::{Coverage, Violation};
+use super::check::Violation;
+use super::coverage::Coverage;
 use super::event_loop::{Simulator, run_until};
 use super::fault_profile::{FaultProfile, MS, US};
 use super::machine::{Process, RestartMode};
@@ -149,10 +150,6 @@ impl World {
     }
 
     pub(super) fn take_outcome(&mut self, ops: u64, responses: u64) -> Outcome {
-        let split_commands = self.checker.split_commands;
-        if split_commands > 0 && self.violation.is_none() {
-            trace!(self, "commands that were split to fill a batch: {split_commands}");
-        }
         Outcome {
             seed: self.seed,
             violation: self.violation.take(),

@@ -17,7 +17,6 @@ use super::check::Violation;
 pub use super::scenario_state::Application;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 
-
 /// A parsed scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -74,7 +73,7 @@ impl fmt::Display for Failure {
 #[derive(Clone, Debug)]
 pub struct ScenarioResult {
     /// The failure, if any.
-    pub spoiled: Option<Failure>,
+    pub failure: Option<Failure>,
     /// The lines of the trace.
     pub trace: Vec<String>,
 }

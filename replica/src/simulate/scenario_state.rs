@@ -7,7 +7,6 @@ use electrode::internal::abi::Kind;
 use super::frame::{Frame, header, peer_message};
 use super::workload::Workload;
 use crate::client::session::Group;
-use crate::config::ClusterConfig;
 
 /// The service that a scenario runs.
 #[derive(Copy, Clone)]
@@ -84,7 +83,7 @@ pub(super) struct ScenarioState {
 }
 
 impl ScenarioState {
-    pub(super) fn new(config: &ClusterConfig, keys: bool, application: Application) -> Self {
+    pub(super) fn new(config: &crate::Group, keys: bool, application: Application) -> Self {
         let members = config.replicas.len();
         Self {
             application,

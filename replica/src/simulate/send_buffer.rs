@@ -20,7 +20,7 @@ pub(super) struct SendBuffer {
 
 impl SendBuffer {
     /// Accounts for a send. If the buffer is full, it fails whatever the destination is.
-    pub fn charge(&mut self, now: u64, bytes: usize, answers_arp: bool) -> io::Result<()> {
+    pub(crate) fn charge(&mut self, now: u64, bytes: usize, answers_arp: bool) -> io::Result<()> {
         self.waiting.retain(|(until, _)| now < *until);
         if self.waiting.iter().map(|(_, bytes)| bytes).sum::<usize>() >= BYTES_MAX {
             return Err(io::ErrorKind::WouldBlock.into());

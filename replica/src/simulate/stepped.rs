@@ -54,7 +54,7 @@ impl SteppedNode {
         let clients = options.attach_clients();
         let mut node =
             assemble(Factory::boxed(M::default), options.open()?, NodeOptions::default(), clients)?;
-        node.driver.replica_mut().enable_external_jobs(true);
+        node.driver.replica_mut().poll_background_threads();
         Ok(Self(node))
     }
 

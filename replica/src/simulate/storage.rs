@@ -17,7 +17,9 @@ use crate::core::stored_batches::StoredBatches;
 use crate::core::{ReplicaMeta, log::LogEntry};
 use crate::storage::disk::{LogSpace, SHORT_WRITE_TIME_MAX};
 use crate::storage::files::Fault;
-use crate::storage::{Durability, HistoryRecord, Progress, Storage, StorageError, SyncPolicy, SyncStatus};
+use crate::storage::{
+    Durability, HistoryRecord, Progress, ShortWrite, Storage, StorageError, SyncPolicy, SyncStatus,
+};
 
 impl World {
     /// Schedules the completion of the background work that the storage has now.
@@ -165,12 +167,6 @@ impl WatchedStorage {
         self.completions[0].1
     }
 
-    fn begin_snapshot(&self, op: OpNumber) {
-        effect(&self.shared, self.node, "storing a snapshot");
-        // Record the commit now, because the process may die after writing the snapshot but before announcing the commit.
-        lock(&self.shared).check_commit(self.node, op);
-    }
-
     fn confirm_progress(&self, progress: Option<Progress>) {
         let mut world = lock(&self.shared);
         let confirmed = &mut world.nodes[self.node].volume.confirmed;
@@ -180,6 +176,8 @@ impl WatchedStorage {
     }
 }
 
+// A default would silently replace a part of the production storage.
+#[deny(clippy::missing_trait_methods)]
 impl Storage for WatchedStorage {
     fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
         self.delay_save();
@@ -200,10 +198,10 @@ impl Storage for WatchedStorage {
         self.write("saving a peer's storage ID", |storage| storage.save_member(peer, storage_id), confirm)
     }
 
-    fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
+    fn save_meta(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         self.write(
             "saving the identity",
-            |storage| storage.save_past(meta),
+            |storage| storage.save_meta(meta),
             |confirmed| confirmed.meta = meta.clone(),
         )
     }
@@ -212,8 +210,13 @@ impl Storage for WatchedStorage {
         self.inner.save_history(record, sync);
     }
 
-    fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        self.enqueue(entry).map(|()| self.start_writing())
+    /// `World::schedule_background` models short writes, because they must take virtual time.
+    fn short_write(&self) -> Option<ShortWrite> {
+        None
+    }
+
+    fn log_syncs(&self) -> u64 {
+        self.inner.log_syncs()
     }
 
     fn enqueue(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
@@ -257,17 +260,10 @@ impl Storage for WatchedStorage {
         if self.stages_snapshots { self.inner.snapshot_staging() } else { Staging::default() }
     }
 
-    fn snapshot(&mut self, op: OpNumber, bytes: Bytes) -> Result<(), StorageError> {
-        self.begin_snapshot(op);
-        self.inner.snapshot(op, bytes)
-    }
-
-    /// Covers both paths: the driver encodes the snapshot on even hosts, and the storage does on odd ones.
-    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<Option<Box<Snapshot>>, StorageError> {
-        if self.node.is_multiple_of(2) {
-            return Ok(Some(snapshot));
-        }
-        self.begin_snapshot(snapshot.op());
+    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<(), StorageError> {
+        effect(&self.shared, self.node, "storing a snapshot");
+        // Record the commit now, because the process may die after writing the snapshot but before announcing the commit.
+        lock(&self.shared).check_commit(self.node, snapshot.op());
         self.inner.write_snapshot(snapshot)
     }
 

@@ -38,9 +38,9 @@ impl Confirmed {
         let snapshot = opened.snapshot.as_ref().map(|(op, _)| *op);
         Self {
             incarnation: persisted.incarnation,
-            views: (!opened.first_life).then_some((persisted.view, persisted.last_normal_view)),
+            views: (!opened.is_first_start).then_some((persisted.view, persisted.last_normal_view)),
             meta: opened.meta().clone(),
-            peer_storage_ids: persisted.peer_storage_ids().to_vec(),
+            peer_storage_ids: persisted.peer_storage_ids.to_vec(),
             durable: opened.log.last().map(|entry| entry.last).max(snapshot).unwrap_or_default(),
             ack_limit: None,
         }
@@ -126,14 +126,14 @@ impl Volume {
         batch::encode_header(CLUSTER_ID, &mut payload);
         BatchEntry::NO_OP.encode(&mut payload);
         let (view, op, volume) = (View(members as u64), OpNumber(1), Self::default());
-        let Opened { mut storage, past: mut meta, .. } =
+        let Opened { mut storage, mut meta, .. } =
             Self::open(&volume.files, storage::Settings { if_empty: IfEmpty::New, ..settings })?;
         storage.append(&LogEntry { view, first: op, last: op, payload: payload.into() })?;
         for peer in (0..members as u8).map(ReplicaId).filter(|peer| *peer != settings.id) {
             storage.save_member(peer, STORAGE_ID)?;
         }
         meta.set_cluster_id(CLUSTER_ID);
-        storage.save_past(&meta)?;
+        storage.save_meta(&meta)?;
         storage.save_state(view, view)?;
         Ok(volume)
     }

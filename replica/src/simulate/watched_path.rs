@@ -6,10 +6,12 @@
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 
-use electrode::{Result, Verdict};
 use electrode::auth::Keys;
-use electrode::internal::simulation::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
+use electrode::internal::simulation::{
+    CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake,
+};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
+use electrode::{Result, Verdict};
 
 use super::effect::effect;
 use super::world::{Shared, lock};
@@ -134,8 +136,8 @@ impl FastPath for WatchedPath {
     }
 
     /// Returns until when the previous incarnation's programs may still send acks.
-    fn earlier_life_ends_ns(&self) -> u64 {
-        self.inner.earlier_life_ends_ns()
+    fn previous_incarnation_ends_ns(&self) -> u64 {
+        self.inner.previous_incarnation_ends_ns()
     }
 
     fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
@@ -166,8 +168,8 @@ impl FastPath for WatchedPath {
     }
 
     /// Returns how many broadcast templates the egress program has seen.
-    fn carriers_met(&self) -> Option<u64> {
-        self.inner.carriers_met()
+    fn templates_seen(&self) -> Option<u64> {
+        self.inner.templates_seen()
     }
 
     fn arm(&mut self, wake: Wake) {

@@ -9,7 +9,6 @@ use super::trace::Trace;
 use crate::client::session::RequestError;
 use crate::machine::{Factory, RequestKind, StateMachine};
 
-
 /// The size of every client table.
 pub(crate) const CLIENT_SESSIONS_MAX: usize = 64;
 

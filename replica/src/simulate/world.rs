@@ -290,7 +290,7 @@ fn cluster_config(profile: &FaultProfile) -> Group {
     let replicas = (1..=profile.members).map(|host| SocketAddr::from(([10, 0, 0, host as u8], PORT)));
     let mut config = Group::new(1, replicas.collect());
     // The number of learners.
-    config.observers = profile.observers;
+    config.observers = profile.learners;
     config.set_durability(profile.durability);
     // The simulated clients have no key file, and some seeds run without keys.
     config.protected = false;

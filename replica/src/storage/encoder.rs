@@ -1,9 +1,6 @@
 //! Encodes snapshots off the driver's thread.
 
-use bytes::Bytes;
 use electrode::types::OpNumber;
-use std::collections::VecDeque;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -11,109 +8,49 @@ use crate::core::snapshot::{Snapshot, SnapshotStream};
 use crate::machine::panic_message;
 use crate::platform::lower_thread_priority;
 
-/// Encodes snapshots in the background.
-pub trait Encoder: Send {
-    /// Starts to encode a snapshot into memory.
-    fn encode(&mut self, snapshot: Box<Snapshot>);
-
-    /// Takes an encoded snapshot, with its op.
-    fn take(&mut self) -> Option<(OpNumber, Bytes)>;
-
+/// Encodes snapshots in the background, for a peer or a backup.
+pub(crate) trait Encoder: Send {
     /// Starts to encode a snapshot as a stream of chunks.
-    fn write(&mut self, snapshot: Box<Snapshot>) {
-        self.encode(snapshot);
-    }
+    fn start(&mut self, snapshot: Box<Snapshot>);
 
-    /// Takes a stream that has started, with its op.
-    fn take_stream(&mut self) -> Option<(OpNumber, SnapshotStream)> {
-        None
-    }
-
-    /// Takes the reason why a snapshot has failed.
-    fn failure(&mut self) -> Option<String> {
-        None
-    }
+    /// Takes a stream that has started, with its op, or the reason why a snapshot has failed.
+    fn poll(&mut self) -> Option<Encoded>;
 }
 
-/// Spawns a thread per snapshot, as there is rarely more than one at a time.
-#[derive(Debug)]
-pub struct ThreadEncoder {
-    done: Receiver<EncodeResult>,
-    sender: Sender<EncodeResult>,
-    in_memory: VecDeque<(OpNumber, Bytes)>,
-    streams: VecDeque<(OpNumber, SnapshotStream)>,
-    failure: Option<String>,
-}
+pub(crate) type Encoded = Result<(OpNumber, SnapshotStream), String>;
 
+/// Spawns a low-priority thread per snapshot, as there is rarely more than one at a time.
 #[derive(Debug)]
-enum EncodeResult {
-    InMemory(OpNumber, Bytes),
-    Stream(OpNumber, SnapshotStream),
-    Failed(String),
+pub(crate) struct ThreadEncoder {
+    done: Receiver<Encoded>,
+    sender: Sender<Encoded>,
 }
 
 impl Default for ThreadEncoder {
     fn default() -> Self {
         let (sender, done) = channel();
-        Self { done, sender, in_memory: VecDeque::new(), streams: VecDeque::new(), failure: None }
-    }
-}
-
-impl ThreadEncoder {
-    /// Runs `work` on a low-priority thread. Its result is dropped if the replica has stopped.
-    fn run(&self, work: impl FnOnce(&Sender<EncodeResult>) -> io::Result<()> + Send + 'static) {
-        let sender = self.sender.clone();
-        std::thread::spawn(move || {
-            lower_thread_priority();
-            let failure = match catch_unwind(AssertUnwindSafe(|| work(&sender))) {
-                Ok(Ok(())) => return,
-                Ok(Err(error)) => error.to_string(),
-                Err(panic) => panic_message(&*panic),
-            };
-            let _ = sender.send(EncodeResult::Failed(failure));
-        });
-    }
-
-    fn collect_results(&mut self) {
-        for done in self.done.try_iter() {
-            match done {
-                EncodeResult::InMemory(op, bytes) => self.in_memory.push_back((op, bytes)),
-                EncodeResult::Stream(op, stream) => self.streams.push_back((op, stream)),
-                EncodeResult::Failed(reason) => self.failure = Some(reason),
-            }
-        }
+        Self { done, sender }
     }
 }
 
 impl Encoder for ThreadEncoder {
-    fn encode(&mut self, snapshot: Box<Snapshot>) {
-        self.run(move |done| {
-            let (op, bytes) = (snapshot.op(), snapshot.encode_verified()?);
-            let _ = done.send(EncodeResult::InMemory(op, bytes));
-            Ok(())
-        });
-    }
-
-    fn take(&mut self) -> Option<(OpNumber, Bytes)> {
-        self.collect_results();
-        self.in_memory.pop_front()
-    }
-
-    fn write(&mut self, snapshot: Box<Snapshot>) {
-        self.run(move |done| {
-            let on_start = |stream| {
-                let _ = done.send(EncodeResult::Stream(snapshot.op(), stream));
+    fn start(&mut self, snapshot: Box<Snapshot>) {
+        // A send fails only if the replica has stopped.
+        let sender = self.sender.clone();
+        std::thread::spawn(move || {
+            lower_thread_priority();
+            let write = || snapshot.write(|stream| _ = sender.send(Ok((snapshot.op(), stream))));
+            let failure = match catch_unwind(AssertUnwindSafe(write)) {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => error.to_string(),
+                Err(panic) => panic_message(&*panic),
             };
-            snapshot.write(on_start)
+            let _ = sender.send(Err(failure));
         });
     }
 
-    fn take_stream(&mut self) -> Option<(OpNumber, SnapshotStream)> {
-        self.streams.pop_front()
-    }
-
-    fn failure(&mut self) -> Option<String> {
-        self.failure.take()
+    fn poll(&mut self) -> Option<Encoded> {
+        self.done.try_recv().ok()
     }
 }
 
@@ -129,14 +66,8 @@ mod tests {
         let mut snapshot = Service::<Store>::new(8).snapshot(OpNumber(3));
         snapshot.image = Image::new(0, move |_| write());
         let mut encoder = ThreadEncoder::default();
-        encoder.encode(Box::new(snapshot));
-        loop {
-            match (encoder.take(), encoder.failure()) {
-                (Some((op, _)), None) => return Ok(op),
-                (None, Some(reason)) => return Err(reason),
-                _ => std::thread::yield_now(),
-            }
-        }
+        encoder.start(Box::new(snapshot));
+        encoder.done.recv().unwrap().map(|(op, _)| op)
     }
 
     #[test]

@@ -5,46 +5,46 @@
 
 /// The name of the state file.
 pub const STATE_FILE: &str = "replica.json";
-pub const META_FILE: &str = "past.json";
-pub const STARTS_FILE: &str = "starts.json";
-pub const HISTORY_FILE: &str = "history";
-pub const WATERMARK_FILE: &str = "watermark";
+pub(crate) const META_FILE: &str = "past.json";
+pub(crate) const STARTS_FILE: &str = "starts.json";
+pub(crate) const HISTORY_FILE: &str = "history";
+pub(crate) const WATERMARK_FILE: &str = "watermark";
 /// Version 0.1.1 writes the watermark to this file when the log is idle.
-pub const LEGACY_WATERMARK_FILE: &str = "synced.json";
-pub const SYNC_MARK_FILE: &str = "sync-mark";
-pub const PROCESS_FILE: &str = "process.json";
-pub const MOUNT_FILE: &str = "mount.json";
-pub const MACHINE_FILE: &str = "machine.json";
-pub const HOSTS_FILE: &str = "hosts.json";
+pub(crate) const LEGACY_WATERMARK_FILE: &str = "synced.json";
+pub(crate) const SYNC_MARK_FILE: &str = "sync-mark";
+pub(crate) const PROCESS_FILE: &str = "process.json";
+pub(crate) const MOUNT_FILE: &str = "mount.json";
+pub(crate) const MACHINE_FILE: &str = "machine.json";
+pub(crate) const HOSTS_FILE: &str = "hosts.json";
 /// The operator's mark that this member may help to form a new group (D31). The next start removes it.
-pub const BOOTSTRAP_FILE: &str = "bootstrap";
-pub const BALLAST_FILE: &str = "spare";
+pub(crate) const BOOTSTRAP_FILE: &str = "bootstrap";
+pub(crate) const BALLAST_FILE: &str = "spare";
 /// The name, before its suffix, under which a deleted file is stored again.
-pub const RESTORED_FILE: &str = "restored";
+pub(crate) const RESTORED_FILE: &str = "restored";
 
-pub const SEGMENT_PREFIX: &str = "wal-";
-pub const SNAPSHOT_PREFIX: &str = "snapshot-";
+pub(crate) const SEGMENT_PREFIX: &str = "wal-";
+pub(crate) const SNAPSHOT_PREFIX: &str = "snapshot-";
 
 /// Suffix of a file that is not finished. Such files are removed at start.
-pub const UNFINISHED: &str = ".new";
+pub(crate) const UNFINISHED: &str = ".new";
 /// This and a number follow the name of a damaged file that was set aside (D11).
-pub const DAMAGED: &str = ".damaged-";
+pub(crate) const DAMAGED: &str = ".damaged-";
 /// This and a number follow the name of a file that somebody had put in the place of one in use (D27).
-pub const DISPLACED: &str = ".displaced-";
+pub(crate) const DISPLACED: &str = ".displaced-";
 
-pub fn segment_name(number: u64) -> String {
+pub(crate) fn segment_name(number: u64) -> String {
     format!("{SEGMENT_PREFIX}{number:012}")
 }
 
-pub fn snapshot_name(number: u64) -> String {
+pub(crate) fn snapshot_name(number: u64) -> String {
     format!("{SNAPSHOT_PREFIX}{number:012}")
 }
 
-pub fn segment_number(name: &str) -> Option<u64> {
+pub(crate) fn segment_number(name: &str) -> Option<u64> {
     number_after(SEGMENT_PREFIX, name)
 }
 
-pub fn snapshot_number(name: &str) -> Option<u64> {
+pub(crate) fn snapshot_number(name: &str) -> Option<u64> {
     number_after(SNAPSHOT_PREFIX, name)
 }
 
@@ -53,12 +53,12 @@ fn number_after(prefix: &str, name: &str) -> Option<u64> {
     name.strip_prefix(prefix).filter(is_number)?.parse().ok()
 }
 
-pub fn is_segment(name: &str) -> bool {
+pub(crate) fn is_segment(name: &str) -> bool {
     segment_number(name).is_some()
 }
 
 /// Returns whether opening a log reads this file.
-pub fn is_state_file(name: &str) -> bool {
+pub(crate) fn is_state_file(name: &str) -> bool {
     let metadata = [
         STATE_FILE,
         META_FILE,
@@ -72,7 +72,7 @@ pub fn is_state_file(name: &str) -> bool {
 }
 
 /// Returns whether a running replica stores this file again if somebody deletes it (D27).
-pub fn is_protected(name: &str) -> bool {
+pub(crate) fn is_protected(name: &str) -> bool {
     is_state_file(name) || [PROCESS_FILE, MOUNT_FILE, MACHINE_FILE].contains(&name)
 }
 

@@ -27,7 +27,11 @@ struct Contents {
 }
 
 /// Checks that the directory `dir`, which holds `log`, belongs to `machine`. Writes nothing.
-pub fn check_machine(dir: &Path, machine: &impl StateMachine, log: &[LogEntry]) -> Result<(), StorageError> {
+pub(crate) fn check_machine(
+    dir: &Path,
+    machine: &impl StateMachine,
+    log: &[LogEntry],
+) -> Result<(), StorageError> {
     check_recorded(dir, parse(dir, std::fs::read(dir.join(MACHINE_FILE)))?, machine, log)
 }
 

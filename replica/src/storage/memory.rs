@@ -13,12 +13,12 @@ use super::{IfEmpty, Opened, Persisted, Progress, Storage, StorageError, ballast
 use crate::core::ReplicaMeta;
 use crate::core::identity::Entropy;
 use crate::core::log::LogEntry;
-use crate::core::snapshot::Staging;
+use crate::core::snapshot::{Snapshot, Staging};
 use crate::storage::Durability;
 
 /// Stores the metadata files if there is a directory, and discards the log and snapshots. A failed write can
 /// be retried, because each attempt writes a new file.
-pub struct MemoryStorage {
+pub(crate) struct MemoryStorage {
     directory: Option<(Arc<dyn Files>, StateFile)>,
 }
 
@@ -47,18 +47,17 @@ impl MemoryStorage {
 
     /// Creates a storage for a replica without a data directory. Such a replica must not restart, because it
     /// would forget its votes (D3).
-    pub fn without_directory(id: ReplicaId, config_hash: u64) -> Opened {
+    pub(crate) fn without_directory(id: ReplicaId, config_hash: u64) -> Opened {
         let entropy = host_entropy();
         let (incarnation, storage_id) = entropy.first_start(false);
         let persisted = Persisted {
             id,
             incarnation,
-            born: storage_id,
+            storage_id,
             view: View(0),
             last_normal_view: View(0),
             config_hash,
-            // The peers' storage IDs.
-            met: Vec::new(),
+            peer_storage_ids: Vec::new(),
         };
         let mut meta = ReplicaMeta::default();
         meta.record_incarnation(0, incarnation);
@@ -78,13 +77,12 @@ impl Storage for MemoryStorage {
         state.save_peer(&**files, peer, storage_id)
     }
 
-    /// Stores the metadata for rollback detection.
-    fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
+    fn save_meta(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         let Some((files, _)) = &self.directory else { return Ok(()) };
         meta_file::write(&**files, meta)
     }
 
-    fn append(&mut self, _entry: &LogEntry) -> Result<(), StorageError> {
+    fn enqueue(&mut self, _entry: &LogEntry) -> Result<(), StorageError> {
         Ok(())
     }
 
@@ -102,7 +100,7 @@ impl Storage for MemoryStorage {
         Staging::new(|| Box::new(std::io::sink()))
     }
 
-    fn snapshot(&mut self, _op: OpNumber, _bytes: Bytes) -> Result<(), StorageError> {
+    fn write_snapshot(&mut self, _: Box<Snapshot>) -> Result<(), StorageError> {
         Ok(())
     }
 

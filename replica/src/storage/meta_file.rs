@@ -29,8 +29,8 @@ pub(super) fn begin_incarnation(
     // before writing this file has not marked its log as incomplete yet, so treat this as its first start
     // (D9).
     let previous =
-        if is_replacement(persisted.storage_id()) && meta == ReplicaMeta::default() { 0 } else { previous };
-    if previous == 0 && is_replacement(persisted.storage_id()) {
+        if is_replacement(persisted.storage_id) && meta == ReplicaMeta::default() { 0 } else { previous };
+    if previous == 0 && is_replacement(persisted.storage_id) {
         // Discards the state of an interrupted first start.
         meta = ReplicaMeta::default();
         meta.mark_log_incomplete();

@@ -12,10 +12,10 @@
 
 mod ballast;
 mod checked;
-pub mod disk;
-pub mod encoder;
+pub(crate) mod disk;
+pub(crate) mod encoder;
 mod error;
-pub mod files;
+pub(crate) mod files;
 pub(crate) mod first_start;
 pub(crate) mod layout;
 pub(crate) mod machine_file;
@@ -27,6 +27,7 @@ mod restoring;
 mod state_file;
 mod unused;
 mod volume;
+pub(crate) mod whole;
 
 use std::io::{Read, Take};
 use std::mem::take;
@@ -36,23 +37,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use electrode::pinned_log;
 use electrode::types::{OpNumber, ReplicaId, View};
 
-pub use crate::config::Durability;
-pub use crate::core::{SyncPolicy, SyncStatus};
-pub use disk::{HistoryRecord, ShortWrite};
+pub(crate) use crate::config::Durability;
+pub(crate) use crate::core::{SyncPolicy, SyncStatus};
+pub(crate) use disk::{HistoryRecord, ShortWrite};
 pub use error::StorageError;
 pub use layout::STATE_FILE;
-pub use machine_file::check_machine;
-pub use memory::MemoryStorage;
+pub(crate) use machine_file::check_machine;
+pub(crate) use memory::MemoryStorage;
+pub use process::KernelLog;
 #[cfg(feature = "simulation")]
 pub(crate) use process::PinnedLog;
-pub use process::{KernelLog, open as open_with_kernel_log};
 #[cfg(feature = "simulation")]
 pub(crate) use reader::read_files;
 pub(crate) use reader::read_start_state;
-pub use reader::{Contents, read};
+pub(crate) use reader::{Contents, read};
 pub(crate) use restoring::RestoringFiles;
 pub(crate) use volume::GAIN_DIVISOR;
 pub use volume::VolumeReport;
@@ -60,11 +60,10 @@ pub use volume::VolumeReport;
 use crate::core::log::LogEntry;
 use crate::core::snapshot::{Snapshot, Staging};
 use crate::core::stored_batches::StoredBatches;
-use crate::core::{LogState, ReplicaConfig, ReplicaMeta, StoredState};
-use disk::{FoundLog, Options, Owner};
-use files::{Files, RealFiles};
+use crate::core::{ReplicaConfig, ReplicaMeta, StoredState};
+use disk::{Options, Owner};
+use files::Files;
 pub(crate) use unused::reset_if_unused;
-
 
 /// Default of `loss_window_ms`.
 pub(crate) const LOSS_WINDOW_DEFAULT: Duration = Duration::from_secs(1);
@@ -77,7 +76,7 @@ pub struct Persisted {
     /// The current incarnation.
     pub incarnation: u32,
     /// The storage ID: the incarnation that created this directory.
-    pub born: u32,
+    pub storage_id: u32,
     /// Current view.
     pub view: View,
     /// Last view in which the replica was in normal operation (U4).
@@ -85,19 +84,7 @@ pub struct Persisted {
     /// Hash of the configuration.
     pub config_hash: u64,
     /// Each peer's storage ID, by index. It is 0 or absent before the first handshake (D6).
-    pub met: Vec<u32>,
-}
-
-impl Persisted {
-    /// Returns the storage ID of the data directory (D6).
-    pub fn storage_id(&self) -> u32 {
-        self.born
-    }
-
-    /// Returns the storage ID of each peer, by index. 0 or a missing element means that the peer is unknown.
-    pub fn peer_storage_ids(&self) -> &[u32] {
-        &self.met
-    }
+    pub peer_storage_ids: Vec<u32>,
 }
 
 /// How much of the log is durable. With durability `process`, a write to the page cache counts as durable
@@ -119,23 +106,16 @@ pub trait Storage: Send {
     /// Durably stores a peer's storage ID (D6).
     fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError>;
 
-    /// Durably stores the state for rollback detection (D7). With the default, which stores nothing, the
-    /// member appears to run version 0.1.0.
-    fn save_past(&mut self, _meta: &ReplicaMeta) -> Result<(), StorageError> {
-        Ok(())
-    }
+    /// Durably stores the state for rollback detection (D7).
+    fn save_meta(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError>;
 
     /// Queues a write of the replica's commit history, like [`Self::enqueue`] (D17). If `sync` is true, the
     /// record is on disk before any later write to the log.
     fn save_history(&mut self, _record: &HistoryRecord, _sync: bool) {}
 
-    /// Queues a batch for appending. [`Storage::poll`] reports when it is durable. Blocks while the queue is full.
-    fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError>;
-
-    /// Like [`Self::append`], but writing may wait for [`Self::start_writing`], so that a burst of batches shares one sync.
-    fn enqueue(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        self.append(entry)
-    }
+    /// Queues a batch for appending, and blocks while the queue is full. [`Storage::poll`] reports when the batch is durable.
+    /// Writing may wait for [`Self::start_writing`], so that a burst of batches shares one sync.
+    fn enqueue(&mut self, entry: &LogEntry) -> Result<(), StorageError>;
 
     /// Starts writing the batches that [`Self::enqueue`] has queued.
     fn start_writing(&mut self) {}
@@ -163,13 +143,12 @@ pub trait Storage: Send {
         Ok(None)
     }
 
-    /// Returns the reader for the batches in [`Opened::log`] whose payloads were left on disk. Only a node's storage leaves any.
+    /// Returns the reader for the batches in [`Opened::log`] whose payloads were left on disk.
     fn stored_batches(&self) -> StoredBatches {
         StoredBatches::default()
     }
 
-    /// Returns the space that the log allocates in advance. Only a node's storage does that.
-    #[doc(hidden)]
+    /// Returns the space that the log allocates in advance.
     fn log_space(&self) -> Option<disk::LogSpace> {
         None
     }
@@ -177,20 +156,12 @@ pub trait Storage: Send {
     /// Tells the storage whether its volume is so full that it should keep no more files for reuse than it must.
     fn set_space_low(&mut self, _is_low: bool) {}
 
-    /// Returns the staging area that stores incoming snapshots as they arrive. By default, they are collected
-    /// in memory for [`Storage::install`].
-    fn snapshot_staging(&self) -> Staging {
-        Staging::default()
-    }
+    /// Returns the staging area that stores incoming snapshots as they arrive.
+    fn snapshot_staging(&self) -> Staging;
 
-    /// Writes a snapshot in the background, and then deletes the log up to its op. It replaces a snapshot that is still queued.
-    fn snapshot(&mut self, op: OpNumber, bytes: Bytes) -> Result<(), StorageError>;
-
-    /// Like [`Storage::snapshot`], but encodes the state while writing it, which avoids a copy in memory. A
-    /// storage without support for this returns the snapshot for the caller to encode.
-    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<Option<Box<Snapshot>>, StorageError> {
-        Ok(Some(snapshot))
-    }
+    /// Encodes and writes a snapshot in the background, and then deletes the log up to its op. It replaces a snapshot
+    /// that is still queued.
+    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<(), StorageError>;
 
     /// Takes the reason why a snapshot could not be encoded.
     fn snapshot_failure(&mut self) -> Option<String> {
@@ -240,6 +211,13 @@ pub trait Storage: Send {
     fn fd(&self) -> Option<BorrowedFd<'_>>;
 }
 
+impl dyn Storage {
+    /// Queues a batch, and starts to write it.
+    pub fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
+        self.enqueue(entry).map(|()| self.start_writing())
+    }
+}
+
 /// How to treat a directory without `replica.json`.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub enum IfEmpty {
@@ -263,14 +241,14 @@ pub struct Opened {
     /// The storage.
     pub storage: Box<dyn Storage>,
     /// Whether this is a first start: no earlier incarnation has saved a view.
-    pub first_life: bool,
+    pub is_first_start: bool,
     /// The stored state, with the new incarnation.
     pub persisted: Persisted,
     /// The stored state for rollback detection, including the new incarnation (D7).
-    pub past: ReplicaMeta,
+    pub meta: ReplicaMeta,
     /// The log after the snapshot. The first batch may begin at or before the snapshot's op.
     pub log: Vec<LogEntry>,
-    /// The snapshot, if there is one.
+    /// The snapshot, if there is one. Its bytes are empty while they are only on disk.
     pub snapshot: Option<(OpNumber, Bytes)>,
     /// A line for each repair, for the operator.
     pub warnings: Vec<String>,
@@ -281,25 +259,25 @@ pub struct Opened {
 impl Opened {
     /// Returns the stored metadata, which includes the incarnation history (D7).
     pub fn meta(&self) -> &ReplicaMeta {
-        &self.past
+        &self.meta
     }
 
     pub(crate) fn meta_mut(&mut self) -> &mut ReplicaMeta {
-        &mut self.past
+        &mut self.meta
     }
 
     /// Makes the metadata durable.
     pub(crate) fn save_meta(&mut self) -> Result<(), StorageError> {
-        self.storage.save_past(&self.past)
+        self.storage.save_meta(&self.meta)
     }
 
     /// Moves the storage IDs and the rollback-detection metadata into `config`, and returns the stored views and log.
     pub(crate) fn load_into(&mut self, config: &mut ReplicaConfig) -> StoredState {
-        let Persisted { born: storage_id, view, last_normal_view, .. } = self.persisted;
-        (config.born, config.met, config.past) =
-            (storage_id, take(&mut self.persisted.met), take(&mut self.past));
+        let Persisted { storage_id, view, last_normal_view, .. } = self.persisted;
+        (config.storage_id, config.peer_storage_ids, config.meta) =
+            (storage_id, take(&mut self.persisted.peer_storage_ids), take(&mut self.meta));
         match config.durable {
-            _ if self.first_life => StoredState::Nothing,
+            _ if self.is_first_start => StoredState::Nothing,
             true => StoredState::Log {
                 view,
                 last_normal_view,
@@ -313,9 +291,9 @@ impl Opened {
     fn new(storage: Box<dyn Storage>, is_first_start: bool, persisted: Persisted, meta: ReplicaMeta) -> Self {
         Self {
             storage,
-            first_life: is_first_start,
+            is_first_start,
             persisted,
-            past: meta,
+            meta,
             log: Vec::new(),
             snapshot: None,
             warnings: Vec::new(),
@@ -324,21 +302,8 @@ impl Opened {
     }
 }
 
-/// Opens the data directory `dir` for the next incarnation of replica `id`. For `if_empty`, `true` means [`IfEmpty::New`].
-pub fn open(
-    dir: &Path,
-    mode: Durability,
-    id: ReplicaId,
-    config_hash: u64,
-    if_empty: impl Into<IfEmpty>,
-) -> Result<Opened, StorageError> {
-    if mode == Durability::Process {
-        return process::open(dir, Path::new(pinned_log::DIR), id, config_hash, if_empty);
-    }
-    open_files(Arc::new(RealFiles::open(dir)?), mode, id, config_hash, if_empty)
-}
-
-/// How a node opens its data directory.
+/// How a node opens its data directory. The storage only verifies the snapshot and the full segments. Their bytes come
+/// from [`Storage::open_snapshot`] and [`Storage::stored_batches`].
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Settings {
     pub mode: Durability,
@@ -350,10 +315,8 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// With these options, the storage only verifies the snapshot and the full segments. Their bytes come
-    /// from [`Storage::open_snapshot`] and [`Storage::stored_batches`].
     fn options(self) -> Options {
-        let options = Options { leaves_data_on_disk: true, holds_space: true, ..Options::new(self.mode) };
+        let options = Options::new(self.mode);
         match self.mode {
             Durability::Process => {
                 Options { loss_window: self.loss_window, acks_after_sync: self.acks_after_sync, ..options }
@@ -373,19 +336,19 @@ impl Settings {
         match mode {
             Durability::Memory => Ok((MemoryStorage::open(files, owner, if_empty, options.entropy)?, None)),
             Durability::Disk => disk::open(files, owner, if_empty, options),
-            Durability::Process => process::open_files(files, pinned_log, owner, if_empty, options),
+            Durability::Process => process::open(files, pinned_log, owner, if_empty, options),
         }
     }
 
     /// Opens the storage, whose pinned log is in the directory `kernel_logs`.
-    pub fn open(self, files: Arc<dyn Files>, kernel_logs: &Path) -> Result<Opened, StorageError> {
+    pub(crate) fn open(self, files: Arc<dyn Files>, kernel_logs: &Path) -> Result<Opened, StorageError> {
         let pinned_log = process::pin_path(&files.path(""), kernel_logs);
         Ok(self.open_with(files, &pinned_log, self.options())?.0)
     }
 
     /// Like [`Self::open`], but with small segments, and with a stepper instead of background threads.
     #[cfg(feature = "simulation")]
-    pub fn open_simulated(
+    pub(crate) fn open_simulated(
         self,
         files: Arc<dyn Files>,
         pinned_log: &dyn PinnedLog,
@@ -399,50 +362,7 @@ impl Settings {
 }
 
 /// A salvaged snapshot, and the batches after it.
-pub type Salvaged = (Option<(OpNumber, Bytes)>, Vec<LogEntry>);
-
-/// Reads a damaged log up to the damage, and changes nothing. Acknowledged ops may be missing.
-pub fn salvage(dir: &Path, id: ReplicaId, config_hash: u64) -> Result<Salvaged, StorageError> {
-    let (files, owner) = (RealFiles::open_read_only(dir)?, Owner { id, config_hash });
-    let found = FoundLog::read(&files, owner, 0, true, false)?;
-    let is_damaged = found.state == LogState::Incomplete;
-    match found.into_log(&files, owner)? {
-        (None, log) if log.is_empty() && is_damaged => Err(StorageError::NoLog { path: dir.to_owned() }),
-        salvaged => Ok(salvaged),
-    }
-}
-
-/// Like [`open`], for any [`Files`]. Durability `process` is unsupported, because it needs a pinned log.
-pub fn open_files(
-    files: Arc<dyn Files>,
-    mode: Durability,
-    id: ReplicaId,
-    config_hash: u64,
-    if_empty: impl Into<IfEmpty>,
-) -> Result<Opened, StorageError> {
-    match mode {
-        Durability::Memory => {
-            MemoryStorage::open(files, Owner { id, config_hash }, if_empty.into(), state_file::host_entropy())
-        }
-        Durability::Disk => disk::open(files, Owner { id, config_hash }, if_empty.into(), Options::new(mode))
-            .map(|(opened, _)| opened),
-        Durability::Process => Err(StorageError::Unsupported(mode)),
-    }
-}
-
-/// Opens a `disk` storage whose background work only the [`disk::Stepper`] runs, for deterministic
-/// simulations. A small `segment_bytes_max` exercises segment rotation.
-pub fn open_stepped(
-    files: Arc<dyn Files>,
-    id: ReplicaId,
-    config_hash: u64,
-    if_empty: impl Into<IfEmpty>,
-    segment_bytes_max: u64,
-) -> Result<(Opened, disk::Stepper), StorageError> {
-    let options = Options { stepped: true, segment_bytes_max, ..Options::new(Durability::Disk) };
-    disk::open(files, Owner { id, config_hash }, if_empty.into(), options)
-        .map(|(opened, stepper)| (opened, stepper.expect("the storage is stepped")))
-}
+pub(crate) type Salvaged = (Option<(OpNumber, Bytes)>, Vec<LogEntry>);
 
 #[cfg(test)]
 mod tests;

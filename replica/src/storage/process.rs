@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::types::{OpNumber, View};
 use electrode::{Event, pinned_log};
 use serde::{Deserialize, Serialize};
 
 use super::disk::{self, Options, Owner, Stepper, SyncMark};
-use super::files::{Files, RealFiles};
+use super::files::Files;
 use super::state_file::StateFile;
-use super::{Durability, IfEmpty, Opened, StorageError, SyncPolicy, checked, meta_file};
+use super::{IfEmpty, Opened, StorageError, SyncPolicy, checked, meta_file};
 use crate::core::log::LogEntry;
 use crate::storage::layout::{MOUNT_FILE, PROCESS_FILE};
 
@@ -152,20 +152,8 @@ fn pinned_log_error(log: &Path, error: electrode::Error) -> StorageError {
     StorageError::io("reading the pinned log", log.to_owned())(std::io::Error::other(error))
 }
 
-/// Opens the directory and drains its pinned log in `logs`. If acknowledged entries may be missing, marks the log as incomplete.
-pub fn open(
-    dir: &Path,
-    logs: &Path,
-    id: ReplicaId,
-    config_hash: u64,
-    if_empty: impl Into<IfEmpty>,
-) -> Result<Opened, StorageError> {
-    let (files, options) = (Arc::new(RealFiles::open(dir)?), Options::new(Durability::Process));
-    open_files(files, &pin_path(dir, logs), Owner { id, config_hash }, if_empty.into(), options)
-        .map(|(opened, _)| opened)
-}
-
-pub(super) fn open_files(
+/// Opens the directory and drains its pinned log. If acknowledged entries may be missing, marks the log as incomplete.
+pub(super) fn open(
     files: Arc<dyn Files>,
     pinned_log: &dyn PinnedLog,
     owner: Owner,
@@ -190,7 +178,7 @@ pub(super) fn open_files(
             opened.log.extend(tail);
         }
         // At a first start, nothing has been acknowledged yet.
-        None if opened.first_life => {}
+        None if opened.is_first_start => {}
         None if mark.is_some_and(|mark| mark.acks_after_sync) => {}
         None => {
             if mark.is_some() {

@@ -16,7 +16,7 @@ use crate::core::{LogState, ReplicaMeta};
 /// What a data directory holds.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Contents {
+pub(crate) struct Contents {
     /// The snapshot and its last op.
     pub snapshot: Option<(OpNumber, Bytes)>,
     /// The entries after the snapshot. The last ones may be uncommitted.
@@ -30,7 +30,7 @@ pub struct Contents {
 ///
 /// # Errors
 /// The directory is in use, cannot be read, or belongs to another replica, configuration or durability mode.
-pub fn read(
+pub(crate) fn read(
     dir: &Path,
     kernel_logs: Option<&Path>,
     mode: Durability,

@@ -48,7 +48,7 @@ pub(crate) struct RestoringFiles {
 }
 
 impl RestoringFiles {
-    pub fn new(inner: Arc<dyn Files>, plants: PlantedBugs) -> Result<Self, StorageError> {
+    pub(crate) fn new(inner: Arc<dyn Files>, plants: PlantedBugs) -> Result<Self, StorageError> {
         let names = inner.list().map_err(StorageError::io("listing", inner.path("")))?;
         let files = Self {
             inner,
@@ -68,16 +68,16 @@ impl RestoringFiles {
     }
 
     /// Records whether files of the state machine are missing, which the storage cannot store again.
-    pub fn set_lacks_machine_files(&self, lacks: bool) {
+    pub(crate) fn set_lacks_machine_files(&self, lacks: bool) {
         self.lacks_machine_files.store(lacks, Ordering::Relaxed);
     }
 
-    pub fn lacks_machine_files(&self) -> bool {
+    pub(crate) fn lacks_machine_files(&self) -> bool {
         self.lacks_machine_files.load(Ordering::Relaxed)
     }
 
     /// Creates the ballast if it is missing.
-    pub fn create_ballast(&self) {
+    pub(crate) fn create_ballast(&self) {
         if self.inner.check_path().is_ok() && !ballast::enlarge(&*self.inner) {
             let _guard = lock(&self.ballast);
             ballast::create(&*self.inner);

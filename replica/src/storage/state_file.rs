@@ -100,11 +100,11 @@ impl StateFile {
                 Persisted {
                     id,
                     incarnation,
-                    born: storage_id,
+                    storage_id,
                     view,
                     last_normal_view,
                     config_hash,
-                    met: peer_storage_ids,
+                    peer_storage_ids,
                 }
             }
             Some(last) => Persisted { incarnation: last.next_incarnation(meta, entropy), ..last.persisted },
@@ -122,7 +122,7 @@ impl StateFile {
     /// Returns whether the directory is a replacement that has recorded its need to recover (D9). It may hold a
     /// log without a saved view, because the log is installed first (D3).
     fn is_recovering_replacement(&self, meta: &ReplicaMeta) -> bool {
-        is_replacement(self.persisted.storage_id()) && meta.needs_recovery()
+        is_replacement(self.persisted.storage_id) && meta.needs_recovery()
     }
 
     pub(super) fn next_incarnation(&self, meta: &ReplicaMeta, entropy: Entropy) -> u32 {
@@ -145,15 +145,8 @@ impl StateFile {
             config_hash,
             peer_storage_ids,
         } = state;
-        let persisted = Persisted {
-            id,
-            incarnation,
-            born: storage_id,
-            view,
-            last_normal_view,
-            config_hash,
-            met: peer_storage_ids,
-        };
+        let persisted =
+            Persisted { id, incarnation, storage_id, view, last_normal_view, config_hash, peer_storage_ids };
         Ok(Some(Self { durability, has_saved_view, persisted }))
     }
 
@@ -212,7 +205,7 @@ impl StateFile {
         peer: ReplicaId,
         storage_id: u32,
     ) -> Result<(), StorageError> {
-        let peer_storage_ids = &mut self.persisted.met;
+        let peer_storage_ids = &mut self.persisted.peer_storage_ids;
         if peer_storage_ids.len() <= peer.index() {
             peer_storage_ids.resize(peer.index() + 1, 0);
         }
@@ -221,15 +214,8 @@ impl StateFile {
     }
 
     fn write(&self, files: &dyn Files) -> Result<(), StorageError> {
-        let Persisted {
-            id,
-            incarnation,
-            born: storage_id,
-            view,
-            last_normal_view,
-            config_hash,
-            met: peer_storage_ids,
-        } = self.persisted.clone();
+        let Persisted { id, incarnation, storage_id, view, last_normal_view, config_hash, peer_storage_ids } =
+            self.persisted.clone();
         let Self { durability, has_saved_view, .. } = *self;
         let state = State {
             id,
@@ -258,7 +244,8 @@ mod tests {
     use electrode::types::OpNumber;
 
     use super::*;
-    use crate::storage::{LogEntry, open};
+    use crate::storage::LogEntry;
+    use crate::storage::whole::open;
 
     #[test]
     fn replacement_resumes_with_a_log_but_no_saved_view() {
@@ -269,13 +256,13 @@ mod tests {
                 let log = [LogEntry { view, first: OpNumber(1), last: OpNumber(1), payload: "batch".into() }];
                 let mut first = start(IfEmpty::Lost);
                 first.storage.install(view, OpNumber(0), None, &log).unwrap();
-                let storage_id = first.persisted.storage_id();
+                let storage_id = first.persisted.storage_id;
                 drop(first);
 
                 let second = start(if_empty);
-                assert!(second.meta().needs_recovery() && !second.first_life);
+                assert!(second.meta().needs_recovery() && !second.is_first_start);
                 assert_eq!(
-                    (second.persisted.storage_id(), second.persisted.last_normal_view),
+                    (second.persisted.storage_id, second.persisted.last_normal_view),
                     (storage_id, view)
                 );
                 assert_eq!(second.log, log);
@@ -292,9 +279,9 @@ mod tests {
             drop(start(config_hash, if_empty));
             let second = start(7, IfEmpty::Lost);
             assert!(
-                second.first_life
+                second.is_first_start
                     && second.meta().needs_recovery()
-                    && is_replacement(second.persisted.storage_id())
+                    && is_replacement(second.persisted.storage_id)
             );
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of the metadata files and the directory lock.
 
+use super::whole::open;
 use super::*;
 use crate::storage::layout;
 use files::RealFiles;
@@ -23,8 +24,7 @@ fn first_start_requires_bootstrap() {
     assert!(matches!(error, StorageError::NoState { id: ID, .. }), "{error}");
     assert!(error.to_string().contains("bootstrap it"), "{error}");
     let opened = open_memory(dir.path(), true).unwrap();
-    // `first_life` is true at a first start.
-    assert!(opened.first_life);
+    assert!(opened.is_first_start);
     assert_eq!((opened.persisted.view, opened.persisted.last_normal_view), (View(0), View(0)));
 }
 
@@ -35,7 +35,7 @@ fn restart_keeps_views_and_increases_incarnation() {
     for run in 0..5u64 {
         // A repeated --bootstrap is a restart.
         let mut opened = open_memory(dir.path(), run < 3).unwrap();
-        assert_eq!(opened.first_life, run == 0);
+        assert_eq!(opened.is_first_start, run == 0);
         assert_eq!(opened.persisted.view, View(7 * run));
         assert_eq!(opened.persisted.last_normal_view, View(6 * run));
         incarnations.push(opened.persisted.incarnation);
@@ -49,21 +49,18 @@ fn restart_keeps_views_and_increases_incarnation() {
 fn storage_ids_survive_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut opened = open_memory(dir.path(), true).unwrap();
-    let storage_id = opened.persisted.storage_id();
+    let storage_id = opened.persisted.storage_id;
     assert_eq!(storage_id, opened.persisted.incarnation);
     opened.storage.save_member(ReplicaId(2), 7).unwrap();
     drop(opened);
     let mut opened = open_memory(dir.path(), false).unwrap();
-    assert!(opened.first_life, "no view was saved yet");
+    assert!(opened.is_first_start, "no view was saved yet");
     opened.storage.save_member(ReplicaId(0), 5).unwrap();
     opened.storage.save_state(View(1), View(0)).unwrap();
     drop(opened);
     let opened = open_memory(dir.path(), false).unwrap();
-    assert!(!opened.first_life && opened.persisted.incarnation > storage_id);
-    assert_eq!(
-        (opened.persisted.storage_id(), opened.persisted.peer_storage_ids()),
-        (storage_id, &[5, 0, 7][..])
-    );
+    assert!(!opened.is_first_start && opened.persisted.incarnation > storage_id);
+    assert_eq!((opened.persisted.storage_id, opened.persisted.peer_storage_ids), (storage_id, vec![5, 0, 7]));
 }
 
 #[test]

@@ -44,12 +44,12 @@ fn is_unused(
 ) -> Result<bool, StorageError> {
     let (stored, meta) = (state.persisted(), meta_file::read(files)?);
     let has_taken_part = (state.has_saved_view()
-        || stored.peer_storage_ids().iter().any(|storage_id| *storage_id != 0))
+        || stored.peer_storage_ids.iter().any(|storage_id| *storage_id != 0))
         && !plants.has(PlantedBug::EmptyLogAllowsReset);
     let has_other_data =
         |name: &String| layout::snapshot_number(name).is_some() || name.contains(layout::DAMAGED);
     if has_taken_part
-        || is_replacement(stored.storage_id())
+        || is_replacement(stored.storage_id)
         || meta.is_restored()
         || meta.needs_recovery()
         || names.iter().any(has_other_data)

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-
 /// The number of former addresses that are remembered per member: its first and the most recent ones.
 const FORMER_ADDRESSES_MAX: usize = 8;
 /// The last two former-address hashes of a removed member (M9). A real list has no duplicates, so this is
@@ -27,7 +26,7 @@ pub(super) struct Address {
 }
 
 impl Address {
-    pub fn of(address: SocketAddr) -> Self {
+    pub(crate) fn of(address: SocketAddr) -> Self {
         let ip = match address.ip() {
             IpAddr::V4(ip) => ip.to_ipv6_mapped(),
             IpAddr::V6(ip) => ip,
@@ -35,7 +34,7 @@ impl Address {
         Self { ip: ip.octets(), port: address.port().into() }
     }
 
-    pub fn get(self) -> SocketAddr {
+    pub(crate) fn get(self) -> SocketAddr {
         (Ipv6Addr::from(self.ip).to_canonical(), self.port.get()).into()
     }
 }

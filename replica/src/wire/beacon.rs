@@ -1,4 +1,4 @@
-//! The beacon, with which two members confirm that they reach each other. Older releases ignore it.
+//! The beacon, with which two members confirm that they reach each other.
 
 use std::net::SocketAddr;
 
@@ -6,13 +6,14 @@ use electrode::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 use serde::{Deserialize, Serialize};
 
-const TAG: u8 = 26;
+use super::message::TAG_BEACON as TAG;
+
 /// Bounds what a decoder allocates.
 const DECODED_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Beacon {
-    /// Only release 0.1.3 sets and reads this address, and those in `peers`.
+pub struct Beacon {
+    /// Unused, like the addresses in `peers`, but part of the encoding.
     pub address: SocketAddr,
     pub nonce: u64,
     /// The latest nonce that the sender has received from the receiver.
@@ -28,7 +29,7 @@ impl Beacon {
         bincode::serde::encode_to_vec((TAG, self), bincode::config::legacy()).expect("the fields serialise")
     }
 
-    pub fn parse(datagram: &[u8]) -> Option<Self> {
+    pub(super) fn parse(datagram: &[u8]) -> Option<Self> {
         let (body, config) = (datagram.strip_prefix(&[TAG])?, bincode::config::legacy());
         let (beacon, _): (Self, _) =
             bincode::serde::decode_from_slice(body, config.with_limit::<DECODED_BYTES_MAX>()).ok()?;

@@ -22,13 +22,13 @@ pub(crate) struct Cancellation {
 
 impl Cancellation {
     /// The attempt number that marks a cancellation request. Writes never use it.
-    pub const ATTEMPT: u16 = 0x7fff;
+    pub(crate) const ATTEMPT: u16 = 0x7fff;
     /// The reply body that confirms a committed cancellation. The status is `BadRequest`, or `SessionUnknown`
     /// if the session was evicted.
-    pub const CONFIRMED: &'static [u8] = b"cancelled";
+    pub(crate) const CONFIRMED: &'static [u8] = b"cancelled";
     const BYTES: usize = 17;
 
-    pub fn request(client: u64, request: u64) -> Fragment<'static> {
+    pub(crate) fn request(client: u64, request: u64) -> Fragment<'static> {
         Fragment {
             client,
             request,
@@ -41,7 +41,7 @@ impl Cancellation {
         }
     }
 
-    pub fn encode(self) -> [u8; Self::BYTES] {
+    pub(crate) fn encode(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         let mut rest = &mut bytes[..];
         rest.put_u64_le(self.client);
@@ -50,12 +50,12 @@ impl Cancellation {
         bytes
     }
 
-    pub fn entry(encoded: &[u8]) -> BatchEntry<'_> {
+    pub(crate) fn entry(encoded: &[u8]) -> BatchEntry<'_> {
         BatchEntry { client: 0, request: 0, command: encoded, part: PARTS.0, parts: PARTS.1 }
     }
 
     #[inline]
-    pub fn parse(entry: &BatchEntry<'_>) -> Option<Self> {
+    pub(crate) fn parse(entry: &BatchEntry<'_>) -> Option<Self> {
         let mut bytes = entry.command;
         (entry.client == 0 && (entry.part, entry.parts) == PARTS && bytes.len() == Self::BYTES).then(|| {
             Self { client: bytes.get_u64_le(), request: bytes.get_u64_le(), is_evicted: bytes.get_u8() != 0 }

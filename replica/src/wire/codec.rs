@@ -60,73 +60,10 @@ pub fn decode(bytes: &[u8]) -> Result<PeerMessage, CodecError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::Voters;
     use crate::wire::message::Packet;
-    use crate::wire::peer::{Refusal, ViewStart, Vote};
     use bytes::Bytes;
     use electrode::types::{OpNumber, ReplicaId, View};
     use proptest::prelude::*;
-
-    /// Returns sample messages. In their fields, `life` is an incarnation, `have` the
-    /// sender's last op, and `who` the set of voters.
-    fn messages() -> Vec<PeerMessage> {
-        vec![
-            PeerMessage::hello(u64::MAX, u32::MAX),
-            PeerMessage::welcome(1, u32::MAX, 0),
-            PeerMessage::Refused { incarnation: 3, reason: Refusal::Restarted { known: 2 } },
-            PeerMessage::Refused {
-                incarnation: 3,
-                reason: Refusal::ConfigMismatch { theirs: u64::MAX, yours: 0 },
-            },
-            PeerMessage::NeedPrepares { view: View(1), have: OpNumber(u64::MAX), upto: OpNumber(3) },
-            PeerMessage::Stable { view: View(1), op: OpNumber(300) },
-            PeerMessage::Suspect { view: View(u64::MAX) },
-            PeerMessage::StartViewChange { view: View(7) },
-            PeerMessage::Fetching { view: View(7) },
-            PeerMessage::DoViewChange {
-                view: View(7),
-                vote: Vote { last_normal_view: View(6), last_op: OpNumber(u64::MAX), commit: OpNumber(3) },
-            },
-            PeerMessage::StartView { view: View(7), start: START },
-            PeerMessage::AskStartView { view: View(7) },
-            PeerMessage::Recovery { nonce: u64::MAX, view: View(2) },
-            PeerMessage::RecoveryResponse { nonce: 1, view: View(2), start: None },
-            PeerMessage::RecoveryResponse { nonce: 1, view: View(2), start: Some(START) },
-            PeerMessage::NotNormal { nonce: 1, recovering: true },
-            PeerMessage::GetState { view: View(1), after: OpNumber(1), upto: OpNumber(2) },
-            PeerMessage::NewState {
-                view: View(1),
-                ordered_in: View(0),
-                first: OpNumber(1),
-                last: OpNumber(2),
-                payload: Bytes::from_static(b"batch"),
-            },
-            PeerMessage::StateGone { view: View(1), oldest: OpNumber(9) },
-            PeerMessage::GetSnapshot { op: OpNumber(0), offset: 1 << 40 },
-            PeerMessage::SnapshotChunk {
-                view: View(1),
-                op: OpNumber(8),
-                total_bytes: 9,
-                offset: 4,
-                bytes: Bytes::from_static(b"bytes"),
-            },
-            PeerMessage::Fingerprint { op: OpNumber(300), fingerprint: u64::MAX, oldest: OpNumber(1) },
-            PeerMessage::AskFingerprint { op: OpNumber(300) },
-            // `Met` and `Remembers` report what the sender last knew of the receiver, for rollback detection.
-            PeerMessage::Met { incarnation: 1, life: u32::MAX, in_view: View(7), held: OpNumber(300) },
-            PeerMessage::Remembers { life: u32::MAX },
-            PeerMessage::Voters { who: Voters::initial(32), members: 32 },
-            PeerMessage::DoViewChangeAmong {
-                view: View(1 << 40),
-                vote: Vote { last_normal_view: View(6), last_op: OpNumber(u64::MAX), commit: OpNumber(3) },
-                who: Voters::initial(32),
-            },
-        ]
-    }
-
-    /// `origin` is the view whose log the new view started with.
-    const START: ViewStart =
-        ViewStart { origin: View(5), length: OpNumber(300), last_op: OpNumber(301), commit: OpNumber(299) };
 
     /// State transfer must be able to forward the largest batch that a Prepare can carry.
     #[test]
@@ -144,14 +81,14 @@ mod tests {
 
     #[test]
     fn messages_round_trip_through_their_datagram() {
-        for message in messages() {
+        for message in crate::wire::pinned::peer_messages() {
             let bytes = encode(&message);
             let Ok(Packet::Peer(body)) = Packet::parse(&bytes) else { panic!("tagged as peer message") };
             assert_eq!(decode(body).unwrap(), message);
             for cut in 0..body.len() {
                 assert!(decode(&body[..cut]).is_err(), "{message:?} cut to {cut} bytes");
             }
-            let longer = [body, &[0]].concat();
+            let longer = [body, &[0xff]].concat();
             assert!(matches!(decode(&longer), Err(CodecError::Trailing(1))));
         }
     }

@@ -15,7 +15,7 @@ pub(crate) struct Position {
 
 impl Position {
     /// Returns whether a log that ends here can contain the `committed` position.
-    pub fn covers(self, committed: Self) -> bool {
+    pub(crate) fn covers(self, committed: Self) -> bool {
         self.view >= committed.view && self.op >= committed.op
     }
 }
@@ -44,7 +44,7 @@ pub(crate) struct History {
 impl History {
     /// Returns whether `start` contradicts this history: its view has already started with another ID, or its
     /// log lacks a committed op.
-    pub fn rules_out(&self, start: StartedView) -> bool {
+    pub(crate) fn rules_out(&self, start: StartedView) -> bool {
         let conflicts = |known: &StartedView| {
             known.view == start.view && known.id != start.id && known.id.min(start.id) != 0
         };
@@ -53,13 +53,13 @@ impl History {
     }
 
     /// Returns whether the two histories cannot describe the same log.
-    pub fn conflicts_with(&self, other: &Self) -> bool {
+    pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
         !self.committed.covers(other.committed) && !other.committed.covers(self.committed)
             || other.views.iter().any(|start| self.rules_out(*start))
             || self.views.iter().any(|start| other.rules_out(*start))
     }
 
-    pub fn add(&mut self, start: StartedView) {
+    pub(crate) fn add(&mut self, start: StartedView) {
         match self.views.binary_search_by_key(&start.view, |known| known.view) {
             Ok(at) => self.views[at].id = self.views[at].id.max(start.id),
             Err(at) => self.views.insert(at, start),
@@ -71,20 +71,20 @@ impl History {
         }
     }
 
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.committed = self.committed.max(other.committed);
         self.stable = self.stable.max(other.stable);
         other.views.iter().for_each(|start| self.add(*start));
     }
 
     /// Returns the last view that is known to have started.
-    pub fn last_view(&self) -> Option<View> {
+    pub(crate) fn last_view(&self) -> Option<View> {
         let commit_view = (self.committed.op > OpNumber(0)).then_some(self.committed.view);
         self.views.last().map(|start| start.view).max(commit_view)
     }
 
     /// Returns the last op of a log that is known to be committed.
-    pub fn committed_in(&self, log: Position) -> OpNumber {
+    pub(crate) fn committed_in(&self, log: Position) -> OpNumber {
         if log.view >= self.committed.view {
             return self.committed.op.min(log.op);
         }
@@ -101,14 +101,14 @@ impl History {
     }
 
     /// Returns the latest view whose start is contained in a log that has been cut off at `log.op`.
-    pub fn view_of_prefix(&self, log: Position) -> View {
+    pub(crate) fn view_of_prefix(&self, log: Position) -> View {
         self.views.iter().rev().fold(log.view, |view, start| {
             if start.view == view && start.origin.op > log.op { start.origin.view } else { view }
         })
     }
 
     /// Converts the history of a member whose log ends at `last_op` to a new timeline.
-    pub fn enter(&mut self, timeline: Timeline, last_op: OpNumber) {
+    pub(crate) fn enter(&mut self, timeline: Timeline, last_op: OpNumber) {
         if last_op == OpNumber(0) {
             // The member may have learnt it from a peer with a conflicting history.
             *self = Self::default();
@@ -118,7 +118,7 @@ impl History {
     }
 
     /// Discards the commits and view starts after `end`.
-    pub fn rewind(&mut self, end: Position) {
+    pub(crate) fn rewind(&mut self, end: Position) {
         self.committed = self.committed.min(end);
         self.stable = self.stable.min(end.op);
         self.views.retain(|start| start.view <= end.view);
@@ -145,11 +145,11 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    pub fn fences(&self, member: ReplicaId) -> bool {
+    pub(crate) fn fences(&self, member: ReplicaId) -> bool {
         ReplicaSet::from_mask(self.fenced).contains(member)
     }
 
-    pub fn is_first(&self) -> bool {
+    pub(crate) fn is_first(&self) -> bool {
         self.number == 0
     }
 }

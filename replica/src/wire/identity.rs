@@ -118,7 +118,7 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    pub fn next(self) -> Option<Self> {
+    pub(crate) fn next(self) -> Option<Self> {
         match self {
             Self::First => Some(Self::Second),
             Self::Second => Some(Self::Last),

@@ -10,22 +10,22 @@ pub(crate) struct Version(pub u8);
 
 impl Version {
     /// Release 0.1.0.
-    pub const FIRST: Self = Self(1);
+    pub(crate) const FIRST: Self = Self(1);
     /// Release 0.1.1 adds membership changes and version-gated writes.
-    pub const RECONFIGURATION: Self = Self(2);
-    /// Release 0.1.2 adds [`PeerInfo`], gap reports and the permanent removal of members.
-    pub const REMOVAL: Self = Self(3);
+    pub(crate) const RECONFIGURATION: Self = Self(2);
+    /// Release 0.1.2 adds the permanent removal of members.
+    pub(crate) const REMOVAL: Self = Self(3);
     /// Release 0.2.0 adds snapshots that keep `Some(None)` (M17). It also reads the application's name in a handshake (M18).
-    pub const EXACT_SNAPSHOTS: Self = Self(4);
-    pub const LATEST: Self = Self::EXACT_SNAPSHOTS;
+    pub(crate) const EXACT_SNAPSHOTS: Self = Self(4);
+    pub(crate) const LATEST: Self = Self::EXACT_SNAPSHOTS;
 
     /// Whether the voters can change (M5). Every member then takes part in elections, and may lead (M4).
-    pub fn has_dynamic_voters(self) -> bool {
+    pub(crate) fn has_dynamic_voters(self) -> bool {
         self >= Self::RECONFIGURATION
     }
 
     /// Whether the log may hold version-gated writes: commands that older releases cannot apply (M6).
-    pub fn has_gated_writes(self) -> bool {
+    pub(crate) fn has_gated_writes(self) -> bool {
         self >= Self::RECONFIGURATION
     }
 }

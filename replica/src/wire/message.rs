@@ -11,24 +11,26 @@
 //! | 7 | fragment ack | 24 bytes | |
 //! | 8 | snapshot request | 40 bytes | padding |
 //! | 9 | snapshot chunk | 40 bytes | data |
-//! | 10 | request to promote or demote | 16 bytes | padding |
+//! | 10 | unused | | |
 //! | 11 | status of a membership change | 16 bytes | text |
-//! | 12 | request to set an address or list members | 29 bytes | padding |
+//! | 12 | request for the member list | 11 bytes | padding |
 //! | 13 | member list | 22 bytes | addresses |
 //! | 14 | read batch | 24 bytes | client requests, padding |
 //! | 15 | read batch reply, from the kernel | 32 bytes | 8 bytes and the result for each read |
 //! | 16, 17, 24, 25 | administrative messages | 1 byte | see `wire::recovery` |
 //! | 18 | conditional write | 32 bytes | client request or fragment |
+//! | 26 | beacon | 1 byte | see `wire::beacon` |
 //!
 //! Zero padding makes a request as long as its response, which prevents amplification attacks. The input is
-//! untrusted, so parsing is strict: lengths must match and reserved bytes must be zero. Parsing does not
-//! allocate.
+//! untrusted, so parsing is strict: lengths must match and reserved bytes must be zero. Only a recovery
+//! status and a beacon allocate.
 
 use bytes::BufMut;
 use electrode::types::{ReplicaId, View};
 use zerocopy::byteorder::little_endian::{U16, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+mod change_reply;
 mod conditional;
 mod fragment;
 mod member_list;
@@ -37,20 +39,20 @@ mod sack;
 mod snapshot;
 #[cfg(test)]
 mod tests;
-mod vote;
 
+use super::beacon::Beacon;
 pub use super::fields::MessageError;
 use super::fields::{check_length, check_reserved, encode_length, is_zero, split};
-pub(crate) use conditional::Conditions;
+use super::recovery::{self, Datagram, RecoveryRequest, RecoveryStatus};
+pub use change_reply::{ADMIN_DATAGRAM_BYTES, ChangeReply, ChangeStatus};
+pub use conditional::{Conditions, Write};
 pub use fragment::{
     FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, WINDOW_FRAGMENTS, checksum, window, window_end,
 };
-pub use member_list::{ChangeAddress, MemberList};
+pub use member_list::{MemberList, MemberListRequest};
 pub use read_batch::{ReadBatch, ReadBatchReply};
 pub(crate) use sack::Sack;
 pub use snapshot::{CHUNK_HEADER_BYTES, SnapshotChunk, SnapshotRequest};
-pub use vote::{CHANGE_VOTE_BYTES, ChangeReply, ChangeStatus, ChangeVote};
-
 
 /// First byte of a client request.
 pub const TAG_CLIENT_REQUEST: u8 = 1;
@@ -70,22 +72,26 @@ pub const TAG_FRAGMENT_ACK: u8 = 7;
 pub const TAG_SNAPSHOT_REQUEST: u8 = 8;
 /// First byte of a snapshot chunk.
 pub const TAG_SNAPSHOT_CHUNK: u8 = 9;
-/// First byte of a request to promote or demote a member.
-pub const TAG_CHANGE_VOTE: u8 = 10;
 /// First byte of the status of a membership change.
 pub const TAG_CHANGE_REPLY: u8 = 11;
-/// First byte of a request to set a member's address.
-pub const TAG_CHANGE_ADDRESS: u8 = 12;
+/// First byte of a request for the member list.
+pub const TAG_MEMBER_LIST_REQUEST: u8 = 12;
 /// First byte of a list of members.
 pub const TAG_MEMBER_LIST: u8 = 13;
 /// First byte of a read batch.
 pub const TAG_READ_BATCH: u8 = 14;
 /// First byte of a read batch reply.
 pub const TAG_READ_BATCH_REPLY: u8 = 15;
+pub(super) const TAG_ADMIN_REQUEST: u8 = 16;
+pub(super) const TAG_ADMIN_RESPONSE: u8 = 17;
+const TAG_CONDITIONAL: u8 = 18;
+pub(super) const TAG_RECOVERY_REQUEST: u8 = 24;
+pub(super) const TAG_RECOVERY_STATUS: u8 = 25;
+pub(super) const TAG_BEACON: u8 = 26;
 
 /// Marks the request number of a read. Reads are numbered separately, because the client table does not record them.
 pub const READ: u64 = 1 << 63;
-/// Additionally marks a read that any member may serve from its possibly stale state. Release 0.1.0 ignores this bit.
+/// Additionally marks a read that any member may serve from its possibly stale state.
 pub const LOCAL: u64 = 1 << 62;
 
 /// The length of a client request's header.
@@ -270,7 +276,7 @@ impl<'a> ClientReply<'a> {
         })
     }
 
-    /// In a `BadRequest`: the write is valid, but the state has reached its size limit. Clients of release 0.1.0 ignore this.
+    /// In a `BadRequest`: the write is valid, but the state has reached its size limit.
     pub const FULL: &'static [u8] = b"full";
 
     /// In a `BadRequest`: the write's view has ended, and no copy of the write was or will be applied.
@@ -334,32 +340,42 @@ impl<'a> ClientReply<'a> {
 }
 
 /// A parsed payload.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet<'a> {
     /// Client to replica.
     Request(ClientRequest<'a>),
     /// Replica to client.
     Reply(ClientReply<'a>),
     /// A fragment of a command (to the leader) or of a result (to the client).
-    Part(Fragment<'a>),
+    Fragment(Fragment<'a>),
     /// An ack for the fragments of a command (to the client) or of a result (to the leader).
-    Have(FragmentAck),
+    FragmentAck(FragmentAck),
     /// Client to any member: requests a snapshot chunk.
-    GetCopy(SnapshotRequest),
+    SnapshotRequest(SnapshotRequest),
     /// Member to client: a snapshot chunk.
-    Copy(SnapshotChunk<'a>),
-    /// Operator to leader: promotes or demotes a member.
-    ChangeVote(ChangeVote),
+    SnapshotChunk(SnapshotChunk<'a>),
+    /// Client to leader: a write with conditions.
+    Conditional(Conditions, Write<'a>),
+    /// Operator to member: inspects it, or changes the group.
+    AdminRequest(recovery::Request),
+    /// Member to operator: the result of an inspection.
+    AdminResponse(recovery::Response),
+    /// Operator or client to member: asks for its identity, or resumes it.
+    RecoveryRequest(Box<RecoveryRequest>),
+    /// The response to that.
+    RecoveryStatus(Box<RecoveryStatus>),
+    /// Member to member.
+    Beacon(Box<Beacon>),
     /// Member to operator: the status of a membership change.
-    VoteAnswer(ChangeReply<'a>),
-    /// Operator to leader: sets a member's address.
-    ChangePlace(ChangeAddress),
+    ChangeReply(ChangeReply<'a>),
+    /// Operator to member: asks for the member list.
+    MemberListRequest(MemberListRequest),
     /// Member to operator: the member list.
-    Roster(MemberList<'a>),
+    MemberList(MemberList<'a>),
     /// Client to leader: a read batch.
-    Row(ReadBatch<'a>),
+    ReadBatch(ReadBatch<'a>),
     /// The leader's kernel to the client: the reply to a read batch.
-    RowReply(ReadBatchReply<'a>),
+    ReadBatchReply(ReadBatchReply<'a>),
     /// Replica to replica: the bytes after the tag, for [`crate::wire::codec::decode`].
     Peer(&'a [u8]),
     /// Client to replica: requests its status. The reply is no longer than the request, to prevent amplification.
@@ -381,6 +397,7 @@ pub enum Packet<'a> {
 impl<'a> Packet<'a> {
     /// Parses one payload.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, MessageError> {
+        let malformed = MessageError::Reserved;
         match *bytes.first().ok_or(MessageError::Empty)? {
             TAG_CLIENT_REQUEST => ClientRequest::parse(bytes).map(Self::Request),
             TAG_CLIENT_REPLY => ClientReply::parse(bytes).map(Self::Reply),
@@ -394,16 +411,29 @@ impl<'a> Packet<'a> {
                 let (nonce, json) = parse_status("status reply", bytes)?;
                 Ok(Self::StatusReply { nonce, json })
             }
-            TAG_FRAGMENT => Fragment::parse(bytes).map(Self::Part),
-            TAG_FRAGMENT_ACK => FragmentAck::parse(bytes).map(Self::Have),
-            TAG_SNAPSHOT_REQUEST => SnapshotRequest::parse(bytes).map(Self::GetCopy),
-            TAG_SNAPSHOT_CHUNK => SnapshotChunk::parse(bytes).map(Self::Copy),
-            TAG_CHANGE_VOTE => ChangeVote::parse(bytes).map(Self::ChangeVote),
-            TAG_CHANGE_REPLY => ChangeReply::parse(bytes).map(Self::VoteAnswer),
-            TAG_CHANGE_ADDRESS => ChangeAddress::parse(bytes).map(Self::ChangePlace),
-            TAG_MEMBER_LIST => MemberList::parse(bytes).map(Self::Roster),
-            TAG_READ_BATCH => ReadBatch::parse(bytes).map(Self::Row),
-            TAG_READ_BATCH_REPLY => ReadBatchReply::parse(bytes).map(Self::RowReply),
+            TAG_FRAGMENT => Fragment::parse(bytes).map(Self::Fragment),
+            TAG_FRAGMENT_ACK => FragmentAck::parse(bytes).map(Self::FragmentAck),
+            TAG_SNAPSHOT_REQUEST => SnapshotRequest::parse(bytes).map(Self::SnapshotRequest),
+            TAG_SNAPSHOT_CHUNK => SnapshotChunk::parse(bytes).map(Self::SnapshotChunk),
+            TAG_CHANGE_REPLY => ChangeReply::parse(bytes).map(Self::ChangeReply),
+            TAG_MEMBER_LIST_REQUEST => MemberListRequest::parse(bytes).map(Self::MemberListRequest),
+            TAG_MEMBER_LIST => MemberList::parse(bytes).map(Self::MemberList),
+            TAG_READ_BATCH => ReadBatch::parse(bytes).map(Self::ReadBatch),
+            TAG_READ_BATCH_REPLY => ReadBatchReply::parse(bytes).map(Self::ReadBatchReply),
+            TAG_CONDITIONAL => {
+                Conditions::parse(bytes).map(|(conditions, write)| Self::Conditional(conditions, write))
+            }
+            TAG_ADMIN_REQUEST => Datagram::parse(bytes).map(Self::AdminRequest).ok_or(malformed("request")),
+            TAG_ADMIN_RESPONSE => {
+                Datagram::parse(bytes).map(Self::AdminResponse).ok_or(malformed("response"))
+            }
+            TAG_RECOVERY_REQUEST => RecoveryRequest::parse(bytes)
+                .map(|it| Self::RecoveryRequest(it.into()))
+                .ok_or(malformed("recovery request")),
+            TAG_RECOVERY_STATUS => RecoveryStatus::parse(bytes)
+                .map(|it| Self::RecoveryStatus(it.into()))
+                .ok_or(malformed("recovery status")),
+            TAG_BEACON => Beacon::parse(bytes).map(|it| Self::Beacon(it.into())).ok_or(malformed("beacon")),
             tag => Err(MessageError::UnknownTag(tag)),
         }
     }

@@ -1,8 +1,8 @@
 //! The wire format of peer and client messages.
 
-
-pub mod address;
+pub(crate) mod address;
 pub mod batch;
+#[allow(missing_docs, reason = "it is public only through `internal`")]
 pub(crate) mod beacon;
 pub(crate) mod cancellation;
 pub mod codec;
@@ -13,10 +13,11 @@ pub(crate) mod identity;
 pub(crate) mod info;
 pub(crate) mod log_report;
 pub mod message;
-pub mod peer;
+pub(crate) mod peer;
 #[cfg(test)]
 mod pinned;
-pub mod progress;
+pub(crate) mod progress;
+#[allow(missing_docs, reason = "it is public only through `internal`")]
 pub(crate) mod recovery;
-pub mod sync;
+pub(crate) mod sync;
 pub(crate) mod voters;

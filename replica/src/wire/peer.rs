@@ -9,33 +9,33 @@ mod voter_only;
 
 pub use self::refusal::Refusal;
 use super::history::Position;
-pub use super::identity::{Identity, Introduction};
-pub use super::info::PeerInfo;
+pub(crate) use super::identity::{Identity, Introduction};
+pub(crate) use super::info::PeerInfo;
 use super::log_report::LogReport;
 use super::voters::Voters;
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use serde::{Deserialize, Serialize};
 
-/// A message between replicas. Older releases drop the variants that they do not know.
+/// A message between replicas. bincode encodes a variant by its position, so an unused one keeps its place.
+/// A member drops the variants that it does not know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerMessage {
-    /// A ping. It also starts the legacy handshake of older releases.
+    /// A ping.
     Hello {
         /// The sender's configuration hash.
         config_hash: u64,
         /// The sender's storage ID. If the receiver knows an earlier one, the sender has lost its data directory (D6).
-        born: u32,
+        storage_id: u32,
     },
-    /// Legacy handshake: accepts a Hello. It is the only message that proves that the sender was running
-    /// after the receiver's current incarnation started.
+    /// How a release before 0.1.3 responds to a Hello. Its sender is ignored, and reported as outdated.
     Welcome {
         /// The sender's configuration hash.
         config_hash: u64,
         /// The receiver's incarnation, so that a response to an earlier one is ignored.
         incarnation: u32,
         /// The sender's storage ID.
-        born: u32,
+        storage_id: u32,
     },
     /// Rejects a peer.
     Refused {
@@ -61,7 +61,7 @@ pub enum PeerMessage {
         op: OpNumber,
     },
     /// A pre-vote after the leader has timed out. It promises nothing, but a quorum of them starts a view change.
-    Suspect {
+    PreVote {
         /// View of the sender.
         view: View,
     },
@@ -182,57 +182,27 @@ pub enum PeerMessage {
         /// The op.
         op: OpNumber,
     },
-    /// Legacy handshake: names an earlier incarnation of the receiver. If the receiver has no record of it,
-    /// its directory was rolled back (D7).
-    Met {
-        /// The receiver's current incarnation.
-        incarnation: u32,
-        /// The incarnation that the sender last knew.
-        life: u32,
-        /// View of the sender.
-        in_view: View,
-        /// Last op that the receiver is known to have held.
-        held: OpNumber,
-    },
-    /// Legacy handshake: confirms that the sender has a record of its earlier incarnation.
-    Remembers {
-        /// The earlier incarnation.
-        life: u32,
-    },
-    /// The host's clock and state size limit. Release 0.1.1 uses this instead of [`PeerInfo`].
-    Host {
-        /// Unix milliseconds, 0 if it does not know.
-        unix_ms: u64,
-        /// The limit on [`Stats::bytes`](crate::Stats::bytes), or `u64::MAX` if there is none.
-        state_bytes: u64,
-    },
-    /// Legacy handshake: exchanges cluster IDs (D8).
-    Founding {
+    /// Never sent.
+    Unused1,
+    /// Never sent.
+    Unused2,
+    /// Never sent.
+    Unused3,
+    /// Announces or requests the cluster ID (D8).
+    ClusterId {
         /// The sender's cluster ID, or 0 if it has none yet.
         number: u64,
-        /// The receiver's incarnation if this is a response, and otherwise 0.
+        /// The receiver's incarnation if this is a response, and otherwise 0. Only release 0.1.6 reads it.
         answers: u32,
         /// Whether the receiver should respond with its own cluster ID.
         asks: bool,
     },
-    /// The path MTU. Release 0.1.1 uses this instead of [`PeerInfo`].
-    Reach {
-        /// The longest payload that needs no fragmentation.
-        payload_bytes: u32,
-    },
-    /// The lease grant (L12). Release 0.1.1 uses this instead of [`PeerInfo`].
-    Vow {
-        /// How long this incarnation withholds its vote after hearing the leader.
-        ns: u64,
-    },
-    /// The membership, which also shows that the sender supports membership changes. Release 0.1.1 uses this
-    /// instead of [`PeerInfo`].
-    Voters {
-        /// The voters according to the applied log.
-        who: Voters,
-        /// How many members the sender knows.
-        members: u8,
-    },
+    /// Never sent.
+    Unused4,
+    /// Never sent.
+    Unused5,
+    /// Never sent.
+    Unused6,
     /// The vote for a view in which voters can change (M4).
     DoViewChangeAmong {
         /// The view.
@@ -243,14 +213,14 @@ pub enum PeerMessage {
         who: Voters,
     },
     /// A digest of the member addresses that the sender knows from the log. It is sent every second if there are any (M7).
-    Places {
+    AddressDigest {
         /// The digest, from [`MemberAddresses::sum`](super::address::MemberAddresses::sum).
         sum: u64,
     },
     /// One member's address, sent to a peer whose digest differs.
-    Place(super::address::MemberAddress),
-    /// The sender accepts Prepares in GSO batches (F12). Release 0.1.1 uses this instead of [`PeerInfo`].
-    Trains,
+    Address(super::address::MemberAddress),
+    /// Never sent.
+    Unused7,
     /// Answers a Recovery in any role, if the group keeps its log in files (D10).
     LogReport {
         /// The request's nonce.
@@ -258,8 +228,8 @@ pub enum PeerMessage {
         /// The sender's log.
         log: LogReport,
     },
-    /// The sender's protocol versions, limits and capabilities. It is sent with a Welcome or a vote, in
-    /// response to a Fingerprint, and when it changes.
+    /// The sender's protocol versions, limits and capabilities. It is sent with a vote, in
+    /// response to a Hello or a Fingerprint, and when it changes.
     Info(PeerInfo),
     /// Ops `after + 1 ..= upto` are missing, and a later one has arrived.
     Nack {
@@ -315,8 +285,8 @@ pub enum PeerMessage {
         /// The last synced op.
         op: OpNumber,
     },
-    /// Release 0.1.3 announces a clean stop with this. It is ignored.
-    Stopped,
+    /// Never sent.
+    Unused8,
     /// Like `LogReport`, for a log that holds everything that its member has synced, and that another power
     /// loss cannot make incomplete (D20).
     SyncedLogReport {
@@ -396,12 +366,7 @@ pub struct ViewStart {
 impl PeerMessage {
     /// Returns a Hello from the member with this storage ID.
     pub fn hello(config_hash: u64, storage_id: u32) -> Self {
-        Self::Hello { config_hash, born: storage_id }
-    }
-
-    /// Returns the response of the member with this storage ID to a Hello of `incarnation`.
-    pub fn welcome(config_hash: u64, incarnation: u32, storage_id: u32) -> Self {
-        Self::Welcome { config_hash, incarnation, born: storage_id }
+        Self::Hello { config_hash, storage_id }
     }
 }
 

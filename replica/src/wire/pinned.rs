@@ -20,10 +20,16 @@ const VIEW: View = View(7);
 const OP: OpNumber = OpNumber(300);
 const LAST: OpNumber = OpNumber(70_000);
 const POSITION: Position = Position { view: View(6), op: OP };
-const TIMELINE: Timeline = Timeline { id: 1, number: 2, parent: 3, view: VIEW, start: POSITION, fenced: 4, cluster_id: 5 };
+const TIMELINE: Timeline =
+    Timeline { id: 1, number: 2, parent: 3, view: VIEW, start: POSITION, fenced: 4, cluster_id: 5 };
 
 fn log() -> LogReport {
-    LogReport { state: LogState::Uncertain, view: VIEW, last_op: LAST, voters: Voters::new(OP, ReplicaSet::all(3)) }
+    LogReport {
+        state: LogState::Uncertain,
+        view: VIEW,
+        last_op: LAST,
+        voters: Voters::new(OP, ReplicaSet::all(3)),
+    }
 }
 
 fn identity() -> Identity {
@@ -72,12 +78,12 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
     };
     vec![
         PeerMessage::hello(1, 2),
-        Welcome { config_hash: 1, incarnation: 2, born: 3 },
+        Welcome { config_hash: 1, incarnation: 2, storage_id: 3 },
         Refused { incarnation: 3, reason: Refusal::REMOVED },
         Refused { incarnation: 3, reason: Refusal::ConfigMismatch { theirs: 1, yours: 2 } },
         NeedPrepares { view, have: op, upto: LAST },
         Stable { view, op },
-        Suspect { view },
+        PreVote { view },
         StartViewChange { view },
         DoViewChange { view, vote },
         Fetching { view },
@@ -93,10 +99,10 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         PeerMessage::SnapshotChunk { view, op, total_bytes: 9, offset: 4, bytes: bytes.clone() },
         Fingerprint { op: LAST, fingerprint: 1, oldest: op },
         AskFingerprint { op },
-        Founding { number: 1, answers: 2, asks: true },
+        ClusterId { number: 1, answers: 2, asks: true },
         DoViewChangeAmong { view, vote, who: voters },
-        Places { sum: 1 },
-        Place(MemberAddresses::default().next(ReplicaId(1), op, None, address())),
+        AddressDigest { sum: 1 },
+        Address(MemberAddresses::default().next(ReplicaId(1), op, None, address())),
         PeerMessage::LogReport { nonce, log: log() },
         Info(info),
         Nack { view, have: OpNumber(1), after: op, upto: LAST },
@@ -105,7 +111,13 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         PeerMessage::Introduction(introduction.into()),
         PeerMessage::Identity(identity().into()),
         CheckState { op },
-        PeerMessage::StateReport(self::StateReport { op, version: 1, digest: 2, history: 3, has_alarm: true }),
+        PeerMessage::StateReport(self::StateReport {
+            op,
+            version: 1,
+            digest: 2,
+            history: 3,
+            has_alarm: true,
+        }),
         Sync { view, op, early_ns: 1 },
         Synced { view, op },
         SyncedLogReport { view, nonce, log: log() },
@@ -133,17 +145,24 @@ fn payloads() -> Vec<Vec<u8>> {
     let write = ClientRequest { client, request, attempt, command: bytes };
     add(&|out| write.encode(out).unwrap());
     let status = ReplyStatus::Stale;
-    add(&|out| ClientReply { status, leader: member, view: VIEW, client, request, attempt, result: bytes }.encode(out));
+    add(&|out| {
+        ClientReply { status, leader: member, view: VIEW, client, request, attempt, result: bytes }
+            .encode(out)
+    });
     add(&|out| encode_status_request(nonce, 40, out));
     add(&|out| encode_status_reply(nonce, b"{}", out));
-    add(&|out| Fragment { client, request, attempt, total_bytes: 20, offset: 5, asks: true, bytes }.encode(out));
+    add(&|out| {
+        Fragment { client, request, attempt, total_bytes: 20, offset: 5, asks: true, bytes }.encode(out)
+    });
     add(&|out| FragmentAck { client, request, have: 5 }.encode(out));
     add(&|out| SnapshotRequest { nonce, op: LAST, oldest: OP, offset: 5, bytes: 60 }.encode(out));
     add(&|out| SnapshotChunk { nonce, op: OP, total_bytes: 20, offset: 5, bytes }.encode(out));
-    add(&|out| ChangeReply { nonce, standing: ChangeStatus::UnderWay, text: "text" }.encode(out));
-    add(&|out| ChangeAddress { nonce, member: ReplicaId(0), to: None, only_tries: true }.encode(out));
+    add(&|out| ChangeReply { nonce, status: ChangeStatus::UnderWay, text: "text" }.encode(out));
+    add(&|out| MemberListRequest { nonce }.encode(out));
     let packed = &MemberList::pack(&[address()]);
-    add(&|out| MemberList { nonce, from: member, applied: 5, voters: ReplicaSet::all(3), packed }.encode(out));
+    add(&|out| {
+        MemberList { nonce, from: member, applied: 5, voters: ReplicaSet::all(3), packed }.encode(out)
+    });
     let (mut read, mut reads, mut results) = (Vec::new(), Vec::new(), Vec::new());
     ClientRequest { request: READ | 1, attempt: 1, ..write }.encode(&mut read).unwrap();
     ReadBatch::push(&mut reads, &read);
@@ -189,9 +208,15 @@ fn payloads() -> Vec<Vec<u8>> {
         removed: 3,
         identity: identity(),
     };
-    let beacon = Beacon { address: address(), nonce, echo: 1, responses: 2, peers: vec![(member, address())] };
+    let beacon =
+        Beacon { address: address(), nonce, echo: 1, responses: 2, peers: vec![(member, address())] };
     let resume = Some((1, TIMELINE));
-    all.extend([response.encode(), RecoveryRequest { nonce, resume }.encode(), status.encode(), beacon.encode()]);
+    all.extend([
+        response.encode(),
+        RecoveryRequest { nonce, resume }.encode(),
+        status.encode(),
+        beacon.encode(),
+    ]);
     all
 }
 

@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 
 use electrode::types::{OpNumber, ReplicaId};
-use serde::Deserialize;
 
 /// What a marked status request asks of the leader. The value is the upper half of the nonce.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[repr(u32)]
-pub enum ProgressQuery {
+pub(crate) enum ProgressQuery {
     /// Add a [`ProgressReport`] to the status.
     Report = u32::from_be_bytes(*b"ack?"),
     /// Like `Report`, but an idle leader also appends a no-op, so that the voters have a new op to acknowledge.
@@ -21,7 +20,7 @@ pub enum ProgressQuery {
 
 impl ProgressQuery {
     /// Marks a nonce, keeping its lower half.
-    pub fn mark(self, nonce: u64) -> u64 {
+    pub(crate) fn mark(self, nonce: u64) -> u64 {
         ((self as u64) << 32) | (nonce & u64::from(u32::MAX))
     }
 
@@ -31,9 +30,8 @@ impl ProgressQuery {
 }
 
 /// The last op that each voter has acknowledged to the leader in its current incarnation.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
-pub struct ProgressReport {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ProgressReport {
     last_op: OpNumber,
     /// Distance from `last_op`, for the voters that are behind.
     unacked: BTreeMap<u8, u64>,
@@ -44,13 +42,8 @@ impl ProgressReport {
         Self { last_op, unacked }
     }
 
-    /// Reads the JSON of a status reply. Returns `None` if it is from a follower or from an earlier release.
-    pub fn parse(json: &[u8]) -> Option<Self> {
-        serde_json::from_slice(json).ok()
-    }
-
     /// Returns the voters that have not acknowledged `op`.
-    pub fn behind(&self, op: OpNumber) -> impl Iterator<Item = ReplicaId> {
+    pub(crate) fn behind(&self, op: OpNumber) -> impl Iterator<Item = ReplicaId> {
         let behind = self.unacked.iter().filter(move |(_, ops)| self.last_op.0.saturating_sub(**ops) < op.0);
         behind.map(|(voter, _)| ReplicaId(*voter))
     }

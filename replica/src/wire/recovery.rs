@@ -1,4 +1,4 @@
-//! Administrative requests since release 0.1.2: a tag, a bincode body and zeros up to a fixed length.
+//! Administrative requests: a tag, a bincode body and zeros up to a fixed length.
 //! A request is as long as its response, which prevents amplification attacks.
 
 use electrode::types::{OpNumber, ReplicaId, View};
@@ -8,18 +8,15 @@ use serde::{Deserialize, Serialize};
 use super::history::Timeline;
 use super::identity::Identity;
 use super::log_report::LogReport;
+use super::message;
 
 /// An administrative operation. A member answers a membership change with its status, and any other step with a [`Response`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Step {
+pub enum Step {
     Inspect,
-    /// Obsolete, like `AcceptLoss`: an earlier, unsafe version of `recover` sent these. A member only logs a warning.
-    Fence {
-        members: u32,
-    },
-    AcceptLoss {
-        last_op: OpNumber,
-    },
+    /// Never sent. bincode encodes a variant by its position, so these two keep their places.
+    Unused1,
+    Unused2,
     Remove {
         member: ReplicaId,
         dry_run: bool,
@@ -46,7 +43,7 @@ pub(crate) enum Step {
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Request {
+pub struct Request {
     pub nonce: u64,
     /// The receiver's incarnation and commit number as the operator last saw them. The receiver uses them to
     /// detect a stale or replayed request (M10).
@@ -55,7 +52,7 @@ pub(crate) struct Request {
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Response {
+pub struct Response {
     pub nonce: u64,
     pub member: ReplicaId,
     pub incarnation: u32,
@@ -72,9 +69,9 @@ pub(crate) struct Response {
     pub protocol_version: u8,
 }
 
-pub(crate) trait Datagram: Serialize + DeserializeOwned {
+pub trait Datagram: Serialize + DeserializeOwned {
     const TAG: u8;
-    const BYTES: usize = super::message::CHANGE_VOTE_BYTES;
+    const BYTES: usize = message::ADMIN_DATAGRAM_BYTES;
 
     fn encode(&self) -> Vec<u8> {
         let mut datagram = vec![0; Self::BYTES];
@@ -98,24 +95,24 @@ impl Request {
 }
 
 impl Datagram for Request {
-    const TAG: u8 = 16;
+    const TAG: u8 = message::TAG_ADMIN_REQUEST;
 }
 
 impl Datagram for Response {
-    const TAG: u8 = 17;
+    const TAG: u8 = message::TAG_ADMIN_RESPONSE;
 }
 
 /// Asks a member for its [`RecoveryStatus`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RecoveryRequest {
+pub struct RecoveryRequest {
     pub nonce: u64,
     /// The random ID of a process start, and the timeline (branch of the log) that a recovery begins. If the
     /// receiver has that start ID, it resumes in the timeline before it responds (D13).
-    pub resume: Option<(u64, Timeline)>,
+    pub(crate) resume: Option<(u64, Timeline)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RecoveryStatus {
+pub struct RecoveryStatus {
     pub nonce: u64,
     /// The request came from a member's host.
     pub authorized: bool,
@@ -134,12 +131,12 @@ pub(crate) struct RecoveryStatus {
 }
 
 impl Datagram for RecoveryRequest {
-    const TAG: u8 = 24;
+    const TAG: u8 = message::TAG_RECOVERY_REQUEST;
     const BYTES: usize = RecoveryStatus::BYTES;
 }
 
 impl Datagram for RecoveryStatus {
-    const TAG: u8 = 25;
+    const TAG: u8 = message::TAG_RECOVERY_STATUS;
     const BYTES: usize = 672;
 }
 
@@ -149,7 +146,7 @@ mod tests {
 
     #[test]
     fn only_a_whole_padded_request_parses() {
-        let request = Request { nonce: 7, seen: (3, OpNumber(9)), step: Step::Fence { members: 5 } };
+        let request = Request { nonce: 7, seen: (3, OpNumber(9)), step: Step::Upgrade { dry_run: true } };
         let mut datagram = request.encode();
         assert_eq!(Request::parse(&datagram), Some(request));
         assert_eq!(Response::parse(&datagram), None);

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use electrode_replica::{ClusterConfig, ConfigError};
+use electrode_replica::ConfigError;
 
 use self::next_config::NextConfig;
 use super::backup::{BackupArgs, BackupError, backup};
@@ -64,7 +64,7 @@ pub enum AdoptError {
 /// Backs up the survivor, waits for the new group and restores the backup into it.
 pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     let AdoptArgs { survivor, into } = args;
-    let old = ClusterConfig::load(&survivor.config)?;
+    let old = electrode_replica::Group::load_partial(&survivor.config)?;
     if survivor.file.as_os_str() == "-" {
         return Err(
             io::Error::other("`adopt` reads its backup again, so it needs a file instead of `-`").into()
@@ -77,7 +77,7 @@ pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     if is_available(&connect::with_current_addresses(&old))? {
         return Err(AdoptError::Serves);
     }
-    if into.exists() && ClusterConfig::load(into)?.group == old.group {
+    if into.exists() && electrode_replica::Group::load_partial(into)?.group == old.group {
         return Err(AdoptError::SameGroup(into.clone()));
     }
     let cannot_write = |source| ConfigError::Write { path: into.clone(), source };
@@ -90,7 +90,7 @@ pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
         pending.write(&survivor.config, &old, &members.map_err(cannot_write)?).map_err(cannot_write)?;
     }
     drop(service);
-    let new = ClusterConfig::load(into)?;
+    let new = electrode_replica::Group::load_partial(into)?;
     if survivor.data_dir.is_some() {
         eprintln!(
             "The backup holds everything on this replica's disk. Its last ops may never have been \
@@ -114,7 +114,7 @@ pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     })?)
 }
 
-fn is_available(config: &ClusterConfig) -> io::Result<bool> {
+fn is_available(config: &electrode_replica::Group) -> io::Result<bool> {
     let group = Group::with_key_of(config).map_err(io::Error::other)?;
     Ok(backup_donor(&Client::open(group)?.statuses(RESPONSE_TIMEOUT)?, config.voters()).is_some())
 }

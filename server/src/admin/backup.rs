@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use electrode::types::OpNumber;
-use electrode_replica::{ConfigError, Backup, BackupError as LibraryError, BackupInfo, BackupSource};
 use electrode_replica::internal::client::CopyError;
 use electrode_replica::internal::config::KeyFileError;
+use electrode_replica::{Backup, BackupError as LibraryError, BackupInfo, BackupSource, ConfigError};
 
 use super::backup_file::Contents;
 use super::connect::{self, NamespaceError};

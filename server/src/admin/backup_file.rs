@@ -20,7 +20,7 @@ pub(super) enum Contents {
 impl Contents {
     /// Classifies a backup. A backup of the store is also verified, without building the store in memory.
     /// Fails if the input is not a snapshot, or is a corrupt snapshot of the store.
-    pub fn of(mut backup: impl Read + Seek) -> io::Result<Self> {
+    pub(crate) fn of(mut backup: impl Read + Seek) -> io::Result<Self> {
         // `origin` identifies the state machine that wrote the snapshot, as far as the header shows.
         let origin = Origin::read(&mut backup);
         backup.rewind()?;
@@ -33,7 +33,7 @@ impl Contents {
     }
 
     /// Like [`Self::of`] for the file `new`. Also fails if `target` holds a backup of the other kind.
-    pub fn of_replacement(new: &Path, target: &Path) -> io::Result<Self> {
+    pub(crate) fn of_replacement(new: &Path, target: &Path) -> io::Result<Self> {
         let contents = Self::of(File::open(new)?)?;
         if File::open(target).and_then(Self::of).is_ok_and(|old| old != contents) {
             return Err(io::Error::other(

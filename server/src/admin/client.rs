@@ -11,7 +11,6 @@ use super::{AdminError, connect, system_error};
 use crate::exit::{EXIT_DONE, EXIT_NO_KEY};
 use crate::store::client::{Client, ClientError};
 use crate::store::session::{Group, RequestError};
-use electrode_replica::ClusterConfig;
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure (`status`: a voter does not respond, or `--wait` timed out), 2 usage \
  error, 3 `get` found no such key";
@@ -72,10 +71,10 @@ pub fn run(args: &ClientArgs) -> Result<u8, AdminError> {
     if matches!(args.request, ClientRequestArgs::Status { .. }) {
         file.check_keys().map_err(AdminError::other)?;
     }
-    let config = ClusterConfig::clone(&file);
+    let config = electrode_replica::Group::clone(&file);
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let timeout = args.timeout_ms.map(Duration::from_millis);
-    let open = |config: &ClusterConfig| -> Result<Client, AdminError> {
+    let open = |config: &electrode_replica::Group| -> Result<Client, AdminError> {
         let group = timeout.into_iter().fold(Group::with_key_of(config)?, Group::with_timeout);
         Client::open(group).map_err(system_error("open a socket"))
     };

@@ -3,16 +3,16 @@
 use std::path::Path;
 
 use electrode::auth::Key;
-use electrode_replica::ClusterConfig;
+use electrode_replica::Group;
 use electrode_replica::internal::config::{KeyFile, KeyIds};
 
 /// Loads `client_key_file`, if it is set and readable.
-pub(super) fn load(config: &ClusterConfig) -> Option<KeyFile> {
+pub(super) fn load(config: &Group) -> Option<KeyFile> {
     KeyFile::load(config.client_key_file.as_ref()?).ok()
 }
 
 /// Names the client key as a possible cause of a missing response, if the group uses keys.
-pub(crate) fn print_hint(config: &ClusterConfig) {
+pub(crate) fn print_hint(config: &Group) {
     if let Some((path, file)) = config.client_key_file.as_ref().zip(load(config)) {
         eprintln!(
             "note: members do not respond to an outdated or wrong client key. This command used key {} from {}; \

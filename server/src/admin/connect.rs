@@ -1,6 +1,6 @@
 //! Enters a group's network namespace and discovers its members' current addresses.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,11 +8,9 @@ use electrode::fabric::FabricError;
 
 use super::process::bound_addresses;
 use crate::admin::network::{Reachability, reachability};
-use crate::store::session;
-use electrode_replica::{ClusterConfig, Member, ConfigError, Group, Membership};
-use electrode_replica::internal::client::{RESPONSE_TIMEOUT, StatusClient};
+use electrode_replica::{ConfigError, Group, Member, Membership};
 
-/// How long to wait for the member list. It is short because replicas of version 0.1.0 never send one.
+/// How long to wait for the member list. It is short, because the configured addresses serve if no member responds.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The reason why a group is unreachable from this namespace. Nothing was sent.
@@ -72,7 +70,7 @@ fn ask_replica_at(local: SocketAddr, unresolved: &Group) -> Option<Group> {
 
 /// Enters `netns`, if given. Otherwise fails if the group runs in its own namespaces, because its addresses
 /// may belong to unrelated hosts here.
-pub fn enter_netns(netns: Option<&Path>, file: &Path, config: &ClusterConfig) -> Result<(), NamespaceError> {
+pub fn enter_netns(netns: Option<&Path>, file: &Path, config: &Group) -> Result<(), NamespaceError> {
     if let Some(netns) = netns {
         return Ok(electrode::fabric::netns::enter_path(netns)?);
     }
@@ -89,45 +87,16 @@ pub fn enter_netns(netns: Option<&Path>, file: &Path, config: &ClusterConfig) ->
 }
 
 /// Returns `config` with the addresses that the members report. Ignores errors, since the caller's next request will report them.
-pub(super) fn with_current_addresses(config: &ClusterConfig) -> ClusterConfig {
+pub(super) fn with_current_addresses(config: &Group) -> Group {
     with_members(config).0
 }
 
 /// Like [`with_current_addresses`], but also returns the member list.
-pub(super) fn with_members(config: &ClusterConfig) -> (ClusterConfig, Vec<Member>) {
+pub(super) fn with_members(config: &Group) -> (Group, Vec<Member>) {
     let members = Membership::connect(config).and_then(|mut group| group.list_within(DISCOVERY_TIMEOUT));
     let (mut config, members) = (config.clone(), members.unwrap_or_default());
     for (id, member) in members.iter().enumerate() {
         config.set_address(id, member.address);
     }
     (config, members)
-}
-
-/// Replaces the addresses of local members behind NAT with their listen addresses from `file`, so that they
-/// and their processes can be found.
-pub(super) fn with_listen_addresses(mut config: ClusterConfig, file: &Group) -> ClusterConfig {
-    local_listeners(&config, file).into_iter().for_each(|(id, address)| config.set_address(id, address));
-    config
-}
-
-/// Returns the members that respond at a listen address of this host.
-pub(super) fn local_listeners(config: &ClusterConfig, file: &Group) -> Vec<(usize, SocketAddr)> {
-    let (mut candidates, mut local) = (config.clone(), Vec::new());
-    for id in (0..file.replicas.len() as u8).filter(|id| file.listen_address(*id).is_some()) {
-        if let Ok(address) = file.bind_address(id)
-            && UdpSocket::bind((address.ip(), 0)).is_ok()
-        {
-            candidates.set_address(id.into(), address);
-            local.push(usize::from(id));
-        }
-    }
-    // Members on different hosts can have the same listen address. A member is local only if it responds at that address.
-    if !local.is_empty()
-        && let Ok(group) = session::Group::with_key_of(&candidates)
-        && let Ok(statuses) = StatusClient::open(group).and_then(|client| client.statuses(RESPONSE_TIMEOUT))
-    {
-        local.retain(|id| statuses[*id].is_some());
-        return local.into_iter().map(|id| (id, candidates.replicas[id])).collect();
-    }
-    Vec::new()
 }

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use electrode_replica::internal::config::{edit, KeyFile, KeyFileError};
 use electrode_replica::internal::config::edit::Step;
+use electrode_replica::internal::config::{KeyFile, KeyFileError, edit};
 
 const ENCRYPT_HELP: &str =
     "Encrypt with the new key, between members and to UDP clients. Requires client_key_file";

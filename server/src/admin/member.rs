@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use electrode_replica::{Change, Member, Membership, MembershipError, RoleName, ClusterConfig, ConfigError};
+use electrode_replica::Group;
+use electrode_replica::{Change, ConfigError, Member, Membership, MembershipError, RoleName};
 
 use super::AdminError;
 use super::connect::{self, NamespaceError};
@@ -150,7 +151,9 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), AdminError> {
         MemberRequest::Save => connection.save(None)?,
         MemberRequest::Add { id, address, learner } => _ = connection.add(id, address, !learner)?,
         MemberRequest::Remove { id } => _ = connection.set_voter(connection.check_id(id)?, false)?,
-        MemberRequest::Move { id, address } => _ = connection.set_address(connection.check_id(id)?, address)?,
+        MemberRequest::Move { id, address } => {
+            _ = connection.set_address(connection.check_id(id)?, address)?
+        }
         MemberRequest::Replace { old, new, .. } if old == new => return Err(MemberError::Same(old).into()),
         MemberRequest::Replace { old, new, address } => {
             connection.check_id(old)?;
@@ -171,14 +174,14 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), AdminError> {
 /// A connection to the group, and its member list.
 struct Connection<'a> {
     args: &'a MemberArgs,
-    config: ClusterConfig,
+    config: Group,
     group: Membership,
     members: Vec<Member>,
 }
 
 impl<'a> Connection<'a> {
     fn connect(args: &'a MemberArgs) -> Result<Self, MemberError> {
-        let config = ClusterConfig::clone(&*connect::load(&args.config)?);
+        let config = Group::clone(&connect::load(&args.config)?);
         connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
         let mut group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
         let members = group.list()?;

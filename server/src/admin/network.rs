@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use electrode_replica::ClusterConfig;
+use electrode_replica::Group;
 
 /// The file name, in the cluster's directory. Like cluster.toml, the file outlives the cluster.
 pub const NAME: &str = "network.json";
@@ -39,7 +39,7 @@ pub enum Reachability {
 }
 
 /// Returns whether the calling thread can reach the addresses in a cluster.toml.
-pub fn reachability(file: &Path, config: &ClusterConfig) -> Reachability {
+pub fn reachability(file: &Path, config: &Group) -> Reachability {
     let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
     let read = std::fs::read(file.with_file_name(NAME));
     let Some(network) = read.ok().and_then(|text| serde_json::from_slice::<Network>(&text).ok()) else {

@@ -20,7 +20,6 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use super::stop::StopError;
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::ClusterConfig;
 use electrode_replica::internal::client::{Node, RESPONSE_TIMEOUT};
 
 /// A process that has been verified to be the replica.
@@ -33,7 +32,11 @@ pub(super) struct ReplicaProcess {
 
 impl ReplicaProcess {
     /// Opens the reported process, and verifies that it owns the replica's socket and sent the status.
-    pub fn find(config: &ClusterConfig, id: usize, reported: &Node) -> Result<Self, StopError> {
+    pub(crate) fn find(
+        config: &electrode_replica::Group,
+        id: usize,
+        reported: &Node,
+    ) -> Result<Self, StopError> {
         let (pid, address) = (reported.pid, config.replicas[id]);
         let not_local = || StopError::Elsewhere { id, pid, address };
         let inspect_error = |source: io::Error| match source.kind() {
@@ -61,7 +64,7 @@ impl ReplicaProcess {
     }
 
     /// Finds a replica by its command line: it has this index, and reads this very file. It need not respond.
-    pub fn started_with(config: &Path, id: usize) -> Option<Self> {
+    pub(crate) fn started_with(config: &Path, id: usize) -> Option<Self> {
         let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
         let config = identity(config)?;
         let open = |entry: fs::DirEntry| {
@@ -87,18 +90,18 @@ impl ReplicaProcess {
     }
 
     /// Returns whether a signal or a debugger has stopped the process, so that it handles no signal.
-    pub fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.status_field("State:").is_some_and(|state| state.starts_with(['T', 't']))
     }
 
     /// Returns whether the process handles a signal, instead of taking its default action.
-    pub fn handles(&self, signal: Signal) -> bool {
+    pub(crate) fn handles(&self, signal: Signal) -> bool {
         let mask = self.status_field("SigCgt:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
         mask.is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
     }
 
     /// Returns the path of the replica's cluster.toml: as given on its command line, and as accessible from this process.
-    pub fn config_paths(&self) -> io::Result<(PathBuf, PathBuf)> {
+    pub(crate) fn config_paths(&self) -> io::Result<(PathBuf, PathBuf)> {
         let directory = PathBuf::from(format!("/proc/{}", self.pid));
         let cmdline = fs::read(directory.join("cmdline"))?;
         let name = Path::new(OsStr::from_bytes(option(&cmdline, "--config").unwrap_or(b"cluster.toml")));
@@ -109,7 +112,7 @@ impl ReplicaProcess {
         Ok((name.to_owned(), accessible))
     }
 
-    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+    pub(crate) fn signal(&self, signal: Signal) -> io::Result<()> {
         match pidfd_send_signal(&self.pidfd, signal) {
             // The process has already exited.
             Err(Errno::SRCH) => Ok(()),
@@ -118,7 +121,7 @@ impl ReplicaProcess {
     }
 
     /// Waits for the process to exit. Returns `false` on timeout.
-    pub fn wait_for_exit(&self, timeout: Duration) -> io::Result<bool> {
+    pub(crate) fn wait_for_exit(&self, timeout: Duration) -> io::Result<bool> {
         let timeout = Timespec::try_from(timeout).expect("the timeout fits a timespec");
         Ok(poll(&mut [PollFd::new(&self.pidfd, PollFlags::IN)], Some(&timeout))? > 0)
     }
@@ -206,7 +209,12 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
 
 /// Returns whether this process sent the status. Several namespaces may use the same address, so this repeats
 /// the query inside the process's namespace.
-fn sent_status(process: &Path, config: &ClusterConfig, id: usize, reported: &Node) -> io::Result<bool> {
+fn sent_status(
+    process: &Path,
+    config: &electrode_replica::Group,
+    id: usize,
+    reported: &Node,
+) -> io::Result<bool> {
     let failed = |error: FabricError| io::Error::other(error);
     let network = fs::metadata(process.join("ns/net"))?;
     let own = fs::metadata("/proc/thread-self/ns/net")?;

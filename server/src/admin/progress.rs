@@ -42,11 +42,11 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub fn new(label: impl Into<String>, unit: Unit) -> Self {
+    pub(crate) fn new(label: impl Into<String>, unit: Unit) -> Self {
         Self { label: label.into(), unit, bar: None, start: None, shown_at: Instant::now() }
     }
 
-    pub fn update(&mut self, done: u64, total: u64) {
+    pub(crate) fn update(&mut self, done: u64, total: u64) {
         let now = Instant::now();
         // A transfer may start again.
         let (started, first) = self.start.filter(|(_, first)| *first <= done).unwrap_or((now, done));
@@ -89,7 +89,7 @@ pub(super) struct CatchUpDisplay(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl CatchUpDisplay {
     /// Starts to poll the group. It shows nothing if that fails, because the command does not depend on it.
-    pub fn start(group: Group) -> Self {
+    pub(crate) fn start(group: Group) -> Self {
         let (stop, stopped) = channel();
         let poll = move || {
             let (Ok(client), mut shown) = (StatusClient::open(group), BTreeMap::new()) else { return };

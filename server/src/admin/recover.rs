@@ -60,9 +60,6 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RecoverError> {
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let group = Membership::connect(&config).map_err(RecoveryError::Io)?;
     let mut group = group.timeout(Duration::from_secs(args.timeout_s)).dry_run(args.dry_run);
-    for (member, address) in connect::local_listeners(&config, &config) {
-        group.set_local_address(member, address);
-    }
     match group.recover(args.without_missing)? {
         Some(recovery) => print(&recovery, args.dry_run),
         None => println!(

@@ -14,7 +14,7 @@ use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::server::serve::ServeError;
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::internal::client::{Node, Reloads, RESPONSE_TIMEOUT};
+use electrode_replica::internal::client::{Node, RESPONSE_TIMEOUT, Reloads};
 
 /// How long to wait for a replica to confirm a reload, which may involve resolving host names.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,7 +67,8 @@ pub enum ReloadError {
 pub(crate) fn reload(args: &ReloadArgs) -> Result<u8, AdminError> {
     let config = connect::load(&args.config)?;
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
-    let config = connect::with_listen_addresses(connect::with_current_addresses(&config), &config);
+    let config =
+        electrode_replica::internal::client::with_listen_addresses(connect::with_current_addresses(&config));
     let members = config.replicas.len();
     if let Some(id) = args.id.filter(|id| usize::from(*id) >= members) {
         return Err(ServeError::NoSuchReplica { id, config: args.config.clone(), members }.into());
@@ -113,7 +114,7 @@ pub(crate) fn reload(args: &ReloadArgs) -> Result<u8, AdminError> {
     let mut code = EXIT_DONE;
     for (id, process, count) in local {
         process.signal(Signal::HUP).map_err(system_error("signal the replica"))?;
-        let Reloads { refused, said: message, .. } = await_reload(&mut client, id, count)?;
+        let Reloads { refused, report: message, .. } = await_reload(&mut client, id, count)?;
         let message = if message.is_empty() { "see its log for details" } else { &message };
         if refused {
             eprintln!("error: replica {id} rejected a file: {message}");

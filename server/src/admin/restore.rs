@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use electrode_replica::{ConfigError, Call, RawClient, Reason, WriteError};
 use electrode_replica::internal::core::{Service, SnapshotError};
+use electrode_replica::{Call, ConfigError, RawClient, Reason, WriteError};
 
 use super::backup_file::Contents;
 use super::connect::{self, NamespaceError};

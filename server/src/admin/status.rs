@@ -11,10 +11,12 @@ use super::{AdminError, client_key, system_error};
 use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::{ClusterConfig, Member, RoleName};
-use electrode_replica::internal::client::{AckMode, AckStatus, GroupStatus, NodeStatus, RESPONSE_TIMEOUT, voters};
+use electrode_replica::internal::client::{
+    AckMode, AckStatus, GroupStatus, NodeStatus, RESPONSE_TIMEOUT, voters,
+};
 use electrode_replica::internal::core::Status;
 use electrode_replica::internal::node::StopCheck;
+use electrode_replica::{Member, RoleName};
 
 const DEFAULT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often addresses are refreshed during a wait, because a member may restart at another address.
@@ -36,7 +38,7 @@ pub enum WaitCondition {
 ///
 /// `locate` discovers the members' current addresses and returns a client for them.
 pub(super) fn status(
-    mut locate: impl FnMut() -> Result<(ClusterConfig, Vec<Member>, Client), AdminError>,
+    mut locate: impl FnMut() -> Result<(electrode_replica::Group, Vec<Member>, Client), AdminError>,
     json: bool,
     wait: Option<WaitCondition>,
     timeout: Option<Duration>,
@@ -122,7 +124,7 @@ fn print(
     acks: &[Option<AckStatus>],
     volume_faults: &[Option<String>],
     groups: &[GroupStatus],
-    config: &ClusterConfig,
+    config: &electrode_replica::Group,
     members: &[Member],
 ) {
     let client_keys = client_key::load(config);
@@ -137,7 +139,7 @@ fn print(
             "replica {id} {address}: {:?}{} in view {}{}{}, last op {}, committed {}, applied {}, {} keys in {}, digest {}, backend {} \
              {}{}{}{}{}{}",
             replica.role,
-            if replica.observes { " (learner)" } else { "" },
+            if replica.is_learner { " (learner)" } else { "" },
             replica.view,
             if node.cut_off && replica.role == RoleName::Follower {
                 ", no contact with a leader"
@@ -183,7 +185,7 @@ fn print(
 
 /// Summarises the state of the whole group in one line.
 ///
-/// A replica sets `cut_off` when it has no contact with a leader, and `narrow` when it has detected path MTU black holes.
+/// A replica sets `cut_off` when it has no contact with a leader, and `black_holes` when it has detected path MTU black holes.
 fn summarize(statuses: &[Option<NodeStatus>], voters: &[usize], removed: usize) -> String {
     let responses = || statuses.iter().flatten();
     let is_active = |status: &&NodeStatus| {
@@ -236,7 +238,7 @@ fn summarize(statuses: &[Option<NodeStatus>], voters: &[usize], removed: usize) 
         ids => format!("; the local cluster.toml lacks replica {}, which is a voter", ids.join(", ")),
     };
     let mtu_warning =
-        responses().find(|status| !status.node.narrow.is_empty()).map_or_else(String::new, |status| {
+        responses().find(|status| !status.node.black_holes.is_empty()).map_or_else(String::new, |status| {
             format!("; large packets are being lost (path MTU), see the log of replica {}", status.replica.id)
         });
     let commit = responses().filter(in_leader_view).map(|status| status.replica.commit.0).max().unwrap_or(0);

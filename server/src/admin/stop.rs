@@ -131,7 +131,8 @@ fn check_and_stop(args: &StopArgs) -> Result<(), AdminError> {
         return Err(ServeError::NoSuchReplica { id: args.id, config: args.config.clone(), members }.into());
     }
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
-    let config = connect::with_listen_addresses(connect::with_current_addresses(&config), &config);
+    let config =
+        electrode_replica::internal::client::with_listen_addresses(connect::with_current_addresses(&config));
     let address = config.replicas[id];
     let client = StatusClient::open(Group::with_key_of(&config)?).map_err(system_error("open a socket"))?;
     let mut check = StopCheck::default();

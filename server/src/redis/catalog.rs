@@ -14,7 +14,7 @@ use crate::store::{Command as C, Strings};
 
 /// A supported command.
 #[derive(Debug)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// The name in lower case.
     pub name: &'static str,
     /// The minimum and maximum number of arguments.
@@ -25,7 +25,7 @@ pub struct Entry {
 
 /// How a command is executed.
 #[derive(Copy, Clone, Debug)]
-pub enum Handler {
+pub(crate) enum Handler {
     /// Translated into one store command. The [`Shape`] says how its result becomes a reply.
     Store(for<'a> fn(Args<'a>) -> Result<(C<'a>, Shape), Refusal>),
     /// Built from other commands and [executed optimistically](super::optimistic).
@@ -178,14 +178,14 @@ const UNSUPPORTED: [(&str, &str); 8] = [
 ];
 
 /// Looks up a command by its lower-case name and checks its arity.
-pub fn find(name: &str, args: Args<'_>) -> Result<&'static Entry, Refusal> {
+pub(crate) fn find(name: &str, args: Args<'_>) -> Result<&'static Entry, Refusal> {
     let entry = named(name).ok_or_else(|| unknown(name))?;
     if entry.has_valid_arity(args) { Ok(entry) } else { Err(Refusal::Arity) }
 }
 
 impl Entry {
     /// Executes the command in `sandbox`. The caller has checked its arity.
-    pub fn execute(&self, sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    pub(crate) fn execute(&self, sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
         let prefixed = PrefixedArgs::new(sandbox.database, self.keys, args);
         match (self.handler, self.name, args) {
             (Handler::Store(translate), name, _) => {
@@ -218,7 +218,7 @@ impl Entry {
         }
     }
 
-    pub fn has_valid_arity(&self, args: Args<'_>) -> bool {
+    pub(crate) fn has_valid_arity(&self, args: Args<'_>) -> bool {
         let (min, max) = self.arity;
         (min..=max).contains(&args.len())
             && (self.keys != KeyPositions::Pairs || args.len().is_multiple_of(2))

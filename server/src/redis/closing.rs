@@ -24,34 +24,34 @@ pub(super) struct BusyGuard(Arc<Closing>);
 
 impl Closing {
     /// Stops connections from starting requests.
-    pub fn shut_down(&self) {
+    pub(crate) fn shut_down(&self) {
         self.shutdown_start.get_or_init(Instant::now);
         if !self.is_shutting_down.swap(true, SeqCst) {
             self.changed.notify_waiters();
         }
     }
 
-    pub fn has_shut_down_for(&self, time: Duration) -> bool {
+    pub(crate) fn has_shut_down_for(&self, time: Duration) -> bool {
         self.shutdown_start.get().is_some_and(|start| start.elapsed() >= time)
     }
 
-    pub fn is_shutting_down(&self) -> bool {
+    pub(crate) fn is_shutting_down(&self) -> bool {
         self.is_shutting_down.load(SeqCst)
     }
 
     /// Records whether the replica [cannot reach its group](super::isolation).
-    pub fn set_isolated(&self, is_isolated: bool) {
+    pub(crate) fn set_isolated(&self, is_isolated: bool) {
         if !self.is_isolated.swap(is_isolated, SeqCst) && is_isolated {
             self.changed.notify_waiters();
         }
     }
 
-    pub fn is_isolated(&self) -> bool {
+    pub(crate) fn is_isolated(&self) -> bool {
         self.is_isolated.load(SeqCst)
     }
 
     /// Completes once a shutdown or an isolation has made `condition` true.
-    pub async fn until(&self, condition: impl Fn() -> bool) {
+    pub(crate) async fn until(&self, condition: impl Fn() -> bool) {
         loop {
             let changed = self.changed.notified();
             if condition() {
@@ -62,12 +62,12 @@ impl Closing {
     }
 
     /// Returns whether no request is in progress. If this is true after shutdown has started, no further request will execute.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.busy_connections.load(SeqCst) == 0
     }
 
     /// Returns the guard that a connection must hold before it checks for a shutdown and parses requests.
-    pub fn mark_busy(self: &Arc<Self>) -> BusyGuard {
+    pub(crate) fn mark_busy(self: &Arc<Self>) -> BusyGuard {
         self.busy_connections.fetch_add(1, SeqCst);
         BusyGuard(Arc::clone(self))
     }

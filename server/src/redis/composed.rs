@@ -15,13 +15,13 @@ fn value_of(pair: Option<Pair>) -> Reply {
     pair.map_or(Reply::Null, |pair| Reply::Bulk(pair.value.to_vec()))
 }
 
-pub fn getdel(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn getdel(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     let old = sandbox.get(args[0]);
     sandbox.remove(args[0])?;
     Ok(value_of(old))
 }
 
-pub fn getex(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn getex(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     let (key, option) = (args[0], args.get(1).map(|option| option.to_ascii_uppercase()));
     let old = sandbox.get(key);
     let change = match (option.as_deref(), args) {
@@ -39,7 +39,7 @@ pub fn getex(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     })
 }
 
-pub fn setrange(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn setrange(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     let (key, patch) = (args[0], args[2]);
     let offset =
         usize::try_from(number(args[1])?).map_err(|_| Refusal::Plain("ERR offset is out of range"))?;
@@ -57,7 +57,7 @@ pub fn setrange(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal>
     Ok(Reply::Integer(value.len() as i64))
 }
 
-pub fn msetnx(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn msetnx(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     if args.iter().step_by(2).any(|key| sandbox.get(key).is_some()) {
         return Ok(Reply::Integer(0));
     }
@@ -65,7 +65,7 @@ pub fn msetnx(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     Ok(Reply::Integer(1))
 }
 
-pub fn incrbyfloat(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn incrbyfloat(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     let (key, increment) = (args[0], args[1]);
     if String::from_utf8_lossy(increment).to_lowercase().trim_start_matches(['+', '-']).starts_with("inf") {
         return Err(Refusal::Plain("ERR increment would produce NaN or Infinity"));
@@ -77,7 +77,7 @@ pub fn incrbyfloat(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refus
     Ok(Reply::Bulk(sum.into_bytes()))
 }
 
-pub fn rename(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn rename(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     let (from, to) = (args[0], args[1]);
     let pair = sandbox.get(from).ok_or(NO_SUCH_KEY)?;
     if from != to {
@@ -87,14 +87,14 @@ pub fn rename(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     Ok(Reply::OK)
 }
 
-pub fn renamenx(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn renamenx(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     if sandbox.get(args[1]).is_some() && sandbox.get(args[0]).is_some() {
         return Ok(Reply::Integer(0));
     }
     rename(sandbox, args).map(|_| Reply::Integer(1))
 }
 
-pub fn copy(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn copy(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     let ((mut database, to), mut replaces) = (database_of(args[1]), false);
     let mut flags = args[2..].iter();
     while let Some(flag) = flags.next() {
@@ -114,7 +114,7 @@ pub fn copy(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     Ok(Reply::Integer(1))
 }
 
-pub fn memory(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+pub(crate) fn memory(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
     let key = match args {
         _ if !args[0].eq_ignore_ascii_case(b"usage") => {
             return Err(Refusal::Plain("ERR MEMORY supports only USAGE"));

@@ -32,7 +32,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use watch::{WatchState, may_be_watch};
 
-
 /// The bytes of input that a connection may buffer without reserving memory from the shared budget.
 const INPUT_BYTES: usize = 16 * 1024;
 /// The time allowed between a request's first and last byte.

@@ -9,14 +9,14 @@ use crate::store::{Command, DATABASES, integer};
 const OUT_OF_RANGE: Refusal = Refusal::Plain("ERR DB index is out of range");
 
 /// A request's arguments, with the database prefix added to its keys.
-pub enum PrefixedArgs<'a> {
+pub(crate) enum PrefixedArgs<'a> {
     /// Database 0 has no prefix.
     Plain(&'a [&'a [u8]]),
     Prefixed(Vec<Cow<'a, [u8]>>),
 }
 
 impl<'a> PrefixedArgs<'a> {
-    pub fn new(database: u8, keys: KeyPositions, args: &'a [&'a [u8]]) -> Self {
+    pub(crate) fn new(database: u8, keys: KeyPositions, args: &'a [&'a [u8]]) -> Self {
         if database == 0 {
             return Self::Plain(args);
         }
@@ -30,7 +30,7 @@ impl<'a> PrefixedArgs<'a> {
         Self::Prefixed(prefixed.collect())
     }
 
-    pub fn get(&self) -> Cow<'_, [&[u8]]> {
+    pub(crate) fn get(&self) -> Cow<'_, [&[u8]]> {
         match self {
             Self::Plain(args) => Cow::Borrowed(args),
             Self::Prefixed(args) => Cow::Owned(args.iter().map(AsRef::as_ref).collect()),
@@ -39,7 +39,7 @@ impl<'a> PrefixedArgs<'a> {
 }
 
 /// Restricts a command on the whole keyspace to `database`.
-pub fn in_database(database: u8, command: Command<'_>) -> Command<'_> {
+pub(crate) fn in_database(database: u8, command: Command<'_>) -> Command<'_> {
     match command {
         Command::DbSize if database > 0 => Command::DbSizeOf { database },
         Command::Scan { cursor, count, pattern, .. } => Command::Scan { database, cursor, count, pattern },
@@ -49,14 +49,14 @@ pub fn in_database(database: u8, command: Command<'_>) -> Command<'_> {
 }
 
 /// Parses a database index.
-pub fn parse_database(number: &[u8]) -> Result<u8, Refusal> {
+pub(crate) fn parse_database(number: &[u8]) -> Result<u8, Refusal> {
     let number = integer(number).ok_or(super::options::NOT_AN_INTEGER)?;
     u8::try_from(number).ok().filter(|number| usize::from(*number) < DATABASES).ok_or(OUT_OF_RANGE)
 }
 
 /// Which arguments are keys.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum KeyPositions {
+pub(crate) enum KeyPositions {
     No,
     First,
     Second,
@@ -67,7 +67,7 @@ pub enum KeyPositions {
 }
 
 impl KeyPositions {
-    pub fn is_key(self, index: usize) -> bool {
+    pub(crate) fn is_key(self, index: usize) -> bool {
         match self {
             Self::No => false,
             Self::First => index == 0,

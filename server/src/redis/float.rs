@@ -10,7 +10,7 @@ const EXPONENT_MAX: i64 = 4932;
 const NUMBER_BYTES_MAX: usize = EXPONENT_MAX as usize + 32;
 
 /// Adds two decimal strings. Returns `None` if either is invalid.
-pub fn sum(a: &[u8], b: &[u8]) -> Option<String> {
+pub(crate) fn sum(a: &[u8], b: &[u8]) -> Option<String> {
     let sum =
         (parse_decimal(a)? + parse_decimal(b)?).with_scale_round(FRACTION_DIGITS, RoundingMode::HalfEven);
     Some(sum.normalized().to_plain_string())

@@ -26,7 +26,7 @@ pub struct Shared {
     /// Counts of error replies, by error code.
     pub errors: Mutex<BTreeMap<String, u64>>,
     /// The cached replica status: when it was last queried, and whether the replica was serving requests.
-    pub said: Mutex<Option<(Instant, bool)>>,
+    pub report: Mutex<Option<(Instant, bool)>>,
     /// When the server was started.
     pub started: Instant,
     /// The index of the local member.
@@ -45,7 +45,7 @@ impl Shared {
     }
 
     pub(super) fn last_status(&self) -> MutexGuard<'_, Option<(Instant, bool)>> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
+        self.report.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether, at the last status query, the replica was the leader or in contact with the leader.

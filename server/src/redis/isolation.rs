@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use electrode_replica::{Watch, Timeouts};
+use electrode_replica::{Timeouts, Watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::closing::Closing;
@@ -20,7 +20,7 @@ pub(crate) struct IsolationWatch {
 }
 
 impl IsolationWatch {
-    pub fn new(status: Watch, timeouts: &Timeouts) -> Self {
+    pub(crate) fn new(status: Watch, timeouts: &Timeouts) -> Self {
         // These are the timeouts at the start, so a reload does not change the limit.
         // The limit outlasts an election. With the default settings, a stalled request gets its reply before
         // go-redis gives up after 3 s and sends it again. An operator who lets requests wait longer also delays the close.

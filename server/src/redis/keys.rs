@@ -10,7 +10,7 @@ use crate::store::{Command, Outcome, READ_RESULT_BYTES_MAX, SCAN_KEYS_MAX};
 const TOO_MANY: Refusal = Refusal::Plain("ERR too many keys for one reply; iterate with SCAN");
 
 /// Executes KEYS if there is a pattern, and RANDOMKEY otherwise.
-pub async fn execute(pipeline: &mut Pipeline, database: u8, args: &[&[u8]]) -> Result<Reply, Refusal> {
+pub(crate) async fn execute(pipeline: &mut Pipeline, database: u8, args: &[&[u8]]) -> Result<Reply, Refusal> {
     let [pattern] = args else { return random_key(pipeline, database).await };
     let keys = matching(pipeline, database, if pattern.is_empty() { MATCH_NOTHING } else { pattern })
         .await?
@@ -19,7 +19,7 @@ pub async fn execute(pipeline: &mut Pipeline, database: u8, args: &[&[u8]]) -> R
 }
 
 /// Returns the keys that match `pattern`, or `None` if there are too many. An empty pattern matches all keys.
-pub async fn matching(
+pub(crate) async fn matching(
     pipeline: &mut Pipeline,
     database: u8,
     pattern: &[u8],

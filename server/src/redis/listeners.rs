@@ -12,7 +12,6 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use super::certificate::Certificate;
 use super::passwords::Passwords;
 
-
 /// The default for [`Limits::connections`].
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// The default for [`Limits::input_bytes`].
@@ -132,7 +131,7 @@ pub(super) struct AsyncListeners {
 
 impl AsyncListeners {
     /// Accepts the next connection from any listener.
-    pub async fn accept(&self) -> io::Result<Accepted<'_>> {
+    pub(crate) async fn accept(&self) -> io::Result<Accepted<'_>> {
         poll_fn(|context| {
             if let Some(listener) = &self.tcp
                 && let Poll::Ready(client) = listener.poll_accept(context)

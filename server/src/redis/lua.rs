@@ -15,21 +15,21 @@ use std::sync::Arc;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, StdLib};
 
-pub use self::budget::Budget;
+pub(crate) use self::budget::Budget;
 use super::outcome::Refusal;
 use super::sandbox::Sandbox;
 use super::wire::Reply;
 use crate::store::scripting::SOURCE_BYTES_MAX;
 
 /// A thread stack size that is ample for Lua and the recursive value conversions.
-pub const STACK_BYTES: usize = 8 << 20;
+pub(crate) const STACK_BYTES: usize = 8 << 20;
 const NAME: &str = "@user_script";
 /// The memory limit of a script.
 const MEMORY_BYTES: usize = 64 << 20;
 
 /// A script with its arguments.
 #[derive(Debug)]
-pub struct Script {
+pub(crate) struct Script {
     pub source: Arc<[u8]>,
     /// The client's selected database.
     pub database: u8,
@@ -42,13 +42,13 @@ pub struct Script {
 }
 
 /// Splits `source` into an optional `#!` line and the Lua code.
-pub fn split_shebang(source: &[u8]) -> (&[u8], &[u8]) {
+pub(crate) fn split_shebang(source: &[u8]) -> (&[u8], &[u8]) {
     let line = source.iter().take_while(|byte| **byte != b'\n');
     source.split_at(if source.starts_with(b"#!") { line.count() } else { 0 })
 }
 
 /// Checks the syntax of a script.
-pub fn check(source: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn check(source: &[u8]) -> Result<(), Refusal> {
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::default());
     lua.and_then(|lua| compile(&lua, source).map(drop))
         .map_err(|error| Refusal::formatted(error_text(&error)))
@@ -85,7 +85,7 @@ fn first_line(error: &mlua::Error) -> String {
 }
 
 /// Runs a script on this thread. A script error becomes an error reply, and an exceeded limit becomes `Err`.
-pub fn run(script: &Script, sandbox: &mut Sandbox, budget: &Budget) -> Result<Reply, Refusal> {
+pub(crate) fn run(script: &Script, sandbox: &mut Sandbox, budget: &Budget) -> Result<Reply, Refusal> {
     (sandbox.database, sandbox.is_read_only) = (script.database, !script.may_write);
     let reply = interpreter::execute(script, sandbox, budget);
     sandbox.is_read_only = false;

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::attempt::{Attempt, Verdict};
-pub use self::round::{Scheduler, watch};
-pub use self::step::Step;
+pub(crate) use self::round::{Scheduler, watch};
+pub(crate) use self::step::Step;
 use super::outcome::Refusal;
 use super::pipeline::Pipeline;
 use super::wire::Reply;
@@ -35,7 +35,7 @@ const DISCOVERY_RUNS_MAX: u32 = 100;
 const KEYS_MAX: usize = 32_768;
 const LISTINGS_MAX: usize = 16;
 
-pub async fn execute_one(
+pub(crate) async fn execute_one(
     scheduler: &Scheduler,
     pipeline: &mut Pipeline,
     step: Step,
@@ -48,7 +48,7 @@ pub async fn execute_one(
 }
 
 /// Executes the steps atomically. Returns `None` if a key that the client watches has changed.
-pub async fn execute_all(
+pub(crate) async fn execute_all(
     scheduler: &Scheduler,
     pipeline: &mut Pipeline,
     steps: Vec<Step>,

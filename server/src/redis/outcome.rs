@@ -5,10 +5,10 @@ use crate::store::databases::database_of;
 use crate::store::{CommandError, Failure, Outcome};
 
 /// The arguments after a command's name.
-pub type Args<'a> = &'a [&'a [u8]];
+pub(crate) type Args<'a> = &'a [&'a [u8]];
 
 /// The error for a command that the group's protocol version does not allow yet.
-pub const UPGRADE_REQUIRED: &str = "ERR this command requires that every replica runs a release that supports it and has been reachable since \
+pub(crate) const UPGRADE_REQUIRED: &str = "ERR this command requires that every replica runs a release that supports it and has been reachable since \
  the leader started";
 
 /// How an outcome is converted into a reply.

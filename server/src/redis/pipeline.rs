@@ -410,14 +410,13 @@ mod tests {
     use super::*;
     use crate::redis::remote::ReplyBudget;
     use crate::store::session::Group;
-    use electrode_replica::ClusterConfig;
     use std::sync::Arc;
 
     #[test]
     fn buffers_shrink_after_large_reply() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let group = Group::new(&ClusterConfig::new(1, vec![([127, 0, 0, 1], 1).into()]));
+            let group = Group::new(&electrode_replica::Group::new(1, vec![([127, 0, 0, 1], 1).into()]));
             let remote = Remote::open(Arc::new(group), 0, ReplyBudget::default()).await.unwrap();
             let mut pipeline = Pipeline::new(remote);
             pipeline.push_reply(&Reply::Bulk(vec![0; 1 << 20]), Protocol::Resp2);

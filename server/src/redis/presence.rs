@@ -26,7 +26,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A handle for checking whether a connection's requests are still wanted. The default never abandons one.
 #[derive(Clone, Debug, Default)]
-pub struct Presence(Option<Arc<State>>);
+pub(crate) struct Presence(Option<Arc<State>>);
 
 #[derive(Debug)]
 struct State {
@@ -53,18 +53,18 @@ impl Presence {
         Self(Some(Arc::new(State { socket, closing, is_read_only, has_refused, has_given_up })))
     }
 
-    pub fn set_read_only(&self, is_read_only: bool) {
+    pub(crate) fn set_read_only(&self, is_read_only: bool) {
         self.0.iter().for_each(|state| state.is_read_only.store(is_read_only, Relaxed));
     }
 
     /// Returns whether the replica is isolated, and this connection has no use for it.
-    pub fn is_isolated(&self) -> bool {
+    pub(crate) fn is_isolated(&self) -> bool {
         self.0.as_ref().is_some_and(|state| state.closing.is_isolated() && !state.is_read_only.load(Relaxed))
     }
 
     /// Returns whether to abandon a request that has `waited` so far. Once a request that was already sent is
     /// abandoned, so are all later ones, because they could overtake it.
-    pub fn is_abandoned(&self, waited: Duration) -> bool {
+    pub(crate) fn is_abandoned(&self, waited: Duration) -> bool {
         let Some(state) = self.0.as_deref() else { return false };
         let is_isolated = self.is_isolated();
         if is_isolated {
@@ -81,17 +81,17 @@ impl Presence {
     }
 
     /// Returns whether a request has failed because the replica was isolated.
-    pub fn has_refused(&self) -> bool {
+    pub(crate) fn has_refused(&self) -> bool {
         self.0.as_ref().is_some_and(|state| state.has_refused.load(Relaxed))
     }
 
     /// Returns whether the connection executes no further request.
-    pub fn has_given_up(&self) -> bool {
+    pub(crate) fn has_given_up(&self) -> bool {
         self.0.as_ref().is_some_and(|state| state.has_given_up.load(Relaxed))
     }
 
     /// Returns whether the socket has input that the connection has not read.
-    pub fn has_unread_input(&self) -> bool {
+    pub(crate) fn has_unread_input(&self) -> bool {
         self.0.as_ref().is_some_and(|state| state.polls(libc::POLLIN))
     }
 }

@@ -13,12 +13,11 @@ use super::socket::{AsyncSocket, receive, receive_until};
 use crate::store::KvStore;
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
 use electrode_replica::RequestKind;
-use electrode_replica::internal::client::{NodeStatus, SocketSet, is_transient, open_socket, UnsyncedWrites};
 use electrode_replica::internal::client::session::Commands;
+use electrode_replica::internal::client::{NodeStatus, SocketSet, UnsyncedWrites, is_transient, open_socket};
 use electrode_replica::internal::node::{LocalClient, LocalTransport};
 use electrode_replica::internal::wire::message::Packet;
 use electrode_replica::internal::wire::{SyncRequest, TimelineTag};
-
 
 /// The receive buffer size, which exceeds an MTU of 1500.
 const DATAGRAM_BYTES: usize = 2048;
@@ -76,7 +75,7 @@ pub(super) struct Writes {
 
 impl Writes {
     /// Records a completed request. A read has no timeline.
-    pub fn record(&mut self, applied_in: Option<TimelineTag>) {
+    pub(crate) fn record(&mut self, applied_in: Option<TimelineTag>) {
         if let Some(timeline) = applied_in {
             self.unsynced.on_write(timeline);
             self.latest = applied_in;
@@ -372,7 +371,8 @@ impl Remote {
             };
             now = Instant::now();
             // After a long wait, a check for a disconnect takes a system call, which is too costly for each fragment.
-            is_streaming = matches!(incoming, Some(Packet::Part(_))) && session.download_bytes().is_some();
+            is_streaming =
+                matches!(incoming, Some(Packet::Fragment(_))) && session.download_bytes().is_some();
             step = match incoming {
                 Some(packet) => match session.on_packet(group, &packet, now) {
                     Step::Done => {

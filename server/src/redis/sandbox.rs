@@ -28,11 +28,11 @@ const TRACKING_BYTES: u64 = 64;
 const SCAN_COUNT_MIN: u32 = 1000;
 
 /// A database and a pattern whose matching keys are listed.
-pub type Listing = (u8, Vec<u8>);
+pub(crate) type Listing = (u8, Vec<u8>);
 
 /// The data that must be fetched from the group before a request can run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Needs {
+pub(crate) struct Needs {
     /// The keys to copy, with their database prefix.
     pub keys: BTreeSet<Vec<u8>>,
     pub listings: BTreeSet<Listing>,
@@ -41,7 +41,7 @@ pub struct Needs {
 }
 
 impl Needs {
-    pub fn extend(&mut self, more: &Self) {
+    pub(crate) fn extend(&mut self, more: &Self) {
         self.keys.extend(more.keys.iter().cloned());
         self.listings.extend(more.listings.iter().cloned());
         self.requires_op |= more.requires_op;
@@ -69,7 +69,7 @@ struct Undo {
 
 /// Copies of keys, and the changes made to them.
 #[derive(Debug, Default)]
-pub struct Sandbox {
+pub(crate) struct Sandbox {
     /// The selected database.
     pub database: u8,
     /// The group's durability, for WAITAOF.
@@ -92,18 +92,22 @@ pub struct Sandbox {
 
 impl Sandbox {
     /// Creates a sandbox. `known` lists the keys that were fetched, and `store` holds those that exist.
-    pub fn new(store: KvStore, known: BTreeSet<Vec<u8>>, listings: BTreeMap<Listing, Vec<Vec<u8>>>) -> Self {
+    pub(crate) fn new(
+        store: KvStore,
+        known: BTreeSet<Vec<u8>>,
+        listings: BTreeMap<Listing, Vec<Vec<u8>>>,
+    ) -> Self {
         Self { store, known, listings, ..Self::default() }
     }
 
     /// Starts a request. `seed` is set if the round began with an op. `is_shared` enables the undo log.
-    pub fn begin_request(&mut self, seed: Option<u64>, is_shared: bool) {
+    pub(crate) fn begin_request(&mut self, seed: Option<u64>, is_shared: bool) {
         self.random = seed.map(fastrand::Rng::with_seed);
         self.undo = is_shared.then(|| Undo { tracked_bytes: self.tracked_bytes, ..Undo::default() });
     }
 
     /// Ends a request and keeps its writes.
-    pub fn keep_request(&mut self) {
+    pub(crate) fn keep_request(&mut self) {
         for (key, (pair, change)) in self.undo.take().unwrap_or_default().keys {
             if pair.is_some() && change == Some(Change::Value) && self.store.get(&key).is_none() {
                 self.changed.insert(key, Change::Transient);
@@ -112,7 +116,7 @@ impl Sandbox {
     }
 
     /// Ends a request and rolls back its writes. A sandbox that is not shared is empty afterwards.
-    pub fn undo_request(&mut self) {
+    pub(crate) fn undo_request(&mut self) {
         let Some(undo) = self.undo.take() else { return *self = Self::default() };
         self.tracked_bytes = undo.tracked_bytes;
         for (key, (pair, change)) in undo.keys {
@@ -128,18 +132,18 @@ impl Sandbox {
     }
 
     /// Returns the cluster time at which the copies were read.
-    pub fn clock_ms(&self) -> u64 {
+    pub(crate) fn clock_ms(&self) -> u64 {
         self.store.clock_ms()
     }
 
     /// Returns the cluster time. This requires the round to begin with an op, because only ops advance that time.
-    pub fn time(&mut self) -> Duration {
+    pub(crate) fn time(&mut self) -> Duration {
         self.need_op();
         Duration::from_millis(self.store.clock_ms())
     }
 
     /// Executes a command of the store.
-    pub fn apply(&mut self, command: Command<'_>, shape: Shape, name: &str) -> Result<Reply, Refusal> {
+    pub(crate) fn apply(&mut self, command: Command<'_>, shape: Shape, name: &str) -> Result<Reply, Refusal> {
         let count = |keys: Vec<Reply>| Reply::Integer(keys.len() as i64);
         match command {
             Command::DbSize => return self.list(0, b"").map(count),
@@ -200,30 +204,30 @@ impl Sandbox {
         Ok(shape.reply(name, outcome))
     }
 
-    pub fn get(&mut self, key: &[u8]) -> Option<Pair> {
+    pub(crate) fn get(&mut self, key: &[u8]) -> Option<Pair> {
         self.need(key);
         self.store.get(key).cloned()
     }
 
-    pub fn set(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) -> Result<(), Refusal> {
+    pub(crate) fn set(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) -> Result<(), Refusal> {
         match self.apply(set_command(key, value, deadline_ms), Shape::Ok, "set")? {
             Reply::Error(text) => Err(Refusal::formatted(text)),
             _ => Ok(()),
         }
     }
 
-    pub fn remove(&mut self, key: &[u8]) -> Result<(), Refusal> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Result<(), Refusal> {
         self.apply(Command::Del { key }, Shape::Flag, "del").map(drop)
     }
 
     /// Returns the random number generator. This requires the round to begin with an op, which provides the seed.
-    pub fn random(&mut self) -> &mut fastrand::Rng {
+    pub(crate) fn random(&mut self) -> &mut fastrand::Rng {
         self.need_op();
         self.random.get_or_insert_with(|| fastrand::Rng::with_seed(0))
     }
 
     /// Fails if the sandbox exceeds its memory limit, or the request tried to flush in a shared round.
-    pub fn check_size(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_size(&self) -> Result<(), Refusal> {
         if self.undo.as_ref().is_some_and(|undo| undo.tried_flush) {
             return Err(Refusal::limit_exceeded(format_args!("flush only in a round of their own")));
         }
@@ -236,13 +240,13 @@ impl Sandbox {
     }
 
     /// Returns the data that the last run needed but that had not been fetched, if any.
-    pub fn take_needs(&mut self) -> Option<Needs> {
+    pub(crate) fn take_needs(&mut self) -> Option<Needs> {
         Some(std::mem::take(&mut self.needs)).filter(|needs| *needs != Needs::default())
     }
 
     /// Returns the commands that apply the sandbox's changes to the group. They use absolute expiry times, so
     /// it does not matter when they execute.
-    pub fn effects(&self) -> Result<Vec<Vec<u8>>, Refusal> {
+    pub(crate) fn effects(&self) -> Result<Vec<Vec<u8>>, Refusal> {
         let flushed = (0..).zip(self.flushed).filter(|(_, is_flushed)| *is_flushed);
         let flushes = flushed.map(|(database, _)| Command::Flush { database: Some(database) });
         let changes = self.changed.iter().map(|(key, change)| match (self.store.get(key), change) {
@@ -293,7 +297,7 @@ impl Sandbox {
     }
 
     /// Returns the keys that match `pattern`: the group's listing, overlaid with the local copies.
-    pub fn list(&mut self, database: u8, pattern: &[u8]) -> Result<Vec<Reply>, Refusal> {
+    pub(crate) fn list(&mut self, database: u8, pattern: &[u8]) -> Result<Vec<Reply>, Refusal> {
         self.scan(database, pattern, 0, usize::MAX).map(|(_, keys)| keys)
     }
 

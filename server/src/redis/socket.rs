@@ -12,7 +12,7 @@ use tokio::net::UdpSocket;
 pub(super) struct AsyncSocket(UdpSocket);
 
 impl AsyncSocket {
-    pub fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
+    pub(crate) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         UdpSocket::from_std(socket).map(Self)
     }

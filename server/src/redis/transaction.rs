@@ -21,7 +21,7 @@ use crate::store::{
 };
 
 /// The maximum number of keys that a connection can watch. It is low because the keys are sent with the transaction.
-pub const WATCHED_MAX: usize = 4096;
+pub(crate) const WATCHED_MAX: usize = 4096;
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
 /// The queue overhead of each command and each argument.
@@ -31,7 +31,7 @@ const NUMBER_BYTES: usize = 20;
 
 /// The commands queued since MULTI.
 #[derive(Debug)]
-pub struct Transaction {
+pub(crate) struct Transaction {
     queue: Vec<Step>,
     bytes: usize,
     bytes_max: usize,
@@ -42,17 +42,22 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    pub fn new(database: u8, bytes_max: usize) -> Self {
+    pub(crate) fn new(database: u8, bytes_max: usize) -> Self {
         Self { queue: Vec::new(), bytes: 0, bytes_max, database, is_aborted: false }
     }
 
     /// Queues the reply of a command that was answered locally.
-    pub fn push_reply(&mut self, reply: Reply) -> Result<Reply, Refusal> {
+    pub(crate) fn push_reply(&mut self, reply: Reply) -> Result<Reply, Refusal> {
         self.enqueue(reply.bytes(), Step::Answered(reply))
     }
 
     /// Queues a command that needs the group.
-    pub fn push(&mut self, database: u8, entry: &'static Entry, args: Args<'_>) -> Result<Reply, Refusal> {
+    pub(crate) fn push(
+        &mut self,
+        database: u8,
+        entry: &'static Entry,
+        args: Args<'_>,
+    ) -> Result<Reply, Refusal> {
         let Handler::Store(translate) = entry.handler else {
             let bytes = args.iter().map(|arg| arg.len() + ITEM_OVERHEAD_BYTES).sum();
             return self.enqueue(bytes, Step::request(database, entry, args));
@@ -80,12 +85,12 @@ impl Transaction {
     }
 
     /// Makes EXEC fail.
-    pub fn abort(&mut self) {
+    pub(crate) fn abort(&mut self) {
         (self.is_aborted, self.queue) = (true, Vec::new());
     }
 
     /// Executes the transaction and returns the reply to EXEC.
-    pub async fn execute(
+    pub(crate) async fn execute(
         self,
         scheduler: &Scheduler,
         pipeline: &mut Pipeline,

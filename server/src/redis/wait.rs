@@ -15,8 +15,8 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use electrode_replica::{Durability, Reason};
 use electrode_replica::internal::wire::{SyncRequest, SyncResponse};
+use electrode_replica::{Durability, Reason};
 use tokio::time::sleep;
 
 use super::closing::Closing;
@@ -35,11 +35,9 @@ const BARRIER_INTERVAL: Duration = Duration::from_secs(1);
 
 const NO_LOG: &str =
     "ERR WAITAOF cannot be used with durability memory, which keeps no log on disk; use process or disk";
-const OLD_RELEASE: &str =
-    "ERR cannot wait for writes while a voter runs an older release; upgrade all members";
 
 /// A valid WAIT or WAITAOF request.
-pub struct Wait {
+pub(crate) struct Wait {
     needs_sync: bool,
     needs_leader: bool,
     replicas: i64,
@@ -48,7 +46,7 @@ pub struct Wait {
 
 impl Wait {
     /// Parses the arguments of WAIT (two) or WAITAOF (three).
-    pub fn parse(args: Args<'_>, durability: Durability) -> Result<Self, Refusal> {
+    pub(crate) fn parse(args: Args<'_>, durability: Durability) -> Result<Self, Refusal> {
         match args {
             [replicas, timeout] => Ok(Self {
                 needs_sync: false,
@@ -74,12 +72,12 @@ impl Wait {
     }
 
     /// Returns the reply inside a transaction or script. Its writes are not committed yet, so no member counts.
-    pub fn reply_without_blocking(&self) -> Reply {
+    pub(crate) fn reply_without_blocking(&self) -> Reply {
         self.reply(None)
     }
 
     /// Blocks until enough members have the connection's writes, or until the timeout.
-    pub async fn block(&self, remote: &mut Remote, closing: &Closing) -> Result<Reply, Refusal> {
+    pub(crate) async fn block(&self, remote: &mut Remote, closing: &Closing) -> Result<Reply, Refusal> {
         let (client, mut latest) = (remote.client.clone(), None);
         tokio::select! {
             biased;
@@ -108,7 +106,7 @@ impl Wait {
                     }
                     (request, *latest) = (request.repeat(&response), Some(response));
                 }
-                Ok(None) | Err(RequestError::Refused) => return Err(Refusal::Plain(OLD_RELEASE)),
+                Ok(None) | Err(RequestError::Refused) => return Err(Refusal::Plain(NO_LOG)),
                 // The group has no leader or no quorum at the moment.
                 Err(_) => {}
             }

@@ -1,10 +1,10 @@
 //! Hints that name the command or flag that resolves an error or warning of the library. A hint is appended
 //! to the error's message.
 
-use electrode_replica::{Remedy, MembershipError, DriverError, StorageError};
-use electrode_replica::internal::core::Fatal;
 use electrode_replica::internal::config::KeyFileError;
+use electrode_replica::internal::core::Fatal;
 use electrode_replica::internal::wire::Refusal;
+use electrode_replica::{DriverError, MembershipError, Remedy, StorageError};
 
 pub(crate) fn remedy(remedy: Remedy) -> Option<&'static str> {
     Some(match remedy {
@@ -31,7 +31,7 @@ pub(crate) fn storage(error: &StorageError) -> &'static str {
 }
 
 /// Returns the hint for an error that stopped a replica. `OtherFounding` is a cluster ID mismatch, and
-/// `TurnedAway` means that a peer rejected this replica.
+/// `Refused` means that a peer rejected this replica.
 pub(crate) fn driver(error: &DriverError) -> &'static str {
     match error {
         DriverError::Storage(error) => storage(error),
@@ -41,11 +41,11 @@ pub(crate) fn driver(error: &DriverError) -> &'static str {
         DriverError::Fatal(Fatal::StateLost { .. }) => {
             ". `paxos-demo backup --from N` saves the state of replica N, and `paxos-demo adopt` also restores it into a new group"
         }
-        DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::REMOVED | Refusal::REPEATED, .. }) => "",
-        DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::FENCED | Refusal::CONFLICT, .. }) => {
+        DriverError::Fatal(Fatal::Refused { reason: Refusal::REMOVED | Refusal::REPEATED, .. }) => "",
+        DriverError::Fatal(Fatal::Refused { reason: Refusal::FENCED | Refusal::CONFLICT, .. }) => {
             " (use --replace; `paxos-demo backup --from ID --data-dir DIR FILE` saves what a directory holds)"
         }
-        DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::Restarted { .. }, .. }) => {
+        DriverError::Fatal(Fatal::Refused { reason: Refusal::Restarted { .. }, .. }) => {
             ". Use --replace for a replacement. See also `paxos-demo backup --data-dir`, `paxos-demo recover` and `paxos-demo adopt`"
         }
         _ => "",

@@ -14,7 +14,6 @@ use rustix::fs::{FileType, Mode, OFlags};
 use rustix::process::{getppid, parent_process_death_signal, set_parent_process_death_signal};
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
-
 /// An error while switching users or dropping capabilities.
 #[derive(Debug, thiserror::Error)]
 pub enum PrivilegeError {

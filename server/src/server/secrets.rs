@@ -22,13 +22,13 @@ pub(super) struct Secrets {
 }
 
 impl Secrets {
-    pub fn new(passwords: Passwords, certificate: Option<Certificate>, group: &Group) -> Self {
+    pub(crate) fn new(passwords: Passwords, certificate: Option<Certificate>, group: &Group) -> Self {
         let (key_file, clients_need_key) = (group.key_file.clone(), group.client_key_file.is_some());
         Self { passwords, certificate, key_file, clients_need_key }
     }
 
     /// Returns the problems of the Redis listeners' files, for the report of a reload, which covers the key file itself.
-    pub fn redis_problems(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn redis_problems(&self) -> impl Iterator<Item = String> {
         self.passwords.problem().into_iter().chain(self.certificate.as_ref().and_then(Certificate::problem))
     }
 
@@ -42,7 +42,7 @@ impl Secrets {
     }
 
     /// Logs the present problems, and each new one until the returned handle is dropped.
-    pub fn watch(self) -> io::Result<Sender<()>> {
+    pub(crate) fn watch(self) -> io::Result<Sender<()>> {
         let (handle, stopped) = channel();
         let mut reported = Vec::new();
         let mut check = move || {

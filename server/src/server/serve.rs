@@ -23,9 +23,9 @@ use crate::server::args::ReplicaArgs;
 use crate::server::choices::TcChoice;
 use crate::server::privileges::{self, PrivilegeError};
 use crate::server::{log, signals};
-use electrode_replica::internal::core::StartError;
-use electrode_replica::{DriverError, StorageError, ConfigError, Durability};
 use electrode_replica::internal::config::KeyFileError;
+use electrode_replica::internal::core::StartError;
+use electrode_replica::{ConfigError, DriverError, Durability, StorageError};
 
 /// The most space that a restart needs: it keeps a copy of a damaged log segment, and rewrites that segment.
 const RESTART_BYTES: u64 = 34 << 20;
@@ -102,7 +102,8 @@ pub(crate) fn run(args: &ReplicaArgs) -> Result<(), ServeError> {
     let exit_on_signal = signals::ExitOnSignal::arm().map_err(io_error("signal handler"))?;
     let mut signals = signals::catch().map_err(io_error("signal handler"))?;
     log::init(args.log);
-    let mut startup = Startup::new(&args.config, args.id).map_err(|error| translate(error, args))?.join(args.join);
+    let mut startup =
+        Startup::new(&args.config, args.id).map_err(|error| translate(error, args))?.join(args.join);
     check_access(args, startup.settings())?;
     // Disable transparent huge pages, because faulting one in stalls commits for milliseconds. The call fails
     // only on kernels without them.

@@ -38,12 +38,12 @@ impl Reservation {
 
 /// The reservation queue, oldest first. A round waits only for older ones, so there is no deadlock.
 #[derive(Clone, Debug, Default)]
-pub struct Reservations(Vec<Reservation>);
+pub(crate) struct Reservations(Vec<Reservation>);
 
 impl Reservations {
     /// Queues a round or renews its lease. Returns `Ok` if the round may run, with whether it must release a
     /// reservation later. Otherwise returns `Err` with the number of rounds ahead of it.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         round: u64,
         reserve: Reserve,
@@ -67,28 +67,28 @@ impl Reservations {
         if ahead == 0 { Ok(true) } else { Err(ahead) }
     }
 
-    pub fn release(&mut self, round: u64) {
+    pub(crate) fn release(&mut self, round: u64) {
         self.0.retain(|reservation| reservation.round != round);
     }
 
-    pub fn expire(&mut self, now_ms: u64) {
+    pub(crate) fn expire(&mut self, now_ms: u64) {
         self.0.retain(|reservation| reservation.until_ms > now_ms);
     }
 
-    pub fn cover_any(&self, keys: impl Iterator<Item = u64>) -> bool {
+    pub(crate) fn cover_any(&self, keys: impl Iterator<Item = u64>) -> bool {
         keys.take(KEYS_MAX).any(|key| self.0.iter().any(|reservation| reservation.covers(key)))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns the encoded size in a snapshot.
-    pub fn image_bytes(&self) -> usize {
+    pub(crate) fn image_bytes(&self) -> usize {
         NUMBER_BYTES * (1 + self.0.iter().map(|reservation| 3 + reservation.keys.len()).sum::<usize>())
     }
 
-    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         write_number(out, self.0.len() as u64)?;
         for Reservation { round, until_ms, keys } in &self.0 {
             for number in [*round, *until_ms, keys.len() as u64].iter().chain(keys) {
@@ -98,7 +98,7 @@ impl Reservations {
         Ok(())
     }
 
-    pub fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
+    pub(crate) fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
         let mut all = Vec::new();
         for _ in 0..read_length(image, ROUNDS_MAX)? {
             let (round, until_ms) = (read_number(image)?, read_number(image)?);

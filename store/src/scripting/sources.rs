@@ -17,14 +17,14 @@ const OVERHEAD_BYTES: usize = 256;
 
 /// The stored scripts by SHA-1. Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
-pub struct Sources {
+pub(crate) struct Sources {
     by_sha: OrdMap<Sha, Arc<[u8]>>,
     order: Vector<Sha>,
     text_bytes: usize,
 }
 
 impl Sources {
-    pub fn insert(&mut self, sha: Sha, source: &[u8]) {
+    pub(crate) fn insert(&mut self, sha: Sha, source: &[u8]) {
         self.text_bytes += source.len();
         if let Some(old) = self.by_sha.insert(sha, source.into()) {
             self.text_bytes -= old.len();
@@ -39,29 +39,29 @@ impl Sources {
         }
     }
 
-    pub fn get(&self, sha: &Sha) -> Option<&[u8]> {
+    pub(crate) fn get(&self, sha: &Sha) -> Option<&[u8]> {
         self.by_sha.get(sha).map(|source| &**source)
     }
 
     /// Iterates over the scripts, oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = (&Sha, &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Sha, &[u8])> {
         self.order.iter().map(|sha| (sha, &*self.by_sha[sha]))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_sha.is_empty()
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.text_bytes + self.by_sha.len() * OVERHEAD_BYTES
     }
 
     /// Returns the encoded size in a snapshot.
-    pub fn image_bytes(&self) -> usize {
+    pub(crate) fn image_bytes(&self) -> usize {
         NUMBER_BYTES + self.text_bytes + self.by_sha.len() * (size_of::<Sha>() + NUMBER_BYTES)
     }
 
-    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         write_number(out, self.order.len() as u64)?;
         for (sha, source) in self.iter() {
             out.write_all(sha)?;
@@ -70,7 +70,7 @@ impl Sources {
         Ok(())
     }
 
-    pub fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
+    pub(crate) fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
         let (mut sources, mut sha) = (Self::default(), [0; size_of::<Sha>()]);
         let count = read_length(image, BYTES_MAX / OVERHEAD_BYTES)?;
         for _ in 0..count {

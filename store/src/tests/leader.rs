@@ -1,8 +1,8 @@
 //! Tests that run the store on the leader of a one-member group, in virtual time.
 
 use electrode::types::ReplicaId;
-use electrode_replica::{Factory, RequestKind, StateMachine};
 use electrode_replica::internal::wire::message::{ClientRequest, LOCAL, Packet, READ, ReplyStatus};
+use electrode_replica::{Factory, RequestKind, StateMachine};
 
 use super::*;
 use electrode_replica::internal::core::{Action, Replica, ReplicaConfig, StoredState};
@@ -48,10 +48,18 @@ impl Leader {
         self.replica.read_by_lease(self.now);
     }
 
+    fn next_action(&mut self) -> Option<Action> {
+        self.replica.run_jobs();
+        self.replica.next_action().or_else(|| {
+            self.replica.run_jobs();
+            self.replica.next_action()
+        })
+    }
+
     /// Commits all ops and returns the replies as text.
     fn commit(&mut self) -> Vec<String> {
         let mut replies = Vec::new();
-        while let Some(action) = self.replica.next_action() {
+        while let Some(action) = self.next_action() {
             match action {
                 Action::Prepare { last, .. } => self.replica.on_quorum(self.now, last),
                 Action::Reply { bytes, .. } => {

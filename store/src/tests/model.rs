@@ -110,7 +110,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    pub fn advance(&mut self, now: i64) {
+    pub(crate) fn advance(&mut self, now: i64) {
         self.now = self.now.max(now);
         let now = self.now;
         self.pairs.retain(|_, (_, at)| at.is_none_or(|at| at > now));
@@ -121,7 +121,7 @@ impl Model {
         self.advance(self.now);
     }
 
-    pub fn perform(&mut self, step: &Step) -> String {
+    pub(crate) fn perform(&mut self, step: &Step) -> String {
         let text = |value: &Vec<u8>| String::from_utf8_lossy(value).into_owned();
         let now = self.now;
         let pairs = &mut self.pairs;

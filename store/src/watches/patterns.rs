@@ -50,12 +50,12 @@ impl TrackedPattern {
 
 /// The tracked patterns, in order of expiry. The methods return the hashes of the pseudo-keys to mark as changed.
 #[derive(Clone, Debug, Default)]
-pub struct Patterns(VecDeque<Arc<TrackedPattern>>);
+pub(crate) struct Patterns(VecDeque<Arc<TrackedPattern>>);
 
 impl Patterns {
     /// Starts tracking the pattern in `name`, if it contains one. If that evicts another pattern, returns the
     /// evicted pattern's hash.
-    pub fn track(&mut self, name: &[u8], now_ms: u64) -> Option<u64> {
+    pub(crate) fn track(&mut self, name: &[u8], now_ms: u64) -> Option<u64> {
         let new = TrackedPattern::new(name, now_ms.saturating_add(LIFETIME_MS))?;
         self.0.retain(|old| old.name != name);
         self.0.push_back(new);
@@ -63,7 +63,7 @@ impl Patterns {
     }
 
     /// Removes the oldest pattern if it has expired, or if there are too many.
-    pub fn evict(&mut self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn evict(&mut self, now_ms: u64) -> Option<u64> {
         if self.0.front()?.until_ms > now_ms && self.0.len() <= PATTERNS_MAX {
             return None;
         }
@@ -71,7 +71,7 @@ impl Patterns {
     }
 
     /// Returns the hashes of the database's patterns that match `key`, or of all its patterns if `key` is `None`.
-    pub fn matching(&self, database: u8, key: Option<&[u8]>) -> Vec<u64> {
+    pub(crate) fn matching(&self, database: u8, key: Option<&[u8]>) -> Vec<u64> {
         let matching = self.0.iter().filter(|tracked| {
             tracked.database == database
                 && key.and_then(|key| tracked.pattern.matches(key, &mut { COMPARISONS_MAX })) != Some(false)
@@ -79,16 +79,16 @@ impl Patterns {
         matching.map(|tracked| hash(&tracked.name)).collect()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns the encoded size in a snapshot.
-    pub fn image_bytes(&self) -> usize {
+    pub(crate) fn image_bytes(&self) -> usize {
         NUMBER_BYTES + self.0.iter().map(|tracked| 2 * NUMBER_BYTES + tracked.name.len()).sum::<usize>()
     }
 
-    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         write_number(out, self.0.len() as u64)?;
         for tracked in &self.0 {
             write_string(out, &tracked.name)?;
@@ -97,7 +97,7 @@ impl Patterns {
         Ok(())
     }
 
-    pub fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
+    pub(crate) fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
         let all = (0..read_length(image, PATTERNS_MAX)?).map(|_| {
             TrackedPattern::new(&read_string(image, PREFIX_BYTES + PATTERN_BYTES_MAX)?, read_number(image)?)
                 .ok_or_else(|| RestoreError::Unreadable("invalid watched pattern".into()))

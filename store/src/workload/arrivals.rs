@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Minimises the calling thread's timer slack. The default of 50 us would count as request latency.
 #[cfg(target_os = "linux")]
-pub fn minimize_timer_slack() -> io::Result<()> {
+pub(crate) fn minimize_timer_slack() -> io::Result<()> {
     const SLACK_NS: libc::c_ulong = 1;
     // SAFETY: the call takes no pointers.
     match unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, SLACK_NS) } {
@@ -24,7 +24,7 @@ pub fn minimize_timer_slack() -> io::Result<()> {
 }
 
 /// The arrival schedule and the idle sessions.
-pub struct Arrivals {
+pub(crate) struct Arrivals {
     start: Instant,
     interval_ns: f64,
     burst: u64,
@@ -38,7 +38,7 @@ pub struct Arrivals {
 
 impl Arrivals {
     /// Schedules `rate` requests per second from `start`. All sessions are idle at first.
-    pub fn new(start: Instant, rate: f64, sessions: usize) -> Self {
+    pub(crate) fn new(start: Instant, rate: f64, sessions: usize) -> Self {
         Self {
             start,
             interval_ns: 1e9 / rate,
@@ -50,12 +50,12 @@ impl Arrivals {
     }
 
     /// Makes requests arrive in bursts, at the same average rate.
-    pub fn with_burst(self, requests: usize) -> Self {
+    pub(crate) fn with_burst(self, requests: usize) -> Self {
         Self { burst: requests.max(1) as u64, ..self }
     }
 
     /// When the next request arrives.
-    pub fn next_at(&self) -> Instant {
+    pub(crate) fn next_at(&self) -> Instant {
         self.at(self.count)
     }
 
@@ -65,26 +65,26 @@ impl Arrivals {
     }
 
     /// Counts the requests that have arrived by `now`.
-    pub fn advance(&mut self, now: Instant) {
+    pub(crate) fn advance(&mut self, now: Instant) {
         while self.next_at() <= now {
             self.count += 1;
         }
     }
 
     /// Assigns the oldest waiting request to an idle session. Returns the session and the arrival time.
-    pub fn assign(&mut self) -> Option<(usize, Instant)> {
+    pub(crate) fn assign(&mut self) -> Option<(usize, Instant)> {
         let arrived = (self.assigned < self.count).then(|| self.at(self.assigned))?;
         let session = self.idle.pop()?;
         self.assigned += 1;
         Some((session, arrived))
     }
 
-    pub fn mark_idle(&mut self, session: usize) {
+    pub(crate) fn mark_idle(&mut self, session: usize) {
         self.idle.push(session);
     }
 
     /// Returns the arrival times of the requests that wait for a session.
-    pub fn waiting(&self) -> impl Iterator<Item = Instant> {
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = Instant> {
         (self.assigned..self.count).map(|number| self.at(number))
     }
 }

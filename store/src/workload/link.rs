@@ -38,7 +38,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn new(socket: UdpSocket, group: &Group, member: usize, load: &Load) -> io::Result<Self> {
+    pub(crate) fn new(socket: UdpSocket, group: &Group, member: usize, load: &Load) -> io::Result<Self> {
         socket.connect(group.members()[member])?;
         // With the default size, sends to a dead host would block until ARP gives up.
         Buffer::Send.force(&socket, SEND_BUFFER_BYTES);
@@ -51,9 +51,8 @@ impl Link {
             BatchSocket::new(socket, load.clients)
         };
         Ok(Self {
-            // `apart` means that each request is sent separately, without any batching.
-            socket: if load.apart { socket.without_gso() } else { socket },
-            read_batches: (load.reads.is_some_and(|percent| percent > 0) && !load.apart && load.clients > 1)
+            socket: if load.no_gso { socket.without_gso() } else { socket },
+            read_batches: (load.reads.is_some_and(|percent| percent > 0) && !load.no_gso && load.clients > 1)
                 .then(ReadBatcher::default),
             probe_at: Instant::now(),
             credit: 0,
@@ -64,7 +63,7 @@ impl Link {
 
     /// Connects to another member. It takes a new socket only if datagrams for dead hosts fill the old one, because the
     /// replies to the old port are then lost.
-    pub fn reconnect(&mut self, group: &Group, member: usize, load: &Load) -> io::Result<()> {
+    pub(crate) fn reconnect(&mut self, group: &Group, member: usize, load: &Load) -> io::Result<()> {
         let old = self.socket.udp_socket();
         let is_full = poll(&mut [PollFd::new(old, PollFlags::OUT)], Some(&Timespec::default())) == Ok(0);
         match is_full.then(|| open_dedicated(old)) {
@@ -74,7 +73,7 @@ impl Link {
     }
 
     /// Sends packets to `member`, which the socket is connected to. The caller must sort them by descending length.
-    pub fn send<'p>(
+    pub(crate) fn send<'p>(
         &mut self,
         group: &Group,
         member: usize,
@@ -109,7 +108,13 @@ impl Link {
     }
 
     /// Passes each reply in received datagram `i` to `on_reply`.
-    pub fn replies(&mut self, group: &Group, i: usize, now: Instant, on_reply: impl FnMut(&Packet<'_>)) {
+    pub(crate) fn replies(
+        &mut self,
+        group: &Group,
+        i: usize,
+        now: Instant,
+        on_reply: impl FnMut(&Packet<'_>),
+    ) {
         let datagram = group.decrypt(self.socket.datagram_mut(i));
         let Some(read_batches) = &mut self.read_batches else {
             return group.parse(datagram).iter().for_each(on_reply);

@@ -14,11 +14,11 @@ pub(super) struct P99PerSecond {
 }
 
 impl P99PerSecond {
-    pub fn new(start: Instant) -> Self {
+    pub(crate) fn new(start: Instant) -> Self {
         Self { current: super::latencies(&[]), second_end: start + Duration::from_secs(1), p99: Vec::new() }
     }
 
-    pub fn record(&mut self, now: Instant, latency: Duration) {
+    pub(crate) fn record(&mut self, now: Instant, latency: Duration) {
         let ns = latency.as_nanos() as u64;
         while now >= self.second_end {
             // A second without responses gets the latency of the next response.

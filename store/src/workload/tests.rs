@@ -2,9 +2,8 @@
 
 use super::*;
 use crate::KvStore;
-use electrode::types::{ReplicaId, ReplicaSet, View};
 use electrode::internal::wire::Origin;
-use electrode_replica::ClusterConfig;
+use electrode::types::{ReplicaId, ReplicaSet, View};
 use electrode_replica::internal::wire::message::{Packet, ReplyStatus};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +29,7 @@ struct FakeReplica {
 impl FakeReplica {
     fn start(
         socket: UdpSocket,
-        config: &ClusterConfig,
+        config: &electrode_replica::Group,
         action: impl Fn(u64) -> Action + Send + 'static,
     ) -> Self {
         let address = socket.local_addr().unwrap();
@@ -102,20 +101,21 @@ impl FakeReplica {
     }
 }
 
-fn sockets<const N: usize>() -> ([UdpSocket; N], ClusterConfig) {
+fn sockets<const N: usize>() -> ([UdpSocket; N], electrode_replica::Group) {
     let sockets = [(); N].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-    let mut config = ClusterConfig::new(3, sockets.iter().map(|s| s.local_addr().unwrap()).collect());
+    let mut config =
+        electrode_replica::Group::new(3, sockets.iter().map(|s| s.local_addr().unwrap()).collect());
     config.timeouts.client_retry_ms = 20;
     config.timeouts.request_timeout_ms = 1000;
     (sockets, config)
 }
 
 /// Runs `clients` sessions for the given number of responses, then drains.
-fn drive(config: &ClusterConfig, clients: usize, responses: u64) -> Outcome {
+fn drive(config: &electrode_replica::Group, clients: usize, responses: u64) -> Outcome {
     drive_load(config, Load::closed(clients, 64), responses)
 }
 
-fn drive_load(config: &ClusterConfig, load: Load, responses: u64) -> Outcome {
+fn drive_load(config: &electrode_replica::Group, load: Load, responses: u64) -> Outcome {
     let group = Group::new(config);
     let control = Control::default();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();

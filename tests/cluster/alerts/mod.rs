@@ -26,7 +26,10 @@ fn has_promtool() -> bool {
 }
 
 /// Starts a group, and records ten healthy minutes.
-fn start_group(voters: usize, configure: impl FnOnce(&mut ClusterConfig)) -> (LoopbackGroup, Recording) {
+fn start_group(
+    voters: usize,
+    configure: impl FnOnce(&mut electrode_replica::Group),
+) -> (LoopbackGroup, Recording) {
     let (mut group, mut recording) = (LoopbackGroup::new(voters, configure), Recording::default());
     (0..voters).for_each(|id| group.start(id));
     group.await_success("client put key value");

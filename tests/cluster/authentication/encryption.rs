@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use electrode_replica::internal::config::{KeyFile, edit};
 use electrode_replica::internal::config::edit::Step;
+use electrode_replica::internal::config::{KeyFile, edit};
 use tempfile::TempDir;
 
 use super::spoofer::Sniffer;

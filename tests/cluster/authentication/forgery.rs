@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use electrode::internal::abi::{FLAG_KEY_1, Header};
 use electrode::auth::Key;
-use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::internal::abi::{FLAG_KEY_1, Header};
 use electrode::internal::wire::{Batch, Origin, prepare_ok};
+use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode_replica::internal::core::{Counters, Status};
-use electrode_replica::internal::wire::{codec, PeerMessage, Refusal, ViewStart, Vote};
+use electrode_replica::internal::wire::{PeerMessage, Refusal, ViewStart, Vote, codec};
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::spoofer::{Captured, Sniffer, Spoofer};
@@ -186,9 +186,7 @@ impl Forger {
 
 /// Builds a message of the given kind, with values that would be harmful if it were accepted.
 ///
-/// `victim` is the receiver's incarnation. In the messages, `life` is an incarnation,
-/// `origin` is the view that a log comes from, and `have` and `held` are last op numbers. `Met` and
-/// `Remembers` belong to the handshake, and `Suspect` is a pre-vote.
+/// `victim` is the receiver's incarnation.
 fn forged_message(kind: usize, view: View, op: OpNumber, victim: u32, config_hash: u64) -> PeerMessage {
     let later = View(view.0 + 7);
     let start = ViewStart { origin: later, length: OpNumber(0), last_op: OpNumber(0), commit: OpNumber(0) };
@@ -196,12 +194,12 @@ fn forged_message(kind: usize, view: View, op: OpNumber, victim: u32, config_has
     let (offset, total_bytes, bytes) = (0, 10, Bytes::from_static(b"forged"));
     match kind {
         0 => PeerMessage::hello(config_hash, victim),
-        1 => PeerMessage::welcome(config_hash, victim, victim + 1),
+        1 => PeerMessage::Welcome { config_hash, incarnation: victim, storage_id: victim + 1 },
         2 => PeerMessage::Refused { incarnation: victim, reason: Refusal::Restarted { known: 1 } },
         3 => PeerMessage::NeedPrepares { view, have: OpNumber(0), upto: op },
         4 => PeerMessage::Stable { view, op },
-        5 => PeerMessage::Suspect { view },
-        6 => PeerMessage::Suspect { view: later },
+        5 => PeerMessage::PreVote { view },
+        6 => PeerMessage::PreVote { view: later },
         7 => PeerMessage::StartViewChange { view: later },
         8 => {
             let vote = Vote { last_normal_view: view, last_op: op, commit: op };
@@ -218,8 +216,8 @@ fn forged_message(kind: usize, view: View, op: OpNumber, victim: u32, config_has
         17 => PeerMessage::GetSnapshot { op: OpNumber(0), offset },
         18 => PeerMessage::Fingerprint { op, fingerprint: nonce, oldest: op },
         19 => PeerMessage::AskFingerprint { op },
-        20 => PeerMessage::Met { incarnation: victim, life: 1, in_view: view, held: op },
-        21 => PeerMessage::Remembers { life: victim },
+        20 => PeerMessage::Challenge { nonce },
+        21 => PeerMessage::ClusterId { number: nonce, answers: victim, asks: true },
         _ => PeerMessage::SnapshotChunk { view, op, total_bytes, offset, bytes },
     }
 }

@@ -4,8 +4,8 @@ use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 
-use electrode::internal::abi::{HEADER_BYTES, Header};
 use electrode::fabric::NetNs;
+use electrode::internal::abi::{HEADER_BYTES, Header};
 use electrode::internal::model::frame;
 use electrode::internal::model::frame::Checksum;
 use electrode::internal::wire;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use electrode_replica::internal::config::{KeyIds, edit};
 use electrode_replica::internal::config::edit::Step;
+use electrode_replica::internal::config::{KeyIds, edit};
 use paxos_demo::lab::workload::{self, Control, Load, Outcome, Phase};
 
 use crate::harness::*;

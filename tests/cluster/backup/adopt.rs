@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use electrode_replica::{Group, Membership, RawNode};
-use electrode_store::databases::prefixed_key;
 use electrode_store as store;
 use electrode_store::KvStore;
+use electrode_store::databases::prefixed_key;
 
 use crate::harness::*;
 
@@ -27,7 +27,6 @@ fn new_cluster_uses_latest_voters() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let mut old = Group::loopback(members).unwrap();
-    // `observers` is the number of learners.
     (old.durability, old.observers) = (Durability::Disk, usize::from(members) - initial_voters);
     old.save(&dir.join("cluster.toml")).unwrap();
     let nodes: Vec<_> = (0..members).map(|id| start(&old, id, dir, false)).collect();

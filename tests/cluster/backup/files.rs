@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
+use std::time::{Duration, Instant};
 
 use super::*;
 
@@ -47,7 +48,8 @@ fn signal_leaves_no_partial_backup() {
 #[test]
 fn restore_skips_an_expired_key_although_the_group_is_idle() {
     let temp = tempfile::tempdir().unwrap();
-    let (file, cluster) = (temp.path().join("store.backup"), start(Spec { resp_port: Some(free_ports(1)), ..loopback(1) }));
+    let (file, cluster) =
+        (temp.path().join("store.backup"), start(Spec { resp_port: Some(free_ports(1)), ..loopback(1) }));
     let mut redis = Redis::connect(cluster.resp_address(0).unwrap());
     assert_eq!(redis.call(&["SET", "k", "old", "PX", "1000"]), "+OK");
     let expiry = Instant::now() + Duration::from_millis(1100);

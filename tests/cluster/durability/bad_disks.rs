@@ -128,10 +128,10 @@ fn logs_that_are_moved_away_and_back_are_stored_again() {
             .iter()
             .map(|id| (testbed.data(*id).join(SEGMENT), testbed.hosts[*id].disk().join("away")))
             .collect();
-        paths.iter().for_each(|(segment, away)| fs::rename(segment, away).unwrap());
+        paths.iter().for_each(|(segment, downtime_s)| fs::rename(segment, downtime_s).unwrap());
         testbed.write(20);
         ALL.iter().for_each(|id| testbed.await_log(*id, "has stored these again"));
-        paths.iter().for_each(|(segment, away)| fs::rename(away, segment).unwrap());
+        paths.iter().for_each(|(segment, downtime_s)| fs::rename(downtime_s, segment).unwrap());
         testbed.write(20);
         ALL.iter().for_each(|id| testbed.await_log(*id, "has kept them as"));
         testbed.write(20);

@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use electrode_replica::Durability::{Disk, Process};
-use electrode_testkit::by_tier;
 use electrode_store::client::ClientError;
 use electrode_store::session::RequestError;
+use electrode_testkit::by_tier;
 
 use super::bad_disks::{MIB, files_of, overwrite};
 use super::testbed::{ALL, Testbed};

@@ -363,7 +363,7 @@ fn replayed_membership_request_is_ignored() {
                 .iter()
                 .flatten()
                 // No member has become a learner.
-                .all(|status| !status.replica.observes)
+                .all(|status| !status.replica.is_learner)
         );
     }
 }

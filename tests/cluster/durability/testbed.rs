@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use electrode::fabric::{Fabric, FabricConfig};
 use electrode_replica::RawClient;
-use paxos_demo::lab::cluster::process::ReplicaProcess;
 use electrode_store::session::Group;
+use paxos_demo::lab::cluster::process::ReplicaProcess;
 use tempfile::TempDir;
 
 use super::host::{Host, enter_namespaces};
@@ -26,7 +26,7 @@ pub struct Testbed {
     replicas: BTreeMap<usize, ReplicaProcess>,
     pub hosts: Vec<Host>,
     pub dir: TempDir,
-    config: ClusterConfig,
+    config: electrode_replica::Group,
     /// Without virtual hosts, the replicas share the loopback address.
     fabric: Option<Fabric>,
     pub backend: BackendChoice,
@@ -77,7 +77,7 @@ impl Testbed {
 
     fn bootstrap(
         dir: TempDir,
-        config: ClusterConfig,
+        config: electrode_replica::Group,
         fabric: Option<Fabric>,
         backend: BackendChoice,
     ) -> Self {
@@ -95,7 +95,7 @@ impl Testbed {
         self.hosts.push(Host::new(self.dir.path().join(format!("host-{id}"))));
         electrode_replica::Membership::connect(&self.config).unwrap().move_to(id, address(id)).unwrap();
         self.succeed(0, &["member", "save"]);
-        self.config = ClusterConfig::load(&self.dir.path().join("cluster.toml")).unwrap();
+        self.config = electrode_replica::Group::load_partial(&self.dir.path().join("cluster.toml")).unwrap();
         self.start(&[id], &["--bootstrap"]);
         // The leader refuses while another voter lags, as the previous new one can on a busy machine.
         wait_until("the promotion", || {
@@ -106,7 +106,7 @@ impl Testbed {
         });
     }
 
-    pub fn config(&self) -> &ClusterConfig {
+    pub fn config(&self) -> &electrode_replica::Group {
         &self.config
     }
 

@@ -161,12 +161,12 @@ fn client_path_with_mixed_faults() {
     verify(testbed, recorder);
 }
 
-/// Varies the number of voters between three and five, starting with two learners (`observers`). Faults and a
+/// Varies the number of voters between three and five, starting with two learners (`learners`). Faults and a
 /// short timeout can interrupt a membership change at any step.
 fn voters_change(backend: BackendChoice) {
     let (_exclusive, seed, stop) = (exclusive(), seed(), &AtomicBool::new(false));
     let mut testbed =
-        Testbed::start(Spec { observers: 2, durability: Durability::Process, ..virtual_hosts(5, backend) });
+        Testbed::start(Spec { learners: 2, durability: Durability::Process, ..virtual_hosts(5, backend) });
     let recorder = start_recorder(&testbed, 24, Duration::from_millis(2), seed);
     let config = testbed.cluster.config();
     let members = host_netns(&testbed.cluster, 0).run(|| Membership::connect(config));

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use electrode::internal::abi::HEADER_BYTES;
 use electrode_replica::internal::client::ReadBatcher;
 use electrode_replica::internal::wire::message::{ClientReply, Packet};
-use paxos_demo::lab::cluster::Cluster;
-use paxos_demo::simulate::linearize::number::{Answer, NumberOperation, Request};
 use electrode_store::session::{Group, RequestError, Session, Step};
 use electrode_store::{Command, Outcome};
+use paxos_demo::lab::cluster::Cluster;
+use paxos_demo::simulate::linearize::number::{Answer, NumberOperation, Request};
 
 /// Keys in use at a time.
 const KEYS: usize = 12;

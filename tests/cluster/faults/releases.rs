@@ -8,8 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use electrode_replica::{RawClient, Reason};
-
 use super::Testbed;
 use super::recorder::Recorder;
 use super::{ALL_FAULTS, exclusive, run, seed, start_recorder, verify};
@@ -140,10 +138,7 @@ fn upgrade_protocol(testbed: &mut Testbed) {
     let count = |testbed: &Testbed, version| {
         client(testbed, &program(), &["status"]).matches(&format!("protocol version {version}")).count()
     };
-    // If the old release has `member upgrade`, its clusters start at protocol version 3.
-    let has_upgrade =
-        Command::new(old_program()).args(["member", "upgrade", "--help"]).output().unwrap().status.success();
-    assert_eq!(count(testbed, if has_upgrade { 3 } else { 1 }), testbed.replicas());
+    assert_eq!(count(testbed, 3), testbed.replicas());
     let mut upgrade = Command::new(program());
     upgrade.args(["member", "upgrade", "--config"]).arg(testbed.cluster.config_path());
     upgrade.arg("--netns").arg(host_netns(&testbed.cluster, 0).path());
@@ -165,71 +160,6 @@ fn mixed_faults_half_upgraded(durability: Durability, backend: BackendChoice) {
     });
 }
 
-/// WATCH is rejected while any member runs release 0.1.0. Once WATCH has been used, 0.1.0 refuses to open the data directory.
-fn watch_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
-    let _exclusive = exclusive();
-    let (old, new) = (old_program(), program());
-    let mut testbed = start_old_release(durability, backend);
-    let watch = |testbed: &Testbed, id| {
-        let mut client = connect_redis(&testbed.cluster, id);
-        let reply = client.call(&["WATCH", "k"]);
-        (reply, client)
-    };
-    for id in [2, 0, 1] {
-        restart_with_binary(&mut testbed, id, &new);
-        if id != 1 {
-            let (reply, _) = watch(&testbed, id);
-            assert!(reply.starts_with("-ERR this command requires that every replica"), "{reply}");
-        }
-    }
-    let mut client = wait_for("a watched key", || {
-        let (reply, client) = watch(&testbed, 0);
-        (reply == "+OK").then_some(client)
-    });
-    client.send(b"MULTI\r\nSET k v\r\nEXEC\r\n");
-    assert_eq!([0; 4].map(|_| client.reply()), ["+OK", "+QUEUED", "*1", "+OK"]);
-
-    await_agreement(&mut testbed.cluster);
-    signal(testbed.cluster.pid(2).unwrap(), libc::SIGTERM);
-    wait_until("the replica to exit", || testbed.cluster.has_ended(2));
-    testbed.cluster.kill(2).unwrap();
-    testbed.cluster.use_program(2, old);
-    testbed.cluster.restart(2).unwrap();
-    wait_until("the old release to exit", || testbed.cluster.has_ended(2));
-    let log = testbed.cluster.log_tail(2).unwrap();
-    assert!(log.contains("schema 4, this program writes 3"), "{log}");
-    testbed.cluster.kill(2).unwrap();
-    testbed.cluster.use_program(2, new);
-    testbed.cluster.restart(2).unwrap();
-    await_agreement(&mut testbed.cluster);
-}
-
-/// While a voter runs an older release, even an idle group acknowledges early, and `sync` fails.
-fn sync_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
-    let _exclusive = exclusive();
-    let mut testbed = start_old_release(durability, backend);
-    let group = testbed.cluster.config().clone().into();
-    let caller = host_netns(&testbed.cluster, 3).run(|| RawClient::connect(&group)).unwrap().unwrap();
-    // The leader is second, so that each release leads the mixed group.
-    let first_leader = leader(&testbed.cluster);
-    for (upgraded, id) in [1, 0, 2].map(|offset| (first_leader + offset) % 3).into_iter().enumerate() {
-        testbed.cluster.client().unwrap().put(b"k", b"v").unwrap();
-        let error = caller.sync().wait().unwrap_err();
-        assert!(matches!(error, Reason::SyncUnavailable(why) if why.contains("older release")), "{error}");
-        // An upgraded group would switch within this time.
-        std::thread::sleep(Duration::from_secs(1));
-        let status = client(&testbed, &program(), &["status"]);
-        assert_eq!(status.matches("acknowledges early").count(), upgraded, "{status}");
-        restart_with_binary(&mut testbed, id, &program());
-    }
-    await_acks(testbed.cluster.client().unwrap(), &[0, 1, 2], AckMode::AfterSync);
-    caller.sync().wait().unwrap();
-
-    restart_with_binary(&mut testbed, 2, &old_program());
-    await_acks(testbed.cluster.client().unwrap(), &[0, 1], AckMode::Early);
-    assert!(matches!(caller.sync().wait(), Err(Reason::SyncUnavailable(_))));
-}
-
 macro_rules! with_another_release {
     ($($name:ident: $run:ident($durability:ident, $backend:ident);)*) => { $(
         #[test]
@@ -247,10 +177,6 @@ with_another_release! {
     upgraded_on_disk_over_udp: upgrade_and_back(Disk, Udp);
     upgraded_on_disk_over_ebpf: upgrade_and_back(Disk, Ebpf);
     upgraded_in_process_over_ebpf: upgrade_and_back(Process, Ebpf);
-    synced_in_process_over_udp: sync_needs_full_upgrade(Process, Udp);
-    synced_in_process_over_ebpf: sync_needs_full_upgrade(Process, Ebpf);
-    watched_in_memory_over_ebpf: watch_needs_full_upgrade(Memory, Ebpf);
-    watched_on_disk_over_udp: watch_needs_full_upgrade(Disk, Udp);
     half_upgraded_in_memory_over_udp: mixed_faults_half_upgraded(Memory, Udp);
     half_upgraded_in_memory_over_ebpf: mixed_faults_half_upgraded(Memory, Ebpf);
     half_upgraded_on_disk_over_ebpf: mixed_faults_half_upgraded(Disk, Ebpf);

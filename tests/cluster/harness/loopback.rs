@@ -2,22 +2,24 @@
 
 use std::net::SocketAddr;
 
+use super::launcher::MEMBERS;
 use super::*;
-
-const MEMBERS: usize = 8;
 
 /// A group with Redis and metrics listeners, and with ports reserved for later members.
 pub struct LoopbackGroup {
-    pub running: [Option<KillOnDrop>; MEMBERS],
-    pub dir: tempfile::TempDir,
+    launcher: Launcher,
     first_port: u16,
 }
 
+deref_to_launcher!(LoopbackGroup);
+
 impl LoopbackGroup {
     /// Writes the cluster.toml, and starts no replica.
-    pub fn new(voters: usize, configure: impl FnOnce(&mut ClusterConfig)) -> Self {
-        let (dir, first_port) = (tempfile::tempdir().unwrap(), free_ports(3 * MEMBERS as u16));
-        let group = Self { running: Default::default(), dir, first_port };
+    pub fn new(voters: usize, configure: impl FnOnce(&mut electrode_replica::Group)) -> Self {
+        let group = Self {
+            launcher: Launcher::new(|_| Command::new(program())),
+            first_port: free_ports(3 * MEMBERS as u16),
+        };
         let mut config = unprotected(Durability::Memory, (0..voters).map(|id| group.address(id)).collect());
         configure(&mut config);
         config.save(&group.dir.path().join("cluster.toml")).unwrap();
@@ -37,9 +39,7 @@ impl LoopbackGroup {
     }
 
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(program());
-        command.args(line.split_whitespace()).args(["--config", "cluster.toml"]).current_dir(&self.dir);
-        command
+        self.command_on(0, &format!("{line} --config cluster.toml"))
     }
 
     pub fn run(&self, line: &str) -> Output {
@@ -56,18 +56,7 @@ impl LoopbackGroup {
 
     pub fn start_with(&mut self, id: usize, flags: &str) {
         let listeners = format!("--resp {} --metrics {}", self.resp(id), self.metrics(id));
-        let line = format!("replica --id {id} --data-dir disk-{id}/data --backend udp {flags} {listeners}");
-        self.running[id] = Some(KillOnDrop(self.command(&line).stdout(Stdio::null()).spawn().unwrap()));
-    }
-
-    pub fn pid(&self, id: usize) -> u32 {
-        self.running[id].as_ref().expect("the replica runs").0.id()
-    }
-
-    /// Kills a replica and deletes its data directory.
-    pub fn wipe(&mut self, id: usize) {
-        self.running[id] = None;
-        std::fs::remove_dir_all(self.dir.path().join(format!("disk-{id}"))).unwrap();
+        self.start_on(id, 0, &format!("--backend udp {flags} {listeners} --config cluster.toml"));
     }
 
     pub fn get(&self, id: usize, path: &str) -> String {

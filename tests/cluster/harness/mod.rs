@@ -1,6 +1,7 @@
 //! The helpers and imports that all cluster tests share.
 #![cfg_attr(not(feature = "ebpf"), allow(dead_code, unused_imports))]
 
+mod launcher;
 mod loopback;
 mod network;
 
@@ -12,20 +13,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use electrode::fabric::NetNs;
-pub use electrode_replica::ClusterConfig;
 pub use electrode_replica::Durability;
-pub use electrode_replica::internal::client::{AckMode, NodeStatus};
 pub use electrode_replica::RoleName;
-pub use electrode_testkit::{by_tier, require_root};
+pub use electrode_replica::internal::client::{AckMode, NodeStatus};
 pub use electrode_server::server::choices::BackendChoice;
+pub use electrode_store::client::Client;
+pub use electrode_testkit::{by_tier, require_root};
 pub use paxos_demo::lab::cluster::{Cluster, Spec};
 pub use paxos_demo::lab::stop::Stop;
-pub use electrode_store::client::Client;
 use serde::de::DeserializeOwned;
 
 pub use self::loopback::LoopbackGroup;
 pub use self::network::*;
 pub use crate::common::*;
+pub use launcher::Launcher;
+pub(crate) use launcher::deref_to_launcher;
 
 /// Defines the tests `SCENARIO::ebpf` and `SCENARIO::udp`, which run a scenario over each backend.
 ///

@@ -1,8 +1,8 @@
 //! Networks that drop the packets of the kernel programs, and deliver those of sockets (F13).
 #![cfg(feature = "ebpf")]
 
-use electrode::internal::abi::Kind;
 use electrode::fabric::LinkFaults;
+use electrode::internal::abi::Kind;
 use electrode_replica::{Group, RawClient};
 
 use super::*;

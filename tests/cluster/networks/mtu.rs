@@ -41,8 +41,7 @@ fn mtu_black_hole_is_detected(backend: BackendChoice) {
         cluster.restart(follower).unwrap();
         wait_for_log(&cluster, follower, "large packets are lost between this host and replica");
         wait_until("the status to report the black hole", || {
-            // `narrow` lists the peers behind a path MTU black hole.
-            !statuses(&cluster)[follower].node.narrow.is_empty()
+            !statuses(&cluster)[follower].node.black_holes.is_empty()
         });
         await_ready(&mut cluster);
     });

@@ -18,11 +18,9 @@ struct Member {
 
 impl Member {
     fn new(testbed: &Testbed, me: u8) -> Self {
-        let endpoint = EndpointConfig {
-            backend: Backend::Ebpf,
-            protected: false,
-            ..EndpointConfig::new(testbed.members(), ReplicaId(me))
-        };
+        let mut endpoint = EndpointConfig::new(testbed.members(), ReplicaId(me));
+        endpoint.backend = Backend::Ebpf;
+        endpoint.protected = false;
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::new(endpoint, dir.path());
         // A member that a test does not step must not time out by accident.

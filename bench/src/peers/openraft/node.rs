@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use electrode_store::{Command, Outcome};
 use futures_util::stream;
 use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy};
-use electrode_store::{Command, Outcome};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 

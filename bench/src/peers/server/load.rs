@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use electrode_store::session::random_id;
 use hdrhistogram::Histogram;
 use paxos_demo::lab::workload::model::Model;
 use paxos_demo::lab::workload::{BusyPoll, Control, Phase, Unanswered};
-use electrode_store::session::random_id;
 use tokio::task::LocalSet;
 
 use super::{ClientError, RunParams, Server, runtime};

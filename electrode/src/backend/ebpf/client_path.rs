@@ -67,7 +67,7 @@ pub(super) struct Programs {
 }
 
 impl Programs {
-    pub fn load(own: SocketAddr, control: Arc<Control>) -> Result<Self> {
+    pub(crate) fn load(own: SocketAddr, control: Arc<Control>) -> Result<Self> {
         if crate::clock::is_shifted() {
             return Err(Error::Unavailable {
                 reason: "a time namespace shifts this process's clock from that of the client path".into(),
@@ -261,7 +261,7 @@ mod tests {
         if !electrode_testkit::check_root(fabric::available) {
             return;
         }
-        if crate::probe::kernel_version().is_none_or(|version| version < crate::probe::TCX) {
+        if !crate::kernel_version::has_tcx() {
             return electrode_testkit::skip_on_this_kernel("the client path needs Linux 6.6");
         }
         let fabric = Fabric::new(FabricConfig { hosts: 2, ..FabricConfig::default() }).unwrap();

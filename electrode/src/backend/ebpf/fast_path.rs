@@ -115,7 +115,7 @@ impl FastPath for Ebpf {
     }
 
     /// Returns the time after which a previous process's programs can no longer send acks.
-    fn earlier_life_ends_ns(&self) -> u64 {
+    fn previous_incarnation_ends_ns(&self) -> u64 {
         // A BPF link detaches when its process exits, but a clsact filter acknowledges until its lease expires.
         if self.leased { self.opened_ns + LEASE_EXPIRY_NS } else { self.opened_ns }
     }
@@ -175,7 +175,7 @@ impl FastPath for Ebpf {
     }
 
     /// Returns how many broadcast templates the egress program has processed.
-    fn carriers_met(&self) -> Option<u64> {
+    fn templates_seen(&self) -> Option<u64> {
         self.broadcast.then(|| self.control.templates().load(Ordering::Relaxed))
     }
 

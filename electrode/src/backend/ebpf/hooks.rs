@@ -29,7 +29,7 @@ pub(super) struct Program {
 }
 
 impl Program {
-    pub fn new(fd: OwnedFd, point: Point) -> Self {
+    pub(crate) fn new(fd: OwnedFd, point: Point) -> Self {
         Self { fd: fd.into(), point }
     }
 
@@ -63,7 +63,7 @@ pub(super) struct Hooks {
 
 impl Hooks {
     /// Attaches the programs, unless they `await_route` and `interface` only has the endpoint's address.
-    pub fn open(
+    pub(crate) fn open(
         programs: Vec<Program>,
         interface: Interface,
         tc: TcMechanism,
@@ -78,7 +78,7 @@ impl Hooks {
     }
 
     /// Adds programs, and attaches them now if the others are attached. After a failure, it has added none.
-    pub fn add(&mut self, programs: impl IntoIterator<Item = Program>) -> Result<()> {
+    pub(crate) fn add(&mut self, programs: impl IntoIterator<Item = Program>) -> Result<()> {
         let before = self.programs.len();
         self.programs.extend(programs);
         if self.attached.len() < before {
@@ -91,13 +91,13 @@ impl Hooks {
     }
 
     /// Returns the interface if this program is attached.
-    pub fn ifindex_of(&self, program: usize) -> Option<u32> {
+    pub(crate) fn ifindex_of(&self, program: usize) -> Option<u32> {
         (program < self.attached.len()).then_some(self.interface.index)
     }
 
     /// Attaches what is missing on `target`, the interface that now leads to the members. Returns the outcome, unless
     /// all is in place or the next attempt is not due. Only BPF links can be attached, because a clsact filter needs privileges.
-    pub fn reconcile(&mut self, target: Option<&Interface>, now: Instant) -> Option<Attachment> {
+    pub(crate) fn reconcile(&mut self, target: Option<&Interface>, now: Instant) -> Option<Attachment> {
         let intact = self.attached.iter().take_while(|attached| !attached.is_detached()).count();
         let (name, moved) = (&self.interface.name, target.filter(|it| it.index != self.interface.index));
         if intact < self.attached.len() {
@@ -188,7 +188,7 @@ mod tests {
         if !electrode_testkit::check_root(fabric::available) {
             return;
         }
-        if !crate::probe::kernel_at_least(crate::probe::TCX) {
+        if !crate::kernel_version::has_tcx() {
             return electrode_testkit::skip_on_this_kernel("reattaching needs Linux 6.6");
         }
         let fabric = Fabric::new(FabricConfig { hosts: 2, ..FabricConfig::default() }).unwrap();

@@ -37,7 +37,7 @@ pub(crate) struct Maps {
 
 impl Maps {
     /// Returns the size of the arrays that grow with the configuration. The other maps take a few pages.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let bytes =
             |map: &MapHandle| u64::from(map.value_size().next_multiple_of(8)) * u64::from(map.max_entries());
         [&self.rounds, &self.slots, &self.cache_entries, &self.cache_clients].into_iter().map(bytes).sum()

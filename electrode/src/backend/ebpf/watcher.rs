@@ -70,7 +70,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Watcher {
     /// Stores the current next hops and starts the thread, which stays in the caller's network namespace.
-    pub fn start(config: &EndpointConfig, hooks: Hooks, sink: Box<dyn NextHops>) -> Result<Self> {
+    pub(crate) fn start(config: &EndpointConfig, hooks: Hooks, sink: Box<dyn NextHops>) -> Result<Self> {
         // Subscribe before reading the tables, so that no change is missed.
         let events = Netlink::subscribe(NETLINK_ROUTE, &GROUPS).map_err(Error::io("netlink subscription"))?;
         let peers = config.peers().iter().map(|peer| (peer.index(), config.members[peer.index()])).collect();
@@ -104,29 +104,29 @@ impl Watcher {
     }
 
     /// Locks the attachments. This waits while the thread attaches a program.
-    pub fn hooks(&self) -> MutexGuard<'_, Hooks> {
+    pub(crate) fn hooks(&self) -> MutexGuard<'_, Hooks> {
         lock(&self.shared.hooks)
     }
 
     /// Adds a peer or changes its address.
-    pub fn set_peer_address(&self, peer: usize, to: SocketAddr) {
+    pub(crate) fn set_peer_address(&self, peer: usize, to: SocketAddr) {
         lock(&self.shared.address_changes).push((peer, to));
         self.wake();
     }
 
-    pub fn take_attachment(&mut self) -> Option<Attachment> {
+    pub(crate) fn take_attachment(&mut self) -> Option<Attachment> {
         let attachment = lock(&self.shared.attachment).take()?;
         self.known_ifindex = attachment.interface.as_ref().map_or(0, |interface| interface.index);
         Some(attachment)
     }
 
     /// Returns the interface of the egress program, once the socket sends its broadcast templates there.
-    pub fn egress_ifindex(&self) -> Option<u32> {
+    pub(crate) fn egress_ifindex(&self) -> Option<u32> {
         Some(self.shared.egress_ifindex.load(Ordering::Relaxed))
             .filter(|it| *it == self.known_ifindex && *it != 0)
     }
 
-    pub fn mistakes_vlans(&self) -> bool {
+    pub(crate) fn mistakes_vlans(&self) -> bool {
         self.shared.mistakes_vlans.load(Ordering::Relaxed)
     }
 

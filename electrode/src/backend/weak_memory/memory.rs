@@ -110,7 +110,7 @@ unsafe impl Sync for LoomMemory {}
 
 impl LoomMemory {
     /// Creates the memory with `slots` log slots and `window` rounds. Both are zero or a power of two.
-    pub fn new(bug: PlantedBug, gate: GateWord, view: View, slots: usize, window: usize) -> Self {
+    pub(crate) fn new(bug: PlantedBug, gate: GateWord, view: View, slots: usize, window: usize) -> Self {
         let atomic = |value: u64| AtomicU64::new(value);
         let word =
             |relaxed: bool| SharedWord { cell: atomic(0), relaxed, busy_ignored: false, never_zeroed: false };
@@ -152,7 +152,7 @@ impl LoomMemory {
     }
 
     /// Opens the frozen gate as the eBPF backend does, and returns the new epoch.
-    pub fn open(&self, state: GateState, view: View, tail: OpNumber) -> Epoch {
+    pub(crate) fn open(&self, state: GateState, view: View, tail: OpNumber) -> Epoch {
         let frozen = shared::gate(self);
         let wait = || {
             loom::thread::yield_now();
@@ -169,11 +169,11 @@ impl LoomMemory {
         epoch
     }
 
-    pub fn round(&self, op: OpNumber) -> &Round {
+    pub(crate) fn round(&self, op: OpNumber) -> &Round {
         &self.rounds[op.0 as usize & (self.rounds.len() - 1)]
     }
 
-    pub fn log_slot(&self, first: OpNumber) -> &LogSlot {
+    pub(crate) fn log_slot(&self, first: OpNumber) -> &LogSlot {
         &self.slots[first.0 as usize & (self.slots.len() - 1)]
     }
 }

@@ -31,12 +31,12 @@ pub(super) struct Admissions {
 }
 
 impl Admissions {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self { seed, clients: vec![None; CLIENTS as usize] }
     }
 
     /// Records that an authentic request has come through the stack.
-    pub fn admit(&mut self, programs: &mut dyn ClientPrograms, now: u64, address: SocketAddr) {
+    pub(crate) fn admit(&mut self, programs: &mut dyn ClientPrograms, now: u64, address: SocketAddr) {
         let hash = ClientHash::new(self.seed, address);
         let entry = &mut self.clients[hash.index(CLIENTS)];
         if entry.as_ref().is_none_or(|client| now >= client.until_ns) && programs.own_mac().is_some() {
@@ -54,7 +54,7 @@ impl Admissions {
     }
 
     /// Records a request, and returns whether it repeats one of its client's latest.
-    pub fn is_retry(&mut self, from: SocketAddr, request: &[u8]) -> bool {
+    pub(crate) fn is_retry(&mut self, from: SocketAddr, request: &[u8]) -> bool {
         let hash = ClientHash::new(self.seed, from);
         let (fingerprint, index) = (fingerprint(hash.0, request) as u32, hash.index(CLIENTS));
         let Some(client) = self.clients[index].as_mut().filter(|client| client.address == from) else {
@@ -69,7 +69,7 @@ impl Admissions {
     }
 
     /// Returns a client to the socket if the program has sent it a reply, which may have vanished. Returns whether it did.
-    pub fn on_retry(&mut self, programs: &mut dyn ClientPrograms, now: u64, from: SocketAddr) -> bool {
+    pub(crate) fn on_retry(&mut self, programs: &mut dyn ClientPrograms, now: u64, from: SocketAddr) -> bool {
         let index = ClientHash::new(self.seed, from).index(CLIENTS);
         let client = self.clients[index].as_mut();
         let Some(client) = client.filter(|client| client.address == from && client.has_bypassed) else {
@@ -83,13 +83,18 @@ impl Admissions {
     }
 
     /// Returns the index and next hop of an admitted client.
-    pub fn find(&self, programs: &dyn ClientPrograms, now: u64, address: SocketAddr) -> Option<(usize, Mac)> {
+    pub(crate) fn find(
+        &self,
+        programs: &dyn ClientPrograms,
+        now: u64,
+        address: SocketAddr,
+    ) -> Option<(usize, Mac)> {
         let index = ClientHash::new(self.seed, address).index(CLIENTS);
         self.clients[index].as_ref().filter(|client| client.address == address && now < client.until_ns)?;
         Some((index, programs.next_hop(index)?))
     }
 
-    pub fn on_reply_sent(&mut self, index: usize) {
+    pub(crate) fn on_reply_sent(&mut self, index: usize) {
         self.clients[index].iter_mut().for_each(|client| client.has_bypassed = true);
     }
 }

@@ -78,7 +78,7 @@ impl Endpoint {
             .filter(|_| self.gate.state() != GateState::Lead)
             .or(self.read_cache.replies.have_failed().then_some(Cause::CachedRepliesVanish));
         let loses_copies =
-            self.monitor.prepares.copies_have_failed() && self.fast_path.carriers_met().is_some();
+            self.monitor.prepares.copies_have_failed() && self.fast_path.templates_seen().is_some();
         replies
             .map(|cause| if self.choice.hook == Hook::Xdp.name() { Cause::XdpRepliesVanish } else { cause })
             .or(loses_copies.then_some(Cause::CopiesVanish))
@@ -116,9 +116,8 @@ impl Endpoint {
                 * (heard.prepares + heard.commits).saturating_sub(self.monitor.bypass.socket_prepares)
                 + u64::from(offloads.quorum) * heard.acks,
         };
-        // `carriers_met` counts broadcast templates, and is `None` without an egress program.
         let offloads_broadcast =
-            self.gate.state() == GateState::Lead && self.fast_path.carriers_met().is_some();
+            self.gate.state() == GateState::Lead && self.fast_path.templates_seen().is_some();
         let reaches_no_peer = offloads_broadcast
             && !self.monitor.peers(&self.config).is_empty()
             && self.reached_by_broadcast().is_empty();

@@ -25,7 +25,7 @@ pub(super) struct DropMonitor {
 
 impl DropMonitor {
     /// Ends an interval. `packets` is the ingress program's total so far, and `count` gives the total of one verdict.
-    pub fn sample(&mut self, packets: u64, count: impl Fn(Verdict) -> u64) {
+    pub(crate) fn sample(&mut self, packets: u64, count: impl Fn(Verdict) -> u64) {
         let packets = packets.saturating_sub(std::mem::replace(&mut self.packets, packets));
         let mut cause = None;
         for ((verdict, report), before) in CAUSES.into_iter().zip(&mut self.dropped) {
@@ -43,7 +43,7 @@ impl DropMonitor {
     }
 
     /// Returns the cause of steady drops.
-    pub fn report(&self) -> Option<Cause> {
+    pub(crate) fn report(&self) -> Option<Cause> {
         self.report
     }
 }

@@ -50,12 +50,12 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    pub fn of(&self, verdicts: &[Verdict]) -> u64 {
+    pub(crate) fn of(&self, verdicts: &[Verdict]) -> u64 {
         self.verdicts.iter().filter(|(verdict, _)| verdicts.contains(verdict)).map(|(_, count)| count).sum()
     }
 
     /// Returns the number of packets that the ingress program has recognised as this endpoint's.
-    pub fn processed(&self) -> u64 {
+    pub(crate) fn processed(&self) -> u64 {
         // The `Carrier*` and `Clone*` verdicts count broadcasts at egress, and `Rang` counts wake-ups.
         let others = [
             Verdict::PassForeign,
@@ -82,7 +82,7 @@ pub(super) struct MissMonitor {
 
 impl MissMonitor {
     /// Ends the current interval, unless it has too few datagrams to judge by.
-    pub fn sample(&mut self, now: &Counts) {
+    pub(crate) fn sample(&mut self, now: &Counts) {
         let start = &self.start;
         let count = |verdicts: &[Verdict]| now.of(verdicts).saturating_sub(start.of(verdicts));
         let offloadable = now.offloadable.saturating_sub(start.offloadable);
@@ -112,11 +112,11 @@ impl MissMonitor {
     }
 
     /// Forgets the misses so far, because their cause has been removed.
-    pub fn restart(&mut self, now: &Counts) {
+    pub(crate) fn restart(&mut self, now: &Counts) {
         *self = Self { start: now.clone(), ..Self::default() };
     }
 
-    pub fn report(&self) -> Option<Cause> {
+    pub(crate) fn report(&self) -> Option<Cause> {
         self.report
     }
 }

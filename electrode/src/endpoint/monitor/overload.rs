@@ -16,7 +16,7 @@ pub(super) struct Overload {
 }
 
 impl Overload {
-    pub fn sample(&mut self, now: u64, drops: QueueDrops) {
+    pub(crate) fn sample(&mut self, now: u64, drops: QueueDrops) {
         let before = std::mem::replace(&mut self.drops, drops.members + drops.clients);
         if self.drops >= before + DROPS_MIN {
             self.ends_at_ns = Some(now + QUIET_NS);
@@ -27,7 +27,7 @@ impl Overload {
 
 impl Endpoint {
     /// Returns how many packets the kernel has dropped because this endpoint did not poll them fast enough.
-    pub fn queue_drops(&self) -> QueueDrops {
+    pub(crate) fn queue_drops(&self) -> QueueDrops {
         let multicast = self.group_socket.as_ref().map_or(0, |group| group.drops(Queue::Members));
         QueueDrops {
             members: self.socket.drops(Queue::Members) + multicast,

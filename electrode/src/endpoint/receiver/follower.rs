@@ -44,26 +44,26 @@ pub(super) enum Arrival {
 }
 
 impl Follower {
-    pub fn new(acks: Acks) -> Self {
+    pub(crate) fn new(acks: Acks) -> Self {
         Self { durable: (acks == Acks::ByCaller).then_some(OpNumber(0)), ..Self::default() }
     }
 
-    pub fn restart(&mut self, last_op: OpNumber) {
+    pub(crate) fn restart(&mut self, last_op: OpNumber) {
         let durable = self.durable.map(|_| OpNumber(0));
         *self = Self { last_op, dropped: self.dropped, durable, ..Self::default() };
     }
 
-    pub fn set_acks(&mut self, acks: Acks) {
+    pub(crate) fn set_acks(&mut self, acks: Acks) {
         self.durable = Self::new(acks).durable;
     }
 
     /// Records that the ops up to `op` are durable.
-    pub fn make_durable(&mut self, op: OpNumber) {
+    pub(crate) fn make_durable(&mut self, op: OpNumber) {
         self.durable = self.durable.map(|durable| durable.max(op));
     }
 
     /// Returns the last durable op, or `None` if ops are acknowledged on receipt.
-    pub fn durable(&self) -> Option<OpNumber> {
+    pub(crate) fn durable(&self) -> Option<OpNumber> {
         self.durable
     }
 
@@ -92,7 +92,7 @@ impl Follower {
     }
 
     /// Records an appended batch and acknowledges it (U7), unless a later ack will cover it.
-    pub fn on_appended(&mut self, header: &Header) {
+    pub(crate) fn on_appended(&mut self, header: &Header) {
         self.last_op = header.last();
         if header.flags & FLAG_ACK_LATER == 0 {
             self.ack(*header);
@@ -100,7 +100,7 @@ impl Follower {
     }
 
     /// Takes the buffered batch that continues the log, if any.
-    pub fn take_next_buffered(&mut self) -> Option<(Header, Box<[u8]>)> {
+    pub(crate) fn take_next_buffered(&mut self) -> Option<(Header, Box<[u8]>)> {
         while let Some(entry) = self.out_of_order.first_entry() {
             if *entry.key() > self.last_op.0 + 1 {
                 break;
@@ -115,12 +115,12 @@ impl Follower {
     }
 
     /// Returns whether any batches are buffered.
-    pub fn has_gap(&self) -> bool {
+    pub(crate) fn has_gap(&self) -> bool {
         !self.out_of_order.is_empty()
     }
 
     /// Returns the op before the first buffered batch.
-    pub fn gap_end(&self) -> Option<OpNumber> {
+    pub(crate) fn gap_end(&self) -> Option<OpNumber> {
         self.out_of_order.first_key_value().map(|(first, _)| OpNumber(first - 1))
     }
 
@@ -144,13 +144,13 @@ impl Follower {
     }
 
     /// Takes the pending acks, as PrepareOk headers.
-    pub fn take_acks(&mut self, me: ReplicaId, incarnation: u32) -> impl Iterator<Item = Header> + '_ {
+    pub(crate) fn take_acks(&mut self, me: ReplicaId, incarnation: u32) -> impl Iterator<Item = Header> + '_ {
         self.acks.drain(..).map(move |ack| wire::prepare_ok(&ack, me, incarnation, ack.last()))
     }
 
     /// Returns the first gap as `(last contiguous op, last missing op)`, unless it was already reported.
     /// Closing one gap may reveal the next.
-    pub fn take_gap(&mut self) -> Option<(OpNumber, OpNumber)> {
+    pub(crate) fn take_gap(&mut self) -> Option<(OpNumber, OpNumber)> {
         let missing = self.gap_end()?;
         if missing <= self.last_op || self.reported_gap_end == Some(missing) {
             return None;
@@ -160,7 +160,7 @@ impl Follower {
     }
 
     /// Takes the next unreported gap between two buffered batches.
-    pub fn take_later_gap(&mut self) -> Option<RangeInclusive<OpNumber>> {
+    pub(crate) fn take_later_gap(&mut self) -> Option<RangeInclusive<OpNumber>> {
         self.scanned_upto = self.scanned_upto.max(self.out_of_order.values().next()?.0.last());
         for (header, _) in self.out_of_order.range(self.scanned_upto.0 + 1..).map(|(_, batch)| batch) {
             let first = std::mem::replace(&mut self.scanned_upto, header.last()).next();
@@ -181,16 +181,16 @@ pub(super) struct LastBatch {
 }
 
 impl LastBatch {
-    pub fn record(&mut self, view: View, round_tag: u64, leader_epoch: Epoch) {
+    pub(crate) fn record(&mut self, view: View, round_tag: u64, leader_epoch: Epoch) {
         *self = Self { view, round_tag, leader_epoch };
     }
 
     /// Returns whether a batch of this view was logged.
-    pub fn is_in_view(&self, view: View) -> bool {
+    pub(crate) fn is_in_view(&self, view: View) -> bool {
         self.view == view && self.leader_epoch != Epoch(0)
     }
 
-    pub fn batch(&self, op: OpNumber) -> Batch {
+    pub(crate) fn batch(&self, op: OpNumber) -> Batch {
         Batch {
             view: self.view,
             first: op,

@@ -126,7 +126,7 @@ impl Endpoint {
     /// A member that lost its log must not start recovery before then. The caller must ensure that the
     /// previous process has exited.
     pub fn previous_incarnation_expiry_ns(&self) -> u64 {
-        self.fast_path.earlier_life_ends_ns().max(self.orphaned_filters_expiry_ns)
+        self.fast_path.previous_incarnation_ends_ns().max(self.orphaned_filters_expiry_ns)
     }
 
     /// [`Endpoint::open`] followed by [`Endpoint::pin_log`], except that an unusable `log` directory is refused before any program

@@ -33,12 +33,12 @@ struct UnexpectedIncarnation {
 }
 
 impl ReplayGuard {
-    pub fn leader(&self) -> LeaderProgress {
+    pub(crate) fn leader(&self) -> LeaderProgress {
         self.leader
     }
 
     /// Called when the endpoint starts to lead or follow. The leader's progress is kept if the view is unchanged.
-    pub fn open(&mut self, same_view: bool, leader: ReplicaId, last_op: OpNumber) {
+    pub(crate) fn open(&mut self, same_view: bool, leader: ReplicaId, last_op: OpNumber) {
         if !same_view {
             self.leader = LeaderProgress::default();
         }
@@ -48,13 +48,13 @@ impl ReplayGuard {
     }
 
     /// Merges the progress that the kernel saw.
-    pub fn merge(&mut self, kernel: LeaderProgress) {
+    pub(crate) fn merge(&mut self, kernel: LeaderProgress) {
         self.leader.op = self.leader.op.max(kernel.op);
         self.leader.count = self.leader.count.max(kernel.count);
     }
 
     /// Switches to a member's new incarnation, continuing from any sequence number already received from it.
-    pub fn set_incarnation(&mut self, member: ReplicaId, incarnation: u32, is_leader: bool) {
+    pub(crate) fn set_incarnation(&mut self, member: ReplicaId, incarnation: u32, is_leader: bool) {
         let UnexpectedIncarnation { incarnation: seen, seq } = self.unexpected[member.index()];
         let seq = if seen == incarnation { seq } else { 0 };
         self.messages[member.index()] = seq;
@@ -67,7 +67,7 @@ impl ReplayGuard {
     ///
     /// A restarted member's first messages arrive before the application can accept its incarnation. Only the
     /// highest incarnation is tracked, so replaying an older one cannot reset the state.
-    pub fn is_new_from_unexpected(&mut self, member: ReplicaId, incarnation: u32, seq: u64) -> bool {
+    pub(crate) fn is_new_from_unexpected(&mut self, member: ReplicaId, incarnation: u32, seq: u64) -> bool {
         let known = &mut self.unexpected[member.index()];
         match incarnation.cmp(&known.incarnation) {
             Ordering::Greater => {
@@ -80,7 +80,7 @@ impl ReplayGuard {
     }
 
     /// Records a Prepare or Commit from the leader, and returns whether it is new.
-    pub fn is_new_from_leader(&mut self, header: &Header) -> bool {
+    pub(crate) fn is_new_from_leader(&mut self, header: &Header) -> bool {
         match progress(header) {
             Progress::Op(op) => raise(&mut self.leader.op, op),
             Progress::Count(seq) => raise(&mut self.leader.count, seq),
@@ -88,7 +88,7 @@ impl ReplayGuard {
     }
 
     /// Records a member's message, and returns whether it is the newest.
-    pub fn is_new_message(&mut self, member: ReplicaId, seq: u64) -> bool {
+    pub(crate) fn is_new_message(&mut self, member: ReplicaId, seq: u64) -> bool {
         raise(&mut self.messages[member.index()], seq)
     }
 }

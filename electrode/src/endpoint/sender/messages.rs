@@ -177,7 +177,7 @@ impl Endpoint {
             self.sender.refusals.on_flush(&self.config.members, self.socket.refused());
             self.collect_missed();
             // Detect templates that did not reach the egress program.
-            if let Some(seen) = self.fast_path.carriers_met() {
+            if let Some(seen) = self.fast_path.templates_seen() {
                 self.stats.carriers_lost += self.sender.templates.on_flush(seen);
             }
         }

@@ -23,24 +23,24 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    pub fn members(&self) -> ReplicaSet {
+    pub(crate) fn members(&self) -> ReplicaSet {
         self.members
     }
 
     /// Schedules a probe, because the kernel does not announce filter changes.
-    pub fn schedule_probe(&mut self) {
+    pub(crate) fn schedule_probe(&mut self) {
         self.is_probe_due = true;
     }
 
-    pub fn take_probe(&mut self) -> bool {
+    pub(crate) fn take_probe(&mut self) -> bool {
         std::mem::take(&mut self.is_probe_due)
     }
 
-    pub fn on_unicast(&mut self, members: ReplicaSet) {
+    pub(crate) fn on_unicast(&mut self, members: ReplicaSet) {
         self.probed = ReplicaSet::from_mask(self.probed.mask() | members.mask());
     }
 
-    pub fn on_flush(&mut self, members: &[SocketAddr], refused: &[(SocketAddr, i32)]) {
+    pub(crate) fn on_flush(&mut self, members: &[SocketAddr], refused: &[(SocketAddr, i32)]) {
         let probed = std::mem::take(&mut self.probed);
         if refused.is_empty() && self.members.is_empty() {
             return;

@@ -22,7 +22,7 @@ pub(super) struct Templates {
 
 impl Templates {
     /// Returns whether the next broadcast may use a template, and if so counts it as sent.
-    pub fn may_send(&mut self) -> bool {
+    pub(crate) fn may_send(&mut self) -> bool {
         if self.pause_remaining > 0 {
             self.pause_remaining -= 1;
             return false;
@@ -32,22 +32,22 @@ impl Templates {
     }
 
     /// Counts additional templates as sent.
-    pub fn add_sent(&mut self, count: usize) {
+    pub(crate) fn add_sent(&mut self, count: usize) {
         self.sent += count as u64;
     }
 
     /// Ends the pause, so that the next broadcast tries a template.
-    pub fn try_again(&mut self) {
+    pub(crate) fn try_again(&mut self) {
         self.pause_remaining = 0;
     }
 
     /// Returns whether broadcasts have fallen back to unicast.
-    pub fn are_lost(&self) -> bool {
+    pub(crate) fn are_lost(&self) -> bool {
         self.are_lost
     }
 
     /// Compares the egress program's count with ours, and returns the number of lost templates.
-    pub fn on_flush(&mut self, seen: u64) -> u64 {
+    pub(crate) fn on_flush(&mut self, seen: u64) -> u64 {
         let lost = self.sent.saturating_sub(seen);
         let arrived = seen > self.seen;
         self.seen = seen;

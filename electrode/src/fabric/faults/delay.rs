@@ -25,13 +25,13 @@ pub(super) struct DelayRange {
 }
 
 impl DelayRange {
-    pub fn new(range: RangeInclusive<Duration>) -> Self {
+    pub(crate) fn new(range: RangeInclusive<Duration>) -> Self {
         let new = Self { from_us: AtomicU64::new(0), to_us: AtomicU64::new(0) };
         new.set(range);
         new
     }
 
-    pub fn set(&self, range: RangeInclusive<Duration>) {
+    pub(crate) fn set(&self, range: RangeInclusive<Duration>) {
         self.from_us.store(range.start().as_micros() as u64, Ordering::Relaxed);
         self.to_us.store(range.end().as_micros() as u64, Ordering::Relaxed);
     }

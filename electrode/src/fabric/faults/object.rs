@@ -23,7 +23,7 @@ pub(super) struct FaultPrograms {
 
 impl FaultPrograms {
     /// Loads the programs, which redirect delayed frames to the given interface (`fault_hold` in the C source).
-    pub fn load(delay_ifindex: u32) -> Result<Self> {
+    pub(crate) fn load(delay_ifindex: u32) -> Result<Self> {
         quiet_libbpf();
         let mut storage = MaybeUninit::uninit();
         let builder = FaultsSkelBuilder::default();
@@ -50,23 +50,23 @@ impl FaultPrograms {
     }
 
     /// Returns the program that injects faults at each bridge port.
-    pub fn inject_program(&self) -> BorrowedFd<'_> {
+    pub(crate) fn inject_program(&self) -> BorrowedFd<'_> {
         self.inject_program.as_fd()
     }
 
     /// Returns the program that forwards frames after their delay.
-    pub fn release_program(&self) -> BorrowedFd<'_> {
+    pub(crate) fn release_program(&self) -> BorrowedFd<'_> {
         self.release_program.as_fd()
     }
 
     /// Records which bridge port leads to `host`.
-    pub fn register_port(&self, host: usize, ifindex: u32) -> Result<()> {
+    pub(crate) fn register_port(&self, host: usize, ifindex: u32) -> Result<()> {
         let host = host as u32;
         write(&self.ports, host, &ifindex.to_ne_bytes())?;
         write(&self.hosts, ifindex, &host.to_ne_bytes())
     }
 
-    pub fn set_link(&self, from: usize, to: usize, faults: &LinkFaults) -> Result<()> {
+    pub(crate) fn set_link(&self, from: usize, to: usize, faults: &LinkFaults) -> Result<()> {
         let chance = |p: f64| (p * f64::from(u32::MAX)).round() as u32;
         let link = fault_link {
             cut: u32::from(faults.cut),
@@ -80,7 +80,7 @@ impl FaultPrograms {
     }
 
     /// Returns the counters, summed over all CPUs.
-    pub fn counts(&self) -> Result<FaultCounts> {
+    pub(crate) fn counts(&self) -> Result<FaultCounts> {
         let sum = |counter: u32| -> Result<u64> {
             let cpus = self
                 .counts

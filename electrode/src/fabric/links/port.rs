@@ -31,7 +31,7 @@ struct Timestamp {
 impl Port {
     /// Opens the bridge port of `host`. The socket captures that host's multicasts, and its unicasts to the
     /// hosts numbered up to `last_host`.
-    pub fn open(ifindex: u32, host: Mac, last_host: Mac) -> io::Result<Self> {
+    pub(crate) fn open(ifindex: u32, host: Mac, last_host: Mac) -> io::Result<Self> {
         let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
         let fd = socket.as_raw_fd();
         socket.attach_filter(&filter(last_host))?;
@@ -43,7 +43,7 @@ impl Port {
     }
 
     /// Returns the host's next frame and the time when it was sent, without blocking.
-    pub fn receive<'b>(&self, buffer: &'b mut [u8]) -> Option<(&'b [u8], Instant)> {
+    pub(crate) fn receive<'b>(&self, buffer: &'b mut [u8]) -> Option<(&'b [u8], Instant)> {
         let mut vector = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
         // SAFETY: all zeros are valid for both C structures.
         let (mut message, mut stamp): (libc::msghdr, Timestamp) = unsafe { std::mem::zeroed() };
@@ -60,12 +60,12 @@ impl Port {
     }
 
     /// Whether the frame is a multicast or addressed to this port's host.
-    pub fn accepts(&self, frame: &[u8]) -> bool {
+    pub(crate) fn accepts(&self, frame: &[u8]) -> bool {
         frame[VNET_HEADER_BYTES] & 1 == 1 || frame[VNET_HEADER_BYTES..].starts_with(&self.host)
     }
 
     /// Delivers a frame to the host. It is lost if the port is down.
-    pub fn send(&self, frame: &[u8]) {
+    pub(crate) fn send(&self, frame: &[u8]) {
         let _ = self.socket.send(frame);
     }
 }
@@ -87,5 +87,5 @@ fn filter(last_host: Mac) -> [SockFilter; 6] {
 
 /// Returns whether a `virtio_net_hdr` can describe a UDP GSO batch, which needs Linux 6.2.
 pub(super) fn supports_udp_gso() -> bool {
-    crate::probe::kernel_version() >= Some((6, 2))
+    crate::kernel_version::kernel_version() >= Some((6, 2))
 }

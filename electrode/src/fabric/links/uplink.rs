@@ -25,7 +25,7 @@ pub(super) struct Uplink {
 }
 
 impl Uplink {
-    pub fn new(profile: LinkProfile, seed: u64, started_at: Instant) -> Self {
+    pub(crate) fn new(profile: LinkProfile, seed: u64, started_at: Instant) -> Self {
         Self {
             profile,
             started_at,
@@ -38,7 +38,7 @@ impl Uplink {
     }
 
     /// Queues or drops a frame that occupies `wire_bytes` on the link.
-    pub fn push(&mut self, frame: &[u8], wire_bytes: usize, sent_at: Instant) {
+    pub(crate) fn push(&mut self, frame: &[u8], wire_bytes: usize, sent_at: Instant) {
         let mut departure = sent_at;
         if let Some(rate) = self.profile.bits_per_second {
             let nanos = |bytes: u64| u128::from(bytes) * 8_000_000_000 / u128::from(rate);
@@ -64,12 +64,12 @@ impl Uplink {
         self.profile.rtts()[(changes % 2) as usize]
     }
 
-    pub fn next_due(&self) -> Option<Instant> {
+    pub(crate) fn next_due(&self) -> Option<Instant> {
         self.frames.front().map(|(due, _)| *due)
     }
 
     /// Removes the earliest frame if it is due.
-    pub fn pop(&mut self, now: Instant) -> Option<Vec<u8>> {
+    pub(crate) fn pop(&mut self, now: Instant) -> Option<Vec<u8>> {
         self.next_due().filter(|due| *due <= now)?;
         let (_, frame) = self.frames.pop_front()?;
         self.in_flight_bytes -= frame.len();

@@ -9,7 +9,7 @@ const STEP_NS: u64 = 100_000;
 
 /// A bottleneck link with a drop-tail queue. Data packets are delayed by the whole RTT, and acks arrive instantly.
 #[derive(Clone, Debug)]
-pub struct Link {
+pub(crate) struct Link {
     pub rtt_ns: u64,
     /// The time that one packet occupies the link.
     pub packet_ns: u64,
@@ -31,7 +31,7 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn new(rtt_ms: u64, mb_per_s: u64, queue_packets: u64) -> Self {
+    pub(crate) fn new(rtt_ms: u64, mb_per_s: u64, queue_packets: u64) -> Self {
         Self {
             rtt_ns: rtt_ms * MS,
             packet_ns: MS / mb_per_s,
@@ -49,12 +49,12 @@ impl Link {
         }
     }
 
-    pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
+    pub(crate) fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
         change(&mut self);
         self
     }
 
-    pub fn queue_ns(&self, now: u64) -> u64 {
+    pub(crate) fn queue_ns(&self, now: u64) -> u64 {
         self.free_at.saturating_sub(now)
     }
 
@@ -96,7 +96,7 @@ impl Link {
 
 /// A bulk flow with the window of CUBIC (RFC 9438), which learns of each loss after a round trip.
 #[derive(Clone, Debug, Default)]
-pub struct Cubic {
+pub(crate) struct Cubic {
     /// When each packet in flight is acknowledged or found lost, when it was sent, and whether it arrives.
     in_flight: BTreeSet<(u64, u64, u64, bool)>,
     sent: u64,
@@ -138,13 +138,13 @@ impl Cubic {
 }
 
 /// One side of a transfer, with its peer.
-pub trait Transfer {
+pub(crate) trait Transfer {
     /// Runs one step of a transfer of `packets`. Returns how many have been delivered in order.
     fn step(&mut self, now: u64, link: &mut Link, packets: u64) -> u64;
 }
 
 /// Returns one transfer of each kind, with its name.
-pub fn transfers(link: &Link) -> [(&'static str, Run); 2] {
+pub(crate) fn transfers(link: &Link) -> [(&'static str, Run); 2] {
     let push = Push {
         sender: Sender::new(limits()),
         out_of_order: BTreeSet::new(),
@@ -156,7 +156,7 @@ pub fn transfers(link: &Link) -> [(&'static str, Run); 2] {
     [("push", run(Box::new(push))), ("pull", run(Box::new(Requester::new(limits(), 0))))]
 }
 
-pub struct Run {
+pub(crate) struct Run {
     transfer: Box<dyn Transfer>,
     pub link: Link,
     pub now: u64,
@@ -171,7 +171,7 @@ impl Run {
     }
 
     /// Transfers `packets` more, and returns how many milliseconds that took.
-    pub fn transfer(&mut self, packets: u64) -> u64 {
+    pub(crate) fn transfer(&mut self, packets: u64) -> u64 {
         let (start, end) = (self.now, self.delivered + packets);
         while self.delivered < end {
             assert!(self.now < start + 60_000 * MS, "the transfer does not end");
@@ -181,7 +181,7 @@ impl Run {
     }
 
     /// Sends at full speed for `ms`, and returns the share of the link's capacity that was delivered.
-    pub fn saturate(&mut self, ms: u64) -> f64 {
+    pub(crate) fn saturate(&mut self, ms: u64) -> f64 {
         let (end, before) = (self.now + ms * MS, self.delivered);
         while self.now < end {
             self.step(u64::MAX);

@@ -2,7 +2,6 @@
 
 use std::os::fd::RawFd;
 
-
 /// The buffer size for a control message that holds one integer.
 const CONTROL_BYTES: usize = 24;
 

@@ -30,17 +30,17 @@ pub(super) struct GsoBackoff {
 }
 
 impl GsoBackoff {
-    pub fn allows(&self, to: &RawAddr) -> bool {
+    pub(crate) fn allows(&self, to: &RawAddr) -> bool {
         !self.refused.iter().any(|refused| refused.to == *to && refused.until > self.flushes)
     }
 
     /// Records that the batch at queue index `at` was refused.
-    pub fn on_refused(&mut self, at: usize, to: RawAddr) {
+    pub(crate) fn on_refused(&mut self, at: usize, to: RawAddr) {
         self.refused_batch = Some((at, to));
     }
 
     /// Records that the datagrams `from..to` were sent.
-    pub fn on_sent(&mut self, from: usize, to: usize) {
+    pub(crate) fn on_sent(&mut self, from: usize, to: usize) {
         if let Some((_, address)) = self.refused_batch.take_if(|(at, _)| (from..to).contains(at)) {
             self.back_off(address);
         }
@@ -61,7 +61,7 @@ impl GsoBackoff {
     }
 
     /// Ends a flush.
-    pub fn on_flushed(&mut self) {
+    pub(crate) fn on_flushed(&mut self) {
         self.refused_batch = None;
         self.flushes += 1;
         // Forget a destination once GSO has worked for as long as it was paused.

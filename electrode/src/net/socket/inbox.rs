@@ -58,7 +58,7 @@ pub(crate) struct Received {
 }
 
 impl Ring {
-    pub fn new(gro: bool) -> Self {
+    pub(crate) fn new(gro: bool) -> Self {
         let buffer_bytes = if gro { GRO_BYTES_MAX } else { DATAGRAM_BYTES_MAX };
         Self {
             // The kernel supplies zeroed pages on first use, so the unused part of each buffer takes no memory.
@@ -84,16 +84,16 @@ impl Ring {
         (&self.buffers[start..start + bytes], self.sources[message].get())
     }
 
-    pub fn has_gro(&self) -> bool {
+    pub(crate) fn has_gro(&self) -> bool {
         self.buffer_bytes > DATAGRAM_BYTES_MAX
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.segments.len()
     }
 
     /// Returns the number of runs with one source among the first `messages`.
-    pub fn source_runs(&self, messages: usize) -> usize {
+    pub(crate) fn source_runs(&self, messages: usize) -> usize {
         self.sources[..messages].chunk_by(PartialEq::eq).count()
     }
 
@@ -102,7 +102,7 @@ impl Ring {
         &mut self.buffers[start..start + self.buffer_bytes]
     }
 
-    pub fn receive_simulated(&mut self, transport: &mut dyn Transport, max: usize) {
+    pub(crate) fn receive_simulated(&mut self, transport: &mut dyn Transport, max: usize) {
         self.segments.clear();
         while self.segments.len() < max
             && let message = self.segments.len()
@@ -132,7 +132,11 @@ impl Ring {
 
     /// Receives up to `MAX` messages without blocking. Returns the number of messages, and the number of
     /// oversized datagrams in them.
-    pub fn receive<const MAX: usize>(&mut self, fd: RawFd, has_batches: bool) -> io::Result<(usize, u64)> {
+    pub(crate) fn receive<const MAX: usize>(
+        &mut self,
+        fd: RawFd,
+        has_batches: bool,
+    ) -> io::Result<(usize, u64)> {
         self.segments.clear();
         let gro = self.has_gro();
         self.prepare_headers();

@@ -2,7 +2,6 @@
 
 use std::os::fd::RawFd;
 
-
 /// An empty placeholder for the control message buffer.
 #[derive(Copy, Clone, Default)]
 pub struct Control(());

@@ -54,7 +54,7 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             arena: Vec::with_capacity(BATCH * 256),
             ends: Vec::with_capacity(BATCH),
@@ -64,7 +64,7 @@ impl Outbox {
         }
     }
 
-    pub fn stage(&mut self, parts: &[&[u8]]) -> Range<usize> {
+    pub(crate) fn stage(&mut self, parts: &[&[u8]]) -> Range<usize> {
         let start = self.arena.len();
         for part in parts {
             self.arena.extend_from_slice(part);
@@ -90,20 +90,20 @@ impl Outbox {
         });
     }
 
-    pub fn assign_to_main(&mut self, to: SocketAddr) {
+    pub(crate) fn assign_to_main(&mut self, to: SocketAddr) {
         let to = RawAddr::new(to);
         self.queue.iter_mut().for_each(|queued| queued.needs_main |= queued.to == to);
     }
 
-    pub fn needs_main(&self, at: usize) -> bool {
+    pub(crate) fn needs_main(&self, at: usize) -> bool {
         self.queue[at].needs_main
     }
 
-    pub fn staged_mut(&mut self, staged: &Range<usize>) -> &mut [u8] {
+    pub(crate) fn staged_mut(&mut self, staged: &Range<usize>) -> &mut [u8] {
         &mut self.arena[staged.clone()]
     }
 
-    pub fn each_staged(&mut self, mut f: impl FnMut(&mut [u8])) {
+    pub(crate) fn each_staged(&mut self, mut f: impl FnMut(&mut [u8])) {
         let mut from = 0;
         for end in &self.ends {
             f(&mut self.arena[from..*end]);
@@ -111,40 +111,40 @@ impl Outbox {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
 
-    pub fn address(&self, at: usize) -> SocketAddr {
+    pub(crate) fn address(&self, at: usize) -> SocketAddr {
         self.queue[at].to.get()
     }
 
-    pub fn datagram(&self, at: usize) -> &[u8] {
+    pub(crate) fn datagram(&self, at: usize) -> &[u8] {
         &self.arena[self.queue[at].bytes.clone()]
     }
 
     /// Removes the datagrams at these ascending indexes.
-    pub fn remove(&mut self, indexes: &[usize]) {
+    pub(crate) fn remove(&mut self, indexes: &[usize]) {
         let (mut indexes, mut positions) = (indexes.iter().copied().peekable(), 0..);
         self.queue.retain(|_| positions.next().and_then(|at| indexes.next_if_eq(&at)).is_none());
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (SocketAddr, &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (SocketAddr, &[u8])> {
         self.queue.iter().map(|queued| (queued.to.get(), &self.arena[queued.bytes.clone()]))
     }
 
     /// Returns the destination of each packet. A GSO batch counts as one packet.
-    pub fn packets(&self) -> impl Iterator<Item = SocketAddr> {
+    pub(crate) fn packets(&self) -> impl Iterator<Item = SocketAddr> {
         let next = |at: &usize| Some(at + self.batch_len(*at)).filter(|next| *next < self.len());
         std::iter::successors((!self.is_empty()).then_some(0), next).map(|at| self.address(at))
     }
 
     /// See [`BatchSocket::split`](super::BatchSocket::split).
-    pub fn split(
+    pub(crate) fn split(
         &mut self,
         other: &mut Self,
         mut assign: impl FnMut(SocketAddr, &mut [u8], &mut [u8]) -> [bool; 2],
@@ -163,7 +163,7 @@ impl Outbox {
         });
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.queue.clear();
         self.arena.clear();
         self.ends.clear();
@@ -173,7 +173,7 @@ impl Outbox {
 
     /// Returns the number of datagrams in the GSO batch at index `at`. They are adjacent in the arena, and
     /// have the same destination and length. The last may be shorter.
-    pub fn batch_len(&self, at: usize) -> usize {
+    pub(crate) fn batch_len(&self, at: usize) -> usize {
         let first = &self.queue[at];
         let segment = first.bytes.len();
         if at < self.no_gso_below
@@ -202,7 +202,7 @@ impl Outbox {
 
     /// Handles a send error at index `at`. If GSO may be the cause (no checksum offload, a smaller path MTU,
     /// an old kernel), marks the batch for sending individually and returns true.
-    pub fn retry_without_gso(&mut self, at: usize, error: &io::Error) -> bool {
+    pub(crate) fn retry_without_gso(&mut self, at: usize, error: &io::Error) -> bool {
         let n = self.batch_len(at);
         let gso_error = matches!(
             error.raw_os_error(),
@@ -218,7 +218,7 @@ impl Outbox {
 
     /// Makes one `sendmmsg` call, from index `from` up to the first datagram for another socket. Returns the number
     /// of datagrams sent.
-    pub fn send_batch(&mut self, fd: RawFd, from: usize) -> io::Result<usize> {
+    pub(crate) fn send_batch(&mut self, fd: RawFd, from: usize) -> io::Result<usize> {
         // Most calls use only a few of the headers, so each is initialised when it is needed.
         let mut messages = [const { MaybeUninit::<mmsghdr>::uninit() }; BATCH];
         let mut parts = [const { MaybeUninit::<(libc::iovec, [Control; 2])>::uninit() }; BATCH];
@@ -256,7 +256,7 @@ impl Outbox {
     }
 
     /// Sends datagram number `at`.
-    pub fn send_one(&self, fd: RawFd, at: usize) -> io::Result<usize> {
+    pub(crate) fn send_one(&self, fd: RawFd, at: usize) -> io::Result<usize> {
         let queued = &self.queue[at];
         let bytes = &self.arena[queued.bytes.clone()];
         // SAFETY: pointers and lengths describe live buffers.

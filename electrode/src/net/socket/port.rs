@@ -34,30 +34,30 @@ pub(super) struct Port {
 
 impl Port {
     /// Binds the main socket. Fails if any other socket has the address.
-    pub fn bind(addr: SocketAddr) -> io::Result<Self> {
+    pub(crate) fn bind(addr: SocketAddr) -> io::Result<Self> {
         let main = unbound(Domain::for_address(addr))?;
         main.bind(&addr.into())?;
         Ok(Self { main, second: None })
     }
 
     /// Adds the second socket, if the kernel can steer datagrams.
-    pub fn steered(self) -> Self {
+    pub(crate) fn steered(self) -> Self {
         Self { second: reuseport::open_for_clients(&self.main).ok(), ..self }
     }
 
-    pub fn receiver(&self, queue: Queue) -> Option<&Socket> {
+    pub(crate) fn receiver(&self, queue: Queue) -> Option<&Socket> {
         match queue {
             Queue::Members => Some(&self.main),
             Queue::Clients => self.second.as_ref(),
         }
     }
 
-    pub fn sender(&self, needs_main: bool) -> &Socket {
+    pub(crate) fn sender(&self, needs_main: bool) -> &Socket {
         self.second.as_ref().filter(|_| !needs_main).unwrap_or(&self.main)
     }
 
     /// Opens a socket that only sends. That needs steering, because the socket would otherwise receive too.
-    pub fn open_spare(&self) -> Option<Socket> {
+    pub(crate) fn open_spare(&self) -> Option<Socket> {
         reuseport::join(self.second.as_ref()?).ok()
     }
 }

@@ -15,7 +15,7 @@ use crate::sys::socket::{get_option, set_option};
 ///
 /// `members` was bound without `SO_REUSEPORT`, as every endpoint's first socket is. Such a bind fails if any
 /// socket has the address, so two endpoints never share a port.
-pub fn open_for_clients(members: &Socket) -> io::Result<Socket> {
+pub(crate) fn open_for_clients(members: &Socket) -> io::Result<Socket> {
     members.set_reuse_port(true)?;
     let mut filter = steering_program();
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
@@ -26,7 +26,7 @@ pub fn open_for_clients(members: &Socket) -> io::Result<Socket> {
 }
 
 /// Binds another socket to the address of `first`. The calling thread needs the user and the network namespace of `first`.
-pub fn join(first: &Socket) -> io::Result<Socket> {
+pub(crate) fn join(first: &Socket) -> io::Result<Socket> {
     let addr = first.local_addr()?;
     let socket = unbound(addr.domain())?;
     let namespace = |socket: &Socket| get_option::<u64>(socket.as_raw_fd(), libc::SO_NETNS_COOKIE).ok();

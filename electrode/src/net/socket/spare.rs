@@ -24,19 +24,19 @@ pub(super) struct Spare {
 
 impl Spare {
     /// Returns the spare if it has taken over this flush.
-    pub fn active(&self) -> Option<&Socket> {
+    pub(crate) fn active(&self) -> Option<&Socket> {
         self.socket.as_ref().filter(|_| self.is_active)
     }
 
     /// Takes over from a full socket, which may be the spare itself. If no socket can be opened, none is active.
-    pub fn take_over(&mut self, port: &Port) {
+    pub(crate) fn take_over(&mut self, port: &Port) {
         if self.is_active || self.socket.is_none() {
             self.socket = port.open_spare();
         }
         (self.is_active, self.idle_flushes) = (true, 0);
     }
 
-    pub fn on_flushed(&mut self) {
+    pub(crate) fn on_flushed(&mut self) {
         (self.is_active, self.idle_flushes) = (false, self.idle_flushes.saturating_add(1));
         if self.idle_flushes == IDLE_FLUSHES_MAX {
             self.socket = None;

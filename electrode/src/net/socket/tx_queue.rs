@@ -18,7 +18,7 @@ pub(super) struct TxQueue {
 }
 
 impl TxQueue {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             outbox: Outbox::new(),
             refused: Vec::new(),
@@ -28,7 +28,7 @@ impl TxQueue {
     }
 
     /// Sends all queued datagrams, as described at [`BatchSocket::flush`](super::BatchSocket::flush).
-    pub fn send(&mut self, port: &Port, syscall_mode: SyscallMode) -> io::Result<()> {
+    pub(crate) fn send(&mut self, port: &Port, syscall_mode: SyscallMode) -> io::Result<()> {
         let syscall_mode = if crate::sys::PORTABLE { SyscallMode::Single } else { syscall_mode };
         let mut at = 0;
         let mut waited = false;
@@ -80,7 +80,7 @@ impl TxQueue {
     }
 
     /// Moves the counters and errors of `other` into this queue.
-    pub fn merge_stats_from(&mut self, other: &mut Self) {
+    pub(crate) fn merge_stats_from(&mut self, other: &mut Self) {
         // `sent_beside` counts the datagrams that the TX thread sent.
         let SocketStats { syscalls, sent, send_failed, parted, sent_beside, .. } =
             std::mem::take(&mut other.stats);

@@ -32,7 +32,7 @@ pub(super) struct TxThread {
 }
 
 impl TxThread {
-    pub fn start(port: Arc<Port>, syscall_mode: SyscallMode) -> io::Result<Self> {
+    pub(crate) fn start(port: Arc<Port>, syscall_mode: SyscallMode) -> io::Result<Self> {
         let [notified, ready, stop] = Default::default();
         let shared = Arc::new(Shared { queue: Mutex::new(TxQueue::new()), notified, ready, stop });
         let thread_shared = Arc::clone(&shared);
@@ -44,7 +44,7 @@ impl TxThread {
     }
 
     /// Locks the TX thread's queue. This spins, because the lock is held only for microseconds.
-    pub fn queue(&self) -> MutexGuard<'_, TxQueue> {
+    pub(crate) fn queue(&self) -> MutexGuard<'_, TxQueue> {
         loop {
             match self.shared.queue.try_lock() {
                 Ok(queue) => return queue,
@@ -55,7 +55,12 @@ impl TxThread {
     }
 
     /// Sends both queues, and collects their counters and errors in `own`.
-    pub fn send_parallel(&self, port: &Port, syscall_mode: SyscallMode, own: &mut TxQueue) -> io::Result<()> {
+    pub(crate) fn send_parallel(
+        &self,
+        port: &Port,
+        syscall_mode: SyscallMode,
+        own: &mut TxQueue,
+    ) -> io::Result<()> {
         if self.queue().outbox.is_empty() {
             return own.send(port, syscall_mode);
         }

@@ -25,7 +25,7 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    pub fn random(rng: &mut Rng) -> Self {
+    pub(crate) fn random(rng: &mut Rng) -> Self {
         let has_cuts = rng.u8(..3) == 0;
         Self {
             loss_percent: rng.u8(..30) >> rng.u8(..5),
@@ -37,7 +37,7 @@ impl Faults {
     }
 
     /// Ends all faults but the black hole, which the transport must cope with.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         *self = Self { black_hole: self.black_hole, ..Self::default() };
     }
 }
@@ -54,11 +54,11 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub fn new(rng: Rng, now: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(rng: Rng, now: Arc<AtomicU64>) -> Self {
         Self { faults: Faults::default(), rng, now, serial: 0, queues: Default::default() }
     }
 
-    pub fn has_packet(&self, member: usize) -> bool {
+    pub(crate) fn has_packet(&self, member: usize) -> bool {
         self.queues[member]
             .first_key_value()
             .is_some_and(|((at, _), _)| *at <= self.now.load(Ordering::Relaxed))
@@ -72,7 +72,7 @@ pub(super) struct Socket {
 
 impl Socket {
     /// Drops the packets that have arrived while the member had no socket.
-    pub fn bind(network: Arc<Mutex<Network>>, member: usize) -> Self {
+    pub(crate) fn bind(network: Arc<Mutex<Network>>, member: usize) -> Self {
         let mut locked = network.lock().unwrap();
         while locked.has_packet(member) {
             locked.queues[member].pop_first();

@@ -1,11 +1,11 @@
 //! Tests that encrypted Prepares stay on the fast path, and can always be decrypted once the kernel has acknowledged them (E2).
 
-use electrode::internal::abi::PAYLOAD_BYTES_MAX;
-use electrode::{Verdict, Endpoint, Error, pinned_log};
 use electrode::auth::{Key, Keys, PREPARE_OVERHEAD_BYTES};
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::fabric::{BpfFs, Fabric, Family};
+use electrode::internal::abi::PAYLOAD_BYTES_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, Error, Verdict, pinned_log};
 
 use crate::common::capture::{Capture, Tap};
 use crate::common::group::{Recorder, commit_in_one_flush, group, open, open_follower, round};

@@ -6,8 +6,8 @@ use crate::common::group::{Recorder, group, kernel_count, poll_all_until, round,
 use crate::common::hosts::wait_until;
 use crate::common::mock_peer::Prepare;
 
-use electrode::{Endpoint, Verdict};
 use electrode::auth::Keys;
+use electrode::{Endpoint, Verdict};
 
 /// Members accept both the old and the new key during a rotation, so no packet is rejected.
 #[test]

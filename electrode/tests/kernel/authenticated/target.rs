@@ -8,13 +8,13 @@ use crate::common::hosts::{DEADLINE, attach_xdp_stubs, fabric};
 use crate::common::map_snapshot::MapSnapshot;
 use crate::common::mock_peer::MockPeer;
 
-use electrode::{Verdict, auth, Endpoint};
 use electrode::auth::Keys;
 use electrode::config::{Backend, EndpointConfig, Hook, UdpSend};
 use electrode::fabric::{Fabric, Family};
-use electrode::types::{ReplicaId, ReplicaSet, View};
-use electrode::internal::wire::Origin;
 use electrode::internal::PassStub;
+use electrode::internal::wire::Origin;
+use electrode::types::{ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, Verdict, auth};
 use zerocopy::IntoBytes;
 
 /// The number of members. The attacker runs on an extra host, with index `N`.

@@ -9,9 +9,9 @@ use crate::common::hosts::{fabric, pin_to_cpu};
 use crate::common::mock_peer::Prepare;
 use crate::common::zerocopy::{self, Buffer};
 
-use electrode::internal::abi::HEADER_BYTES;
 use electrode::Verdict;
 use electrode::fabric::Family;
+use electrode::internal::abi::HEADER_BYTES;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 /// The test ends once this many ops were logged while their packets were being modified.

@@ -10,10 +10,10 @@ use std::sync::{Condvar, Mutex};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-use electrode::{Verdict, Endpoint, Event, Round};
 use electrode::config::{Backend, Hook, Offloads};
 use electrode::fabric::Fabric;
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, Event, Round, Verdict};
 
 use super::CPUS;
 use super::counters::Counters;

@@ -69,17 +69,18 @@ pub(super) fn log_slots(text: &str) -> Result<u32, String> {
 mod tests {
     use super::*;
     use clap::Args;
-    use electrode_replica::ClusterConfig;
+    use electrode_replica::Group;
     use electrode_replica::internal::config::{PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT};
 
     #[test]
     fn log_slot_limits_match_config() {
         let accepts = |slots: u32| {
-            let mut config = ClusterConfig::new(1, vec![([10, 0, 0, 1], 7000).into()]);
+            let mut config = Group::new(1, vec![([10, 0, 0, 1], 7000).into()]);
             (config.durability, config.log_slots) = (electrode_replica::Durability::Disk, slots);
             config.quorum_window = config.quorum_window.min(slots);
-            let smallest_slots = ClusterConfig { payload_bytes_max: PAYLOAD_BYTES_MIN, ..config.clone() };
-            [config, smallest_slots].map(|config| ClusterConfig::parse(&config.to_toml()).is_ok())
+            let mut smallest_slots = config.clone();
+            smallest_slots.payload_bytes_max = PAYLOAD_BYTES_MIN;
+            [config, smallest_slots].map(|config| Group::parse(&config.to_toml()).is_ok())
         };
         for slots in [8, 16, 1024, 16_384, 65_536, 131_072] {
             assert_eq!(accepts(slots), [log_slots(&slots.to_string()).is_ok(); 2], "{slots}");

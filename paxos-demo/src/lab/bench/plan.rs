@@ -9,7 +9,7 @@ use crate::server::choices::{BackendChoice, Switch};
 use electrode_replica::internal::config::OffloadChoice;
 
 /// Returns all runs in execution order.
-pub fn plan(args: &BenchArgs) -> Vec<RunSpec> {
+pub(crate) fn plan(args: &BenchArgs) -> Vec<RunSpec> {
     let settings = settings(args);
     let mut plan = Vec::new();
     for repeat in 0..usize::from(args.repeat) {
@@ -36,8 +36,7 @@ pub fn plan(args: &BenchArgs) -> Vec<RunSpec> {
 /// Returns every combination of the options, except those that [`variants`] varies.
 fn settings(args: &BenchArgs) -> Vec<Setting> {
     let generators = Some(args.generators).filter(|count| *count > 1);
-    // `apart` is `--no-gso`: clients send each request in its own packet.
-    let base = Setting { apart: args.apart, generators, ..Setting::default() };
+    let base = Setting { no_gso: args.no_gso, generators, ..Setting::default() };
     let settings = vary(vec![base], &args.replicas, |s, replicas| s.replicas = replicas);
     let settings = vary(settings, &args.clients, |s, clients| s.clients = clients);
     let settings = vary(settings, &optional(&args.rate), |s, rate| s.rate_rps = rate);
@@ -51,7 +50,7 @@ fn settings(args: &BenchArgs) -> Vec<Setting> {
 }
 
 /// Returns the cross product of `settings` and `values`.
-pub fn vary<T: Copy>(settings: Vec<Setting>, values: &[T], set: fn(&mut Setting, T)) -> Vec<Setting> {
+pub(crate) fn vary<T: Copy>(settings: Vec<Setting>, values: &[T], set: fn(&mut Setting, T)) -> Vec<Setting> {
     let with = |mut setting: Setting, value: &T| {
         set(&mut setting, *value);
         setting
@@ -60,7 +59,7 @@ pub fn vary<T: Copy>(settings: Vec<Setting>, values: &[T], set: fn(&mut Setting,
 }
 
 /// Wraps each value in `Some`, or returns a single `None` if there are no values.
-pub fn optional<T: Copy>(values: &[T]) -> Vec<Option<T>> {
+pub(crate) fn optional<T: Copy>(values: &[T]) -> Vec<Option<T>> {
     if values.is_empty() { vec![None] } else { values.iter().copied().map(Some).collect() }
 }
 

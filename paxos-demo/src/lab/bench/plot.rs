@@ -246,7 +246,7 @@ pub(crate) fn describe_without_clients(setting: &Setting) -> String {
 /// Describes the setting, without the `varied` parameter.
 fn describe_setting(setting: &Setting, varied: &str) -> String {
     let Setting { replicas, clients, rate_rps, payload_bytes, batch, durability, .. } = setting;
-    let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, apart: no_gso, .. } = setting;
+    let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, no_gso, .. } = setting;
     let mut parts = Vec::new();
     if varied != REPLICAS.label {
         parts.push(format!("{replicas} replicas"));

@@ -15,8 +15,8 @@ use crate::lab::stop::Stop;
 use crate::lab::testbed::{BenchOptions, LinkArgs, Testbed};
 use crate::lab::workload::Outcome;
 use crate::server::choices::{BackendChoice, HookChoice};
-use electrode_replica::internal::client::NodeStatus;
 use electrode_replica::RoleName;
+use electrode_replica::internal::client::NodeStatus;
 use electrode_replica::internal::config::OffloadChoice;
 
 /// How long replicas may take to reach the same state after the load ends.
@@ -216,7 +216,7 @@ pub(super) struct Sample {
 
 impl Sample {
     /// Samples a group. `answered` returns the number of requests that it has completed.
-    pub fn take(cluster: &Cluster, answered: impl FnOnce() -> u64) -> Result<Self, BenchError> {
+    pub(crate) fn take(cluster: &Cluster, answered: impl FnOnce() -> u64) -> Result<Self, BenchError> {
         let system = BenchError::system;
         let (statuses, log_syncs): (Vec<_>, _) = statuses_and_syncs(cluster)?.into_iter().unzip();
         let processes = statuses

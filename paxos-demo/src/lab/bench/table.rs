@@ -10,7 +10,6 @@ use crate::lab::report::{
 use electrode_replica::Durability;
 use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
-
 /// Summarises a run in one line.
 pub fn one_line(run: &Run) -> String {
     let mut line = key_figures(run.throughput_rps, run.latency_us, run.cpu_us_per_request);
@@ -46,7 +45,7 @@ pub fn comparison(report: &Report) -> Table {
 fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'static str, String)> {
     let setting = series.setting;
     let Setting { replicas, clients, rate_rps, payload_bytes, batch, durability, .. } = setting;
-    let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, apart: no_gso, .. } = setting;
+    let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, no_gso, .. } = setting;
     // Hide a parameter that has its default value in every row.
     let hide_if_default = |is_default: fn(&Setting) -> bool, text: String| {
         if settings.iter().all(is_default) { String::new() } else { text }
@@ -89,7 +88,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
             "kernel reads",
             hide_if_default(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),
         ),
-        ("sent", hide_if_default(|s| !s.apart, if no_gso { "apart" } else { "joined" }.to_owned())),
+        ("sent", hide_if_default(|s| !s.no_gso, if no_gso { "apart" } else { "joined" }.to_owned())),
         ("generators", setting.generators.map_or_else(String::new, |count| count.to_string())),
         (
             "leader threads",

@@ -8,7 +8,6 @@ use crate::lab::error::BenchError;
 use crate::lab::stop::Stop;
 use crate::lab::workload::{self, Control, Load, Outcome, Phase};
 
-
 /// Duration of the load before the measurement, in which caches, neighbour entries and the CPU frequency settle.
 pub const WARM_UP: Duration = Duration::from_millis(500);
 /// How often the progress display is updated and the replicas are checked.

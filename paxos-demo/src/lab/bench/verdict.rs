@@ -30,7 +30,7 @@ fn failure(report: &Report, checked: u64) -> Option<String> {
 
 /// Returns an error message if, for some setting, the throughput ratio ebpf / udp is below `floor`, or a
 /// repetition lacks the run of either backend.
-pub fn check_speedup(report: &Report, floor: f64, repeats: usize) -> Option<String> {
+pub(crate) fn check_speedup(report: &Report, floor: f64, repeats: usize) -> Option<String> {
     let ebpf = BackendChoice::Ebpf.as_str();
     distinct(report.runs.iter().map(|run| run.setting)).into_iter().find_map(|setting| {
         let mut compared = report.summary.iter().filter(|s| s.setting == setting);

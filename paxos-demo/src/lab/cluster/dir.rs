@@ -18,7 +18,7 @@ pub(super) enum Dir {
 }
 
 impl Dir {
-    pub fn new(given: Option<&Path>) -> Result<Self, ClusterError> {
+    pub(crate) fn new(given: Option<&Path>) -> Result<Self, ClusterError> {
         match given {
             Some(path) => LockedDir::new(path).map(Self::Persistent),
             None => {
@@ -29,12 +29,12 @@ impl Dir {
     }
 
     /// Creates a temporary directory on tmpfs.
-    pub fn in_memory() -> Result<Self, ClusterError> {
+    pub(crate) fn in_memory() -> Result<Self, ClusterError> {
         let dir = TempDir::with_prefix_in("paxos-demo-", "/dev/shm");
         dir.map(Self::Temporary).map_err(ClusterError::system("create a directory in /dev/shm"))
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         match self {
             Self::Temporary(dir) => dir.path(),
             Self::Persistent(locked) => &locked.path,

@@ -8,15 +8,15 @@ use electrode::fabric::Fabric;
 use super::ClusterError;
 use super::ready::write_atomically;
 use crate::admin::network::{self, Network};
-use electrode_replica::ClusterConfig;
+use electrode_replica::Group;
 use electrode_replica::internal::storage::STATE_FILE;
 
 pub(super) const CONFIG_FILE: &str = "cluster.toml";
 
 /// Loads the configuration of a previous cluster in `dir`, including the user's edits.
-pub(super) fn load_previous(dir: &Path) -> Result<Option<ClusterConfig>, ClusterError> {
+pub(super) fn load_previous(dir: &Path) -> Result<Option<Group>, ClusterError> {
     let path = dir.join(CONFIG_FILE);
-    Ok(if path.exists() { Some(ClusterConfig::load(&path)?) } else { None })
+    Ok(if path.exists() { Some(Group::load_partial(&path)?) } else { None })
 }
 
 /// The files written for a start. Dropping this before [`ConfigFiles::commit`] restores their previous contents.
@@ -29,14 +29,14 @@ pub(super) struct ConfigFiles {
 
 impl ConfigFiles {
     /// Writes the files. An equivalent cluster.toml is left untouched.
-    pub fn write(dir: &Path, config: &ClusterConfig, fabric: Option<&Fabric>) -> Result<Self, ClusterError> {
+    pub(crate) fn write(dir: &Path, config: &Group, fabric: Option<&Fabric>) -> Result<Self, ClusterError> {
         let path = dir.join(CONFIG_FILE);
         let files = [path.clone(), dir.join(network::NAME)];
         let previous = files.map(|path| (path.clone(), fs::read(path).ok())).into();
         let mut config_files = Self { previous, replaced: false };
         let mut expected = config.clone();
         expected.key_file = expected.key_file.map(|file| dir.join(file));
-        if ClusterConfig::load(&path).ok() != Some(expected) {
+        if Group::load_partial(&path).ok() != Some(expected) {
             config.save(&path)?;
             config_files.replaced = config_files.previous[0].1.is_some();
         }
@@ -44,12 +44,12 @@ impl ConfigFiles {
         Ok(config_files)
     }
 
-    pub fn is_committed(&self) -> bool {
+    pub(crate) fn is_committed(&self) -> bool {
         self.previous.is_empty()
     }
 
     /// Makes the new files permanent, once the group runs.
-    pub fn commit(&mut self) {
+    pub(crate) fn commit(&mut self) {
         self.previous.clear();
     }
 }
@@ -78,7 +78,7 @@ impl Drop for ConfigFiles {
 }
 
 /// Writes network.json, or removes it if the group has no virtual hosts.
-fn record_network(dir: &Path, config: &ClusterConfig, fabric: Option<&Fabric>) -> Result<(), ClusterError> {
+fn record_network(dir: &Path, config: &Group, fabric: Option<&Fabric>) -> Result<(), ClusterError> {
     let path = dir.join(network::NAME);
     let failed = ClusterError::system(format!("write {}", path.display()));
     let Some(fabric) = fabric else {

@@ -7,15 +7,15 @@ use electrode::fabric::Family;
 
 use super::{Placement, program};
 use crate::server::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, TcChoice};
-use electrode_replica::{Batching, Durability, Timeouts};
 use electrode_replica::internal::config::{LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice};
+use electrode_replica::{Batching, Durability, Timeouts};
 
 /// The parameters of a local cluster.
 #[derive(Clone, Debug)]
 pub struct Spec {
     pub replicas: usize,
     /// The number of learners, which are the last members.
-    pub observers: usize,
+    pub learners: usize,
     pub backend: BackendChoice,
     /// Where the ingress programs are attached.
     pub hook: HookChoice,
@@ -59,7 +59,7 @@ impl Spec {
     pub fn new(replicas: usize) -> io::Result<Self> {
         Ok(Self {
             replicas,
-            observers: 0,
+            learners: 0,
             backend: BackendChoice::default(),
             hook: HookChoice::default(),
             tc: TcChoice::default(),

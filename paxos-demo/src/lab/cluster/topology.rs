@@ -102,7 +102,7 @@ pub(super) fn check_ports(first: u16, count: usize) -> Result<(), ClusterError> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use electrode_replica::ClusterConfig;
+    use electrode_replica::Group;
 
     #[test]
     fn ephemeral_ports_are_avoided() {
@@ -118,8 +118,9 @@ mod tests {
         addresses.sort_unstable();
         addresses.dedup();
         assert_eq!(addresses.len(), 16);
-        let config = ClusterConfig { is_memory_explicit: true, ..ClusterConfig::new(1, addresses) };
-        assert!(ClusterConfig::parse(&config.to_toml()).is_ok());
+        let mut config = Group::new(1, addresses);
+        config.set_durability(electrode_replica::Durability::Memory);
+        assert!(Group::parse(&config.to_toml()).is_ok());
     }
 
     #[test]

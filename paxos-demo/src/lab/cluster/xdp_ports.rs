@@ -26,7 +26,8 @@ impl XdpPorts {
         if hook != HookChoice::Xdp {
             return Ok(Self::default());
         }
-        let attach = || (0..members).map(|i| electrode::internal::attach_pass_stub(&fabric.port_name(i))).collect();
+        let attach =
+            || (0..members).map(|i| electrode::internal::attach_pass_stub(&fabric.port_name(i))).collect();
         let stubs: electrode::Result<Vec<_>> = fabric.switch().run(attach).map_err(|e| e.to_string())?;
         stubs.map(|stubs| Self { _stubs: stubs }).map_err(|e| e.to_string())
     }

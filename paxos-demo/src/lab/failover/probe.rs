@@ -27,7 +27,7 @@ const CLIENT_PAUSE: Duration = Duration::from_millis(1);
 
 /// A request that was served.
 #[derive(Copy, Clone, Debug)]
-pub struct CompletedRequest {
+pub(crate) struct CompletedRequest {
     /// When it was first sent.
     pub sent_at: Instant,
     /// When the response arrived.
@@ -36,7 +36,7 @@ pub struct CompletedRequest {
 
 /// A thread that sends requests and reports the completed ones. It stops on drop.
 #[derive(Debug)]
-pub struct Prober {
+pub(crate) struct Prober {
     served: Receiver<CompletedRequest>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -44,13 +44,13 @@ pub struct Prober {
 
 impl Prober {
     /// Starts sending probes on `socket`.
-    pub fn probes(socket: UdpSocket, group: Group) -> io::Result<Self> {
+    pub(crate) fn probes(socket: UdpSocket, group: Group) -> io::Result<Self> {
         socket.set_read_timeout(Some(PROBE_INTERVAL))?;
         Self::start("probes", move |served, stop| probe(&socket, &group, served, stop))
     }
 
     /// Starts a client with retries.
-    pub fn client(mut client: Client) -> io::Result<Self> {
+    pub(crate) fn client(mut client: Client) -> io::Result<Self> {
         Self::start("client", move |served, stop| {
             while !stop.load(Ordering::Relaxed) {
                 let sent_at = Instant::now();
@@ -75,7 +75,7 @@ impl Prober {
 
     /// Returns when the first request sent after `since` completed, or `None` on timeout. Earlier requests do
     /// not count, because their responses may already have been in flight.
-    pub fn first_response(&self, since: Instant, timeout: Duration) -> Option<Instant> {
+    pub(crate) fn first_response(&self, since: Instant, timeout: Duration) -> Option<Instant> {
         let deadline = Instant::now() + timeout;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
@@ -87,7 +87,7 @@ impl Prober {
     }
 
     /// Returns the longest gap between responses and the highest latency, from `since` until now.
-    pub fn max_gap_and_latency(&self, since: Instant) -> (Duration, Duration) {
+    pub(crate) fn max_gap_and_latency(&self, since: Instant) -> (Duration, Duration) {
         let (mut last, mut gap, mut latency) = (since, Duration::ZERO, Duration::ZERO);
         for CompletedRequest { sent_at, completed_at } in
             self.served.try_iter().filter(|served| served.completed_at > since)

@@ -19,7 +19,6 @@ use crate::lab::workload::{Load, Outcome};
 use crate::server::choices::BackendChoice;
 use electrode_replica::internal::client::NodeStatus;
 
-
 const PAYLOAD_BYTES: usize = 64;
 
 /// The parameters of a run.

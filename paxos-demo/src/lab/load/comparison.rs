@@ -19,7 +19,7 @@ pub(crate) struct Comparison {
 
 impl Comparison {
     /// Combines the reports, or returns the reason why they are not comparable.
-    pub fn of(files: &[(&Path, LoadReport)]) -> Result<Self, String> {
+    pub(crate) fn of(files: &[(&Path, LoadReport)]) -> Result<Self, String> {
         let host = common_host(files.iter().map(|(_, load)| &load.report)).ok_or("there is no report")?;
         let (paths, mut runs): (Vec<_>, Vec<_>) = chronological(files)?.into_iter().unzip();
         check_common_setting(&runs)?;
@@ -53,7 +53,7 @@ impl Comparison {
 
     /// Returns a titled table for each set of runs that differ only in backend, clients and rate. Returns
     /// none if there is only one backend.
-    pub fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<String> {
         let runs = &self.report.runs;
         if backends(runs).len() < 2 {
             return Vec::new();

@@ -11,7 +11,6 @@ use crate::lab::error::BenchError;
 use crate::lab::stop::Stop;
 use electrode_replica::internal::client::NodeStatus;
 
-
 /// How long to keep trying to find the group idle. Attempts can fail because even an idle leader sends twenty
 /// heartbeats per second, a poll takes a few milliseconds, and a replica on a busy machine may stall.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -205,7 +204,7 @@ fn interface_drops(table: &str, names: &[String]) -> u64 {
 pub(super) mod tests {
     use super::*;
 
-    pub fn counts(verdicts: &[(&str, u64)], endpoint: &[(&str, u64)]) -> Counts {
+    pub(crate) fn counts(verdicts: &[(&str, u64)], endpoint: &[(&str, u64)]) -> Counts {
         let named = |pairs: &[(&str, u64)]| pairs.iter().map(|(name, n)| ((*name).to_owned(), *n)).collect();
         Counts {
             verdicts: named(verdicts),

@@ -2,7 +2,6 @@
 
 use super::sample::Usage;
 
-
 /// The minimum run duration for checking memory growth. In shorter runs, allocators and tables are still filling.
 pub const MEMORY_SECONDS_MIN: f64 = 60.0;
 /// The allowed growth of resident memory after the warm-up, in KiB, by linear regression.

@@ -12,7 +12,6 @@ use super::sample::Usage;
 use crate::lab::cluster::Cluster;
 use crate::lab::error::BenchError;
 
-
 /// How long the kernel may take to free unreferenced objects. RCU grace periods and work queues normally take milliseconds.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 

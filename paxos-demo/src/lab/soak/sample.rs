@@ -5,7 +5,6 @@ use std::io;
 
 use serde::Serialize;
 
-
 /// The resource usage of a process at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Usage {

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use crate::store::Command;
-use electrode_replica::internal::simulate::{MS, Checked, Committed, Violation};
+use electrode_replica::internal::simulate::{Checked, Committed, MS, Violation};
 
 /// The key of the lock.
 pub(in super::super) const LOCK_KEY: &[u8] = b"lock";

@@ -68,7 +68,7 @@ pub(super) struct Search<M: Model> {
 }
 
 impl<M: Model> Search<M> {
-    pub fn new(history: &[Operation<M>]) -> Self {
+    pub(crate) fn new(history: &[Operation<M>]) -> Self {
         let hints = M::hints(history);
         assert_eq!(hints.len(), history.len(), "one hint per operation");
         let mut sorted: Vec<_> = history.iter().zip(hints).collect();
@@ -120,7 +120,7 @@ impl<M: Model> Search<M> {
         }
     }
 
-    pub fn run(mut self, budget: u64) -> Result<(), Failure> {
+    pub(crate) fn run(mut self, budget: u64) -> Result<(), Failure> {
         let mut frames: Vec<Frame<M>> = Vec::new();
         let mut candidates = Candidates::default();
         let mut steps = 0;

@@ -29,20 +29,20 @@ pub(super) struct Candidates {
 
 impl Window {
     /// Creates an empty set. `spans` must be in invocation order.
-    pub fn new(spans: Vec<Span>) -> Self {
+    pub(crate) fn new(spans: Vec<Span>) -> Self {
         let placed = vec![0; spans.len().div_ceil(64)];
         Self { spans, placed, first: 0, count: 0 }
     }
 
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.count == self.spans.len()
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    pub fn place(&mut self, i: usize) {
+    pub(crate) fn place(&mut self, i: usize) {
         debug_assert!(!self.contains(i));
         self.placed[i / 64] |= 1 << (i % 64);
         self.count += 1;
@@ -53,19 +53,19 @@ impl Window {
         }
     }
 
-    pub fn remove(&mut self, i: usize) {
+    pub(crate) fn remove(&mut self, i: usize) {
         debug_assert!(self.contains(i));
         self.placed[i / 64] &= !(1 << (i % 64));
         self.count -= 1;
         self.first = self.first.min(i);
     }
 
-    pub fn contains(&self, i: usize) -> bool {
+    pub(crate) fn contains(&self, i: usize) -> bool {
         self.placed[i / 64] >> (i % 64) & 1 == 1
     }
 
     /// Computes the operations that may come next.
-    pub fn candidates(&self, into: &mut Candidates) {
+    pub(crate) fn candidates(&self, into: &mut Candidates) {
         into.operations.clear();
         into.until = u64::MAX;
         let mut i = self.first;
@@ -88,7 +88,7 @@ impl Window {
     }
 
     /// Returns a compact encoding of the set: the first unplaced index, and the bitmap up to the last placed one.
-    pub fn key(&self, candidates: &Candidates) -> (u32, Box<[u64]>) {
+    pub(crate) fn key(&self, candidates: &Candidates) -> (u32, Box<[u64]>) {
         let (from, shift) = (self.first / 64, self.first % 64);
         let to = candidates.end.div_ceil(64);
         let mut words: Vec<u64> = self.placed.get(from..to).unwrap_or_default().to_vec();

@@ -13,20 +13,20 @@ pub(super) struct ClusterChanges(u16);
 impl ClusterChanges {
     /// Binds a writer to the cluster of its first write, and returns whether that is the current one. Its order and its
     /// view mean nothing in another.
-    pub fn admits(self, sequence: &mut Sequence) -> bool {
+    pub(crate) fn admits(self, sequence: &mut Sequence) -> bool {
         *sequence.cluster_changes.get_or_insert(self.0) == self.0
     }
 
     /// Makes a tag differ from those of earlier clusters, so that a sync reports their writes as lost. Every cluster
     /// numbers its timelines in the low bits, and the highest bit is a flag, so this count takes the bits below the flag.
-    pub fn qualify(self, tag: TimelineTag) -> TimelineTag {
+    pub(crate) fn qualify(self, tag: TimelineTag) -> TimelineTag {
         TimelineTag(tag.0 ^ (self.0.reverse_bits() >> 1))
     }
 }
 
 impl Calls {
     /// Fails the calls in flight and ends all sessions. Queued calls have never been sent, so they stay.
-    pub fn leave_cluster(&mut self) {
+    pub(crate) fn leave_cluster(&mut self) {
         self.end_sessions();
         self.count_cluster_change();
     }

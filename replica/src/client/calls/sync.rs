@@ -12,8 +12,6 @@ use crate::util::lock;
 use crate::wire::sync::{SyncResponse, TimelineTag};
 
 const NO_LOG: Reason = Reason::SyncUnavailable("durability memory keeps no log on disk; use process or disk");
-const OLD_RELEASE: Reason = Reason::SyncUnavailable("a voter runs an older release; upgrade all members");
-
 impl Calls {
     /// Starts a sync request, or queues it behind the last write of its sequence.
     pub(super) fn submit_sync(&mut self, mut call: Request, now: Instant) {
@@ -64,7 +62,7 @@ impl Calls {
                 cluster_id.into_iter().for_each(|cluster_id| self.on_cluster_id(cluster_id));
                 Ok(self.cluster_changes.qualify(response.timeline))
             }
-            Ok(None) | Err(Reason::Refused | Reason::ReadFailed(_)) => Err(OLD_RELEASE),
+            Ok(None) | Err(Reason::Refused | Reason::ReadFailed(_)) => Err(NO_LOG),
             Err(reason) => Err(reason),
         }
     }

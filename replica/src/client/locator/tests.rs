@@ -9,7 +9,7 @@ fn at(hosts: [u8; 3]) -> Vec<SocketAddr> {
 }
 
 fn locator() -> Locator {
-    let mut config = ClusterConfig::new(1, at([1, 2, 3]));
+    let mut config = crate::Group::new(1, at([1, 2, 3]));
     config.host_names.addresses = (0..3).map(|member| (member, format!("db{member}:7100"))).collect();
     Locator::new(&config, PlantedBugs::NONE, Instant::now()).unwrap()
 }
@@ -88,11 +88,11 @@ fn address_that_another_cluster_has_taken_gets_no_requests() {
 
 #[test]
 fn client_without_any_address_takes_the_family_of_the_names_and_keeps_its_calls() {
-    let mut config = ClusterConfig::new(1, at([0, 0, 0]));
+    let mut config = crate::Group::new(1, at([0, 0, 0]));
     config.host_names.addresses = (0..3).map(|member| (member, format!("db{member}:7100"))).collect();
     let mut locator = Locator::new(&config, PlantedBugs::NONE, Instant::now()).unwrap();
-    let resolved = ClusterConfig::new(1, vec![(Ipv6Addr::LOCALHOST, 7100).into(); 3]);
-    let resolved = ClusterConfig { host_names: config.host_names.clone(), ..resolved };
+    let resolved = crate::Group::new(1, vec![(Ipv6Addr::LOCALHOST, 7100).into(); 3]);
+    let resolved = crate::Group { host_names: config.host_names.clone(), ..resolved };
     assert_eq!(locator.wire_hashes, Some([config.wire_hash(), resolved.wire_hash()]));
     let ips = [1, 2, 3].map(|host| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, host]));
     let look_up = |names: Vec<String>, results: &Lookups| {

@@ -11,8 +11,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use super::Member;
 use crate::client::session::{Group, random_id};
-use crate::wire::compat::QUERIES_MAX;
-use crate::wire::message::{ChangeAddress, ChangeVote, MemberList, Packet};
+use crate::wire::message::{MemberList, MemberListRequest};
 use crate::wire::recovery::{Datagram, Request, Response, Step};
 
 #[derive(Default)]
@@ -20,8 +19,6 @@ pub(super) struct MemberProbe {
     pub nonce: u64,
     /// The incarnation and commit number of each member.
     member_states: BTreeMap<ReplicaId, (u32, OpNumber)>,
-    /// How many probes each member has responded to since it last responded to a change request.
-    ignored_requests: BTreeMap<ReplicaId, u8>,
     pub responders: BTreeMap<ReplicaId, SocketAddr>,
     pub removed: ReplicaSet,
     versions: BTreeMap<ReplicaId, u8>,
@@ -31,52 +28,29 @@ pub(super) struct MemberProbe {
 }
 
 impl MemberProbe {
-    pub fn new(group: &Group) -> Self {
+    pub(crate) fn new(group: &Group) -> Self {
         let (voters, addresses) = (ReplicaSet::all(group.voters()), group.members().to_vec());
         Self { nonce: random_id(), voters, addresses, ..Self::default() }
     }
 
-    pub fn list_request(&self) -> Vec<u8> {
+    pub(crate) fn list_request(&self) -> Vec<u8> {
         let mut payload = Vec::new();
-        // A dry run (`only_tries`) without an address requests the member list.
-        ChangeAddress { nonce: self.nonce, member: ReplicaId(0), to: None, only_tries: true }
-            .encode(&mut payload);
+        MemberListRequest { nonce: self.nonce }.encode(&mut payload);
         payload
     }
 
     /// Returns a request for the fields that the member list's wire format lacks.
-    pub fn inspect_request(&self) -> Request {
+    pub(crate) fn inspect_request(&self) -> Request {
         Request::new(self.nonce, Step::Inspect)
     }
 
-    /// Returns the payloads that request a change. A member that keeps ignoring them runs an older release,
-    /// so it also gets the legacy format.
-    pub fn requests(&self, to: ReplicaId, step: Step) -> Vec<Vec<u8>> {
-        let (nonce, mut legacy) = (self.nonce, Vec::new());
-        match step {
-            _ if self.ignored_requests.get(&to) < Some(&QUERIES_MAX) => {}
-            Step::Vote { member, votes, dry_run } => {
-                ChangeVote { nonce, member, votes, only_tries: dry_run }.encode(&mut legacy)
-            }
-            Step::Move { member, to, dry_run } => {
-                ChangeAddress { nonce, member, to: Some(to), only_tries: dry_run }.encode(&mut legacy)
-            }
-            _ => {}
-        }
+    /// Returns the request for a change, once the member has been inspected.
+    pub(crate) fn request(&self, to: ReplicaId, step: Step) -> Option<Vec<u8>> {
         // `seen` echoes the member's incarnation and commit number, so that the request cannot be replayed later.
-        let current = self.member_states.get(&to).map(|state| Request { nonce, seen: *state, step }.encode());
-        current.into_iter().chain((!legacy.is_empty()).then_some(legacy)).collect()
+        self.member_states.get(&to).map(|seen| Request { nonce: self.nonce, seen: *seen, step }.encode())
     }
 
-    pub fn on_packet(&mut self, packet: &Packet<'_>, from: SocketAddr) {
-        // `VoteAnswer` is the reply to any membership change.
-        if matches!(packet, Packet::VoteAnswer(response) if response.nonce == self.nonce) {
-            self.ignored_requests
-                .retain(|member, count| self.responders[member] != from || *count >= QUERIES_MAX);
-        }
-    }
-
-    pub fn on_inspected(&mut self, response: &Response) {
+    pub(crate) fn on_inspected(&mut self, response: &Response) {
         if response.nonce == self.nonce {
             self.member_states.insert(response.member, (response.incarnation, response.commit));
             self.versions.insert(response.member, response.protocol_version);
@@ -84,13 +58,11 @@ impl MemberProbe {
         }
     }
 
-    pub fn on_member_list(&mut self, list: &MemberList<'_>, from: SocketAddr) {
+    pub(crate) fn on_member_list(&mut self, list: &MemberList<'_>, from: SocketAddr) {
         if list.nonce != self.nonce {
             return;
         }
         self.responders.insert(list.from, from);
-        let count = self.ignored_requests.entry(list.from).or_default();
-        *count = count.saturating_add(1);
         if list.applied < self.applied {
             return;
         }
@@ -118,7 +90,7 @@ impl MemberProbe {
         }
     }
 
-    pub fn members(&self) -> Vec<Member> {
+    pub(crate) fn members(&self) -> Vec<Member> {
         let member = |(id, reported): (ReplicaId, &SocketAddr)| {
             let from = self.responders.get(&id);
             Member {
@@ -137,12 +109,11 @@ impl MemberProbe {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::ClusterConfig;
 
     #[test]
     fn a_placeholder_is_no_address() {
         let host = |number| SocketAddr::from(([10, 0, 0, number], 7100));
-        let mut probe = MemberProbe::new(&Group::new(&ClusterConfig::new(1, vec![host(1), host(2)])));
+        let mut probe = MemberProbe::new(&Group::new(&crate::Group::new(1, vec![host(1), host(2)])));
         let packed = MemberList::pack(&[host(1), placeholder(host(1), 1), placeholder(host(1), 2)]);
         let list = MemberList {
             nonce: probe.nonce,

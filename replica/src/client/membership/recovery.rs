@@ -15,13 +15,13 @@ impl Membership {
     /// if a quorum of voters has intact logs with every op that is known to be committed.
     ///
     /// If `without_missing` is set, recovery proceeds without the members that do not respond, as long as a
-    /// quorum of voters does. Those members are [fenced](Recovery::fenced). First check that they are really down: behind NAT,
-    /// this call reaches the member on its own host only with hairpin NAT.
+    /// quorum of voters does. Those members are [fenced](Recovery::fenced). First check that they are really down.
     ///
     /// # Errors
     /// Nothing has changed, except after [`RecoveryError::TimedOut`] and [`RecoveryError::Io`]. The call can be repeated.
     #[doc(alias = "disaster recovery")]
     pub fn recover(&mut self, without_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
+        self.use_listen_addresses();
         let mut coordinator = self.collect_logs()?;
         let recovery = coordinator.plan(without_missing)?;
         if recovery.is_some() && !self.dry_run {
@@ -73,7 +73,9 @@ impl Membership {
         let end = ambient::now() + POLL_INTERVAL;
         while ambient::now() < end {
             let Some((length, _)) = self.socket.receive_from(&mut buffer, end)? else { continue };
-            if let Ok((_, payload)) = electrode::internal::wire::parse(self.group.decrypt(&mut buffer[..length])) {
+            if let Ok((_, payload)) =
+                electrode::internal::wire::parse(self.group.decrypt(&mut buffer[..length]))
+            {
                 coordinator.on_response(payload);
             }
         }

@@ -67,7 +67,7 @@ impl Fixture {
         self.batcher.send(&self.group, self.now, |member, datagram| {
             let reads = match self.group.parse(datagram) {
                 // `Row` is a read batch.
-                Some(Packet::Row(batch)) if member == LEADER => batch.requests().collect(),
+                Some(Packet::ReadBatch(batch)) if member == LEADER => batch.requests().collect(),
                 Some(Packet::Request(read)) if member == LEADER => vec![read],
                 other => panic!("{other:?}"),
             };

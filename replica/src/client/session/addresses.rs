@@ -15,7 +15,7 @@ struct Entry {
 }
 
 impl Addresses {
-    pub fn new(members: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(members: Vec<SocketAddr>) -> Self {
         Self(Arc::new(Entry { members, next: OnceLock::new() }))
     }
 
@@ -27,11 +27,11 @@ impl Addresses {
         last
     }
 
-    pub fn get(&self) -> &[SocketAddr] {
+    pub(crate) fn get(&self) -> &[SocketAddr] {
         &self.last().members
     }
 
-    pub fn set(&self, members: &[SocketAddr]) {
+    pub(crate) fn set(&self, members: &[SocketAddr]) {
         while self.get() != members {
             // If a concurrent update wins, the next iteration appends after it.
             let _ =

@@ -29,23 +29,23 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub fn sent(&self) -> u32 {
+    pub(crate) fn sent(&self) -> u32 {
         self.sent
     }
 
     /// Returns the number of the next attempt, starting at 1.
-    pub fn next_attempt(&self) -> u16 {
+    pub(crate) fn next_attempt(&self) -> u16 {
         u16::try_from(self.sent + 1).unwrap_or(u16::MAX).min(Cancellation::ATTEMPT - 1)
     }
 
-    pub fn on_sent(&mut self, is_local: bool) {
+    pub(crate) fn on_sent(&mut self, is_local: bool) {
         self.outstanding |= 1 << (self.next_attempt() - 1).min(TRACKED_MAX);
         self.sent += 1;
         self.has_left_process |= !is_local;
     }
 
     /// Records that a replica refused an attempt. Zero identifies no attempt.
-    pub fn on_refused(&mut self, attempt: u16, reason: &'static str) {
+    pub(crate) fn on_refused(&mut self, attempt: u16, reason: &'static str) {
         (self.has_response, self.last_refusal) = (true, Some(reason));
         let attempt = attempt & !Sack::FLAG;
         if (1..=TRACKED_MAX).contains(&attempt) {
@@ -54,32 +54,32 @@ impl Attempts {
     }
 
     /// Records that a transfer has advanced, which outdates the reason of any refusal.
-    pub fn on_progress(&mut self) {
+    pub(crate) fn on_progress(&mut self) {
         self.last_refusal = Some(SLOW_TRANSFER);
     }
 
     /// Returns whether a working leader has responded to the last transmission that it is overloaded.
-    pub fn is_leader_busy(&self) -> bool {
+    pub(crate) fn is_leader_busy(&self) -> bool {
         self.has_response && self.last_refusal == Some(OVERLOADED)
     }
 
     /// Returns why the request has not been served.
-    pub fn reason(&self) -> &'static str {
+    pub(crate) fn reason(&self) -> &'static str {
         self.last_refusal.unwrap_or("no response")
     }
 
     /// Forgets the attempts of an evicted session, whose request is repeated in a new one.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         *self = Self { last_refusal: self.last_refusal, has_response: self.has_response, ..Self::default() };
     }
 
     /// Returns whether any attempt has not been refused.
-    pub fn has_outstanding(&self) -> bool {
+    pub(crate) fn has_outstanding(&self) -> bool {
         self.outstanding != 0
     }
 
     /// Returns whether no copy can be applied any more.
-    pub fn cannot_be_applied(&self) -> bool {
+    pub(crate) fn cannot_be_applied(&self) -> bool {
         !self.has_outstanding() && !self.has_left_process
     }
 }

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use electrode::internal::abi::Header;
 use electrode::auth::{Cipher, Key};
+use electrode::internal::abi::Header;
 use zerocopy::FromBytes;
 
 use crate::util::lock;
@@ -19,7 +19,7 @@ enum Protection {
 pub(super) struct Credential(Arc<OnceLock<Mutex<Protection>>>);
 
 impl Credential {
-    pub fn set(&self, key: &Key) {
+    pub(crate) fn set(&self, key: &Key) {
         let protection = || match key.encrypts() {
             true => Protection::Encryption(Cipher::new(key)),
             false => Protection::Tag(key.clone()),
@@ -27,16 +27,16 @@ impl Credential {
         *lock(self.0.get_or_init(|| Mutex::new(protection()))) = protection();
     }
 
-    pub fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.0.get().is_some()
     }
 
-    pub fn encrypts(&self) -> bool {
+    pub(crate) fn encrypts(&self) -> bool {
         matches!(self.0.get().map(lock).as_deref(), Some(Protection::Encryption(_)))
     }
 
     /// Authenticates or encrypts a plaintext datagram in place. One that stays in this process is not encrypted.
-    pub fn seal(&self, datagram: &mut [u8], is_local: bool) {
+    pub(crate) fn seal(&self, datagram: &mut [u8], is_local: bool) {
         let Some((protection, (header, payload))) = self.0.get().zip(Header::mut_from_prefix(datagram).ok())
         else {
             return;
@@ -50,7 +50,7 @@ impl Credential {
 
     /// Decrypts a reply in place if the key encrypts. Returns whether the reply is usable. Unless
     /// `from_clients` is set, the sender must be a member, so that a reflected request is dropped.
-    pub fn open(&self, datagram: &mut [u8], from_clients: bool) -> bool {
+    pub(crate) fn open(&self, datagram: &mut [u8], from_clients: bool) -> bool {
         match self.0.get().map(lock).as_deref() {
             Some(Protection::Encryption(cipher)) => {
                 Header::mut_from_prefix(datagram).is_ok_and(|(header, payload)| {

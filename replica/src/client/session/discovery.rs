@@ -51,7 +51,7 @@ pub(super) struct Discovery {
 
 impl Discovery {
     /// Schedules the first query. Returns `None` if the group is too small to need discovery.
-    pub fn start(group: &Group, target_is_guess: bool, retry: Duration, now: Instant) -> Option<Self> {
+    pub(crate) fn start(group: &Group, target_is_guess: bool, retry: Duration, now: Instant) -> Option<Self> {
         let members = group.members().len();
         (members > SMALL_GROUP).then(|| {
             let has_grown = members > group.voters();
@@ -60,20 +60,26 @@ impl Discovery {
         })
     }
 
-    pub fn due(&self) -> Instant {
+    pub(crate) fn due(&self) -> Instant {
         self.due
     }
 
-    pub fn query(&self) -> Option<(usize, &[u8])> {
+    pub(crate) fn query(&self) -> Option<(usize, &[u8])> {
         self.query.as_ref().map(|(member, datagram)| (*member, &datagram[..]))
     }
 
-    pub fn on_request_sent(&mut self, now: Instant) {
+    pub(crate) fn on_request_sent(&mut self, now: Instant) {
         (self.sent_at, self.query) = (now, None);
     }
 
     /// Encodes the next query. Returns `false` if another sweep has started too recently.
-    pub fn write_query(&mut self, group: &Group, session: u64, local: Option<usize>, now: Instant) -> bool {
+    pub(crate) fn write_query(
+        &mut self,
+        group: &Group,
+        session: u64,
+        local: Option<usize>,
+        now: Instant,
+    ) -> bool {
         let (members, next_at) = (group.members().len(), now + group.retry() / SWEEPS_PER_RETRY);
         if self.remaining.is_empty() {
             let mut sweeps = group.sweeps();
@@ -93,7 +99,7 @@ impl Discovery {
     }
 
     /// Returns the leader, if a member has named it since the request was last sent.
-    pub fn hinted_leader(&self, group: &Group) -> Option<usize> {
+    pub(crate) fn hinted_leader(&self, group: &Group) -> Option<usize> {
         let hint = group.sweeps().hint?;
         (hint.at >= self.sent_at && hint.leader < group.members().len()).then_some(hint.leader)
     }

@@ -43,7 +43,7 @@ pub(super) struct Download {
 }
 
 impl Download {
-    pub fn new(
+    pub(crate) fn new(
         group: &Group,
         total_bytes: usize,
         checksum: u64,
@@ -79,7 +79,7 @@ impl Download {
         }
     }
 
-    pub fn total_bytes(&self) -> usize {
+    pub(crate) fn total_bytes(&self) -> usize {
         self.total_bytes
     }
 
@@ -88,7 +88,7 @@ impl Download {
     }
 
     /// Returns whether the fragment adds to the result.
-    pub fn add(&mut self, group: &Group, fragment: &Fragment<'_>, now: Instant) -> bool {
+    pub(crate) fn add(&mut self, group: &Group, fragment: &Fragment<'_>, now: Instant) -> bool {
         let range = fragment.offset as usize..fragment.offset as usize + fragment.bytes.len();
         if fragment.total_bytes as usize != self.total_bytes
             || range.end > self.total_bytes
@@ -130,17 +130,17 @@ impl Download {
     }
 
     /// Returns when to call [`Self::poll`] if no fragment arrives.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.flow.as_ref()?.0.deadline()
     }
 
     /// Returns when a block in flight counts as lost.
-    pub fn retransmit_at(&self) -> Option<Instant> {
+    pub(crate) fn retransmit_at(&self) -> Option<Instant> {
         self.flow.as_ref()?.0.retransmit_at()
     }
 
     /// Queues the requests that the window allows.
-    pub fn poll(&mut self, group: &Group, now: Instant) {
+    pub(crate) fn poll(&mut self, group: &Group, now: Instant) {
         let Some((flow, fragment_bytes)) = &mut self.flow else {
             return self.requests.push((self.result.len(), self.first_block));
         };
@@ -152,19 +152,25 @@ impl Download {
     }
 
     /// Requests the first gap again. Returns false if the previous retry got no response.
-    pub fn retry(&mut self) -> bool {
+    pub(crate) fn retry(&mut self) -> bool {
         // The member may have been rolled back to a release that ignores requests for short blocks.
         self.first_block = WINDOW_FRAGMENTS;
         self.requests.push((self.received(), if self.has_short_blocks { 1 } else { WINDOW_FRAGMENTS }));
         !std::mem::replace(&mut self.has_retried, true)
     }
 
-    pub fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         !self.requests.is_empty()
     }
 
     /// Writes the queued requests.
-    pub fn write(&mut self, group: &Group, (client, request): (u64, u64), now: Instant, out: &mut Packets) {
+    pub(crate) fn write(
+        &mut self,
+        group: &Group,
+        (client, request): (u64, u64),
+        now: Instant,
+        out: &mut Packets,
+    ) {
         self.requested_at = now;
         out.clear();
         for (offset, fragments) in self.requests.drain(..) {
@@ -173,17 +179,17 @@ impl Download {
         }
     }
 
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.received() == self.total_bytes
     }
 
-    pub fn into_prefix(mut self) -> Prefix {
+    pub(crate) fn into_prefix(mut self) -> Prefix {
         self.result.truncate(self.received());
         Prefix { result_id: (self.total_bytes, self.checksum), bytes: self.result }
     }
 
     /// Returns the result, or `None` on a checksum mismatch, as when the fragments came from two executions of the read.
-    pub fn into_result(self) -> Option<Vec<u8>> {
+    pub(crate) fn into_result(self) -> Option<Vec<u8>> {
         (large::checksum(&self.result) == self.checksum).then_some(self.result)
     }
 }

@@ -63,7 +63,7 @@ pub(super) struct Flow {
 
 impl Flow {
     /// Creates a flow with its own initial window.
-    pub fn new(group: &Group, range: Range<usize>, now: Instant) -> Self {
+    pub(crate) fn new(group: &Group, range: Range<usize>, now: Instant) -> Self {
         let datagram = group.payload_bytes(false) as u64;
         let timeout = nanos(group.retry() / PROBE_DIVISOR)..=nanos(group.timeout());
         let limits = Limits::new(datagram, WINDOW_FRAGMENTS as u64 * datagram..=WINDOW_BYTES_MAX, timeout);
@@ -72,7 +72,7 @@ impl Flow {
     }
 
     /// Creates a flow that shares the window of `path`, unless the initial window covers the whole range.
-    pub fn on_path(group: &Group, path: Path, range: Range<usize>, now: Instant) -> Self {
+    pub(crate) fn on_path(group: &Group, path: Path, range: Range<usize>, now: Instant) -> Self {
         if window_end(range.end, range.start, group.payload_bytes(false)) == range.end {
             return Self::new(group, range, now);
         }
@@ -86,34 +86,34 @@ impl Flow {
     }
 
     /// Makes the next flow on `path` start with the initial window.
-    pub fn reset_path(group: &Group, path: Path) {
+    pub(crate) fn reset_path(group: &Group, path: Path) {
         group.paths().entry(path).or_default().last_finished = None;
     }
 
     /// Returns whether the peer has responded to this flow or to the one that it continues.
-    pub fn is_established(&self) -> bool {
+    pub(crate) fn is_established(&self) -> bool {
         self.timeout_min.is_some()
     }
 
     /// Returns when to call [`Self::next_block`] if nothing arrives.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let paced_until = self.requester.paced_until().map(|ns| self.origin + Duration::from_nanos(ns));
         self.retransmit_at().into_iter().chain(paced_until).min()
     }
 
     /// Returns when a block in flight counts as lost.
-    pub fn retransmit_at(&self) -> Option<Instant> {
+    pub(crate) fn retransmit_at(&self) -> Option<Instant> {
         let earliest = self.active_at + self.timeout_min?;
         Some(earliest.max(self.origin + Duration::from_nanos(self.requester.retransmit_at()?)))
     }
 
     /// Returns the number of transfers that share the window, including this one.
-    pub fn users(&self) -> usize {
+    pub(crate) fn users(&self) -> usize {
         self.shared.as_ref().map_or(1, |(_, users)| Arc::strong_count(users) - 1).max(1)
     }
 
     /// Takes the next block to transfer: up to `fragments` of `fragment_bytes` each.
-    pub fn next_block(
+    pub(crate) fn next_block(
         &mut self,
         group: &Group,
         fragments: usize,
@@ -128,12 +128,12 @@ impl Flow {
     }
 
     /// Records a timer-driven transmission, whose ack also covers the blocks before it.
-    pub fn on_ack_elicited(&mut self, now: Instant) {
+    pub(crate) fn on_ack_elicited(&mut self, now: Instant) {
         self.requester.on_ack_elicited(nanos(now - self.origin));
     }
 
     /// Marks bytes as delivered. Returns whether any of them are new.
-    pub fn on_delivered(&mut self, group: &Group, bytes: Range<usize>, now: Instant) -> bool {
+    pub(crate) fn on_delivered(&mut self, group: &Group, bytes: Range<usize>, now: Instant) -> bool {
         let positions = self.position(bytes.start)..self.position(bytes.end);
         if !self.requester.on_received(nanos(now - self.origin), positions) {
             return false;
@@ -150,7 +150,7 @@ impl Flow {
     }
 
     /// Returns the end of the contiguously delivered bytes.
-    pub fn delivered(&self) -> usize {
+    pub(crate) fn delivered(&self) -> usize {
         self.offset(self.requester.received())
     }
 

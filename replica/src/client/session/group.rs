@@ -5,20 +5,20 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use electrode::internal::abi::{HEADER_BYTES, Header};
 use electrode::auth;
 use electrode::auth::Key;
-use electrode::types::{ReplicaSet, View};
+use electrode::internal::abi::{HEADER_BYTES, Header};
 use electrode::internal::wire;
 use electrode::internal::wire::Origin;
+use electrode::types::{ReplicaSet, View};
 use zerocopy::IntoBytes;
 
 use super::addresses::Addresses;
 use super::credential::Credential;
 use super::discovery::Sweeps;
 use super::flow::Paths;
+use crate::config::Durability;
 use crate::config::key_file::{KeyFile, KeyFileError};
-use crate::config::{ClusterConfig, Durability};
 use crate::core::large;
 use crate::wire::address::MemberAddresses;
 use crate::wire::message::{self, ClientReply, ClientRequest, Packet, SnapshotRequest};
@@ -68,7 +68,7 @@ pub struct CommandTooLong {
 
 impl Group {
     /// Creates a group without a client key.
-    pub fn new(config: &ClusterConfig) -> Self {
+    pub fn new(config: &crate::Group) -> Self {
         Self {
             origin: Origin {
                 group: config.group,
@@ -104,7 +104,7 @@ impl Group {
     }
 
     /// Creates a group, and loads the client key if the configuration names one.
-    pub fn with_key_of(config: &ClusterConfig) -> Result<Self, KeyFileError> {
+    pub fn with_key_of(config: &crate::Group) -> Result<Self, KeyFileError> {
         let group = Self::new(config);
         if let Some(path) = &config.client_key_file {
             group.set_key(KeyFile::load(path)?.keys().sends_with());
@@ -134,7 +134,7 @@ impl Group {
     }
 
     /// Sends reads to `member` first, even if it is not the leader. It serves them if it has
-    /// [`follower_reads`](ClusterConfig::follower_reads).
+    /// [`follower_reads`](crate::Group::follower_reads).
     #[must_use]
     pub fn reading_at(self, member: Option<usize>) -> Self {
         Self { reads_at: member, ..self }
@@ -160,7 +160,7 @@ impl Group {
     /// Sets whether the members authenticate each other. Clients do not hold that key, but the configuration
     /// hash covers its presence.
     #[must_use]
-    pub fn with_keys(mut self, config: &ClusterConfig, has_keys: bool) -> Self {
+    pub fn with_keys(mut self, config: &crate::Group, has_keys: bool) -> Self {
         self.origin.config_hash = auth::config_hash(config.config_hash(), has_keys);
         self
     }

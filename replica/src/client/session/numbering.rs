@@ -17,28 +17,28 @@ pub(super) struct Numbering {
 }
 
 impl Numbering {
-    pub fn new(session: u64) -> Self {
+    pub(crate) fn new(session: u64) -> Self {
         Self { session, ..Self::default() }
     }
 
-    pub fn from_ticket(ticket: Ticket) -> Self {
+    pub(crate) fn from_ticket(ticket: Ticket) -> Self {
         Self { writes: ticket.number - 1, has_ticket: true, ..Self::new(ticket.session) }
     }
 
     /// Returns the session ID and the number of the latest request.
-    pub fn current(&self) -> (u64, u64) {
+    pub(crate) fn current(&self) -> (u64, u64) {
         (self.session, self.request)
     }
 
-    pub fn is_read(&self) -> bool {
+    pub(crate) fn is_read(&self) -> bool {
         self.request & READ != 0
     }
 
-    pub fn is_first_request(&self) -> bool {
+    pub(crate) fn is_first_request(&self) -> bool {
         self.writes + self.reads == 1
     }
 
-    pub fn advance(&mut self, kind: RequestKind) {
+    pub(crate) fn advance(&mut self, kind: RequestKind) {
         self.request = match kind {
             RequestKind::Read => {
                 self.reads += 1;
@@ -52,12 +52,12 @@ impl Numbering {
     }
 
     /// Numbers a sync request. It counts as a read that only the leader can serve.
-    pub fn advance_to_sync(&mut self) {
+    pub(crate) fn advance_to_sync(&mut self) {
         self.reads += 1;
         self.request = READ | SYNC | self.reads;
     }
 
-    pub fn restart(&mut self, session: u64) {
+    pub(crate) fn restart(&mut self, session: u64) {
         *self = Self { session, request: 0, writes: 0, reads: 0, ..*self };
     }
 }

@@ -16,11 +16,11 @@ impl<C> Session<C> {
         match packet {
             Packet::Reply(reply) => self.on_reply(group, reply, now),
             // A cumulative ack: the member has received `have` bytes of the command.
-            Packet::Have(ack) if self.is_current(ack.client, ack.request) => {
+            Packet::FragmentAck(ack) if self.is_current(ack.client, ack.request) => {
                 self.on_ack(group, None, &Sack { received: ack.have, ..Sack::default() }, now)
             }
             // A fragment of a large result, or a selective ack in the same format.
-            Packet::Part(fragment) if self.is_current(fragment.client, fragment.request) => {
+            Packet::Fragment(fragment) if self.is_current(fragment.client, fragment.request) => {
                 match Sack::parse(fragment) {
                     Some((sender, sack)) => self.on_ack(group, Some(sender.index()), &sack, now),
                     None => self.on_fragment(group, fragment, now),

@@ -23,63 +23,63 @@ pub(super) struct Route {
 }
 
 impl Route {
-    pub fn new(target: usize) -> Self {
+    pub(crate) fn new(target: usize) -> Self {
         Self { target, ..Self::default() }
     }
 
-    pub fn target(&self) -> usize {
+    pub(crate) fn target(&self) -> usize {
         self.target
     }
 
-    pub fn first_sent_to(&self) -> usize {
+    pub(crate) fn first_sent_to(&self) -> usize {
         self.first_sent_to
     }
 
-    pub fn last_sent_to(&self) -> usize {
+    pub(crate) fn last_sent_to(&self) -> usize {
         self.last_sent_to
     }
 
-    pub fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.local == Some(self.target)
     }
 
-    pub fn stays_in_process(&self) -> bool {
+    pub(crate) fn stays_in_process(&self) -> bool {
         self.is_local() || self.in_process == Some(self.target)
     }
 
     /// Sets the target of this request and of later ones.
-    pub fn set_leader(&mut self, member: usize) {
+    pub(crate) fn set_leader(&mut self, member: usize) {
         (self.target, self.saved_target) = (member, None);
     }
 
     /// Sets the target. Unlike [`Self::set_leader`], this keeps `saved_target`.
-    pub fn set_target(&mut self, member: usize) {
+    pub(crate) fn set_target(&mut self, member: usize) {
         self.target = member;
     }
 
     /// Returns the active member after the target, in cyclic order.
-    pub fn successor(&self, group: &Group) -> usize {
+    pub(crate) fn successor(&self, group: &Group) -> usize {
         let members = group.active().iter().map(ReplicaId::index);
         members.min_by_key(|member| (*member <= self.target, *member)).unwrap_or(0)
     }
 
-    pub fn start(&mut self, group: &Group, is_read: bool) {
+    pub(crate) fn start(&mut self, group: &Group, is_read: bool) {
         if let Some(member) = group.reads_at().filter(|member| is_read && *member != self.target) {
             self.saved_target = Some(std::mem::replace(&mut self.target, member));
         }
         (self.first_sent_to, self.redirects) = (self.target, 0);
     }
 
-    pub fn on_sent(&mut self) {
+    pub(crate) fn on_sent(&mut self) {
         self.last_sent_to = self.target;
     }
 
-    pub fn on_progress(&mut self) {
+    pub(crate) fn on_progress(&mut self) {
         self.redirects = 0;
     }
 
     /// Returns whether a redirect names a newer view, or a member other than the one that has the request.
-    pub fn on_redirect(&mut self, leader: usize, view: View) -> bool {
+    pub(crate) fn on_redirect(&mut self, leader: usize, view: View) -> bool {
         if view > self.view {
             (self.view, self.redirects) = (view, 0);
             return true;
@@ -88,13 +88,13 @@ impl Route {
     }
 
     /// Follows a redirect. Returns whether to resend at once: a redirect loop is left to the retry timer.
-    pub fn follow_redirect(&mut self, group: &Group, leader: usize) -> bool {
+    pub(crate) fn follow_redirect(&mut self, group: &Group, leader: usize) -> bool {
         self.set_leader(leader);
         self.redirects += 1;
         self.redirects <= group.members().len()
     }
 
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.target = self.saved_target.take().unwrap_or(self.target);
     }
 }

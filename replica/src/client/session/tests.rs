@@ -2,7 +2,6 @@
 
 use super::transfer::MIN_MTU_REQUESTS;
 use super::*;
-use crate::config::ClusterConfig;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{ClientReply, ClientRequest, Fragment, FragmentAck, READ, ReplyStatus};
 use electrode::internal::abi::HEADER_BYTES;
@@ -16,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_millis(1000);
 
 fn group() -> Group {
     let members = (1..=3).map(|i| SocketAddr::from(([10, 0, 0, i], 7100))).collect();
-    let mut config = ClusterConfig::new(9, members);
+    let mut config = crate::Group::new(9, members);
     config.timeouts.client_retry_ms = RETRY.as_millis() as u64;
     config.timeouts.request_timeout_ms = TIMEOUT.as_millis() as u64;
     Group::new(&config)
@@ -73,7 +72,7 @@ fn busy_local_leader_does_not_cause_network_upload() {
     }
     // Member 2 has become the leader, and acknowledges the upload's one-byte probe. `Have` is a fragment ack,
     // and `have` the number of bytes received.
-    let ack = Packet::Have(FragmentAck { client: session.id(), request: 1, have: 0 });
+    let ack = Packet::FragmentAck(FragmentAck { client: session.id(), request: 1, have: 0 });
     assert_eq!(session.on_packet(&group, &ack, session.started()), Step::Send);
     assert!(session.packets().count() > 1 && session.packets().all(|packet| packet.len() < 1500));
 }
@@ -121,8 +120,8 @@ fn request_carries_group_header() {
         other => panic!("{other:?}"),
     }
     // A different group ID or configuration rejects the datagram.
-    for change in [|c: &mut ClusterConfig| c.group = 8, |c: &mut ClusterConfig| c.log_slots = 64] {
-        let mut config = ClusterConfig::new(9, group.members().to_vec());
+    for change in [|c: &mut crate::Group| c.group = 8, |c: &mut crate::Group| c.log_slots = 64] {
+        let mut config = crate::Group::new(9, group.members().to_vec());
         change(&mut config);
         assert_eq!(Group::new(&config).parse(packet(&session)), None);
     }
@@ -286,7 +285,7 @@ fn evicted_session_resends_under_new_id() {
     let unknown = reply_to(&session, 2, ReplyStatus::SessionUnknown, 0);
     assert_eq!(session.on_reply(&group, &unknown, now), Step::Send);
     // The session first cancels the write. A cancellation is encoded as a fragment (`Part`).
-    assert_eq!(group.parse(packet(&session)), Some(Packet::Part(Cancellation::request(old, 2))));
+    assert_eq!(group.parse(packet(&session)), Some(Packet::Fragment(Cancellation::request(old, 2))));
     let confirmed = |reply| ClientReply { result: Cancellation::CONFIRMED, ..reply };
     assert_eq!(
         session.on_reply(&group, &confirmed(unknown), now),
@@ -437,7 +436,7 @@ fn timeouts_fall_back_to_minimum_mtu_temporarily() {
         assert!(!matches!(session.on_time(&group, now), Step::Failed(_)), "no fallback before the timeout");
     }
     let ack = FragmentAck { client: session.id(), request: session.request(), have: 0 };
-    assert_eq!(session.on_packet(&group, &Packet::Have(ack), now), Step::Send);
+    assert_eq!(session.on_packet(&group, &Packet::FragmentAck(ack), now), Step::Send);
     assert!(session.packets().count() > 1 && longest(&session) <= short, "every fragment is short");
     let number = 1
         + (0..MIN_MTU_REQUESTS + 1)
@@ -460,10 +459,10 @@ fn lost_long_fragments_fall_back_to_minimum_mtu() {
     session.begin_as(&group, RequestKind::Write, &[7; 3000], now);
     while session.packets().any(|packet| packet.len() > HEADER_BYTES + group.payload_bytes(true)) {
         let ack = FragmentAck { client: session.id(), request: session.request(), have: 0 };
-        assert!(matches!(session.on_packet(&group, &Packet::Have(ack), now), Step::Wait(_)));
+        assert!(matches!(session.on_packet(&group, &Packet::FragmentAck(ack), now), Step::Wait(_)));
         now = session.resend_at();
         assert_eq!(session.on_time(&group, now), Step::Send, "no fallback before the timeout");
-        assert_eq!(session.on_packet(&group, &Packet::Have(ack), now), Step::Send, "the probe's ack");
+        assert_eq!(session.on_packet(&group, &Packet::FragmentAck(ack), now), Step::Send, "the probe's ack");
     }
 }
 

@@ -43,7 +43,7 @@ pub(super) struct RetryTimer {
 }
 
 impl RetryTimer {
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self {
             started: now,
             queued: Duration::ZERO,
@@ -59,41 +59,41 @@ impl RetryTimer {
         }
     }
 
-    pub fn copy_response_times(&mut self, other: &Self) {
+    pub(crate) fn copy_response_times(&mut self, other: &Self) {
         self.response_times = other.response_times;
     }
 
-    pub fn started(&self) -> Instant {
+    pub(crate) fn started(&self) -> Instant {
         self.started
     }
 
-    pub fn tries(&self) -> u32 {
+    pub(crate) fn tries(&self) -> u32 {
         self.tries
     }
 
-    pub fn waited(&self, now: Instant) -> Duration {
+    pub(crate) fn waited(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.started) + self.queued
     }
 
-    pub fn deadline(&self, group: &Group) -> Instant {
+    pub(crate) fn deadline(&self, group: &Group) -> Instant {
         self.started + group.timeout().saturating_sub(self.queued)
     }
 
     /// Returns whether an attempt at this time leaves a retry interval for its response.
-    pub fn has_time_for_attempt(&self, group: &Group, at: Instant) -> bool {
+    pub(crate) fn has_time_for_attempt(&self, group: &Group, at: Instant) -> bool {
         at + group.retry() <= self.deadline(group)
     }
 
-    pub fn is_retry_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_retry_due(&self, now: Instant) -> bool {
         now >= self.retry_at
     }
 
     /// Returns the time of the next probe, retransmission or retry.
-    pub fn next_at(&self, retransmit_at: Option<Instant>) -> Instant {
+    pub(crate) fn next_at(&self, retransmit_at: Option<Instant>) -> Instant {
         self.probe_at.or(retransmit_at).map_or(self.retry_at, |at| at.min(self.retry_at))
     }
 
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         group: &Group,
         route: &Route,
@@ -118,14 +118,14 @@ impl RetryTimer {
         }
     }
 
-    pub fn schedule_first_probe(&mut self, group: &Group) {
+    pub(crate) fn schedule_first_probe(&mut self, group: &Group) {
         if let Some(timeout) = self.response_times[usize::from(self.is_read)].probe_delay(group) {
             self.schedule_probe(group, self.started + timeout);
         }
     }
 
     /// Schedules the next probe after twice the time that the request has taken so far.
-    pub fn schedule_next_probe(&mut self, group: &Group, now: Instant) {
+    pub(crate) fn schedule_next_probe(&mut self, group: &Group, now: Instant) {
         self.schedule_probe(group, now + 2 * now.saturating_duration_since(self.started));
     }
 
@@ -133,34 +133,34 @@ impl RetryTimer {
         self.probe_at = (at < self.retry_at && self.has_time_for_attempt(group, at)).then_some(at);
     }
 
-    pub fn take_due_probe(&mut self, now: Instant) -> bool {
+    pub(crate) fn take_due_probe(&mut self, now: Instant) -> bool {
         self.probe_at.take_if(|at| now >= *at).is_some() && now < self.retry_at
     }
 
-    pub fn cancel_probe(&mut self) {
+    pub(crate) fn cancel_probe(&mut self) {
         self.probe_at = None;
     }
 
-    pub fn postpone(&mut self, group: &Group, now: Instant) {
+    pub(crate) fn postpone(&mut self, group: &Group, now: Instant) {
         self.retry_at = (now + self.interval).min(self.deadline(group)).max(now);
     }
 
-    pub fn stop_retrying(&mut self, group: &Group) {
+    pub(crate) fn stop_retrying(&mut self, group: &Group) {
         self.retry_at = self.deadline(group);
     }
 
-    pub fn reset_backoff(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         self.interval = self.base_interval;
     }
 
     /// Makes the next transmission count as the first.
-    pub fn reset_tries(&mut self) {
+    pub(crate) fn reset_tries(&mut self) {
         self.tries = 0;
         self.reset_backoff();
     }
 
     /// Counts a retry, and schedules the next one with exponential backoff.
-    pub fn on_retry(&mut self, group: &Group, route: &Route, follows_response: bool, now: Instant) {
+    pub(crate) fn on_retry(&mut self, group: &Group, route: &Route, follows_response: bool, now: Instant) {
         self.tries += 1;
         if route.target() != route.first_sent_to() {
             self.rerouted_at.get_or_insert(now);
@@ -177,7 +177,7 @@ impl RetryTimer {
     /// Time spent on an unreachable member is not sampled. It is a multiple of the retry interval, which
     /// would then grow with every request. The rest of the wait can only shorten the interval, which would
     /// otherwise stay long for as long as reads go to a dead member first.
-    pub fn on_response(&mut self, route: &Route, leader: usize, now: Instant) -> Option<Instant> {
+    pub(crate) fn on_response(&mut self, route: &Route, leader: usize, now: Instant) -> Option<Instant> {
         let since = self.waiting_since.take().filter(|_| !route.is_local())?;
         let response_time = &mut self.response_times[usize::from(self.is_read)];
         if [leader, route.target()].contains(&route.first_sent_to()) {
@@ -189,12 +189,12 @@ impl RetryTimer {
         Some(since)
     }
 
-    pub fn set_round_trip(&mut self, group: &Group, round_trip: Duration) {
+    pub(crate) fn set_round_trip(&mut self, group: &Group, round_trip: Duration) {
         self.base_interval = clamp_interval(group, round_trip * ROUND_TRIPS_MAX);
     }
 
     /// Restarts the retries after an upload or download has advanced.
-    pub fn on_progress(
+    pub(crate) fn on_progress(
         &mut self,
         group: &Group,
         route: &Route,
@@ -214,7 +214,7 @@ impl RetryTimer {
         self.postpone(group, now);
     }
 
-    pub fn base_interval(&self) -> Duration {
+    pub(crate) fn base_interval(&self) -> Duration {
         self.base_interval
     }
 }

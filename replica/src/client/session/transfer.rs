@@ -53,7 +53,7 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         group: &Group,
         route: &Route,
@@ -78,7 +78,7 @@ impl Transfer {
     }
 
     /// Gives the encoded request a new session ID and number.
-    pub fn renumber(&mut self, group: &Group, (client, request): (u64, u64)) {
+    pub(crate) fn renumber(&mut self, group: &Group, (client, request): (u64, u64)) {
         if self.upload.is_none()
             && let Ok(Packet::Request(old)) = Packet::parse(&self.packet[HEADER_BYTES..])
         {
@@ -88,7 +88,7 @@ impl Transfer {
     }
 
     /// Returns the datagrams to send, or only the leader discovery `query` if there is one.
-    pub fn packets<'a>(
+    pub(crate) fn packets<'a>(
         &'a self,
         route: &Route,
         query: Option<&'a [u8]>,
@@ -105,7 +105,13 @@ impl Transfer {
     }
 
     /// Encodes the request's next packets. Returns whether they can complete the command.
-    pub fn write_request(&mut self, group: &Group, route: &Route, id: (u64, u64), attempt: u16) -> bool {
+    pub(crate) fn write_request(
+        &mut self,
+        group: &Group,
+        route: &Route,
+        id: (u64, u64),
+        attempt: u16,
+    ) -> bool {
         let is_local = route.is_local();
         self.must_stay_local = is_local && group.encrypts();
         if let Some(Cancelling { datagram, .. }) = self.cancelling.as_deref_mut() {
@@ -122,7 +128,7 @@ impl Transfer {
     }
 
     /// Prepares to send the request again. It may have been encoded for the local member, in longer packets.
-    pub fn prepare_retry(&mut self, group: &Group, route: &Route, may_be_applied: bool, now: Instant) {
+    pub(crate) fn prepare_retry(&mut self, group: &Group, route: &Route, may_be_applied: bool, now: Instant) {
         if !route.is_local() {
             self.limit_payload(route, self.payload_bytes(group));
         }
@@ -132,7 +138,7 @@ impl Transfer {
     }
 
     /// Shortens the datagrams of this request and the next ones, in case the path silently drops long ones.
-    pub fn fall_back_to_min_mtu(&mut self, group: &Group, route: &Route) {
+    pub(crate) fn fall_back_to_min_mtu(&mut self, group: &Group, route: &Route) {
         if !self.upload().is_some_and(Upload::is_delivered)
             && self.limit_payload(route, group.payload_bytes(true) - self.headroom)
         {
@@ -153,26 +159,26 @@ impl Transfer {
         self.upload.is_some()
     }
 
-    pub fn upload(&self) -> Option<&Upload> {
+    pub(crate) fn upload(&self) -> Option<&Upload> {
         self.upload.as_deref()
     }
 
     /// Returns the upload, unless a download or a cancellation has superseded it.
-    pub fn active_upload(&mut self) -> Option<&mut Upload> {
+    pub(crate) fn active_upload(&mut self) -> Option<&mut Upload> {
         self.upload.as_deref_mut().filter(|_| self.download.is_none() && self.cancelling.is_none())
     }
 
-    pub fn pause_upload(&mut self) {
+    pub(crate) fn pause_upload(&mut self) {
         if let Some(upload) = &mut self.upload {
             upload.pause();
         }
     }
 
-    pub fn download(&self) -> Option<&Download> {
+    pub(crate) fn download(&self) -> Option<&Download> {
         self.download.as_deref()
     }
 
-    pub fn start_download(
+    pub(crate) fn start_download(
         &mut self,
         group: &Group,
         route: &Route,
@@ -185,12 +191,12 @@ impl Transfer {
         self.download = Some(Box::new(Download::new(group, bytes, checksum, path, prefix, now)));
     }
 
-    pub fn on_download_delayed(&mut self, now: Instant) {
+    pub(crate) fn on_download_delayed(&mut self, now: Instant) {
         self.download.iter_mut().for_each(|download| download.requested_at = now);
     }
 
     /// Encodes the download's queued requests. Returns whether there were any.
-    pub fn write_block_requests(&mut self, group: &Group, id: (u64, u64), now: Instant) -> bool {
+    pub(crate) fn write_block_requests(&mut self, group: &Group, id: (u64, u64), now: Instant) -> bool {
         let Some(download) = self.download.as_mut().filter(|download| download.has_output()) else {
             return false;
         };
@@ -199,12 +205,12 @@ impl Transfer {
     }
 
     /// Returns whether the fragment adds to the result.
-    pub fn on_fragment(&mut self, group: &Group, fragment: &Fragment<'_>, now: Instant) -> bool {
+    pub(crate) fn on_fragment(&mut self, group: &Group, fragment: &Fragment<'_>, now: Instant) -> bool {
         self.download.as_mut().is_some_and(|download| download.add(group, fragment, now))
     }
 
     /// Ends the download if it is complete. Returns whether that produced a result with the right checksum.
-    pub fn finish_download(&mut self) -> bool {
+    pub(crate) fn finish_download(&mut self) -> bool {
         let download = self.download.take_if(|download| download.is_complete());
         let Some(result) = download.and_then(|download| download.into_result()) else { return false };
         self.result = result;
@@ -212,33 +218,33 @@ impl Transfer {
     }
 
     /// Retries a download after a timeout, or abandons it after the second in a row. Returns whether the download continues.
-    pub fn retry_download(&mut self) -> bool {
+    pub(crate) fn retry_download(&mut self) -> bool {
         if let Some(download) = self.download.take_if(|download| !download.retry()) {
             self.prefix = Some(Box::new(download.into_prefix()));
         }
         self.download.is_some()
     }
 
-    pub fn abort_download(&mut self) {
+    pub(crate) fn abort_download(&mut self) {
         self.download = None;
     }
 
     /// Sends a cancellation instead of the request from now on.
-    pub fn start_cancelling(&mut self, refusal: RequestError) {
+    pub(crate) fn start_cancelling(&mut self, refusal: RequestError) {
         self.cancelling = Some(Box::new(Cancelling { refusal, datagram: Vec::new() }));
     }
 
-    pub fn is_cancelling(&self) -> bool {
+    pub(crate) fn is_cancelling(&self) -> bool {
         self.cancelling.is_some()
     }
 
     /// Returns the refusal that started the cancellation.
-    pub fn stop_cancelling(&mut self) -> Option<RequestError> {
+    pub(crate) fn stop_cancelling(&mut self) -> Option<RequestError> {
         self.cancelling.take().map(|cancelling| cancelling.refusal)
     }
 
     /// Returns when a block in flight counts as lost.
-    pub fn retransmit_at(&self) -> Option<Instant> {
+    pub(crate) fn retransmit_at(&self) -> Option<Instant> {
         match &self.download {
             Some(download) => download.retransmit_at(),
             None => self.upload.as_ref()?.retransmit_at(),
@@ -246,14 +252,14 @@ impl Transfer {
     }
 
     /// Returns when to call [`Self::on_deadline`], which retransmits or sends what the pacer has held back.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         match &self.download {
             Some(download) => download.deadline(),
             None => self.upload.as_ref()?.deadline(),
         }
     }
 
-    pub fn on_deadline(&mut self, group: &Group, now: Instant) {
+    pub(crate) fn on_deadline(&mut self, group: &Group, now: Instant) {
         if let Some(download) = &mut self.download {
             download.poll(group, now);
         } else if let Some(upload) = &mut self.upload {
@@ -261,7 +267,7 @@ impl Transfer {
         }
     }
 
-    pub fn end(&mut self, route: &Route) {
+    pub(crate) fn end(&mut self, route: &Route) {
         if self.upload.take().is_some() {
             // An idle session keeps only enough memory for a short upload.
             let window_bytes = WINDOW_FRAGMENTS * MIN_MTU_PAYLOAD_BYTES;

@@ -38,13 +38,13 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    pub fn new(command: &[u8], payload_bytes: usize, member: usize) -> Self {
+    pub(crate) fn new(command: &[u8], payload_bytes: usize, member: usize) -> Self {
         Self { command: command.to_vec(), payload_bytes, member, is_paused: true, ..Self::default() }
     }
 
     /// Sends the unacknowledged bytes in a new flow. If `is_shared`, it shares a congestion window with other
     /// uploads to this member.
-    pub fn start(&mut self, group: &Group, is_shared: bool, now: Instant) {
+    pub(crate) fn start(&mut self, group: &Group, is_shared: bool, now: Instant) {
         let (path, rest) = (Path::To(self.member), self.acked..self.command.len());
         self.flow =
             Some(if is_shared { Flow::on_path(group, path, rest, now) } else { Flow::new(group, rest, now) });
@@ -53,7 +53,7 @@ impl Upload {
     }
 
     /// Shortens the datagrams to `payload_bytes`. Returns whether they were longer.
-    pub fn limit_payload(&mut self, payload_bytes: usize) -> bool {
+    pub(crate) fn limit_payload(&mut self, payload_bytes: usize) -> bool {
         let is_longer = self.payload_bytes > payload_bytes;
         self.payload_bytes = self.payload_bytes.min(payload_bytes);
         // Discard the backoff that a path MTU black hole has caused.
@@ -62,28 +62,28 @@ impl Upload {
     }
 
     /// Returns whether a leader has acknowledged the whole command.
-    pub fn is_delivered(&self) -> bool {
+    pub(crate) fn is_delivered(&self) -> bool {
         self.acked == self.command.len()
     }
 
     /// Returns when the flow last sent a block or made progress.
-    pub fn active_at(&self) -> Option<Instant> {
+    pub(crate) fn active_at(&self) -> Option<Instant> {
         self.flow.as_ref().map(|flow| flow.active_at)
     }
 
-    pub fn pause(&mut self) {
+    pub(crate) fn pause(&mut self) {
         self.is_paused = true;
     }
 
     /// Ends the flow of an upload that was not admitted. It must neither take a share of the window while it waits,
     /// nor mistake its discarded fragments for congestion.
-    pub fn on_refused(&mut self) {
+    pub(crate) fn on_refused(&mut self) {
         self.flow.take_if(|_| self.acked == 0);
     }
 
     /// Retries the upload at `target`. The last byte can complete the command, so the probe carries it only
     /// if an earlier attempt may already have been applied.
-    pub fn retry(&mut self, group: &Group, target: usize, may_be_applied: bool, now: Instant) {
+    pub(crate) fn retry(&mut self, group: &Group, target: usize, may_be_applied: bool, now: Instant) {
         let total = self.command.len();
         self.pause();
         self.flow.iter_mut().for_each(|flow| flow.on_ack_elicited(now));
@@ -98,13 +98,13 @@ impl Upload {
     }
 
     /// Returns whether to accept an ack from `member`. A slow leader may respond after the session has moved to another `target`.
-    pub fn expects(&self, member: usize, target: usize) -> bool {
+    pub(crate) fn expects(&self, member: usize, target: usize) -> bool {
         member == target || (self.is_paused && member == self.member)
     }
 
     /// Handles an ack. A leader without selective acks discards the fragments after a gap, so each of its
     /// acks restarts the upload at the acknowledged offset, with the initial congestion window.
-    pub fn on_ack(
+    pub(crate) fn on_ack(
         &mut self,
         group: &Group,
         member: usize,
@@ -155,16 +155,16 @@ impl Upload {
     }
 
     /// Returns when to call [`Self::on_deadline`] if no ack arrives.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.flow.as_ref().filter(|_| !self.is_paused)?.deadline()
     }
 
     /// Returns when a block in flight counts as lost.
-    pub fn retransmit_at(&self) -> Option<Instant> {
+    pub(crate) fn retransmit_at(&self) -> Option<Instant> {
         self.flow.as_ref().filter(|_| !self.is_paused)?.retransmit_at()
     }
 
-    pub fn on_deadline(&mut self, group: &Group, now: Instant) {
+    pub(crate) fn on_deadline(&mut self, group: &Group, now: Instant) {
         if self.retransmit_at().is_some_and(|at| now >= at) {
             self.flow.iter_mut().for_each(|flow| flow.on_ack_elicited(now));
         }
@@ -193,12 +193,12 @@ impl Upload {
         }
     }
 
-    pub fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         !self.blocks.is_empty()
     }
 
     /// Writes the queued fragments. Returns whether they include the last one, which alone carries `attempt`.
-    pub fn write(
+    pub(crate) fn write(
         &mut self,
         group: &Group,
         (client, request): (u64, u64),

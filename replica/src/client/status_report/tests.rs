@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use super::*;
 use crate::client::session::Group;
 use crate::client::status_client::StatusClient;
-use crate::config::ClusterConfig;
 use crate::core::status::PendingRecovery;
 use crate::node::safe_to_stop::{NotSafe, StopCheck};
 use crate::wire::message::Packet;
@@ -45,7 +44,6 @@ fn assert_views(json: &[u8]) -> StatusReport {
     assert_eq!(report.status, serde_json::from_slice(json).unwrap(), "{text}");
     assert_eq!(report.group, serde_json::from_slice(json).unwrap(), "{text}");
     assert_eq!(report.ack_status(), serde_json::from_slice(json).ok(), "{text}");
-    assert_eq!(report.progress(), ProgressReport::parse(json), "{text}");
     report
 }
 
@@ -144,7 +142,7 @@ fn additions_of_later_releases_are_ignored() {
 fn check_stop(fields: &Value) -> std::io::Result<Option<NotSafe>> {
     let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
     let addresses: Vec<_> = sockets.iter().map(|socket| socket.local_addr().unwrap()).collect();
-    let group = Group::new(&ClusterConfig::new(7, addresses.clone()));
+    let group = Group::new(&crate::Group::new(7, addresses.clone()));
     let serve = |id: usize| {
         let mut reply = json!({
             "id": id, "view": 0, "last_normal_view": 0, "role": if id == 0 { "leader" } else { "follower" }, "leader": 0,

@@ -10,7 +10,6 @@ use super::parse::{self, CLIENTS_HEADING, MEMBERS_HEADING};
 use super::{KeyFile, KeyFileError, KeyIds, Secret, new_key, open, read};
 use crate::config::{durable_file, text};
 
-
 /// An edit of a key file.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Step {

@@ -19,7 +19,7 @@ pub(super) struct Evicted {
 
 impl Evicted {
     /// Records an eviction from a client table with `slots` slots.
-    pub fn insert(&mut self, client: u64, slots: usize) {
+    pub(crate) fn insert(&mut self, client: u64, slots: usize) {
         if self.newer.len() >= slots.saturating_mul(IDS_PER_SLOT) {
             std::mem::swap(&mut self.newer, &mut self.older);
             self.newer.clear();
@@ -27,7 +27,7 @@ impl Evicted {
         self.newer.insert(client);
     }
 
-    pub fn contains(&self, client: u64) -> bool {
+    pub(crate) fn contains(&self, client: u64) -> bool {
         self.newer.contains(&client) || self.older.contains(&client)
     }
 }

@@ -16,7 +16,7 @@ use crate::wire::recovery::{Datagram, RecoveryRequest};
 const TIMEOUTS: u64 = 10;
 
 #[derive(Debug)]
-pub struct AutoRecovery {
+pub(crate) struct AutoRecovery {
     coordinator: Coordinator,
     started_at: u64,
     is_planned: bool,

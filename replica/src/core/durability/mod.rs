@@ -62,7 +62,7 @@ pub struct SyncStatus {
 }
 
 #[derive(Debug, Default)]
-pub struct Syncs {
+pub(crate) struct Syncs {
     /// The settings `adaptive_sync` and `auto_recover`.
     is_adaptive: bool,
     auto_recovers: bool,
@@ -85,18 +85,18 @@ pub struct Syncs {
 
 impl Syncs {
     /// Discards the state of the previous role.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         (self.wanted, self.poll_at, self.waiters) = Default::default();
     }
 
-    pub fn deadline(&self, ctx: &Context) -> u64 {
+    pub(crate) fn deadline(&self, ctx: &Context) -> u64 {
         let switch_at = Some(self.early_until).filter(|until| *until > ctx.now);
         let recovery_at = self.recovery.as_ref().map(|recovery| recovery.send_at);
         switch_at.unwrap_or(NEVER).min(self.poll_at.unwrap_or(NEVER)).min(recovery_at.unwrap_or(NEVER))
     }
 
     /// Records that the leader has sent a batch of writes.
-    pub fn on_load(&mut self, ctx: &Context) {
+    pub(crate) fn on_load(&mut self, ctx: &Context) {
         if self.is_adaptive {
             self.batches = if ctx.now < self.idle_at { BUSY_BATCHES.min(self.batches + 1) } else { 1 };
             self.idle_at = ctx.now + IDLE_NS_MAX.min(2 * ctx.config.leader_timeout_ns);
@@ -111,7 +111,7 @@ impl Syncs {
     }
 
     /// Makes this leader and its followers sync the ops up to `op` without delay.
-    pub fn request(&mut self, ctx: &mut Context, state: &State, peers: &Peers, op: OpNumber) {
+    pub(crate) fn request(&mut self, ctx: &mut Context, state: &State, peers: &Peers, op: OpNumber) {
         if op > self.wanted && state.syncs_in_background() {
             self.wanted = op;
             self.poll_followers(ctx, state, peers);
@@ -121,7 +121,7 @@ impl Syncs {
     /// Sends the wanted op and the deadline for early acks, and schedules the next poll if there is a reason for one.
     fn poll_followers(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
         self.poll_at = None;
-        if !peers.report_syncs(ctx, state) {
+        if !state.syncs_in_background() {
             return;
         }
         self.extend_early_acks(ctx, state, peers);
@@ -156,7 +156,7 @@ impl Syncs {
     }
 
     /// Handles the leader's poll at a follower.
-    pub fn on_request(&mut self, ctx: &mut Context, state: &State, op: OpNumber, early_ns: u64) {
+    pub(crate) fn on_request(&mut self, ctx: &mut Context, state: &State, op: OpNumber, early_ns: u64) {
         self.wanted = self.wanted.max(op);
         if early_ns > 0 {
             self.early_until = self.early_until.max(ctx.now + early_ns.min(IDLE_NS_MAX));
@@ -179,7 +179,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn adapts_syncs(&self) -> bool {
-        self.syncs.is_adaptive && self.peers.report_syncs(&self.ctx, &self.state)
+        self.syncs.is_adaptive && self.state.syncs_in_background()
     }
 
     /// Whether a member in `process` mode has fallen back to acknowledging only synced ops.

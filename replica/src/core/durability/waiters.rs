@@ -18,7 +18,7 @@ use crate::wire::sync::{SyncRequest, SyncResponse, TimelineTag};
 const WAITERS_MAX: usize = 1 << 16;
 
 #[derive(Debug, Default)]
-pub struct Waiters {
+pub(crate) struct Waiters {
     /// The callers that wait for a commit and for a sync, by op and request, and whether each wants the cluster ID.
     queues: [BTreeMap<(OpNumber, RequestId), (Caller, bool)>; 2],
     requests: BTreeSet<RequestId>,
@@ -43,9 +43,9 @@ impl Waiters {
 impl<M: StateMachine> Replica<M> {
     /// Handles a sync request at the leader.
     pub(in crate::core) fn on_sync_request(&mut self, caller: Caller, command: &[u8]) {
-        let Self { ctx, state, peers, syncs, .. } = self;
-        let can_sync = ctx.config.durable && (!state.syncs_in_background() || peers.report_syncs(ctx, state));
-        let Some(request) = SyncRequest::parse(command).filter(|request| can_sync || !request.needs_sync)
+        let Self { ctx, state, syncs, .. } = self;
+        let Some(request) =
+            SyncRequest::parse(command).filter(|request| ctx.config.durable || !request.needs_sync)
         else {
             return self.reply_bad_request(caller);
         };
@@ -79,7 +79,7 @@ impl<M: StateMachine> Replica<M> {
     /// Starts the syncs that clients or a membership change wait for, and responds to the clients whose wait is over.
     pub(in crate::core) fn serve_sync_requests(&mut self) {
         let Self { ctx, state, peers, syncs, .. } = self;
-        if self.membership.commits_after_sync(ctx, state, peers) {
+        if self.membership.commits_after_sync(ctx, state) {
             syncs.request(ctx, state, peers, state.last_op());
         }
         if syncs.waiters.requests.is_empty() {
@@ -88,9 +88,8 @@ impl<M: StateMachine> Replica<M> {
         syncs.request(ctx, state, peers, syncs.waiters.last_op(true).min(state.last_op()));
         for needs_sync in [false, true] {
             // In `disk` mode, a commit implies the syncs.
-            let awaits_reports = needs_sync
-                && state.syncs_in_background()
-                && !ctx.planted(PlantedBug::SyncCompletesAtCommit);
+            let awaits_reports =
+                needs_sync && state.syncs_in_background() && !ctx.planted(PlantedBug::SyncCompletesAtCommit);
             let upto =
                 if awaits_reports { peers.quorum_synced(state).min(state.commit()) } else { state.commit() };
             // A new group has its ID once it has applied an op.
@@ -112,13 +111,12 @@ impl<M: StateMachine> Replica<M> {
                     members: members.mask(),
                     position: Position { view: state.view(), op },
                 };
-                let result = match wants_cluster_id
-                    && cluster_id != 0
-                    && !ctx.planted(PlantedBug::SyncOmitsClusterId)
-                {
-                    true => response.encode_with_cluster_id(cluster_id),
-                    false => response.encode(),
-                };
+                let result =
+                    match wants_cluster_id && cluster_id != 0 && !ctx.planted(PlantedBug::SyncOmitsClusterId)
+                    {
+                        true => response.encode_with_cluster_id(cluster_id),
+                        false => response.encode(),
+                    };
                 caller.reply(ctx, state, ReplyStatus::Ok, &result);
             }
         }

@@ -12,12 +12,11 @@ use crate::core::context::{Context, NEVER};
 use crate::core::events::{MachineCall, ReplicaEvent};
 use crate::core::peers::Peers;
 use crate::core::state::State;
-use crate::wire::compat::REPORTS_BACKLOG;
 use crate::wire::peer::PeerMessage;
 
 const TARGET_BACKLOG_NS: f64 = 1e9;
 const BACKLOG_OPS_MIN: u64 = 4;
-pub const BACKLOG_OPS_MAX: u64 = 1 << 16;
+pub(crate) const BACKLOG_OPS_MAX: u64 = 1 << 16;
 /// The weight that earlier jobs keep in the estimate of the speed.
 const DECAY: f64 = 15.0 / 16.0;
 /// How long a backlog lasts before it is first logged. The interval between events then doubles, up to [`EVENT_INTERVAL_NS`].
@@ -28,14 +27,14 @@ const EVENT_INTERVAL_NS: u64 = 60_000_000_000;
 const FAULT_NS: u64 = 10_000_000_000;
 
 /// A call that takes this long counts as hung.
-pub fn hang_timeout_ns(config: &ReplicaConfig) -> u64 {
+pub(crate) fn hang_timeout_ns(config: &ReplicaConfig) -> u64 {
     config.leader_timeout_ns.saturating_mul(10)
 }
 
 /// How busy the state machine is.
 #[derive(Copy, Clone, Debug, Default)]
 #[non_exhaustive]
-pub struct MachineLoad {
+pub(crate) struct MachineLoad {
     /// The total time spent in state machine calls.
     pub busy_ns: u64,
     /// The number of calls that took longer than a leader timeout, by kind, in the order of [`MachineCall::ALL`].
@@ -66,7 +65,7 @@ struct Fault {
 }
 
 #[derive(Debug, Default)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     busy: Option<BusyPeriod>,
     fault: Option<Fault>,
     running_since: Option<u64>,
@@ -81,7 +80,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    pub fn on_started(&mut self, ctx: &Context) {
+    pub(crate) fn on_started(&mut self, ctx: &Context) {
         self.running_since = Some(ctx.now);
         let (report_at, event_at) = (ctx.now + ctx.config.heartbeat_ns, ctx.now + FIRST_EVENT_NS);
         self.busy.get_or_insert(BusyPeriod {
@@ -93,7 +92,7 @@ impl Backlog {
         });
     }
 
-    pub fn on_finished(&mut self, now: u64, ops: u64) {
+    pub(crate) fn on_finished(&mut self, now: u64, ops: u64) {
         self.last_job_ns = self.running_ns(now);
         (self.running_since, self.is_slow, self.load.is_hung) = (None, false, false);
         self.load.busy_ns += self.last_job_ns;
@@ -104,20 +103,20 @@ impl Backlog {
     }
 
     /// Ends the busy period once all committed ops are applied, and lifts any receive limit.
-    pub fn on_drained(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+    pub(crate) fn on_drained(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
         if self.busy.take().is_some_and(|busy| busy.is_reported) {
             send_report(ctx, state, peers, None, self.fault_delay_ns());
         }
     }
 
-    pub fn on_fault(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+    pub(crate) fn on_fault(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
         let report_at = self.fault.as_ref().map_or(ctx.now, |fault| fault.report_at);
         self.fault =
             Some(Fault { until: ctx.now + FAULT_NS, report_at, delay_ns: hang_timeout_ns(&ctx.config) });
         self.report_fault(ctx, state, peers);
     }
 
-    pub fn clear_fault(&mut self) {
+    pub(crate) fn clear_fault(&mut self) {
         self.fault = None;
     }
 
@@ -138,11 +137,11 @@ impl Backlog {
         self.running_since.map_or(0, |since| now - since)
     }
 
-    pub fn last_job_ns(&self) -> u64 {
+    pub(crate) fn last_job_ns(&self) -> u64 {
         self.last_job_ns
     }
 
-    pub fn load(&self, now: u64) -> MachineLoad {
+    pub(crate) fn load(&self, now: u64) -> MachineLoad {
         MachineLoad {
             busy_ns: self.load.busy_ns + self.running_ns(now),
             is_failing: self.fault.is_some(),
@@ -155,24 +154,24 @@ impl Backlog {
     }
 
     /// Returns the maximum number of unapplied ops that a leader accepts.
-    pub fn ops_max(&self) -> u64 {
+    pub(crate) fn ops_max(&self) -> u64 {
         ((TARGET_BACKLOG_NS / self.ns_per_op()) as u64).clamp(BACKLOG_OPS_MIN, BACKLOG_OPS_MAX / 2)
     }
 
     /// Estimates the time until `op` is applied. The remaining time of a running call is assumed to equal its elapsed time.
-    pub fn delay_ns(&self, now: u64, state: &State, op: OpNumber) -> u64 {
+    pub(crate) fn delay_ns(&self, now: u64, state: &State, op: OpNumber) -> u64 {
         let ops = op.0.saturating_sub(state.applied().0);
         ((ops as f64 * self.ns_per_op()) as u64).saturating_add(self.running_ns(now) + self.fault_delay_ns())
     }
 
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.busy
             .as_ref()
             .map_or(NEVER, |busy| busy.report_at)
             .min(self.fault.as_ref().map_or(NEVER, |fault| fault.report_at))
     }
 
-    pub fn tick(&mut self, ctx: &mut Context, state: &State, peers: &Peers, call: MachineCall) {
+    pub(crate) fn tick(&mut self, ctx: &mut Context, state: &State, peers: &Peers, call: MachineCall) {
         self.report_fault(ctx, state, peers);
         if ctx.now < self.deadline() {
             return;
@@ -221,7 +220,7 @@ fn send_report(ctx: &mut Context, state: &State, peers: &Peers, limit: Option<Op
     if !state.has_log() {
         return;
     }
-    for to in peers.matching(|peer| peer.supports(REPORTS_BACKLOG)).without(ctx.config.me).iter() {
+    for to in peers.others().iter() {
         ctx.send(to, PeerMessage::Backlog { view: state.view(), limit, delay_ns });
     }
 }

@@ -31,7 +31,7 @@ const RESULT_BYTES_MAX: usize = 4 << 20;
 const WASTED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum ReadKind {
+pub(crate) enum ReadKind {
     /// A read for which the leader has confirmed its leadership. Only this kind may return a result larger than one datagram.
     Leader,
     Quorum,
@@ -40,7 +40,7 @@ pub enum ReadKind {
 
 /// A read that is ready to execute against the applied state or any later one.
 #[derive(Debug)]
-pub struct Read {
+pub(crate) struct Read {
     pub kind: ReadKind,
     pub caller: Caller,
     pub query: Bytes,
@@ -48,7 +48,7 @@ pub struct Read {
 }
 
 #[derive(Clone, Debug)]
-pub struct SnapshotRequest {
+pub(crate) struct SnapshotRequest {
     /// The applied op at the time of the request. The snapshot may be later.
     pub op: OpNumber,
     pub is_streamed: bool,
@@ -57,7 +57,7 @@ pub struct SnapshotRequest {
 
 /// A point-in-time view of the state after `op`, for the divergence check.
 #[derive(Debug)]
-pub struct PinnedState {
+pub(crate) struct PinnedState {
     pub op: OpNumber,
     /// A running hash of the ops applied so far.
     pub history: u64,
@@ -68,7 +68,7 @@ pub struct PinnedState {
 
 /// The output of a job. The ranges index into `bytes`.
 #[derive(Debug, Default)]
-pub struct Results {
+pub(crate) struct Results {
     /// The client ID, request number and response of each write. The response is `None` for a duplicate request.
     pub writes: Vec<(u64, u64, Option<Range<usize>>)>,
     pub(crate) cancellations: Vec<Cancellation>,
@@ -87,20 +87,20 @@ pub struct Results {
 
 /// The kind of state machine call that a job is executing, readable from other threads.
 #[derive(Clone, Debug, Default)]
-pub struct CurrentCall(Arc<AtomicU8>);
+pub(crate) struct CurrentCall(Arc<AtomicU8>);
 
 impl CurrentCall {
-    pub fn set(&self, call: MachineCall) {
+    pub(crate) fn set(&self, call: MachineCall) {
         self.0.store(call as u8, Ordering::Relaxed);
     }
 
-    pub fn get(&self) -> MachineCall {
+    pub(crate) fn get(&self) -> MachineCall {
         MachineCall::ALL[usize::from(self.0.load(Ordering::Relaxed))]
     }
 }
 
 #[derive(Debug)]
-pub struct Job<M> {
+pub(crate) struct Job<M> {
     pub service: Service<M>,
     pub applied: OpNumber,
     pub call: CurrentCall,
@@ -146,7 +146,7 @@ impl<M: StateMachine> Job<M> {
 
     /// Runs the job, calling `may_continue` before each read and op. If that returns false, the remaining
     /// work is left for the next job.
-    pub fn run(&mut self, may_continue: &mut impl FnMut() -> bool) {
+    pub(crate) fn run(&mut self, may_continue: &mut impl FnMut() -> bool) {
         self.call.set(MachineCall::Snapshot);
         self.retired = None;
         for request in self.snapshots.drain(..) {
@@ -183,7 +183,7 @@ impl<M: StateMachine> Job<M> {
         self.results.pinned = Some(digest.map(|digest| PinnedState { op, history, digest, pin_ns }));
     }
 
-    pub(in crate::core) fn read(&mut self, may_continue: &mut impl FnMut() -> bool) {
+    fn read(&mut self, may_continue: &mut impl FnMut() -> bool) {
         let Self { service, reads, results, scratch, .. } = self;
         self.call.set(MachineCall::Read);
         let mut wasted_bytes = 0;
@@ -209,7 +209,7 @@ impl<M: StateMachine> Job<M> {
         }
     }
 
-    pub(in crate::core) fn apply(&mut self, may_continue: &mut impl FnMut() -> bool) {
+    fn apply(&mut self, may_continue: &mut impl FnMut() -> bool) {
         self.call.set(MachineCall::Apply);
         while self.applied < self.commit
             && let Some(batch) = self.batches.pop_front()

@@ -1,7 +1,6 @@
 //! Owns the replicated state, and queues the work that runs application code: committed ops, reads and snapshots.
 //!
-//! By default the replica does this work inline, while it handles the input that caused it. A driver can
-//! instead take the work as a [`Job`], run the job elsewhere and hand it back. The job owns the state
+//! The driver takes the work as a [`Job`], runs the job and hands it back. The job owns the state
 //! meanwhile, and the replica has only a [`Summary`].
 
 mod backlog;
@@ -23,16 +22,16 @@ use crate::digest::Digest;
 use crate::machine::StateMachine;
 use crate::packed::SnapshotEncoding;
 use crate::wire::info::Version;
-pub use backlog::{BACKLOG_OPS_MAX, Backlog, MachineLoad, hang_timeout_ns};
+pub(crate) use backlog::{BACKLOG_OPS_MAX, Backlog, MachineLoad, hang_timeout_ns};
 use job::{CurrentCall, SnapshotRequest};
-pub use job::{Job, PinnedState, Read, ReadKind, Results};
+pub(crate) use job::{Job, PinnedState, Read, ReadKind, Results};
 
 /// The maximum number of batches in one job.
 const BATCHES_MAX: usize = 1024;
 
 /// Statistics of the state that stay available while a job runs.
 #[derive(Copy, Clone, Debug, Default)]
-pub struct Summary {
+pub(crate) struct Summary {
     pub clock_ms: u64,
     feature_level: u32,
     pub digest: Digest,
@@ -57,7 +56,7 @@ impl Summary {
 }
 
 #[derive(Debug)]
-pub struct Executor<M> {
+pub(crate) struct Executor<M> {
     /// The job, which owns the state. `None` while the driver is running it.
     job: Option<Box<Job<M>>>,
     summary: Summary,
@@ -73,10 +72,8 @@ pub struct Executor<M> {
 }
 
 impl<M: StateMachine> Executor<M> {
-    pub fn new(ctx: &mut Context, mut service: Service<M>) -> Self {
+    pub(crate) fn new(ctx: &Context, mut service: Service<M>) -> Self {
         let is_on_disk = service.durable_machine().is_some();
-        // An on-disk state machine needs checkpoints, which only driver-run jobs can take.
-        ctx.external_jobs |= is_on_disk;
         let waits_for_storage = is_on_disk && !ctx.planted(PlantedBug::ApplyBeforeStored);
         let job = Box::new(Job::new(service, ctx.stored_batches.clone()));
         let (summary, snapshots, replacement) = Default::default();
@@ -91,84 +88,79 @@ impl<M: StateMachine> Executor<M> {
         }
     }
 
-    pub fn waits_for_storage(&self) -> bool {
+    pub(crate) fn waits_for_storage(&self) -> bool {
         self.waits_for_storage
     }
 
     /// Returns the last op that may be applied.
     #[inline]
-    pub fn apply_limit(&self, state: &State) -> OpNumber {
+    pub(crate) fn apply_limit(&self, state: &State) -> OpNumber {
         if self.waits_for_storage { state.commit().min(state.synced_op()) } else { state.commit() }
     }
 
     /// Returns the state, or `None` while a job is running.
     #[inline]
-    pub fn service(&self) -> Option<&Service<M>> {
+    pub(crate) fn service(&self) -> Option<&Service<M>> {
         self.job.as_ref().map(|job| &job.service)
     }
 
     /// Returns the state. Panics if a job is running.
-    pub fn idle_service(&self) -> &Service<M> {
+    pub(crate) fn idle_service(&self) -> &Service<M> {
         self.service().expect("no job is running")
     }
 
     /// Like [`Self::service`], but includes a restored state that waits for the running job.
-    pub fn latest_service(&self) -> Option<&Service<M>> {
+    pub(crate) fn latest_service(&self) -> Option<&Service<M>> {
         self.service().or(self.replacement.as_ref())
     }
 
-    pub fn service_mut(&mut self) -> Option<&mut Service<M>> {
+    pub(crate) fn service_mut(&mut self) -> Option<&mut Service<M>> {
         self.job.as_mut().map(|job| &mut job.service)
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.job.is_none()
     }
 
-    pub fn current_call(&self) -> MachineCall {
+    pub(crate) fn current_call(&self) -> MachineCall {
         self.call.get()
     }
 
-    pub fn summary(&self) -> Summary {
+    pub(crate) fn summary(&self) -> Summary {
         self.service().map_or(self.summary, Summary::of)
     }
 
-    pub fn clock_ms(&self) -> u64 {
+    pub(crate) fn clock_ms(&self) -> u64 {
         self.service().map_or(self.summary.clock_ms, Service::clock_ms)
     }
 
-    pub fn feature_level(&self) -> u32 {
+    pub(crate) fn feature_level(&self) -> u32 {
         self.service().map_or(self.summary.feature_level, |service| service.machine().feature_level())
     }
 
     /// Returns the read queue and the state machine, or `None` while a job is running.
-    pub fn reads(&mut self) -> Option<(&mut VecDeque<Read>, &M)> {
+    pub(crate) fn reads(&mut self) -> Option<(&mut VecDeque<Read>, &M)> {
         self.job.as_mut().map(|job| (&mut job.reads, job.service.machine()))
     }
 
-    pub fn queued_reads(&self) -> usize {
+    pub(crate) fn queued_reads(&self) -> usize {
         self.job.as_ref().map_or(0, |job| job.reads.len())
     }
 
-    pub fn has_read(&self, caller: Caller) -> bool {
+    pub(crate) fn has_read(&self, caller: Caller) -> bool {
         self.job.iter().flat_map(|job| &job.reads).any(|read| read.caller.id() == caller.id())
     }
 
     /// Requests a snapshot of the applied state or a later one. It is emitted as an [`Action::EncodeSnapshot`].
-    pub fn request_snapshot(&mut self, ctx: &mut Context, state: &State, is_streamed: bool) {
+    pub(crate) fn request_snapshot(&mut self, ctx: &Context, state: &State, is_streamed: bool) {
         let is_plain_only = state.version() < Version::EXACT_SNAPSHOTS;
         let encoding = SnapshotEncoding { is_plain_only, has_lost_some: ctx.has_lost_some.clone() };
-        match self.service().filter(|_| !ctx.external_jobs) {
-            Some(service) => {
-                encode(ctx, encoding.apply_to(|| service.snapshot(state.applied())), is_streamed)
-            }
-            None => self.snapshots.push(SnapshotRequest { op: state.applied(), is_streamed, encoding }),
-        }
+        self.snapshots.push(SnapshotRequest { op: state.applied(), is_streamed, encoding });
     }
 
     /// Whether a job could start now and would have something to do.
     #[inline]
-    pub fn has_work(&self, state: &State) -> bool {
+    pub(crate) fn has_work(&self, state: &State) -> bool {
         let has_work = |job: &Job<M>| {
             state.applied() < self.apply_limit(state)
                 || !job.snapshots.is_empty()
@@ -182,7 +174,11 @@ impl<M: StateMachine> Executor<M> {
     }
 
     /// Gives the job the committed ops and the snapshot requests.
-    pub fn fill_job(&mut self, state: &State, datagram_bytes: impl FnOnce() -> usize) -> Option<&mut Job<M>> {
+    pub(crate) fn fill_job(
+        &mut self,
+        state: &State,
+        datagram_bytes: impl FnOnce() -> usize,
+    ) -> Option<&mut Job<M>> {
         let (limit, job) = (self.apply_limit(state), self.job.as_deref_mut()?);
         (job.applied, job.commit, job.keeps_responses) = (state.applied(), limit, state.is_leader());
         let queued = job.batches.back().map_or(job.applied, |batch| batch.last);
@@ -206,29 +202,29 @@ impl<M: StateMachine> Executor<M> {
         Some(job)
     }
 
-    pub fn take_job(&mut self) -> Option<Box<Job<M>>> {
+    pub(crate) fn take_job(&mut self) -> Option<Box<Job<M>>> {
         self.summary = self.summary();
         self.job.take()
     }
 
-    pub fn return_job(&mut self, ctx: &Context, state: &State, mut job: Box<Job<M>>) {
+    pub(crate) fn return_job(&mut self, state: &State, mut job: Box<Job<M>>) {
         // A panic may have interrupted the job.
         job.service.end_ops();
         self.job = Some(job);
         if let Some(service) = self.replacement.take() {
-            self.replace(ctx, state, service);
+            self.replace(state, service);
         }
     }
 
     /// Returns the last applied op and the results of the job that has just run.
-    pub fn outcome(&mut self) -> (OpNumber, &mut Results) {
+    pub(crate) fn outcome(&mut self) -> (OpNumber, &mut Results) {
         let job = self.job.as_mut().expect("the job has ended");
         (job.applied, &mut job.results)
     }
 
     /// Replaces the state with one restored from a snapshot at `state.applied()`. If a job is running, its
     /// results are discarded when it ends, and its snapshot requests are queued again.
-    pub fn replace(&mut self, ctx: &Context, state: &State, service: Service<M>) {
+    pub(crate) fn replace(&mut self, state: &State, service: Service<M>) {
         let Some(job) = &mut self.job else {
             (self.summary, self.replacement) = (Summary::of(&service), Some(service));
             return;
@@ -237,11 +233,11 @@ impl<M: StateMachine> Executor<M> {
         self.snapshots.extend(results.snapshots.iter().map(|(request, _)| request.clone()));
         job.batches.clear();
         job.applied = state.applied();
-        job.retired = Some(std::mem::replace(&mut job.service, service)).filter(|_| ctx.external_jobs);
+        job.retired = Some(std::mem::replace(&mut job.service, service));
     }
 }
 
-pub fn encode(ctx: &mut Context, mut snapshot: Snapshot, is_streamed: bool) {
+pub(crate) fn encode(ctx: &mut Context, mut snapshot: Snapshot, is_streamed: bool) {
     snapshot.is_streamed = is_streamed;
     ctx.push(Action::EncodeSnapshot(Box::new(snapshot)));
 }

@@ -27,7 +27,7 @@ struct Report {
 
 /// The result of the probe so far.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum BootstrapProbeResult {
+pub(crate) enum BootstrapProbeResult {
     NewGroup,
     ExistingGroup,
     /// These members have not reported.
@@ -39,7 +39,7 @@ pub enum BootstrapProbeResult {
 }
 
 #[derive(Debug)]
-pub struct BootstrapProbe {
+pub(crate) struct BootstrapProbe {
     me: ReplicaId,
     /// A random value that reports must echo, which proves that they were sent after this process started.
     nonce: u64,
@@ -54,7 +54,7 @@ pub struct BootstrapProbe {
 }
 
 impl BootstrapProbe {
-    pub fn new(config: &ReplicaConfig, random: u64) -> Self {
+    pub(crate) fn new(config: &ReplicaConfig, random: u64) -> Self {
         Self {
             me: config.me,
             nonce: (NONCE_MARK << RANDOM_BITS) | (random >> (u64::BITS - RANDOM_BITS)),
@@ -67,13 +67,13 @@ impl BootstrapProbe {
     }
 
     /// The nonce for the status requests.
-    pub fn nonce(&self) -> u64 {
+    pub(crate) fn nonce(&self) -> u64 {
         self.nonce
     }
 
     /// Records that `sender` sent a datagram for this group. The datagram need not be authenticated, because
     /// a forged one can only delay a bootstrap.
-    pub fn on_contact(&mut self, now: u64, sender: ReplicaId, members: usize) {
+    pub(crate) fn on_contact(&mut self, now: u64, sender: ReplicaId, members: usize) {
         if sender.index() >= members && !self.planted_bugs.has(PlantedBug::BootstrapDespiteContact) {
             self.unlisted_contact =
                 Some((self.unlisted_contact.map_or(sender, |(earlier, _)| earlier.max(sender)), now));
@@ -82,7 +82,7 @@ impl BootstrapProbe {
 
     /// Returns the result so far. `now` counts nanoseconds from the start of the probe, and `members` is the
     /// number of members in cluster.toml.
-    pub fn result(&self, now: u64, members: usize) -> BootstrapProbeResult {
+    pub(crate) fn result(&self, now: u64, members: usize) -> BootstrapProbeResult {
         let missing = ReplicaSet::all(members).difference(self.empty);
         if self.group_has_run {
             BootstrapProbeResult::ExistingGroup
@@ -92,8 +92,7 @@ impl BootstrapProbe {
         {
             BootstrapProbeResult::Unlisted(sender)
         } else if !(missing.is_empty()
-            || self.planted_bugs.has(PlantedBug::BootstrapOnEmptyMajority)
-                && 2 * self.empty.len() > members)
+            || self.planted_bugs.has(PlantedBug::BootstrapOnEmptyMajority) && 2 * self.empty.len() > members)
         {
             BootstrapProbeResult::Missing(missing)
         } else if now < self.listen_ns {
@@ -104,7 +103,7 @@ impl BootstrapProbe {
     }
 
     /// Returns the payload of the response, if the packet needs one.
-    pub fn on_packet(&mut self, packet: Packet<'_>, members: usize) -> Option<Vec<u8>> {
+    pub(crate) fn on_packet(&mut self, packet: Packet<'_>, members: usize) -> Option<Vec<u8>> {
         match packet {
             Packet::StatusRequest { nonce, bytes } if nonce >> RANDOM_BITS == NONCE_MARK => {
                 let report = Report { id: self.me, role: RoleName::Forming, last_op: OpNumber(0) };

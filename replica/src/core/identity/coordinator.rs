@@ -89,7 +89,7 @@ pub enum RecoveryError {
 /// The state of one recovery. The caller keeps exchanging requests and responses with all members, before and
 /// after [`Self::plan`].
 #[derive(Debug)]
-pub struct Coordinator {
+pub(crate) struct Coordinator {
     /// A random value that responses must echo. It also becomes the ID of the new timeline.
     nonce: u64,
     members: usize,
@@ -100,17 +100,17 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    pub fn new(members: usize, random: u64) -> Self {
+    pub(crate) fn new(members: usize, random: u64) -> Self {
         let (latest, timeline, participants) = Default::default();
         Self { nonce: random, members, latest, timeline, participants }
     }
 
-    pub fn request(&self, member: ReplicaId) -> Vec<u8> {
+    pub(crate) fn request(&self, member: ReplicaId) -> Vec<u8> {
         let resume = self.participants.get(&member).map(|start_id| (*start_id, self.timeline));
         RecoveryRequest { nonce: self.nonce, resume }.encode()
     }
 
-    pub fn on_response(&mut self, payload: &[u8]) {
+    pub(crate) fn on_response(&mut self, payload: &[u8]) {
         if let Some(status) = RecoveryStatus::parse(payload)
             && status.nonce == self.nonce
             && status.identity.member.index() < self.members
@@ -120,12 +120,12 @@ impl Coordinator {
         }
     }
 
-    pub fn responders(&self) -> ReplicaSet {
+    pub(crate) fn responders(&self) -> ReplicaSet {
         self.latest.keys().copied().collect()
     }
 
     /// Whether the planned recovery is complete.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.participant_statuses().all(|status| {
             status.identity.timeline == self.timeline
                 && (status.identity.phase == Phase::Serving || self.has_caught_up_by_snapshot(status))
@@ -151,7 +151,7 @@ impl Coordinator {
 
     /// Like [`Self::plan`], but only if all voters take part and no histories conflict. Absent learners are not
     /// fenced: each can rejoin unless it holds an op that was given up.
-    pub fn plan_unattended(&mut self) -> Option<Recovery> {
+    pub(crate) fn plan_unattended(&mut self) -> Option<Recovery> {
         let recovery = self.plan(true).ok()??;
         let voters = recovery.logs[recovery.source.index()]?.voters;
         self.timeline.fenced = 0;
@@ -164,7 +164,7 @@ impl Coordinator {
 
     /// Chooses the log to resume from and the members to fence, that is, to exclude. Returns `None` if the
     /// group needs no recovery.
-    pub fn plan(&mut self, allow_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
+    pub(crate) fn plan(&mut self, allow_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
         let statuses = || self.latest.values();
         if statuses().any(|status| !status.authorized) {
             return Err(RecoveryError::Unauthorized);

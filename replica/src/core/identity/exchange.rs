@@ -43,7 +43,7 @@ const HANDSHAKES_PER_TIMEOUT: u64 = 8;
 const ANNOUNCEMENT_GAP: u64 = 3;
 
 #[derive(Debug)]
-pub struct Exchange {
+pub(crate) struct Exchange {
     /// Whether the log was known to be incomplete at any time during this incarnation.
     pub(super) was_incomplete: bool,
     /// The ID of the last timeline in which the operator's `recover` allowed this incarnation to vote. Each
@@ -57,7 +57,7 @@ pub struct Exchange {
     rivals: Rivals,
     /// The peers whose conflict has been reported.
     reported_conflicts: ReplicaSet,
-    /// The peers that were reported to lack the group's protocol version.
+    /// The peers that were reported to need an upgrade.
     outdated: ReplicaSet,
     other_applications: BTreeMap<ReplicaId, String>,
     announce_at: u64,
@@ -69,12 +69,8 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    pub fn new(ctx: &mut Context, is_restart: bool) -> Self {
-        if is_restart
-            && ctx.config.durable
-            && ctx.start_id != 0
-            && !ctx.planted(PlantedBug::VoteBeforeMeetingPeers)
-        {
+    pub(crate) fn new(ctx: &mut Context, is_restart: bool) -> Self {
+        if is_restart && ctx.config.durable && !ctx.planted(PlantedBug::VoteBeforeMeetingPeers) {
             ctx.awaits_peers_until = Some(ctx.now + STARTUP_WAIT * ctx.config.leader_timeout_ns);
         }
         Self {
@@ -88,29 +84,29 @@ impl Exchange {
             reported_conflicts: ReplicaSet::EMPTY,
             outdated: ReplicaSet::EMPTY,
             other_applications: BTreeMap::new(),
-            announce_at: if ctx.start_id == 0 { NEVER } else { ctx.now },
+            announce_at: ctx.now,
         }
     }
 
     /// Makes elections wait a while for a vote whose log reaches `log`. That log may hold acknowledged ops
     /// that no commit history records, for example after the data directory of an older release was restored.
-    pub fn prefer_log(&mut self, ctx: &Context, log: Position) {
+    pub(crate) fn prefer_log(&mut self, ctx: &Context, log: Position) {
         self.best_log_seen =
             (self.best_log_seen.0.max(log), ctx.now + BEST_LOG_WAIT * ctx.config.leader_timeout_ns);
     }
 
-    pub fn awaits_better_log(&self, ctx: &Context, log: Position) -> bool {
+    pub(crate) fn awaits_better_log(&self, ctx: &Context, log: Position) -> bool {
         log < self.best_log_seen.0 && ctx.now < self.best_log_seen.1
     }
 
     /// Returns the peers whose recent handshakes have shown a conflict. One that has stopped since is not among them.
-    pub fn conflicts(&self, ctx: &Context) -> ReplicaSet {
+    pub(crate) fn conflicts(&self, ctx: &Context) -> ReplicaSet {
         let is_recent =
             |member: &ReplicaId| ctx.is_within(self.conflict_at[member.index()], 5 * ctx.config.hello_max_ns);
         ReplicaSet::all(ctx.config.member_count()).iter().filter(is_recent).collect()
     }
 
-    pub fn has_unlisted_members(&self, ctx: &Context) -> bool {
+    pub(crate) fn has_unlisted_members(&self, ctx: &Context) -> bool {
         let (at, listed) = self.unlisted_contact;
         listed == ctx.config.member_count() && ctx.is_within(at, 2 * ctx.config.hello_max_ns)
     }
@@ -191,7 +187,9 @@ impl<M: StateMachine> Replica<M> {
         theirs: &Introduction,
     ) {
         let Introduction { step, ref identity, .. } = *theirs;
-        if theirs.echo != self.peers[from].challenge(&self.ctx) || identity.member != from {
+        let is_fresh = theirs.echo == self.peers[from].challenge(&self.ctx)
+            || self.ctx.planted(PlantedBug::ReplayedIntroductionCounts);
+        if !is_fresh || identity.member != from {
             return self.ctx.ignore();
         }
         if self.is_outdated(from, theirs) || self.runs_other_application(from, theirs) {
@@ -237,25 +235,29 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Returns whether the peer lacks the group's protocol version (M8), and reports that once.
+    /// Returns whether the peer lacks the group's protocol version (M8).
     fn is_outdated(&mut self, member: ReplicaId, theirs: &Introduction) -> bool {
-        let (version, reported) = (self.state.version(), self.exchange.outdated);
-        let is_outdated = theirs.info.supported < version;
-        self.exchange.outdated = if is_outdated { reported.with(member) } else { reported.without(member) };
-        if is_outdated && !reported.contains(member) {
-            self.ctx.report(ReplicaEvent::Outdated { member, version: version.0 });
+        let version = self.state.version();
+        match theirs.info.supported < version {
+            true => self.report_outdated(member, ReplicaEvent::Outdated { member, version: version.0 }),
+            false => self.exchange.outdated = self.exchange.outdated.without(member),
         }
-        is_outdated
+        self.exchange.outdated.contains(member)
+    }
+
+    /// Reports that a peer needs an upgrade, once until it has had one.
+    pub(in crate::core) fn report_outdated(&mut self, member: ReplicaId, event: ReplicaEvent) {
+        if !self.exchange.outdated.contains(member) {
+            self.exchange.outdated = self.exchange.outdated.with(member);
+            self.ctx.report(event);
+        }
     }
 
     /// Returns whether both applications have names, and these differ (M18). The first Introduction carries no name, but it
     /// admits nobody either. Neither member stops, because neither can tell which one is wrong.
     fn runs_other_application(&mut self, member: ReplicaId, theirs: &Introduction) -> bool {
-        let own = self
-            .ctx
-            .application
-            .as_ref()
-            .filter(|_| !self.ctx.planted(PlantedBug::OtherApplicationAdmitted));
+        let own =
+            self.ctx.application.as_ref().filter(|_| !self.ctx.planted(PlantedBug::OtherApplicationAdmitted));
         let other = theirs.application.as_ref().filter(|name| own.is_some_and(|own| own != *name));
         if let Some(name) = other {
             self.exchange.other_applications.insert(member, name.clone());
@@ -346,7 +348,7 @@ impl<M: StateMachine> Replica<M> {
             (Verdict::BootstrappedAgain, _) if is_voter => {
                 state.stop(
                     ctx,
-                    Fatal::TurnedAway {
+                    Fatal::Refused {
                         by: from,
                         reason: Refusal::Restarted { known: known_incarnation(peer_expectation) },
                     },
@@ -368,7 +370,7 @@ impl<M: StateMachine> Replica<M> {
                     self.on_conflict(&own, theirs);
                 }
             }
-            (Verdict::Fenced, _) => state.stop(ctx, Fatal::TurnedAway { by: from, reason: Refusal::FENCED }),
+            (Verdict::Fenced, _) => state.stop(ctx, Fatal::Refused { by: from, reason: Refusal::FENCED }),
             (Verdict::Conflict, _) | (_, Verdict::Conflict) => {
                 self.review_vote(Report::Conflict(theirs));
                 self.report_conflict(from);
@@ -453,7 +455,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         if self.ctx.config.durable || self.has_quorum() || !self.state.has_log() {
-            self.state.stop(&mut self.ctx, Fatal::TurnedAway { by: member, reason: Refusal::CONFLICT });
+            self.state.stop(&mut self.ctx, Fatal::Refused { by: member, reason: Refusal::CONFLICT });
         } else {
             self.report_conflict(member);
         }
@@ -462,7 +464,7 @@ impl<M: StateMachine> Replica<M> {
     /// Sends this replica's identity. Called before each DoViewChange, StartView and RecoveryResponse, and in
     /// response to a Hello.
     pub(in crate::core) fn send_identity(&mut self, to: ReplicaId) {
-        if self.peers[to].start_id() != 0 && self.ctx.awaits_peers_until.is_none() {
+        if self.peers[to].is_admitted() && self.ctx.awaits_peers_until.is_none() {
             self.ctx.send(to, PeerMessage::Identity(self.identity().into()));
         }
     }

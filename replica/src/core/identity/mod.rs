@@ -19,10 +19,11 @@ mod timeline;
 mod verdict;
 mod vote;
 
-pub use bootstrap_probe::{BootstrapProbe, BootstrapProbeResult};
-pub use coordinator::{Coordinator, Recovery, RecoveryError};
+pub(crate) use bootstrap_probe::{BootstrapProbe, BootstrapProbeResult};
+pub(crate) use coordinator::Coordinator;
+pub use coordinator::{Recovery, RecoveryError};
 pub(super) use exchange::Exchange;
-pub use starts::{Entropy, Starts};
+pub(crate) use starts::{Entropy, Starts};
 pub(super) use vote::Report;
 
 /// How far the view number jumps after data loss, in order to skip any view in which the lost data directory

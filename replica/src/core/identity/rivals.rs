@@ -26,7 +26,7 @@ pub(super) struct Rivals([Option<Claims>; MEMBERS_MAX]);
 impl Rivals {
     /// Records a conflicting member's identity, and returns whether that member has served for long enough.
     /// A silence of more than `gap_ns` ends its series of claims.
-    pub fn on_identity(&mut self, ctx: &Context, theirs: &Identity, gap_ns: u64) -> bool {
+    pub(crate) fn on_identity(&mut self, ctx: &Context, theirs: &Identity, gap_ns: u64) -> bool {
         let Some(claims) = self.0.get_mut(theirs.member.index()) else { return false };
         let earlier = claims.filter(|it| it.start_id == theirs.start_id && ctx.now <= it.last_at + gap_ns);
         let first_at = earlier.map_or(ctx.now, |earlier| earlier.first_at);

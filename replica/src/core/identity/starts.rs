@@ -1,8 +1,7 @@
 //! Assigns and records the incarnation and start ID of each run of a replica's process (D7).
 //!
 //! The random start ID identifies a run. Packet headers carry the shorter incarnation instead, which peers
-//! compare only for equality. The incarnation is derived from the clock only because older releases need it
-//! to increase across restores and replacements.
+//! compare only for equality.
 
 use electrode::types::{ReplicaId, View};
 use serde::{Deserialize, Serialize};
@@ -18,14 +17,14 @@ const STEP_MAX: u64 = 1 << 12;
 
 /// The time and randomness that a start needs from the host.
 #[derive(Copy, Clone, Debug)]
-pub struct Entropy {
+pub(crate) struct Entropy {
     pub unix_ms: u64,
     pub random: u64,
 }
 
 impl Entropy {
     /// Returns the incarnation and the storage ID for a new data directory.
-    pub fn first_start(self, is_replacement: bool) -> (u32, u32) {
+    pub(crate) fn first_start(self, is_replacement: bool) -> (u32, u32) {
         let incarnation = compat::incarnation_by_clock(self.unix_ms, is_replacement);
         if is_replacement {
             (self.incarnation_after(incarnation), compat::REPLACEMENT_BIT | (self.random >> 32) as u32)
@@ -34,7 +33,7 @@ impl Entropy {
         }
     }
 
-    pub fn incarnation_after(self, last: u32) -> u32 {
+    pub(crate) fn incarnation_after(self, last: u32) -> u32 {
         let step = 1 + (self.random % STEP_MAX) as u32;
         let next = last.saturating_add(step).max(compat::incarnation_by_clock(self.unix_ms, false));
         if next <= compat::INCARNATION_MAX { next } else { step }
@@ -44,7 +43,7 @@ impl Entropy {
 /// The contents of `starts.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Starts {
+pub(crate) struct Starts {
     /// The IDs of this directory's starts, oldest first.
     own: Vec<u64>,
     /// For each peer, its last start in which it was allowed to vote or acknowledge ops.
@@ -57,31 +56,30 @@ pub struct Starts {
 }
 
 impl Starts {
-    pub fn record_start(&mut self, entropy: Entropy) {
+    pub(crate) fn record_start(&mut self, entropy: Entropy) {
         self.own.push(entropy.random.max(1));
         self.own.drain(..self.own.len().saturating_sub(IDS_MAX));
     }
 
-    /// Returns the ID of this start, or 0 if the storage implementation assigns none. With 0, the replica
-    /// uses the legacy handshake.
-    pub fn current(&self) -> u64 {
+    /// Returns the ID of this start, or 0 if none has been recorded.
+    pub(crate) fn current(&self) -> u64 {
         self.own.last().copied().unwrap_or(0)
     }
 
     /// Returns whether `id` is a start of this directory, or `None` if that cannot be determined.
-    pub fn contains(&self, id: u64) -> Option<bool> {
+    pub(crate) fn contains(&self, id: u64) -> Option<bool> {
         let is_listed = self.own.contains(&id);
         (id != 0 && (is_listed || self.own.len() < IDS_MAX)).then_some(is_listed)
     }
 
     /// Returns the recorded start of `peer` with this incarnation. Its ID is 0 if none is stored, for example
     /// because an older release recorded the incarnation.
-    pub fn of_peer(&self, peer: ReplicaId, incarnation: u32) -> KnownStart {
+    pub(crate) fn of_peer(&self, peer: ReplicaId, incarnation: u32) -> KnownStart {
         let known = self.peers.get(peer.index()).filter(|known| known.incarnation == incarnation);
         known.copied().unwrap_or(KnownStart { incarnation, ..KnownStart::default() })
     }
 
-    pub fn set_peer(&mut self, peer: ReplicaId, start: KnownStart) {
+    pub(crate) fn set_peer(&mut self, peer: ReplicaId, start: KnownStart) {
         self.peers.resize(self.peers.len().max(peer.index() + 1), KnownStart::default());
         self.peers[peer.index()] = start;
     }

@@ -7,7 +7,7 @@ use crate::wire::identity::{Expectation, Identity};
 
 /// How a member's directory relates to a peer's.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The two belong to different clusters (D8).
     OtherCluster,
     /// The member is an initial voter, and lacks the backup from which the peer started (D14).
@@ -27,7 +27,7 @@ pub enum Verdict {
 
 /// Checks whether `member` is compatible with `peer`. `expectation` is what the peer remembers of the member.
 /// The first matching case decides.
-pub fn check_compatibility(
+pub(crate) fn check_compatibility(
     ctx: &Context,
     member: &Identity,
     peer: &Identity,
@@ -40,9 +40,8 @@ pub fn check_compatibility(
             && fencer.timeline.fences(other.member)
             && fencer.timeline.number > other.timeline.number
     };
-    let checks_cluster = !(fences(member, peer)
-        || fences(peer, member)
-        || ctx.planted(PlantedBug::ForeignClusterIdAccepted));
+    let checks_cluster =
+        !(fences(member, peer) || fences(peer, member) || ctx.planted(PlantedBug::ForeignClusterIdAccepted));
     let is_same_cluster = member.cluster_id == peer.cluster_id || peer.is_replacement && peer.is_blank();
     let has_run = member.is_replacement || checks_cluster && member.cluster_id != 0 && is_same_cluster;
     let has_other_storage =
@@ -59,8 +58,7 @@ pub fn check_compatibility(
         Verdict::BootstrappedAgain
     } else if member.timeline.id != peer.timeline.id && !ctx.planted(PlantedBug::TimelinesMix) {
         check_timeline(ctx, member, peer)
-    } else if member.history.conflicts_with(&peer.history) && !ctx.planted(PlantedBug::HistoriesNotCompared)
-    {
+    } else if member.history.conflicts_with(&peer.history) && !ctx.planted(PlantedBug::HistoriesNotCompared) {
         Verdict::Conflict
     } else {
         Verdict::Compatible
@@ -109,7 +107,7 @@ fn can_check_commits(member: &Identity, peer: &Identity) -> bool {
 
 /// Returns whether the peer still runs on a data directory that was fenced (excluded) by the `recover` of an
 /// older release, which had no timelines. Returns false for a replacement of that directory.
-pub fn has_legacy_fence(state: &State, peer: &Identity, known_storage_id: u32) -> bool {
+pub(crate) fn has_legacy_fence(state: &State, peer: &Identity, known_storage_id: u32) -> bool {
     let is_newer = peer.is_blank() || known_storage_id != 0 || peer.log.view >= state.last_normal_view();
     state.meta().fenced().contains(peer.member)
         && !(peer.is_replacement && peer.storage_id != known_storage_id && is_newer)
@@ -117,11 +115,11 @@ pub fn has_legacy_fence(state: &State, peer: &Identity, known_storage_id: u32) -
 
 /// Returns the rank that decides between two conflicting groups that both serve clients: the lower one stops.
 /// A group that has changed its voters outranks one that its initial voters have bootstrapped again.
-pub fn precedence(identity: &Identity) -> impl Ord + use<> {
+pub(crate) fn precedence(identity: &Identity) -> impl Ord + use<> {
     (lasting_rank(identity), identity.history.committed, identity.start_id)
 }
 
 /// Returns the part of [`precedence`] that a group cannot raise by electing a leader.
-pub fn lasting_rank(identity: &Identity) -> impl Ord + use<> {
+pub(crate) fn lasting_rank(identity: &Identity) -> impl Ord + use<> {
     (identity.timeline.number, identity.log.voters.since)
 }

@@ -87,8 +87,8 @@ impl<M: StateMachine> Replica<M> {
                 // The rollback is persisted before any peer admits this replica.
                 state.update_meta(ctx, |meta| meta.mark_rolled_back(last, view));
                 if !std::mem::replace(&mut exchange.was_incomplete, true) {
-                    // Warn of the rollback. `life` is the incarnation that the peer remembers.
-                    ctx.warn(Warning::Forgot { life: incarnation });
+                    // Warn of the rollback. `incarnation` is the incarnation that the peer remembers.
+                    ctx.warn(Warning::RolledBack { incarnation });
                     if state.is_normal() {
                         ctx.warn(Warning::ServedFromCopy);
                     }
@@ -259,10 +259,7 @@ impl<M: StateMachine> Replica<M> {
             let is_interrupted = !timeline.is_first()
                 && self.state.history().committed == timeline.start
                 && !logs.can_elect(logs.intact(), timeline.start);
-            if !is_interrupted
-                || !may_auto_recover
-                || self.ctx.planted(PlantedBug::AutoRecoveryNotRepeated)
-            {
+            if !is_interrupted || !may_auto_recover || self.ctx.planted(PlantedBug::AutoRecoveryNotRepeated) {
                 return None;
             }
             // A voter takes precedence, because every member has the reports of all voters.

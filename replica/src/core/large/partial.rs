@@ -14,7 +14,7 @@ const RESERVED_FRAGMENTS_MAX: u16 = 64;
 /// op is then not the expected fragment, so every replica drops the command, and the client's retry logs it
 /// again. This buffer depends only on the applied ops, so it is part of the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Partial {
+pub(crate) struct Partial {
     pub(crate) client: u64,
     pub(crate) request: u64,
     /// Index of the next expected fragment; 0 if there is no command.
@@ -25,7 +25,7 @@ pub struct Partial {
 
 impl Partial {
     /// Processes the next op of the log, and returns the command if it is now complete.
-    pub fn join<'a>(&'a mut self, entry: &BatchEntry<'a>) -> Option<&'a [u8]> {
+    pub(crate) fn join<'a>(&'a mut self, entry: &BatchEntry<'a>) -> Option<&'a [u8]> {
         if entry.parts == 0 {
             self.drop_command();
             return Some(entry.command);
@@ -62,7 +62,7 @@ impl Partial {
     }
 
     /// Returns whether a command is incomplete.
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.next_fragment > 0
     }
 

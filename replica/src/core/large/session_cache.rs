@@ -64,7 +64,7 @@ pub(in crate::core) struct SessionCache<T> {
 }
 
 impl<T> SessionCache<T> {
-    pub fn new(limits: Limits) -> Self {
+    pub(crate) fn new(limits: Limits) -> Self {
         let request_timeout_ns = Timeouts::default().request_timeout_ms * 1_000_000;
         Self {
             by_client: BTreeMap::new(),
@@ -77,11 +77,11 @@ impl<T> SessionCache<T> {
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         (self.by_client, self.pools, self.transferred) = Default::default();
     }
 
-    pub fn set_request_timeout(&mut self, ns: u64, second_ns: u64) {
+    pub(crate) fn set_request_timeout(&mut self, ns: u64, second_ns: u64) {
         (self.request_timeout_ns, self.stall_ns) =
             (ns, (ns / STALL_DIVISOR).min(STALL_SECONDS_MAX * second_ns));
     }
@@ -91,7 +91,7 @@ impl<T> SessionCache<T> {
     }
 
     /// Replaces the session's entry with an unprotected one, ahead of any waiting request. Returns false if there is no room.
-    pub fn insert(&mut self, now: u64, id: (u64, u64), bytes: usize, value: T) -> bool {
+    pub(crate) fn insert(&mut self, now: u64, id: (u64, u64), bytes: usize, value: T) -> bool {
         self.insert_protected(now, id, bytes, value, now)
     }
 
@@ -141,24 +141,24 @@ impl<T> SessionCache<T> {
     }
 
     /// Returns the request number of the session's entry.
-    pub fn request(&self, client: u64) -> Option<u64> {
+    pub(crate) fn request(&self, client: u64) -> Option<u64> {
         self.by_client.get(&client).map(|entry| entry.request)
     }
 
     /// Returns whether `bytes` are reserved for a request.
-    pub fn holds(&self, (client, request): (u64, u64), bytes: usize) -> bool {
+    pub(crate) fn holds(&self, (client, request): (u64, u64), bytes: usize) -> bool {
         self.by_client.get(&client).is_some_and(|entry| (entry.request, entry.bytes) == (request, bytes))
     }
 
     /// Returns the value if it belongs to `request`, and marks it as used. Use is not progress.
-    pub fn get(&mut self, now: u64, client: u64, request: u64) -> Option<&mut T> {
+    pub(crate) fn get(&mut self, now: u64, client: u64, request: u64) -> Option<&mut T> {
         let entry = self.by_client.get_mut(&client).filter(|entry| entry.request == request)?;
         entry.used_at = now;
         Some(&mut entry.value)
     }
 
     /// Records how many bytes of an entry have been transferred. New bytes extend its protection in proportion.
-    pub fn on_progress(&mut self, now: u64, client: u64, transferred: usize) {
+    pub(crate) fn on_progress(&mut self, now: u64, client: u64, transferred: usize) {
         let stall_ns = self.stall_ns;
         let Some(entry) = self.by_client.get_mut(&client).filter(|entry| transferred > entry.transferred)
         else {
@@ -180,7 +180,7 @@ impl<T> SessionCache<T> {
     }
 
     /// Removes the entry of a transfer that has finished.
-    pub fn finish(&mut self, now: u64, client: u64) -> Option<T> {
+    pub(crate) fn finish(&mut self, now: u64, client: u64) -> Option<T> {
         let &Entry { bytes, admitted_at, .. } = self.by_client.get(&client)?;
         self.pools[self.pool_of(bytes)].transfer_ns = now.saturating_sub(admitted_at);
         self.remove(client)
@@ -192,7 +192,7 @@ impl<T> SessionCache<T> {
     }
 
     /// Records that the bytes of a result up to `end` were sent. Retransmissions protect it for one request timeout at most.
-    pub fn on_sent(&mut self, now: u64, client: u64, end: usize) {
+    pub(crate) fn on_sent(&mut self, now: u64, client: u64, end: usize) {
         let Some(entry) = self.by_client.get(&client) else { return };
         let held_ns = now.saturating_sub(entry.admitted_at);
         if end > entry.transferred {
@@ -203,7 +203,7 @@ impl<T> SessionCache<T> {
     }
 
     /// Removes a request, whether it is admitted or waits.
-    pub fn forget(&mut self, client: u64, request: u64) {
+    pub(crate) fn forget(&mut self, client: u64, request: u64) {
         if self.request(client) == Some(request) {
             self.remove(client);
         }
@@ -212,7 +212,7 @@ impl<T> SessionCache<T> {
         }
     }
 
-    pub fn protect(&mut self, client: u64, until: u64) {
+    pub(crate) fn protect(&mut self, client: u64, until: u64) {
         if let Some(entry) = self.by_client.get_mut(&client).filter(|entry| entry.protected_until != until) {
             let (before, bytes) = (std::mem::replace(&mut entry.protected_until, until), entry.bytes);
             let order = &mut self.pools[self.pool_of(bytes)].eviction_order;
@@ -221,7 +221,7 @@ impl<T> SessionCache<T> {
         }
     }
 
-    pub fn remove(&mut self, client: u64) -> Option<T> {
+    pub(crate) fn remove(&mut self, client: u64) -> Option<T> {
         let entry = self.by_client.remove(&client)?;
         let pool = &mut self.pools[self.pool_of(entry.bytes)];
         pool.bytes -= entry.bytes;
@@ -231,7 +231,7 @@ impl<T> SessionCache<T> {
     }
 
     /// Removes idle entries. It stops at the first one in use, so that its cost does not grow with the load.
-    pub fn expire(&mut self, now: u64) {
+    pub(crate) fn expire(&mut self, now: u64) {
         for index in 0..self.pools.len() {
             while let Some(&(_, client)) = self.pools[index].eviction_order.first()
                 && now >= self.by_client[&client].used_at.saturating_add(self.limits.idle_ns)
@@ -241,12 +241,12 @@ impl<T> SessionCache<T> {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_client.len()
     }
 
     /// Returns the sum of the entries' progress.
-    pub fn transferred(&self) -> usize {
+    pub(crate) fn transferred(&self) -> usize {
         self.transferred
     }
 }
@@ -254,13 +254,13 @@ impl<T> SessionCache<T> {
 /// Admission. A `budget` lowers the size of the pools.
 impl<T: Default> SessionCache<T> {
     /// Ensures that a request has an entry, ahead of any waiting request. Returns false if there is no room.
-    pub fn reserve(&mut self, now: u64, id: (u64, u64), bytes: usize) -> bool {
+    pub(crate) fn reserve(&mut self, now: u64, id: (u64, u64), bytes: usize) -> bool {
         self.holds(id, bytes)
             || self.insert_protected(now, id, bytes, T::default(), now.saturating_add(self.stall_ns))
     }
 
     /// Reserves room for a request if it is its turn. Otherwise the request waits, and this returns false.
-    pub fn admit(&mut self, now: u64, waiter: Waiter, budget: usize) -> bool {
+    pub(crate) fn admit(&mut self, now: u64, waiter: Waiter, budget: usize) -> bool {
         let (id @ (client, request), index) = (waiter.id, self.pool_of(waiter.bytes));
         if self.holds(id, waiter.bytes) {
             return true;
@@ -286,23 +286,23 @@ impl<T: Default> SessionCache<T> {
     }
 
     /// Returns whether the session is known to have a later request. Reads and writes are numbered separately, so they are unordered.
-    pub fn is_superseded(&self, (client, request): (u64, u64)) -> bool {
+    pub(crate) fn is_superseded(&self, (client, request): (u64, u64)) -> bool {
         let waiting = self.pools.iter().filter_map(|pool| pool.waiting.request(client));
         waiting.chain(self.request(client)).any(|other| request & READ == other & READ && request < other)
     }
 
     #[inline]
-    pub fn has_waiting(&self) -> bool {
+    pub(crate) fn has_waiting(&self) -> bool {
         self.pools.iter().any(|pool| !pool.waiting.is_empty())
     }
 
     /// Returns whether a request is waiting, and records that its client still is.
-    pub fn on_retry(&mut self, now: u64, id: (u64, u64), from: SocketAddr) -> bool {
+    pub(crate) fn on_retry(&mut self, now: u64, id: (u64, u64), from: SocketAddr) -> bool {
         self.pools.iter_mut().any(|pool| pool.waiting.refresh(now, id, from))
     }
 
     /// Admits a waiting request, if there is room for it now.
-    pub fn admit_next(&mut self, now: u64, budget: usize) -> Option<Waiter> {
+    pub(crate) fn admit_next(&mut self, now: u64, budget: usize) -> Option<Waiter> {
         (0..self.pools.len()).find_map(|index| {
             let (silence_ns, pool) = (2 * self.stall_ns, &mut self.pools[index]);
             // The margin is for the replication of a command, and for the time before the request first arrived.

@@ -55,7 +55,7 @@ impl Default for Validator {
 }
 
 impl Validator {
-    pub fn with_secret(secret: u64) -> Self {
+    pub(crate) fn with_secret(secret: u64) -> Self {
         Self { valid_until: BTreeMap::new(), secret, draws: 0 }
     }
 

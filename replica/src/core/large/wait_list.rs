@@ -22,7 +22,7 @@ pub(in crate::core) enum Resume {
 }
 
 impl Resume {
-    pub fn read(query: &[u8]) -> Self {
+    pub(crate) fn read(query: &[u8]) -> Self {
         if query.len() <= QUERY_BYTES_MAX { Self::Read(query.to_vec()) } else { Self::Retry }
     }
 }
@@ -61,16 +61,16 @@ pub(super) struct WaitList {
 }
 
 impl WaitList {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
 
-    pub fn request(&self, client: u64) -> Option<u64> {
+    pub(crate) fn request(&self, client: u64) -> Option<u64> {
         self.by_client.get(&client).map(|entry| entry.waiter.id.1)
     }
 
     /// Appends a request. A retry keeps its position.
-    pub fn push(&mut self, now: u64, waiter: Waiter) {
+    pub(crate) fn push(&mut self, now: u64, waiter: Waiter) {
         if self.refresh(now, waiter.id, waiter.address) {
             return;
         }
@@ -88,19 +88,19 @@ impl WaitList {
     }
 
     /// Records a retry. Returns whether its request is in the list.
-    pub fn refresh(&mut self, now: u64, id: (u64, u64), from: SocketAddr) -> bool {
+    pub(crate) fn refresh(&mut self, now: u64, id: (u64, u64), from: SocketAddr) -> bool {
         let entry = self.by_client.get_mut(&id.0).filter(|entry| entry.waiter.id == id);
         entry.map(|entry| (entry.heard_at, entry.waiter.address) = (now, from)).is_some()
     }
 
-    pub fn remove(&mut self, client: u64) -> Option<Waiter> {
+    pub(crate) fn remove(&mut self, client: u64) -> Option<Waiter> {
         let entry = self.by_client.remove(&client)?;
         self.order.remove(&entry.position);
         Some(entry.waiter)
     }
 
     /// Shortens the waits, because a client had gone when its turn came. It may have crashed, or have a timeout of its own.
-    pub fn on_unused_turn(&mut self, now: u64, request_timeout_ns: u64) {
+    pub(crate) fn on_unused_turn(&mut self, now: u64, request_timeout_ns: u64) {
         self.patience = Some((self.patience_ns(now).min(request_timeout_ns) / 8 * 7, now));
     }
 
@@ -113,7 +113,7 @@ impl WaitList {
     /// a long queue would admit each request just before its client gives up, and none would finish.
     ///
     /// Drops requests without a retry for `silence_ns`.
-    pub fn peek(&mut self, now: u64, wait_ns_max: u64, silence_ns: u64) -> Option<&Waiter> {
+    pub(crate) fn peek(&mut self, now: u64, wait_ns_max: u64, silence_ns: u64) -> Option<&Waiter> {
         let earliest = now.saturating_sub(wait_ns_max.min(self.patience_ns(now)));
         loop {
             let (oldest, newest) = (self.order.values().next()?, self.order.values().next_back()?);

@@ -24,7 +24,8 @@ use super::state::State;
 use crate::wire::address::MemberAddress;
 use crate::wire::info::Version;
 use crate::wire::peer::PeerMessage;
-pub use status::{ChangeProgress, ChangeRejection, WaitReason};
+pub(crate) use requests::is_outdated;
+pub(crate) use status::{ChangeProgress, ChangeRejection, WaitReason};
 
 /// The change that a probe is for.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +35,7 @@ enum ProbePurpose {
 }
 
 #[derive(Debug, Default)]
-pub struct Membership {
+pub(crate) struct Membership {
     role_since: u64,
     /// The op number and deadline of each pending probe.
     probes: BTreeMap<ProbePurpose, (OpNumber, u64)>,
@@ -43,64 +44,63 @@ pub struct Membership {
     gossip_at: u64,
     /// A change is about to be ordered until this time, or was ordered as this op (D22).
     syncs_until: (u64, OpNumber),
-    pub requests: requests::Requests,
 }
 
 impl Membership {
     /// Discards pending probes after a role change.
-    pub fn reset(&mut self, now: u64) {
+    pub(crate) fn reset(&mut self, now: u64) {
         self.role_since = now;
         self.probes.clear();
         self.syncs_until = Default::default();
     }
 
     /// Records that this leader has ordered a change as `op`.
-    pub fn on_ordered(&mut self, op: OpNumber) {
+    pub(crate) fn on_ordered(&mut self, op: OpNumber) {
         self.syncs_until = (0, op);
     }
 
     /// Whether a leader in `process` mode commits only synced ops, because of a change (D22).
-    pub fn commits_after_sync(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
+    pub(crate) fn commits_after_sync(&self, ctx: &Context, state: &State) -> bool {
         let (time, op) = self.syncs_until;
         (ctx.now < time || state.commit() < op)
-            && peers.report_syncs(ctx, state)
+            && state.syncs_in_background()
             && !ctx.planted(PlantedBug::ChangeCommitsBeforeSync)
     }
 
-    pub fn deadline(&self, state: &State) -> u64 {
+    pub(crate) fn deadline(&self, state: &State) -> u64 {
         if state.meta().addresses.is_empty() { NEVER } else { self.gossip_at }
     }
 
-    /// Periodically broadcasts a checksum of the member addresses (`Places`). A member that missed an address
+    /// Periodically broadcasts a checksum of the member addresses (`AddressDigest`). A member that missed an address
     /// change may no longer hear the leader, and learns the change this way.
-    pub fn tick(&mut self, ctx: &mut Context, state: &State) {
+    pub(crate) fn tick(&mut self, ctx: &mut Context, state: &State) {
         if ctx.now >= self.deadline(state) {
             self.gossip_at = ctx.now + ctx.config.hello_max_ns;
-            ctx.broadcast(&PeerMessage::Places { sum: state.meta().addresses.sum() });
+            ctx.broadcast(&PeerMessage::AddressDigest { sum: state.meta().addresses.sum() });
         }
     }
 
-    /// Handles a peer's address checksum. If it differs from ours, sends the peer each known address (`Place`).
-    pub fn on_gossip(ctx: &mut Context, state: &State, from: ReplicaId, their_checksum: u64) {
+    /// Handles a peer's address checksum. If it differs from ours, sends the peer each known address (`Address`).
+    pub(crate) fn on_gossip(ctx: &mut Context, state: &State, from: ReplicaId, their_checksum: u64) {
         let addresses = &state.meta().addresses;
         if their_checksum != addresses.sum() {
-            addresses.iter().for_each(|entry| ctx.send(from, PeerMessage::Place(*entry)));
+            addresses.iter().for_each(|entry| ctx.send(from, PeerMessage::Address(*entry)));
         }
         if their_checksum > addresses.sum() {
-            ctx.send(from, PeerMessage::Places { sum: addresses.sum() });
+            ctx.send(from, PeerMessage::AddressDigest { sum: addresses.sum() });
         }
     }
 }
 
 /// The leader's next step.
-pub enum Change {
+pub(crate) enum Change {
     Voters(ReplicaSet),
     Address(MemberAddress),
     Version,
 }
 
 /// The reason why the leader cannot append the change now.
-pub enum Blocked {
+pub(crate) enum Blocked {
     Status(ChangeProgress),
     /// The leader has to start a leadership transfer first.
     Transfer(WaitReason),
@@ -121,7 +121,7 @@ fn refuse_if(condition: bool, reason: ChangeRejection) -> Plan<()> {
 }
 
 /// Plans one step of a change at the leader.
-pub struct Planner<'a> {
+pub(crate) struct Planner<'a> {
     pub membership: &'a mut Membership,
     pub ctx: &'a mut Context,
     pub state: &'a State,
@@ -135,7 +135,7 @@ pub struct Planner<'a> {
 
 impl Planner<'_> {
     /// Promotes a learner or demotes a voter.
-    pub fn set_vote(mut self, member: ReplicaId, is_voter: bool) -> Plan {
+    pub(crate) fn set_vote(mut self, member: ReplicaId, is_voter: bool) -> Plan {
         refuse_if(!self.peers.contains(member), ChangeRejection::Unknown(member))?;
         if is_voter {
             self.require_not_removed(member)?;
@@ -183,7 +183,7 @@ impl Planner<'_> {
     }
 
     /// Changes a member's address, or adds a learner with the next free ID.
-    pub fn set_address(mut self, member: ReplicaId, from: Option<SocketAddr>, to: SocketAddr) -> Plan {
+    pub(crate) fn set_address(mut self, member: ReplicaId, from: Option<SocketAddr>, to: SocketAddr) -> Plan {
         let (next, addresses) = (self.ctx.config.member_count(), &self.state.meta().addresses);
         refuse_if(member.index() > next.min(MEMBERS_MAX - 1), ChangeRejection::NotNext { member, next })?;
         self.require_not_removed(member)?;
@@ -207,7 +207,7 @@ impl Planner<'_> {
 
     /// Removes a member permanently. A voter is demoted first, and keeps receiving messages until the
     /// demotion has committed (M9).
-    pub fn remove(mut self, member: ReplicaId, address: Option<SocketAddr>) -> Plan {
+    pub(crate) fn remove(mut self, member: ReplicaId, address: Option<SocketAddr>) -> Plan {
         let next = self.ctx.config.member_count();
         let Some(address) = address else {
             return report(ChangeProgress::Refused(ChangeRejection::NotNext { member, next }));
@@ -235,7 +235,7 @@ impl Planner<'_> {
     }
 
     /// Moves the group to the latest protocol version (M8). Learners that are down are not waited for, so that they can be removed.
-    pub fn upgrade(mut self) -> Plan {
+    pub(crate) fn upgrade(mut self) -> Plan {
         let (me, voters) = (self.ctx.config.me, self.state.voters());
         if self.state.version() < Version::LATEST {
             self.require_version(
@@ -328,8 +328,7 @@ impl Planner<'_> {
         let rejection = self
             .missing_quorum(voters, if voters.contains(member) { confirmed.with(member) } else { confirmed });
         rejection.map_or(Ok(()), |rejection| refuse_if(timed_out, rejection))?;
-        // `RollCall` means that the leader is waiting for acks of the probe.
-        wait_if(rejection.is_some() || (awaits_member && !confirmed.contains(member)), WaitReason::RollCall)?;
+        wait_if(rejection.is_some() || (awaits_member && !confirmed.contains(member)), WaitReason::Probing)?;
         self.membership.probes.remove(&ProbePurpose::Vote(member));
         Ok(())
     }
@@ -340,7 +339,7 @@ impl Planner<'_> {
         let (confirmed, timed_out) = self.poll_probe(ProbePurpose::Move(member));
         if !voters.is_quorum(confirmed.without(member)) {
             return refuse_if(timed_out, ChangeRejection::Needed(member))
-                .and(wait_if(true, WaitReason::RollCall));
+                .and(wait_if(true, WaitReason::Probing));
         }
         // The probe stays valid while the operator stops the member.
         let deadline = self.ctx.now + self.ctx.config.step_down_ns;
@@ -386,7 +385,7 @@ impl Planner<'_> {
         let Self { membership, ctx, state, peers, .. } = self;
         membership.syncs_until.0 = ctx.now + ctx.config.step_down_ns;
         wait_if(
-            membership.commits_after_sync(ctx, state, peers) && peers.quorum_synced(state) < state.commit(),
+            membership.commits_after_sync(ctx, state) && peers.quorum_synced(state) < state.commit(),
             WaitReason::Commit,
         )
     }

@@ -44,7 +44,7 @@ pub enum WaitReason {
     Others,
     /// The leader is waiting for members to acknowledge a liveness probe.
     #[error("waiting for the members to acknowledge a new op")]
-    RollCall,
+    Probing,
     /// The leader is being demoted, and has to transfer leadership first.
     #[error("replica {0} is the leader, and is transferring leadership first")]
     Successor(ReplicaId),

@@ -6,13 +6,12 @@ use crate::core::plant::PlantedBug;
 use crate::core::sessions::{Caller, Dedup, EarlyWrite};
 use crate::core::{Replica, Warning};
 use crate::machine::StateMachine;
-use crate::wire::info::Version;
 use crate::wire::message::{ClientReply, Conditions, ReplyStatus};
 
 /// Statistics of the state size limit. The leader rejects writes that could make the state larger than a
 /// voter can hold. Rejected writes are never logged, so replicas stay identical even if their limits differ.
 #[derive(Debug, Default)]
-pub struct Quota {
+pub(crate) struct Quota {
     pub refused_writes: u64,
     is_reported: bool,
 }
@@ -88,9 +87,10 @@ impl<M: StateMachine> Replica<M> {
         conditions: Conditions,
     ) -> Option<Admission> {
         let Self { ctx, state, sessions, .. } = self;
-        if let Some(view) = conditions.view.filter(|view| {
-            *view != state.view() && !ctx.planted(PlantedBug::FencedWriteAdmittedInAnyView)
-        }) {
+        if let Some(view) = conditions
+            .view
+            .filter(|view| *view != state.view() && !ctx.planted(PlantedBug::FencedWriteAdmittedInAnyView))
+        {
             // Until an op of this view is applied, an earlier transmission of the write that the old leader
             // accepted can still take effect.
             let is_final = state.applied() > self.leader.view_start(state).length
@@ -113,18 +113,9 @@ impl<M: StateMachine> Replica<M> {
         Some(Admission::Postponed)
     }
 
-    /// Upgrades the protocol for a version-gated write. A member that supports only version 1 would apply the
-    /// write as an error and diverge, so the group first moves to a view that excludes such members. If the
-    /// group still runs version 1, the write is rejected unless all known members support version 2.
+    /// Upgrades the protocol for a version-gated write. The group first moves to a view that excludes release 0.1.0,
+    /// which would apply the write as an error and diverge.
     fn upgrade_protocol_for_write(&mut self, caller: Caller) {
-        let unconfirmed = self
-            .peers
-            .matching(|peer| peer.is_known() && !peer.supports(Version::RECONFIGURATION))
-            .without(self.ctx.config.me);
-        if self.state.version() < Version::RECONFIGURATION && !unconfirmed.is_empty() {
-            unconfirmed.iter().for_each(|member| self.ctx.send_hello(member));
-            return self.reply_bad_request(caller);
-        }
         self.start_internal_transfer();
         if !self.hold_for_successor(caller) {
             self.reply_try_again(caller);

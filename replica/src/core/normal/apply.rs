@@ -14,14 +14,24 @@ use crate::wire::message::{ClientReply, ReplyStatus};
 const QUICK_JOB_NS: u64 = 2_000_000;
 
 impl<M: StateMachine> Replica<M> {
-    /// Leaves ops, reads and snapshots to jobs that the driver takes with [`Self::start_job`], instead of running them inline.
-    pub(crate) fn enable_external_jobs(&mut self, polls_restores: bool) {
-        (self.ctx.external_jobs, self.ctx.polls_restores) = (true, polls_restores);
+    /// Lets the core poll the threads that restore and hash the state, instead of waiting for them.
+    pub(crate) fn poll_background_threads(&mut self) {
+        self.ctx.polls_restores = true;
+    }
+
+    /// Runs jobs on this thread, until there is no work left.
+    pub fn run_jobs(&mut self) {
+        while self.has_job()
+            && let Some(mut job) = self.start_job(self.ctx.now)
+        {
+            job.run(&mut || true);
+            self.finish_job(self.ctx.now, job);
+        }
     }
 
     #[inline]
     pub(crate) fn has_job(&self) -> bool {
-        self.ctx.external_jobs && self.executor.has_work(&self.state)
+        self.executor.has_work(&self.state)
     }
 
     /// Returns a job that holds the state and any pending work, or `None` while another job is running.
@@ -34,7 +44,7 @@ impl<M: StateMachine> Replica<M> {
 
     pub(crate) fn finish_job(&mut self, now: u64, job: Box<Job<M>>) {
         self.ctx.advance(now);
-        self.executor.return_job(&self.ctx, &self.state, job);
+        self.executor.return_job(&self.state, job);
         let ops = self.executor.outcome().0.0 - self.state.applied().0;
         self.backlog.on_finished(self.ctx.now, ops);
         self.deliver_results();
@@ -62,32 +72,10 @@ impl<M: StateMachine> Replica<M> {
         self.executor.fill_job(&self.state, || self.peers.client_result_bytes()).filter(|_| is_alive)
     }
 
-    /// Applies newly committed ops, unless the driver runs the jobs. Call this when the commit number has advanced.
-    pub(super) fn apply_committed(&mut self) {
-        while !self.ctx.external_jobs
-            && self.state.applied() < self.state.commit()
-            && let Some(job) = self.fill_job()
-        {
-            job.apply(&mut || true);
-            self.deliver_results();
-        }
+    /// Call this when the commit number has advanced. The next job applies the ops.
+    pub(super) fn on_committed(&mut self) {
         if self.state.role() != Role::Stopped {
             self.adopt_membership();
-        }
-    }
-
-    /// Returns whether reads are queued that the core has to run inline.
-    pub(in crate::core) fn has_inline_reads(&self) -> bool {
-        !self.ctx.external_jobs && self.executor.queued_reads() > 0
-    }
-
-    /// Runs the queued reads, unless the driver runs the jobs.
-    pub(in crate::core) fn run_reads(&mut self) {
-        if self.has_inline_reads()
-            && let Some(job) = self.fill_job()
-        {
-            job.read(&mut || true);
-            self.deliver_results();
         }
     }
 
@@ -170,8 +158,7 @@ impl<M: StateMachine> Replica<M> {
                 if kind == ReadKind::Leader && is_quick {
                     self.reads.cache.on_answered(ctx, caller, &read.query);
                 }
-                // `reads_by_tails` counts quorum reads.
-                ctx.counters.reads_by_tails += u64::from(kind == ReadKind::Quorum);
+                ctx.counters.quorum_reads += u64::from(kind == ReadKind::Quorum);
                 caller.reply(ctx, state, ReplyStatus::Ok, result);
             }
         }

@@ -7,7 +7,7 @@ use crate::core::context::NEVER;
 
 /// The check-quorum timer. In its methods, `heard_at` returns when the leader last heard from a quorum.
 #[derive(Debug)]
-pub struct CheckQuorum {
+pub(crate) struct CheckQuorum {
     ping_at: u64,
     /// When the first unanswered ping was sent. The timeout counts from here, so that a leader whose process
     /// was paused sends pings before it steps down.
@@ -15,21 +15,21 @@ pub struct CheckQuorum {
 }
 
 impl CheckQuorum {
-    pub fn new(start: u64, timeout: u64) -> Self {
+    pub(crate) fn new(start: u64, timeout: u64) -> Self {
         Self { ping_at: start + timeout / 2, pinging_since: NEVER }
     }
 
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.ping_at
     }
 
     /// Returns whether a quorum is reachable. This is assumed until the first ping has had time to be answered.
-    pub fn has_quorum(&self, now: u64, timeout: u64, heard_at: impl FnOnce() -> u64) -> bool {
+    pub(crate) fn has_quorum(&self, now: u64, timeout: u64, heard_at: impl FnOnce() -> u64) -> bool {
         now < self.pinging_since.saturating_add(timeout / 8) || heard_at() >= self.pinging_since
     }
 
     /// Returns whether to ping, and whether the quorum is lost.
-    pub fn tick(&mut self, now: u64, timeout: u64, heard_at: impl FnOnce() -> u64) -> (bool, bool) {
+    pub(crate) fn tick(&mut self, now: u64, timeout: u64, heard_at: impl FnOnce() -> u64) -> (bool, bool) {
         if now < self.ping_at {
             return (false, false);
         }

@@ -10,7 +10,7 @@ const REQUESTS_MAX: usize = 1 << 15;
 const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Default)]
-pub struct Deferred {
+pub(crate) struct Deferred {
     queue: VecDeque<(Caller, Vec<u8>, Option<Conditions>)>,
     /// The requests in the queue that still need a reply.
     unanswered: BTreeSet<(u64, u64)>,
@@ -19,7 +19,7 @@ pub struct Deferred {
 
 impl Deferred {
     /// Queues a request unless it is already queued. Returns false if the queue is full.
-    pub fn push(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> bool {
+    pub(crate) fn push(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> bool {
         let has_room = self.queue.len() < REQUESTS_MAX && self.bytes + command.len() <= BYTES_MAX;
         if has_room && self.unanswered.insert(caller.id()) {
             self.bytes += command.len();
@@ -30,12 +30,12 @@ impl Deferred {
 
     /// Drops a queued retry, because the job has answered the original request.
     #[inline]
-    pub fn discard(&mut self, caller: Caller) {
+    pub(crate) fn discard(&mut self, caller: Caller) {
         self.unanswered.remove(&caller.id());
     }
 
     #[inline]
-    pub fn pop(&mut self) -> Option<(Caller, Vec<u8>, Option<Conditions>)> {
+    pub(crate) fn pop(&mut self) -> Option<(Caller, Vec<u8>, Option<Conditions>)> {
         loop {
             let (caller, command, conditions) = self.queue.pop_front()?;
             self.bytes -= command.len();

@@ -19,7 +19,7 @@ const WARNING_INTERVAL_NS: u64 = 60_000_000_000;
 
 /// Whether this replica differs from its leader.
 #[derive(Debug, Default)]
-pub struct Divergence {
+pub(crate) struct Divergence {
     /// The ops at which the response fingerprints and the state digests, respectively, were found to differ.
     responses_differ_at: Option<OpNumber>,
     state_differs_at: Option<OpNumber>,
@@ -29,11 +29,11 @@ pub struct Divergence {
 }
 
 impl Divergence {
-    pub fn since(&self) -> Option<OpNumber> {
+    pub(crate) fn since(&self) -> Option<OpNumber> {
         self.responses_differ_at.into_iter().chain(self.state_differs_at).min()
     }
 
-    pub fn on_responses_differ(
+    pub(crate) fn on_responses_differ(
         &mut self,
         ctx: &mut Context,
         leader: ReplicaId,
@@ -53,7 +53,7 @@ impl Divergence {
     }
 
     /// Emits a warning that is due. Returns whether the responses are known to differ.
-    pub fn poll_responses(&mut self, ctx: &mut Context) -> bool {
+    pub(crate) fn poll_responses(&mut self, ctx: &mut Context) -> bool {
         if let Some(warning) = self.pending_warning.take_if(|_| ctx.now >= self.warn_at) {
             (self.warn_at, self.has_warned) = (ctx.now + WARNING_INTERVAL_NS, true);
             ctx.warn(warning);
@@ -61,21 +61,21 @@ impl Divergence {
         self.responses_differ_at.is_some()
     }
 
-    pub fn on_responses_agree(&mut self, ctx: &mut Context, op: OpNumber) {
+    pub(crate) fn on_responses_agree(&mut self, ctx: &mut Context, op: OpNumber) {
         if self.responses_differ_at.take_if(|since| op >= *since).is_some() {
             self.pending_warning = None;
             self.report_if_clear(ctx);
         }
     }
 
-    pub fn on_states_differ(&mut self, ctx: &mut Context, leader: ReplicaId, op: OpNumber) {
+    pub(crate) fn on_states_differ(&mut self, ctx: &mut Context, leader: ReplicaId, op: OpNumber) {
         if self.state_differs_at.is_none() {
             (self.state_differs_at, self.has_warned) = (Some(op), true);
             ctx.report(ReplicaEvent::StateDiffers { leader, op });
         }
     }
 
-    pub fn on_states_agree(&mut self, ctx: &mut Context) {
+    pub(crate) fn on_states_agree(&mut self, ctx: &mut Context) {
         self.state_differs_at = None;
         self.report_if_clear(ctx);
     }
@@ -88,7 +88,7 @@ impl Divergence {
 }
 
 /// Returns a message with the fingerprint after `op`, or with the oldest retained fingerprint if that of `op` was discarded.
-pub fn fingerprint(service: &Service<impl StateMachine>, op: OpNumber) -> Option<PeerMessage> {
+pub(crate) fn fingerprint(service: &Service<impl StateMachine>, op: OpNumber) -> Option<PeerMessage> {
     let oldest = service.oldest_fingerprint();
     Some(PeerMessage::Fingerprint {
         op: op.max(oldest),
@@ -98,7 +98,7 @@ pub fn fingerprint(service: &Service<impl StateMachine>, op: OpNumber) -> Option
 }
 
 #[derive(Debug, Default)]
-pub struct FingerprintBroadcaster {
+pub(crate) struct FingerprintBroadcaster {
     sent: OpNumber,
     /// The op whose fingerprint is broadcast next. The leader applied it one interval ago, so the followers
     /// should have applied it too.
@@ -107,7 +107,12 @@ pub struct FingerprintBroadcaster {
 }
 
 impl FingerprintBroadcaster {
-    pub fn tick(&mut self, ctx: &mut Context, service: &Service<impl StateMachine>, applied: OpNumber) {
+    pub(crate) fn tick(
+        &mut self,
+        ctx: &mut Context,
+        service: &Service<impl StateMachine>,
+        applied: OpNumber,
+    ) {
         if ctx.now >= self.due_at {
             if self.next > self.sent
                 && let Some(message) = fingerprint(service, self.next)
@@ -124,13 +129,13 @@ impl FingerprintBroadcaster {
 }
 
 #[derive(Debug, Default)]
-pub struct Bisection {
+pub(crate) struct Bisection {
     last_matching: OpNumber,
     first_differing: Option<OpNumber>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     Nothing,
     Query(OpNumber),
     Found { last_matching: OpNumber, first_differing: OpNumber },
@@ -138,18 +143,18 @@ pub enum Step {
 
 impl Bisection {
     /// Starts a bisection that ignores the ops up to `last_matching`.
-    pub fn after(last_matching: OpNumber) -> Self {
+    pub(crate) fn after(last_matching: OpNumber) -> Self {
         Self { last_matching, first_differing: None }
     }
 
     /// Whether no fingerprint has been compared yet.
-    pub fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.last_matching == OpNumber(0) && self.first_differing.is_none()
     }
 
     /// Records the comparison of the fingerprints after `op`, and returns the next step. `equal` is `None` if
     /// this replica has no fingerprint for `op`. `oldest` is the first op for which both replicas retain one.
-    pub fn record(&mut self, op: OpNumber, equal: Option<bool>, oldest: OpNumber) -> Step {
+    pub(crate) fn record(&mut self, op: OpNumber, equal: Option<bool>, oldest: OpNumber) -> Step {
         let is_in_range = op > self.last_matching
             && self.first_differing.is_none_or(|first_differing| op < first_differing);
         match equal {

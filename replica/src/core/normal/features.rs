@@ -13,7 +13,7 @@ use crate::wire::message::{ClientReply, ReplyStatus};
 use crate::wire::peer::PeerMessage;
 
 #[derive(Debug, Default)]
-pub struct Features {
+pub(crate) struct Features {
     announce_at: u64,
     /// Whether any member has ever had a level.
     is_used: bool,

@@ -2,8 +2,7 @@
 //!
 //! The fast path has already logged and acknowledged each batch. The follower reports a gap immediately. If
 //! it knows of ops that have not arrived, it requests them with exponential backoff, and the leader uses the
-//! round-trip time to decide whether they were lost. A leader that runs an older release needs a separate
-//! request for each range of ops.
+//! round-trip time to decide whether they were lost.
 
 use std::ops::RangeInclusive;
 
@@ -16,11 +15,10 @@ use crate::core::plant::PlantedBug;
 use crate::core::transfer::{Chunk, ChunkResult, Download};
 use crate::core::{Context, Intent, NEVER, Replica, ReplicaEvent, Role, State};
 use crate::machine::StateMachine;
-use crate::wire::compat::STREAMS_LOG;
 use crate::wire::peer::PeerMessage;
 
 #[derive(Debug, Default)]
-pub struct Follower {
+pub(crate) struct Follower {
     /// The highest commit number received from the leader. It may be beyond the end of the local log.
     leader_commit: OpNumber,
     /// The highest op known to exist.
@@ -40,19 +38,19 @@ pub struct Follower {
 }
 
 impl Follower {
-    pub fn new(ctx: &Context) -> Self {
+    pub(crate) fn new(ctx: &Context) -> Self {
         Self { retry_at: NEVER, retry_ns: ctx.config.repair_retry_ns, ..Self::default() }
     }
 
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.download.as_ref().map_or(self.retry_at, Download::deadline)
     }
 
-    pub fn download(&self) -> Option<&Download> {
+    pub(crate) fn download(&self) -> Option<&Download> {
         self.download.as_ref()
     }
 
-    pub fn tick(&mut self, ctx: &mut Context, state: &State) {
+    pub(crate) fn tick(&mut self, ctx: &mut Context, state: &State) {
         if ctx.now >= self.deadline() {
             self.retry_ns = (self.retry_ns * 2).min(ctx.config.resend_max_ns);
             self.request_missing(ctx, state);
@@ -86,7 +84,7 @@ impl Follower {
 
     /// Starts fetching a snapshot if the leader's log, which starts at `oldest`, no longer holds the missing
     /// ops. If the leader was responding to an outdated request, the snapshot is discarded later.
-    pub fn on_compacted(&mut self, ctx: &mut Context, state: &State, oldest: OpNumber) {
+    pub(crate) fn on_compacted(&mut self, ctx: &mut Context, state: &State, oldest: OpNumber) {
         if oldest <= state.last_op().next() {
             ctx.ignore();
         } else if self.download.is_none() {
@@ -128,10 +126,7 @@ impl<M: StateMachine> Replica<M> {
         self.store_last_batch();
         let follower = &mut self.follower;
         if follower.retry_at != NEVER {
-            let is_answered = follower.requested > OpNumber(0) && last >= follower.requested;
-            if last >= follower.highest_known
-                || (is_answered && !self.peers[self.state.leader()].supports(STREAMS_LOG))
-            {
+            if last >= follower.highest_known {
                 follower.request_missing(&mut self.ctx, &self.state);
             } else {
                 follower.reset_backoff(&self.ctx);
@@ -156,7 +151,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if state.commit_to(follower.leader_commit) {
             self.election.reset_backoff();
-            self.apply_committed();
+            self.on_committed();
             self.compact_as_follower();
         }
     }
@@ -172,23 +167,15 @@ impl<M: StateMachine> Replica<M> {
             return self.ctx.ignore();
         }
         self.follower.highest_known = self.follower.highest_known.max(gap_end);
-        if self.peers[self.state.leader()].supports(STREAMS_LOG) {
-            (self.follower.gap_end, self.follower.requested) = (gap_end, gap_end);
-            self.follower.reset_backoff(&self.ctx);
-            self.report_gap(last_op.next()..=gap_end);
-        } else if self.follower.requested <= last_op.max(self.state.last_op()) {
-            // No outstanding request covers the start of the gap. If one did, its response would trigger the next request.
-            self.follower.request_missing(&mut self.ctx, &self.state);
-        }
+        (self.follower.gap_end, self.follower.requested) = (gap_end, gap_end);
+        self.follower.reset_backoff(&self.ctx);
+        self.report_gap(last_op.next()..=gap_end);
     }
 
     /// Tells the leader that these ops are missing although a later one has arrived.
     pub(crate) fn report_gap(&mut self, gap: RangeInclusive<OpNumber>) {
         let Self { ctx, state, follower, .. } = self;
-        if state.is_follower()
-            && follower.download.is_none()
-            && self.peers[state.leader()].supports(STREAMS_LOG)
-        {
+        if state.is_follower() && follower.download.is_none() {
             let (last_op, after, upto) = (state.last_op(), OpNumber(gap.start().0 - 1), *gap.end());
             ctx.counters.repairs_asked += 1;
             ctx.send(state.leader(), PeerMessage::Nack { view: state.view(), have: last_op, after, upto });
@@ -215,8 +202,7 @@ impl<M: StateMachine> Replica<M> {
                 follower.request_missing(ctx, state);
             }
             Some(ChunkResult::Complete(snapshot))
-                if snapshot.op() > state.last_op()
-                    || ctx.planted(PlantedBug::ShortNewStateTruncatesLog) =>
+                if snapshot.op() > state.last_op() || ctx.planted(PlantedBug::ShortNewStateTruncatesLog) =>
             {
                 follower.download = None;
                 self.freeze_for(Intent::CatchUp { snapshot });
@@ -264,11 +250,11 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Requests the cluster ID from the leader if it is unknown, in a `Founding` message with `asks` set. The
+    /// Requests the cluster ID from the leader if it is unknown, in a `ClusterId` message with `asks` set. The
     /// ID derives from op 1, which a follower that started from a snapshot never applies.
     pub(in crate::core) fn request_cluster_id(&mut self) {
         if self.state.meta().cluster_id() == 0 {
-            self.ctx.send(self.state.leader(), PeerMessage::Founding { number: 0, answers: 0, asks: true });
+            self.ctx.send(self.state.leader(), PeerMessage::ClusterId { number: 0, answers: 0, asks: true });
         }
     }
 }

@@ -27,7 +27,7 @@ const RECLAIM_OPS: u64 = 64;
 const LAGGING_NOTICES: u64 = 10;
 
 #[derive(Debug)]
-pub struct Leader {
+pub(crate) struct Leader {
     start: ViewStart,
     /// The last op of the log when this replica became leader.
     pub(super) inherited_op: OpNumber,
@@ -51,7 +51,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    pub fn new(ctx: &Context, state: &State) -> Self {
+    pub(crate) fn new(ctx: &Context, state: &State) -> Self {
         let last_op = state.last_op();
         Self {
             start: ViewStart { origin: state.view(), length: last_op, last_op, commit: OpNumber(0) },
@@ -70,25 +70,25 @@ impl Leader {
         }
     }
 
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.notice_at.min(self.heartbeat_at).min(self.check_quorum.deadline()).min(self.compact_at)
     }
 
     /// Returns the contents of a StartView: the log with which the view started (its last normal view,
     /// `origin`, and its `length`), and the current last op and commit number.
-    pub fn view_start(&self, state: &State) -> ViewStart {
+    pub(crate) fn view_start(&self, state: &State) -> ViewStart {
         ViewStart { last_op: state.last_op(), commit: state.last_applied_batch(), ..self.start }
     }
 
-    pub fn has_quorum(&self, ctx: &Context, heard_at: impl FnOnce() -> u64) -> bool {
+    pub(crate) fn has_quorum(&self, ctx: &Context, heard_at: impl FnOnce() -> u64) -> bool {
         self.check_quorum.has_quorum(ctx.now, ctx.config.step_down_ns, heard_at)
     }
 
-    pub fn heartbeat_now(&mut self, now: u64) {
+    pub(crate) fn heartbeat_now(&mut self, now: u64) {
         self.notice_at = self.notice_at.min(now);
     }
 
-    pub fn schedule_commit_notice(&mut self, ctx: &Context) {
+    pub(crate) fn schedule_commit_notice(&mut self, ctx: &Context) {
         if self.notice_at == NEVER {
             let factor = if self.piggybacked_notices >= BUSY_NOTICES { BUSY_DELAY_FACTOR } else { 1 };
             self.notice_at = ctx.now + factor * ctx.config.commit_notice_delay_ns;
@@ -105,7 +105,7 @@ impl<M: StateMachine> Replica<M> {
     /// Announces the view after an election. `sync_ns` is the extra time that followers get to store the view's log.
     pub(in crate::core) fn start_view(&mut self, start: ViewStart, sync_ns: u64) {
         self.state.commit_to(start.commit);
-        self.apply_committed();
+        self.on_committed();
         let Self { ctx, state, leader, .. } = self;
         if state.is_leader() {
             (leader.start, leader.catching_up_at) = (start, ctx.now + sync_ns);
@@ -192,10 +192,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn reclaim_ops(&self, time_ms: u64) -> u64 {
-        let service = self
-            .executor
-            .service()
-            .filter(|_| !self.ctx.planted(PlantedBug::OnlyTrafficReclaimsExpiredKeys));
+        let service =
+            self.executor.service().filter(|_| !self.ctx.planted(PlantedBug::OnlyTrafficReclaimsExpiredKeys));
         service.map_or(0, |service| service.machine().reclaim_ops(time_ms))
     }
 
@@ -250,7 +248,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         let mut op = leader.quorum_op.min(state.stored_op());
-        if self.membership.commits_after_sync(ctx, state, peers) {
+        if self.membership.commits_after_sync(ctx, state) {
             op = op.min(peers.quorum_synced(state));
         }
         if !state.commit_to(op) {
@@ -259,7 +257,7 @@ impl<M: StateMachine> Replica<M> {
         self.election.reset_backoff();
         self.pipeline.on_commit(ctx.now, state.commit(), &mut self.latencies);
         leader.schedule_commit_notice(ctx);
-        self.apply_committed();
+        self.on_committed();
         self.answer_reads(false);
     }
 

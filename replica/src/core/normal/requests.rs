@@ -14,8 +14,8 @@ use crate::core::{Replica, Role};
 use crate::machine::{Invalidations, RequestKind, StateMachine};
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{
-    CHUNK_HEADER_BYTES, ClientReply, ClientRequest, Conditions, Fragment, FragmentAck, LOCAL, Packet, READ,
-    ReplyStatus, SnapshotChunk, SnapshotRequest,
+    CHUNK_HEADER_BYTES, ClientReply, ClientRequest, Conditions, Fragment, FragmentAck, LOCAL, READ,
+    ReplyStatus, SnapshotChunk, SnapshotRequest, Write,
 };
 use crate::wire::sync::SYNC;
 
@@ -34,18 +34,18 @@ impl<M: StateMachine> Replica<M> {
         self.route_fragment(now, from, fragment, None);
     }
 
-    /// Handles a conditional write or a fragment of one. Returns false for any other datagram.
-    pub(crate) fn on_conditional(&mut self, now: u64, from: SocketAddr, datagram: &[u8]) -> bool {
-        match Conditions::parse(datagram) {
-            Some((conditions, Packet::Request(request))) => {
-                self.route_request(now, from, request, Some(&conditions))
-            }
-            Some((conditions, Packet::Part(fragment))) => {
-                self.route_fragment(now, from, fragment, Some(&conditions))
-            }
-            _ => return false,
+    /// Handles a conditional write or a fragment of one.
+    pub(crate) fn on_conditional(
+        &mut self,
+        now: u64,
+        from: SocketAddr,
+        conditions: &Conditions,
+        write: Write<'_>,
+    ) {
+        match write {
+            Write::Request(request) => self.route_request(now, from, request, Some(conditions)),
+            Write::Fragment(fragment) => self.route_fragment(now, from, fragment, Some(conditions)),
         }
-        true
     }
 
     fn route_request(
@@ -328,7 +328,6 @@ impl<M: StateMachine> Replica<M> {
         {
             let (query, time_ms) = (ctx.payloads.copy(query), self.time.extrapolated_ms(ctx.now));
             ready.push_back(Read { kind: ReadKind::Stale, caller, query, time_ms });
-            self.run_reads();
             return true;
         }
         false
@@ -345,7 +344,6 @@ impl<M: StateMachine> Replica<M> {
         if let Some((ready, _)) = self.executor.reads().filter(|(ready, _)| ready.is_empty()) {
             let time_ms = self.time.extrapolated_ms(self.ctx.now);
             self.reads.quorum.release(&mut self.ctx, &self.state, ready, time_ms);
-            self.run_reads();
         }
         self.reads.quorum.send_query(&mut self.ctx, &self.state);
     }
@@ -367,7 +365,6 @@ impl<M: StateMachine> Replica<M> {
             && ready.iter().all(|read| read.kind != ReadKind::Leader)
         {
             self.reads.leader.release(&self.ctx, &self.state, (ready, machine), now_ms, has_lease);
-            self.run_reads();
         }
     }
 
@@ -392,7 +389,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns the number of linearizable reads so far, as a leader or a follower.
     pub(crate) fn reads_accepted(&self) -> u64 {
-        self.ctx.counters.reads + self.ctx.counters.reads_by_tails
+        self.ctx.counters.reads + self.ctx.counters.quorum_reads
     }
 
     /// Returns whether reads are waiting at this leader.
@@ -402,8 +399,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether the lease is in use and needs [`Self::on_acked`] for its renewal.
     pub fn awaits_acks(&self) -> bool {
-        // The kernel read cache (`kernel_answers`) also relies on the lease.
-        (self.has_reads() || self.ctx.config.kernel_answers)
+        // The kernel read cache (`has_read_cache`) also relies on the lease.
+        (self.has_reads() || self.ctx.config.has_read_cache)
             && self.reads.lease.applied_renewal(&self.ctx, &self.state).is_some()
     }
 
@@ -472,7 +469,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Sets whether the kernel read cache is available. It is unavailable while traffic is encrypted or clients need a key.
     pub(crate) fn set_kernel_reads(&mut self, enabled: bool) {
-        self.ctx.config.kernel_answers = enabled;
+        self.ctx.config.has_read_cache = enabled;
         self.take_cache_fills();
     }
 

@@ -39,18 +39,18 @@ pub(super) struct SyncRace {
 }
 
 impl SyncRace {
-    pub fn on_sent(&mut self, now: u64, op: OpNumber) {
+    pub(crate) fn on_sent(&mut self, now: u64, op: OpNumber) {
         self.sample.get_or_insert(Sample { op, sent_at: now, first_ack: None });
     }
 
-    pub fn on_acked(&mut self, now: u64, voter: ReplicaId, op: OpNumber) {
+    pub(crate) fn on_acked(&mut self, now: u64, voter: ReplicaId, op: OpNumber) {
         if let Some(sample) = self.sample.as_mut().filter(|sample| op >= sample.op) {
             sample.first_ack.get_or_insert((voter, now));
         }
     }
 
     /// Handles the leader's own sync of the ops up to `op`, when a quorum has acknowledged those up to `quorum_op`.
-    pub fn on_synced(&mut self, ctx: &Context, op: OpNumber, quorum_op: OpNumber) {
+    pub(crate) fn on_synced(&mut self, ctx: &Context, op: OpNumber, quorum_op: OpNumber) {
         let Some(sample) = self.sample.take_if(|sample| op >= sample.op) else { return };
         let own_ns = ctx.now - sample.sent_at;
         let is_slow = quorum_op >= sample.op && own_ns >= QUICK_SYNC_MS * ctx.config.second_ns() / 1000;

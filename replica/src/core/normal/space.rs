@@ -41,7 +41,7 @@ struct Report {
 }
 
 #[derive(Debug, Default)]
-pub struct Space {
+pub(crate) struct Space {
     /// The bytes that this process has logged.
     logged: u64,
     reports: [Report; MEMBERS_MAX],
@@ -68,11 +68,11 @@ impl Space {
         self.on_transfer_stored();
     }
 
-    pub fn on_transfer_stored(&mut self) {
+    pub(crate) fn on_transfer_stored(&mut self) {
         (self.transfer_overflows, self.transfer_at) = (0, 0);
     }
 
-    pub fn on_transfer_overflow(&mut self, ctx: &Context, was_snapshot: bool) {
+    pub(crate) fn on_transfer_overflow(&mut self, ctx: &Context, was_snapshot: bool) {
         self.was_snapshot = was_snapshot;
         self.transfer_at =
             ctx.now + (ctx.config.second_ns() << self.transfer_overflows.min(TRANSFER_DOUBLINGS_MAX));
@@ -80,7 +80,7 @@ impl Space {
     }
 
     /// Returns how much of the missed log this member fetches before it asks for a snapshot instead.
-    pub fn fetched_log_bytes_max(&self, ctx: &Context) -> u64 {
+    pub(crate) fn fetched_log_bytes_max(&self, ctx: &Context) -> u64 {
         match (self.transfer_overflows, self.room(ctx, ctx.config.me)) {
             _ if ctx.planted(PlantedBug::FetchesLogThatDoesNotFit) => u64::MAX,
             // The room is half of what the next snapshot would leave. Without any, a log is more likely to fit than a snapshot.
@@ -91,24 +91,24 @@ impl Space {
         }
     }
 
-    pub fn is_log_full(&self) -> bool {
+    pub(crate) fn is_log_full(&self) -> bool {
         self.is_log_full
     }
 
-    pub fn is_log_low(&self) -> bool {
+    pub(crate) fn is_log_low(&self) -> bool {
         self.is_log_low
     }
 
-    pub fn on_log_low(&mut self, ctx: &Context, member: ReplicaId, is_low: bool) {
+    pub(crate) fn on_log_low(&mut self, ctx: &Context, member: ReplicaId, is_low: bool) {
         self.low_until[member.index()] =
             if is_low { ctx.now + REPORT_SECONDS * ctx.config.second_ns() } else { 0 };
     }
 
     /// Returns whether a message would lead to writes for which there is no space. Ignoring it is as safe as losing it.
-    pub fn ignores(&self, ctx: &Context, message: &PeerMessage) -> bool {
+    pub(crate) fn ignores(&self, ctx: &Context, message: &PeerMessage) -> bool {
         use PeerMessage::*;
         match message {
-            Suspect { .. } | StartViewChange { .. } | DoViewChangeAmong { .. } | StartView { .. } => {
+            PreVote { .. } | StartViewChange { .. } | DoViewChangeAmong { .. } | StartView { .. } => {
                 self.is_log_full
             }
             NewState { .. } | StateGone { .. } | RecoveryResponse { .. } => {
@@ -118,7 +118,7 @@ impl Space {
         }
     }
 
-    pub fn on_report(&mut self, ctx: &Context, member: ReplicaId, bytes: u64) {
+    pub(crate) fn on_report(&mut self, ctx: &Context, member: ReplicaId, bytes: u64) {
         let expires_at =
             if bytes < AMPLE_BYTES { ctx.now + REPORT_SECONDS * ctx.config.second_ns() } else { 0 };
         self.reports[member.index()] = Report { full_at: self.logged.saturating_add(bytes), expires_at };

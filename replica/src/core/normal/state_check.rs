@@ -31,7 +31,7 @@ const FOLLOWER_PAUSE_DIVISOR: u64 = 10;
 const EARLY_ROUNDS: u32 = 2;
 
 #[derive(Debug, Default)]
-pub struct StateCheck {
+pub(crate) struct StateCheck {
     op: OpNumber,
     /// Each member's digest of the state after `op`, including this replica's.
     reports: BTreeMap<ReplicaId, StateReport>,
@@ -41,8 +41,7 @@ pub struct StateCheck {
     last_at: u64,
     pause_ns: u64,
     /// The sum of the followers' start IDs in the last round. Each process picks a random start ID, so the
-    /// sum changes when a follower restarts. Members that run older releases have start ID 0 and are not
-    /// checked.
+    /// sum changes when a follower restarts.
     start_id_sum: u64,
     /// The remaining [`EARLY_ROUNDS`], and the sum of the start IDs for which they were granted.
     early_rounds: (u32, u64),
@@ -73,7 +72,7 @@ impl<M: StateMachine> Replica<M> {
             self.divergence.on_responses_agree(ctx, op);
             self.divergence.on_states_agree(ctx);
         }
-        let targets = self.peers.matching(|peer| peer.start_id() != 0).without(ctx.config.me);
+        let targets = self.peers.matching(|peer| peer.is_admitted()).without(ctx.config.me);
         let start_id_sum = targets.iter().fold(0, |sum, id| self.peers[id].start_id().wrapping_add(sum));
         let is_settled =
             (op, start_id_sum) == (check.op, check.start_id_sum) && check.reports.len() > targets.len();
@@ -125,7 +124,7 @@ impl<M: StateMachine> Replica<M> {
         (check.is_hashing, check.last_at) = (false, ctx.now);
         let Some(report) = report.filter(|report| report.op == check.op) else { return };
         let report = StateReport { has_alarm: self.divergence.since().is_some(), ..report };
-        let targets = self.peers.matching(|peer| peer.start_id() != 0).without(ctx.config.me);
+        let targets = self.peers.matching(|peer| peer.is_admitted()).without(ctx.config.me);
         for to in targets.iter().filter(|to| state.is_leader() || *to == state.leader()) {
             ctx.send(to, PeerMessage::StateReport(report));
         }
@@ -153,18 +152,8 @@ impl<M: StateMachine> Replica<M> {
         if own.history == theirs.history {
             return self.divergence.on_responses_agree(ctx, own.op);
         }
-        // Restart the hash chain only after the divergence has been reported, and only if no member runs an
-        // older release, which would not restart its chain.
-        let is_supported = self
-            .peers
-            .matching(|peer| peer.is_admitted() && peer.start_id() == 0)
-            .without(ctx.config.me)
-            .is_empty();
-        if state.is_leader()
-            && is_supported
-            && (theirs.has_alarm || own.has_alarm)
-            && self.pipeline.has_room(ctx, state, 1)
-        {
+        // Restart the hash chain only after the divergence has been reported.
+        if state.is_leader() && (theirs.has_alarm || own.has_alarm) && self.pipeline.has_room(ctx, state, 1) {
             self.pipeline.batcher.set_now(ctx.now);
             self.pipeline.batcher.push(BatchEntry::RESTART_HISTORY);
             // The followers' alarms end with the next fingerprint, but nobody sends one to the leader.

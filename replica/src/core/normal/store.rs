@@ -3,7 +3,6 @@
 //! Batches go to storage as they arrive. Each sync covers all batches that arrived since the previous sync,
 //! and is followed by one cumulative ack.
 
-use bytes::Bytes;
 use electrode::types::OpNumber;
 
 use crate::core::plant::PlantedBug;
@@ -13,7 +12,7 @@ use crate::machine::StateMachine;
 
 /// Decides when a snapshot replaces the stored log.
 #[derive(Debug, Default)]
-pub struct SnapshotTrigger {
+pub(crate) struct SnapshotTrigger {
     /// The payload bytes stored since the last snapshot, including the records of an on-disk state machine.
     pub(super) bytes: u64,
     /// The op of the snapshot that is being written, and the value of `bytes` when it was requested.
@@ -124,19 +123,6 @@ impl<M: StateMachine> Replica<M> {
                 }
                 _ => {}
             }
-        }
-    }
-
-    /// Accepts the encoded snapshot of the state after `op`.
-    pub fn on_snapshot(&mut self, now: u64, op: OpNumber, bytes: Bytes) {
-        self.ctx.advance(now);
-        // The checkpoint of a state machine on disk holds no state, so it is of no use to a receiver.
-        if !self.executor.waits_for_storage() {
-            self.donor.on_stream(now, op, SnapshotStream::whole(&bytes));
-        }
-        if self.snapshot_trigger.pending.is_some_and(|(pending, _)| op >= pending) {
-            self.ctx.push(Action::StoreSnapshot { op, bytes });
-            self.on_snapshot_stored(op);
         }
     }
 

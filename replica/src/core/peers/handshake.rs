@@ -21,10 +21,6 @@ use crate::wire::peer::{PeerMessage, Refusal};
 pub(super) struct Admission {
     /// The member's storage ID, or 0 if this replica has never completed a handshake with it.
     pub storage_id: u32,
-    /// The highest incarnation that has sent a legacy Hello.
-    pub announced_incarnation: u32,
-    /// The last incarnation that has used the legacy handshake.
-    pub legacy_incarnation: u32,
     /// The number of challenge nonces used so far. The current nonce is derived from it.
     challenges: u64,
     /// Whether a process other than the admitted one has started a handshake.
@@ -51,81 +47,88 @@ impl Admission {
 
 impl Peer {
     /// Returns whether this replica has ever completed a handshake with the member, in any incarnation.
-    pub fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         self.admission.storage_id != 0
     }
 
-    pub fn storage_id(&self) -> u32 {
+    pub(crate) fn storage_id(&self) -> u32 {
         self.admission.storage_id
     }
 
-    /// The start ID of the admitted process; 0 if there is none, or if it uses the legacy handshake.
-    pub fn start_id(&self) -> u64 {
+    /// The start ID of the admitted process, or 0 if there is none.
+    pub(crate) fn start_id(&self) -> u64 {
         self.admitted.start_id
     }
 
-    pub fn is_superseded(&self, start_id: u64) -> bool {
+    pub(crate) fn is_superseded(&self, start_id: u64) -> bool {
         start_id == self.admission.superseded_start_id && start_id != self.start_id()
     }
 
-    pub fn challenge(&self, ctx: &Context) -> u64 {
+    pub(crate) fn challenge(&self, ctx: &Context) -> u64 {
         ctx.start_id.wrapping_add(self.admission.challenges)
     }
 
-    pub fn renew_challenge(&mut self) {
+    pub(crate) fn renew_challenge(&mut self) {
         self.admission.challenges += 1;
     }
 
     /// Returns whether the member's commit history was compared with ours in `view` or later. Only then may
     /// its vote or log for `view` be used (D17).
-    pub fn is_history_checked(&self, view: View) -> bool {
-        self.start_id() == 0 || self.admitted.checked_view >= Some(view)
+    pub(crate) fn is_history_checked(&self, view: View) -> bool {
+        self.admitted.checked_view >= Some(view)
     }
 
-    pub fn set_checked_view(&mut self, view: View) {
+    pub(crate) fn set_checked_view(&mut self, view: View) {
         self.admitted.checked_view = Some(view);
     }
 
     fn needs_hello(&self) -> bool {
-        self.admitted.number < self.admission.announced_incarnation.max(1) || self.admission.is_pending
+        !self.is_admitted() || self.admission.is_pending
+    }
+
+    /// Records an announced cluster ID. It never changes once it is set, so even a replayed one is valid.
+    pub(crate) fn on_cluster_id(&mut self, incarnation: u32, id: u64) {
+        if let Some(reports) = self.recent_reports(incarnation).filter(|_| id != 0) {
+            reports.cluster_id = id;
+        }
+    }
+
+    /// Whether this incarnation has announced the ID of another cluster.
+    pub(super) fn is_foreign(&self, state: &State, incarnation: u32) -> bool {
+        let reports = if incarnation == self.admitted.number { &self.admitted } else { &self.candidate };
+        let own = state.meta().cluster_id();
+        reports.number == incarnation && own != 0 && ![0, own].contains(&reports.cluster_id)
     }
 }
 
 #[derive(Debug)]
-pub struct Handshake {
+pub(crate) struct Handshake {
     hello_at: u64,
     hello_interval_ns: u64,
     /// Whether the group is known to have started, even if this replica has not met all initial voters.
     group_exists: bool,
     /// The highest protocol version implied by a view number in a peer's message.
-    pub(super) observed_version: Version,
-    /// The oldest version that can run with the group's configuration.
-    pub(super) required_version: Version,
+    observed_version: Version,
 }
 
 impl Handshake {
-    pub fn new(ctx: &Context, group_exists: bool) -> Self {
+    pub(crate) fn new(ctx: &Context, group_exists: bool) -> Self {
         Self {
             hello_at: ctx.now,
             hello_interval_ns: ctx.config.hello_ns,
             group_exists,
             observed_version: Version::FIRST,
-            required_version: Version::FIRST,
         }
     }
 
-    pub fn require_version(&mut self, version: Version) {
-        self.required_version = version;
-    }
-
     /// Records the view in an admitted peer's message. `proves_start` is true if the message shows that the group has started.
-    pub fn observe(&mut self, view: Option<View>, proves_start: bool) {
+    pub(crate) fn observe(&mut self, view: Option<View>, proves_start: bool) {
         self.group_exists |= proves_start;
         self.observed_version = self.observed_version.max(compat::version_of(view.unwrap_or_default()));
     }
 
     /// Whether a message is from or for a learner, although it concerns only voters (L13).
-    pub fn violates_learner_role(
+    pub(crate) fn violates_learner_role(
         &self,
         ctx: &Context,
         state: &State,
@@ -144,24 +147,22 @@ impl Handshake {
     /// Members without state cannot distinguish a new group from an existing one whose other members are down
     /// (D6), so the first start needs all initial voters. Once the group supports voter changes, an initial
     /// voter without state never starts a view.
-    pub fn may_start(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
+    pub(crate) fn may_start(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
         !(self.observed_version.has_dynamic_voters() && state.role() == Role::Forming)
-            && (!ctx.config.begins_with_all
-                || self.group_exists
-                || peers.unseen_initial_voters(ctx).is_empty())
+            && (!ctx.config.waits_for_all || self.group_exists || peers.unseen_initial_voters(ctx).is_empty())
     }
 
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.hello_at
     }
 
     /// Restarts the Hello backoff.
-    pub fn schedule_hello(&mut self, ctx: &Context, delay_ns: u64) {
+    pub(crate) fn schedule_hello(&mut self, ctx: &Context, delay_ns: u64) {
         (self.hello_at, self.hello_interval_ns) =
             (self.hello_at.min(ctx.now + delay_ns), ctx.config.hello_ns);
     }
 
-    pub fn tick(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+    pub(crate) fn tick(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
         if ctx.now < self.hello_at {
             return;
         }
@@ -181,14 +182,14 @@ impl Handshake {
     }
 
     /// Keeps repeating the handshake with a member, even if an earlier process of it is admitted.
-    pub fn retry(&mut self, ctx: &Context, peers: &mut Peers, member: ReplicaId) {
+    pub(crate) fn retry(&mut self, ctx: &Context, peers: &mut Peers, member: ReplicaId) {
         if !std::mem::replace(&mut peers[member].admission.is_pending, true) {
             self.schedule_hello(ctx, ctx.config.hello_ns);
         }
     }
 
     /// Records a response from an admitted peer, and stops the Hello timer if no handshake is pending.
-    pub fn on_peer_responded(&mut self, ctx: &mut Context, peers: &mut Peers, from: ReplicaId) {
+    pub(crate) fn on_peer_responded(&mut self, ctx: &mut Context, peers: &mut Peers, from: ReplicaId) {
         peers.mark_reachable(ctx, from);
         peers[from].admission.is_pending = false;
         if peers.matching(Peer::needs_hello).is_empty() {
@@ -196,12 +197,18 @@ impl Handshake {
         }
     }
 
-    /// Stores `id` as the cluster ID and announces it in a `Founding` message, which needs no response. Skips
+    /// Stores `id` as the cluster ID and announces it in a `ClusterId` message, which needs no response. Skips
     /// that if `id` is 0 or an ID is already stored. Then disconnects the members of other clusters.
-    pub fn adopt_cluster_id(&mut self, ctx: &mut Context, state: &mut State, peers: &mut Peers, id: u64) {
+    pub(crate) fn adopt_cluster_id(
+        &mut self,
+        ctx: &mut Context,
+        state: &mut State,
+        peers: &mut Peers,
+        id: u64,
+    ) {
         if id != 0 && state.meta().cluster_id() == 0 {
             state.update_meta(ctx, |meta| meta.set_cluster_id(id));
-            ctx.broadcast(&PeerMessage::Founding { number: id, answers: 0, asks: false });
+            ctx.broadcast(&PeerMessage::ClusterId { number: id, answers: 0, asks: false });
         }
         for member in peers.matching(|peer| peer.is_foreign(state, peer.admitted.number)).iter() {
             self.forget(ctx, state, peers, member);
@@ -211,20 +218,32 @@ impl Handshake {
     }
 
     /// Erases a member's stored identity, and disconnects the member.
-    pub fn forget(&mut self, ctx: &mut Context, state: &mut State, peers: &mut Peers, member: ReplicaId) {
+    pub(crate) fn forget(
+        &mut self,
+        ctx: &mut Context,
+        state: &mut State,
+        peers: &mut Peers,
+        member: ReplicaId,
+    ) {
         peers.store_identity(ctx, state, member, 0, KnownStart::default());
         self.disconnect(ctx, state, peers, member);
     }
 
     /// Ignores a member until it has passed the handshake again.
-    pub fn disconnect(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, member: ReplicaId) {
+    pub(crate) fn disconnect(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        peers: &mut Peers,
+        member: ReplicaId,
+    ) {
         self.hello_at = self.hello_at.min(ctx.now + ctx.config.hello_ns);
         peers.set_incarnation(ctx, state, member, 0);
     }
 }
 
 impl Peers {
-    pub fn unseen_initial_voters(&self, ctx: &Context) -> ReplicaSet {
+    pub(crate) fn unseen_initial_voters(&self, ctx: &Context) -> ReplicaSet {
         ReplicaSet::all(ctx.config.members)
             .without(self.me)
             .intersection(self.matching(|peer| !peer.is_known()))
@@ -235,7 +254,7 @@ impl Peers {
     /// `is_provisional` is true if the process cannot vote or acknowledge yet. Its identity is then not
     /// persisted until it is [confirmed](Self::confirm), so the data directory that it replaces may still
     /// return (D9).
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         ctx: &mut Context,
         state: &mut State,
@@ -249,9 +268,7 @@ impl Peers {
         let Peer { admission, admitted, .. } = &mut self[from];
         (admission.refuses_us, admission.is_reported, admission.superseded_start_id) =
             (false, false, admitted.start_id);
-        if start.id != 0 {
-            (admission.is_foreign, admission.announced_incarnation) = (false, 0);
-        }
+        admission.is_foreign = false;
         self.set_incarnation(ctx, state, from, start.incarnation);
         let admitted = &mut self[from].admitted;
         (admitted.start_id, admitted.provisional) = (start.id, is_provisional.then_some((storage_id, start)));
@@ -259,7 +276,7 @@ impl Peers {
     }
 
     /// Persists the identity of a provisionally admitted member, which is about to vote or acknowledge ops.
-    pub fn confirm(&mut self, ctx: &mut Context, state: &mut State, member: ReplicaId) {
+    pub(crate) fn confirm(&mut self, ctx: &mut Context, state: &mut State, member: ReplicaId) {
         if let Some((storage_id, start)) = self[member].admitted.provisional.take() {
             self.store_identity(ctx, state, member, storage_id, start);
         }
@@ -280,7 +297,7 @@ impl Peers {
             state.update_meta(ctx, |meta| meta.set_fenced(meta.fenced().without(peer)));
         }
         if std::mem::replace(&mut self[peer].admission.storage_id, storage_id) != storage_id {
-            ctx.push(Action::SaveMember { peer, born: storage_id });
+            ctx.push(Action::SaveMember { peer, storage_id });
         }
         let known = state.meta().starts.of_peer(peer, state.meta().peer_incarnation(peer));
         if (known.incarnation, known.id) != (start.incarnation, start.id) {
@@ -292,16 +309,14 @@ impl Peers {
     }
 
     fn send_challenge(&self, ctx: &mut Context, to: ReplicaId) {
-        if ctx.start_id != 0 {
-            ctx.send(to, PeerMessage::Challenge { nonce: self[to].challenge(ctx) });
-        }
+        ctx.send(to, PeerMessage::Challenge { nonce: self[to].challenge(ctx) });
     }
 
     /// Handles a message from a process that is not admitted. Restarts the handshake, which the sender may
     /// believe to be complete.
-    pub fn on_unknown_incarnation(&mut self, ctx: &mut Context, from: ReplicaId) {
+    pub(crate) fn on_unknown_incarnation(&mut self, ctx: &mut Context, from: ReplicaId) {
         ctx.ignore();
-        if ctx.start_id != 0 && ctx.now >= self[from].admission.challenge_at {
+        if ctx.now >= self[from].admission.challenge_at {
             self[from].admission.challenge_at = ctx.now + ctx.config.hello_ns;
             self.send_challenge(ctx, from);
             ctx.send_hello(from);
@@ -309,14 +324,14 @@ impl Peers {
     }
 
     /// Logs why a member is rejected. Further warnings are suppressed until the member is admitted again.
-    pub fn warn_once(&mut self, ctx: &mut Context, member: ReplicaId, warning: Warning) {
+    pub(crate) fn warn_once(&mut self, ctx: &mut Context, member: ReplicaId, warning: Warning) {
         if !std::mem::replace(&mut self[member].admission.is_reported, true) {
             ctx.warn(warning);
         }
     }
 
     /// Records that `op` is committed and that every member holds it.
-    pub fn on_stable(&mut self, state: &mut State, op: OpNumber) {
+    pub(crate) fn on_stable(&mut self, state: &mut State, op: OpNumber) {
         state.history_mut().stable = state.history().stable.max(op);
         self.records
             .iter_mut()
@@ -324,12 +339,12 @@ impl Peers {
     }
 
     /// The last op that a member is known to have acknowledged (D7).
-    pub fn known_acked(&self, member: ReplicaId) -> OpNumber {
+    pub(crate) fn known_acked(&self, member: ReplicaId) -> OpNumber {
         self.acked(member).max(self[member].admission.known_acked)
     }
 
     /// Forgets the acknowledgements and member removals that a `recover` may have rolled back.
-    pub fn forget_timeline(&mut self, ctx: &mut Context, state: &State) {
+    pub(crate) fn forget_timeline(&mut self, ctx: &mut Context, state: &State) {
         self.reset_activity(ctx, state);
         ctx.removed = state.meta().addresses.removed().without(self.me);
         for (member, peer) in (0..).map(ReplicaId).zip(&mut self.records) {
@@ -338,7 +353,7 @@ impl Peers {
     }
 
     /// Handles a peer's rejection of this incarnation.
-    pub fn on_refused(
+    pub(crate) fn on_refused(
         &mut self,
         ctx: &mut Context,
         state: &mut State,
@@ -346,35 +361,19 @@ impl Peers {
         incarnation: u32,
         reason: Refusal,
     ) {
-        // Ignore a rejection from an earlier incarnation of the peer, which may since have restarted with a
-        // corrected configuration.
-        let is_outdated = incarnation < self[by].admitted.number && self[by].start_id() == 0;
         // A fenced peer may reject this replica because of a removal that `recover` has rolled back.
         let is_fenced = !self[by].is_admitted() && state.meta().timeline.fences(by);
-        if is_outdated || is_fenced && reason != Refusal::REPEATED || self[by].is_foreign(state, incarnation)
-        {
+        if is_fenced && reason != Refusal::REPEATED || self[by].is_foreign(state, incarnation) {
             return ctx.ignore();
         }
         let own_incarnation = ctx.config.incarnation;
         if let Refusal::Restarted { known: known_incarnation } = reason {
             // This kind of rejection is fatal, from any voter and at any time (D6, L11).
-            let is_incarnation = known_incarnation <= compat::INCARNATION_MAX;
-            let is_duplicate = is_incarnation
-                && (known_incarnation > own_incarnation || self[by].start_id() != 0)
-                && self[by].is_admitted();
-            if is_incarnation
-                && !is_duplicate
-                && known_incarnation >= own_incarnation
-                && ctx.start_id != 0
-                && state.role() != Role::Forming
-            {
-                // A peer of an older release admits only an incarnation above `known_incarnation`, so make the next start use one.
-                state.update_meta(ctx, |meta| meta.skip_incarnations(known_incarnation));
-            }
+            let is_duplicate = known_incarnation <= compat::INCARNATION_MAX && self[by].is_admitted();
             let fatal = if is_duplicate {
-                Fatal::Replaced { by, life: known_incarnation, mine: own_incarnation }
+                Fatal::Replaced { by, incarnation: known_incarnation, mine: own_incarnation }
             } else {
-                Fatal::TurnedAway { by, reason }
+                Fatal::Refused { by, reason }
             };
             return state.stop(ctx, fatal);
         }
@@ -383,15 +382,15 @@ impl Peers {
             state.voters().voters().difference(self.matching(|peer| peer.admission.refuses_us));
         // If configurations differ, the running group's wins: only a replica without a log stops.
         if !state.has_log() && (by == state.leader() || !state.voters().is_quorum(remaining_voters)) {
-            state.stop(ctx, Fatal::TurnedAway { by, reason });
+            state.stop(ctx, Fatal::Refused { by, reason });
         } else if is_first {
-            ctx.warn(Warning::TurnedAway { by, reason });
+            ctx.warn(Warning::Refused { by, reason });
         }
     }
 
     /// Records that `member` has a different cluster ID. Stops this replica if so many members do that its
     /// own data directory must be the wrong one.
-    pub fn mark_foreign(&mut self, ctx: &mut Context, state: &mut State, member: ReplicaId) {
+    pub(crate) fn mark_foreign(&mut self, ctx: &mut Context, state: &mut State, member: ReplicaId) {
         if std::mem::replace(&mut self[member].admission.is_foreign, true) {
             return;
         }

@@ -16,9 +16,10 @@ use crate::core::state::State;
 use crate::wire::compat;
 use crate::wire::info::{PeerInfo, Version};
 use crate::wire::message::{COMMAND_OVERHEAD, PEER_MESSAGE_OVERHEAD};
+use crate::wire::peer::PeerMessage;
 
 /// The value that stands for an unknown memory limit.
-pub const UNBOUNDED: u64 = u64::MAX;
+pub(crate) const UNBOUNDED: u64 = u64::MAX;
 
 /// The properties of a host, which can change at any time.
 #[derive(Copy, Clone, Debug, Default)]
@@ -50,57 +51,57 @@ impl Host {
 }
 
 impl Peer {
-    pub fn clock_origin(&self) -> Option<i64> {
+    pub(crate) fn clock_origin(&self) -> Option<i64> {
         self.admitted.host.clock_origin
     }
 
     /// Records the member's current wall-clock time. `unix_ms` is 0 if the time is unknown.
-    pub fn set_clock(&mut self, now: u64, unix_ms: u64) {
+    pub(crate) fn set_clock(&mut self, now: u64, unix_ms: u64) {
         self.admitted.host.set_clock(now, unix_ms);
     }
 
     /// The largest state that the member can hold.
-    pub fn state_bytes_max(&self) -> u64 {
+    pub(crate) fn state_bytes_max(&self) -> u64 {
         self.admitted.host.state_bytes.unwrap_or(UNBOUNDED)
     }
 
-    pub fn set_state_bytes_max(&mut self, bytes: u64) {
+    pub(crate) fn set_state_bytes_max(&mut self, bytes: u64) {
         self.admitted.host.state_bytes = Some(bytes);
     }
 
     /// How long the member withholds its vote after hearing the leader (L12).
-    pub fn lease_grant_ns(&self) -> u64 {
+    pub(crate) fn lease_grant_ns(&self) -> u64 {
         self.admitted.capabilities.lease_grant_ns
     }
 
     /// Returns whether the peer accepts several Prepares in one GSO batch (F12).
-    pub fn accepts_gso(&self) -> bool {
+    pub(crate) fn accepts_gso(&self) -> bool {
         self.admitted.capabilities.accepts_gso
     }
 
     /// Returns whether the peer knows that `member` exists.
-    pub fn knows(&self, member: ReplicaId) -> bool {
+    pub(crate) fn knows(&self, member: ReplicaId) -> bool {
         member.index() < usize::from(self.admitted.capabilities.members)
     }
 
     /// The feature level that the member's application has announced (M16).
-    pub fn feature_level(&self) -> u32 {
+    pub(crate) fn feature_level(&self) -> u32 {
         self.admitted.capabilities.feature_level
     }
 
     /// The level of an incarnation that is not admitted yet takes effect with its admission.
-    pub fn raise_feature_level(&mut self, incarnation: u32, level: u32) {
+    pub(crate) fn raise_feature_level(&mut self, incarnation: u32, level: u32) {
         if let Some(Incarnation { capabilities, .. }) = self.recent_reports(incarnation) {
             capabilities.feature_level = level.max(capabilities.feature_level);
         }
     }
 
-    pub fn supports(&self, version: Version) -> bool {
+    pub(crate) fn supports(&self, version: Version) -> bool {
         self.admitted.capabilities.supported >= version
     }
 
     /// Returns whether the peer has persisted that the group runs `version` or later.
-    pub fn runs(&self, version: Version) -> bool {
+    pub(crate) fn runs(&self, version: Version) -> bool {
         self.admitted.capabilities.active >= version
     }
 }
@@ -108,24 +109,18 @@ impl Peer {
 impl Peers {
     /// Returns whether the group is newly bootstrapped.
     ///
-    /// The group still counts as new in the first view of protocol version 2. It can end up there instead of
-    /// at the latest version if an info message is lost, because the sender then looks like release 0.1.1.
+    /// The group still counts as new in the first view of protocol version 2. It can end up there before
+    /// all its learners have started.
     fn is_new(&self, state: &State) -> bool {
         self.started_empty
             && [View(0), compat::first_reconfigurable_view(ReplicaId(0))].contains(&state.view())
     }
 
-    pub fn send_info(&self, ctx: &mut Context, state: &State, to: ReplicaId) {
-        self.send_info_as(ctx, state, to, self[to].admitted.capabilities.supported);
+    pub(crate) fn send_info(&self, ctx: &mut Context, state: &State, to: ReplicaId) {
+        ctx.send(to, PeerMessage::Info(self.own_info(ctx, state)));
     }
 
-    /// Sends the info in a form that protocol `version` understands.
-    pub(super) fn send_info_as(&self, ctx: &mut Context, state: &State, to: ReplicaId, version: Version) {
-        let info = self.own_info(ctx, state);
-        compat::info_messages(info, version.max(state.version())).for_each(|message| ctx.send(to, message));
-    }
-
-    pub fn own_info(&self, ctx: &Context, state: &State) -> PeerInfo {
+    pub(crate) fn own_info(&self, ctx: &Context, state: &State) -> PeerInfo {
         let own = &self[self.me];
         PeerInfo {
             supported: Version::LATEST,
@@ -134,16 +129,16 @@ impl Peers {
             host: Some((ctx.wall_clock_ms, own.state_bytes_max())).filter(|host| *host != (0, UNBOUNDED)),
             payload_bytes: own.admitted.host.payload_bytes.map(|bytes| bytes as u32),
             lease_grant_ns: ctx.config.announced_grant_ns(),
-            accepts_gso: ctx.config.takes_trains,
+            accepts_gso: ctx.config.supports_gso,
             voters: Some((state.committed_voters(), self.records.len() as u8)),
         }
     }
 
-    pub fn broadcast_info(&self, ctx: &mut Context, state: &State) {
+    pub(crate) fn broadcast_info(&self, ctx: &mut Context, state: &State) {
         self.others().iter().for_each(|to| self.send_info(ctx, state, to));
     }
 
-    pub fn on_info(
+    pub(crate) fn on_info(
         &mut self,
         ctx: &mut Context,
         state: &mut State,
@@ -170,7 +165,7 @@ impl Peers {
         }
         host.payload_bytes = info.payload_bytes.map(|bytes| bytes as usize).or(host.payload_bytes);
         // Trust only an admitted member's set of voters. Other members may have a conflicting history.
-        let is_trusted = ctx.start_id == 0 || self[from].incarnation() == Some(incarnation);
+        let is_trusted = self[from].incarnation() == Some(incarnation);
         if let Some((voters, _)) =
             info.voters.filter(|_| is_trusted && !self[from].is_foreign(state, incarnation))
         {
@@ -188,7 +183,7 @@ impl Peers {
     }
 
     /// Upgrades to the protocol version that a peer runs, or that all members of a new group support (M8).
-    pub fn upgrade_if_agreed(&self, ctx: &mut Context, state: &mut State) {
+    pub(crate) fn upgrade_if_agreed(&self, ctx: &mut Context, state: &mut State) {
         let others = || self.others().iter().map(|member| self[member].admitted.capabilities);
         let is_new = self.is_new(state) && others().all(|peer| peer.was_new);
         let common = is_new.then(|| others().map(|peer| peer.supported).min().unwrap_or(Version::LATEST));
@@ -200,22 +195,8 @@ impl Peers {
         }
     }
 
-    /// Returns whether a new group should move to protocol version 2, because that is the newest that all members support (M8).
-    ///
-    /// Returns true at most once, and only after the first commit: the move needs a view change, in which
-    /// members without a log take no part.
-    pub fn take_initial_upgrade(&mut self, state: &State) -> bool {
-        let common =
-            |peers: &Self| peers.others().iter().map(|id| peers[id].admitted.capabilities.supported).min();
-        state.commit() > OpNumber(0)
-            && std::mem::take(&mut self.awaits_first_commit)
-            && self.is_new(state)
-            && state.version() == Version::FIRST
-            && common(self) == Some(Version::RECONFIGURATION)
-    }
-
     /// Stores and announces a protocol version.
-    pub fn upgrade(&self, ctx: &mut Context, state: &mut State, version: Version) {
+    pub(crate) fn upgrade(&self, ctx: &mut Context, state: &mut State, version: Version) {
         if state.version() < version {
             state.update_meta(ctx, |meta| meta.set_protocol_version(version));
             ctx.report(ReplicaEvent::Upgraded { version: version.0 });
@@ -225,17 +206,17 @@ impl Peers {
 
     /// Discards the peers' limits and clock readings when a view ends. A member that is down then no longer
     /// restricts the group, and outdated clock readings are not reused.
-    pub fn forget_hosts(&mut self) {
+    pub(crate) fn forget_hosts(&mut self) {
         self.others().iter().for_each(|member| self[member].admitted.host = Host::default());
     }
 
     /// Returns the lowest memory limit among `voters`, and the voter that has it.
-    pub fn state_bytes_max(&self, voters: ReplicaSet) -> (u64, ReplicaId) {
+    pub(crate) fn state_bytes_max(&self, voters: ReplicaSet) -> (u64, ReplicaId) {
         voters.iter().map(|id| (self[id].state_bytes_max(), id)).min().unwrap_or((UNBOUNDED, self.me))
     }
 
     /// Sets the longest payload that fits the path MTU between this replica and its peers.
-    pub fn set_own_payload_bytes(&mut self, ctx: &mut Context, state: &State, bytes: usize) {
+    pub(crate) fn set_own_payload_bytes(&mut self, ctx: &mut Context, state: &State, bytes: usize) {
         let bytes = bytes.min(self.standard_payload_bytes.max(ctx.config.jumbo_bytes_max));
         let own = &mut self.records[self.me.index()].admitted.host.payload_bytes;
         if own.unwrap_or(self.standard_payload_bytes) != bytes {
@@ -256,17 +237,17 @@ impl Peers {
     }
 
     /// The longest payload for a client. Clients are assumed to share the members' network.
-    pub fn client_payload_bytes(&self) -> usize {
+    pub(crate) fn client_payload_bytes(&self) -> usize {
         self.common_payload_bytes().min(self.standard_payload_bytes)
     }
 
     /// Returns the maximum batch size. It leaves room for the headers with which state transfer forwards a batch.
-    pub fn batch_bytes_max(&self) -> usize {
+    pub(crate) fn batch_bytes_max(&self) -> usize {
         self.common_payload_bytes() - PEER_MESSAGE_OVERHEAD
     }
 
     /// The longest snapshot chunk for `member`.
-    pub fn chunk_bytes(&self, member: ReplicaId) -> usize {
+    pub(crate) fn chunk_bytes(&self, member: ReplicaId) -> usize {
         self.payload_bytes(&self[self.me])
             .min(self.payload_bytes(&self[member]))
             .min(self.standard_payload_bytes)
@@ -274,13 +255,13 @@ impl Peers {
     }
 
     /// The longest result that reaches a client without fragments.
-    pub fn client_result_bytes(&self) -> usize {
+    pub(crate) fn client_result_bytes(&self) -> usize {
         crate::wire::message::fragment_bytes_max(self.client_payload_bytes())
     }
 
     /// Scans up to `batches` applied batches after the op `after`, and returns the last op of the last batch
     /// that exceeds the path MTU to `member`. The member can receive such ops only as part of a snapshot.
-    pub fn last_oversized(
+    pub(crate) fn last_oversized(
         &self,
         state: &State,
         member: ReplicaId,

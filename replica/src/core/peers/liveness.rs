@@ -27,14 +27,14 @@ impl Liveness {
 }
 
 impl Peer {
-    pub fn is_unreachable(&self) -> bool {
+    pub(crate) fn is_unreachable(&self) -> bool {
         self.liveness.is_unreachable
     }
 }
 
 impl Peers {
     /// Records a message from a member that is not a replay.
-    pub fn on_heard(&mut self, ctx: &mut Context, state: &State, from: ReplicaId, incarnation: u32) {
+    pub(crate) fn on_heard(&mut self, ctx: &mut Context, state: &State, from: ReplicaId, incarnation: u32) {
         // For the leader, only the response to a ping proves that the member's process is reachable. The
         // member's kernel acknowledges Prepares even if the UDP port is closed.
         if !state.is_leader() {
@@ -54,7 +54,7 @@ impl Peers {
 
     /// Reports the members that should be responding but are not. `has_donor` is true if this replica is
     /// recovering and needs no more responses, because it has found a donor.
-    pub fn check_liveness(
+    pub(crate) fn check_liveness(
         &mut self,
         ctx: &mut Context,
         state: &State,

@@ -6,7 +6,6 @@
 
 mod handshake;
 mod info;
-mod legacy;
 mod liveness;
 mod progress;
 
@@ -22,13 +21,13 @@ use crate::wire::history::Position;
 use crate::wire::identity::KnownStart;
 use crate::wire::peer::{ViewStart, Vote};
 use crate::wire::voters::Voters;
-pub use handshake::Handshake;
-pub use info::UNBOUNDED;
+pub(crate) use handshake::Handshake;
+pub(crate) use info::UNBOUNDED;
 pub(super) use progress::WINDOW_DATAGRAMS_MIN;
-pub use progress::{Missing, Progress, resend};
+pub(crate) use progress::{Missing, Progress, resend};
 
 #[derive(Clone, Debug)]
-pub struct Peer {
+pub(crate) struct Peer {
     admission: handshake::Admission,
     liveness: liveness::Liveness,
     is_removed: bool,
@@ -43,13 +42,14 @@ pub struct Peer {
 #[derive(Clone, Debug, Default)]
 struct Incarnation {
     number: u32,
-    /// The random ID of the process, or 0 for an older release.
+    /// The random ID of the process.
     start_id: u64,
     /// The storage ID and start record of a provisionally admitted incarnation, which are not persisted yet.
     provisional: Option<(u32, KnownStart)>,
     /// The peer's view when its commit history was last compared with ours.
     checked_view: Option<View>,
-    queries: legacy::Queries,
+    /// The cluster ID that it has announced, or 0.
+    cluster_id: u64,
     capabilities: info::Capabilities,
     host: info::Host,
     /// When the peer last reported an apply backlog, and its estimate of the time to apply it.
@@ -59,7 +59,7 @@ struct Incarnation {
 
 /// What a member in `process` mode has reported about its syncs.
 #[derive(Copy, Clone, Debug, Default)]
-pub struct SyncReport {
+pub(crate) struct SyncReport {
     /// The member's view, and its last synced op.
     pub synced: Position,
     pub received_at: Option<u64>,
@@ -67,7 +67,7 @@ pub struct SyncReport {
 
 /// What a peer has done since this replica took its current role.
 #[derive(Clone, Debug)]
-pub struct Activity {
+pub(crate) struct Activity {
     /// When the peer last sent a pre-vote.
     pub suspected_at: u64,
     /// When the peer last reported that it is waiting for the current view to start.
@@ -115,34 +115,34 @@ impl Peer {
     }
 
     /// Returns the admitted incarnation. Messages from other incarnations are ignored.
-    pub fn incarnation(&self) -> Option<u32> {
+    pub(crate) fn incarnation(&self) -> Option<u32> {
         self.is_admitted().then_some(self.admitted.number)
     }
 
-    pub fn is_admitted(&self) -> bool {
+    pub(crate) fn is_admitted(&self) -> bool {
         self.admitted.number != 0
     }
 
-    pub fn sync_report(&self) -> &SyncReport {
+    pub(crate) fn sync_report(&self) -> &SyncReport {
         &self.admitted.sync_report
     }
 
-    pub fn sync_report_mut(&mut self) -> &mut SyncReport {
+    pub(crate) fn sync_report_mut(&mut self) -> &mut SyncReport {
         &mut self.admitted.sync_report
     }
 
-    pub fn set_apply_delay(&mut self, now: u64, delay_ns: u64) {
+    pub(crate) fn set_apply_delay(&mut self, now: u64, delay_ns: u64) {
         self.admitted.apply_delay = (now, delay_ns);
     }
 
     /// Returns how long the peer needs to apply its committed ops. An old report counts as 0, because a busy
     /// member keeps reporting.
-    pub fn apply_delay_ns(&self, ctx: &Context) -> u64 {
+    pub(crate) fn apply_delay_ns(&self, ctx: &Context) -> u64 {
         let (reported_at, delay_ns) = self.admitted.apply_delay;
         if ctx.is_within(reported_at, ctx.config.leader_timeout_ns) { delay_ns } else { 0 }
     }
 
-    pub fn is_backlogged(&self, ctx: &Context) -> bool {
+    pub(crate) fn is_backlogged(&self, ctx: &Context) -> bool {
         self.apply_delay_ns(ctx) > ctx.config.leader_timeout_ns
     }
 
@@ -165,7 +165,7 @@ impl Peer {
 }
 
 #[derive(Debug)]
-pub struct Peers {
+pub(crate) struct Peers {
     me: ReplicaId,
     records: Vec<Peer>,
     /// A placeholder record for voters that appear in the log but not yet in the configuration.
@@ -175,15 +175,12 @@ pub struct Peers {
     check_liveness_at: u64,
     /// Whether this incarnation started without stored state.
     started_empty: bool,
-    /// Whether this replica is an initial voter of a new group and has not yet seen the first op commit.
-    pub(super) awaits_first_commit: bool,
 }
 
 impl Peers {
-    pub fn new(ctx: &Context, started_empty: bool) -> Self {
+    pub(crate) fn new(ctx: &Context, started_empty: bool) -> Self {
         Self {
             started_empty,
-            awaits_first_commit: started_empty && ctx.config.votes(ctx.config.me),
             me: ctx.config.me,
             records: (0..ctx.config.member_count()).map(|index| Peer::new(ctx, index)).collect(),
             unlisted: Peer::new(ctx, usize::MAX),
@@ -192,7 +189,7 @@ impl Peers {
         }
     }
 
-    pub fn add(&mut self, ctx: &Context) {
+    pub(crate) fn add(&mut self, ctx: &Context) {
         self.records.push(Peer::new(ctx, self.records.len()));
     }
 
@@ -217,7 +214,7 @@ impl Peers {
     }
 
     /// Disconnects the members whose removal is recorded in the log (M9).
-    pub fn drop_removed(&mut self, ctx: &mut Context, state: &State) {
+    pub(crate) fn drop_removed(&mut self, ctx: &mut Context, state: &State) {
         ctx.removed = state.meta().addresses.removed().without(self.me);
         for member in self.others().intersection(ctx.removed).iter() {
             self.set_incarnation(ctx, state, member, 0);
@@ -227,30 +224,30 @@ impl Peers {
     }
 
     /// Whether the ID is assigned, even if its member was removed.
-    pub fn contains(&self, member: ReplicaId) -> bool {
+    pub(crate) fn contains(&self, member: ReplicaId) -> bool {
         member.index() < self.records.len()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (ReplicaId, &Peer)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaId, &Peer)> {
         (0..).map(ReplicaId).zip(&self.records).filter(|(_, peer)| !peer.is_removed)
     }
 
-    pub fn activities(&mut self) -> impl Iterator<Item = &mut Activity> {
+    pub(crate) fn activities(&mut self) -> impl Iterator<Item = &mut Activity> {
         self.records.iter_mut().map(|peer| &mut peer.activity)
     }
 
     /// The members that satisfy `predicate`, including this replica.
-    pub fn matching(&self, predicate: impl Fn(&Peer) -> bool) -> ReplicaSet {
+    pub(crate) fn matching(&self, predicate: impl Fn(&Peer) -> bool) -> ReplicaSet {
         self.iter().filter_map(|(id, peer)| predicate(peer).then_some(id)).collect()
     }
 
     /// All members except this replica.
-    pub fn others(&self) -> ReplicaSet {
+    pub(crate) fn others(&self) -> ReplicaSet {
         self.matching(|_| true).without(self.me)
     }
 
     /// Resets every peer's activity after a role change. A new leader gives each peer a full timeout to respond.
-    pub fn reset_activity(&mut self, ctx: &Context, state: &State) {
+    pub(crate) fn reset_activity(&mut self, ctx: &Context, state: &State) {
         for (index, peer) in self.records.iter_mut().enumerate() {
             peer.admission.known_acked =
                 peer.admission.known_acked.max(peer.activity.progress.acked().min(state.commit()));
@@ -262,23 +259,23 @@ impl Peers {
     }
 
     /// The members that sent a pre-vote within the last leader timeout.
-    pub fn suspecting(&self, ctx: &Context) -> ReplicaSet {
+    pub(crate) fn suspecting(&self, ctx: &Context) -> ReplicaSet {
         self.matching(|peer| ctx.is_within(peer.activity.suspected_at, ctx.config.leader_timeout_ns))
     }
 
     /// Returns this leader and the members that it has recently heard from.
-    pub fn responsive(&self, ctx: &Context) -> ReplicaSet {
+    pub(crate) fn responsive(&self, ctx: &Context) -> ReplicaSet {
         let is_recent = |peer: &Peer| ctx.is_within(peer.activity.heard_at, ctx.config.step_down_ns);
         self.matching(|peer| peer.is_admitted() && is_recent(peer)).with(self.me)
     }
 
     /// The last op that a member has acknowledged to this leader; 0 in other roles.
-    pub fn acked(&self, member: ReplicaId) -> OpNumber {
+    pub(crate) fn acked(&self, member: ReplicaId) -> OpNumber {
         self[member].activity.progress.acked()
     }
 
     /// The last op that this leader knows to be stored by the current incarnation of `member`.
-    pub fn confirmed(&self, state: &State, member: ReplicaId) -> OpNumber {
+    pub(crate) fn confirmed(&self, state: &State, member: ReplicaId) -> OpNumber {
         if member == self.me && state.is_leader() {
             state.stored_op()
         } else {
@@ -287,7 +284,7 @@ impl Peers {
     }
 
     /// The last op that this leader knows to be synced by `member`.
-    pub fn synced(&self, state: &State, member: ReplicaId) -> OpNumber {
+    pub(crate) fn synced(&self, state: &State, member: ReplicaId) -> OpNumber {
         let reported = self[member].sync_report().synced;
         match state.syncs_in_background() {
             false => self.confirmed(state, member),
@@ -298,33 +295,21 @@ impl Peers {
     }
 
     /// The last op that this leader and a quorum of the latest voters have synced.
-    pub fn quorum_synced(&self, state: &State) -> OpNumber {
+    pub(crate) fn quorum_synced(&self, state: &State) -> OpNumber {
         let voters = state.voters();
         let mut ops: Vec<_> = voters.voters().iter().map(|voter| self.synced(state, voter)).collect();
         ops.sort_unstable();
         ops[ops.len() - voters.quorum()].min(state.synced_op())
     }
 
-    /// Whether all voters report their syncs. Those that last ran a release without start IDs do not.
-    pub fn report_syncs(&self, ctx: &Context, state: &State) -> bool {
-        let meta = state.meta();
-        let is_current = |voter| match meta.peer_incarnation(voter) {
-            _ if self[voter].is_admitted() => self[voter].start_id() != 0,
-            incarnation => incarnation == 0 || meta.starts.of_peer(voter, incarnation).id != 0,
-        };
-        state.syncs_in_background()
-            && ctx.start_id != 0
-            && state.voters().voters().without(self.me).iter().all(is_current)
-    }
-
     /// Returns when this leader last heard from a quorum, or the maximum time if it is the only voter.
-    pub fn quorum_heard_at(&self, voters: Voters) -> u64 {
+    pub(crate) fn quorum_heard_at(&self, voters: Voters) -> u64 {
         self.quorum_value(voters, |peer| peer.activity.heard_at).unwrap_or(NEVER)
     }
 
     /// Returns the highest `v` such that the voters whose `value` is at least `v` form a quorum together with
     /// this replica. Returns `None` if this replica is the only voter.
-    pub fn quorum_value(&self, voters: Voters, value: impl Fn(&Peer) -> u64) -> Option<u64> {
+    pub(crate) fn quorum_value(&self, voters: Voters, value: impl Fn(&Peer) -> u64) -> Option<u64> {
         let mut values: Vec<u64> =
             voters.voters().without(self.me).iter().map(|id| value(&self[id])).collect();
         values.sort_unstable_by(|a, b| b.cmp(a));

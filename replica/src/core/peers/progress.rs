@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use electrode::internal::abi::HEADER_BYTES;
 use electrode::flow::{Limits, Sender};
+use electrode::internal::abi::HEADER_BYTES;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use super::{Activity, Peers};
@@ -38,7 +38,7 @@ const FAR_BEHIND_FACTOR: u64 = 16;
 const BUDGET_SPREAD_BURSTS: u64 = 16;
 
 #[derive(Clone, Debug)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// Whether the follower has completed the handshake. Until then, it accepts no Prepares.
     is_started: bool,
     acked: OpNumber,
@@ -118,20 +118,20 @@ impl Progress {
         if self.acked > self.stale_upto { self.acked } else { OpNumber(0) }
     }
 
-    pub fn holds(&self, op: OpNumber) -> bool {
+    pub(crate) fn holds(&self, op: OpNumber) -> bool {
         self.is_started && self.acked >= op
     }
 
-    pub fn was_sent(&self, op: OpNumber) -> bool {
+    pub(crate) fn was_sent(&self, op: OpNumber) -> bool {
         self.sent >= op
     }
 
     /// Returns whether the follower can take part in the broadcast of the batch that starts at `first`.
-    pub fn is_ready_for(&self, first: OpNumber) -> bool {
+    pub(crate) fn is_ready_for(&self, first: OpNumber) -> bool {
         self.sent.next() == first && self.has_room()
     }
 
-    pub fn paced_until(&self) -> u64 {
+    pub(crate) fn paced_until(&self) -> u64 {
         self.flow.paced_until()
     }
 
@@ -139,13 +139,13 @@ impl Progress {
         self.flow.has_room() && self.limit.is_none_or(|(limit, _)| self.sent < limit)
     }
 
-    pub fn set_limit(&mut self, ctx: &Context, limit: Option<OpNumber>) {
+    pub(crate) fn set_limit(&mut self, ctx: &Context, limit: Option<OpNumber>) {
         self.limit = limit.map(|limit| (limit, ctx.now + ctx.config.leader_timeout_ns));
         self.send_at = self.send_at.min(ctx.now);
     }
 
     /// Returns whether the follower has acknowledged all ops up to its receive limit.
-    pub fn is_at_limit(&self) -> bool {
+    pub(crate) fn is_at_limit(&self) -> bool {
         self.limit.is_some_and(|(limit, _)| self.acked >= limit)
     }
 
@@ -155,7 +155,7 @@ impl Progress {
     }
 
     /// Handles the follower's report that it holds the log up to `follower_last_op` and lacks `missing`.
-    pub fn on_report(
+    pub(crate) fn on_report(
         &mut self,
         ctx: &mut Context,
         state: &State,
@@ -176,7 +176,6 @@ impl Progress {
             }
             Missing::Gap { after, upto } => self.flow.on_missing(ctx.now, after.0 + 1..=upto.0),
             Missing::UpTo(upto) => self.flow.on_missing(ctx.now, batches_upto(upto)),
-            Missing::Requested(upto) => self.flow.on_gap(ctx.now, batches_upto(upto)),
         }
         if self.base < follower_last_op && follower_last_op <= self.stale_upto.min(self.acked) {
             // The endpoint reports no ack below the previous incarnation's highest, so treat this report as an ack.
@@ -277,23 +276,21 @@ impl Progress {
 
 /// The ops that a follower reports as missing.
 #[derive(Copy, Clone, Debug)]
-pub enum Missing {
+pub(crate) enum Missing {
     /// The ops from the end of the follower's log up to this one. They may still be in transit.
     UpTo(OpNumber),
-    /// Like `UpTo`, but from an older release, which has no other way to report a gap. The ops count as lost.
-    Requested(OpNumber),
     /// The ops `after + 1 ..= upto`, although a later one has arrived.
     Gap { after: OpNumber, upto: OpNumber },
 }
 
-pub fn resend(ctx: &mut Context, state: &State, entry: &LogEntry, targets: ReplicaSet) {
+pub(crate) fn resend(ctx: &mut Context, state: &State, entry: &LogEntry, targets: ReplicaSet) {
     let Some(LogEntry { first, last, payload, .. }) = ctx.load(entry) else { return };
     ctx.push(Action::Resend { first, last, commit: state.announced_commit(ctx), payload, targets });
 }
 
 impl Peers {
     /// Records the endpoint's highest acknowledgement from a member. Returns whether it has advanced.
-    pub fn on_acked(&mut self, now: u64, member: ReplicaId, op: OpNumber, last_op: OpNumber) -> bool {
+    pub(crate) fn on_acked(&mut self, now: u64, member: ReplicaId, op: OpNumber, last_op: OpNumber) -> bool {
         if op <= self.acked(member) || !self.contains(member) {
             return false;
         }
@@ -312,7 +309,7 @@ impl Peers {
     }
 
     /// Records that a new batch is sent to the followers that are ready for it. Returns whether all followers are.
-    pub fn on_broadcast(&mut self, ctx: &Context, entry: &LogEntry) -> bool {
+    pub(crate) fn on_broadcast(&mut self, ctx: &Context, entry: &LogEntry) -> bool {
         let mut reaches_all = true;
         for (index, peer) in self.records.iter_mut().enumerate() {
             let progress = &mut peer.activity.progress;
@@ -334,7 +331,7 @@ impl Peers {
     }
 
     /// Shortens the backoff of the unresponsive followers, so that each is probed by `at`.
-    pub fn probe_by(&mut self, at: u64) {
+    pub(crate) fn probe_by(&mut self, at: u64) {
         for Activity { progress, .. } in self.activities() {
             if progress.flow.timeouts() >= UNRESPONSIVE_TIMEOUTS && progress.probe_at != NEVER {
                 progress.probe_at = progress.probe_at.min(at);
@@ -342,14 +339,14 @@ impl Peers {
         }
     }
 
-    pub fn resend_deadline(&self) -> u64 {
+    pub(crate) fn resend_deadline(&self) -> u64 {
         let progress = self.records.iter().map(|peer| &peer.activity.progress);
         progress.map(|progress| progress.probe_at.min(progress.send_at)).min().unwrap_or(NEVER)
     }
 
     /// Sends the probes and catch-up bursts that are due. Ops up to `inherited` are not probed, because every
     /// follower in the view holds them.
-    pub fn resend_due(&mut self, ctx: &mut Context, state: &State, inherited: OpNumber) {
+    pub(crate) fn resend_due(&mut self, ctx: &mut Context, state: &State, inherited: OpNumber) {
         // Each batch is sent once, oldest first, to all followers that lack it.
         let mut probes: BTreeMap<OpNumber, (&LogEntry, ReplicaSet)> = BTreeMap::new();
         for (member, Activity { progress, .. }) in (0..).map(ReplicaId).zip(self.activities()) {

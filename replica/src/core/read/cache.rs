@@ -45,7 +45,7 @@ impl CacheFill {
 }
 
 #[derive(Debug, Default)]
-pub struct CacheFills {
+pub(crate) struct CacheFills {
     pending: Vec<CacheFill>,
     collisions_left: u32,
     period_end: u64,
@@ -56,31 +56,31 @@ pub struct CacheFills {
 }
 
 impl CacheFills {
-    pub fn on_answered(&mut self, ctx: &Context, caller: Caller, query: &[u8]) {
+    pub(crate) fn on_answered(&mut self, ctx: &Context, caller: Caller, query: &[u8]) {
         if ctx.now >= self.period_end {
             (self.collisions_left, self.period_end) = (COLLISIONS_MAX, ctx.now + PERIOD_NS);
         }
-        // `kernel_answers` enables the kernel read cache.
-        if ctx.config.kernel_answers && self.collisions_left > 0 {
+        // `has_read_cache` enables the kernel read cache.
+        if ctx.config.has_read_cache && self.collisions_left > 0 {
             self.pending.extend(CacheFill::new(caller, query));
         }
     }
 
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    pub fn take_pending(&mut self) -> Vec<CacheFill> {
+    pub(crate) fn take_pending(&mut self) -> Vec<CacheFill> {
         std::mem::take(&mut self.pending)
     }
 
     /// Records a fill that found no free slot. Returns whether to continue filling.
-    pub fn on_collision(&mut self) -> bool {
+    pub(crate) fn on_collision(&mut self) -> bool {
         self.collisions_left = self.collisions_left.saturating_sub(1);
         self.collisions_left > 0
     }
 
-    pub fn on_invalidated(&mut self, now: u64, entries: usize) {
+    pub(crate) fn on_invalidated(&mut self, now: u64, entries: usize) {
         let (since, count) = self.invalidations.get_or_insert((now, 0));
         *count += entries;
         if *count >= INVALIDATIONS_MAX && now >= *since + WITHOUT_HIT_NS {
@@ -88,18 +88,18 @@ impl CacheFills {
         }
     }
 
-    pub fn on_hit(&mut self) {
+    pub(crate) fn on_hit(&mut self) {
         self.invalidations = None;
     }
 
-    pub fn on_redirected(&mut self, ctx: &Context, caller: Caller) {
-        if ctx.config.kernel_answers && (caller.request & READ, caller.attempt) == (0, 1) {
+    pub(crate) fn on_redirected(&mut self, ctx: &Context, caller: Caller) {
+        if ctx.config.has_read_cache && (caller.request & READ, caller.attempt) == (0, 1) {
             self.redirected = Some(caller.address);
         }
     }
 
     /// Returns a sample write from the last redirected client, and a redirect response that is valid for any write.
-    pub fn take_redirect(&mut self, ctx: &Context, state: &State) -> Option<(CacheFill, Vec<u8>)> {
+    pub(crate) fn take_redirect(&mut self, ctx: &Context, state: &State) -> Option<(CacheFill, Vec<u8>)> {
         let caller = Caller { address: self.redirected.take()?, client: 0, request: 0, attempt: 1 };
         let (write, addresses, mut response) =
             (CacheFill::new(caller, &[])?, ctx.encode_addresses(state.meta().addresses.iter()), Vec::new());
@@ -116,7 +116,7 @@ impl CacheFills {
 
 /// Executes the encoded read `request`, appends its reply to `response`, and returns the cache key. Returns
 /// `None` if the read cannot be cached.
-pub fn cache_entry(
+pub(crate) fn cache_entry(
     state: &State,
     service: &Service<impl StateMachine>,
     result_bytes_max: usize,

@@ -36,7 +36,7 @@ struct WaitingRead {
 }
 
 #[derive(Debug, Default)]
-pub struct LeaderReads {
+pub(crate) struct LeaderReads {
     waiting: VecDeque<WaitingRead>,
     /// The reads that wait for their `next_op` to advance the state machine's clock. They hold up no others.
     expired: VecDeque<WaitingRead>,
@@ -51,16 +51,16 @@ fn is_lone_voter(ctx: &Context, state: &State) -> bool {
 }
 
 impl LeaderReads {
-    pub fn has(&self, caller: Caller) -> bool {
+    pub(crate) fn has(&self, caller: Caller) -> bool {
         self.waiting.iter().chain(&self.expired).any(|read| read.caller.id() == caller.id())
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.waiting.len() + self.expired.len()
     }
 
     /// Queues a read, unless the queue is full. The view's log started with the ops up to `inherited_op`.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         ctx: &mut Context,
         state: &State,
@@ -96,7 +96,7 @@ impl LeaderReads {
     }
 
     /// Sends a query if reads need one. A change of voters replaces the query in flight.
-    pub fn send_query(&mut self, ctx: &mut Context, state: &State) {
+    pub(crate) fn send_query(&mut self, ctx: &mut Context, state: &State) {
         let voters = state.voters();
         if self.first_unconfirmed().is_none() || is_lone_voter(ctx, state) {
             self.queries.abandon();
@@ -105,14 +105,21 @@ impl LeaderReads {
         }
     }
 
-    pub fn on_tail(&mut self, ctx: &Context, state: &State, from: ReplicaId, number: u64, last: OpNumber) {
+    pub(crate) fn on_tail(
+        &mut self,
+        ctx: &Context,
+        state: &State,
+        from: ReplicaId,
+        number: u64,
+        last: OpNumber,
+    ) {
         if self.queries.on_tail(ctx, from, number, last).is_some_and(|query| query.voters == state.voters()) {
             self.confirmed = number;
         }
     }
 
     /// Returns when the query in flight is retransmitted.
-    pub fn deadline(&self, ctx: &Context) -> u64 {
+    pub(crate) fn deadline(&self, ctx: &Context) -> u64 {
         self.queries.in_flight().map_or(NEVER, |query| {
             let backoff_ns = self.queries.retry_ns(ctx).saturating_mul(2u64.saturating_pow(query.retries));
             query.last_sent_at
@@ -120,26 +127,26 @@ impl LeaderReads {
         })
     }
 
-    pub fn tick(&mut self, ctx: &mut Context) {
+    pub(crate) fn tick(&mut self, ctx: &mut Context) {
         if ctx.now >= self.deadline(ctx) {
             self.queries.retransmit(ctx);
         }
     }
 
     /// Returns since when a read has been waiting for the query in flight.
-    pub fn stalled_since(&self) -> u64 {
+    pub(crate) fn stalled_since(&self) -> u64 {
         let waiting = self.queries.in_flight().zip(self.first_unconfirmed());
         waiting.map_or(NEVER, |(query, read)| query.sent_at.max(read.arrived_at))
     }
 
     /// Whether a read waits for an op that does not exist yet.
-    pub fn needs_op(&self, state: &State) -> bool {
+    pub(crate) fn needs_op(&self, state: &State) -> bool {
         self.waiting.back().map(|read| read.read_index).max(self.expired.back().map(|read| read.next_op))
             > Some(state.last_op())
     }
 
     /// Moves the reads that may be served at the cluster time `now_ms` to `ready`. With `has_lease`, they need no confirmation.
-    pub fn release(
+    pub(crate) fn release(
         &mut self,
         ctx: &Context,
         state: &State,

@@ -27,7 +27,7 @@ const DRIFT_MARGIN_DIVISOR: u64 = 5;
 /// This replica's promise to its last leader not to vote before a deadline. The grant is dropped when another
 /// view starts, because that proves that the old lease has ended.
 #[derive(Debug, Default)]
-pub struct LeaseGrant {
+pub(crate) struct LeaseGrant {
     /// The leader's view, if it is known.
     view: Option<View>,
     until: u64,
@@ -37,32 +37,36 @@ pub struct LeaseGrant {
 
 impl LeaseGrant {
     /// Returns the grant to assume at startup. The previous incarnation's kernel programs may have renewed a
-    /// grant for as long as they ran. A grant's duration is `vow_ns`, and at most `vow_ns_max` on any member.
-    pub fn inherited(ctx: &Context, state: &State) -> Self {
+    /// grant for as long as they ran. A grant's duration is `lease_grant_ns`, and at most `lease_grant_ns_max` on any member.
+    pub(crate) fn inherited(ctx: &Context, state: &State) -> Self {
         let view = (!state.meta().needs_recovery()).then_some(state.last_normal_view());
         if view.is_some_and(|view| state.leader_of(view) == ctx.config.me) {
             return Self::default();
         }
-        Self { view, until: ctx.now.max(ctx.config.recover_at_ns) + ctx.config.vow_ns_max, released: None }
+        Self {
+            view,
+            until: ctx.now.max(ctx.config.recover_at_ns) + ctx.config.lease_grant_ns_max,
+            released: None,
+        }
     }
 
     /// Sets the grant's expiry when this replica stops following the leader of `view`, which it last heard at `heard_at`.
-    pub fn on_frozen(&mut self, ctx: &Context, view: View, heard_at: u64) {
+    pub(crate) fn on_frozen(&mut self, ctx: &Context, view: View, heard_at: u64) {
         self.view = Some(view);
-        self.until = if self.released == self.view { 0 } else { heard_at + ctx.config.vow_ns };
+        self.until = if self.released == self.view { 0 } else { heard_at + ctx.config.lease_grant_ns };
     }
 
-    pub fn until(&self) -> u64 {
+    pub(crate) fn until(&self) -> u64 {
         self.until
     }
 
-    pub fn has_expired(&self, ctx: &Context) -> bool {
+    pub(crate) fn has_expired(&self, ctx: &Context) -> bool {
         ctx.now >= self.until || ctx.planted(PlantedBug::VoteBeforeGrantExpires)
     }
 
     /// Records that `member` has left all views before `view`. Returns whether this ends the grant early,
     /// because the grant was made to that member.
-    pub fn release(&mut self, ctx: &Context, state: &State, member: ReplicaId, view: View) -> bool {
+    pub(crate) fn release(&mut self, ctx: &Context, state: &State, member: ReplicaId, view: View) -> bool {
         let granted = if matches!(state.role(), Role::Follower | Role::Freezing) {
             Some(state.view())
         } else {
@@ -81,7 +85,7 @@ impl LeaseGrant {
 }
 
 #[derive(Debug, Default)]
-pub struct Lease {
+pub(crate) struct Lease {
     until: u64,
     /// The op that will renew the lease, and when it was first sent.
     renewal: Option<(OpNumber, u64)>,
@@ -91,20 +95,20 @@ pub struct Lease {
 }
 
 impl Lease {
-    pub fn until(&self) -> u64 {
+    pub(crate) fn until(&self) -> u64 {
         self.until
     }
 
-    pub fn mark_used(&mut self) {
+    pub(crate) fn mark_used(&mut self) {
         self.is_used = true;
     }
 
     /// Returns whether to send an op now to obtain or renew the lease, so that later reads need not wait.
-    pub fn needs_renewal(&self, now: u64) -> bool {
+    pub(crate) fn needs_renewal(&self, now: u64) -> bool {
         self.is_used && self.renewal.is_none() && now >= self.renew_at
     }
 
-    pub fn on_sent(&mut self, now: u64, op: OpNumber) {
+    pub(crate) fn on_sent(&mut self, now: u64, op: OpNumber) {
         if self.needs_renewal(now) {
             self.renewal = Some((op, now));
         }
@@ -112,7 +116,7 @@ impl Lease {
 
     /// Returns the renewal op and its send time once that op is applied. Only then does the state include
     /// everything that earlier leaders committed (L18).
-    pub fn applied_renewal(&self, ctx: &Context, state: &State) -> Option<(OpNumber, u64)> {
+    pub(crate) fn applied_renewal(&self, ctx: &Context, state: &State) -> Option<(OpNumber, u64)> {
         self.renewal.filter(|(op, _)| {
             *op <= if ctx.planted(PlantedBug::LeaseBeforeInheritedOpsApply) {
                 state.commit()
@@ -123,9 +127,9 @@ impl Lease {
     }
 
     /// Extends the lease if a quorum of granting voters has acknowledged the renewal.
-    pub fn renew(&mut self, ctx: &Context, state: &State, peers: &Peers) {
+    pub(crate) fn renew(&mut self, ctx: &Context, state: &State, peers: &Peers) {
         let Some((op, sent_at)) = self.applied_renewal(ctx, state) else { return };
-        let longest = ctx.config.vow_ns_max;
+        let longest = ctx.config.lease_grant_ns_max;
         let grant = |peer: &Peer| {
             if peer.activity.progress.holds(op) { peer.lease_grant_ns().min(longest) } else { 0 }
         };

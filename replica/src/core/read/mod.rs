@@ -11,18 +11,18 @@ mod quorum;
 
 use super::state::State;
 use crate::machine::{RequestKind, StateMachine};
-pub use cache::{CacheFill, cache_entry};
-pub use lease::LeaseGrant;
+pub(crate) use cache::{CacheFill, cache_entry};
+pub(crate) use lease::LeaseGrant;
 
 /// Whether a request is a query that the group's protocol version allows.
-pub fn is_query(machine: &impl StateMachine, state: &State, request: &[u8]) -> bool {
+pub(crate) fn is_query(machine: &impl StateMachine, state: &State, request: &[u8]) -> bool {
     machine.check(request, RequestKind::Read) == Some(RequestKind::Read)
         && machine.required_protocol_version(request) <= state.version().0
 }
 
 /// The state of all read paths. It is reset when the replica's role changes.
 #[derive(Debug, Default)]
-pub struct Reads {
+pub(crate) struct Reads {
     pub lease: lease::Lease,
     pub cache: cache::CacheFills,
     pub quorum: quorum::QuorumReads,

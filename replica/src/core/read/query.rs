@@ -47,12 +47,12 @@ pub(super) fn next_number(ctx: &Context) -> u64 {
 }
 
 impl Queries {
-    pub fn in_flight(&self) -> Option<&Query> {
+    pub(crate) fn in_flight(&self) -> Option<&Query> {
         self.in_flight.as_ref()
     }
 
     /// Returns how long to wait for the responses to a first transmission.
-    pub fn retry_ns(&self, ctx: &Context) -> u64 {
+    pub(crate) fn retry_ns(&self, ctx: &Context) -> u64 {
         // Add at least 25 % for jitter, because the variance estimate drops to zero after many equal samples.
         let measured = self.rtt.timeout_ns().max(self.rtt.smoothed_ns().map(|rtt| rtt + rtt / 4));
         measured.unwrap_or(0).min(ctx.config.leader_timeout_ns).max(ctx.config.repair_retry_ns)
@@ -60,7 +60,7 @@ impl Queries {
 
     /// Starts a query, which replaces the one in flight. It goes to the fastest voters, or to `default_targets` if
     /// those are unknown.
-    pub fn send(&mut self, ctx: &mut Context, voters: Voters, default_targets: ReplicaSet) {
+    pub(crate) fn send(&mut self, ctx: &mut Context, voters: Voters, default_targets: ReplicaSet) {
         let (number, (fastest, until)) = (next_number(ctx), self.fastest);
         ctx.counters.tail_questions = number;
         let targets = if ctx.now < until && voters.is_quorum(fastest) { fastest } else { default_targets };
@@ -79,7 +79,7 @@ impl Queries {
     }
 
     /// Sends the query in flight to all voters that have not responded.
-    pub fn retransmit(&mut self, ctx: &mut Context) {
+    pub(crate) fn retransmit(&mut self, ctx: &mut Context) {
         let Some(query) = &mut self.in_flight else { return };
         query.widened_at.get_or_insert(ctx.now);
         (query.retries, query.last_sent_at) = (query.retries.saturating_add(1), ctx.now);
@@ -87,12 +87,18 @@ impl Queries {
         ctx.push(Action::AskTails { number: query.number, targets });
     }
 
-    pub fn abandon(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         self.abandoned = self.in_flight.take().or(self.abandoned);
     }
 
     /// Counts a response, which may be this replica's own. Returns the query in flight once a quorum has responded.
-    pub fn on_tail(&mut self, ctx: &Context, from: ReplicaId, number: u64, last: OpNumber) -> Option<Query> {
+    pub(crate) fn on_tail(
+        &mut self,
+        ctx: &Context,
+        from: ReplicaId,
+        number: u64,
+        last: OpNumber,
+    ) -> Option<Query> {
         let query = self.in_flight.as_mut().or(self.abandoned.as_mut());
         let query = query.filter(|query| query.number == number)?;
         if !query.voters.has(from) && !ctx.planted(PlantedBug::LearnerConfirmsReads) {

@@ -25,7 +25,7 @@ const TIMEOUT_RETRIES: u64 = 4;
 type Requests = Vec<(Caller, Bytes)>;
 
 #[derive(Debug, Default)]
-pub struct QuorumReads {
+pub(crate) struct QuorumReads {
     queries: Queries,
     /// The reads that wait for the next query.
     queued: Requests,
@@ -45,21 +45,21 @@ impl QuorumReads {
         oldest.map_or(NEVER, |query| query.sent_at + timeout)
     }
 
-    pub fn deadline(&self, ctx: &Context) -> u64 {
+    pub(crate) fn deadline(&self, ctx: &Context) -> u64 {
         let query = self.queries.in_flight().filter(|query| query.retries == 0);
         query.map_or(NEVER, |query| query.sent_at + self.queries.retry_ns(ctx)).min(self.timeout_at(ctx))
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.count == 0
     }
 
-    pub fn awaits_commit(&self) -> bool {
+    pub(crate) fn awaits_commit(&self) -> bool {
         !self.confirmed.is_empty()
     }
 
     /// Queues a request if it is a read that this follower can answer.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         ctx: &mut Context,
         state: &State,
@@ -75,8 +75,8 @@ impl QuorumReads {
                 super::is_query(machine, state, query) && machine.expires_at_ms(query).is_none()
             }) == Some(true);
         if accepts {
-            let reuses = self.queries.in_flight().is_some()
-                && ctx.planted(PlantedBug::ReadReusesEarlierQuorumRead);
+            let reuses =
+                self.queries.in_flight().is_some() && ctx.planted(PlantedBug::ReadReusesEarlierQuorumRead);
             let reads = if reuses { &mut self.asked } else { &mut self.queued };
             reads.push((caller, ctx.payloads.copy(query)));
             self.count += 1;
@@ -84,14 +84,20 @@ impl QuorumReads {
         accepts
     }
 
-    pub fn on_tail(&mut self, ctx: &Context, from: ReplicaId, number: u64, last: OpNumber) {
+    pub(crate) fn on_tail(&mut self, ctx: &Context, from: ReplicaId, number: u64, last: OpNumber) {
         if let Some(query) = self.queries.on_tail(ctx, from, number, last) {
             self.confirmed.push_back((query, std::mem::take(&mut self.asked)));
         }
     }
 
     /// Moves the reads of each confirmed query to `ready` once its highest op is applied.
-    pub fn release(&mut self, ctx: &mut Context, state: &State, ready: &mut VecDeque<Read>, time_ms: u64) {
+    pub(crate) fn release(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        ready: &mut VecDeque<Read>,
+        time_ms: u64,
+    ) {
         while self.confirmed.front().is_some_and(|(query, _)| query.highest_op <= state.applied())
             && let Some((Query { voters, .. }, reads)) = self.confirmed.pop_front()
         {
@@ -109,7 +115,7 @@ impl QuorumReads {
     }
 
     /// Sends a query on behalf of the new reads, unless one is in flight.
-    pub fn send_query(&mut self, ctx: &mut Context, state: &State) {
+    pub(crate) fn send_query(&mut self, ctx: &mut Context, state: &State) {
         if self.queries.in_flight().is_none() && !self.queued.is_empty() {
             self.asked = std::mem::take(&mut self.queued);
             self.queries.send(ctx, state.voters(), default_targets(ctx.config.me, state));
@@ -118,7 +124,7 @@ impl QuorumReads {
 
     /// Queries all voters if the first targets do not respond. On timeout, which also occurs if this replica
     /// lags, redirects all reads to the leader.
-    pub fn tick(&mut self, ctx: &mut Context, state: &State) {
+    pub(crate) fn tick(&mut self, ctx: &mut Context, state: &State) {
         if ctx.now >= self.timeout_at(ctx) {
             self.queries.abandon();
             self.paused_until = ctx.now + BACKOFF_TIMEOUTS * ctx.config.leader_timeout_ns;

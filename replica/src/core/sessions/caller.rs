@@ -8,7 +8,7 @@ use crate::wire::message::{ClientReply, ClientRequest, ReplyStatus};
 
 /// Identifies a request and the address for its reply.
 #[derive(Copy, Clone, Debug)]
-pub struct Caller {
+pub(crate) struct Caller {
     pub address: SocketAddr,
     pub client: u64,
     pub request: u64,
@@ -16,22 +16,27 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub fn new(address: SocketAddr, request: ClientRequest<'_>) -> Self {
+    pub(crate) fn new(address: SocketAddr, request: ClientRequest<'_>) -> Self {
         Self { address, client: request.client, request: request.request, attempt: request.attempt }
     }
 
     /// Returns the client ID and request number, which all retries share.
-    pub fn id(self) -> (u64, u64) {
+    pub(crate) fn id(self) -> (u64, u64) {
         (self.client, self.request)
     }
 
-    pub fn response<'a>(self, state: &State, status: ReplyStatus, result: &'a [u8]) -> ClientReply<'a> {
+    pub(crate) fn response<'a>(
+        self,
+        state: &State,
+        status: ReplyStatus,
+        result: &'a [u8],
+    ) -> ClientReply<'a> {
         let Self { client, request, attempt, .. } = self;
         ClientReply { status, leader: state.leader(), view: state.view(), client, request, attempt, result }
     }
 
     /// Sends a reply. A result that does not fit one datagram is replaced with an empty one.
-    pub fn reply(self, ctx: &mut Context, state: &State, status: ReplyStatus, result: &[u8]) {
+    pub(crate) fn reply(self, ctx: &mut Context, state: &State, status: ReplyStatus, result: &[u8]) {
         let reply = self.response(state, status, empty_if_oversized(result, ctx.config.fragment_bytes_max()));
         self.send(ctx, &reply);
     }
@@ -42,12 +47,12 @@ impl Caller {
     }
 
     /// Redirects the client to the leader. The reply includes member addresses that the client's configuration may lack.
-    pub fn redirect(self, ctx: &mut Context, state: &State) {
+    pub(crate) fn redirect(self, ctx: &mut Context, state: &State) {
         let addresses = ctx.encode_addresses(state.meta().addresses.iter());
         self.reply(ctx, state, ReplyStatus::NotLeader, &addresses);
     }
 }
 
-pub fn empty_if_oversized(result: &[u8], bytes_max: usize) -> &[u8] {
+pub(crate) fn empty_if_oversized(result: &[u8], bytes_max: usize) -> &[u8] {
     if result.len() <= bytes_max { result } else { &[] }
 }

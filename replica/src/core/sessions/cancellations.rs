@@ -12,12 +12,12 @@ use crate::wire::message::ReplyStatus;
 
 /// The pending cancellations by client ID and request number, each with the caller that awaits its confirmation, if any.
 #[derive(Debug, Default)]
-pub struct Cancellations(BTreeMap<(u64, u64), Option<Caller>>);
+pub(crate) struct Cancellations(BTreeMap<(u64, u64), Option<Caller>>);
 
 impl Cancellations {
     /// Collects the unapplied cancellations in a new leader's log. The leader needs them because it admits
     /// writes before it has applied that log.
-    pub fn inherited(ctx: &mut Context, state: &State) -> Self {
+    pub(crate) fn inherited(ctx: &mut Context, state: &State) -> Self {
         if !state.is_leader() || ctx.planted(PlantedBug::UnappliedCancellationsOverlooked) {
             return Self::default();
         }
@@ -30,13 +30,13 @@ impl Cancellations {
         inherited
     }
 
-    pub fn insert(&mut self, caller: Caller) {
+    pub(crate) fn insert(&mut self, caller: Caller) {
         self.0.insert(caller.id(), Some(caller));
     }
 
     /// Returns whether the write is being cancelled. If so, registers `caller` to receive the confirmation.
     #[inline]
-    pub fn register_waiter(&mut self, caller: Caller) -> bool {
+    pub(crate) fn register_waiter(&mut self, caller: Caller) -> bool {
         self.0.get_mut(&caller.id()).map(|waiting| *waiting = Some(caller)).is_some()
     }
 

@@ -23,14 +23,14 @@ use super::state::State;
 use crate::machine::{RESPONSE_BYTES_MAX, StateMachine};
 use crate::wire::message::{ClientReply, ReplyStatus};
 use crate::wire::sync::TimelineTag;
-pub use caller::{Caller, empty_if_oversized};
+pub(crate) use caller::{Caller, empty_if_oversized};
 use cancellations::Cancellations;
-pub use reorder::EarlyWrite;
+pub(crate) use reorder::EarlyWrite;
 use reorder::ReorderBuffer;
 use transfers::Transfers;
 
 /// The result of deduplicating a write.
-pub enum Dedup {
+pub(crate) enum Dedup {
     New,
     /// The client has its reply, or will get it when the write commits.
     Duplicate,
@@ -38,7 +38,7 @@ pub enum Dedup {
 }
 
 #[derive(Debug, Default)]
-pub struct Sessions {
+pub(crate) struct Sessions {
     in_flight: InFlight,
     /// The client IDs and request numbers of the conditional writes in flight.
     conditional: BTreeSet<(u64, u64)>,
@@ -52,19 +52,19 @@ pub struct Sessions {
 
 impl Sessions {
     /// Discards the session state after a role change.
-    pub fn reset(&mut self, ctx: &mut Context, state: &State) {
+    pub(crate) fn reset(&mut self, ctx: &mut Context, state: &State) {
         self.cancellations = Cancellations::inherited(ctx, state);
         (self.in_flight, self.conditional, self.reorder_buffer) = Default::default();
         self.transfers.clear();
     }
 
-    pub fn expire(&mut self, now: u64) {
+    pub(crate) fn expire(&mut self, now: u64) {
         self.transfers.expire(now);
         self.reorder_buffer.expire(now);
     }
 
     /// Looks a write up, and answers it if it is stale, cancelled or already applied.
-    pub fn deduplicate(
+    pub(crate) fn deduplicate(
         &mut self,
         ctx: &mut Context,
         state: &State,
@@ -121,16 +121,20 @@ impl Sessions {
     }
 
     /// Returns whether a write is applied or in flight, so that any write accepted from now on is ordered after it.
-    pub fn is_ordered(&self, service: &Service<impl StateMachine>, (client, request): (u64, u64)) -> bool {
+    pub(crate) fn is_ordered(
+        &self,
+        service: &Service<impl StateMachine>,
+        (client, request): (u64, u64),
+    ) -> bool {
         self.in_flight.has_reached(client, request)
             || matches!(service.lookup(client, request), Lookup::Cached(_) | Lookup::Stale)
     }
 
-    pub fn is_in_flight(&self, caller: Caller) -> bool {
+    pub(crate) fn is_in_flight(&self, caller: Caller) -> bool {
         self.in_flight.has_reached(caller.client, caller.request)
     }
 
-    pub fn accept(&mut self, ctx: &mut Context, caller: Caller, is_conditional: bool) {
+    pub(crate) fn accept(&mut self, ctx: &mut Context, caller: Caller, is_conditional: bool) {
         if is_conditional {
             self.conditional.insert((caller.client, caller.request));
         }
@@ -142,7 +146,7 @@ impl Sessions {
     }
 
     /// Replies to the client after the last op of its write was applied, unless the op was a duplicate and has no result.
-    pub fn complete(
+    pub(crate) fn complete(
         &mut self,
         ctx: &mut Context,
         state: &State,

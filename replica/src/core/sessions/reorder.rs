@@ -14,7 +14,7 @@ const LIMITS: Limits = Limits {
 };
 
 #[derive(Debug)]
-pub struct EarlyWrite {
+pub(crate) struct EarlyWrite {
     pub caller: Caller,
     pub command: Vec<u8>,
     pub conditions: Conditions,
@@ -22,7 +22,7 @@ pub struct EarlyWrite {
 
 /// Out-of-order writes, keyed by the client ID and request number of their predecessors.
 #[derive(Debug)]
-pub struct ReorderBuffer(SessionCache<EarlyWrite>);
+pub(crate) struct ReorderBuffer(SessionCache<EarlyWrite>);
 
 impl Default for ReorderBuffer {
     fn default() -> Self {
@@ -33,7 +33,12 @@ impl Default for ReorderBuffer {
 impl ReorderBuffer {
     /// Buffers a write until its predecessor arrives. If another attempt of the same write is buffered, keeps
     /// the later attempt and returns the caller of the earlier one, which the leader can reject.
-    pub fn insert(&mut self, now: u64, (client, request): (u64, u64), write: EarlyWrite) -> Option<Caller> {
+    pub(crate) fn insert(
+        &mut self,
+        now: u64,
+        (client, request): (u64, u64),
+        write: EarlyWrite,
+    ) -> Option<Caller> {
         let (new, attempt) = (write.caller, |caller: Caller| caller.attempt & !Sack::FLAG);
         let buffered = self.0.get(now, client, request).map(|buffered| buffered.caller);
         let buffered =
@@ -45,7 +50,7 @@ impl ReorderBuffer {
         buffered.filter(|buffered| attempt(*buffered) < attempt(new))
     }
 
-    pub fn take_successor(&mut self, predecessor: Caller) -> Option<EarlyWrite> {
+    pub(crate) fn take_successor(&mut self, predecessor: Caller) -> Option<EarlyWrite> {
         if self.0.request(predecessor.client)? == predecessor.request {
             self.0.remove(predecessor.client)
         } else {
@@ -53,7 +58,7 @@ impl ReorderBuffer {
         }
     }
 
-    pub fn expire(&mut self, now: u64) {
+    pub(crate) fn expire(&mut self, now: u64) {
         self.0.expire(now);
     }
 }

@@ -12,45 +12,49 @@ use crate::core::large::{
 use crate::wire::message::{FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, READ, Sack, window, window_end};
 
 #[derive(Debug, Default)]
-pub struct Transfers {
+pub(crate) struct Transfers {
     pub reassembly: ReassemblyBuffers,
     results: Results,
     validator: Validator,
 }
 
 impl Transfers {
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.reassembly.0.clear();
         self.results.0.clear();
     }
 
-    pub fn expire(&mut self, now: u64) {
+    pub(crate) fn expire(&mut self, now: u64) {
         self.reassembly.expire(now);
         self.results.expire(now);
     }
 
-    pub fn set_request_timeout(&mut self, ns: u64, second_ns: u64) {
+    pub(crate) fn set_request_timeout(&mut self, ns: u64, second_ns: u64) {
         self.reassembly.0.set_request_timeout(ns, second_ns);
         self.results.0.set_request_timeout(ns, second_ns);
     }
 
     #[cfg(any(test, feature = "simulation"))]
-    pub fn seed_address_validation(&mut self, seed: u64) {
+    pub(crate) fn seed_address_validation(&mut self, seed: u64) {
         self.validator = Validator::with_secret(seed);
     }
 
     #[cfg(any(test, feature = "simulation"))]
-    pub fn limit(&mut self, entries: usize) {
+    pub(crate) fn limit(&mut self, entries: usize) {
         (self.reassembly.0.limits.entries, self.results.0.limits.entries) = ([entries; 2], [entries; 2]);
     }
 
     #[inline]
-    pub fn has_waiting(&self) -> bool {
+    pub(crate) fn has_waiting(&self) -> bool {
         self.reassembly.0.has_waiting() || self.results.0.has_waiting()
     }
 
     /// Starts the waiting transfers for which there is room. Stops at a read that must be executed, and returns it.
-    pub fn admit_waiting(&mut self, ctx: &mut Context, upload_budget: usize) -> Option<(Caller, Vec<u8>)> {
+    pub(crate) fn admit_waiting(
+        &mut self,
+        ctx: &mut Context,
+        upload_budget: usize,
+    ) -> Option<(Caller, Vec<u8>)> {
         loop {
             let upload = self.reassembly.0.admit_next(ctx.now, upload_budget);
             let Waiter { id: (client, request), address, resume, .. } =
@@ -68,14 +72,14 @@ impl Transfers {
 
     /// Returns whether a request is the retry of a read that waits for the memory of its result.
     #[inline]
-    pub fn awaits_result(&mut self, now: u64, caller: Caller) -> bool {
+    pub(crate) fn awaits_result(&mut self, now: u64, caller: Caller) -> bool {
         self.results.0.has_waiting()
             && caller.request & READ != 0
             && self.results.0.on_retry(now, caller.id(), caller.address)
     }
 
     /// Adds a fragment, and returns the command once it is complete. A fragment is acknowledged only if its `asks` flag is set.
-    pub fn add_fragment(
+    pub(crate) fn add_fragment(
         &mut self,
         ctx: &mut Context,
         from: SocketAddr,
@@ -100,7 +104,7 @@ impl Transfers {
     }
 
     /// Keeps a reassembled command, so that a retry need not send it again.
-    pub fn keep_command(&mut self, now: u64, caller: Caller, command: Vec<u8>, is_ordered: bool) {
+    pub(crate) fn keep_command(&mut self, now: u64, caller: Caller, command: Vec<u8>, is_ordered: bool) {
         self.reassembly.put_back(now, caller.client, caller.request, command);
         if is_ordered {
             // The write may be waiting for its predecessor, and the predecessor for this memory.
@@ -108,7 +112,7 @@ impl Transfers {
         }
     }
 
-    pub fn discard_fragments(&mut self, caller: Caller) {
+    pub(crate) fn discard_fragments(&mut self, caller: Caller) {
         self.reassembly.forget(caller.client, caller.request);
     }
 
@@ -137,7 +141,7 @@ impl Transfers {
 
     /// Sends the fragments of a result that a client has requested. `block` encodes their offset and count.
     /// Returns false if the result is gone or belongs to another address.
-    pub fn send_result(
+    pub(crate) fn send_result(
         &mut self,
         ctx: &mut Context,
         caller: Caller,

@@ -21,15 +21,15 @@ pub(crate) struct ReadChunks<R> {
 }
 
 impl<R: Read> ReadChunks<R> {
-    pub fn new(reader: R, total_bytes: u64) -> Self {
+    pub(crate) fn new(reader: R, total_bytes: u64) -> Self {
         Self { reader, remaining: total_bytes, result: Ok(()) }
     }
 
-    pub fn finish(self) -> io::Result<()> {
+    pub(crate) fn finish(self) -> io::Result<()> {
         self.result
     }
 
-    pub fn drain(mut self, mut sink: impl FnMut(&[u8])) -> io::Result<()> {
+    pub(crate) fn drain(mut self, mut sink: impl FnMut(&[u8])) -> io::Result<()> {
         self.by_ref().for_each(|chunk| sink(&chunk));
         self.finish()
     }
@@ -63,7 +63,7 @@ pub(crate) struct Summary {
 
 impl Summary {
     /// Parses the start of a snapshot of `total_bytes`.
-    pub fn parse(start: &[u8], total_bytes: u64) -> Result<Self, SnapshotError> {
+    pub(crate) fn parse(start: &[u8], total_bytes: u64) -> Result<Self, SnapshotError> {
         if !start.starts_with(&MAGIC) {
             return Err(SnapshotError::Magic);
         }
@@ -87,12 +87,12 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
-    pub fn new(total_bytes: u64) -> Self {
+    pub(crate) fn new(total_bytes: u64) -> Self {
         let checksum = Checksum::of_length(total_bytes.saturating_sub(CHECKSUM_START as u64));
         Self { total_bytes, summary: None, checksum }
     }
 
-    pub fn add(&mut self, mut chunk: &[u8]) {
+    pub(crate) fn add(&mut self, mut chunk: &[u8]) {
         if self.summary.is_none() {
             self.summary = Some(Summary::parse(chunk, self.total_bytes));
             chunk = chunk.get(CHECKSUM_START..).unwrap_or_default();
@@ -100,7 +100,7 @@ impl Checker {
         self.checksum.add(chunk);
     }
 
-    pub fn finish(&self) -> Result<Summary, SnapshotError> {
+    pub(crate) fn finish(&self) -> Result<Summary, SnapshotError> {
         let summary = self.summary.clone().ok_or(SnapshotError::Truncated("header"))??;
         if self.checksum.value() == Some(summary.checksum) {
             Ok(summary)

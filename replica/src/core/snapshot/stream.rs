@@ -16,7 +16,7 @@ const RETAINED_CHUNKS: usize = 64;
 pub(crate) const RETAINED_BYTES: u64 = (RETAINED_CHUNKS * CHUNK_BYTES) as u64;
 
 /// The encoder's end of a [`SnapshotStream`].
-pub type ChunkSender = SyncSender<Bytes>;
+pub(crate) type ChunkSender = SyncSender<Bytes>;
 
 /// The reader's end of a snapshot that is being encoded.
 #[derive(Debug)]

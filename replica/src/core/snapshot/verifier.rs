@@ -4,7 +4,6 @@ use std::fmt;
 use std::io::{self, BufReader, Read};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use electrode::cpu_yield::CpuYield;
 use zerocopy::{FromZeros, IntoBytes};
 
@@ -63,14 +62,5 @@ impl Snapshot {
     /// Returns the verifier and drops the snapshot. This frees memory for the copy of the state that verification builds.
     pub(crate) fn into_verifier(self) -> Option<Verifier> {
         Verifier::of(&self.image)
-    }
-
-    /// Encodes the snapshot and checks that it can be decoded.
-    pub(crate) fn encode_verified(self) -> io::Result<Bytes> {
-        let bytes = self.try_encode()?;
-        if let Some(verifier) = self.into_verifier() {
-            verifier.decode(&bytes[..])?;
-        }
-        Ok(bytes)
     }
 }

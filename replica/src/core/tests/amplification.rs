@@ -39,7 +39,7 @@ fn pull(replica: &mut Replica, port: u16, offset: u32) -> Response {
     for action in drain(replica) {
         let Action::Reply { bytes, .. } = action else { panic!("{action:?}") };
         // `Part` is a fragment of the result.
-        let Ok(Packet::Part(fragment)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
+        let Ok(Packet::Fragment(fragment)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
         response.datagrams += 1;
         response.bytes += HEADER_BYTES + bytes.len();
         response.end = fragment.offset + fragment.bytes.len() as u32;

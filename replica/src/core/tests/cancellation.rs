@@ -19,7 +19,7 @@ struct RejectedWrite {
 
 impl RejectedWrite {
     fn new() -> Self {
-        let group = Group::new(&crate::ClusterConfig::new(1, (1..=3).map(address).collect()));
+        let group = Group::new(&crate::Group::new(1, (1..=3).map(address).collect()));
         let mut this = Self { network: Network::new(3, 0), group, session: Session::with_id(7, 0) };
         this.network.run(1000);
         this.network.leader().set_state_bytes_max(1);
@@ -34,7 +34,7 @@ impl RejectedWrite {
         network.history.clear();
         match Packet::parse(&session.packets().next().unwrap()[HEADER_BYTES..]).unwrap() {
             Packet::Request(request) => network.leader().on_request(0, address(7), request),
-            Packet::Part(fragment) => network.leader().on_fragment(0, address(7), fragment),
+            Packet::Fragment(fragment) => network.leader().on_fragment(0, address(7), fragment),
             other => panic!("{other:?}"),
         }
         network.run(20);
@@ -86,7 +86,9 @@ fn unconfirmed_cancellation_has_unknown_outcome() {
 #[test]
 fn new_leader_respects_unapplied_cancellations() {
     // Planted bug W5: a new leader overlooks the cancellations that it has not applied.
-    for (planted_bugs, accepted) in [(PlantedBugs::NONE, 0), (PlantedBug::UnappliedCancellationsOverlooked.into(), 1)] {
+    for (planted_bugs, accepted) in
+        [(PlantedBugs::NONE, 0), (PlantedBug::UnappliedCancellationsOverlooked.into(), 1)]
+    {
         let (mut replica, mut bytes) = (follower(1, 3), payload(&[]).to_vec());
         replica.ctx.config.plants = planted_bugs;
         Cancellation::entry(&Cancellation { client: 7, request: 1, is_evicted: false }.encode())
@@ -102,9 +104,11 @@ fn new_leader_respects_unapplied_cancellations() {
 #[test]
 fn retry_of_an_inherited_write_is_not_applied_again_after_an_eviction() {
     // Planted bug W7: a new leader logs a retry so late that its session is evicted in between.
-    for (plants, sessions, accepted) in
-        [(PlantedBugs::NONE, 2, 0), (PlantedBugs::NONE, 4, 1), (PlantedBug::RetryLoggedAfterEviction.into(), 2, 1)]
-    {
+    for (plants, sessions, accepted) in [
+        (PlantedBugs::NONE, 2, 0),
+        (PlantedBugs::NONE, 4, 1),
+        (PlantedBug::RetryLoggedAfterEviction.into(), 2, 1),
+    ] {
         let mut replica = connected(ReplicaConfig { plants, client_sessions_max: sessions, ..config(1, 3) });
         for (at, (client, request)) in (1..).zip([(7, 1), (7, 2), (8, 1), (9, 1)]) {
             replica.on_logged(0, View(0), op(at), op(at), op(1), &payload(&[(client, request, &set("v"))]));

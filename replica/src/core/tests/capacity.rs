@@ -21,7 +21,7 @@ fn del_key(key: u64) -> Vec<u8> {
 }
 
 fn limit_report(state_bytes: u64) -> PeerMessage {
-    PeerMessage::Host { unix_ms: 0, state_bytes }
+    info_message(|info| info.host = Some((0, state_bytes)))
 }
 
 fn ok_reply() -> (ReplyStatus, Vec<u8>) {
@@ -114,12 +114,14 @@ fn lowest_limit_applies() {
 fn follower_reports_limit_on_change_and_on_fingerprint() {
     let fingerprint = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
     let mut replica = following(3);
-    assert_eq!(deliver(&mut replica, 0, 0, fingerprint.clone()), [], "there is no limit to report");
+    let limit = |replica: &mut Replica| sent_info(replica, 0)?.host.map(|(_, bytes)| bytes);
+    receive(&mut replica, 0, 0, fingerprint.clone());
+    assert_eq!(limit(&mut replica), None, "there is no limit to report");
     // A change is reported immediately, because the leader sends no fingerprints while it rejects all writes.
     replica.set_state_bytes_max(MAX);
-    let report = send_to(0, limit_report(MAX));
-    assert_eq!(drain(&mut replica), std::slice::from_ref(&report));
-    assert_eq!(deliver(&mut replica, 0, 0, fingerprint), [report]);
+    assert_eq!(limit(&mut replica), Some(MAX));
+    receive(&mut replica, 0, 0, fingerprint);
+    assert_eq!(limit(&mut replica), Some(MAX));
 }
 
 #[test]
@@ -151,7 +153,7 @@ fn new_leader_applies_log_before_enforcing_limit() {
     submit(&mut replica, 0, 8, 1, &write);
     assert_eq!(replies(&drain(&mut replica))[0].1, ReplyStatus::TryAgain);
     replica.on_durable(0, op(101));
-    replica.on_quorum(0, op(101));
+    commit_to(&mut replica, 0, op(101));
     submit(&mut replica, 0, 8, 1, &write);
     assert_eq!(prepares(&drain(&mut replica)), [(102, 102)]);
 }

@@ -8,7 +8,7 @@ const NOON: u64 = 1_800_000_000_000;
 const YEAR: u64 = 365 * 86_400_000;
 
 fn clock_report(unix_ms: u64) -> PeerMessage {
-    PeerMessage::Host { unix_ms, state_bytes: UNBOUNDED }
+    info_message(|info| info.host = Some((unix_ms, UNBOUNDED)))
 }
 
 /// The leader of a group of three.
@@ -118,7 +118,7 @@ fn cluster_time_slows_down_instead_of_going_back() {
     assert!(stamps.is_sorted() && stamps[88] >= NOON + 2140, "{stamps:?}");
 }
 
-/// A new leader may get clock reports late, or never from members of release 0.1.0.
+/// A new leader may get clock reports late.
 #[test]
 fn unconfirmed_clock_jump_is_delayed() {
     let mut group = Group::new();
@@ -149,20 +149,14 @@ fn clock_is_reported_in_handshake_and_on_fingerprint() {
     let mut replica = following(3);
     replica.set_wall_clock(NOON);
     let report = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
-    assert_eq!(deliver(&mut replica, 0, 0, report), [send_to(0, clock_report(NOON))]);
+    let clock = |replica: &mut Replica, to| sent_info(replica, to)?.host;
+    receive(&mut replica, 0, 0, report);
+    assert_eq!(clock(&mut replica, 0), Some((NOON, UNBOUNDED)));
 
     let mut replica = Replica::new(0, config(0, 3)).unwrap();
     replica.set_wall_clock(NOON);
-    hello(&mut replica, 0, 2);
-    let actions = drain(&mut replica);
-    let report = position(&actions, |action| *action == send_to(2, clock_report(NOON)));
-    assert!(
-        report
-            < position(&actions, |action| matches!(
-                action,
-                Action::Send { message: PeerMessage::Welcome { .. }, .. }
-            ))
-    );
+    receive(&mut replica, 0, 2, PeerMessage::Challenge { nonce: 1 });
+    assert_eq!(clock(&mut replica, 2), Some((NOON, UNBOUNDED)));
 }
 
 #[test]
@@ -178,8 +172,6 @@ fn writes_wait_while_the_leaders_clock_is_unconfirmed() {
     // In the first case the log was only just replayed. In the other three, the leader's clock is wrong.
     for (applied_ms, own_clock) in [(6000, NOON), (0, NOON + YEAR), (0, NOON - YEAR), (0, NOON - 3000)] {
         let mut group = Group::after_failover(applied_ms, own_clock + 6000);
-        let voters = PeerMessage::Voters { who: Voters::initial(3), members: 3 };
-        deliver(&mut group.leader, 6000 * MS, 2, voters);
         group.assert_write_deferred(6000, own_clock + 6000);
         group.assert_write_deferred(8000, own_clock + 8000);
         group.report_clock(8000, own_clock + 8000, 2, NOON + 8000);
@@ -188,10 +180,10 @@ fn writes_wait_while_the_leaders_clock_is_unconfirmed() {
 }
 
 #[test]
-fn writes_wait_one_second_for_members_that_never_report_a_clock() {
+fn writes_wait_ten_seconds_if_all_clock_reports_are_lost() {
     let mut group = Group::after_failover(6000, NOON + 6000);
-    group.assert_write_deferred(6990, NOON + 6990);
-    assert_eq!(group.write_timestamp(7000, NOON + 7000), NOON + 7000);
+    group.assert_write_deferred(15_990, NOON + 15_990);
+    assert_eq!(group.write_timestamp(16_000, NOON + 16_000), NOON + 16_000);
 }
 
 #[test]

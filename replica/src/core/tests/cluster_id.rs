@@ -1,6 +1,4 @@
 //! Tests of cluster IDs, which distinguish the data directories of separately bootstrapped clusters (D8).
-//!
-//! The released message `Founding` carries the cluster ID.
 
 use super::*;
 
@@ -11,7 +9,7 @@ fn old_incarnation(member: u8) -> u32 {
 
 /// Returns a cluster ID announcement, which is neither a response (`answers`) nor a request (`asks`).
 fn cluster_id_message(cluster_id: u64) -> PeerMessage {
-    PeerMessage::Founding { number: cluster_id, answers: 0, asks: false }
+    PeerMessage::ClusterId { number: cluster_id, answers: 0, asks: false }
 }
 
 fn cluster_id(replica: &mut Replica) -> u64 {
@@ -32,27 +30,6 @@ fn from_old_cluster(me: u8, durable: bool) -> Replica {
     Replica::start(0, config, stored_log(4, Vec::new())).unwrap()
 }
 
-/// Delivers all messages between the replicas, and returns their other actions.
-fn exchange(replicas: &mut [Replica]) -> Vec<(u8, Action)> {
-    let mut other_actions = Vec::new();
-    for _ in 0..100 {
-        for at in 0..replicas.len() {
-            let (from, incarnation) = (replicas[at].config().me, replicas[at].config().incarnation);
-            while let Some(action) = replicas[at].next_action() {
-                match action {
-                    Action::Send { to, message } => {
-                        if let Some(other) = replicas.iter_mut().find(|other| other.config().me == to) {
-                            other.on_peer_message(0, from, incarnation, message);
-                        }
-                    }
-                    action => other_actions.push((from.0, action)),
-                }
-            }
-        }
-    }
-    other_actions
-}
-
 /// Commits op 1 at the leader `group[0]` and its followers.
 fn commit(group: &mut [Replica]) {
     submit(&mut group[0], 0, 1, 1, &set("v"));
@@ -60,6 +37,7 @@ fn commit(group: &mut [Replica]) {
     let payload = group[0].log().get(op(1)).unwrap().payload.clone();
     group[1..].iter_mut().for_each(|replica| replica.on_logged(0, View(0), op(1), op(1), op(1), &payload));
     group[0].on_quorum(0, op(1));
+    group.iter_mut().for_each(Replica::run_jobs);
 }
 
 #[test]
@@ -76,6 +54,7 @@ fn first_op_determines_cluster_id() {
     submit(&mut other, 5 * MS, 2, 1, &set("v"));
     drain(&mut other);
     other.on_quorum(5 * MS, op(1));
+    other.run_jobs();
     assert!(![0, ids[0]].contains(&cluster_id(&mut other)));
 }
 
@@ -84,7 +63,7 @@ fn first_op_determines_cluster_id() {
 #[test]
 fn follower_requests_missing_cluster_id() {
     let mut follower = following(3);
-    let request = PeerMessage::Founding { number: 0, answers: 0, asks: true };
+    let request = PeerMessage::ClusterId { number: 0, answers: 0, asks: true };
     let fingerprint = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
     let sends_request = |follower: &mut Replica| {
         receive(follower, 0, 0, fingerprint.clone());
@@ -125,9 +104,7 @@ fn member_with_state_rejects_new_bootstrap() {
     let mut group = vec![Replica::new(0, config(0, 3)).unwrap(), from_old_cluster(2, true)];
     let actions = exchange(&mut group);
     assert!(
-        actions
-            .iter()
-            .any(|(by, action)| *by == 0 && matches!(action, Action::Fatal(Fatal::TurnedAway { .. }))),
+        actions.iter().any(|(by, action)| *by == 0 && matches!(action, Action::Fatal(Fatal::Refused { .. }))),
         "{actions:?}"
     );
     assert_ne!(group[1].role(), RoleName::Stopped);
@@ -144,27 +121,11 @@ fn foreign_peer_is_dropped_once_cluster_id_is_known() {
     receive(&mut new, 0, 0, cluster_id_message(78));
     assert_eq!(cluster_id(&mut new), 78);
     let expected = [
-        Action::SaveMember { peer: id(4), born: 0 },
+        Action::SaveMember { peer: id(4), storage_id: 0 },
         Action::ExpectIncarnation { peer: id(4), incarnation: 0 },
         Action::Warn(Warning::OtherFounding { member: id(4) }),
     ];
     assert_eq!(drain(&mut new), expected);
-}
-
-/// Release 0.1.0 does not understand the query.
-#[test]
-fn unanswered_cluster_id_query_is_waived() {
-    let mut leader = Replica::new(0, config(0, 5)).unwrap();
-    complete_handshake(&mut leader, 0, 1);
-    complete_handshake(&mut leader, 0, 2);
-    leader.on_tick(1000 * MS);
-    commit(std::slice::from_mut(&mut leader));
-    let welcome = welcome_message(incarnation_of(0), 3);
-    let queries = (0..).take_while(|_| {
-        receive(&mut leader, 1000 * MS, 3, welcome.clone());
-        leader.peers[id(3)].incarnation().is_none()
-    });
-    assert_eq!(queries.count(), 8);
 }
 
 /// The voters in this replica's log may since have been demoted, so it takes a majority of all members to stop it.
@@ -186,8 +147,11 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
         let stored = stored_log(RECONFIGURABLE.0, Vec::new());
         let mut replica = Replica::start(0, config, stored).unwrap();
         for (foreign, stops) in foreign_members {
-            deliver(&mut replica, 0, foreign, cluster_id_message(5));
-            hello(&mut replica, 0, foreign);
+            let mut identity =
+                replica.identity_of(id(foreign), incarnation_of(foreign), incarnation_of(foreign));
+            identity.cluster_id = 5;
+            let introduction = replica.introduction(identity, None);
+            receive(&mut replica, 0, foreign, introduction);
             let actions = drain(&mut replica);
             let warning = Action::Warn(Warning::OtherFounding { member: id(foreign) });
             assert_eq!(actions.contains(&warning), !stops, "{foreign}: {actions:?}");
@@ -200,11 +164,17 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
 #[test]
 fn restored_member_rejects_leader_without_backup() {
     // Planted bug R1: a restored member admits an initial voter that lacks the backup.
-    for (planted_bugs, follows) in [(PlantedBugs::NONE, false), (PlantedBug::AdmitsVoterWithoutBackup.into(), true)] {
+    for (planted_bugs, follows) in
+        [(PlantedBugs::NONE, false), (PlantedBug::AdmitsVoterWithoutBackup.into(), true)]
+    {
         let restored = |me| {
             let mut config = ReplicaConfig { plants: planted_bugs, ..config(me, 3) };
             config.meta_mut().mark_restored();
             config.meta_mut().set_cluster_id(77);
+            config
+                .meta_mut()
+                .starts
+                .record_start(crate::core::identity::Entropy { unix_ms: 0, random: me.into() });
             let loaded = Some((service::Service::new(8), op(9)));
             Replica::start_loaded(
                 0,
@@ -216,11 +186,15 @@ fn restored_member_rejects_leader_without_backup() {
             )
             .unwrap()
         };
-        let mut group = [Replica::new(0, config(0, 3)).unwrap(), restored(1), restored(2)];
+        let mut group = [
+            Replica::new(0, ReplicaConfig { plants: planted_bugs, ..config(0, 3) }).unwrap(),
+            restored(1),
+            restored(2),
+        ];
         exchange(&mut group);
         group.iter_mut().for_each(|replica| replica.on_tick(100 * MS));
         exchange(&mut group);
-        assert_eq!(group[1].is_normal(), follows);
+        assert_eq!(group[1].is_normal(), follows, "{:?}", group.each_ref().map(Replica::role));
         assert_eq!(group[0].role(), if follows { RoleName::Leader } else { RoleName::Stopped });
     }
 }

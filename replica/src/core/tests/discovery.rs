@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::client::session::{Group, Session, Step};
-use electrode::internal::abi::HEADER_BYTES;
 use electrode::MEMBERS_MAX;
+use electrode::internal::abi::HEADER_BYTES;
 
 const LEADER: usize = 25;
 
@@ -24,11 +24,11 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> SearchStats {
     for member in 3..MEMBERS_MAX as u8 {
         let entry =
             follower.addresses().next(id(member), op(member.into()), None, address(u16::from(member) + 1));
-        // `Place` announces a member's address.
-        deliver(&mut follower, 0, 0, PeerMessage::Place(entry));
+        // `Address` announces a member's address.
+        deliver(&mut follower, 0, 0, PeerMessage::Address(entry));
     }
     follower.state.unchecked().set_view(View(RECONFIGURABLE.0 + LEADER as u64));
-    let mut config = crate::config::ClusterConfig::new(1, (1..=listed as u16).map(address).collect());
+    let mut config = crate::Group::new(1, (1..=listed as u16).map(address).collect());
     // All but three members are learners.
     config.observers = listed - 3;
     let (group, start, mut search) = (Group::new(&config), Instant::now(), SearchStats::default());
@@ -47,12 +47,12 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> SearchStats {
                 let datagram = session.packets().next().unwrap().to_vec();
                 let packet = group.parse(&datagram).unwrap();
                 // A leader query is encoded as a fragment ack (`Have`).
-                let is_query = matches!(packet, Packet::Have(_));
+                let is_query = matches!(packet, Packet::FragmentAck(_));
                 search.queries += usize::from(is_query);
                 match (packet, session.target()) {
                     (Packet::Request(_), LEADER) => return false,
                     (Packet::Request(request), 1) => follower.on_request(0, address(99), request),
-                    (Packet::Have(query), 1) => follower.on_fragment_ack(0, address(99), query),
+                    (Packet::FragmentAck(query), 1) => follower.on_fragment_ack(0, address(99), query),
                     _ => search.lost_requests += usize::from(!is_query),
                 }
                 step = match &drain(&mut follower)[..] {

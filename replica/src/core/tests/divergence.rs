@@ -86,7 +86,7 @@ fn differing_state_is_reported_until_the_digests_agree() {
         let report = |digest| StateReport { op: op(0), version: 0, digest, history: 0, has_alarm: false };
         follower.on_state_report(id(0), report(leaders));
         follower.on_state_hashed(0, Some(report(own)), 0);
-        let events = select!(drain_all(&mut follower), Action::Say(event) => event.to_string());
+        let events = select!(drain_all(&mut follower), Action::Report(event) => event.to_string());
         (events.collect::<String>(), follower.status().diverged)
     };
     let (text, diverged) = compare(1, 2);
@@ -115,7 +115,7 @@ fn divergence_before_snapshot_is_reported_as_range() {
         log: Vec::new(),
     };
     let mut follower = Replica::start(0, ReplicaConfig { durable: true, ..config(1, 3) }, stored).unwrap();
-    complete_handshake(&mut follower, 0, 0);
+    complete_handshakes(&mut follower);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(100), commit: op(100) };
     deliver(&mut follower, 0, 0, PeerMessage::StartView { view: View(0), start });
     follower.on_frozen(0, 0);

@@ -53,8 +53,8 @@ fn pending_snapshot_is_announced() {
     receive(&mut replica, 0, 1, request);
     let chunk = keepalive(1);
     let actions = drain(&mut replica);
-    assert!(matches!(actions[0], Action::EncodeSnapshot(_)), "{actions:?}");
-    assert_eq!(actions[1..], [send_to(1, chunk)]);
+    assert!(matches!(actions[1..], [Action::EncodeSnapshot(_)]), "{actions:?}");
+    assert_eq!(actions[0], send_to(1, chunk));
 }
 
 /// The periodic snapshots for storage must not displace one that is being transferred.
@@ -69,10 +69,10 @@ fn snapshot_in_transfer_is_not_replaced() {
     };
     commit_write(&mut replica, 1, 1);
     assert_eq!(request_snapshot(&mut replica), Some((1, 0)), "the snapshot is being encoded");
-    replica.on_snapshot(MS, op(1), Bytes::from_static(b"first"));
+    replica.on_snapshot_stream(MS, op(1), snapshot::SnapshotStream::whole(&Bytes::from_static(b"first")));
     assert_eq!(request_snapshot(&mut replica), Some((1, 5)));
     commit_write(&mut replica, 2, 2);
-    replica.on_snapshot(MS, op(2), Bytes::from_static(b"second"));
+    replica.on_snapshot_stream(MS, op(2), snapshot::SnapshotStream::whole(&Bytes::from_static(b"second")));
     assert_eq!(request_snapshot(&mut replica), Some((1, 5)));
     // After ten idle seconds the snapshot expires, and the next request takes a new one.
     replica.on_tick(11_000 * MS);
@@ -85,7 +85,7 @@ fn snapshot_in_transfer_is_not_replaced() {
 fn log_is_reserved_while_receiver_restores() {
     let mut replica = leader_with_one_op();
     receive(&mut replica, 0, 1, get_snapshot(0, 0));
-    replica.on_snapshot(0, op(1), vec![0; 200 << 20].into());
+    replica.on_snapshot_stream(0, op(1), snapshot::SnapshotStream::whole(&vec![0; 200 << 20].into()));
     for (ms, reserved) in [(19_999, Some(op(1))), (20_000, None)] {
         replica.on_tick(ms * MS);
         assert_eq!(replica.snapshot_receivers().map(|(_, reserved_op)| reserved_op).min(), reserved);
@@ -102,13 +102,14 @@ fn reserved_log_may_grow_to_state_limit() {
         for at in ops {
             submit(replica, 0, 7, at, &set(&"v".repeat(1000)));
             drain(replica);
-            replica.on_quorum(0, op(at));
+            commit_to(replica, 0, op(at));
         }
         replica.compact_log(op(0));
         (replica.status().log_first_op.0, replica.status().log_bytes)
     };
     write(&mut replica, 1..=1);
     receive(&mut replica, 0, 1, get_snapshot(0, 0));
+    drain(&mut replica);
     assert_eq!(write(&mut replica, 2..=500).0, 2);
     replica.on_acked(id(1), op(400));
     assert_eq!(write(&mut replica, 501..=501).0, 401, "only ops that the receiver lacks are retained");
@@ -147,7 +148,7 @@ fn busy_donor_paces_snapshot() {
     commit(&mut replica, 1);
     let request = |offset| PeerMessage::GetSnapshot { op: op(u64::from(offset > 0)), offset };
     receive(&mut replica, 0, 1, request(0));
-    replica.on_snapshot(0, op(1), vec![7; 1_000_000].into());
+    replica.on_snapshot_stream(0, op(1), snapshot::SnapshotStream::whole(&vec![7; 1_000_000].into()));
     drain(&mut replica);
     receive(&mut replica, 0, 1, request(0));
     assert_eq!(bytes_sent(&mut replica), 32 << 10, "an idle donor is not paced");
@@ -185,7 +186,7 @@ fn second_receiver_waits_for_first_encoding() {
         let request = PeerMessage::GetSnapshot { op, offset: 0 };
         receive(replica, MS, member, request);
         let mut actions = drain(replica);
-        let encodes = matches!(actions[0], Action::EncodeSnapshot(_));
+        let encodes = actions.pop_if(|action| matches!(action, Action::EncodeSnapshot(_))).is_some();
         match actions.pop() {
             Some(Action::Send { to, message: PeerMessage::SnapshotChunk { op, bytes, .. } })
                 if to == id(member) =>
@@ -227,7 +228,7 @@ fn backup_chunk(replica: &mut Replica, request: SnapshotRequest) -> (u64, u64, V
         Action::Reply { to, bytes } if to == address(9) => {
             assert!(bytes.len() <= request.bytes, "the response is no larger than the request");
             // `Copy` is a chunk of a backup.
-            let Ok(Packet::Copy(chunk)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
+            let Ok(Packet::SnapshotChunk(chunk)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
             assert_eq!((chunk.nonce, chunk.offset), (7, request.offset.min(chunk.total_bytes)));
             Some((chunk.op.0, chunk.total_bytes, chunk.bytes.to_vec()))
         }
@@ -241,7 +242,7 @@ fn backup_chunks_fit_request_size() {
     let mut replica = leader_with_one_op();
     let request = SnapshotRequest { nonce: 7, op: op(0), oldest: op(1), offset: 0, bytes: 43 };
     assert_eq!(backup_chunk(&mut replica, request), (1, 0, Vec::new()), "the snapshot is being encoded");
-    replica.on_snapshot(MS, op(1), Bytes::from_static(b"first"));
+    replica.on_snapshot_stream(MS, op(1), snapshot::SnapshotStream::whole(&Bytes::from_static(b"first")));
     assert_eq!(backup_chunk(&mut replica, request), (1, 5, b"fir".to_vec()));
     let rest = SnapshotRequest { op: op(1), offset: 3, ..request };
     assert_eq!(backup_chunk(&mut replica, rest), (1, 5, b"st".to_vec()));

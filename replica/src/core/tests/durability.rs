@@ -3,19 +3,14 @@
 use super::network::Network;
 use super::*;
 use crate::core::SyncStatus;
-use crate::core::identity::Entropy;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::wire::sync::{SYNC, SyncRequest, SyncResponse};
 
-/// Starts a group whose disks sync only in [`sync`]. The members in `old` have no start IDs, like older releases.
-fn group(voters: usize, old: &[u8], plants: PlantedBugs) -> Network {
+/// Starts a group whose disks sync only in [`sync`].
+fn group(voters: usize, plants: PlantedBugs) -> Network {
     let mut group = Network::new(voters, 0);
-    for (me, replica) in (0..).zip(&mut group.replicas) {
-        let mut config = ReplicaConfig { plants, ..replica.config().clone() };
-        if !old.contains(&me) {
-            config.meta_mut().starts.record_start(Entropy { unix_ms: 0, random: u64::from(me + 1) << 32 });
-        }
-        *replica = Replica::new(0, config).unwrap();
+    for replica in &mut group.replicas {
+        *replica = Replica::new(0, ReplicaConfig { plants, ..replica.config().clone() }).unwrap();
         replica.configure_syncs(true, false);
         replica.on_sync_status(SyncStatus::default());
     }
@@ -60,7 +55,7 @@ fn responses(group: &Network) -> Vec<Option<SyncResponse>> {
 
 #[test]
 fn acks_are_early_only_while_the_group_is_busy() {
-    let mut group = group(3, &[], PlantedBugs::NONE);
+    let mut group = group(3, PlantedBugs::NONE);
     assert_eq!(write_for(&mut group, 20), ids(&[]), "one write is no load");
     assert_eq!(write_for(&mut group, 100), ids(&[0, 1, 2]));
     for _ in 0..100 {
@@ -80,11 +75,9 @@ fn acks_are_early_only_with_a_spare_voter() {
     for (voters, down, expected) in
         [(3, ids(&[2]), ids(&[])), (5, ids(&[4]), ids(&[0, 1, 2, 3])), (5, ids(&[3, 4]), ids(&[]))]
     {
-        let mut group = group(voters, &[], PlantedBugs::NONE);
+        let mut group = group(voters, PlantedBugs::NONE);
         write_for(&mut group, 200);
         group.down = down;
-        // A clean stop counts as a failure too.
-        down.iter().for_each(|member| receive(group.leader(), 0, member.0, PeerMessage::Stopped));
         assert_eq!(write_for(&mut group, 340), expected, "{voters} voters without {down:?}");
         group.down = ReplicaSet::EMPTY;
         assert_eq!(
@@ -97,13 +90,8 @@ fn acks_are_early_only_with_a_spare_voter() {
 }
 
 #[test]
-fn an_older_voter_or_the_setting_keeps_acks_early() {
-    let mut mixed = group(3, &[2], PlantedBugs::NONE);
-    assert_eq!(early(&mixed), ids(&[0, 1, 2]));
-    request_sync(&mut mixed, SyncRequest::SYNCED);
-    assert_eq!(responses(&mixed), [None]);
-
-    let mut group = group(3, &[], PlantedBugs::NONE);
+fn setting_keeps_acks_early() {
+    let mut group = group(3, PlantedBugs::NONE);
     group.replicas[1].configure_syncs(false, false);
     assert_eq!(early(&group), ids(&[1]));
 }
@@ -111,7 +99,7 @@ fn an_older_voter_or_the_setting_keeps_acks_early() {
 #[test]
 fn sync_request_needs_the_leader_and_a_quorum() {
     for (first, second) in [(&[0][..], 2), (&[1, 2], 0)] {
-        let mut group = group(3, &[], PlantedBugs::NONE);
+        let mut group = group(3, PlantedBugs::NONE);
         write_for(&mut group, 200);
         request_sync(&mut group, SyncRequest::SYNCED);
         assert!(group.replicas.iter().all(|replica| replica.sync_policy().delay.is_zero()));
@@ -134,7 +122,7 @@ fn commit_completes_only_a_wait_for_replication() {
         (SyncRequest::SYNCED, PlantedBugs::NONE, 0),
         (SyncRequest::SYNCED, PlantedBug::SyncCompletesAtCommit.into(), 1),
     ] {
-        let mut group = group(3, &[], plants);
+        let mut group = group(3, plants);
         request_sync(&mut group, request);
         assert_eq!(responses(&group).len(), expected);
     }
@@ -143,7 +131,7 @@ fn commit_completes_only_a_wait_for_replication() {
 #[test]
 fn voter_change_waits_for_syncs() {
     for plants in [PlantedBugs::NONE, PlantedBug::ChangeCommitsBeforeSync.into()] {
-        let mut group = group(3, &[], plants);
+        let mut group = group(3, plants);
         write_for(&mut group, 200);
         // Repeats the request, and returns the numbers of logged and of committed voters.
         let demote = |group: &mut Network| {
@@ -164,7 +152,7 @@ fn voter_change_waits_for_syncs() {
 
 #[test]
 fn commits_resume_after_an_abandoned_change() {
-    let mut group = group(3, &[], PlantedBugs::NONE);
+    let mut group = group(3, PlantedBugs::NONE);
     write_for(&mut group, 200);
     for _ in 0..8 {
         group.replicas[0].change_vote(group.now, id(2), false, false);
@@ -191,7 +179,7 @@ fn repeated_request_leaves_no_timer_in_disk_mode() {
 
 #[test]
 fn leadership_transfer_waits_for_sync_requests() {
-    let mut group = group(3, &[], PlantedBugs::NONE);
+    let mut group = group(3, PlantedBugs::NONE);
     request_sync(&mut group, SyncRequest::SYNCED);
     for _ in 0..3 {
         group.replicas[0].transfer_leadership(group.now);

@@ -205,7 +205,8 @@ fn download(bytes: u32, link: Link) -> (u64, f64) {
     let mut state = donor_with_ops(1).service().snapshot(op(1));
     (state.image, state.state_digest) = (Image::new(7, move |out| out.write_all(&pair)), 0);
     let (snapshot, restorer) = (state.encode(), Restorer::new(Factory::default(), &Store::default()));
-    let (mut donor, mut ctx) = (donor_with_ops(1), Context::new(0, config(1, 3)));
+    let (mut donor, mut ctx) =
+        (donor_with_ops(1), Context { admitted: ids(&[0]), ..Context::new(0, config(1, 3)) });
     deliver(&mut donor, 0, 1, get_snapshot(0, 0));
     donor.on_snapshot_stream(0, op(1), SnapshotStream::incremental(&snapshot));
     let mut download = Download::new(&ctx);
@@ -225,7 +226,8 @@ fn download(bytes: u32, link: Link) -> (u64, f64) {
 
 /// Fetches a log of `ops` batches. Returns the time, and the batches that were sent per batch needed.
 fn fetch(ops: u64, link: Link) -> (u64, f64) {
-    let (mut donor, mut ctx) = (donor_with_ops(ops), Context::new(0, config(1, 3)));
+    let (mut donor, mut ctx) =
+        (donor_with_ops(ops), Context { admitted: ids(&[0]), ..Context::new(0, config(1, 3)) });
     let (mut fetch, mut fetched) = (Some(Fetch::start(&mut ctx, id(0), View(0), op(0), op(ops), None)), None);
     let batches = transfer(&mut donor, &mut ctx, link, |ctx, response| {
         let running = fetch.as_mut().unwrap();

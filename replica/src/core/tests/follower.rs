@@ -7,6 +7,7 @@ use crate::core::status::Transfer;
 fn log_op(replica: &mut Replica, now: u64, at: u64, commit: u64) {
     let payload = payload(&[(at, 1, &set(&at.to_string()))]);
     replica.on_logged(now, View(0), op(at), op(at), op(commit), &payload);
+    replica.run_jobs();
 }
 
 /// Returns the follower's last op and the last requested op of each NeedPrepares.
@@ -30,6 +31,7 @@ fn applies_only_committed_and_logged_ops() {
     log_op(&mut replica, 0, 3, 1);
     assert_eq!(replica.status().applied, op(1));
     replica.on_commit(View(0), op(5));
+    replica.run_jobs();
     assert_eq!((replica.status().applied, replica.status().commit), (op(3), op(3)));
     log_op(&mut replica, 0, 4, 0);
     assert_eq!(replica.status().applied, op(4), "the commit number was heard before the op came");
@@ -47,22 +49,17 @@ fn ignores_ops_of_other_view() {
 }
 
 #[test]
-fn gap_is_requested_immediately_in_ranges() {
+fn gap_is_reported_at_once_and_then_requested_in_ranges() {
     let mut replica = following_with(ReplicaConfig { repair_ops: 2, ..config(1, 3) });
     log_op(&mut replica, 0, 1, 0);
     replica.on_gap(0, op(1), op(6));
-    assert_eq!(repair_requests(&drain(&mut replica)), [(1, 3)]);
-    replica.on_gap(0, op(1), op(7));
-    assert_eq!(repair_requests(&drain(&mut replica)), [], "one request at a time");
+    assert_eq!(sent(&drain(&mut replica), 0), [&nack(1, 6)]);
     log_op(&mut replica, 0, 2, 0);
-    assert_eq!(repair_requests(&drain(&mut replica)), []);
-    log_op(&mut replica, 0, 3, 0);
-    assert_eq!(repair_requests(&drain(&mut replica)), [(3, 5)], "a response triggers the next request");
-    for at in 4..=7 {
-        log_op(&mut replica, 0, at, 0);
-    }
-    assert_eq!(repair_requests(&drain(&mut replica)), [(5, 7)]);
-    assert!(replica.next_deadline().unwrap() > MS * 5, "the repair timer has stopped");
+    assert_eq!(drain(&mut replica), [], "the leader sends the rest unasked");
+    replica.on_tick(replica.next_deadline().unwrap());
+    assert_eq!(repair_requests(&drain(&mut replica)), [(2, 4)]);
+    (3..=6).for_each(|at| log_op(&mut replica, 0, at, 0));
+    assert!(replica.next_deadline().unwrap() > MS * 10, "the repair timer has stopped");
 }
 
 #[test]
@@ -143,9 +140,11 @@ fn compacts_stable_ops_once_applied() {
         log_op(&mut replica, 0, at, 0);
     }
     replica.on_commit(View(0), op(1));
+    replica.run_jobs();
     receive(&mut replica, 0, 0, stable(2));
     assert_eq!(replica.status().log_first_op, op(2));
     replica.on_commit(View(0), op(3));
+    replica.run_jobs();
     assert_eq!(replica.status().log_first_op, op(3));
     complete_handshake(&mut replica, 0, 2);
     receive(&mut replica, 0, 2, stable(3));
@@ -264,7 +263,7 @@ fn download_reports_progress() {
         receive(&mut replica, second as u64 * S, 0, chunk(&bytes, at, at + 1));
         assert_eq!(replica.status().transfer, Some(Transfer { bytes: at as u64 + 1, of_bytes: total_bytes }));
         let actions = drain_all(&mut replica);
-        reported.extend(select!(actions, Action::Say(ReplicaEvent::Fetches { bytes, .. }) => bytes));
+        reported.extend(select!(actions, Action::Report(ReplicaEvent::Fetches { bytes, .. }) => bytes));
     }
     assert_eq!(reported, [6], "every five seconds");
     receive(&mut replica, 0, 0, chunk(&bytes, 10, bytes.len()));
@@ -274,7 +273,7 @@ fn download_reports_progress() {
 #[test]
 fn lagging_follower_installs_snapshot() {
     let gone = PeerMessage::StateGone { view: View(0), oldest: op(3) };
-    let mut replica = following(3);
+    let mut replica = follower(1, 3);
     replica.on_gap(0, op(0), op(5));
     drain(&mut replica);
     receive(&mut replica, 0, 2, gone.clone());

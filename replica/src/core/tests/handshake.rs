@@ -1,6 +1,4 @@
-//! Tests of bootstrap and of the legacy handshake.
-//!
-//! The released name `TurnedAway` means rejected by a peer.
+//! Tests of the bootstrap, and of the handshake in a new group.
 
 use super::*;
 
@@ -8,13 +6,9 @@ fn hello_from(me: u8, to: u8) -> Action {
     send_to(to, hello_message(incarnation_of(me)))
 }
 
-fn welcome_from(me: u8, to: u8) -> Action {
-    send_to(to, welcome_message(incarnation_of(to), me))
-}
-
 /// Returns the action that persists a peer's storage ID, which must precede the peer's admission (D6).
 fn save_member(peer: u8) -> Action {
-    Action::SaveMember { peer: id(peer), born: incarnation_of(peer) }
+    Action::SaveMember { peer: id(peer), storage_id: incarnation_of(peer) }
 }
 
 fn expect_incarnation(peer: u8) -> Action {
@@ -31,6 +25,19 @@ fn save_state() -> Action {
     Action::SaveState { view: View(0), last_normal_view: View(0) }
 }
 
+/// Lets a process with a new data directory meet `peer`. Returns whether it was admitted, and whether it has stopped.
+fn meet_wiped(peer: Replica, member: u8, incarnation: u32, storage_id: u32) -> (bool, bool) {
+    let wiped = ReplicaConfig { incarnation, ..config(member, 3) }.with_storage_id(storage_id);
+    let mut group = [peer, Replica::new(0, wiped).unwrap()];
+    let actions = exchange(&mut group);
+    assert_ne!(group[0].role(), RoleName::Stopped);
+    let fatal = select!(&actions, (_, Action::Fatal(fatal)) => fatal.to_string()).next();
+    assert!(fatal.iter().all(|text| text.contains("data directory has no record")), "{fatal:?}");
+    let warns =
+        actions.iter().any(|(_, action)| matches!(action, Action::Warn(Warning::PeerRestarted { .. })));
+    (group[0].peers[id(member)].incarnation() == Some(incarnation), fatal.is_some() && warns)
+}
+
 fn deliver_refusal(replica: &mut Replica, by: u8, reason: Refusal) -> Vec<Action> {
     let me = replica.config().incarnation;
     receive(replica, 0, by, PeerMessage::Refused { incarnation: me, reason });
@@ -42,25 +49,17 @@ fn fatal_message(actions: &[Action]) -> String {
     fatal_message.to_string()
 }
 
-fn deliver_welcome(replica: &mut Replica, now: u64, by: u8) {
-    receive_welcome(replica, now, by, incarnation_of(by));
-}
-
 #[test]
 fn leader_opens_once_all_voters_are_admitted() {
     let mut replica = Replica::new(0, config(0, 3)).unwrap();
     assert_eq!(drain(&mut replica), [hello_from(0, 1), hello_from(0, 2)]);
-    deliver_welcome(&mut replica, 0, 2);
+    complete_handshake(&mut replica, 0, 2);
     assert_eq!(drain(&mut replica), [save_member(2), expect_incarnation(2)]);
     assert!(!replica.is_leading(), "the leader waits for the third voter");
     hello(&mut replica, 0, 1);
-    assert_eq!(
-        drain(&mut replica),
-        [welcome_from(0, 1), hello_from(0, 1)],
-        "the peer may have missed the first Hello"
-    );
+    assert_eq!(drain(&mut replica), [hello_from(0, 1)], "the peer may have missed the first challenge");
     assert!(!replica.is_leading(), "a Hello may be a replay");
-    deliver_welcome(&mut replica, 0, 1);
+    complete_handshake(&mut replica, 0, 1);
     assert_eq!(
         drain(&mut replica),
         [save_member(1), expect_incarnation(1), save_state(), open_gate(GateRole::Lead)]
@@ -70,10 +69,10 @@ fn leader_opens_once_all_voters_are_admitted() {
 #[test]
 fn leader_opens_without_dead_minority() {
     let mut replica = Replica::new(0, config(0, 5)).unwrap();
-    deliver_welcome(&mut replica, 0, 1);
+    complete_handshake(&mut replica, 0, 1);
     replica.on_tick(10_000 * MS);
     assert!(!replica.is_leading(), "two of five");
-    deliver_welcome(&mut replica, 10_000 * MS, 2);
+    complete_handshake(&mut replica, 10_000 * MS, 2);
     drain(&mut replica);
     replica.on_tick(10_199 * MS);
     assert!(!replica.is_leading());
@@ -81,19 +80,19 @@ fn leader_opens_without_dead_minority() {
     assert!(drain(&mut replica).contains(&open_gate(GateRole::Lead)));
     // A member that comes later is added.
     hello(&mut replica, 10_300 * MS, 4);
-    assert_eq!(drain(&mut replica), [welcome_from(0, 4), hello_from(0, 4)]);
-    deliver_welcome(&mut replica, 10_300 * MS, 4);
+    assert_eq!(drain(&mut replica), [hello_from(0, 4)]);
+    complete_handshake(&mut replica, 10_300 * MS, 4);
     assert_eq!(drain(&mut replica), [save_member(4), expect_incarnation(4)]);
 }
 
 #[test]
-fn follower_opens_after_leaders_welcome() {
+fn follower_opens_once_it_has_admitted_the_leader() {
     let mut replica = bootstrapping(config(1, 3));
-    deliver_welcome(&mut replica, 0, 2);
+    complete_handshake(&mut replica, 0, 2);
     assert_eq!(drain(&mut replica), [save_member(2), expect_incarnation(2)]);
     hello(&mut replica, 0, 0);
-    assert_eq!(drain(&mut replica), [welcome_from(1, 0), hello_from(1, 0)]);
-    deliver_welcome(&mut replica, 0, 0);
+    assert_eq!(drain(&mut replica), [hello_from(1, 0)]);
+    complete_handshake(&mut replica, 0, 0);
     assert_eq!(
         drain(&mut replica),
         [save_member(0), expect_incarnation(0), save_state(), open_gate(GateRole::Follow)]
@@ -101,10 +100,9 @@ fn follower_opens_after_leaders_welcome() {
 }
 
 #[test]
-fn hello_backs_off_until_welcomed() {
+fn handshake_backs_off_until_it_succeeds() {
     let mut replica = bootstrapping(config(1, 3));
-    let welcome = welcome_message(incarnation_of(1), 0);
-    receive(&mut replica, 0, 2, welcome.clone());
+    complete_handshake(&mut replica, 0, 2);
     drain(&mut replica);
     let mut at = 0;
     for wait in [20, 40, 80, 160, 320, 640, 1000] {
@@ -113,7 +111,7 @@ fn hello_backs_off_until_welcomed() {
         replica.on_tick(at);
         assert_eq!(drain(&mut replica), [hello_from(1, 0)]);
     }
-    receive(&mut replica, at, 0, welcome);
+    complete_handshake(&mut replica, at, 0);
     drain(&mut replica);
     let timeout_at = at + replica.config().leader_timeout_ns;
     assert_eq!(replica.next_deadline(), Some(timeout_at));
@@ -122,7 +120,9 @@ fn hello_backs_off_until_welcomed() {
 #[test]
 fn ignores_responses_to_earlier_incarnation() {
     let mut replica = bootstrapping(config(1, 3));
-    receive(&mut replica, 0, 0, welcome_message(incarnation_of(1) - 1, 0));
+    let earlier = bootstrapping(ReplicaConfig { incarnation: incarnation_of(1) - 1, ..config(1, 3) });
+    let identity = earlier.identity_of(id(0), incarnation_of(0), incarnation_of(0));
+    receive(&mut replica, 0, 0, earlier.introduction(identity, None));
     let reason = Refusal::Restarted { known: 3 };
     let refused = PeerMessage::Refused { incarnation: incarnation_of(1) - 1, reason };
     receive(&mut replica, 0, 0, refused);
@@ -131,32 +131,15 @@ fn ignores_responses_to_earlier_incarnation() {
 
 #[test]
 fn wiped_follower_is_rejected_and_stops() {
-    let mut leader = leading(3);
-    let (old, new) = (incarnation_of(1), incarnation_of(1) + 5);
-    report_no_cluster_id(&mut leader, 0, 1, new);
-    leader.on_peer_message(0, id(1), new, hello_message(new));
-    let warning = Warning::PeerRestarted { peer: id(1), known: old, now: new };
-    let reason = Refusal::Restarted { known: old };
-    let refusal = PeerMessage::Refused { incarnation: new, reason };
-    assert_eq!(drain(&mut leader), [Action::Warn(warning), send_to(1, refusal.clone())]);
-
-    let mut restarted = bootstrapping(ReplicaConfig { incarnation: new, ..config(1, 3) });
-    receive(&mut restarted, 0, 0, refusal);
-    let text = fatal_message(&drain(&mut restarted));
-    assert!(
-        text.contains("rejected by replica 0") && text.contains("data directory has no record"),
-        "{text}"
-    );
+    let new = incarnation_of(1) + 5;
+    assert_eq!(meet_wiped(leading(3), 1, new, new), (false, true));
 }
 
 #[test]
 fn wiped_leader_is_rejected_and_stops() {
-    let mut follower = following(3);
     let new = incarnation_of(0) + 5;
-    follower.on_peer_message(0, id(0), new, hello_message(new));
+    assert_eq!(meet_wiped(following(3), 0, new, new), (false, true));
     let reason = Refusal::Restarted { known: incarnation_of(0) };
-    let refusal = send_to(0, PeerMessage::Refused { incarnation: new, reason });
-    assert_eq!(drain(&mut follower)[1..], [refusal]);
 
     // The wiped leader stops whether it is still bootstrapping or already leads members that never knew its old directory (L11).
     let mut forming = bootstrapping(config(0, 3));
@@ -168,51 +151,30 @@ fn wiped_leader_is_rejected_and_stops() {
 #[test]
 fn wiped_member_is_rejected_by_non_leaders() {
     let incarnation = incarnation_of(2) + 1;
-    let hello_again = hello_message(incarnation);
     let mut forming = Replica::new(0, config(1, 3)).unwrap();
-    deliver_welcome(&mut forming, 0, 2);
+    complete_handshake(&mut forming, 0, 2);
     let mut follower = following(3);
-    deliver_welcome(&mut follower, 0, 2);
-    for replica in [&mut forming, &mut follower] {
-        drain(replica);
-        replica.on_peer_message(0, id(2), incarnation, hello_again.clone());
-        let actions = drain(replica);
-        let reason = Refusal::Restarted { known: incarnation_of(2) };
-        let refused = send_to(2, PeerMessage::Refused { incarnation, reason });
-        assert_eq!(actions.last(), Some(&refused));
+    complete_handshake(&mut follower, 0, 2);
+    for replica in [forming, follower] {
+        assert_eq!(meet_wiped(replica, 2, incarnation, incarnation), (false, true));
     }
 }
 
 /// After a rejection and a restart, the directory has a state file but still lacks the lost state.
 #[test]
 fn wiped_member_stays_rejected_after_restarts() {
-    let mut leader = leading(3);
     let storage_id = incarnation_of(2) + 1;
     for incarnation in [storage_id, storage_id + 1, storage_id + 2] {
-        let config = ReplicaConfig { incarnation, ..config(2, 3) }.with_storage_id(storage_id);
-        let mut restarted = Replica::start(0, config, StoredState::Nothing).unwrap();
-        let hello =
-            select!(drain(&mut restarted), Action::Send { to, message } if to == id(0) => message).next();
-        report_no_cluster_id(&mut leader, 0, 2, incarnation);
-        leader.on_peer_message(0, id(2), incarnation, hello.unwrap());
-        let reason = Refusal::Restarted { known: incarnation_of(2) };
-        let refused = send_to(2, PeerMessage::Refused { incarnation, reason });
-        assert_eq!(drain(&mut leader).last(), Some(&refused));
+        assert_eq!(meet_wiped(leading(3), 2, incarnation, storage_id), (false, true));
     }
 }
 
 /// A directory created while the clock is behind has a lower storage ID, and must be rejected too.
 #[test]
 fn wiped_member_is_rejected_despite_clock_rollback() {
-    let mut replica = Replica::new(0, config(1, 3)).unwrap();
-    deliver_welcome(&mut replica, 0, 2);
-    drain(&mut replica);
     let storage_id = incarnation_of(2) - 50;
     for incarnation in [storage_id, incarnation_of(2) + 1, incarnation_of(2) + 2] {
-        replica.on_peer_message(0, id(2), incarnation, hello_message(storage_id));
-        let actions = drain(&mut replica);
-        let is_refusal = |a: &Action| matches!(a, Action::Send { message: PeerMessage::Refused { .. }, .. });
-        assert!(actions.iter().any(is_refusal), "incarnation {incarnation}: {actions:?}");
+        assert_eq!(meet_wiped(follower(1, 3), 2, incarnation, storage_id), (false, true));
     }
 }
 
@@ -222,15 +184,11 @@ fn storage_ids_survive_restart() {
     let restart_config = ReplicaConfig { incarnation: incarnation_of(1) + 1, ..config(1, 3) }
         .with_storage_id(incarnation_of(1))
         .with_peer_storage_ids(peer_storage_ids);
-    let stored = stored_view(4);
-    let mut replica = started_with(restart_config, stored);
-    let storage_id = incarnation_of(2) + 7;
-    replica.on_peer_message(0, id(2), storage_id, hello_message(storage_id));
-    let reason = Refusal::Restarted { known: incarnation_of(2) };
-    let refused = send_to(2, PeerMessage::Refused { incarnation: storage_id, reason });
-    assert_eq!(drain(&mut replica).last(), Some(&refused));
+    let restarted = || started_with(restart_config.clone(), stored_view(4));
+    let (mut replica, storage_id) = (restarted(), incarnation_of(2) + 7);
+    assert_eq!(meet_wiped(restarted(), 2, storage_id, storage_id), (false, true));
     // A peer that kept its directory is admitted, and its storage ID is not stored again.
-    deliver_welcome(&mut replica, 0, 0);
+    complete_handshake(&mut replica, 0, 0);
     assert_eq!(drain(&mut replica)[0], expect_incarnation(0));
 }
 
@@ -244,41 +202,36 @@ fn rejection_by_any_voter_is_fatal() {
 /// An incarnation that never joined a view has sent no votes or acks, so it may start afresh.
 #[test]
 fn aborted_first_start_can_be_repeated() {
-    let restart_config = ReplicaConfig { incarnation: incarnation_of(2) + 1, ..config(2, 3) }
-        .with_storage_id(incarnation_of(2));
-    let mut second = Replica::start(0, restart_config, StoredState::Nothing).unwrap();
-    assert_eq!(second.role(), RoleName::Forming);
-    let actions = drain(&mut second);
-    let Some(Action::Send { message, .. }) = actions.first() else { panic!("{actions:?}") };
-
-    let mut leader = leading(3);
-    let incarnation = incarnation_of(2) + 1;
-    rejoin(&mut leader, 0, 2, incarnation);
-    drain(&mut leader);
-    leader.on_peer_message(0, id(2), incarnation, message.clone());
-    let welcome = PeerMessage::welcome(HASH, incarnation, incarnation_of(0));
-    assert_eq!(drain(&mut leader), [send_to(2, welcome)]);
-    // A late Hello does not revive the old incarnation.
-    hello(&mut leader, 0, 2);
-    assert!(matches!(drain(&mut leader)[..], [Action::Send { message: PeerMessage::Refused { .. }, .. }]));
+    let (first, second) = (incarnation_of(2), incarnation_of(2) + 1);
+    let mut meta = ReplicaMeta::default();
+    meta.record_incarnation(0, first);
+    for incarnation in [first, second] {
+        meta.starts.record_start(crate::core::identity::Entropy { unix_ms: 0, random: incarnation.into() });
+    }
+    let restart_config =
+        ReplicaConfig { incarnation: second, ..config(2, 3) }.with_storage_id(first).with_meta(meta);
+    let mut group = [leading(3), Replica::new(0, restart_config).unwrap()];
+    assert_eq!(group[1].role(), RoleName::Forming);
+    exchange(&mut group);
+    assert_eq!((group[0].peers[id(2)].incarnation(), group[1].role()), (Some(second), RoleName::Follower));
+    // The old incarnation is not revived.
+    complete_handshake(&mut group[0], 0, 2);
+    assert!(matches!(drain(&mut group[0])[..], [Action::Send { message: PeerMessage::Refused { .. }, .. }]));
 }
 
+/// A refusal would stop the peer.
 #[test]
-fn config_mismatch_is_rejected_with_both_hashes() {
-    let mut leader = leading(3);
-    let hello = PeerMessage::hello(0xbad, incarnation_of(1));
-    for warnings in [1, 0] {
-        receive(&mut leader, 0, 1, hello.clone());
-        let actions = drain(&mut leader);
-        assert_eq!(
-            actions.len(),
-            warnings + 1,
-            "only the first Hello causes a warning, but each gets a refusal"
-        );
-        let reason = Refusal::ConfigMismatch { theirs: HASH, yours: 0xbad };
-        let refused = PeerMessage::Refused { incarnation: incarnation_of(1), reason };
-        assert_eq!(actions[warnings], send_to(1, refused));
-    }
+fn peer_with_the_old_handshake_is_reported_once_and_not_refused() {
+    let mut replica = bootstrapping(config(0, 3));
+    let welcome = PeerMessage::Welcome {
+        config_hash: HASH,
+        incarnation: incarnation_of(0),
+        storage_id: incarnation_of(1),
+    };
+    (0..20).for_each(|_| receive(&mut replica, 0, 1, welcome.clone()));
+    assert_eq!(drain_all(&mut replica), [Action::Report(ReplicaEvent::UsesOldHandshake { member: id(1) })]);
+    complete_handshake(&mut replica, 0, 1);
+    assert!(replica.peers[id(1)].is_admitted(), "it joins after its upgrade");
 }
 
 #[test]
@@ -286,10 +239,7 @@ fn config_mismatch_is_fatal_without_leader_or_quorum() {
     let reason = Refusal::ConfigMismatch { theirs: 0xbad, yours: HASH };
 
     let mut follower = bootstrapping(config(1, 5));
-    assert!(matches!(
-        deliver_refusal(&mut follower, 2, reason)[..],
-        [Action::Warn(Warning::TurnedAway { .. })]
-    ));
+    assert!(matches!(deliver_refusal(&mut follower, 2, reason)[..], [Action::Warn(Warning::Refused { .. })]));
     assert!(deliver_refusal(&mut follower, 2, reason).is_empty(), "the warning is not repeated");
     let text = fatal_message(&deliver_refusal(&mut follower, 0, reason));
     assert!(text.contains("0x0000000000000bad") && text.contains("0x0000000000c0ffee"), "{text}");
@@ -336,20 +286,20 @@ fn bootstrap_waits_for_all_voters_unless_group_exists() {
         }
         assert_eq!(warned, 1, "once");
     };
-    let strict = |me| ReplicaConfig { begins_with_all: true, ..config(me, 3) };
+    let strict = |me| ReplicaConfig { waits_for_all: true, ..config(me, 3) };
     let mut leader = Replica::new(0, strict(0)).unwrap();
-    deliver_welcome(&mut leader, 0, 1);
+    complete_handshake(&mut leader, 0, 1);
     // A peer also sends these while it waits itself.
     deliver(&mut leader, 0, 1, PeerMessage::Room { bytes: 0 });
     deliver(&mut leader, 0, 1, PeerMessage::LogLow { is_low: true });
     deliver(&mut leader, 0, 1, PeerMessage::FeatureLevel { level: 1 });
-    deliver(&mut leader, 0, 1, PeerMessage::Places { sum: 1 });
+    deliver(&mut leader, 0, 1, PeerMessage::AddressDigest { sum: 1 });
     assert_waits(&mut leader);
-    deliver_welcome(&mut leader, 20_000 * MS, 2);
+    complete_handshake(&mut leader, 20_000 * MS, 2);
     assert!(leader.is_leading());
 
     let mut follower = Replica::new(0, strict(1)).unwrap();
-    deliver_welcome(&mut follower, 0, 0);
+    complete_handshake(&mut follower, 0, 0);
     assert_waits(&mut follower);
     assert_eq!(follower.role(), RoleName::Forming, "or a restart would assume that the group exists");
     // A query does not prove that the group exists, but a StartView does.

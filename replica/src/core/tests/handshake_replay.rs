@@ -3,19 +3,30 @@
 
 use super::*;
 
-fn replay_hello(replica: &mut Replica, now: u64, from: u8, incarnation: u32, storage_id: u32) -> Vec<Action> {
-    replica.on_old_message(now, id(from), incarnation, hello_message(storage_id));
-    drain(replica)
+/// Replays what a process of a peer has sent to an earlier process of this replica.
+fn replay_handshake(
+    replica: &mut Replica,
+    now: u64,
+    from: u8,
+    incarnation: u32,
+    storage_id: u32,
+) -> Vec<Action> {
+    let earlier = bootstrapping(ReplicaConfig { incarnation: 7, ..config(replica.config().me.0, 3) });
+    let introduction = earlier.introduction(earlier.identity_of(id(from), incarnation, storage_id), None);
+    for message in [hello_message(storage_id), PeerMessage::Challenge { nonce: 1 }, introduction] {
+        replica.on_old_message(now, id(from), incarnation, message);
+    }
+    drain_all(replica)
 }
 
-/// Counts the sent messages by kind: Hello, Welcome, Refused, others.
+/// Counts the sent messages by kind: Challenge, Introduction, Refused, others.
 fn message_counts(actions: &[Action]) -> [usize; 4] {
     let mut message_counts = [0; 4];
     for action in actions {
         let Action::Send { message, .. } = action else { continue };
         let kind = match message {
-            PeerMessage::Hello { .. } => 0,
-            PeerMessage::Welcome { .. } => 1,
+            PeerMessage::Challenge { .. } => 0,
+            PeerMessage::Introduction(_) => 1,
             PeerMessage::Refused { .. } => 2,
             _ => 3,
         };
@@ -44,15 +55,12 @@ fn replay_does_not_revive_dead_leader() {
     let mut replica = restarted(vec![incarnation_of(0), incarnation_of(1), 0]);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(0), commit: op(0) };
     let start_view = PeerMessage::StartView { view: View(1), start };
-    let earlier = welcome_message(INCARNATION - 1, 1);
     for now in (0..2000).step_by(10) {
-        let actions = replay_hello(&mut replica, now * MS, 1, incarnation_of(1), incarnation_of(1));
+        let actions = replay_handshake(&mut replica, now * MS, 1, incarnation_of(1), incarnation_of(1));
         assert!(!admits_peer(&actions), "{actions:?}");
-        for message in [&earlier, &start_view] {
-            // After a restart, the endpoint does not recognise these as replays.
-            replica.on_member_heard(now * MS, id(1), incarnation_of(1));
-            receive(&mut replica, now * MS, 1, message.clone());
-        }
+        // After a restart, the endpoint does not recognise this as a replay.
+        replica.on_member_heard(now * MS, id(1), incarnation_of(1));
+        receive(&mut replica, now * MS, 1, start_view.clone());
         replica.on_tick(now * MS);
         let actions = drain(&mut replica);
         assert!(!admits_peer(&actions), "{actions:?}");
@@ -67,67 +75,55 @@ fn replay_does_not_revive_dead_leader() {
 
 /// The group was bootstrapped again with the same key and new directories.
 #[test]
-fn hello_from_earlier_cluster_stops_no_member() {
+fn handshake_from_earlier_cluster_stops_no_member() {
     // The clocks may have advanced or been set back in between.
     for old in [incarnation_of(0) - 50, incarnation_of(0) + 50] {
         let mut replica = bootstrapping(config(1, 3));
-        let actions = replay_hello(&mut replica, 0, 0, old, old);
+        let actions = replay_handshake(&mut replica, 0, 0, old, old);
         assert!(!admits_peer(&actions), "{actions:?}");
         assert_eq!(replica.role(), RoleName::Forming, "the old cluster's leader is not followed");
-        hello(&mut replica, 0, 0);
-        assert_eq!(message_counts(&drain(&mut replica))[1..3], [1, 0], "the current leader gets a Welcome");
-        receive_welcome(&mut replica, 0, 0, incarnation_of(0));
+        complete_handshake(&mut replica, 0, 0);
         assert!(admits_peer(&drain(&mut replica)));
         assert_eq!(replica.role(), RoleName::Follower);
-        // The refusal names the old incarnation, so the current leader ignores it.
-        for action in replay_hello(&mut replica, 0, 0, old, old) {
-            let Action::Send { message: PeerMessage::Refused { incarnation, reason }, .. } = action else {
-                assert!(matches!(action, Action::Warn(_)), "{action:?}");
-                continue;
-            };
-            let mut leader = leading(3);
-            receive(&mut leader, 0, 1, PeerMessage::Refused { incarnation, reason });
-            assert_eq!(drain(&mut leader), []);
-        }
+        assert_eq!(
+            message_counts(&replay_handshake(&mut replica, 0, 0, old, old))[2],
+            0,
+            "nobody is refused"
+        );
+        assert_eq!(replica.role(), RoleName::Follower);
     }
 }
 
-/// Each new incarnation triggers one Hello. Only the timer sends more.
+/// Each replayed challenge gets one response. Only a timer sends further challenges.
 #[test]
-fn repeated_hello_gets_only_welcome() {
+fn repeated_handshake_gets_only_an_introduction() {
     let mut replica = following(3);
-    let new_incarnation = incarnation_of(2) + 1;
-    assert_eq!(
-        message_counts(&replay_hello(&mut replica, 0, 2, new_incarnation, incarnation_of(2))),
-        [1, 1, 0, 0]
-    );
+    let mut replay = |now, incarnation| {
+        message_counts(&replay_handshake(&mut replica, now, 2, incarnation, incarnation_of(2)))
+    };
+    assert_eq!(replay(0, incarnation_of(2) + 1), [1, 1, 0, 1]);
     for now in 0..100 {
-        // Alternating with an earlier incarnation triggers no further Hello.
-        for incarnation in [new_incarnation - 1, new_incarnation] {
-            assert_eq!(
-                message_counts(&replay_hello(&mut replica, now, 2, incarnation, incarnation_of(2))),
-                [0, 1, 0, 0]
-            );
-        }
+        // Alternating with an earlier incarnation triggers no further challenge.
+        assert_eq!([0, 1].map(|step| replay(now, incarnation_of(2) + step)), [[0, 1, 0, 0]; 2]);
     }
     replica.on_tick(replica.config().hello_ns);
-    assert_eq!(message_counts(&drain(&mut replica))[0], 1, "the first Hello may have been lost");
+    assert_eq!(message_counts(&drain_all(&mut replica))[0], 1, "the first challenge may have been lost");
 }
 
-/// A Hello from the leader's new incarnation may be a replay, so only its Welcome ends the view (L11).
+/// A message from the leader's new incarnation may be a replay, so only its admission ends the view (L11).
 #[test]
 fn restarted_leader_ends_view_once_admitted() {
     let mut replica = following(3);
     let new_incarnation = incarnation_of(0) + 1;
-    let actions = replay_hello(&mut replica, 0, 0, new_incarnation, incarnation_of(0));
-    assert_eq!(message_counts(&actions), [1, 0, 0, 1], "a rollback query and a Hello");
+    let actions = replay_handshake(&mut replica, 0, 0, new_incarnation, incarnation_of(0));
+    assert_eq!(message_counts(&actions), [1, 1, 0, 1], "a challenge with a Hello, and an introduction");
     assert!(!actions.contains(&Action::Freeze));
     // The admitted incarnation counts until the new one responds.
-    receive_welcome(&mut replica, 0, 0, incarnation_of(0));
+    respond_to_ping(&mut replica, 0, 0);
     assert_eq!(drain(&mut replica), []);
     for hello_at in [20, 60, 140] {
         replica.on_tick(hello_at * MS);
-        assert_eq!(message_counts(&drain(&mut replica))[0], 1, "replica 2 is asked until it answers");
+        assert_eq!(message_counts(&drain_all(&mut replica))[0], 1, "replica 2 is asked until it answers");
     }
     rejoin(&mut replica, 0, 0, new_incarnation);
     let actions = drain(&mut replica);
@@ -137,18 +133,18 @@ fn restarted_leader_ends_view_once_admitted() {
     );
 }
 
-/// A peer ignores requests that arrive before the handshake. They are resent right after the Welcome, without
+/// A peer ignores requests that arrive before the handshake. They are resent right after it, without
 /// waiting for their retry timers.
 #[test]
-fn pending_requests_follow_welcome() {
+fn pending_requests_follow_the_handshake() {
     let mut voter = restarted(vec![incarnation_of(0), incarnation_of(1), 0]);
     let assert_repeats = |replica: &mut Replica, message: PeerMessage| {
-        hello(replica, 0, 1);
+        complete_handshake(replica, 0, 0);
+        complete_handshake(replica, 0, 1);
         let actions = drain(replica);
-        let index = actions.iter().position(|action| *action == send_to(1, message.clone()));
-        assert!(index.is_some_and(|at| at > 0), "{message:?}: {actions:?}");
+        assert!(actions.contains(&send_to(1, message.clone())), "{message:?}: {actions:?}");
         hello(replica, 0, 1);
-        assert_eq!(message_counts(&drain(replica)), [0, 1, 0, 0], "once");
+        assert_eq!(drain(replica), [], "once");
     };
     assert_repeats(&mut voter, start_view_change(1));
     let stored = stored_view(0);
@@ -163,6 +159,6 @@ fn pending_requests_follow_welcome() {
     // No Recovery is sent before `recover_at_ns`, because the previous incarnation's kernel programs may
     // still acknowledge ops (D4).
     let mut early = start(MS);
-    hello(&mut early, 0, 1);
-    assert_eq!(message_counts(&drain(&mut early)), [1, 1, 0, 0]);
+    complete_handshake(&mut early, 0, 1);
+    assert!(sent(&drain(&mut early), 1).is_empty());
 }

@@ -11,7 +11,7 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
     let [view, other] = [[1, 1, 1, 2, 0], [0, 0, 1, 2, 3]]
         .map(|steps| View((base.0 + steps[rng.usize(..5)]).saturating_sub(1)));
     let [a, b, c] = [(); 3].map(|()| op((replica.log().last_op().0 + rng.u64(..8)).saturating_sub(4)));
-    let (nonce, incarnation) = (replica.recovery.nonce(), replica.config().incarnation);
+    let nonce = replica.recovery.nonce();
     let start = ViewStart { origin: other, length: a, last_op: b, commit: c };
     let voters = Voters::new(a, ReplicaSet::from_mask(rng.u32(..64)));
     let (mask, write) = (voters.voters().mask().to_le_bytes(), set("v"));
@@ -22,7 +22,7 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
         0 => PeerMessage::NeedPrepares { view, have: a, upto: b },
         1 => PeerMessage::Stable { view, op: a },
         // A pre-vote.
-        2 => PeerMessage::Suspect { view },
+        2 => PeerMessage::PreVote { view },
         3 => PeerMessage::StartViewChange { view },
         4 | 5 => PeerMessage::DoViewChangeAmong {
             view,
@@ -44,16 +44,23 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
         16 => PeerMessage::GetSnapshot { op: a, offset: rng.u64(..) >> rng.u8(..64) },
         17 => PeerMessage::SnapshotChunk { view, op: a, total_bytes: bytes.len() as u64, offset: 0, bytes },
         18 => PeerMessage::Fingerprint { op: a, fingerprint: 1, oldest: b },
-        19 => PeerMessage::Voters { who: voters, members: rng.u8(..) },
+        19 => info_message(|info| info.voters = Some((voters, rng.u8(..)))),
         // A path MTU report.
-        20 => PeerMessage::Reach { payload_bytes: rng.u32(..) >> rng.u8(..32) },
-        // A rollback query, with the incarnation (`life`) and acknowledged op (`held`) that the sender remembers.
-        21 if rng.u8(..4) == 0 => PeerMessage::Met { incarnation, life: 1, in_view: view, held: a },
+        20 => info_message(|info| info.payload_bytes = Some(rng.u32(..) >> rng.u8(..32))),
+        21 if rng.u8(..4) == 0 => {
+            let start = crate::wire::identity::KnownStart { incarnation: 1, ..Default::default() };
+            let expects = crate::wire::identity::Expectation { start, held: a, view, ..Default::default() };
+            let peer = rng.u8(..3);
+            replica.introduction(
+                replica.identity_of(id(peer), incarnation_of(peer), incarnation_of(peer)),
+                Some(expects),
+            )
+        }
         // A member's address record, which here removes the member.
-        22 if rng.u8(..8) == 0 => PeerMessage::Place(
+        22 if rng.u8(..8) == 0 => PeerMessage::Address(
             replica.addresses().next(id(rng.u8(..6)), a, None, address(1)).into_tombstone(),
         ),
-        _ => PeerMessage::Host { unix_ms: rng.u64(..) >> rng.u8(..64), state_bytes: u64::MAX },
+        _ => info_message(|info| info.host = Some((rng.u64(..) >> rng.u8(..64), u64::MAX))),
     }
 }
 

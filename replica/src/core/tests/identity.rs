@@ -24,7 +24,7 @@ fn start(me: u8, mut meta: ReplicaMeta, incarnation: u32, random: u64) -> Replic
 /// Exchanges messages between two replicas until the handshake is complete. Returns the actions of `other`.
 fn handshake(first: &mut Replica, other: &mut Replica) -> Vec<Action> {
     let forward = |from: &mut Replica, to: &mut Replica| {
-        let (actions, ReplicaConfig { me, incarnation, .. }) = (drain(from), from.config());
+        let (actions, ReplicaConfig { me, incarnation, .. }) = (drain_all(from), from.config());
         sent(&actions, to.config().me.0)
             .into_iter()
             .for_each(|message| to.on_peer_message(0, *me, *incarnation, message.clone()));
@@ -40,8 +40,9 @@ fn copied_directory_is_detected_at_any_incarnation() {
         handshake(&mut peer, &mut start(2, ReplicaMeta::default(), 500, 2));
         let mut peer = start(1, peer.state.meta().clone(), 8, 3);
         let mut copy = start(2, ReplicaMeta::default(), incarnation, 4);
-        // `Forgot` is the rollback warning, and `life` the incarnation that the copy lacks.
-        assert!(handshake(&mut peer, &mut copy).contains(&Action::Warn(Warning::Forgot { life: 500 })));
+        assert!(
+            handshake(&mut peer, &mut copy).contains(&Action::Warn(Warning::RolledBack { incarnation: 500 }))
+        );
         assert_eq!((copy.role(), peer.peers[id(2)].incarnation()), (RoleName::Recovering, Some(incarnation)));
     }
 }
@@ -79,14 +80,14 @@ fn peer_without_the_protocol_version_is_ignored() {
     let (mut member, mut peer) = (start(1, meta, 7, 1), start(2, ReplicaMeta::default(), 7, 2));
     let mut reports = 0;
     for _ in 0..8 {
-        for mut message in sent(&drain(&mut peer), 1).into_iter().cloned() {
+        for mut message in sent(&drain_all(&mut peer), 1).into_iter().cloned() {
             if let PeerMessage::Introduction(introduction) = &mut message {
                 introduction.info.supported = Version::REMOVAL;
             }
             member.on_peer_message(0, id(2), 7, message);
         }
         let actions = drain_all(&mut member);
-        reports += select!(&actions, Action::Say(ReplicaEvent::Outdated { .. }) => ()).count();
+        reports += select!(&actions, Action::Report(ReplicaEvent::Outdated { .. }) => ()).count();
         sent(&actions, 2).into_iter().for_each(|message| peer.on_peer_message(0, id(1), 7, message.clone()));
     }
     assert_eq!((member.peers[id(2)].incarnation(), reports), (None, 1));
@@ -158,7 +159,7 @@ fn replacement_that_only_lost_power_is_not_rolled_back() {
             meta.mark_log_incomplete()
         }
         let mut replica = start(1, meta, 7, 1);
-        replica.ctx.config.born |= crate::wire::compat::REPLACEMENT_BIT;
+        replica.ctx.config.storage_id |= crate::wire::compat::REPLACEMENT_BIT;
         replica.review_vote(Report::Memory(Default::default(), 0));
         assert_eq!(
             (replica.state.meta().lost_only_unsynced(), replica.view() == View(0)),
@@ -186,7 +187,7 @@ fn repeated_incarnation_is_rejected() {
     let mut peer = start(1, ReplicaMeta::default(), 7, 1);
     handshake(&mut peer, &mut start(2, ReplicaMeta::default(), 500, 2));
     let actions = handshake(&mut peer, &mut start(2, ReplicaMeta::default(), 500, 3));
-    assert!(actions.contains(&Action::Fatal(Fatal::TurnedAway { by: id(1), reason: Refusal::REPEATED })));
+    assert!(actions.contains(&Action::Fatal(Fatal::Refused { by: id(1), reason: Refusal::REPEATED })));
     assert!(sent(&actions, 1).iter().all(|message| message.view().is_none()));
 }
 
@@ -208,7 +209,7 @@ fn follower_stops_if_legacy_view_lacks_committed_op() {
     drain(&mut replica);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(9), commit: op(9) };
     let actions = deliver(&mut replica, 0, 0, PeerMessage::StartView { view: View(3), start });
-    assert_eq!(actions, [Action::Fatal(Fatal::TurnedAway { by: id(0), reason: Refusal::CONFLICT })]);
+    assert_eq!(actions, [Action::Fatal(Fatal::Refused { by: id(0), reason: Refusal::CONFLICT })]);
 }
 
 #[test]
@@ -265,8 +266,8 @@ fn membership_request_is_outdated_once_undone() {
         let mut group = network::Network::new(3, 0);
         group.run(500);
         let step = Step::Vote { member: id(2), votes: false, dry_run: false };
-        let requests = [Some((incarnation_of(0), group.leader().commit())), None];
-        assert!(requests.iter().all(|seen| !group.leader().is_request_outdated(7, *seen, step)));
+        let seen = (incarnation_of(0), group.leader().commit());
+        assert!(!group.leader().is_request_outdated(seen, step));
         for votes in [false, true] {
             assert!((0..400).any(|_| {
                 group.run(5);
@@ -275,21 +276,18 @@ fn membership_request_is_outdated_once_undone() {
         }
         let leader = group.leader();
         leader.ctx.config.plants = planted_bugs;
-        assert_eq!(
-            requests.map(|seen| leader.is_request_outdated(7, seen, step)),
-            [planted_bugs == PlantedBugs::NONE; 2]
-        );
-        assert!(!leader.is_request_outdated(7, Some((incarnation_of(0), leader.commit())), step));
-        assert!(!leader.is_request_outdated(8, None, step));
+        assert_eq!(leader.is_request_outdated(seen, step), planted_bugs == PlantedBugs::NONE);
+        assert!(!leader.is_request_outdated((incarnation_of(0), leader.commit()), step));
     }
 }
 
 #[test]
 fn unrecovered_replacement_leaves_old_directory_valid() {
     // Planted bug R3: a replacement supersedes the old directory before it has recovered.
-    for (planted_bugs, role) in
-        [(PlantedBugs::NONE, RoleName::ViewChange), (PlantedBug::ReplacementSupersedesBeforeRecovery.into(), RoleName::Recovering)]
-    {
+    for (planted_bugs, role) in [
+        (PlantedBugs::NONE, RoleName::ViewChange),
+        (PlantedBug::ReplacementSupersedesBeforeRecovery.into(), RoleName::Recovering),
+    ] {
         let (mut peer, mut old) =
             (start(1, ReplicaMeta::default(), 7, 1), start(2, ReplicaMeta::default(), 500, 2));
         peer.ctx.config.plants = planted_bugs;

@@ -17,6 +17,7 @@ impl Group {
     fn new(ops_per_tick: [u64; 3]) -> Self {
         let mut network = Network::new(3, 0);
         network.run(100);
+        network.runs_jobs = false;
         Self { network, ops_per_tick, running: Default::default(), clients: 0 }
     }
 
@@ -24,7 +25,6 @@ impl Group {
         for _ in 0..ms * MS / TICK_NS {
             let now = self.network.now;
             for (index, replica) in self.network.replicas.iter_mut().enumerate() {
-                replica.enable_external_jobs(false);
                 let mut ops = 0..self.ops_per_tick[index];
                 if let Some(mut job) = self.running[index].take_if(|_| !ops.is_empty()) {
                     job.run(&mut || ops.next().is_some());
@@ -47,13 +47,13 @@ impl Group {
         replica.log().last_op().0 - replica.applied().0
     }
 
-    /// Returns the members that have reported a matching event (`Say`), in order.
+    /// Returns the members that have reported a matching event (`Report`), in order.
     fn reporters(&self, matches: impl Fn(&ReplicaEvent) -> bool) -> Vec<u8> {
         let events = self
             .network
             .history
             .iter()
-            .filter(|(_, action)| matches!(action, Action::Say(event) if matches(event)));
+            .filter(|(_, action)| matches!(action, Action::Report(event) if matches(event)));
         events.map(|(member, _)| member.0).collect()
     }
 
@@ -146,9 +146,8 @@ fn leader_respects_receive_limit_until_expiry() {
 #[test]
 fn slow_read_runs_once_despite_retries() {
     let mut leader = leading(3);
-    leader.enable_external_jobs(false);
     submit(&mut leader, 0, 1, READ | 1, &get());
-    drain(&mut leader);
+    drain_without_jobs(&mut leader);
     leader.on_quorum(0, op(1));
     let (mut now, mut actions) = (0, Vec::new());
     while leader.has_job() {
@@ -157,7 +156,7 @@ fn slow_read_runs_once_despite_retries() {
         now += 100 * MS;
         submit(&mut leader, now, 1, READ | 1, &get());
         leader.finish_job(now, job);
-        actions.extend(drain(&mut leader));
+        actions.extend(drain_without_jobs(&mut leader));
     }
     assert_eq!((replies(&actions).len(), leader.status().counters.reads), (1, 1));
 }
@@ -200,14 +199,7 @@ fn on_disk_machine_applies_only_stored_ops() {
             OnDisk::factory("unopened".into(), crate::machine::on_disk::Lifetime::Durable, FileCounter::open);
         let machines = crate::Factory::boxed(move || machines.make());
         let mut replica = BoxedReplica::start_with(0, config, StoredState::Nothing, machines).unwrap();
-        // The handshake. In `Founding`, the leader responds that it has no cluster ID yet.
-        for message in [
-            PeerMessage::Founding { number: 0, answers: incarnation_of(1), asks: false },
-            hello_message(incarnation_of(0)),
-            welcome_message(incarnation_of(1), 0),
-        ] {
-            replica.on_peer_message(0, id(0), incarnation_of(0), message);
-        }
+        replica.introduce(0, id(0), incarnation_of(0), incarnation_of(0));
         replica.on_logged(0, View(0), op(1), op(1), op(1), &payload(&[(1, 1, b"add")]));
         assert_eq!(replica.has_job(), planted_bugs != PlantedBugs::NONE);
         replica.on_durable(0, op(1));

@@ -24,7 +24,7 @@ fn send(replica: &mut Replica, client: u64, request: u64, command: &[u8], from: 
 /// Returns the offset in the leader's only reply, which must be a fragment ack.
 fn acked_bytes(actions: &[Action]) -> usize {
     let [Action::Reply { bytes, .. }] = actions else { panic!("{actions:?}") };
-    let Ok(Packet::Have(ack)) = Packet::parse(bytes) else { panic!("{bytes:?}") };
+    let Ok(Packet::FragmentAck(ack)) = Packet::parse(bytes) else { panic!("{bytes:?}") };
     ack.have as usize
 }
 
@@ -33,7 +33,7 @@ pub(super) fn upload(replica: &mut Replica, client: u64, request: u64, command: 
     let mut from = 0;
     loop {
         let actions = send(replica, client, request, command, from);
-        if !matches!(&actions[..], [Action::Reply { bytes, .. }] if matches!(Packet::parse(bytes), Ok(Packet::Have(_))))
+        if !matches!(&actions[..], [Action::Reply { bytes, .. }] if matches!(Packet::parse(bytes), Ok(Packet::FragmentAck(_))))
         {
             return actions;
         }
@@ -75,7 +75,7 @@ fn fragmented_command_takes_consecutive_ops_and_one_reply() {
         for action in drain(&mut replica) {
             let Action::Reply { bytes, .. } = action else { panic!() };
             assert!(bytes.len() <= 400);
-            let Ok(Packet::Part(fragment)) = Packet::parse(&bytes) else { panic!() };
+            let Ok(Packet::Fragment(fragment)) = Packet::parse(&bytes) else { panic!() };
             assert_eq!(fragment.offset as usize, result.len());
             result.extend_from_slice(fragment.bytes);
         }

@@ -6,7 +6,7 @@ use crate::wire::message::ClientReply;
 
 /// Returns a leader with one learner, which has applied a write as op 1.
 fn leader(voters: usize) -> Replica {
-    let mut replica = leading_with(ReplicaConfig { observers: 1, ..config(0, voters) });
+    let mut replica = leading_with(ReplicaConfig { learners: 1, ..config(0, voters) });
     commit_write(&mut replica, 7, 1);
     drain(&mut replica);
     replica
@@ -40,7 +40,7 @@ fn run_job(replica: &mut Replica) -> Vec<Action> {
     let mut job = replica.start_job(0).unwrap();
     job.run(&mut || true);
     replica.finish_job(0, job);
-    drive(replica)
+    drain_without_jobs(replica)
 }
 
 #[test]
@@ -84,8 +84,7 @@ fn delayed_response_confirms_no_later_read() {
 
 #[test]
 fn duplicates_and_learners_do_not_count() {
-    for (plants, is_served) in [(PlantedBugs::NONE, false), (PlantedBug::LearnerConfirmsReads.into(), true)]
-    {
+    for (plants, is_served) in [(PlantedBugs::NONE, false), (PlantedBug::LearnerConfirmsReads.into(), true)] {
         let mut replica = leader(5);
         replica.update_config(|config| config.plants = plants);
         assert_eq!(queries(&read(&mut replica, 0, 8)), [(1, 0b11111)]);
@@ -103,12 +102,13 @@ fn lone_voter_asks_nobody() {
 #[test]
 fn read_waits_until_known_commits_are_applied() {
     let mut replica = leader(3);
-    replica.enable_external_jobs(false);
     submit(&mut replica, 0, 7, 2, &set("w"));
     drive(&mut replica);
     replica.on_quorum(0, op(2));
-    read(&mut replica, 0, 8);
-    confirm(&mut replica, 1, &[1]);
+    submit(&mut replica, 0, 8, READ | 1, &get());
+    drain_without_jobs(&mut replica);
+    [0, 1].into_iter().for_each(|member| replica.on_tail(id(member), View(0), 1, op(2)));
+    drain_without_jobs(&mut replica);
     assert_eq!(replica.executor.queued_reads(), 0);
     assert_eq!(served(&run_job(&mut replica)), [7]);
     assert_eq!(replies(&run_job(&mut replica)), [(8, ReplyStatus::Ok, b"\x02w".to_vec())]);
@@ -118,9 +118,8 @@ fn read_waits_until_known_commits_are_applied() {
 #[test]
 fn new_leader_first_applies_an_op_of_its_view() {
     let mut replica = follower(1, 3);
-    replica.peers.awaits_first_commit = false;
     for peer in [0, 2] {
-        deliver(&mut replica, 0, peer, PeerMessage::Voters { who: Voters::initial(3), members: 3 });
+        deliver(&mut replica, 0, peer, info_message(|info| info.voters = Some((Voters::initial(3), 3))));
     }
     replica.on_logged(0, View(0), op(1), op(1), op(0), &payload(&[(7, 1, &set("v"))]));
     leave_view(&mut replica, 2, 1);
@@ -145,9 +144,9 @@ fn first_read_of_a_new_group_orders_one_op() {
 fn change_of_voters_repeats_the_query() {
     let mut replica = reconfigurable_leader();
     (1..=LEARNER).for_each(|peer| {
-        _ = deliver(&mut replica, 0, peer, PeerMessage::Voters { who: Voters::initial(3), members: 4 })
+        _ = deliver(&mut replica, 0, peer, info_message(|info| info.voters = Some((Voters::initial(3), 4))))
     });
-    assert_eq!(replica.change_vote(0, id(2), false, false), ChangeProgress::UnderWay(WaitReason::RollCall));
+    assert_eq!(replica.change_vote(0, id(2), false, false), ChangeProgress::UnderWay(WaitReason::Probing));
     acknowledge(&mut replica, &[1, 2]);
     assert_eq!(queries(&read(&mut replica, 0, 8)), [(1, 0b111)]);
     assert_eq!(replica.change_vote(0, id(2), false, false), ChangeProgress::UnderWay(WaitReason::Commit));

@@ -6,8 +6,7 @@ use super::*;
 fn following_learner() -> Replica {
     let replica = connected(with_learner(LEARNER));
     assert_eq!(replica.role(), RoleName::Follower);
-    // `observes` is true for a learner.
-    assert!(replica.status().observes);
+    assert!(replica.status().is_learner);
     replica
 }
 
@@ -24,7 +23,7 @@ fn learner_counts_for_neither_bootstrap_nor_check_quorum() {
     // Only the learner responds from now on.
     for now in (1000..4000).step_by(10) {
         leader.on_tick(now * MS);
-        receive_welcome(&mut leader, now * MS, LEARNER, incarnation_of(LEARNER));
+        respond_to_ping(&mut leader, now * MS, LEARNER);
         leader.on_member_heard(now * MS, id(LEARNER), incarnation_of(LEARNER));
         drain(&mut leader);
     }
@@ -37,16 +36,12 @@ fn learner_follows_without_joining_elections() {
     for now in (0..10_000).step_by(10) {
         learner.on_tick(now * MS);
         for message in sent(&drain(&mut learner), 1) {
-            assert!(
-                !message.requires_voter()[0] || matches!(message, PeerMessage::Host { .. }),
-                "{message:?}"
-            );
+            assert!(!message.requires_voter()[0], "{message:?}");
         }
     }
     let view = View(1);
     deliver(&mut learner, 10_000 * MS, 2, PeerMessage::StartViewChange { view });
-    // `Suspect` is a pre-vote.
-    deliver(&mut learner, 10_000 * MS, 2, PeerMessage::Suspect { view: View(0) });
+    deliver(&mut learner, 10_000 * MS, 2, PeerMessage::PreVote { view: View(0) });
     assert_eq!((learner.view(), learner.role()), (View(0), RoleName::Follower));
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(0), commit: op(0) };
     deliver(&mut learner, 10_000 * MS, 1, PeerMessage::StartView { view, start });
@@ -70,13 +65,13 @@ fn learner_cannot_start_view_change() {
     let late = 2 * follower.ctx.config.leader_timeout_ns;
     follower.on_tick(late);
     for message in [
-        PeerMessage::Suspect { view: View(0) },
+        PeerMessage::PreVote { view: View(0) },
         start_view_change(1),
-        PeerMessage::Recovery { nonce: 1, view: View(9) },
+        PeerMessage::Recovery { nonce: 1, view: View(0) },
     ] {
         assert!(!deliver(&mut follower, late, LEARNER, message).contains(&Action::Freeze));
     }
-    let actions = deliver(&mut follower, late, 2, PeerMessage::Suspect { view: View(0) });
+    let actions = deliver(&mut follower, late, 2, PeerMessage::PreVote { view: View(0) });
     assert!(actions.contains(&Action::Freeze));
 }
 
@@ -85,9 +80,8 @@ fn learner_cannot_start_view_change() {
 fn wiped_learner_is_admitted() {
     let mut leader = connected(with_learner(0));
     let incarnation = incarnation_of(LEARNER) + 1;
-    leader.on_peer_message(0, id(LEARNER), incarnation, hello_message(incarnation));
-    let actions = drain(&mut leader);
-    assert!(matches!(sent(&actions, LEARNER)[..], [PeerMessage::Welcome { .. }, ..]), "{actions:?}");
+    leader.introduce(0, id(LEARNER), incarnation, incarnation);
+    assert_eq!(leader.peers[id(LEARNER)].incarnation(), Some(incarnation));
 }
 
 #[test]
@@ -111,10 +105,10 @@ fn added_learner_is_admitted_in_every_role() {
         let (view, nonce) = (replica.view(), u64::from(incarnation_of(2)) << 32 | 1);
         let vote = vote(0, 0, 0);
         for message in [
-            PeerMessage::Host { unix_ms: 1, state_bytes: 1 },
+            info_message(|info| info.host = Some((1, 1))),
             // A lease grant.
-            PeerMessage::Vow { ns: 1 },
-            PeerMessage::Suspect { view },
+            info_message(|info| info.lease_grant_ns = 1),
+            PeerMessage::PreVote { view },
             PeerMessage::StartViewChange { view },
             PeerMessage::DoViewChange { view, vote },
             PeerMessage::RecoveryResponse { nonce, view, start: None },

@@ -2,19 +2,19 @@
 
 use super::*;
 
-/// Ticks the replica while the `responsive` peers respond, and returns the text of its warnings and events (`Say`).
+/// Ticks the replica while the `responsive` peers respond, and returns the text of its warnings and events (`Report`).
 fn events_until(replica: &mut Replica, from_ms: u64, to_ms: u64, responsive: &[u8]) -> Vec<String> {
     let mut events = Vec::new();
     for now in (from_ms..to_ms).step_by(10) {
         replica.on_tick(now * MS);
         for peer in responsive {
             replica.on_member_heard(now * MS, id(*peer), incarnation_of(*peer));
-            receive_welcome(replica, now * MS, *peer, incarnation_of(*peer));
+            respond_to_ping(replica, now * MS, *peer);
         }
         while let Some(action) = replica.next_action() {
             match action {
                 Action::Warn(warning) => events.push(warning.to_string()),
-                Action::Say(event) => events.push(event.to_string()),
+                Action::Report(event) => events.push(event.to_string()),
                 Action::Freeze => replica.on_frozen(now * MS, 0),
                 _ => {}
             }
@@ -65,7 +65,7 @@ fn follower_leaves_monitoring_to_leader() {
 #[test]
 fn unreachable_state_survives_view_change() {
     // Replica 3 is a learner.
-    let mut leader = leading_with(ReplicaConfig { observers: 1, ..config(0, 3) });
+    let mut leader = leading_with(ReplicaConfig { learners: 1, ..config(0, 3) });
     let events = events_until(&mut leader, 0, 20_000, &[1, 2]);
     assert!(events.len() == 1 && events[0].contains("replica 3 does not respond"), "{events:?}");
     deliver(&mut leader, 20_000 * MS, 1, start_view_change(3));
@@ -82,7 +82,7 @@ fn view_change_reports_reason() {
     assert_eq!(events[0], "leaves view 0: this leader cannot reach a quorum");
     let mut follower = follower(1, 3);
     // Replica 2's pre-vote completes a quorum.
-    deliver(&mut follower, 400 * MS, 2, PeerMessage::Suspect { view: View(0) });
+    deliver(&mut follower, 400 * MS, 2, PeerMessage::PreVote { view: View(0) });
     assert_eq!(events_until(&mut follower, 400, 420, &[])[0], "leaves view 0: the leader is unreachable");
 }
 
@@ -109,7 +109,7 @@ fn member_that_only_sends_is_unreachable() {
         leader.on_tick(now * MS);
         leader.on_member_heard(now * MS, id(1), incarnation_of(1));
         leader.on_acked(id(1), op(0));
-        receive_welcome(&mut leader, now * MS, 2, incarnation_of(2));
+        respond_to_ping(&mut leader, now * MS, 2);
         let silent = |action| matches!(action, Action::Warn(Warning::Silent { .. })).then_some(now);
         events.extend(drain(&mut leader).into_iter().filter_map(silent));
     }
@@ -128,7 +128,7 @@ fn leader_pings_quiet_member() {
         let is_ping = |message: &&PeerMessage| matches!(message, PeerMessage::Hello { .. });
         if sent(&actions, 2).iter().any(is_ping) {
             pings += 1;
-            receive_welcome(&mut leader, now * MS, 2, incarnation_of(2));
+            respond_to_ping(&mut leader, now * MS, 2);
         }
         assert!(!leader.is_unreachable(id(2)));
     }

@@ -1,18 +1,14 @@
 //! Tests of membership changes: promotion, demotion and addresses.
-//!
-//! In released names, `RollCall` is the wait for a liveness probe, `there` counts the healthy voters, `Place`
-//! carries a member address, and `Places` a checksum of all addresses.
 
 use super::*;
+use crate::core::membership::ChangeRejection;
 
 fn initial_voters() -> Voters {
     Voters::initial(3)
 }
 
 fn report_support(replica: &mut Replica, peer: u8) {
-    // Pretend that the group is not new. A new group would move to protocol version 2 automatically.
-    replica.peers.awaits_first_commit = false;
-    deliver(replica, 0, peer, PeerMessage::Voters { who: initial_voters(), members: 4 });
+    deliver(replica, 0, peer, info_message(|info| info.voters = Some((initial_voters(), 4))));
 }
 
 /// Returns the leader of three voters and a learner, all of which support membership changes.
@@ -68,7 +64,7 @@ fn change_with_acks(replica: &mut Replica, member: u8, is_voter: bool, dry_run: 
     let now = replica.ctx.now;
     assert_eq!(
         replica.change_vote(now, id(member), is_voter, dry_run),
-        ChangeProgress::UnderWay(WaitReason::RollCall)
+        ChangeProgress::UnderWay(WaitReason::Probing)
     );
     acknowledge(replica, &[1, 2, LEARNER]);
     replica.change_vote(now + 1, id(member), is_voter, dry_run)
@@ -97,7 +93,7 @@ fn promotion_takes_effect_at_its_op() {
     // Only one change may be in flight.
     assert_eq!(replica.change_vote(0, id(2), false, false), ChangeProgress::UnderWay(WaitReason::Other));
     assert_eq!(prepared_voters(&drain(&mut replica)), None);
-    replica.on_quorum(0, op(4));
+    commit_to(&mut replica, 0, op(4));
     assert_eq!(replica.change_vote(0, id(LEARNER), true, false), ChangeProgress::Done);
     assert_eq!(change_with_acks(&mut replica, 2, false, false), ChangeProgress::UnderWay(WaitReason::Commit));
     assert_eq!(prepared_voters(&drain(&mut replica)), Some(ids(&[0, 1, 3])));
@@ -165,7 +161,7 @@ fn recent_heartbeat_does_not_replace_probe() {
             replica.change_vote(now, id(1), false, dry_run)
         });
         let (waiting, rejection) = (
-            ChangeProgress::UnderWay(WaitReason::RollCall),
+            ChangeProgress::UnderWay(WaitReason::Probing),
             ChangeRejection::Quorum { there: 1, size: 2, quorum: 2 },
         );
         assert_eq!(statuses, [waiting.clone(), waiting, ChangeProgress::Refused(rejection)]);
@@ -175,21 +171,9 @@ fn recent_heartbeat_does_not_replace_probe() {
 }
 
 #[test]
-fn change_waits_for_support_of_responsive_members() {
-    let mut replica = Replica::new(0, with_learner(0)).unwrap();
-    (1..=LEARNER).for_each(|peer| complete_handshake(&mut replica, 0, peer));
-    for old in [1, 2, LEARNER] {
-        let waiting = ChangeProgress::UnderWay(WaitReason::Release(id(old)));
-        assert_eq!(replica.change_vote(0, id(LEARNER), true, false), waiting);
-        report_support(&mut replica, old);
-    }
-    assert_eq!(change_with_acks(&mut replica, LEARNER, true, true), ChangeProgress::Possible);
-}
-
-#[test]
 fn dead_member_need_not_know_new_voter() {
     let mut replica = reconfigurable_leader();
-    deliver(&mut replica, 0, 2, PeerMessage::Voters { who: initial_voters(), members: 3 });
+    deliver(&mut replica, 0, 2, info_message(|info| info.voters = Some((initial_voters(), 3))));
     assert_eq!(
         replica.change_vote(0, id(LEARNER), true, false),
         ChangeProgress::UnderWay(WaitReason::Others)
@@ -202,13 +186,13 @@ fn dead_member_need_not_know_new_voter() {
         acknowledge(&mut replica, &[1, LEARNER]);
         replica.change_vote(now, id(LEARNER), true, true)
     });
-    assert_eq!(statuses, [ChangeProgress::UnderWay(WaitReason::RollCall), ChangeProgress::Possible]);
+    assert_eq!(statuses, [ChangeProgress::UnderWay(WaitReason::Probing), ChangeProgress::Possible]);
 }
 
 #[test]
 fn promotion_needs_all_members_to_know_learner() {
     let mut replica = leader();
-    deliver(&mut replica, 0, 2, PeerMessage::Voters { who: initial_voters(), members: 3 });
+    deliver(&mut replica, 0, 2, info_message(|info| info.voters = Some((initial_voters(), 3))));
     // Replica 2 knows of only three members, so the learner is unknown to it.
     let rejection = ChangeRejection::Stranger { member: id(LEARNER), to: id(2) };
     assert_eq!(replica.change_vote(0, id(LEARNER), true, false), ChangeProgress::Refused(rejection));
@@ -241,7 +225,7 @@ fn new_leader_waits_for_acks_before_refusing() {
     replica.on_frozen(0, 0);
     drain(&mut replica);
     deliver(&mut replica, 0, 1, empty_vote());
-    replica.on_quorum(0, op(1));
+    commit_to(&mut replica, 0, op(1));
     assert_eq!(replica.change_vote(0, id(2), false, false), ChangeProgress::UnderWay(WaitReason::Others));
     replica.on_acked(id(1), op(1));
     assert_eq!(change_with_acks(&mut replica, 2, false, false), ChangeProgress::UnderWay(WaitReason::Commit));
@@ -308,7 +292,11 @@ fn recovery_response_includes_voters() {
     assert!(
         matches!(
             messages[..],
-            [PeerMessage::Voters { .. }, PeerMessage::Info(_), PeerMessage::RecoveryResponse { .. }]
+            [
+                PeerMessage::Info(PeerInfo { voters: Some(_), .. }),
+                PeerMessage::Identity(_),
+                PeerMessage::RecoveryResponse { .. }
+            ]
         ),
         "{messages:?}"
     );
@@ -329,11 +317,11 @@ fn new_address_takes_effect_on_commit() {
     );
     assert_eq!(prepares(&drain(&mut replica)), [(2, 2)], "one op, however often it is asked for");
     assert!(replica.addresses().is_empty());
-    replica.on_quorum(0, op(2));
+    commit_to(&mut replica, 0, op(2));
     // The metadata is persisted before the endpoint gets the new address.
     assert!(matches!(
         [replica.next_action(), replica.next_action()],
-        [Some(Action::SavePast(_)), Some(Action::FollowPlaces)]
+        [Some(Action::SaveMeta(_)), Some(Action::FollowPlaces)]
     ));
     assert_eq!(add(&mut replica, 4), ChangeProgress::Done);
 
@@ -347,7 +335,7 @@ fn running_member_is_not_moved() {
     let mut replica = reconfigurable_leader();
     for member in [0, 1] {
         let status = replica.change_address(0, id(member), Some(address(1)), address(9), false);
-        assert_eq!(status, ChangeProgress::UnderWay(WaitReason::RollCall));
+        assert_eq!(status, ChangeProgress::UnderWay(WaitReason::Probing));
     }
     acknowledge(&mut replica, &[1, 2]);
     let mut request_move =
@@ -385,19 +373,19 @@ fn client_retries_immediately_after_first_change() {
 fn missed_address_spreads_by_gossip() {
     let [mut informed, mut missed] = [leader(), leader()];
     let entry = informed.addresses().next(id(4), op(7), None, address(9));
-    deliver(&mut informed, 0, 2, PeerMessage::Place(entry));
+    deliver(&mut informed, 0, 2, PeerMessage::Address(entry));
     informed.on_tick(0);
-    assert!(sent(&drain(&mut informed), 1).contains(&&PeerMessage::Places { sum: 7 }));
+    assert!(sent(&drain(&mut informed), 1).contains(&&PeerMessage::AddressDigest { sum: 7 }));
     assert_eq!(
-        sent(&deliver(&mut missed, 0, 1, PeerMessage::Places { sum: 7 }), 1),
-        [&PeerMessage::Places { sum: 0 }]
+        sent(&deliver(&mut missed, 0, 1, PeerMessage::AddressDigest { sum: 7 }), 1),
+        [&PeerMessage::AddressDigest { sum: 0 }]
     );
     assert_eq!(
-        sent(&deliver(&mut informed, 0, 1, PeerMessage::Places { sum: 0 }), 1),
-        [&PeerMessage::Place(entry)]
+        sent(&deliver(&mut informed, 0, 1, PeerMessage::AddressDigest { sum: 0 }), 1),
+        [&PeerMessage::Address(entry)]
     );
-    assert_eq!(deliver(&mut missed, 0, 1, PeerMessage::Place(entry)), [Action::FollowPlaces]);
-    assert_eq!(deliver(&mut missed, 0, 1, PeerMessage::Places { sum: 7 }), []);
+    assert_eq!(deliver(&mut missed, 0, 1, PeerMessage::Address(entry)), [Action::FollowPlaces]);
+    assert_eq!(deliver(&mut missed, 0, 1, PeerMessage::AddressDigest { sum: 7 }), []);
 }
 
 /// Polls a change until its probe times out. Every member responds, but only `peers` acknowledge ops.
@@ -406,7 +394,7 @@ fn change_acked_by(
     peers: &[u8],
     change: impl Fn(&mut Replica, u64) -> ChangeProgress,
 ) -> ChangeProgress {
-    assert_eq!(change(replica, 0), ChangeProgress::UnderWay(WaitReason::RollCall));
+    assert_eq!(change(replica, 0), ChangeProgress::UnderWay(WaitReason::Probing));
     acknowledge(replica, peers);
     let timeout = replica.config().step_down_ns;
     (1..=LEARNER).for_each(|peer| replica.on_member_heard(timeout, id(peer), incarnation_of(peer)));
@@ -438,7 +426,7 @@ fn responsive_member_without_acks_does_not_count() {
     let promote = |replica: &mut Replica, now| replica.change_vote(now, id(LEARNER), true, false);
     assert_eq!(
         change_acked_by(&mut reconfigurable_leader(), &[1, 2], promote),
-        ChangeProgress::UnderWay(WaitReason::RollCall)
+        ChangeProgress::UnderWay(WaitReason::Probing)
     );
 }
 
@@ -452,11 +440,11 @@ fn restart_voids_probe_ack() {
         0,
         id(2),
         incarnation_of(2) + 1,
-        PeerMessage::Voters { who: initial_voters(), members: 4 },
+        info_message(|info| info.voters = Some((initial_voters(), 4))),
     );
     // The endpoint keeps reporting the match index of the previous incarnation.
     acknowledge(&mut replica, &[2]);
-    assert_eq!(replica.change_vote(0, id(1), false, false), ChangeProgress::UnderWay(WaitReason::RollCall));
+    assert_eq!(replica.change_vote(0, id(1), false, false), ChangeProgress::UnderWay(WaitReason::Probing));
     submit(&mut replica, 0, 7, 1, &set("v"));
     acknowledge(&mut replica, &[2]);
     assert_eq!(replica.change_vote(0, id(1), false, false), ChangeProgress::UnderWay(WaitReason::Commit));

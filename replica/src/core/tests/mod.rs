@@ -37,6 +37,7 @@ mod liveness;
 mod membership;
 mod network;
 mod path_mtu;
+mod peer;
 mod pre_vote;
 mod quorum_reads;
 mod reads;
@@ -58,6 +59,7 @@ use crate::core::status::{RoleName, Status};
 use crate::test_store::{Command, EXPIRING_KEY, Store};
 use crate::wire::batch::{self, BatchEntry};
 use crate::wire::compat::RECONFIGURABLE;
+use crate::wire::info::PeerInfo;
 use crate::wire::message::{ClientRequest, Packet, READ, ReplyStatus};
 use crate::wire::peer::{PeerMessage, Refusal, ViewStart, Vote};
 use bytes::Bytes;
@@ -96,15 +98,21 @@ fn incarnation_of(member: u8) -> u32 {
     100 + u32::from(member)
 }
 
-/// Returns a configuration with small datagrams and without leases (`vow_ns`), in which a quorum may bootstrap.
+/// Returns a configuration with small datagrams and without leases (`lease_grant_ns`), in which a quorum may bootstrap.
 fn config(me: u8, members: usize) -> ReplicaConfig {
     let config = ReplicaConfig::new(id(me), members, incarnation_of(me), HASH);
-    ReplicaConfig { payload_bytes_max: 400, begins_with_all: false, vow_ns: 0, vow_ns_max: 0, ..config }
+    ReplicaConfig {
+        payload_bytes_max: 400,
+        waits_for_all: false,
+        lease_grant_ns: 0,
+        lease_grant_ns_max: 0,
+        ..config
+    }
 }
 
 /// Returns the configuration of a group with three voters and one learner.
 fn with_learner(me: u8) -> ReplicaConfig {
-    ReplicaConfig { observers: 1, ..config(me, 3) }
+    ReplicaConfig { learners: 1, ..config(me, 3) }
 }
 
 fn stored_view(view: u64) -> StoredState {
@@ -134,74 +142,100 @@ fn bootstrapping(config: ReplicaConfig) -> Replica {
     started_with(config, StoredState::Nothing)
 }
 
+/// Takes the pending actions. Like the driver, it runs the state machine's jobs in between.
 fn drain_all(replica: &mut Replica) -> Vec<Action> {
-    std::iter::from_fn(|| replica.next_action()).collect()
+    std::iter::from_fn(|| next_action(replica)).collect()
 }
 
-/// Takes the pending actions, except for metadata writes, events, cluster IDs and peer info.
+fn next_action(replica: &mut crate::core::Replica<impl crate::StateMachine>) -> Option<Action> {
+    replica.run_jobs();
+    replica.next_action().or_else(|| replica.has_job().then(|| next_action(replica))?)
+}
+
+/// Takes the pending actions, except for metadata writes, events, and the messages with which members describe themselves.
 fn drain(replica: &mut Replica) -> Vec<Action> {
-    let is_ignored = |action: &Action| {
-        matches!(
-            action,
-            Action::SavePast(_)
-                | Action::Say(_)
-                | Action::Send {
-                    message: PeerMessage::Founding { .. } | PeerMessage::Voters { .. } | PeerMessage::Info(_),
-                    ..
-                }
-        )
-    };
-    std::iter::from_fn(|| replica.next_action()).filter(|action| !is_ignored(action)).collect()
+    drain_all(replica).into_iter().filter(is_notable).collect()
 }
 
-/// Delivers a peer's response to the cluster ID query (`Founding`), stating that it has no ID yet.
-fn report_no_cluster_id(replica: &mut Replica, now: u64, from: u8, incarnation: u32) {
-    let own_incarnation = replica.config().incarnation;
-    replica.on_peer_message(
-        now,
-        id(from),
-        incarnation,
-        PeerMessage::Founding { number: 0, answers: own_incarnation, asks: false },
-    );
+/// Like [`drain`], but leaves the state machine's work to the test.
+fn drain_without_jobs(replica: &mut Replica) -> Vec<Action> {
+    std::iter::from_fn(|| replica.next_action()).filter(is_notable).collect()
+}
+
+fn is_notable(action: &Action) -> bool {
+    use PeerMessage::{Challenge, ClusterId, Identity, Info, Introduction};
+    !matches!(
+        action,
+        Action::SaveMeta(_)
+            | Action::Report(_)
+            | Action::Send {
+                message: ClusterId { .. } | Info(_) | Challenge { .. } | Introduction(_) | Identity(_),
+                ..
+            }
+    )
+}
+
+/// Delivers all messages between the replicas, and returns their other actions with each one's sender.
+fn exchange(replicas: &mut [Replica]) -> Vec<(u8, Action)> {
+    let mut other_actions = Vec::new();
+    for at in (0..replicas.len()).cycle().take(20 * replicas.len()) {
+        let ReplicaConfig { me: from, incarnation, .. } = *replicas[at].config();
+        for action in drain_all(&mut replicas[at]) {
+            let Action::Send { to, message } = action else {
+                other_actions.push((from.0, action));
+                continue;
+            };
+            if let Some(other) = replicas.iter_mut().find(|other| other.config().me == to) {
+                other.on_peer_message(0, from, incarnation, message);
+            }
+        }
+    }
+    other_actions
 }
 
 fn hello_message(storage_id: u32) -> PeerMessage {
     PeerMessage::hello(HASH, storage_id)
 }
 
-/// Returns the Welcome that member `from` sends to `incarnation`.
-fn welcome_message(incarnation: u32, from: u8) -> PeerMessage {
-    PeerMessage::welcome(HASH, incarnation, incarnation_of(from))
-}
-
 fn hello(replica: &mut Replica, now: u64, from: u8) {
     replica.on_member_heard(now, id(from), incarnation_of(from));
-    report_no_cluster_id(replica, now, from, incarnation_of(from));
     receive(replica, now, from, hello_message(incarnation_of(from)));
 }
 
-/// Delivers a Welcome from the given incarnation of a peer.
-fn receive_welcome(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
-    report_no_cluster_id(replica, now, by, incarnation);
-    let welcome = welcome_message(replica.config().incarnation, by);
-    replica.on_peer_message(now, id(by), incarnation, welcome);
+/// Returns a peer's identity in `view`. It is also the response to a ping.
+fn identity_message(replica: &Replica, peer: u8, view: View) -> PeerMessage {
+    let identity = replica.identity_of(id(peer), incarnation_of(peer), incarnation_of(peer));
+    PeerMessage::Identity(crate::wire::identity::Identity { view, ..identity }.into())
 }
 
-/// Admits a restarted peer, which confirms the rollback query (`Met`) with `Remembers`.
-fn rejoin(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
-    receive_welcome(replica, now, by, incarnation);
-    let request = drain(replica);
-    let Some(PeerMessage::Met { life: previous, .. }) = sent(&request, by).first() else {
-        panic!("{request:?}")
+fn respond_to_ping(replica: &mut Replica, now: u64, peer: u8) {
+    receive(replica, now, peer, identity_message(replica, peer, replica.view()));
+}
+
+/// Takes the pending actions, and returns the last info among them for this member.
+fn sent_info(replica: &mut Replica, to: u8) -> Option<PeerInfo> {
+    let info = |message: &PeerMessage| match message {
+        PeerMessage::Info(info) => Some(*info),
+        PeerMessage::Introduction(introduction) => Some(introduction.info),
+        _ => None,
     };
-    replica.on_peer_message(now, id(by), incarnation, PeerMessage::Remembers { life: *previous });
-    receive_welcome(replica, now, by, incarnation);
+    sent(&drain_all(replica), to).into_iter().filter_map(info).next_back()
 }
 
-/// Completes the handshake with a peer.
+fn info_message(change: impl FnOnce(&mut PeerInfo)) -> PeerMessage {
+    let mut info = peer::info();
+    change(&mut info);
+    PeerMessage::Info(info)
+}
+
+/// Admits a restarted peer.
+fn rejoin(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
+    drain(replica);
+    replica.introduce(now, id(by), incarnation, incarnation_of(by));
+}
+
 fn complete_handshake(replica: &mut Replica, now: u64, peer: u8) {
-    hello(replica, now, peer);
-    receive_welcome(replica, now, peer, incarnation_of(peer));
+    replica.introduce(now, id(peer), incarnation_of(peer), incarnation_of(peer));
 }
 
 fn complete_handshakes(replica: &mut Replica) {
@@ -274,6 +308,12 @@ fn submit(replica: &mut Replica, now: u64, client: u64, request: u64, command: &
     replica.on_request(now, address(client as u16), request);
 }
 
+/// Reports a quorum for the ops up to `last`, and applies them.
+fn commit_to(leader: &mut Replica, now: u64, last: OpNumber) {
+    leader.on_quorum(now, last);
+    leader.run_jobs();
+}
+
 /// Submits a client's first write, and discards the Prepare.
 fn prepare_write(leader: &mut Replica, client: u64) {
     submit(leader, 0, client, 1, &set("v"));
@@ -283,7 +323,7 @@ fn prepare_write(leader: &mut Replica, client: u64) {
 /// Commits a client's first write as op `at`. The reply stays queued.
 fn commit_write(leader: &mut Replica, client: u64, at: u64) {
     prepare_write(leader, client);
-    leader.on_quorum(0, op(at));
+    commit_to(leader, 0, op(at));
 }
 
 fn commit_all(leader: &mut Replica) {
@@ -393,6 +433,11 @@ fn need_prepares(last_op: u64, upto: u64) -> PeerMessage {
     PeerMessage::NeedPrepares { view: View(0), have: op(last_op), upto: op(upto) }
 }
 
+/// Reports that the ops after `last_op`, up to `upto`, are missing although a later one has arrived.
+fn nack(last_op: u64, upto: u64) -> PeerMessage {
+    PeerMessage::Nack { view: View(0), have: op(last_op), after: op(last_op), upto: op(upto) }
+}
+
 fn get_snapshot(at: u64, offset: u64) -> PeerMessage {
     PeerMessage::GetSnapshot { op: op(at), offset }
 }
@@ -403,8 +448,17 @@ fn leave_view(replica: &mut Replica, peer: u8, next_view: u64) {
     replica.on_frozen(0, 0);
 }
 
-/// Delivers a peer's message without counting it as a heartbeat.
+/// Delivers a peer's message without counting it as a heartbeat. Its identity precedes a message that describes its log (D17).
 fn receive(replica: &mut Replica, now: u64, peer: u8, message: PeerMessage) {
+    use PeerMessage::{DoViewChange, DoViewChangeAmong, RecoveryResponse, StartView};
+    if let DoViewChange { view, .. }
+    | DoViewChangeAmong { view, .. }
+    | StartView { view, .. }
+    | RecoveryResponse { view, .. } = message
+        && replica.peers[id(peer)].is_admitted()
+    {
+        receive(replica, now, peer, identity_message(replica, peer, view));
+    }
     replica.on_peer_message(now, id(peer), incarnation_of(peer), message);
 }
 
@@ -449,7 +503,7 @@ fn ignores_unknown_members_and_incarnations() {
     }
     // The member is known, but this incarnation of it is not.
     replica.on_peer_message(0, id(1), incarnation_of(1) + 1, need_prepares(0, 1));
-    assert_eq!(drain(&mut replica), []);
+    assert_eq!(drain(&mut replica), [send_to(1, hello_message(incarnation_of(0)))], "a handshake begins");
     assert_eq!(replica.status().counters.ignored, ignored + 5);
 }
 

@@ -3,40 +3,41 @@
 use super::*;
 use crate::wire::info::Version;
 
-pub struct Network {
+pub(crate) struct Network {
     pub replicas: Vec<Replica>,
     pub down: ReplicaSet,
-    /// These members appear to run release 0.1.1: they neither send nor receive an Info.
-    pub old: ReplicaSet,
     /// These members appear to run release 0.1.6, which supports protocol version 3.
     pub previous: ReplicaSet,
+    /// Whether the members' state machines keep up. Otherwise the test runs their jobs.
+    pub runs_jobs: bool,
     pub now: u64,
     /// Every action, with the member that emitted it.
     pub history: Vec<(ReplicaId, Action)>,
 }
 
 impl Network {
-    pub fn new(voters: usize, learners: usize) -> Self {
-        let config = |me| ReplicaConfig { observers: learners, durable: true, ..config(me as u8, voters) };
+    pub(crate) fn new(voters: usize, learners: usize) -> Self {
+        let config = |me| ReplicaConfig { learners, durable: true, ..config(me as u8, voters) };
         let replicas = (0..voters + learners).map(|me| Replica::new(0, config(me)).unwrap()).collect();
-        let [down, old, previous] = [ReplicaSet::EMPTY; 3];
-        Self { replicas, down, old, previous, now: 0, history: Vec::new() }
+        let [down, previous] = [ReplicaSet::EMPTY; 2];
+        Self { replicas, down, previous, runs_jobs: true, now: 0, history: Vec::new() }
     }
 
     fn running(&self) -> ReplicaSet {
         ReplicaSet::all(self.replicas.len()).difference(self.down)
     }
 
-    pub fn leader(&mut self) -> &mut Replica {
+    pub(crate) fn leader(&mut self) -> &mut Replica {
         let leader = self.running().iter().find(|id| self.replicas[id.index()].is_leading());
         &mut self.replicas[leader.expect("a leader").index()]
     }
 
     /// Restarts a member with everything that it has stored, including its metadata and its peers' storage IDs.
-    pub fn restart(&mut self, member: u8) {
+    pub(crate) fn restart(&mut self, member: u8) {
         let old = &self.replicas[usize::from(member)];
         let (mut meta, incarnation) = (old.state.meta().clone(), old.config().incarnation + 100);
         meta.record_incarnation(old.config().incarnation, incarnation);
+        meta.starts.record_start(crate::core::identity::Entropy { unix_ms: 0, random: incarnation.into() });
         let peer_storage_ids = (0..self.replicas.len() as u8).map(incarnation_of).collect();
         let config = ReplicaConfig { incarnation, ..old.config().clone() }
             .with_meta(meta)
@@ -53,7 +54,7 @@ impl Network {
         self.replicas[usize::from(member)] = Replica::start(self.now, config, stored).unwrap();
     }
 
-    pub fn run(&mut self, ms: u64) {
+    pub(crate) fn run(&mut self, ms: u64) {
         for _ in 0..ms / 5 {
             self.now += 5 * MS;
             for member in self.running().iter() {
@@ -61,13 +62,18 @@ impl Network {
                 if self.replicas[member.index()].next_deadline().is_some_and(|at| at <= self.now) {
                     self.replicas[member.index()].on_tick(self.now);
                 }
-                while let Some(action) = self.replicas[member.index()].next_action() {
+                while let Some(action) = self.next_action(member) {
                     self.execute(member, &action);
                     self.history.push((member, action));
                 }
                 self.replicas[member.index()].check_invariants();
             }
         }
+    }
+
+    fn next_action(&mut self, member: ReplicaId) -> Option<Action> {
+        let replica = &mut self.replicas[member.index()];
+        if self.runs_jobs { next_action(replica) } else { replica.next_action() }
     }
 
     fn execute(&mut self, from: ReplicaId, action: &Action) {
@@ -77,15 +83,24 @@ impl Network {
         match action {
             Action::Freeze => replica.on_frozen(now, 0),
             Action::LogAppend(entry) => replica.on_durable(now, entry.last),
-            Action::EncodeSnapshot(snapshot) => replica.on_snapshot(now, snapshot.op, snapshot.encode()),
-            Action::Send { to, message: PeerMessage::Info(_) }
-                if self.old.contains(from) || self.old.contains(*to) => {}
+            Action::EncodeSnapshot(snapshot) if snapshot.is_streamed => {
+                replica.on_snapshot_stream(
+                    now,
+                    snapshot.op,
+                    snapshot::SnapshotStream::whole(&snapshot.encode()),
+                );
+            }
+            Action::EncodeSnapshot(snapshot) => replica.on_snapshot_stored(snapshot.op),
             Action::Send { to, message } if running.contains(*to) => {
                 let mut message = message.clone();
-                if let PeerMessage::Info(info) = &mut message
-                    && (self.previous.contains(from) || self.previous.contains(*to))
-                {
-                    info.supported = Version::REMOVAL;
+                if self.previous.contains(from) || self.previous.contains(*to) {
+                    match &mut message {
+                        PeerMessage::Info(info) => info.supported = Version::REMOVAL,
+                        PeerMessage::Introduction(introduction) => {
+                            introduction.info.supported = Version::REMOVAL
+                        }
+                        _ => {}
+                    }
                 }
                 self.replicas[to.index()].on_member_heard(now, from, incarnation);
                 self.replicas[to.index()].on_peer_message(now, from, incarnation, message);

@@ -7,7 +7,7 @@ use crate::wire::message::PEER_MESSAGE_OVERHEAD;
 const SMALL_PAYLOAD_BYTES: usize = 300;
 
 fn mtu_report(payload_bytes: usize) -> PeerMessage {
-    PeerMessage::Reach { payload_bytes: payload_bytes as u32 }
+    info_message(|info| info.payload_bytes = Some(payload_bytes as u32))
 }
 
 fn longest_prepare(actions: &[Action]) -> usize {
@@ -46,25 +46,25 @@ fn batches_fit_smallest_path_mtu() {
     assert_eq!(longest_prepare(&write(&mut leader, 4)), longest_prepare(&full_size));
 }
 
+fn reported_bytes(leader: &mut Replica) -> Option<u32> {
+    sent_info(leader, 1)?.payload_bytes
+}
+
 #[test]
 fn path_mtu_change_is_broadcast() {
     let mut leader = leading(3);
     leader.set_path_payload_bytes(400);
-    assert_eq!(drain(&mut leader), [], "the default needs no report");
+    assert_eq!(reported_bytes(&mut leader), None, "the default needs no report");
     for bytes in [SMALL_PAYLOAD_BYTES, 400] {
         leader.set_path_payload_bytes(bytes);
-        let actions = drain(&mut leader);
-        assert_eq!(
-            (sent(&actions, 1), sent(&actions, 2)),
-            (vec![&mtu_report(bytes)], vec![&mtu_report(bytes)])
-        );
+        assert_eq!(reported_bytes(&mut leader), Some(bytes as u32));
         leader.set_path_payload_bytes(bytes);
-        assert_eq!(drain(&mut leader), []);
+        assert_eq!(reported_bytes(&mut leader), None);
         assert!(longest_prepare(&write(&mut leader, bytes as u64)) <= bytes);
     }
-    // A later handshake carries the limit too.
+    // The response to a ping carries the limit too.
     hello(&mut leader, 0, 1);
-    assert!(sent(&drain(&mut leader), 1).contains(&&mtu_report(400)));
+    assert_eq!(reported_bytes(&mut leader), Some(400));
 }
 
 #[test]
@@ -73,12 +73,12 @@ fn oversized_batch_is_replaced_by_snapshot() {
     write(&mut leader, 1);
     receive(&mut leader, 0, 2, mtu_report(SMALL_PAYLOAD_BYTES));
     let request = need_prepares(0, 1);
-    receive(&mut leader, 0, 2, request.clone());
+    receive(&mut leader, 100 * MS, 2, request.clone());
     assert!(matches!(drain(&mut leader)[..], [Action::Resend { .. }]), "no snapshot has the op yet");
     commit_all(&mut leader);
-    receive(&mut leader, 2 * MS, 2, request.clone());
+    receive(&mut leader, 200 * MS, 2, request.clone());
     assert_eq!(sent(&drain(&mut leader), 2), [&PeerMessage::StateGone { view: View(0), oldest: op(2) }]);
-    receive(&mut leader, 2 * MS, 1, request);
+    receive(&mut leader, 200 * MS, 1, request);
     assert!(matches!(drain(&mut leader)[..], [Action::Resend { .. }]), "replica 1 has the full MTU");
 }
 
@@ -97,7 +97,7 @@ fn snapshot_covers_oversized_batches() {
     };
     let first = leader.log().last_op();
     assert_eq!(snapshot(&mut leader), Some(first));
-    leader.on_snapshot(0, first, Bytes::from_static(b"state"));
+    leader.on_snapshot_stream(0, first, snapshot::SnapshotStream::whole(&Bytes::from_static(b"state")));
     assert_eq!(snapshot(&mut leader), None, "the snapshot is reused");
     // The member briefly reports a larger MTU.
     receive(&mut leader, 0, 2, mtu_report(400));
@@ -111,7 +111,7 @@ fn snapshot_covers_oversized_batches() {
 fn jumbo_leader() -> Replica {
     let mut leader = leading_with(ReplicaConfig { jumbo_bytes_max: 1000, ..config(0, 3) });
     leader.set_path_payload_bytes(8892);
-    assert_eq!(sent(&drain(&mut leader), 1), [&mtu_report(1000)]);
+    assert_eq!(reported_bytes(&mut leader), Some(1000));
     leader
 }
 
@@ -142,7 +142,7 @@ fn jumbo_batch_is_resent_to_standard_mtu_member() {
     commit_all(&mut leader);
     deliver(&mut leader, 0, 2, mtu_report(400));
     let request = need_prepares(0, 1);
-    assert!(matches!(deliver(&mut leader, 0, 2, request)[..], [Action::Resend { .. }]), "no snapshot");
+    assert!(matches!(deliver(&mut leader, 100 * MS, 2, request)[..], [Action::Resend { .. }]), "no snapshot");
 }
 
 #[test]
@@ -159,14 +159,14 @@ fn clients_and_snapshots_get_no_jumbo_frames() {
 #[test]
 fn gso_needs_support_of_all_current_incarnations() {
     let mut leader = leading(3);
-    deliver(&mut leader, 0, 1, PeerMessage::Trains);
-    leader.on_peer_message(0, id(2), incarnation_of(2) - 1, PeerMessage::Trains);
+    deliver(&mut leader, 0, 1, info_message(|info| info.accepts_gso = true));
+    leader.on_peer_message(0, id(2), incarnation_of(2) - 1, info_message(|info| info.accepts_gso = true));
     assert!(!leader.sends_gso(), "an earlier incarnation's report does not count");
-    deliver(&mut leader, 0, 2, PeerMessage::Trains);
-    leader.on_old_message(0, id(2), incarnation_of(2) - 1, PeerMessage::Trains);
+    deliver(&mut leader, 0, 2, info_message(|info| info.accepts_gso = true));
+    leader.on_old_message(0, id(2), incarnation_of(2) - 1, info_message(|info| info.accepts_gso = true));
     assert!(leader.sends_gso());
 
     let mut single = leading_with(ReplicaConfig { batching: Batching::One, ..config(0, 2) });
-    deliver(&mut single, 0, 1, PeerMessage::Trains);
+    deliver(&mut single, 0, 1, info_message(|info| info.accepts_gso = true));
     assert!(!single.sends_gso());
 }

@@ -7,7 +7,7 @@ fn pre_vote_needs_quorum() {
     let mut replica = follower(1, 5);
     let timeout = replica.config().leader_timeout_ns;
     replica.on_tick(timeout);
-    let pre_vote = PeerMessage::Suspect { view: View(0) };
+    let pre_vote = PeerMessage::PreVote { view: View(0) };
     assert!(sent(&drain(&mut replica), 3).contains(&&pre_vote));
     assert_eq!(deliver(&mut replica, timeout, 2, pre_vote.clone()), []);
     assert_eq!(deliver(&mut replica, timeout, 2, pre_vote.clone()), [], "a duplicate does not count");
@@ -29,7 +29,7 @@ fn heartbeat_during_freeze_cancels_view_change() {
     let timeout = replica.config().leader_timeout_ns;
     replica.on_tick(timeout);
     drain(&mut replica);
-    deliver(&mut replica, timeout, 2, PeerMessage::Suspect { view: View(0) });
+    deliver(&mut replica, timeout, 2, PeerMessage::PreVote { view: View(0) });
     replica.on_frozen(timeout, timeout - 1);
     let actions = drain(&mut replica);
     position(&actions, |action| {
@@ -44,7 +44,7 @@ fn leader_without_acks_steps_down() {
     let mut replica = leading(3);
     submit(&mut replica, 0, 1, 1, &set("v"));
     for now in (0..600).step_by(100) {
-        deliver(&mut replica, now * MS, 1, PeerMessage::Suspect { view: View(0) });
+        deliver(&mut replica, now * MS, 1, PeerMessage::PreVote { view: View(0) });
         replica.on_tick(now * MS);
     }
     assert!(replica.is_leading());
@@ -59,11 +59,11 @@ fn slow_disks_extend_step_down_timeout() {
         let mut replica = leading_with(ReplicaConfig { durable: true, ..config(0, 3) });
         submit(&mut replica, 0, 1, 1, &set("v"));
         replica.on_durable(0, op(1));
-        let welcome = welcome_message(incarnation_of(0), 1);
+        let identity = identity_message(&replica, 1, View(0));
         let leads = |now: &u64| {
-            deliver(&mut replica, now * MS, 1, welcome.clone());
+            deliver(&mut replica, now * MS, 1, identity.clone());
             if suspected {
-                deliver(&mut replica, now * MS, 1, PeerMessage::Suspect { view: View(0) });
+                deliver(&mut replica, now * MS, 1, PeerMessage::PreVote { view: View(0) });
             }
             replica.on_tick(now * MS);
             replica.is_leading()
@@ -88,7 +88,8 @@ fn isolated_idle_leader_steps_down() {
     assert_eq!(tick(&mut replica, 299), (false, false));
     assert_eq!(tick(&mut replica, 300), (true, false));
     // One follower's response completes a quorum.
-    deliver(&mut replica, 301 * MS, 2, welcome_message(incarnation_of(0), 2));
+    let identity = identity_message(&replica, 2, View(0));
+    deliver(&mut replica, 301 * MS, 2, identity);
     assert_eq!(tick(&mut replica, 600), (false, false));
     assert_eq!(tick(&mut replica, 700), (true, false));
     assert_eq!(tick(&mut replica, 800), (true, false), "a datagram may be lost");
@@ -101,10 +102,10 @@ fn isolated_idle_leader_steps_down() {
 fn replays_do_not_satisfy_check_quorum() {
     let mut replica = leading(3);
     submit(&mut replica, 0, 1, 1, &set("v"));
-    let welcome = welcome_message(incarnation_of(0), 1);
+    let identity = identity_message(&replica, 1, View(0));
     let request = need_prepares(0, 1);
     for now in (0..1500).step_by(50) {
-        receive(&mut replica, now * MS, 1, welcome.clone());
+        receive(&mut replica, now * MS, 1, identity.clone());
         receive(&mut replica, now * MS, 1, request.clone());
         replica.on_tick(now * MS);
     }
@@ -157,7 +158,7 @@ fn start_view_change_counts_as_pre_vote() {
 #[test]
 fn pre_vote_in_later_view_is_joined() {
     let mut replica = leading(3);
-    let pre_vote = PeerMessage::Suspect { view: View(1) };
+    let pre_vote = PeerMessage::PreVote { view: View(1) };
     assert_eq!(deliver(&mut replica, 0, 2, pre_vote), [Action::Freeze]);
     replica.on_frozen(0, 0);
     assert!(sent(&drain(&mut replica), 2).contains(&&start_view_change(1)));

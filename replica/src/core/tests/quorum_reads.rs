@@ -7,7 +7,7 @@ const REDIRECT: ReplyStatus = ReplyStatus::NotLeader;
 
 /// Returns a follower with quorum reads enabled, in a group with one learner.
 fn reader(me: u8, voters: usize) -> Replica {
-    let config = ReplicaConfig { follower_reads: true, observers: 1, ..config(me, voters) };
+    let config = ReplicaConfig { follower_reads: true, learners: 1, ..config(me, voters) };
     connected(config)
 }
 

@@ -58,10 +58,11 @@ fn large_reads_are_answered_in_bursts() {
     }
     assert_eq!(prepares(&drain(&mut replica)), [(1, 1)]);
     replica.on_quorum(0, op(1));
-    let mut bursts = vec![replies(&drain(&mut replica)).len()];
-    while replica.next_deadline() == Some(0) {
-        replica.on_tick(0);
-        bursts.push(replies(&drain(&mut replica)).len());
+    let mut bursts = Vec::new();
+    while let Some(mut job) = replica.has_job().then(|| replica.start_job(0)).flatten() {
+        job.run(&mut || true);
+        replica.finish_job(0, job);
+        bursts.extend(Some(replies(&drain_without_jobs(&mut replica)).len()).filter(|count| *count > 0));
     }
     assert_eq!(bursts, [4, 4, 4, 4, 4]);
 }
@@ -85,9 +86,9 @@ fn waiting_reads_are_bounded_in_bytes() {
     assert_eq!(replies(&drain(&mut replica)), [], "the queue has room again");
 }
 
-/// Returns a configuration with lease grants (`vow_ns`) of 300 ms.
+/// Returns a configuration with lease grants (`lease_grant_ns`) of 300 ms.
 fn lease_config(me: u8, members: usize) -> ReplicaConfig {
-    ReplicaConfig { vow_ns: 300 * MS, vow_ns_max: 300 * MS, ..config(me, members) }
+    ReplicaConfig { lease_grant_ns: 300 * MS, lease_grant_ns_max: 300 * MS, ..config(me, members) }
 }
 
 /// Returns the leader of five, with the given grants from its peers and a read waiting since 1000 ms.
@@ -95,7 +96,7 @@ fn leader_with_grants(grants_ms: [u64; 4]) -> Replica {
     let mut replica = leading_with(lease_config(0, 5));
     for (peer, ms) in (1..).zip(grants_ms) {
         if ms > 0 {
-            receive(&mut replica, 0, peer, PeerMessage::Vow { ns: ms * MS });
+            receive(&mut replica, 0, peer, info_message(|info| info.lease_grant_ns = ms * MS));
         }
     }
     // The first read finds no lease, and triggers a barrier.
@@ -136,7 +137,7 @@ fn leader_reads_locally_under_lease() {
 #[test]
 fn lease_ends_before_grants_despite_clock_slew() {
     for grant_ms in [40, 100, 300] {
-        let follower = following_with(ReplicaConfig { vow_ns: grant_ms * MS, ..lease_config(1, 5) });
+        let follower = following_with(ReplicaConfig { lease_grant_ns: grant_ms * MS, ..lease_config(1, 5) });
         let mut leader = leader_with_grants([follower.config().announced_grant_ns() / MS; 4]);
         acknowledge(&mut leader, &[1, 3]);
         leader.read_by_lease(1100 * MS);
@@ -215,7 +216,7 @@ fn lease_is_renewed_before_expiry() {
     replica.read_by_lease(1121 * MS);
     let actions = drain(&mut replica);
     assert_eq!((prepares(&actions), replies(&actions).len()), (vec![(2, 2)], 1));
-    replica.on_quorum(1160 * MS, op(2));
+    commit_to(&mut replica, 1160 * MS, op(2));
     [1, 3].into_iter().for_each(|peer| replica.on_acked(id(peer), op(2)));
     assert!(serves_lease_read_at(&mut replica, 1350, 4));
     // Without reads, the lease is not renewed.
@@ -238,7 +239,9 @@ fn expired_lease_is_obtained_again() {
 fn leader_without_read_leases_ignores_grants() {
     let mut replica = leading_with(lease_config(0, 3));
     replica.set_read_leases(false);
-    [1, 2].into_iter().for_each(|peer| receive(&mut replica, 0, peer, PeerMessage::Vow { ns: 300 * MS }));
+    [1, 2]
+        .into_iter()
+        .for_each(|peer| receive(&mut replica, 0, peer, info_message(|info| info.lease_grant_ns = 300 * MS)));
     assert!(!serves_lease_read_at(&mut replica, 1000, 1));
     acknowledge(&mut replica, &[1, 2]);
     assert!(!serves_lease_read_at(&mut replica, 1101, 2));
@@ -300,8 +303,8 @@ fn restarted_member_waits_before_voting() {
 
 #[test]
 fn oversized_response_is_not_cached() {
-    // `kernel_answers` enables the kernel read cache.
-    let mut replica = leading_with(ReplicaConfig { kernel_answers: true, ..config(0, 3) });
+    // `has_read_cache` enables the kernel read cache.
+    let mut replica = leading_with(ReplicaConfig { has_read_cache: true, ..config(0, 3) });
     let mut query = Vec::new();
     let (client, request) = (8, READ | 1);
     ClientRequest { client, request, attempt: 1, command: &get() }.encode(&mut query).unwrap();
@@ -310,7 +313,7 @@ fn oversized_response_is_not_cached() {
     for (number, command, fits) in [(1, set(&value), true), (2, more, false)] {
         submit(&mut replica, 0, 1, number, &command);
         drain(&mut replica);
-        replica.on_quorum(0, op(number));
+        commit_to(&mut replica, 0, op(number));
         let mut response = Vec::new();
         assert_eq!(replica.cacheable_response(&query, &mut response).is_some(), fits);
         assert_eq!(response.ends_with(value.as_bytes()), fits);
@@ -320,7 +323,7 @@ fn oversized_response_is_not_cached() {
 /// With far more keys than slots, caching every response would take a third of the leader's time.
 #[test]
 fn collisions_throttle_cache_fills() {
-    let mut replica = leading_with(ReplicaConfig { kernel_answers: true, ..config(0, 3) });
+    let mut replica = leading_with(ReplicaConfig { has_read_cache: true, ..config(0, 3) });
     for (now, fills, collisions) in [(0, 30, 15), (1, 30, 1), (MS - 1, 0, 0), (MS, 30, 0)] {
         (1..=30).for_each(|client| submit(&mut replica, now, client, READ | (now + 1), &get()));
         confirm_reads(&mut replica);
@@ -333,7 +336,7 @@ fn collisions_throttle_cache_fills() {
 
 #[test]
 fn invalidations_without_hits_pause_cache_fills() {
-    let mut replica = leading_with(ReplicaConfig { kernel_answers: true, ..config(0, 3) });
+    let mut replica = leading_with(ReplicaConfig { has_read_cache: true, ..config(0, 3) });
     // Columns: time, whether the cache had a hit, invalidated entries, whether the next read is cached.
     for (ms, had_hit, invalidated, is_cached) in [
         (1, false, 200, true),
@@ -369,13 +372,13 @@ fn lease_and_announced_commit_wait_for_apply() {
     for (planted_bugs, (announced, has_lease)) in cases {
         let mut leader = leader_with_grants([300; 4]);
         leader.update_config(|config| config.plants = planted_bugs);
-        leader.enable_external_jobs(false);
-        acknowledge(&mut leader, &[1, 3]);
+        leader.on_quorum(1100 * MS, op(1));
+        [1, 3].into_iter().for_each(|peer| leader.on_acked(id(peer), op(1)));
         leader.read_by_lease(1100 * MS);
         assert_eq!(leader.lease_until() > 0, has_lease, "{planted_bugs:?}");
         leader.on_tick(1110 * MS);
         assert!(
-            drain(&mut leader).contains(&Action::CommitNotice { commit: op(announced) }),
+            drain_without_jobs(&mut leader).contains(&Action::CommitNotice { commit: op(announced) }),
             "{planted_bugs:?}"
         );
     }

@@ -39,7 +39,7 @@ fn recovering_replica_does_not_participate() {
     for message in [
         start_view_change(9),
         // A pre-vote.
-        PeerMessage::Suspect { view: View(4) },
+        PeerMessage::PreVote { view: View(4) },
         PeerMessage::GetState { view: View(4), after: op(0), upto: op(9) },
         get_snapshot(0, 0),
         PeerMessage::StartView { view: View(7), start: view_start(3, 3).unwrap() },
@@ -58,6 +58,7 @@ fn recovering_replica_does_not_participate() {
 fn recovery_waits_for_old_programs_to_expire() {
     let config = ReplicaConfig { incarnation: INCARNATION, recover_at_ns: 500 * MS, ..config(2, 3) };
     let mut replica = Replica::start(0, config, stored_view(0)).unwrap();
+    complete_handshakes(&mut replica);
     let requests_recovery = |replica: &mut Replica, now: u64| {
         replica.on_tick(now * MS);
         let is_recovery =
@@ -235,7 +236,7 @@ fn stored_log_triggers_one_snapshot_at_a_time() {
     let (view, log) = (View(1), vec![entry(1), entry(2)]);
     let stored = StoredState::Log { view, last_normal_view: view, snapshot: None, log };
     let mut replica = Replica::start(0, config, stored).unwrap();
-    complete_handshake(&mut replica, 0, 1);
+    complete_handshakes(&mut replica);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(2), commit: op(2) };
     receive(&mut replica, 0, 1, PeerMessage::StartView { view, start });
     drain(&mut replica);

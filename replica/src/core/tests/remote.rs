@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use super::*;
 use crate::RequestKind;
 use crate::client::session::{Group, Session, Step};
-use crate::config::ClusterConfig;
 use crate::wire::message::Fragment;
 use electrode::internal::abi::HEADER_BYTES;
 
@@ -63,7 +62,7 @@ struct Simulation {
 
 impl Simulation {
     fn new(link: Link, sessions: u64) -> Self {
-        let cluster = ClusterConfig::new(1, (1..=3).map(address).collect());
+        let cluster = crate::Group::new(1, (1..=3).map(address).collect());
         let payload_bytes_max = cluster.payload_bytes_max as usize;
         let window_ops = cluster.window_ops();
         // A single voter, so that replication needs no acks.
@@ -136,16 +135,18 @@ impl Simulation {
         let (replica, from) = (&mut self.replicas[member], address(99));
         match Packet::parse(payload).unwrap() {
             Packet::Request(request) => replica.on_request(self.now, from, request),
-            Packet::Part(fragment) if self.is_old_release => {
+            Packet::Fragment(fragment) if self.is_old_release => {
                 replica.on_fragment(
                     self.now,
                     from,
                     Fragment { attempt: fragment.attempt & 0xff, ..fragment },
                 );
             }
-            Packet::Part(fragment) => replica.on_fragment(self.now, from, fragment),
-            Packet::Have(ack) if self.is_old_release && ack.have as usize > 2 * MB => panic!("{ack:?}"),
-            Packet::Have(ack) => replica.on_fragment_ack(self.now, from, ack),
+            Packet::Fragment(fragment) => replica.on_fragment(self.now, from, fragment),
+            Packet::FragmentAck(ack) if self.is_old_release && ack.have as usize > 2 * MB => {
+                panic!("{ack:?}")
+            }
+            Packet::FragmentAck(ack) => replica.on_fragment_ack(self.now, from, ack),
             other => panic!("{other:?}"),
         }
         self.respond(member);
@@ -163,7 +164,7 @@ impl Simulation {
                 Ok(Packet::Reply(reply)) if reply.status == ReplyStatus::Ok && self.commit_ns > 0 => {
                     self.schedule(self.now + self.commit_ns, Event::Response(bytes.to_vec()));
                 }
-                Ok(Packet::Part(fragment)) if self.is_old_release => {
+                Ok(Packet::Fragment(fragment)) if self.is_old_release => {
                     let mut bytes = Vec::new();
                     Fragment { attempt: 0, ..fragment }.encode(&mut bytes);
                     self.transmit(None, &bytes);

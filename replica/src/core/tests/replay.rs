@@ -116,13 +116,14 @@ fn replay_does_not_declare_state_lost() {
     }
 }
 
-/// Members report the set of voters only once, in the handshake, and other packets may overtake that report.
+/// Other packets may overtake a report of the voters.
 #[test]
 fn reordered_voters_report_is_accepted() {
     let mut replica = Replica::start(0, config(2, 3), stored_view(0)).unwrap();
+    complete_handshake(&mut replica, 0, 1);
     let [earlier, later] = [5, 9].map(|at| Voters::new(op(at), ReplicaSet::all(2)));
     for voters in [later, earlier] {
-        replay(&mut replica, 0, 1, &PeerMessage::Voters { who: voters, members: 3 });
+        replay(&mut replica, 0, 1, &info_message(|info| info.voters = Some((voters, 3))));
         assert_eq!(replica.voters(), later);
     }
 }
@@ -144,7 +145,7 @@ fn replayed_recovery_does_not_end_view() {
 /// One follower is partitioned, and gets old pre-votes of members that now hear the leader.
 #[test]
 fn replayed_pre_votes_do_not_end_view() {
-    for pre_vote in [PeerMessage::Suspect { view: View(0) }, start_view_change(0)] {
+    for pre_vote in [PeerMessage::PreVote { view: View(0) }, start_view_change(0)] {
         let mut replica = follower(1, 5);
         let after_timeout = replica.config().leader_timeout_ns + 1;
         replica.on_tick(after_timeout);
@@ -185,9 +186,8 @@ fn replayed_keepalive_does_not_stall_download() {
 fn idempotent_messages_are_harmless() {
     let mut replica = leading(3);
     let hello = hello_message(incarnation_of(1));
-    let welcome = welcome_message(incarnation_of(1), 0);
     for _ in 0..3 {
-        assert_eq!(replay(&mut replica, 0, 1, &hello), [send_to(1, welcome.clone())]);
+        assert_eq!(replay(&mut replica, 0, 1, &hello), [], "it gets only the info and the identity");
     }
     let vote = vote(0, 0, 0);
     let before = replica.status();
@@ -218,11 +218,7 @@ fn outdated_refusal_is_ignored() {
     };
     let mut replica = Replica::new(0, config(1, 3)).unwrap();
     let restarted = incarnation_of(0) + 1;
-    receive_welcome(&mut replica, 0, 2, incarnation_of(2));
-    receive_welcome(&mut replica, 0, 2, incarnation_of(2) + 1);
     drain(&mut replica);
-    replay(&mut replica, 0, 2, &refusal(incarnation_of(1)));
-    assert_eq!(drain(&mut replica), [], "from a superseded incarnation");
     replica.on_old_message(0, id(0), restarted, refusal(incarnation_of(1) - 1));
     assert_eq!(drain(&mut replica), [], "for an earlier incarnation");
     replica.on_old_message(0, id(0), restarted, refusal(incarnation_of(1)));
@@ -232,7 +228,7 @@ fn outdated_refusal_is_ignored() {
 /// The path MTU may have grown since the replayed report (`Reach`) was sent.
 #[test]
 fn replayed_path_mtu_is_ignored() {
-    let report = |payload_bytes| PeerMessage::Reach { payload_bytes };
+    let report = |payload_bytes| info_message(|info| info.payload_bytes = Some(payload_bytes));
     let mut leader = leading(3);
     let full_size = leader.batch_bytes_max();
     deliver(&mut leader, 0, 1, report(300));
@@ -245,7 +241,7 @@ fn replayed_path_mtu_is_ignored() {
 /// The limit may have been raised since the replayed report was sent.
 #[test]
 fn replayed_state_limit_is_ignored() {
-    let report = |state_bytes| PeerMessage::Host { unix_ms: 0, state_bytes };
+    let report = |state_bytes| info_message(|info| info.host = Some((0, state_bytes)));
     let mut leader = leading(3);
     deliver(&mut leader, 0, 1, report(5));
     deliver(&mut leader, 0, 1, report(9));

@@ -68,7 +68,7 @@ impl Group {
                     Action::OpenGate { last_op, .. } => {
                         self.first_view_ops = self.first_view_ops.or(Some(last_op.0))
                     }
-                    Action::Say(_) | Action::Fatal(_) => self.events.push(action),
+                    Action::Report(_) | Action::Fatal(_) => self.events.push(action),
                     _ => {}
                 }
             }
@@ -166,7 +166,7 @@ fn waits_for_member_that_may_hold_tail() {
         let mut group = Group::new(&[(Intact, 5), (state, 3), (Intact, 1)], 0);
         group.down = ReplicaSet::EMPTY.with(id(0));
         assert_eq!(group.run(10_000), None);
-        assert!(group.events.contains(&Action::Say(ReplicaEvent::AwaitsLogs { members: group.down })));
+        assert!(group.events.contains(&Action::Report(ReplicaEvent::AwaitsLogs { members: group.down })));
         group.down = ReplicaSet::EMPTY;
         assert_eq!(group.run(60_000), Some(5));
     }
@@ -186,7 +186,7 @@ fn fenced_member_stops_with_log_unchanged() {
     group.down = ReplicaSet::EMPTY;
     (0..300).for_each(|_| group.step());
     let is_fenced =
-        |event: &Action| matches!(event, Action::Fatal(Fatal::TurnedAway { reason: Refusal::FENCED, .. }));
+        |event: &Action| matches!(event, Action::Fatal(Fatal::Refused { reason: Refusal::FENCED, .. }));
     assert!(group.events.iter().any(is_fenced), "{:?}", group.events);
     assert_eq!((group.replicas[0].role(), group.replicas[0].log().last_op()), (RoleName::Stopped, op(5)));
 }
@@ -253,7 +253,7 @@ fn member_holds_every_commit_before_it_resumes() {
     for (plants, ops) in [(PlantedBugs::NONE, 9), (PlantedBug::ResumeWithOwnLog.into(), 5)] {
         let mut group = after_power_cut([(Incomplete, 3), (Intact, 9), (Incomplete, 5)], &[], plants);
         (0..1000).for_each(|_| group.step());
-        let resumed = Action::Say(ReplicaEvent::ResumesVoting { view: View(4), op: op(ops) });
+        let resumed = Action::Report(ReplicaEvent::ResumesVoting { view: View(4), op: op(ops) });
         assert!(group.events.contains(&resumed), "{:?}", group.events);
     }
 }

@@ -33,7 +33,7 @@ fn idle_leader<A: App>() -> BoxedReplica {
     while now < 1000 * MS {
         replica.set_wall_clock(START_MS + now / MS);
         replica.on_tick(now);
-        while let Some(action) = replica.next_action() {
+        while let Some(action) = next_action(&mut replica) {
             if let Action::Prepare { last, .. } = action {
                 assert!(last < op(100), "no-ops flood the log");
                 replica.on_quorum(now, last);
@@ -75,10 +75,10 @@ fn read_waits_for_an_op_only_while_a_timer_is_due() {
         replica.on_tick(ms * MS);
         let read = ClientRequest { client: 8, request: READ | request, attempt: 1, command: &query };
         replica.on_request(ms * MS, address(8), read);
-        let actions: Vec<_> = std::iter::from_fn(|| replica.next_action()).collect();
+        let actions: Vec<_> = std::iter::from_fn(|| next_action(&mut replica)).collect();
         assert_eq!((prepares(&actions).len(), replies(&actions).len()), (ops, 1 - ops), "at {ms} ms");
         replica.on_quorum(ms * MS, replica.log().last_op());
-        let actions: Vec<_> = std::iter::from_fn(|| replica.next_action()).collect();
+        let actions: Vec<_> = std::iter::from_fn(|| next_action(&mut replica)).collect();
         assert_eq!(replies(&actions).len(), ops, "at {ms} ms");
     }
     assert_eq!(fired::<true>(&replica), [200]);

@@ -2,12 +2,24 @@
 
 use super::network::Network;
 use super::*;
+use crate::core::membership::ChangeRejection;
 
-/// Starts three voters and the given number of learners. The members in `old` behave like release 0.1.1.
-fn started(learners: usize, old: &[u8]) -> Network {
-    let mut network = Network { old: ids(old), ..Network::new(3, learners) };
-    old.iter().for_each(|old| network.replicas[usize::from(*old)].peers.awaits_first_commit = false);
+/// Starts three voters and the given number of learners.
+fn started(learners: usize) -> Network {
+    let mut network = Network::new(3, learners);
     network.run(500);
+    network
+}
+
+/// Starts a group whose learner is absent at first, and which therefore stays at version 1.
+fn at_version_1() -> Network {
+    let mut network = Network { down: ids(&[3]), ..Network::new(3, 1) };
+    network.run(500);
+    assert_eq!(network.write(&set("v")), ReplyStatus::Ok);
+    (0..3).for_each(|member| network.restart(member));
+    network.down = ReplicaSet::EMPTY;
+    network.run(3000);
+    assert_eq!(network.versions(), [1; 4]);
     network
 }
 
@@ -51,49 +63,21 @@ impl Network {
 }
 
 #[test]
-fn new_group_accepts_gated_writes_with_member_down() {
-    for (old, version, status) in [(&[][..], 4, ReplyStatus::Ok), (&[2], 1, ReplyStatus::BadRequest)] {
-        let mut network = started(0, old);
-        assert_eq!((network.versions(), network.leader().view()), (vec![version; 3], View(0)));
+fn gated_writes_are_accepted_with_member_down() {
+    for (mut network, version) in [(started(0), 4), (at_version_1(), 2)] {
         network.down = ids(&[2]);
         (0..2).for_each(|member| network.restart(member));
         network.run(2000);
-        assert_eq!(network.write(&gated_write()), status);
+        assert_eq!((network.write(&gated_write()), network.versions()[0]), (ReplyStatus::Ok, version));
     }
 }
 
 #[test]
 fn version_3_write_needs_explicit_upgrade() {
     let write = encoded(Command::GatedSet { key: b"version 3", value: b"v" });
-    let mut network = started(0, &[2]);
-    network.old = ReplicaSet::EMPTY;
-    network.restart(2);
-    network.run(1000);
-    assert_eq!((network.write(&write), network.versions()), (ReplyStatus::BadRequest, vec![1; 3]));
+    let mut network = at_version_1();
+    assert_eq!((network.write(&write), network.versions()), (ReplyStatus::BadRequest, vec![1; 4]));
     assert_eq!((network.upgrade(false), network.write(&write)), (ChangeProgress::Done, ReplyStatus::Ok));
-}
-
-#[test]
-fn new_group_with_0_1_1_moves_to_version_2_after_first_op() {
-    for old in [0, 2] {
-        let mut network = started(0, &[old]);
-        assert_eq!(network.write(&set("v")), ReplyStatus::Ok);
-        network.run(1000);
-        assert_eq!(network.versions(), [2; 3]);
-        network.down = ids(&[2]);
-        (0..2).for_each(|member| network.restart(member));
-        network.run(2000);
-        assert_eq!(network.write(&gated_write()), ReplyStatus::Ok);
-    }
-}
-
-#[test]
-fn new_group_reaches_latest_version_despite_lost_infos() {
-    let mut network = started(0, &[2]);
-    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
-    network.old = ReplicaSet::EMPTY;
-    network.run(3000);
-    assert_eq!(network.versions(), [4; 3]);
 }
 
 #[test]
@@ -112,53 +96,36 @@ fn group_that_formed_with_0_1_6_enters_version_4_only_on_request() {
 }
 
 #[test]
-fn group_with_data_stays_at_version_1() {
-    let mut network = Network { old: ids(&[2]), down: ids(&[3]), ..Network::new(3, 1) };
-    network.run(500);
-    assert_eq!(network.write(&set("v")), ReplyStatus::Ok);
-    network.down = ReplicaSet::EMPTY;
-    network.run(3000);
-    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![1; 4]));
-}
-
-#[test]
-fn upgrade_needs_request_and_support_of_all_voters() {
-    let mut network = started(0, &[2]);
-    assert_eq!(network.upgrade(false), ChangeProgress::UnderWay(WaitReason::Release(id(2))));
-    network.old = ReplicaSet::EMPTY;
-    network.restart(2);
-    network.run(1000);
-    assert_eq!((network.upgrade(true), network.versions()), (ChangeProgress::Possible, vec![1; 3]));
-    assert_eq!((network.write(&gated_write()), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
+fn upgrade_needs_request_and_reaches_a_member_that_missed_it() {
+    let mut network = at_version_1();
+    assert_eq!((network.upgrade(true), network.versions()), (ChangeProgress::Possible, vec![1; 4]));
+    assert_eq!((network.write(&gated_write()), network.versions()), (ReplyStatus::Ok, vec![2; 4]));
     assert_eq!(network.remove(2), ChangeProgress::Refused(ChangeRejection::OldVersion(2)));
 
-    network.down = ids(&[1]);
-    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![4, 2, 4]));
+    network.down = ids(&[2]);
+    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![4, 4, 2, 4]));
     network.down = ReplicaSet::EMPTY;
     network.run(1000);
-    assert_eq!(network.versions(), [4; 3], "a member that missed the upgrade learns it");
+    assert_eq!(network.versions(), [4; 4], "a member that missed the upgrade learns it");
 }
 
 #[test]
 fn upgraded_group_excludes_older_release() {
-    let mut network = started(0, &[]);
+    let mut network = started(0);
     network.history.clear();
-    network.old = ids(&[2]);
+    network.previous = ids(&[2]);
     network.restart(2);
     network.run(5000);
     assert_eq!(network.replicas[0].peers[id(2)].incarnation(), Some(incarnation_of(2)));
-    let warning = (id(0), Action::Say(ReplicaEvent::Outdated { member: id(2), version: 4 }));
+    let warning = (id(0), Action::Report(ReplicaEvent::Outdated { member: id(2), version: 4 }));
     assert_eq!(network.history.iter().filter(|event| **event == warning).count(), 1);
-    let is_older = |(_, action): &(_, Action)| {
-        matches!(action, Action::Send { message: PeerMessage::Voters { .. }, .. })
-    };
-    assert!(!network.history.iter().any(is_older));
 }
 
 #[test]
 fn removed_learner_does_not_block_compaction() {
-    let mut network = started(1, &[3]);
+    let mut network = Network::new(3, 1);
     network.down = ids(&[3]);
+    network.run(500);
     network.write(&set("v"));
     network.run(1000);
     assert!(!network.leader().log().is_empty(), "the log is kept for the learner");
@@ -182,14 +149,14 @@ fn removed_learner_does_not_block_compaction() {
 
 #[test]
 fn removed_leader_transfers_stops_and_cannot_return() {
-    let mut network = started(0, &[]);
+    let mut network = started(0);
     assert_eq!(network.remove(0), ChangeProgress::Done);
     assert_eq!(network.leader().voters().voters(), ids(&[1, 2]));
     for _ in 0..2 {
         network.run(1000);
         let last = network.history.iter().rfind(|(member, _)| *member == id(0));
         assert!(
-            matches!(last, Some((_, Action::Fatal(Fatal::TurnedAway { reason: Refusal::REMOVED, .. })))),
+            matches!(last, Some((_, Action::Fatal(Fatal::Refused { reason: Refusal::REMOVED, .. })))),
             "{last:?}"
         );
         network.restart(0);
@@ -206,7 +173,7 @@ fn removed_leader_transfers_stops_and_cannot_return() {
 
 #[test]
 fn promotion_waits_for_removal_in_flight() {
-    let mut network = started(1, &[]);
+    let mut network = started(1);
     network.write(&gated_write());
     let (now, leader) = (network.now, network.leader());
     leader.remove_member(now, id(3), Some(address(3)), false);
@@ -217,7 +184,7 @@ fn promotion_waits_for_removal_in_flight() {
 
 #[test]
 fn restart_resets_peer_info() {
-    let mut network = started(0, &[]);
+    let mut network = started(0);
     network.replicas[2].set_state_bytes_max(1 << 20);
     network.replicas[2].set_path_payload_bytes(300);
     network.run(10);

@@ -284,9 +284,9 @@ fn stale_announcements_do_not_advance_view() {
 fn host_limits_expire_with_view() {
     let mut replica = leading(3);
     let full_size = replica.batch_bytes_max();
-    deliver(&mut replica, 0, 2, PeerMessage::Host { unix_ms: 0, state_bytes: 5 });
+    deliver(&mut replica, 0, 2, info_message(|info| info.host = Some((0, 5))));
     // A path MTU report.
-    deliver(&mut replica, 0, 2, PeerMessage::Reach { payload_bytes: 300 });
+    deliver(&mut replica, 0, 2, info_message(|info| info.payload_bytes = Some(300)));
     assert!(replica.state_bytes_max() == Some(5) && replica.batch_bytes_max() < full_size);
     leave_view(&mut replica, 1, 3);
     drain(&mut replica);
@@ -338,7 +338,8 @@ fn slow_disks_extend_view_change_timeout() {
 /// D27: the two members that know of the inherited op would leave only one copy of it.
 #[test]
 fn new_leader_commits_nothing_while_its_files_are_missing() {
-    for (plants, early_commit) in [(PlantedBugs::NONE, 0), (PlantedBug::CommitDespiteMissingFiles.into(), 1)] {
+    for (plants, early_commit) in [(PlantedBugs::NONE, 0), (PlantedBug::CommitDespiteMissingFiles.into(), 1)]
+    {
         let mut replica = connected(ReplicaConfig { durable: true, plants, ..config(1, 3) });
         replica.on_logged(0, View(0), op(1), op(1), op(0), &payload(&[(1, 1, &set("v"))]));
         replica.set_unlinked_files(true);

@@ -11,7 +11,7 @@ use crate::client::calls::Calls;
 use crate::client::queue::Consumer;
 use crate::client::session::Group;
 use crate::wire::message::Conditions;
-use crate::{ClusterConfig, Reason, WriteError, Writer};
+use crate::{Reason, WriteError, Writer};
 
 const WRITES: u8 = 120;
 const WINDOW: usize = 24;
@@ -43,7 +43,7 @@ fn run(seed: u64, scenario: Scenario) -> (Vec<Result<Vec<u8>, WriteError>>, Opti
         (Network::new(3, 0), fastrand::Rng::with_seed(seed), Instant::now());
     network.replicas.iter_mut().for_each(|replica| replica.ctx.config.plants = scenario.planted_bugs);
     network.run(1000);
-    let mut cluster = ClusterConfig::new(1, (1..=3).map(address).collect());
+    let mut cluster = crate::Group::new(1, (1..=3).map(address).collect());
     cluster.payload_bytes_max = 400;
     let timeout_ms = if scenario.has_outage { 2000 } else { 30_000 };
     let mut calls =
@@ -80,7 +80,7 @@ fn run(seed: u64, scenario: Scenario) -> (Vec<Result<Vec<u8>, WriteError>>, Opti
         }
         for (_, (to, bytes)) in link.extract_if(.., |(due, _)| *due <= network.now) {
             if let Some(member) = to {
-                assert!(network.replicas[member].on_conditional(network.now, address(9), &bytes));
+                deliver_conditional(&mut network.replicas[member], network.now, address(9), &bytes);
             } else {
                 calls.on_packet(&Packet::parse(&bytes).unwrap(), now);
             }
@@ -129,7 +129,10 @@ fn writes_are_applied_in_order_and_once() {
         assert_eq!(check(seed, Scenario::default()), (WRITES.into(), vec![]), "seed {seed}");
     }
     // Planted bug W1: an ordered write is admitted before its predecessor.
-    assert_eq!(run(0, Scenario { planted_bugs: PlantedBug::OrderedWriteOvertakes.into(), ..Scenario::default() }).1, None);
+    assert_eq!(
+        run(0, Scenario { planted_bugs: PlantedBug::OrderedWriteOvertakes.into(), ..Scenario::default() }).1,
+        None
+    );
 }
 
 #[test]
@@ -150,7 +153,10 @@ fn fenced_writes_fail_definitively_after_view_change() {
         assert!(errors.iter().all(|error| matches!(error, WriteError::NotApplied(_))));
     }
     // Planted bug W2: a write that is bound to one view is admitted in any view.
-    assert_eq!(run(0, Scenario { planted_bugs: PlantedBug::FencedWriteAdmittedInAnyView.into(), ..fenced }).1, Some(WRITES.into()));
+    assert_eq!(
+        run(0, Scenario { planted_bugs: PlantedBug::FencedWriteAdmittedInAnyView.into(), ..fenced }).1,
+        Some(WRITES.into())
+    );
 }
 
 /// Delivers one attempt of a session's first write, and returns the resulting actions.
@@ -158,7 +164,7 @@ fn send(replica: &mut Replica, client: u64, attempt: u16, conditions: Conditions
     let mut bytes = Vec::new();
     conditions.encode(&mut bytes);
     ClientRequest { client, request: 1, attempt, command: &set("b") }.encode(&mut bytes).unwrap();
-    assert!(replica.on_conditional(0, address(attempt), &bytes));
+    deliver_conditional(replica, 0, address(attempt), &bytes);
     drain(replica)
 }
 
@@ -168,15 +174,16 @@ fn fenced_is_reported_only_after_barrier() {
         replies(&send(replica, client, 1, Conditions { view: Some(View(view)), after: None }))[0].1
     };
     // Planted bug W3: a write is reported as fenced before the new view has applied an op.
-    for (planted_bugs, status_before_barrier) in
-        [(PlantedBugs::NONE, ReplyStatus::TryAgain), (PlantedBug::FenceReportedEarly.into(), ReplyStatus::BadRequest)]
-    {
+    for (planted_bugs, status_before_barrier) in [
+        (PlantedBugs::NONE, ReplyStatus::TryAgain),
+        (PlantedBug::FenceReportedEarly.into(), ReplyStatus::BadRequest),
+    ] {
         // The new leader has client 2's uncommitted write in its log.
         let mut replica = candidate();
         replica.ctx.config.plants = planted_bugs;
         deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 1, 1)));
         assert_eq!(status(&mut replica, 2, 0), status_before_barrier);
-        replica.on_quorum(0, op(3));
+        commit_to(&mut replica, 0, op(3));
         assert_eq!(status(&mut replica, 2, 0), ReplyStatus::Ok);
         assert_eq!(status(&mut replica, 7, 0), ReplyStatus::BadRequest);
         assert_eq!(status(&mut replica, 7, 2), ReplyStatus::TryAgain, "that view may still come");
@@ -193,4 +200,9 @@ fn buffered_writes_are_admitted_with_predecessor() {
         assert_eq!(replies(&send(&mut replica, 2, attempt, after(1))).first().map(|reply| reply.0), rejected);
     }
     assert_eq!(prepares(&send(&mut replica, 1, 1, Conditions::default())), [(1, 3)]);
+}
+
+fn deliver_conditional(replica: &mut Replica, now: u64, from: SocketAddr, datagram: &[u8]) {
+    let Ok(Packet::Conditional(conditions, write)) = Packet::parse(datagram) else { panic!("{datagram:?}") };
+    replica.on_conditional(now, from, &conditions, write);
 }

@@ -122,7 +122,7 @@ impl OutgoingSnapshot {
 }
 
 #[derive(Debug, Default)]
-pub struct Donor {
+pub(crate) struct Donor {
     snapshots: Vec<OutgoingSnapshot>,
     /// No snapshot is encoded before this time, because the last one failed.
     retry_at: u64,
@@ -135,39 +135,39 @@ pub struct Donor {
 }
 
 impl Donor {
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         let deadline = |out: &OutgoingSnapshot| {
             out.expires_at().min(if out.pending.is_empty() { NEVER } else { out.send_at })
         };
         self.snapshots.iter().map(deadline).min().unwrap_or(NEVER)
     }
 
-    pub fn tick(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+    pub(crate) fn tick(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
         self.snapshots.retain(|out| ctx.now < out.expires_at());
         self.send_chunks(ctx, state, peers);
     }
 
-    pub fn set_device_paces(&mut self, device_paces: bool) {
+    pub(crate) fn set_device_paces(&mut self, device_paces: bool) {
         (self.device_paces, self.bytes_per_s) = (device_paces, None);
     }
 
-    pub fn bytes_per_s(&self) -> Option<NonZeroU64> {
+    pub(crate) fn bytes_per_s(&self) -> Option<NonZeroU64> {
         self.bytes_per_s
     }
 
     /// The members that fetch a snapshot or the log after it, and the op that each has reached or will reach with the snapshot.
-    pub fn receivers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
+    pub(crate) fn receivers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
         self.snapshots.iter().filter_map(|out| Some((out.reader.member()?, out.reserved_after)))
     }
 
     /// Returns the last op that can be compacted without affecting any receiver.
-    pub fn unneeded_upto(&self) -> OpNumber {
+    pub(crate) fn unneeded_upto(&self) -> OpNumber {
         self.receivers().map(|(_, reserved_after)| reserved_after).min().unwrap_or(OpNumber(u64::MAX))
     }
 
     /// Keeps the log within `log_bytes_max`, except for the ops that snapshot receivers still need. Without
     /// that exception, a large snapshot would always arrive outdated.
-    pub fn limit_log(
+    pub(crate) fn limit_log(
         &self,
         ctx: &Context,
         state: &mut State,
@@ -192,7 +192,7 @@ impl Donor {
     }
 
     /// Records that a member has caught up to `last_op`. If it fetched a snapshot, the log after that op stays reserved for it.
-    pub fn on_progress(&mut self, now: u64, member: ReplicaId, last_op: OpNumber) {
+    pub(crate) fn on_progress(&mut self, now: u64, member: ReplicaId, last_op: OpNumber) {
         if let Some(out) =
             self.snapshots.iter_mut().find(|out| out.reader == Reader::Member(member) && out.is_encoded())
         {
@@ -201,7 +201,7 @@ impl Donor {
     }
 
     /// Whether the log can give a member the ops after `last_op`. If not, the member is told to fetch a snapshot.
-    pub fn has_log_after(
+    pub(crate) fn has_log_after(
         &mut self,
         ctx: &mut Context,
         state: &State,
@@ -221,7 +221,7 @@ impl Donor {
     }
 
     /// Sends the batches that hold the ops after `after`, up to `upto` or the limit of one response.
-    pub fn send_log(ctx: &mut Context, state: &State, to: ReplicaId, after: OpNumber, upto: OpNumber) {
+    pub(crate) fn send_log(ctx: &mut Context, state: &State, to: ReplicaId, after: OpNumber, upto: OpNumber) {
         let mut ops = 0;
         for entry in state.log().entries_from(after.next()) {
             if entry.first > upto || ops >= ctx.config.repair_ops {
@@ -235,7 +235,7 @@ impl Donor {
 
     /// Handles a member's request for the snapshot at `op`, from `offset` to `end` or for one block. If that snapshot is
     /// unavailable, sends the start of a newer one.
-    pub fn on_get_snapshot(
+    pub(crate) fn on_get_snapshot(
         &mut self,
         ctx: &mut Context,
         state: &State,
@@ -277,7 +277,7 @@ impl Donor {
     }
 
     /// Handles a client's request for a chunk of a backup.
-    pub fn on_backup_request(
+    pub(crate) fn on_backup_request(
         &mut self,
         ctx: &mut Context,
         state: &State,
@@ -413,36 +413,36 @@ impl Donor {
         }
     }
 
-    pub fn may_encode(&self, ctx: &Context, state: &State) -> bool {
+    pub(crate) fn may_encode(&self, ctx: &Context, state: &State) -> bool {
         state.applied() > OpNumber(0) && ctx.now >= self.retry_at
     }
 
     /// Records that the snapshot requested at op `requested` was actually taken at `op`.
-    pub fn on_taken(&mut self, requested: OpNumber, op: OpNumber) {
+    pub(crate) fn on_taken(&mut self, requested: OpNumber, op: OpNumber) {
         if let Some(out) = self.snapshots.iter_mut().find(|out| out.op == requested && out.stream.is_none()) {
             (out.op, out.reserved_after) = (op, op);
         }
     }
 
-    pub fn on_stream(&mut self, now: u64, op: OpNumber, stream: SnapshotStream) {
+    pub(crate) fn on_stream(&mut self, now: u64, op: OpNumber, stream: SnapshotStream) {
         if let Some(out) = self.snapshots.iter_mut().find(|out| out.op == op && out.stream.is_none()) {
             (out.stream, out.advanced_at) = (Some(stream), now);
         }
     }
 
-    pub fn on_encoding_failed(&mut self, now: u64) {
+    pub(crate) fn on_encoding_failed(&mut self, now: u64) {
         self.snapshots.retain(|out| out.stream.is_some());
         (self.retry_at, self.has_failed_reader) = (now + IDLE_NS, false);
     }
 
     /// Records that a receiver was waiting for the failed snapshot, and drops the snapshot at op `stalled`,
     /// if any. Call this after [`Self::on_encoding_failed`].
-    pub fn abandon(&mut self, stalled: Option<OpNumber>) {
+    pub(crate) fn abandon(&mut self, stalled: Option<OpNumber>) {
         self.snapshots.retain(|out| Some(out.op) != stalled);
         self.has_failed_reader = true;
     }
 
-    pub fn has_failed(&self, now: u64) -> bool {
+    pub(crate) fn has_failed(&self, now: u64) -> bool {
         self.has_failed_reader && now < self.retry_at
     }
 }

@@ -46,7 +46,7 @@ fn block_bytes(requester: &Requester) -> u64 {
 
 /// A new log: the old one up to `keep`, or a snapshot, followed by `entries`.
 #[derive(Debug)]
-pub struct Fetched {
+pub(crate) struct Fetched {
     pub keep: OpNumber,
     pub snapshot: Option<IncomingSnapshot>,
     pub entries: Vec<LogEntry>,
@@ -54,7 +54,7 @@ pub struct Fetched {
 
 /// Fetches the log of a view. The handlers return whether the transfer made progress, which a replayed message never does.
 #[derive(Debug)]
-pub struct Fetch {
+pub(crate) struct Fetch {
     donor: ReplicaId,
     view: View,
     upto: OpNumber,
@@ -74,7 +74,7 @@ pub struct Fetch {
 impl Fetch {
     /// Starts to fetch ops `keep + 1 ..= upto`. If `earlier` is a fetch from the same donor and view, its
     /// progress is reused, because a log only grows within a view.
-    pub fn start(
+    pub(crate) fn start(
         ctx: &mut Context,
         donor: ReplicaId,
         view: View,
@@ -88,11 +88,14 @@ impl Fetch {
                 upto,
                 requester: requester(ctx, earlier.last_op().0),
                 // A donor that has sent nothing may be unable to take a snapshot.
-                download: earlier.download.filter(|old| !earlier.is_download_optional || old.requester.received() > 0).map(|old| Download {
-                    requester: requester(ctx, old.requester.received()),
-                    uses_ranges: false,
-                    ..old
-                }),
+                download: earlier
+                    .download
+                    .filter(|old| !earlier.is_download_optional || old.requester.received() > 0)
+                    .map(|old| Download {
+                        requester: requester(ctx, old.requester.received()),
+                        uses_ranges: false,
+                        ..old
+                    }),
                 ..earlier
             },
             None => Self {
@@ -112,15 +115,15 @@ impl Fetch {
         fetch
     }
 
-    pub fn source(&self) -> (ReplicaId, View) {
+    pub(crate) fn source(&self) -> (ReplicaId, View) {
         (self.donor, self.view)
     }
 
-    pub fn is_from(&self, donor: ReplicaId, view: View) -> bool {
+    pub(crate) fn is_from(&self, donor: ReplicaId, view: View) -> bool {
         self.source() == (donor, view)
     }
 
-    pub fn download(&self) -> Option<&Download> {
+    pub(crate) fn download(&self) -> Option<&Download> {
         self.download.as_ref()
     }
 
@@ -134,16 +137,16 @@ impl Fetch {
     }
 
     /// Ends the fetch if it is complete.
-    pub fn finish(fetch: &mut Option<Self>) -> Option<Fetched> {
+    pub(crate) fn finish(fetch: &mut Option<Self>) -> Option<Fetched> {
         fetch.take_if(|fetch| fetch.is_done()).map(|fetch| fetch.fetched)
     }
 
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.download.as_ref().map_or(self.requester.deadline().unwrap_or(NEVER), Download::deadline)
     }
 
     /// Sends the requests that are due.
-    pub fn request(&mut self, ctx: &mut Context) {
+    pub(crate) fn request(&mut self, ctx: &mut Context) {
         if let Some(download) = &mut self.download {
             return download.request(ctx, self.donor);
         }
@@ -156,7 +159,7 @@ impl Fetch {
         }
     }
 
-    pub fn on_batch(&mut self, ctx: &mut Context, entry: LogEntry) -> bool {
+    pub(crate) fn on_batch(&mut self, ctx: &mut Context, entry: LogEntry) -> bool {
         let before = self.last_op();
         if self.download.is_some() || entry.first <= before || entry.first.0 > before.0 + AHEAD_OPS {
             return false;
@@ -177,7 +180,7 @@ impl Fetch {
 
     /// Gives up the fetched batches for a snapshot if they exceed `bytes_max` (D28). This happens at most once, because the
     /// donor's snapshot may hold none of them.
-    pub fn limit_log(&mut self, ctx: &mut Context, bytes_max: u64) {
+    pub(crate) fn limit_log(&mut self, ctx: &mut Context, bytes_max: u64) {
         if self.log_bytes.take_if(|bytes| *bytes > bytes_max).is_some() {
             self.fetched.entries.clear();
             self.out_of_order.clear();
@@ -187,7 +190,7 @@ impl Fetch {
     }
 
     /// Switches to a snapshot download if the donor's log, which starts at `oldest`, no longer holds the missing ops.
-    pub fn on_compacted(&mut self, ctx: &mut Context, oldest: OpNumber) -> bool {
+    pub(crate) fn on_compacted(&mut self, ctx: &mut Context, oldest: OpNumber) -> bool {
         if self.download.is_some() || oldest <= self.last_op().next() {
             return false;
         }
@@ -202,7 +205,7 @@ impl Fetch {
         true
     }
 
-    pub fn on_chunk(
+    pub(crate) fn on_chunk(
         &mut self,
         ctx: &mut Context,
         restorer: &Restorer<impl StateMachine>,
@@ -227,7 +230,7 @@ impl Fetch {
 }
 
 #[derive(Debug)]
-pub struct Chunk {
+pub(crate) struct Chunk {
     pub op: OpNumber,
     pub total_bytes: u64,
     pub offset: u64,
@@ -235,14 +238,14 @@ pub struct Chunk {
 }
 
 #[derive(Debug)]
-pub enum ChunkResult {
+pub(crate) enum ChunkResult {
     Partial,
     Complete(IncomingSnapshot),
 }
 
 /// A snapshot download. Its op and length are 0 until the donor reports them.
 #[derive(Debug)]
-pub struct Download {
+pub(crate) struct Download {
     op: OpNumber,
     snapshot: Option<IncomingSnapshot>,
     total_bytes: u64,
@@ -257,7 +260,7 @@ pub struct Download {
 }
 
 impl Download {
-    pub fn new(ctx: &Context) -> Self {
+    pub(crate) fn new(ctx: &Context) -> Self {
         let (requester, report_at) = (requester(ctx, 0), ctx.now + REPORT_NS);
         Self {
             op: OpNumber(0),
@@ -272,26 +275,26 @@ impl Download {
         }
     }
 
-    pub fn status(&self) -> Option<Transfer> {
+    pub(crate) fn status(&self) -> Option<Transfer> {
         (self.total_bytes > 0)
             .then_some(Transfer { bytes: self.requester.received(), of_bytes: self.total_bytes })
     }
 
-    pub fn deadline(&self) -> u64 {
+    pub(crate) fn deadline(&self) -> u64 {
         self.waiting.map(|(_, poll_at)| poll_at).or(self.requester.deadline()).unwrap_or(NEVER)
     }
 
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.is_stalled
     }
 
-    pub fn waiting_since(&self) -> Option<u64> {
+    pub(crate) fn waiting_since(&self) -> Option<u64> {
         self.waiting.map(|(since, _)| since)
     }
 
     /// Sends the requests that are due. They stay within the range that the donor retains, so that it can
     /// retransmit the oldest block.
-    pub fn request(&mut self, ctx: &mut Context, donor: ReplicaId) {
+    pub(crate) fn request(&mut self, ctx: &mut Context, donor: ReplicaId) {
         if self.waiting_since().is_some_and(|since| ctx.now >= since.max(self.keepalive_at) + KEEPALIVE_NS) {
             self.keepalive_at = ctx.now;
             ctx.send(donor, PeerMessage::GetSnapshot { op: self.op, offset: self.total_bytes });
@@ -317,7 +320,7 @@ impl Download {
 
     /// Handles a chunk, or only polls the restore if `chunk` is `None`. Returns `None` if the chunk is a
     /// duplicate or otherwise unusable.
-    pub fn on_chunk(
+    pub(crate) fn on_chunk(
         &mut self,
         ctx: &mut Context,
         restorer: &Restorer<impl StateMachine>,

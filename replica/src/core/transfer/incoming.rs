@@ -33,7 +33,7 @@ type Restore = Box<dyn FnOnce(&mut dyn Iterator<Item = Vec<u8>>) -> Outcome + Se
 
 /// Provides the state machine and the storage for each snapshot.
 #[derive(Debug)]
-pub struct Restorer<M> {
+pub(crate) struct Restorer<M> {
     pub factory: Factory<M>,
     pub staging: Staging,
     pub is_concurrent: bool,
@@ -56,7 +56,7 @@ impl Drop for AbandonedThreads {
 
 impl<M: StateMachine> Restorer<M> {
     /// Creates a restorer. `current`, a state machine from the same factory, determines whether restores may run concurrently.
-    pub fn new(factory: Factory<M>, current: &M) -> Self {
+    pub(crate) fn new(factory: Factory<M>, current: &M) -> Self {
         Self {
             factory,
             staging: Staging::default(),
@@ -65,7 +65,12 @@ impl<M: StateMachine> Restorer<M> {
         }
     }
 
-    pub fn start(&self, op: OpNumber, total_bytes: u64, client_sessions_max: usize) -> IncomingSnapshot {
+    pub(crate) fn start(
+        &self,
+        op: OpNumber,
+        total_bytes: u64,
+        client_sessions_max: usize,
+    ) -> IncomingSnapshot {
         let (factory, staging, mut staged) =
             (self.factory.clone(), self.staging.clone(), self.staging.begin());
         let lacks_space = Arc::new(AtomicBool::new(false));
@@ -156,7 +161,7 @@ impl fmt::Debug for Worker {
 
 /// A snapshot that has no effect until [`Self::finish`]. Dropping it frees its state machine and its staged bytes.
 #[derive(Debug)]
-pub struct IncomingSnapshot {
+pub(crate) struct IncomingSnapshot {
     op: OpNumber,
     total_bytes: u64,
     /// The chunks that are being reassembled, by offset.
@@ -171,17 +176,17 @@ pub struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    pub fn op(&self) -> OpNumber {
+    pub(crate) fn op(&self) -> OpNumber {
         self.op
     }
 
     /// Whether the restore has failed because the volume is full, so that further bytes are useless.
-    pub fn lacks_space(&self) -> bool {
+    pub(crate) fn lacks_space(&self) -> bool {
         self.lacks_space.load(Ordering::Relaxed)
     }
 
     /// Adds the bytes of one datagram.
-    pub fn write(&mut self, offset: u64, fragment: &[u8]) {
+    pub(crate) fn write(&mut self, offset: u64, fragment: &[u8]) {
         let (mut at, end) = (offset.max(self.released), self.total_bytes.min(offset + fragment.len() as u64));
         while at < end {
             let start = at - at % CHUNK_LEN;
@@ -198,7 +203,7 @@ impl IncomingSnapshot {
 
     /// Passes the data before offset `received` to the worker, blocking if `may_block` is true. Returns false
     /// if the worker's queue is full, or if all data has arrived and [`Self::finish`] would still block.
-    pub fn feed(&mut self, received: u64, may_block: bool) -> bool {
+    pub(crate) fn feed(&mut self, received: u64, may_block: bool) -> bool {
         self.may_block = may_block;
         // Hold back the latest chunk, so that no work is wasted on a small snapshot that is later abandoned.
         while self.released + CHUNK_LEN < received.min(self.total_bytes) {
@@ -238,7 +243,7 @@ impl IncomingSnapshot {
     }
 
     /// Waits for the verified state, once. The caller must install it, and pass the bytes on to the storage.
-    pub fn finish<M: StateMachine>(&mut self) -> Result<(Service<M>, Bytes), String> {
+    pub(crate) fn finish<M: StateMachine>(&mut self) -> Result<(Service<M>, Bytes), String> {
         self.release_chunk();
         let (service, staged) = self.join().expect("only `finish` and `drop` join")?;
         let mut service: Service<M> = *service.downcast().expect("a replica has one type of state machine");

@@ -5,6 +5,6 @@ mod donor;
 mod fetch;
 mod incoming;
 
-pub use donor::Donor;
-pub use fetch::{Chunk, ChunkResult, Download, Fetch, Fetched};
-pub use incoming::{IncomingSnapshot, Restorer};
+pub(crate) use donor::Donor;
+pub(crate) use fetch::{Chunk, ChunkResult, Download, Fetch, Fetched};
+pub(crate) use incoming::{IncomingSnapshot, Restorer};

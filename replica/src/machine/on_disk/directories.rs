@@ -39,7 +39,7 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Starts to watch the files of the machine that has opened this directory.
-    pub fn watch(&self, permanent: &[&str]) {
+    pub(crate) fn watch(&self, permanent: &[&str]) {
         *lock(&self.presence) = Presence::record(&*self.file_system, &self.path, permanent);
     }
 }

@@ -17,7 +17,7 @@ struct Contents {
 
 /// A counter stored in two files. `current` holds the last committed state, and `synced` holds the state that
 /// would survive a power loss.
-pub struct FileCounter {
+pub(crate) struct FileCounter {
     dir: PathBuf,
     contents: Contents,
     pub applied: u64,
@@ -25,13 +25,13 @@ pub struct FileCounter {
 }
 
 impl FileCounter {
-    pub fn open(dir: &Path) -> Result<Self, MachineError> {
+    pub(crate) fn open(dir: &Path) -> Result<Self, MachineError> {
         let contents = fs::read(dir.join("current"))
             .map_or(Ok(Contents::default()), |bytes| serde_json::from_slice(&bytes))?;
         Ok(Self { dir: dir.into(), contents, applied: 0, snapshots: Cell::new(0) })
     }
 
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.contents.count
     }
 }

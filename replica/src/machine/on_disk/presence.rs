@@ -21,14 +21,14 @@ pub(super) struct Presence {
 
 impl Presence {
     /// Records the files of a machine that has just been opened.
-    pub fn record(file_system: &dyn FileSystem, dir: &Path, permanent: &[&str]) -> Self {
+    pub(crate) fn record(file_system: &dyn FileSystem, dir: &Path, permanent: &[&str]) -> Self {
         let paths = [dir.to_owned()].into_iter().chain(permanent.iter().map(|name| dir.join(name)));
         let permanent = paths.filter_map(|path| file_system.id(&path).ok().map(|id| (path, id))).collect();
         Self { permanent, witness: file_system.any_file(dir).ok().flatten(), was_emptied: false }
     }
 
     /// Returns a path that should lead to a file of the machine, but does not.
-    pub fn missing_file(&mut self, file_system: &dyn FileSystem) -> Option<PathBuf> {
+    pub(crate) fn missing_file(&mut self, file_system: &dyn FileSystem) -> Option<PathBuf> {
         let is_missing = |(path, id): &&(PathBuf, FileId)| {
             file_system
                 .id(path)

@@ -51,7 +51,10 @@ pub(super) struct Replay(pub Bytes);
 
 impl Replay {
     /// Returns the entries after the op `checkpoint`, and the machine's last durable op.
-    pub fn load(mut records: Vec<(u64, Vec<u8>)>, checkpoint: u64) -> Result<(Self, u64), MachineError> {
+    pub(crate) fn load(
+        mut records: Vec<(u64, Vec<u8>)>,
+        checkpoint: u64,
+    ) -> Result<(Self, u64), MachineError> {
         records.sort_unstable_by_key(|(op, _)| *op);
         let last = records.last().map_or(0, |(op, _)| *op);
         if last < checkpoint {
@@ -83,14 +86,14 @@ impl Replay {
     }
 
     /// Takes the recorded response to the next command.
-    pub fn response(&mut self, command: &[u8], at: At) -> Result<Bytes, &'static str> {
+    pub(crate) fn response(&mut self, command: &[u8], at: At) -> Result<Bytes, &'static str> {
         let expected = (at.op(), crc(at.time_ms(), command));
         let entry = Entry::take(&mut self.0).filter(|entry| (entry.op, entry.fingerprint) == expected);
         entry.map(|entry| entry.response).ok_or(DIVERGED)
     }
 
     /// Checks that every command up to `op` was replayed.
-    pub fn check_replayed_upto(&self, op: u64) -> Result<(), &'static str> {
+    pub(crate) fn check_replayed_upto(&self, op: u64) -> Result<(), &'static str> {
         if (&self.0[..]).try_get_u64_le().is_ok_and(|next| next <= op) { Err(DIVERGED) } else { Ok(()) }
     }
 }

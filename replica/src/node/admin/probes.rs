@@ -1,11 +1,10 @@
 //! Health, metrics and the safe-to-stop check of a node.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use super::safe_to_stop::{NotSafe, StopCheck};
-use crate::client::session::Group;
 use crate::client::status_client::{StatusClient, leader};
 use crate::node::driver::watch::Role;
 use crate::node::metrics::{Monitor, negotiation};
@@ -58,12 +57,7 @@ impl Probes {
     /// The HTTP content type of [`Self::metrics`].
     pub const METRICS_CONTENT_TYPE: &str = negotiation::OPENMETRICS;
 
-    #[doc(hidden)]
-    pub fn new(monitor: Monitor, group: Group, id: usize) -> io::Result<Self> {
-        Ok(Self::with_client(monitor, StatusClient::open(group)?, id))
-    }
-
-    pub(crate) fn with_client(monitor: Monitor, client: StatusClient, id: usize) -> Self {
+    pub(crate) fn new(monitor: Monitor, client: StatusClient, id: usize) -> Self {
         Self { monitor, client: Arc::new(client), id }
     }
 
@@ -74,25 +68,36 @@ impl Probes {
 
     /// Like [`Self::health`], with a description for the body of a probe's response.
     pub fn health_with_reason(&self, timeout: Duration) -> (Health, String) {
-        let (health, reason) = match self.monitor.request(timeout) {
+        let (health, reason) = match self.monitor.sample(timeout) {
             None => (Health::Unresponsive, None),
-            Some((metrics, details)) => {
-                let role = metrics.status.replica.role;
-                let is_cut_off = role == Role::Follower && metrics.status.node.cut_off;
-                match is_cut_off.then(|| "no contact with the leader".into()).or(details.unready_reason) {
-                    _ if metrics.machine.is_hung => (Health::Hung, None),
-                    _ if metrics.machine.is_failing => (Health::Failing, None),
-                    None if metrics.is_ready() => (Health::Ready(role), None),
-                    reason => (Health::NotReady(role), reason),
-                }
-            }
+            Some(sample) if sample.machine.is_hung => (Health::Hung, None),
+            Some(sample) if sample.machine.is_failing => (Health::Failing, None),
+            Some(sample) if sample.is_ready() => (Health::Ready(sample.report.status.replica.role), None),
+            Some(sample) => (Health::NotReady(sample.report.status.replica.role), sample.unready_reason),
         };
         (health, reason.unwrap_or_else(|| health.to_string()))
     }
 
     /// Returns the metrics as OpenMetrics text, or `None` if the node does not respond in time.
+    ///
+    /// Each metric has a `# HELP` line. The label `event` of `electrode_events_total` has these values:
+    ///
+    /// | `event` | counts |
+    /// |---|---|
+    /// | `view_change` | view changes |
+    /// | `step_down` | times that this replica stepped down as leader without being asked to |
+    /// | `recovery` | completed recoveries of this replica |
+    /// | `catch_up` | snapshots installed because the leader had compacted the ops that this replica lacked |
+    /// | `resend` | batches sent again after a timeout |
+    /// | `repair` | batches sent to one follower that has lost them or lags |
+    /// | `snapshot_refused` | snapshots that could not be used, and were fetched again |
+    /// | `op_applied` | applied ops |
+    /// | `request_repeated` | clients' retries of a request that is still in flight |
+    /// | `answer_repeated` | clients' retries of a request that has completed |
+    /// | `read_by_lease` | reads that the leader served under its lease |
+    /// | `read_by_tails` | follower reads |
     pub fn metrics(&self, timeout: Duration) -> Option<String> {
-        self.monitor.openmetrics(timeout)
+        self.monitor.sample(timeout).map(|sample| sample.to_openmetrics())
     }
 
     /// Returns the content type and the body with which to answer a scrape. `metrics` is OpenMetrics text, as from

@@ -74,7 +74,7 @@ pub struct StopCheck {
 }
 
 /// The statuses collected in a round, and the reason if a stop is unsafe.
-pub type Round = (Vec<Option<NodeStatus>>, Option<NotSafe>);
+pub(crate) type Round = (Vec<Option<NodeStatus>>, Option<NotSafe>);
 
 impl StopCheck {
     /// Runs one round of the check for replica `leaving`, or for an arbitrary replica if it is `None`.
@@ -320,7 +320,7 @@ mod tests {
     fn unreachable_group_reports_no_leader() {
         // A socket that never responds.
         let unresponsive = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let config = crate::config::ClusterConfig::new(7, vec![unresponsive.local_addr().unwrap()]);
+        let config = crate::Group::new(7, vec![unresponsive.local_addr().unwrap()]);
         let client = StatusClient::open(crate::client::session::Group::new(&config)).unwrap();
         let (statuses, reason) = StopCheck::default().wait(&client, None, Duration::ZERO).unwrap();
         assert_eq!((statuses, reason), (vec![None], Some(NotSafe::NoLeader)));

@@ -14,8 +14,9 @@ use crate::node::admin::Admin;
 use crate::node::admin::probes::Probes;
 use crate::node::app_thread::AppThread;
 use crate::node::clock::{Clock, SystemClock};
+use crate::node::driver::local::Local;
 use crate::node::driver::watch::{Status, StatusPublisher, Watch};
-use crate::node::driver::{Driver, Hints, Notice, NoticeCallback};
+use crate::node::driver::{Driver, Hints, NodeParts, Notice, NoticeCallback};
 use crate::node::handle::RawNode;
 use crate::node::local::LocalTransport;
 use crate::node::memory::MemoryWatch;
@@ -32,6 +33,8 @@ pub(crate) struct NodeOptions {
     pub requests_max: Option<usize>,
     pub timeout: Option<Duration>,
     pub notices: Option<Box<NoticeCallback>>,
+    /// Like `notices`, but the driver calls it itself, because a simulation has no threads.
+    pub direct_notices: Option<Box<NoticeCallback>>,
     pub hints: Option<Hints>,
     pub config_file: Option<PathBuf>,
     pub on_reload: Option<Box<ReloadHook>>,
@@ -41,7 +44,7 @@ pub(crate) struct NodeOptions {
 
 /// A node whose threads have not started.
 pub(crate) struct Assembled {
-    pub driver: Driver<Box<dyn StateMachine>>,
+    pub driver: Driver,
     pub commands: mpsc::Receiver<Command>,
     pub admin: Admin,
     /// What the clients in this process use, such as a Redis front end.
@@ -83,8 +86,7 @@ pub(crate) fn assemble(
         (opened.options.group.clone(), ReplicaId(opened.options.id), opened.choice().clone());
     let mut warnings = opened.warnings().to_vec();
     let (environment, data_dir) = (Arc::clone(&opened.options.environment), opened.options.data_dir.clone());
-    let mut settings =
-        SettingsSource::with_path(Arc::clone(&environment), options.config_file, group.clone());
+    let mut settings = SettingsSource::new(Arc::clone(&environment), options.config_file, group.clone());
     if let Some(Err(error)) = data_dir.clone().map(|dir| settings.cache_addresses_in(dir)) {
         warnings.push(format!("cannot save the resolved member addresses: {error}"));
     }
@@ -114,9 +116,6 @@ pub(crate) fn assemble(
         warnings.iter().for_each(|warning| _ = catch_app_panic(|| notices(Notice::Warning(warning))));
         (notify, notice_thread) = Some(forward_notices(notices).map_err(OpenError::Thread)?).unzip();
     }
-    let mut driver = catch_app_panic(|| opened.into_driver(factory)).map_err(OpenError::Panicked)??;
-    driver.set_hints(options.hints);
-    notify.clone().into_iter().for_each(|notify| driver.set_notice_callback(notify));
 
     // The endpoint authenticates the packets of the node's own sessions, so they need no client key.
     let own_clients = session::Group::new(&group)
@@ -125,8 +124,8 @@ pub(crate) fn assemble(
     // By default, the requests of all members together fit into the leader's window.
     let requests_max = options.requests_max.unwrap_or(group.window_ops() as usize / group.replicas.len());
     let (publisher, status, watch) = StatusPublisher::new(id.0);
-    driver.replica_mut().set_request_timeout(group.timeouts.request_timeout_ms);
-    let local = driver.open_local(requests_max, Duration::from_micros(group.timeouts.busy_poll_us))?;
+    let mut local = Local::new(requests_max).map_err(OpenError::Thread)?;
+    local.transport.set_busy_poll(Duration::from_micros(group.timeouts.busy_poll_us));
     let (mut calls, timers) = (
         Calls::new(own_clients.clone(), id.index(), requests_max),
         Arc::new(Timers::new(options.clock.unwrap_or_else(|| Arc::new(SystemClock)), own_clients.timeout())),
@@ -134,25 +133,29 @@ pub(crate) fn assemble(
     calls.in_process = Some(id.index());
     (local.calls, local.status) = (Some(Arc::new(Mutex::new(calls))), Some(publisher));
     let watchdog =
-        Watchdog::new(id.0, local, Arc::clone(&timers), notify.map(|notify| Box::new(notify) as _));
+        Watchdog::new(id.0, &local, Arc::clone(&timers), notify.clone().map(|notify| Box::new(notify) as _));
     let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
+    let (monitor, leaving) = (Monitor::default(), Arc::default());
+    let node = NodeParts {
+        local,
+        notices: notify.map(|notify| Box::new(notify) as _).or(options.direct_notices),
+        hints: options.hints,
+        monitor: monitor.clone(),
+        leaving: Arc::clone(&leaving),
+        settings,
+        on_reload: options.on_reload,
+    };
+    let mut driver = catch_app_panic(|| opened.into_driver(factory, node)).map_err(OpenError::Panicked)??;
     driver.register_clients(own_clients);
     driver.register_clients(clients.clone());
     // This must follow `register_clients`, which gives the clients the address that this member is bound to.
     let clients = clients.with_local_member(id.index());
 
-    let (monitor, (commands, command_receiver)) = (Monitor::default(), mpsc::channel());
+    let (commands, command_receiver) = mpsc::channel();
     let socket = environment.open_client_socket(&clients).map_err(OpenError::Thread)?;
-    let probes =
-        Probes::with_client(monitor.clone(), StatusClient::with_socket(socket, clients.clone()), id.index());
+    let probes = Probes::new(monitor, StatusClient::with_socket(socket, clients.clone()), id.index());
     let plants = driver.replica().config().plants;
-    let admin =
-        Admin { commands, queue, probes, timers, leaving: Arc::default(), staying: Arc::default(), plants };
-    driver.set_monitor(monitor);
-    driver.set_leaving(Arc::clone(&admin.leaving));
-    driver.set_settings_source(settings);
-    driver.start_beacons();
-    driver.reloader.set_hook(options.on_reload);
+    let admin = Admin { commands, queue, probes, timers, leaving, staying: Arc::default(), plants };
     Ok(Assembled {
         driver,
         commands: command_receiver,

@@ -12,10 +12,9 @@ use super::persistence::EventSink;
 use super::{Driver, DriverError, send_to};
 use crate::core::plant::PlantedBug;
 use crate::core::{Action, GateRole};
-use crate::machine::StateMachine;
 use crate::wire::codec;
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     /// Builds the broadcast round for a batch. The tag that acks echo is always 0, because acks are cumulative (F9).
     fn round(&self, first: OpNumber, last: OpNumber, commit: OpNumber) -> Round {
         // The quorum consists of the voters as of this op (M1).
@@ -44,12 +43,7 @@ impl<M: StateMachine> Driver<M> {
         loop {
             // A pending metadata write blocks all later actions.
             if let Some(action) = self.persistence.pending.take()
-                && !self.persistence.save(
-                    action,
-                    &mut self.endpoint,
-                    &mut self.replica,
-                    &mut self.inbox.events,
-                )?
+                && !self.persistence.save(action, &mut self.endpoint, &mut self.replica, &mut self.events)?
             {
                 return Ok(());
             }
@@ -62,7 +56,7 @@ impl<M: StateMachine> Driver<M> {
             if !self.bugs.has(PlantedBug::ReplyBeforeCacheInvalidation) {
                 self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
             }
-            let Self { replica, endpoint, inbox: Inbox { observer, local, .. }, .. } = self;
+            let Self { replica, endpoint, inbox: Inbox { observer, .. }, local, .. } = self;
             let mut has_replied = false;
             // Sending a reply does not change the replica, so the steps above need not run between replies.
             while let Some(sent) = replica.next_replies(|to, replies| {
@@ -107,10 +101,10 @@ impl<M: StateMachine> Driver<M> {
                     self.replica.on_tail(self.replica.config().me, self.replica.view(), number, own_tail);
                 }
                 Action::Send { to, message } => {
-                    send_to(&mut self.endpoint, &mut self.inbox.events, to, &codec::encode(&message))?
+                    send_to(&mut self.endpoint, &mut self.events, to, &codec::encode(&message))?
                 }
                 Action::Reply { to, bytes } => {
-                    send_replies(&mut self.endpoint, &mut self.inbox.local, to, [&*bytes])?
+                    send_replies(&mut self.endpoint, &mut self.local, to, [&*bytes])?
                 }
                 // Opening the gate enables the kernel fast path for this view, and freezing it disables the fast path.
                 Action::OpenGate { role, view, leader, last_op, .. } => {
@@ -135,8 +129,7 @@ impl<M: StateMachine> Driver<M> {
                     self.inbox.path_mtu.schedule_probe(self.peers);
                     self.freeze()?;
                 }
-                // `SavePast` stores the metadata for rollback detection.
-                Action::SaveState { .. } | Action::SavePast(_) | Action::SaveMember { .. } => {
+                Action::SaveState { .. } | Action::SaveMeta(_) | Action::SaveMember { .. } => {
                     self.persistence.pending = Some(action);
                 }
                 Action::LogAppend(entry) => self.persistence.storage.enqueue(&entry)?,
@@ -145,7 +138,6 @@ impl<M: StateMachine> Driver<M> {
                     self.persistence.save_history(&self.replica, self.timer.start_ns, true);
                     self.persistence.storage.install(view, keep, snapshot, &entries)?;
                 }
-                Action::StoreSnapshot { op, bytes } => self.persistence.storage.snapshot(op, bytes)?,
                 Action::Acknowledge { op } if !self.persistence.acks_early && !self.has_unlinked_files() => {
                     self.endpoint.acknowledge(op)?
                 }
@@ -154,19 +146,16 @@ impl<M: StateMachine> Driver<M> {
                     self.background
                         .supervise(&mut snapshot.image, snapshot.is_streamed.then_some(snapshot.op));
                     if snapshot.is_streamed {
-                        self.encoder.write(snapshot);
-                    } else if let Some(snapshot) = self.persistence.storage.write_snapshot(snapshot)? {
-                        self.encoder.encode(snapshot);
+                        self.encoder.start(snapshot);
+                    } else {
+                        self.persistence.storage.write_snapshot(snapshot)?;
                     }
                 }
                 Action::ExpectIncarnation { peer, incarnation } => {
                     self.endpoint.expect_incarnation(peer, incarnation);
                 }
-                Action::Warn(warning) => {
-                    report(warning, &self.diagnostics, &self.endpoint, &mut self.inbox.events)
-                }
-                // Log an event for the operator.
-                Action::Say(event) => self.inbox.events.core_event(event),
+                Action::Warn(warning) => report(warning, &self.diagnostics, &self.endpoint, &mut self.events),
+                Action::Report(event) => self.events.core_event(event),
                 Action::Fatal(fatal) => {
                     // Flush first, because the queued messages tell the peers why this replica stops.
                     self.endpoint.flush()?;
@@ -187,8 +176,16 @@ impl<M: StateMachine> Driver<M> {
 
     pub(super) fn freeze_gate(&mut self) -> Result<(), DriverError> {
         let now = self.endpoint.now_ns();
-        let Self { endpoint, replica, inbox, persistence, .. } = self;
-        let mut sink = EventSink { replica, storage: &mut *persistence.storage, inbox, now, result: Ok(()) };
+        let Self { endpoint, replica, inbox, persistence, events, local, .. } = self;
+        let mut sink = EventSink {
+            replica,
+            storage: &mut *persistence.storage,
+            inbox,
+            events,
+            local: local.as_mut(),
+            now,
+            result: Ok(()),
+        };
         let frozen = endpoint.gate().freeze(&mut |event| sink.dispatch(&event));
         sink.result?;
         frozen?;

@@ -33,20 +33,21 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    pub fn new(members: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(group: &crate::Group) -> Self {
         Self {
-            configured: members.clone(),
-            heard_at: members.clone(),
-            advertised: members,
+            configured: group.replicas.clone(),
+            heard_at: group.replicas.clone(),
+            advertised: group.replicas.clone(),
+            joins: group.joins,
             ..Self::default()
         }
     }
 
-    pub fn advertised(&self) -> &[SocketAddr] {
+    pub(crate) fn advertised(&self) -> &[SocketAddr] {
         &self.advertised
     }
 
-    pub fn set_path_payload_bytes(&self, bytes: usize) {
+    pub(crate) fn set_path_payload_bytes(&self, bytes: usize) {
         self.clients.iter().for_each(|clients| clients.set_path_payload_bytes(bytes));
     }
 
@@ -115,19 +116,13 @@ impl Addresses {
     }
 }
 
-impl<M: StateMachine> Driver<M> {
-    /// Initialises a new driver with the configured member addresses, before their translation for the endpoint.
-    pub(in crate::node) fn init_addresses(&mut self, group: &crate::Group) {
-        self.addresses = Addresses { joins: group.joins, ..Addresses::new(group.replicas.clone()) };
-        self.inbox.hashed_settings = group.hashed_settings().collect::<Vec<_>>().join(", ");
-    }
-
+impl Driver {
     /// Applies the addresses from cluster.toml to the endpoint, the replica and the local clients, and
     /// describes the changes. An error changes nothing.
-    pub fn set_addresses(&mut self, configured: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
-        let Self { addresses, endpoint, replica, inbox, .. } = self;
-        let changes = addresses.update(configured, endpoint, replica, &mut inbox.events)?;
-        self.reachability.iter_mut().for_each(|it| it.set_addresses(self.addresses.advertised()));
+    pub(crate) fn set_addresses(&mut self, configured: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
+        let Self { addresses, endpoint, replica, events, .. } = self;
+        let changes = addresses.update(configured, endpoint, replica, events)?;
+        self.reachability.set_addresses(self.addresses.advertised());
         self.update_peers();
         Ok(changes)
     }
@@ -184,7 +179,12 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// See [`Replica::change_address`].
-    pub fn change_address(&mut self, member: ReplicaId, to: SocketAddr, dry_run: bool) -> ChangeProgress {
+    pub(crate) fn change_address(
+        &mut self,
+        member: ReplicaId,
+        to: SocketAddr,
+        dry_run: bool,
+    ) -> ChangeProgress {
         self.count_acks();
         let Self { endpoint, replica, addresses, .. } = self;
         // Use the endpoint's placeholder addresses for unresolved members, because older releases cannot
@@ -206,11 +206,10 @@ impl<M: StateMachine> Driver<M> {
         self.update_peers();
         match self.set_addresses(self.addresses.configured.clone()) {
             Ok(moved) if moved.is_empty() => {}
-            Ok(moved) => self
-                .inbox
-                .events
-                .info(&format!("member addresses updated from the log: {}", moved.join(", "))),
-            Err(error) => self.inbox.events.warn_with_hint(
+            Ok(moved) => {
+                self.events.info(&format!("member addresses updated from the log: {}", moved.join(", ")))
+            }
+            Err(error) => self.events.warn_with_hint(
                 Remedy::UpdateConfig,
                 &format!(
                     "cluster.toml conflicts with the known member addresses: {error}. If members are \
@@ -228,7 +227,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Keeps the addresses of `clients`, and of its clones, up to date.
-    pub fn register_clients(&mut self, clients: session::Group) {
+    pub(crate) fn register_clients(&mut self, clients: session::Group) {
         clients.update_addresses(self.endpoint.members(), self.replica.addresses());
         self.addresses.clients.push(clients);
         self.addresses.admitted = None;

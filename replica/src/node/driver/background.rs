@@ -116,7 +116,7 @@ pub(crate) struct Background {
 }
 
 impl Background {
-    pub fn supervise(&mut self, image: &mut Image, outgoing_op: Option<OpNumber>) {
+    pub(crate) fn supervise(&mut self, image: &mut Image, outgoing_op: Option<OpNumber>) {
         let progress = Arc::<Progress>::default();
         let write = Supervised(Some(Arc::clone(&image.write)), Arc::clone(&progress));
         image.write =
@@ -197,7 +197,7 @@ impl Background {
     }
 }
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     /// Drops the driver and then `other_resources`, and waits until no thread holds an image any more. Fails
     /// if the application panics.
     pub(crate) fn release(mut self, other_resources: impl Sized) -> Result<(), String> {

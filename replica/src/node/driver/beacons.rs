@@ -1,25 +1,12 @@
-//! Exchanges the beacons of [`Reachability`].
+//! Exchanges the beacons of [`Reachability`](crate::node::reachability::Reachability).
 
 use electrode::types::ReplicaSet;
 
 use super::{Driver, send_to};
-use crate::machine::StateMachine;
-use crate::node::reachability::Reachability;
-use crate::util::random_id;
 
-impl<M: StateMachine> Driver<M> {
-    pub(in crate::node) fn start_beacons(&mut self) {
-        let mut reachability = Box::new(Reachability::new(random_id(), self.replica.config().second_ns()));
-        reachability.set_addresses(self.addresses.advertised());
-        self.reachability = Some(reachability);
-    }
-
+impl Driver {
     pub(super) fn poll_beacons(&mut self) -> electrode::Result<()> {
-        let now = self.timer.start_ns;
-        let Some(reachability) = &mut self.reachability else {
-            self.inbox.beacons.clear();
-            return Ok(());
-        };
+        let (now, reachability) = (self.timer.start_ns, &mut self.reachability);
         if !reachability.is_due(now) && self.inbox.beacons.is_empty() {
             return Ok(());
         }
@@ -37,17 +24,13 @@ impl<M: StateMachine> Driver<M> {
         if reachability.is_due(now) {
             outgoing.extend(reachability.tick(now, self.peers));
         }
-        let Self { endpoint, inbox, .. } = self;
-        outgoing
-            .iter()
-            .try_for_each(|(to, beacon)| send_to(endpoint, &mut inbox.events, *to, &beacon.encode()))
+        let Self { endpoint, events, .. } = self;
+        outgoing.iter().try_for_each(|(to, beacon)| send_to(endpoint, events, *to, &beacon.encode()))
     }
 
     /// Returns the other voters that a peer reaches and this member does not.
     pub(super) fn unreached_voters(&self) -> ReplicaSet {
         let voters = self.replica.voters().voters().intersection(self.peers);
-        let unreached =
-            self.reachability.as_ref().map(|reachability| reachability.unreached(self.timer.start_ns));
-        unreached.unwrap_or(ReplicaSet::EMPTY).intersection(voters)
+        self.reachability.unreached(self.timer.start_ns).intersection(voters)
     }
 }

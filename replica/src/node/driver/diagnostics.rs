@@ -66,8 +66,12 @@ impl Disk {
 }
 
 impl Diagnostics {
+    pub(crate) fn new(loss_window: Duration) -> Self {
+        Self { loss_window, ..Self::default() }
+    }
+
     /// Reports a disk that stalls or resumes.
-    pub fn check_disk(&mut self, now: u64, durable: OpNumber, is_storing: bool, events: &mut Events) {
+    pub(crate) fn check_disk(&mut self, now: u64, durable: OpNumber, is_storing: bool, events: &mut Events) {
         match self.disk.poll(now, durable, is_storing) {
             Some(DiskEvent::Stalled) => events.warn(
                 "the disk has stalled for a second; this replica acknowledges nothing until it resumes",
@@ -80,13 +84,13 @@ impl Diagnostics {
     }
 
     /// Returns whether the log's writes have stalled, or its background sync is overdue.
-    pub fn is_disk_stalled(&self, sync: Option<SyncStatus>) -> bool {
+    pub(crate) fn is_disk_stalled(&self, sync: Option<SyncStatus>) -> bool {
         let overdue = self.loss_window + Duration::from_nanos(SLOW_NS);
         self.disk.is_slow || sync.and_then(|sync| sync.unsynced_since).map(ambient::elapsed) > Some(overdue)
     }
 
     /// Reports the progress of a long state transfer.
-    pub fn check_transfer(&mut self, now: u64, transfer: Option<Transfer>, events: &mut Events) {
+    pub(crate) fn check_transfer(&mut self, now: u64, transfer: Option<Transfer>, events: &mut Events) {
         let Some(Transfer { bytes, of_bytes: total_bytes }) = transfer else {
             self.transfer = None;
             return;
@@ -102,11 +106,11 @@ impl Diagnostics {
         }
     }
 
-    pub fn has_key_errors(&self, endpoint: &Endpoint) -> bool {
+    pub(crate) fn has_key_errors(&self, endpoint: &Endpoint) -> bool {
         self.faults.has_key_errors(endpoint)
     }
 
-    pub fn check_replica(&mut self, replica: &Replica<impl StateMachine>, events: &mut Events) {
+    pub(crate) fn check_replica(&mut self, replica: &Replica<impl StateMachine>, events: &mut Events) {
         if self.other_applications != *replica.other_applications() {
             let reported =
                 std::mem::replace(&mut self.other_applications, replica.other_applications().clone());
@@ -157,7 +161,7 @@ impl Diagnostics {
         }
     }
 
-    pub fn check_network(
+    pub(crate) fn check_network(
         &mut self,
         endpoint: &Endpoint,
         replica: &Replica<impl StateMachine>,

@@ -16,11 +16,12 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 const RECENT_WARNINGS_MAX: usize = 32;
 
 /// A callback that receives log messages.
-pub type NoticeCallback = dyn FnMut(Notice<'_>) + Send;
+pub(crate) type NoticeCallback = dyn FnMut(Notice<'_>) + Send;
 
 /// A log message for the operator.
 #[doc(alias = "Event")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Notice<'a> {
     /// An informational event.
     News(&'a str),
@@ -76,12 +77,16 @@ pub(super) struct Events {
 }
 
 impl Events {
+    pub(crate) fn new(replica: u8, callback: Option<Box<NoticeCallback>>, hints: Option<Hints>) -> Self {
+        Self { callback, replica, hints, recent: Vec::new() }
+    }
+
     /// Emits a warning, unless it was emitted recently.
-    pub fn warn(&mut self, text: &str) {
+    pub(crate) fn warn(&mut self, text: &str) {
         self.warn_about(EventFields::default(), text);
     }
 
-    pub fn warn_about(&mut self, fields: EventFields, text: &str) {
+    pub(crate) fn warn_about(&mut self, fields: EventFields, text: &str) {
         match self.is_due(text, ambient::now()) {
             Some(0) => self.warn_always(fields, text),
             Some(1) => self.warn_always(fields, &format!("{text} (repeated once)")),
@@ -91,25 +96,25 @@ impl Events {
     }
 
     /// Like [`Self::warn`], with the application's hint.
-    pub fn warn_with_hint(&mut self, remedy: Remedy, text: &str) {
+    pub(crate) fn warn_with_hint(&mut self, remedy: Remedy, text: &str) {
         self.warn(&self.with_hint(remedy, text));
     }
 
-    pub fn warn_always(&mut self, fields: EventFields, text: &str) {
+    pub(crate) fn warn_always(&mut self, fields: EventFields, text: &str) {
         self.emit(fields, Notice::Warning(text));
     }
 
     /// Emits an informational event.
-    pub fn info(&mut self, text: &str) {
+    pub(crate) fn info(&mut self, text: &str) {
         self.info_about(EventFields::default(), text);
     }
 
-    pub fn info_about(&mut self, fields: EventFields, text: &str) {
+    pub(crate) fn info_about(&mut self, fields: EventFields, text: &str) {
         self.emit(fields, Notice::News(text));
     }
 
     /// Emits an event of the core.
-    pub fn core_event(&mut self, event: ReplicaEvent) {
+    pub(crate) fn core_event(&mut self, event: ReplicaEvent) {
         let text = match event {
             ReplicaEvent::AwaitsLogs { .. } => self.with_hint(Remedy::RecoverWithoutMissing, event),
             ReplicaEvent::AwaitsOperator { .. }
@@ -123,7 +128,7 @@ impl Events {
         );
     }
 
-    pub fn with_hint(&self, remedy: Remedy, text: impl fmt::Display) -> String {
+    pub(crate) fn with_hint(&self, remedy: Remedy, text: impl fmt::Display) -> String {
         self.hints.and_then(|hints| hints(remedy)).map_or(text.to_string(), |hint| format!("{text} ({hint})"))
     }
 

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use electrode::{Event, MEMBERS_MAX};
 use electrode::internal::diagnostics::{PathProber, Probe};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+use electrode::{Event, MEMBERS_MAX};
 
 use super::events::{Events, Remedy};
 use super::local::Local;
@@ -15,10 +15,9 @@ use crate::core::{Action, EventFields, Replica};
 use crate::machine::StateMachine;
 use crate::wire::beacon::Beacon;
 use crate::wire::codec;
-use crate::wire::message::{ClientRequest, Conditions, Packet};
+use crate::wire::message::{ClientRequest, Packet, Write};
 use crate::wire::peer::PeerMessage;
 use crate::wire::progress::ProgressQuery;
-use crate::wire::recovery::{self, Datagram};
 
 /// The limit on status requests, and on admin requests, per poll. Further ones are dropped, because any host can send them.
 const PENDING_REQUESTS_MAX: usize = 4;
@@ -29,7 +28,7 @@ const STALE_ADDRESSES: &str = "members were added or moved without this replica'
      member that it knows; if none of those is running, give it an up-to-date cluster.toml from another host";
 
 /// Observes a replica's events and actions, for invariant checkers.
-pub trait Observer: Send {
+pub(crate) trait Observer: Send {
     /// Called before the replica gets an event.
     fn event(&mut self, event: &Event<'_>);
     /// Called before an action is executed.
@@ -61,14 +60,20 @@ pub(super) struct Inbox {
     pub path_mtu: PathProber,
     warned_at: u64,
     /// This member's values of the settings on which all must agree.
-    pub hashed_settings: String,
+    hashed_settings: String,
     pub observer: Option<Box<dyn Observer>>,
-    pub events: Events,
-    /// The clients in this process.
-    pub local: Option<Local>,
 }
 
 impl Inbox {
+    pub(crate) fn new(group: &crate::Group, peers: ReplicaSet) -> Self {
+        let mut inbox = Self {
+            hashed_settings: group.hashed_settings().collect::<Vec<_>>().join(", "),
+            ..Self::default()
+        };
+        inbox.path_mtu.schedule_probe(peers);
+        inbox
+    }
+
     fn queue_admin_request(&mut self, from: SocketAddr, request: AdminRequest) {
         // Clients ask for the cluster ID during an outage, and must not displace the commands that end it.
         let is_query = |request: &AdminRequest| matches!(request, AdminRequest::Recovery(query) if query.resume.is_none());
@@ -84,13 +89,14 @@ impl Inbox {
         }
     }
 
-    fn queue_beacon(&mut self, sender: Option<ReplicaId>, payload: &[u8]) {
-        if self.beacons.len() < 2 * MEMBERS_MAX {
-            self.beacons.extend(Beacon::parse(payload).map(|beacon| (sender, beacon)));
-        }
-    }
-
-    pub fn dispatch<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64, event: &Event<'_>) {
+    pub(crate) fn dispatch(
+        &mut self,
+        replica: &mut Replica<impl StateMachine>,
+        events: &mut Events,
+        mut local: Option<&mut Local>,
+        now: u64,
+        event: &Event<'_>,
+    ) {
         if let Some(observer) = &mut self.observer {
             observer.event(event);
         }
@@ -118,20 +124,18 @@ impl Inbox {
             }
             // `fresh` is false if the message may be a replay.
             Event::Message { from, sender, incarnation, fresh, payload } => match Packet::parse(payload) {
-                Ok(packet) if self.local.as_mut().is_some_and(|local| local.on_packet(&packet)) => {}
+                Ok(packet) if local.as_mut().is_some_and(|local| local.on_packet(&packet)) => {}
                 Ok(Packet::Request(request)) => {
                     self.record_attempt(from, &request);
                     replica.on_request(now, from, request)
                 }
-                // Several reads in one datagram.
-                Ok(Packet::Row(batch)) => batch.requests().for_each(|request| {
+                Ok(Packet::ReadBatch(batch)) => batch.requests().for_each(|request| {
                     self.record_attempt(from, &request);
                     replica.on_request(now, from, request)
                 }),
-                // A fragment of a large command, or an ack for fragments of a large response.
-                Ok(Packet::Part(fragment)) => replica.on_fragment(now, from, fragment),
-                Ok(Packet::Have(ack)) => replica.on_fragment_ack(now, from, ack),
-                Ok(Packet::GetCopy(request)) => replica.on_backup_request(now, from, request),
+                Ok(Packet::Fragment(fragment)) => replica.on_fragment(now, from, fragment),
+                Ok(Packet::FragmentAck(ack)) => replica.on_fragment_ack(now, from, ack),
+                Ok(Packet::SnapshotRequest(request)) => replica.on_backup_request(now, from, request),
                 Ok(Packet::Peer(bytes)) => match (sender, codec::decode(bytes)) {
                     (Some(sender), Ok(message)) if fresh => {
                         replica.on_member_heard(now, sender, incarnation);
@@ -143,10 +147,10 @@ impl Inbox {
                             replica.on_unlisted_message(now, &message);
                         }
                         // A higher `sum` means that the sender knows of more member address changes than this replica.
-                        if matches!(message, PeerMessage::Places { sum } if sum > replica.addresses().sum())
+                        if matches!(message, PeerMessage::AddressDigest { sum } if sum > replica.addresses().sum())
                             && !replica.has_quorum()
                         {
-                            self.events.warn_with_hint(Remedy::UpdateConfig, STALE_ADDRESSES);
+                            events.warn_with_hint(Remedy::UpdateConfig, STALE_ADDRESSES);
                         }
                     }
                     _ => {}
@@ -159,30 +163,32 @@ impl Inbox {
                     }
                     self.status_requests.push_back(StatusRequest { from, nonce, bytes_max: bytes });
                 }
-                Ok(Packet::ChangeVote(change)) => self.queue_admin_request(from, AdminRequest::Vote(change)),
-                Ok(Packet::ChangePlace(change)) => {
-                    self.queue_admin_request(from, AdminRequest::Address(change))
+                Ok(Packet::MemberListRequest(request)) => {
+                    self.queue_admin_request(from, AdminRequest::List(request.nonce))
+                }
+                Ok(Packet::AdminRequest(request)) => {
+                    self.queue_admin_request(from, AdminRequest::Step(request))
+                }
+                Ok(Packet::RecoveryRequest(request)) => {
+                    self.queue_admin_request(from, AdminRequest::Recovery(*request))
                 }
                 Ok(Packet::StatusReply { nonce, .. }) => {
                     if let Some((sender, probe)) = sender.zip(Probe::from_wire(nonce)) {
                         self.path_mtu.on_response(sender, probe);
                     }
                 }
-                Err(_) if replica.on_conditional(now, from, payload) => {
-                    if let Some((_, Packet::Request(request))) = Conditions::parse(payload) {
-                        self.record_attempt(from, &request);
+                Ok(Packet::Conditional(conditions, write)) => {
+                    if let Write::Request(request) = &write {
+                        self.record_attempt(from, request);
                     }
+                    replica.on_conditional(now, from, &conditions, write);
                 }
-                Err(_) => {
-                    // A restarted member's incarnation may be lower, so `fresh` cannot be required. The echo proves freshness.
-                    self.queue_beacon(sender, payload);
-                    let request = recovery::Request::parse(payload)
-                        .map(AdminRequest::Step)
-                        .or_else(|| recovery::RecoveryRequest::parse(payload).map(AdminRequest::Recovery));
-                    request.into_iter().for_each(|request| self.queue_admin_request(from, request));
+                // A restarted member's incarnation may be lower, so `fresh` cannot be required. The echo proves freshness.
+                Ok(Packet::Beacon(beacon)) if self.beacons.len() < 2 * MEMBERS_MAX => {
+                    self.beacons.push((sender, *beacon))
                 }
-                // Ignore responses that are meant for clients, and status requests beyond the limit.
-                Ok(_) => {}
+                // Ignore malformed packets, responses that are meant for clients, and requests beyond the limits.
+                _ => {}
             },
             Event::Misconfigured { from, config_hash, keys_differ }
                 if now.saturating_sub(self.warned_at) >= WARN_EVERY_NS =>
@@ -201,7 +207,7 @@ impl Inbox {
                         self.hashed_settings
                     )
                 };
-                self.events.warn_about(EventFields::default().at(from), &text);
+                events.warn_about(EventFields::default().at(from), &text);
             }
             _ => {}
         }
@@ -226,16 +232,16 @@ mod tests {
         let from = ([10, 0, 0, 2], 7100).into();
         let sender = sender.map(ReplicaId);
         let event = Event::Message { from, sender, incarnation: 7, fresh, payload: &payload };
-        Inbox::default().dispatch(replica, 0, &event);
+        Inbox::default().dispatch(replica, &mut Events::default(), None, 0, &event);
         std::iter::from_fn(|| replica.next_action())
             // Ignore log messages.
-            .filter(|action| !matches!(action, Action::Say(_)))
+            .filter(|action| !matches!(action, Action::Report(_)))
             .collect()
     }
 
     fn replica() -> Replica {
         // Bootstrap without waiting for all members.
-        let config = ReplicaConfig { begins_with_all: false, ..ReplicaConfig::new(ReplicaId(0), 3, 1, HASH) };
+        let config = ReplicaConfig { waits_for_all: false, ..ReplicaConfig::new(ReplicaId(0), 3, 1, HASH) };
         let mut replica = Replica::new(0, config).unwrap();
         while replica.next_action().is_some() {}
         replica
@@ -243,24 +249,22 @@ mod tests {
 
     #[test]
     fn peer_messages_from_non_members_are_ignored() {
-        let hello = PeerMessage::hello(HASH, 7);
+        let challenge = PeerMessage::Challenge { nonce: 1 };
         for sender in [None, Some(0), Some(3), Some(255)] {
-            assert_eq!(deliver(&mut replica(), sender, true, &hello), [], "{sender:?}");
+            assert_eq!(deliver(&mut replica(), sender, true, &challenge), [], "{sender:?}");
         }
-        assert_ne!(deliver(&mut replica(), Some(1), true, &hello), []);
+        assert_ne!(deliver(&mut replica(), Some(1), true, &challenge), []);
     }
 
     #[test]
     fn replayed_request_gets_no_response() {
         let mut replica = replica();
-        deliver(&mut replica, Some(1), true, &PeerMessage::hello(HASH, 7));
-        let welcome = PeerMessage::welcome(HASH, 1, 7);
-        deliver(&mut replica, Some(1), true, &welcome);
+        replica.introduce(0, ReplicaId(1), 7, 7);
         replica.on_tick(u64::MAX / 2);
         while replica.next_action().is_some() {}
         assert!(replica.is_leading());
         let request = PeerMessage::AskStartView { view: View(0) };
         assert_eq!(deliver(&mut replica, Some(1), false, &request), []);
-        assert_eq!(deliver(&mut replica, Some(1), true, &request).len(), 1);
+        assert_eq!(deliver(&mut replica, Some(1), true, &request).len(), 2, "an identity and a StartView");
     }
 }

@@ -7,7 +7,6 @@ use electrode::types::{ReplicaId, View};
 use super::Driver;
 use crate::ambient;
 use crate::core::{ChangeProgress, WaitReason};
-use crate::machine::StateMachine;
 
 /// The longest sleep of the run loop during a transfer.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -43,7 +42,7 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
-    pub fn new<M: StateMachine>(driver: &Driver<M>, to: Option<u8>) -> Result<Self, TransferError> {
+    pub(crate) fn new(driver: &Driver, to: Option<u8>) -> Result<Self, TransferError> {
         let replica = &driver.replica;
         if !replica.is_leading() {
             return Err(TransferError::NotLeader);
@@ -55,7 +54,7 @@ impl Transfer {
     }
 
     /// Advances the transfer. Once it has ended, returns the new leader.
-    pub fn poll<M: StateMachine>(&self, driver: &mut Driver<M>) -> Option<Result<u8, TransferError>> {
+    pub(crate) fn poll(&self, driver: &mut Driver) -> Option<Result<u8, TransferError>> {
         driver.count_acks();
         let Driver { replica, endpoint, .. } = driver;
         let (me, leader) = (replica.config().me, replica.leader());
@@ -86,12 +85,12 @@ pub(crate) struct Shutdown {
 }
 
 impl Shutdown {
-    pub fn new<M: StateMachine>(driver: &Driver<M>) -> Self {
+    pub(crate) fn new(driver: &Driver) -> Self {
         Self { deadline: ambient::now() + driver.leader_timeout(), was_leader: false }
     }
 
     /// Advances the transfer. Returns whether the driver may stop.
-    pub fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> bool {
+    pub(crate) fn poll(&mut self, driver: &mut Driver) -> bool {
         if driver.transfer_leadership() {
             self.deadline = self.deadline.min(ambient::now() + LINGER);
         } else {
@@ -101,9 +100,9 @@ impl Shutdown {
     }
 }
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     /// See [`Replica::transfer_leadership`](crate::core::Replica::transfer_leadership).
-    pub fn transfer_leadership(&mut self) -> bool {
+    pub(crate) fn transfer_leadership(&mut self) -> bool {
         self.count_acks();
         self.replica.transfer_leadership(self.endpoint.now_ns())
     }

@@ -32,13 +32,12 @@ pub(crate) fn address_of(slot: usize) -> SocketAddr {
 }
 
 /// Passes a packet of a local session to the replica.
-pub(super) fn deliver<M: StateMachine>(replica: &mut Replica<M>, now: u64, from: SocketAddr, payload: &[u8]) {
+pub(super) fn deliver(replica: &mut Replica<impl StateMachine>, now: u64, from: SocketAddr, payload: &[u8]) {
     match Packet::parse(payload) {
         Ok(Packet::Request(request)) => replica.on_request(now, from, request),
-        // A fragment of a large command, or an ack for fragments of a large response.
-        Ok(Packet::Part(fragment)) => replica.on_fragment(now, from, fragment),
-        Ok(Packet::Have(ack)) => replica.on_fragment_ack(now, from, ack),
-        Err(_) if replica.on_conditional(now, from, payload) => {}
+        Ok(Packet::Fragment(fragment)) => replica.on_fragment(now, from, fragment),
+        Ok(Packet::FragmentAck(ack)) => replica.on_fragment_ack(now, from, ack),
+        Ok(Packet::Conditional(conditions, write)) => replica.on_conditional(now, from, &conditions, write),
         _ => debug_assert!(false, "a session sends nothing else"),
     }
 }
@@ -60,7 +59,7 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    pub fn new(requests_max: usize) -> io::Result<Self> {
+    pub(crate) fn new(requests_max: usize) -> io::Result<Self> {
         let consumer = Consumer::new(requests_max)?;
         let (transport, replies) = (LocalTransport::new(consumer.queue.clone()), Packets::default());
         Ok(Self {
@@ -76,20 +75,20 @@ impl Local {
         })
     }
 
-    pub fn begin_step(&mut self) {
+    pub(crate) fn begin_step(&mut self) {
         if self.deadline().is_some() {
             self.now = ambient::now();
         }
     }
 
     /// When a call next needs a retry or times out.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         lock(self.calls.as_ref()?).deadline()
     }
 
     /// Drains the submission queue and handles the calls' retries and timeouts. Returns the numbers of
     /// requests and of packets that were dequeued.
-    pub fn poll<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64) -> (usize, usize) {
+    pub(crate) fn poll(&mut self, replica: &mut Replica<impl StateMachine>, now: u64) -> (usize, usize) {
         // Requests leave the queue under this lock, so the watchdog cannot reorder them.
         let calls = self.calls.as_deref().map(lock);
         let (requests, packets) = self.consumer.take();
@@ -112,13 +111,13 @@ impl Local {
     }
 
     /// Passes a response to the node's own sessions. Returns whether it was for one of them.
-    pub fn on_packet(&mut self, packet: &Packet<'_>) -> bool {
+    pub(crate) fn on_packet(&mut self, packet: &Packet<'_>) -> bool {
         !matches!(packet, Packet::Request(_) | Packet::Peer(_))
             && self.calls.as_ref().is_some_and(|calls| lock(calls).on_packet(packet, self.now))
     }
 
     /// Delivers this replica's responses to a local address.
-    pub fn reply<'a>(&mut self, to: SocketAddr, payloads: impl Iterator<Item = &'a [u8]>) {
+    pub(crate) fn reply<'a>(&mut self, to: SocketAddr, payloads: impl Iterator<Item = &'a [u8]>) {
         let IpAddr::V4(address) = to.ip() else { return };
         if let Some(slot) = address.to_bits().checked_sub(1) {
             payloads.for_each(|payload| self.replies.push(slot as usize, payload));
@@ -128,7 +127,7 @@ impl Local {
     }
 
     /// Wakes the clients that have responses.
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         if let Some(calls) = &self.calls {
             lock(calls).swap_completed(&mut self.completed);
             self.consumer.queue.busy_poll.forward_to_poller(&mut self.completed);

@@ -6,15 +6,14 @@ use electrode::types::ReplicaId;
 
 use super::{Driver, DriverError};
 use crate::core::{ChangeProgress, WaitReason};
-use crate::machine::StateMachine;
-use crate::wire::message::{ChangeAddress, ChangeReply, ChangeStatus, ChangeVote, MemberList};
+use crate::wire::message::{ChangeReply, ChangeStatus, MemberList};
 use crate::wire::recovery::{Datagram, RecoveryRequest, Request, Response, Step};
 
 const UNAUTHORIZED: &str = "membership changes must come from the host of a replica";
 
 pub(super) enum AdminRequest {
-    Vote(ChangeVote),
-    Address(ChangeAddress),
+    /// A request for the member list, with its nonce.
+    List(u64),
     Step(Request),
     Recovery(RecoveryRequest),
 }
@@ -38,13 +37,13 @@ fn check_address(members: &[SocketAddr], member: ReplicaId, to: SocketAddr) -> R
     }
 }
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     /// Advances each requested change by one step, and replies with its status.
     pub(super) fn serve_admin_requests(&mut self) -> Result<(), DriverError> {
         while let Some((from, admin_request)) = self.inbox.admin_requests.pop_front() {
             let is_authorized = self.is_member_host(from);
             let (nonce, last_seen, step) = match admin_request {
-                AdminRequest::Address(ChangeAddress { nonce, to: None, .. }) => {
+                AdminRequest::List(nonce) => {
                     self.send_member_list(from, nonce)?;
                     continue;
                 }
@@ -52,28 +51,15 @@ impl<M: StateMachine> Driver<M> {
                     self.on_recovery_request(from, request, is_authorized)?;
                     continue;
                 }
-                AdminRequest::Step(
-                    request @ Request {
-                        step: Step::Inspect | Step::Fence { .. } | Step::AcceptLoss { .. },
-                        ..
-                    },
-                ) => {
+                AdminRequest::Step(request @ Request { step: Step::Inspect, .. }) => {
                     self.on_inspection(from, request, is_authorized)?;
                     continue;
                 }
                 // `last_seen` is this replica's incarnation and commit number when the operator's client last
                 // queried it. The replica uses them to detect stale requests (M10).
-                AdminRequest::Step(Request { nonce, seen: last_seen, step }) => {
-                    (nonce, Some(last_seen).filter(|last_seen| last_seen.0 != 0), step)
-                }
-                AdminRequest::Address(ChangeAddress { nonce, member, to: Some(to), only_tries: dry_run }) => {
-                    (nonce, None, Step::Move { member, to, dry_run })
-                }
-                AdminRequest::Vote(ChangeVote { nonce, member, votes, only_tries: dry_run }) => {
-                    (nonce, None, Step::Vote { member, votes, dry_run })
-                }
+                AdminRequest::Step(Request { nonce, seen: last_seen, step }) => (nonce, last_seen, step),
             };
-            let is_outdated = is_authorized && self.replica.is_request_outdated(nonce, last_seen, step);
+            let is_outdated = is_authorized && self.replica.is_request_outdated(last_seen, step);
             let change = match step {
                 // A follower's view of the membership may be stale.
                 _ if !self.replica.is_leading() => Ok(ChangeProgress::NotLeader),
@@ -87,7 +73,7 @@ impl<M: StateMachine> Driver<M> {
                 Step::Remove { member, dry_run } => Ok(self.remove_member(member, dry_run)),
                 Step::Upgrade { dry_run } => Ok(self.upgrade_protocol(dry_run)),
                 Step::Transfer { view, to } => self.on_transfer_request(nonce, view, to),
-                Step::Inspect | Step::Fence { .. } | Step::AcceptLoss { .. } => continue,
+                Step::Inspect | Step::Unused1 | Step::Unused2 => continue,
             };
             let (status, text) = match change {
                 Err(reason) => (ChangeStatus::Refused, reason),
@@ -98,29 +84,28 @@ impl<M: StateMachine> Driver<M> {
                 Ok(ChangeProgress::Refused(error)) => (ChangeStatus::Refused, error.to_string()),
             };
             let mut response = Vec::new();
-            ChangeReply { nonce, standing: status, text: &text }.encode(&mut response);
+            ChangeReply { nonce, status, text: &text }.encode(&mut response);
             self.endpoint.send_message(from, &response)?;
         }
         Ok(())
     }
 
     /// Takes the next step to promote a member to voter, or to demote it if `votes` is false.
-    pub fn change_vote(&mut self, member: ReplicaId, votes: bool, dry_run: bool) -> ChangeProgress {
+    pub(crate) fn change_vote(&mut self, member: ReplicaId, votes: bool, dry_run: bool) -> ChangeProgress {
         self.count_acks();
         self.replica.change_vote(self.endpoint.now_ns(), member, votes, dry_run)
     }
 
     /// Takes the next step to remove a member for good.
-    pub fn remove_member(&mut self, member: ReplicaId, dry_run: bool) -> ChangeProgress {
+    pub(crate) fn remove_member(&mut self, member: ReplicaId, dry_run: bool) -> ChangeProgress {
         self.count_acks();
-        // The address is unspecified if the host name no longer resolves. Every release that supports removal
-        // accepts an unspecified address in the log.
+        // The address is unspecified if the host name no longer resolves.
         let address = self.addresses.advertised().get(member.index()).copied();
         self.replica.remove_member(self.endpoint.now_ns(), member, address, dry_run)
     }
 
     /// Takes the next step to move the group to the latest protocol version.
-    pub fn upgrade_protocol(&mut self, dry_run: bool) -> ChangeProgress {
+    pub(crate) fn upgrade_protocol(&mut self, dry_run: bool) -> ChangeProgress {
         self.count_acks();
         self.replica.upgrade_protocol(self.endpoint.now_ns(), dry_run)
     }
@@ -162,11 +147,6 @@ impl<M: StateMachine> Driver<M> {
         request: Request,
         authorized: bool,
     ) -> Result<(), DriverError> {
-        if authorized && matches!(request.step, Step::Fence { .. } | Step::AcceptLoss { .. }) {
-            self.warn(
-                "ignoring a recovery by an older release, which can lose data: repeat it with this release",
-            );
-        }
         let replica = &self.replica;
         let response = Response {
             nonce: request.nonce,

@@ -1,10 +1,9 @@
 //! Applies the state limit that the free memory allows.
 
 use super::Driver;
-use crate::machine::StateMachine;
 use crate::node::memory::{self, MemoryWatch};
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     /// Starts to watch the memory, if the state has a limit.
     pub(crate) fn watch_memory(&mut self, start: impl FnOnce(u64) -> std::io::Result<MemoryWatch>) {
         match self.replica.own_state_bytes_max().map(start).transpose() {
@@ -37,9 +36,9 @@ impl<M: StateMachine> Driver<M> {
     }
 
     pub(super) fn poll_memory(&mut self) {
-        let Self { memory: Some(watch), replica, inbox, .. } = self else { return };
+        let Self { memory: Some(watch), replica, events, .. } = self else { return };
         if let Some(bytes) = watch.follow_memory_limit() {
-            inbox.events.info(&format!(
+            events.info(&format!(
                 "the memory limit has changed, so the state may now take {} MiB",
                 bytes >> 20
             ));
@@ -49,7 +48,7 @@ impl<M: StateMachine> Driver<M> {
             replica.set_state_bytes_max(limit);
         }
         if limit < watch.configured && limit <= replica.state_bytes() && replica.state_bytes() > 0 {
-            inbox.events.warn(
+            events.warn(
                 "this process is running out of memory, so it lets the state grow no further: delete data, or give it more memory",
             );
         }

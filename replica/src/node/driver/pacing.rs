@@ -17,7 +17,7 @@ pub(super) struct SnapshotPacer {
 }
 
 impl SnapshotPacer {
-    pub fn poll(
+    pub(crate) fn poll(
         &mut self,
         endpoint: &mut Endpoint,
         replica: &mut Replica<impl StateMachine>,

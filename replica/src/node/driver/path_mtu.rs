@@ -5,12 +5,11 @@ use electrode::internal::diagnostics::{MIN_MTU_PAYLOAD_BYTES, PathProber, Probe}
 use super::inbox::Inbox;
 use super::{Driver, send_to};
 use crate::core::EventFields;
-use crate::machine::StateMachine;
 use crate::wire::message::encode_status_request;
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     pub(super) fn poll_path_mtu(&mut self) -> electrode::Result<()> {
-        let Self { endpoint, replica, inbox: Inbox { path_mtu, events, .. }, timer, .. } = self;
+        let Self { endpoint, replica, inbox: Inbox { path_mtu, .. }, events, timer, .. } = self;
         // The simulated network has no MTU.
         if path_mtu.deadline().is_none() || endpoint.choice().backend == "simulated" {
             return Ok(());

@@ -9,6 +9,7 @@ use electrode::{Endpoint, Event, PersistRequest};
 
 use super::events::Events;
 use super::inbox::Inbox;
+use super::local::Local;
 use super::{Driver, DriverError};
 use crate::core::plant::PlantedBug;
 use crate::core::{Action, Replica};
@@ -24,20 +25,24 @@ const READ_PRIORITY_NS: u64 = 1_000_000_000;
 const QUICK_JOB_NS: u64 = 100_000;
 
 /// Receives the endpoint's events, and stores drained log entries. A storage error stops the replica.
-pub(super) struct EventSink<'a, M> {
-    pub replica: &'a mut Replica<M>,
+pub(super) struct EventSink<'a> {
+    pub replica: &'a mut Replica<Box<dyn StateMachine>>,
     pub storage: &'a mut dyn Storage,
     pub inbox: &'a mut Inbox,
+    pub events: &'a mut Events,
+    pub local: Option<&'a mut Local>,
     pub now: u64,
     pub result: Result<(), StorageError>,
 }
 
-impl<M: StateMachine> EventSink<'_, M> {
-    pub fn dispatch(&mut self, event: &Event<'_>) {
+impl EventSink<'_> {
+    pub(crate) fn dispatch(&mut self, event: &Event<'_>) {
         match event {
             // The endpoint requests that the entries drained from the pinned log be stored.
             Event::Keep(request) => self.result = self.store_drained(request),
-            event => self.inbox.dispatch(self.replica, self.now, event),
+            event => {
+                self.inbox.dispatch(self.replica, self.events, self.local.as_deref_mut(), self.now, event)
+            }
         }
     }
 
@@ -65,9 +70,8 @@ pub(super) struct Persistence {
     pub stored_timeline: u64,
     /// The earliest time at which the next commit-history record may be written.
     next_history_write_at: u64,
-    /// The minimum number of log bytes between two snapshots. It is `None` if the snapshot interval is fixed,
-    /// instead of growing with the state.
-    snapshot_bytes_min: Option<u64>,
+    /// The minimum number of log bytes between two snapshots.
+    snapshot_bytes_min: u64,
     suspends_snapshots: bool,
     /// The op of the stored snapshot.
     pub snapshot_op: OpNumber,
@@ -90,36 +94,44 @@ pub(super) struct Persistence {
 }
 
 impl Persistence {
-    pub fn new(storage: Box<dyn Storage>, acks_early: bool) -> Self {
-        Self {
+    pub(crate) fn new(
+        storage: Box<dyn Storage>,
+        pinned_log: Option<KernelLog>,
+        state_dirs: Option<Arc<Directories>>,
+        acks_early: bool,
+        replica: &mut Replica<impl StateMachine>,
+    ) -> Self {
+        let mut persistence = Self {
             storage,
             pending: None,
             has_warned: false,
             history: HistoryRecord::default(),
-            stored_timeline: 0,
+            stored_timeline: replica.config().meta().timeline.id,
             next_history_write_at: 0,
-            snapshot_bytes_min: None,
+            snapshot_bytes_min: replica.config().snapshot_bytes,
             suspends_snapshots: false,
             snapshot_op: OpNumber(0),
             has_snapshot_overflow: false,
-            replay_end: OpNumber(0),
+            replay_end: replica.log().last_op(),
             acks_early,
             defers_short_write: false,
             delayed_until: None,
             reads: (0, 0),
             sync_policy: None,
             handled_sync: None,
-            pinned_log: None,
-            state_dirs: None,
-        }
+            pinned_log,
+            state_dirs,
+        };
+        persistence.update_snapshot_interval(replica);
+        persistence
     }
 
-    pub fn is_replaying(&self, replica: &Replica<impl StateMachine>) -> bool {
+    pub(crate) fn is_replaying(&self, replica: &Replica<impl StateMachine>) -> bool {
         replica.applied() < self.replay_end.min(replica.log().last_op())
     }
 
     /// Stops or resumes the snapshots that the growth of the log triggers.
-    pub fn suspend_snapshots(&mut self, replica: &mut Replica<impl StateMachine>, suspends: bool) {
+    pub(crate) fn suspend_snapshots(&mut self, replica: &mut Replica<impl StateMachine>, suspends: bool) {
         if std::mem::replace(&mut self.suspends_snapshots, suspends) != suspends {
             self.update_snapshot_interval(replica);
         }
@@ -130,19 +142,19 @@ impl Persistence {
     }
 
     /// Records that the rest of this step acts on the background sync's progress so far.
-    pub fn mark_sync_handled(&mut self) {
+    pub(crate) fn mark_sync_handled(&mut self) {
         self.handled_sync = self.sync_progress();
     }
 
     /// Whether a later poll of this step has consumed the wake-up for a sync, so that another step must follow.
-    pub fn has_unhandled_sync(&self) -> bool {
+    pub(crate) fn has_unhandled_sync(&self) -> bool {
         self.handled_sync != self.sync_progress()
     }
 
     /// Writes metadata that must be durable before any later action, and returns whether that succeeded. In
     /// `memory` mode, the replica retries after an I/O error instead of stopping, because the group may need
     /// its state. In the other modes, it retries only if the file did not fit and the log is unharmed (D5).
-    pub fn save(
+    pub(crate) fn save(
         &mut self,
         action: Action,
         endpoint: &mut Endpoint,
@@ -153,9 +165,8 @@ impl Persistence {
         endpoint.flush()?;
         let saved = match &action {
             Action::SaveState { view, last_normal_view } => self.storage.save_state(*view, *last_normal_view),
-            // Stores the metadata for rollback detection.
-            Action::SavePast(meta) => self.storage.save_past(meta),
-            Action::SaveMember { peer, born: storage_id } => self.storage.save_member(*peer, *storage_id),
+            Action::SaveMeta(meta) => self.storage.save_meta(meta),
+            Action::SaveMember { peer, storage_id } => self.storage.save_member(*peer, *storage_id),
             _ => Ok(()),
         };
         let may_retry = !replica.config().durable
@@ -172,7 +183,7 @@ impl Persistence {
                 Ok(false)
             }
             saved => {
-                if let (Action::SavePast(meta), Ok(())) = (&action, &saved) {
+                if let (Action::SaveMeta(meta), Ok(())) = (&action, &saved) {
                     self.stored_timeline = meta.timeline.id;
                 }
                 self.has_warned = false;
@@ -182,7 +193,7 @@ impl Persistence {
         }
     }
 
-    pub fn save_history(&mut self, replica: &Replica<impl StateMachine>, now: u64, sync: bool) {
+    pub(crate) fn save_history(&mut self, replica: &Replica<impl StateMachine>, now: u64, sync: bool) {
         // A start would discard the record of a timeline that is not stored yet, whereas it converts the parent's (D13).
         let (timeline, (current_timeline, history), saved) =
             (self.stored_timeline, replica.history(), &mut self.history);
@@ -196,28 +207,21 @@ impl Persistence {
         }
     }
 
-    fn scale_snapshot_interval(&mut self, replica: &mut Replica<impl StateMachine>) {
-        (self.snapshot_bytes_min, self.replay_end) =
-            (Some(replica.config().snapshot_bytes), replica.log().last_op());
-        self.update_snapshot_interval(replica);
-    }
-
-    /// Suspends snapshots while the log is smaller than the last snapshot.
+    /// Suspends snapshots while the log is smaller than the last snapshot, which bounds write amplification for any size of state.
     ///
     /// They also wait for the replay after a restart. An earlier snapshot would replace little of the log, and
     /// would hold an old copy of the state in memory while the replay changes it at full speed.
     fn update_snapshot_interval(&mut self, replica: &mut Replica<impl StateMachine>) {
-        let Some(min) = self.snapshot_bytes_min else { return };
         let waits =
             self.suspends_snapshots || self.is_replaying(replica) || self.storage.is_snapshot_premature();
-        let bytes = if waits { u64::MAX } else { min };
+        let bytes = if waits { u64::MAX } else { self.snapshot_bytes_min };
         if bytes != replica.config().snapshot_bytes {
             replica.update_config(|config| config.snapshot_bytes = bytes);
         }
     }
 
     /// Passes the storage's progress to the replica. Returns the last durable op, unless the log is only in memory.
-    pub fn poll(
+    pub(crate) fn poll(
         &mut self,
         replica: &mut Replica<impl StateMachine>,
         now: u64,
@@ -242,14 +246,14 @@ impl Persistence {
     }
 
     /// Queues the commit-history record if it is due, and starts the writes of this step.
-    pub fn end_step(&mut self, replica: &Replica<impl StateMachine>, now: u64) {
+    pub(crate) fn end_step(&mut self, replica: &Replica<impl StateMachine>, now: u64) {
         if now >= self.next_history_write_at {
             self.save_history(replica, now, false);
         }
         self.start_writing(replica, now);
     }
 
-    pub fn start_writing(&mut self, replica: &Replica<impl StateMachine>, now: u64) {
+    pub(crate) fn start_writing(&mut self, replica: &Replica<impl StateMachine>, now: u64) {
         self.delayed_until = if self.acks_early { None } else { replica.sync_delayed_until(now) };
         if self.delayed_until.is_some() {
             return;
@@ -260,25 +264,7 @@ impl Persistence {
     }
 }
 
-impl<M: StateMachine> Driver<M> {
-    /// Takes ownership of the pinned kernel log and of an on-disk state machine's directories.
-    ///
-    /// From now on, a snapshot also waits until the log is as large as the previous snapshot, which bounds
-    /// write amplification for any size of state. Without this call, the replica's `snapshot_bytes` is a
-    /// fixed interval.
-    pub(crate) fn manage_files(
-        &mut self,
-        pinned_log: Option<KernelLog>,
-        state_dirs: Option<Arc<Directories>>,
-    ) {
-        (self.persistence.pinned_log, self.persistence.state_dirs) = (pinned_log, state_dirs);
-        self.persistence.scale_snapshot_interval(&mut self.replica);
-    }
-
-    pub(crate) fn set_loss_window(&mut self, window: std::time::Duration) {
-        self.diagnostics.loss_window = window;
-    }
-
+impl Driver {
     /// Decides whether the next step may leave a short write to the run loop. That saves two thread switches, but
     /// the driver does nothing else during the sync, and the write waits for the step's state machine calls.
     pub(super) fn defer_short_write(&mut self) {
@@ -333,12 +319,14 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn switch_acks(&mut self, acks_early: bool) -> Result<(), DriverError> {
-        let Self { endpoint, replica, inbox, persistence, .. } = self;
+        let Self { endpoint, replica, inbox, persistence, events, local, .. } = self;
         persistence.acks_early = acks_early;
         let mut sink = EventSink {
             replica,
             storage: &mut *persistence.storage,
             inbox,
+            events,
+            local: local.as_mut(),
             now: endpoint.now_ns(),
             result: Ok(()),
         };
@@ -384,7 +372,7 @@ mod tests {
             let mut replica =
                 Replica::<Store>::start(0, ReplicaConfig::new(ReplicaId(1), 3, 2, 5), stored).unwrap();
             let storage = MemoryStorage::without_directory(ReplicaId(1), 5).storage;
-            Persistence::new(storage, false).scale_snapshot_interval(&mut replica);
+            Persistence::new(storage, None, None, false, &mut replica);
             assert_eq!(replica.config().snapshot_bytes == u64::MAX, has_replay);
         }
     }

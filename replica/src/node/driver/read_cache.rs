@@ -25,7 +25,12 @@ pub(super) struct ReadCache {
 
 impl ReadCache {
     /// Applies invalidations, adds entries and extends the kernel's lease. It must run before any response is sent.
-    pub fn update(&mut self, endpoint: &mut Endpoint, replica: &mut Replica<impl StateMachine>, now: u64) {
+    pub(crate) fn update(
+        &mut self,
+        endpoint: &mut Endpoint,
+        replica: &mut Replica<impl StateMachine>,
+        now: u64,
+    ) {
         if let Some((CacheFill { by: client, message }, response)) = replica.take_redirect()
             && let Some(mut cache) = endpoint.read_cache()
         {
@@ -34,8 +39,8 @@ impl ReadCache {
             cache.insert(&message, &response, Validity { on: 0, until: None });
             cache.allow_until(now + REDIRECT_TTL_NS, self.suspended.ns);
         }
-        // `kernel_answers` enables the kernel read cache.
-        if !replica.config().kernel_answers {
+        // `has_read_cache` enables the kernel read cache.
+        if !replica.config().has_read_cache {
             return replica.track_invalidations(false);
         }
         let lease_and_cluster_time = (replica.lease_until(), replica.applied_time_ms());
@@ -91,8 +96,13 @@ impl ReadCache {
     }
 
     /// Tells the replica about cache hits, so that it renews its lease.
-    pub fn poll_hits(&mut self, endpoint: &mut Endpoint, replica: &mut Replica<impl StateMachine>, now: u64) {
-        if replica.config().kernel_answers && endpoint.read_cache().is_some_and(|mut cache| cache.take_hit())
+    pub(crate) fn poll_hits(
+        &mut self,
+        endpoint: &mut Endpoint,
+        replica: &mut Replica<impl StateMachine>,
+        now: u64,
+    ) {
+        if replica.config().has_read_cache && endpoint.read_cache().is_some_and(|mut cache| cache.take_hit())
         {
             self.last_read_at = now;
             replica.on_cache_hit();
@@ -111,7 +121,7 @@ pub(super) struct SuspendTime {
 
 impl SuspendTime {
     /// Returns whether the host was suspended since the last call.
-    pub fn update(&mut self, ns: u64) -> bool {
+    pub(crate) fn update(&mut self, ns: u64) -> bool {
         let was_suspended = ns > self.ns + JITTER_NS;
         self.ns = if was_suspended { ns } else { self.ns.min(ns) };
         was_suspended

@@ -13,7 +13,7 @@ use crate::client::node_status::Reloads;
 use crate::config::group::Group;
 use crate::config::key_file::KeyIds;
 use crate::core::EventFields;
-use crate::machine::{StateMachine, panic_message};
+use crate::machine::panic_message;
 use crate::node::app_thread::AppThread;
 use crate::node::key_source::KeySource;
 use crate::node::settings::{ReloadError, ReloadHook, SettingsSource, apply_timing};
@@ -30,6 +30,7 @@ type Waiter = oneshot::Sender<Result<Vec<String>, Arc<ReloadError>>>;
 #[derive(Default)]
 pub(crate) struct Reloader {
     keys: Option<KeySource>,
+    /// `None` only while the driver applies them.
     settings: Option<Box<SettingsSource>>,
     hook: Option<Arc<Mutex<Box<ReloadHook>>>>,
     /// The thread that runs the reload hook, and the report to send when it returns. The next reload starts only after that.
@@ -42,41 +43,45 @@ pub(crate) struct Reloader {
 }
 
 impl Reloader {
-    pub fn set_hook(&mut self, hook: Option<Box<ReloadHook>>) {
-        self.hook = hook.map(|hook| Arc::new(Mutex::new(hook)));
+    pub(super) fn new(
+        settings: SettingsSource,
+        keys: Option<KeySource>,
+        hook: Option<Box<ReloadHook>>,
+    ) -> Self {
+        let hook = hook.map(|hook| Arc::new(Mutex::new(hook)));
+        Self { keys, settings: Some(Box::new(settings)), hook, ..Self::default() }
     }
 
-    pub fn request(&mut self, waiter: Waiter) {
+    pub(crate) fn request(&mut self, waiter: Waiter) {
         self.request_keys();
-        self.settings.iter().for_each(|settings| settings.request());
+        self.settings.iter_mut().for_each(|settings| settings.request());
         self.waiters.push(waiter);
     }
 
-    pub fn request_keys(&self) {
-        self.keys.iter().for_each(KeySource::request);
+    pub(crate) fn request_keys(&mut self) {
+        self.keys.iter_mut().for_each(KeySource::request);
     }
 
-    pub fn key_ids(&self) -> Option<KeyIds> {
+    pub(crate) fn key_ids(&self) -> Option<KeyIds> {
         self.keys.as_ref().map(|keys| keys.key_ids().clone())
     }
 
-    pub fn key_fingerprints(&self) -> Vec<(u32, u32)> {
+    pub(crate) fn key_fingerprints(&self) -> Vec<(u32, u32)> {
         self.keys.as_ref().map_or_else(Vec::new, |keys| keys.fingerprints.clone())
     }
 
-    pub fn unresolved_members(&self) -> ReplicaSet {
+    pub(crate) fn unresolved_members(&self) -> ReplicaSet {
         self.settings.as_ref().map_or(ReplicaSet::EMPTY, |settings| settings.unresolved_members())
     }
 
-    pub fn request_lookups(&mut self) {
+    pub(crate) fn request_lookups(&mut self) {
         self.settings.iter_mut().for_each(|settings| settings.request_lookups());
     }
 
-    pub fn status(&self, now: u64) -> Option<Reloads> {
+    pub(crate) fn status(&self, now: u64) -> Option<Reloads> {
         self.settings.as_ref()?.path.as_ref()?;
         let chars = if now < self.last_ns + REPORT_NS { REPORT_CHARS } else { 0 };
-        // `said` is the text of the last reload's report.
-        Some(Reloads { said: self.last.said.chars().take(chars).collect(), ..self.last })
+        Some(Reloads { report: self.last.report.chars().take(chars).collect(), ..self.last })
     }
 
     fn start_hook(
@@ -132,31 +137,21 @@ impl Reloader {
             result = keys.and(result);
         }
         let count = self.last.count.wrapping_add(1);
-        self.last = Reloads { count, refused: result.is_err(), said: reports.join("; ") };
+        self.last = Reloads { count, refused: result.is_err(), report: reports.join("; ") };
         self.last_ns = endpoint.now_ns();
         let result = result.map_err(Arc::new);
         waiters.into_iter().for_each(|waiter| _ = waiter.send(result.clone()));
     }
 }
 
-impl<M: StateMachine> Driver<M> {
-    /// Sets the source from which the keys are reloaded.
-    pub fn set_key_source(&mut self, keys: Option<KeySource>) {
-        self.reloader.keys = keys;
-    }
-
-    /// Sets the source from which the settings are reloaded, and starts to track its host names.
-    pub fn set_settings_source(&mut self, settings: SettingsSource) {
-        self.reloader.settings = Some(Box::new(settings));
-    }
-
+impl Driver {
     pub(crate) fn poll_reload(&mut self) {
         if let Some(settings) = &mut self.reloader.settings {
             let now = self.timer.start_ns;
-            let responding = || self.reachability.as_ref().map_or(ReplicaSet::EMPTY, |it| it.responding(now));
+            let responding = || self.reachability.responding(now);
             settings.poll_names(now, self.replica.config(), responding);
         }
-        let is_hook_idle = !self.reloader.poll_hook(&mut self.inbox.events, &self.endpoint);
+        let is_hook_idle = !self.reloader.poll_hook(&mut self.events, &self.endpoint);
         // One signal may request a reload of both files. Checking the settings request before the key request
         // ensures that both are reported as one reload.
         let is_requested =
@@ -169,7 +164,7 @@ impl<M: StateMachine> Driver<M> {
             .and_then(|keys| keys.poll(&mut self.endpoint))
         {
             self.replica.set_kernel_reads(self.endpoint.read_cache().is_some());
-            report_reload(&mut self.inbox.events, result.is_ok(), &report);
+            report_reload(&mut self.events, result.is_ok(), &report);
             self.reloader.keys_result = Some((result, report));
         }
         let Some(mut settings) = self.reloader.settings.take() else { return };
@@ -178,7 +173,7 @@ impl<M: StateMachine> Driver<M> {
         if !is_requested {
             match settings.apply_dns_changes(me, set_addresses) {
                 Ok(moved) if moved.is_empty() => {}
-                Ok(moved) => self.inbox.events.info(&moved.join(", ")),
+                Ok(moved) => self.events.info(&moved.join(", ")),
                 Err(error) => self.warn(&error.to_string()),
             }
         } else if let Some(result) = settings.reload(me, set_addresses).transpose() {
@@ -193,14 +188,14 @@ impl<M: StateMachine> Driver<M> {
             self.replica.set_request_timeout(group.timeouts.request_timeout_ms);
             let busy_poll = Duration::from_micros(group.timeouts.busy_poll_us);
             self.endpoint.set_busy_poll(busy_poll);
-            self.inbox.local.iter().for_each(|local| local.transport.set_busy_poll(busy_poll));
+            self.local.iter().for_each(|local| local.transport.set_busy_poll(busy_poll));
             self.replica.update_config(|config| {
                 apply_timing(config, group);
                 settings.environment.adjust_replica(config);
             });
             group.state_bytes_max.into_iter().for_each(|bytes| self.configure_state_limit(bytes));
         }
-        self.reloader.start_hook(group, result, &mut self.inbox.events, &self.endpoint);
+        self.reloader.start_hook(group, result, &mut self.events, &self.endpoint);
     }
 }
 

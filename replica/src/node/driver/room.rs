@@ -38,17 +38,17 @@ pub(super) struct Room {
 }
 
 impl Room {
-    pub fn new(unit_bytes: u64, second_ns: u64) -> Self {
+    pub(crate) fn new(unit_bytes: u64, second_ns: u64) -> Self {
         Self { unit_bytes, second_ns, ..Self::default() }
     }
 
-    pub fn on_snapshot_overflow(&mut self, now: u64) {
+    pub(crate) fn on_snapshot_overflow(&mut self, now: u64) {
         (self.has_overflowed, self.surplus_at_overflow, self.bytes) = (true, self.surplus, 0);
         self.pause(now, RETRY_SECONDS_MAX);
     }
 
     /// Returns whether the log has grown so much since the last probe that the next one should not wait.
-    pub fn is_outdated_by(&self, logged_bytes: u64) -> bool {
+    pub(crate) fn is_outdated_by(&self, logged_bytes: u64) -> bool {
         logged_bytes > self.bytes.max(self.unit_bytes) / 2
     }
 
@@ -59,7 +59,7 @@ impl Room {
     }
 
     /// Evaluates a probe. `state_bytes` is the size of the next snapshot, if the state machine tells it.
-    pub fn update(&mut self, report: &VolumeReport, state_bytes: Option<u64>, has_log_space: bool) {
+    pub(crate) fn update(&mut self, report: &VolumeReport, state_bytes: Option<u64>, has_log_space: bool) {
         let segment = SEGMENT_UNITS * self.unit_bytes;
         self.next_snapshot = state_bytes.unwrap_or(report.snapshot_bytes + report.log_bytes);
         let gain_min = self.next_snapshot / GAIN_DIVISOR;
@@ -84,7 +84,7 @@ impl Room {
 
     /// Decides whether the caller starts a snapshot now. `may_have_shrunk` is true if commands have changed a state of
     /// unknown size, whose deletions only a snapshot shows.
-    pub fn starts_snapshot(&mut self, now: u64, logged_bytes: u64, may_have_shrunk: bool) -> bool {
+    pub(crate) fn starts_snapshot(&mut self, now: u64, logged_bytes: u64, may_have_shrunk: bool) -> bool {
         let segment = SEGMENT_UNITS * self.unit_bytes;
         if self.has_overflowed {
             return now >= self.retry_at

@@ -6,19 +6,16 @@
 //! which is called an *inline turn*. It locks the driver only for that turn, so a busy client thread delays
 //! neither timers nor packets.
 
-use std::borrow::BorrowMut;
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::leadership_transfer::{POLL_INTERVAL, Shutdown};
 use super::work::{Host, Work};
 use super::{Driver, DriverError, io_error, step};
-use crate::machine::StateMachine;
 use crate::util::lock;
 
 /// The maximum number of steps in one inline turn. It is limited because the calling thread has its own clients to serve.
@@ -28,16 +25,13 @@ const INLINE_STEPS_MAX: usize = 16;
 const INLINE_PRIORITY: Duration = Duration::from_millis(10);
 /// Deadlines that differ by at most this much count as equal, because they are computed from separate clock readings.
 const CLOCK_SLACK: Duration = Duration::from_micros(100);
-/// How long local clients have to get their last responses.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The result of running the driver, or its panic.
 pub(super) type Outcome = std::thread::Result<Result<(), DriverError>>;
 
-/// An owned or borrowed driver, shared between its own thread, client threads that run it inline, and the
+/// A driver, shared between its own thread, client threads that run it inline, and the
 /// [standby](super::standby) thread.
-pub(super) struct Shared<D> {
-    pub slot: Mutex<Slot<D>>,
+pub(super) struct Shared {
+    pub slot: Mutex<Slot>,
     /// The sequence number of the job (a run of state machine calls) that the driver's thread is executing
     /// with `slot` unlocked, or 0 if there is none.
     pub running_job: AtomicU64,
@@ -45,49 +39,45 @@ pub(super) struct Shared<D> {
     pub overdue_job: AtomicU64,
 }
 
-pub(super) struct Slot<D> {
+pub(super) struct Slot {
     /// `None` once the loop has ended.
-    pub driver: Option<D>,
+    pub driver: Option<Driver>,
     /// The wake-up deadline of the driver's thread, if it is parked.
     parked_until: Option<Instant>,
     /// The error or panic of an inline turn. The driver's thread ends the loop with it.
     inline_failure: Option<Outcome>,
 }
 
-impl<D> Shared<D> {
-    fn new(driver: D) -> Self {
+impl Shared {
+    fn new(driver: Driver) -> Self {
         let slot = Mutex::new(Slot { driver: Some(driver), parked_until: None, inline_failure: None });
         Self { slot, running_job: AtomicU64::new(0), overdue_job: AtomicU64::new(0) }
     }
 
-    pub fn take(&self) -> D {
+    pub(crate) fn take(&self) -> Driver {
         lock(&self.slot).driver.take().expect("taken once")
     }
 
     /// Runs the event loop. `control` is called before each step, and returns the maximum sleep after that
-    /// step, or `None` to stop. Only a loop that has a standby may wait for the disk.
-    pub fn run<M: StateMachine>(
+    /// step, or `None` to stop.
+    pub(crate) fn run(
         &self,
-        has_standby: bool,
-        control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
-    ) -> Result<(), DriverError>
-    where
-        D: BorrowMut<Driver<M>>,
-    {
-        run_loop(DriverLock { shared: self, guard: None, jobs: 0 }, has_standby, control)
+        control: &mut dyn FnMut(&mut Driver) -> Option<Duration>,
+    ) -> Result<(), DriverError> {
+        run_loop(DriverLock { shared: self, guard: None, jobs: 0 }, control)
             .or_else(|error| error.map_or(Ok(()), Err))
     }
 }
 
 /// The lock that the driver's thread holds on the driver. It is released while application code runs.
-struct DriverLock<'a, D> {
-    shared: &'a Shared<D>,
-    guard: Option<MutexGuard<'a, Slot<D>>>,
+struct DriverLock<'a> {
+    shared: &'a Shared,
+    guard: Option<MutexGuard<'a, Slot>>,
     jobs: u64,
 }
 
-impl<D> DriverLock<'_, D> {
-    fn slot(&mut self) -> &mut Slot<D> {
+impl DriverLock<'_> {
+    fn slot(&mut self) -> &mut Slot {
         self.guard.get_or_insert_with(|| lock(&self.shared.slot))
     }
 
@@ -103,29 +93,28 @@ impl<D> DriverLock<'_, D> {
     }
 }
 
-impl<M: StateMachine, D: BorrowMut<Driver<M>>> Host<M> for DriverLock<'_, D> {
+impl Host for DriverLock<'_> {
     /// `None` if the standby has ended the loop.
     type Error = Option<DriverError>;
 
-    fn driver(&mut self) -> &mut Driver<M> {
-        self.slot().driver.as_mut().expect("only taken during a job or after the loop").borrow_mut()
+    fn driver(&mut self) -> &mut Driver {
+        self.slot().driver.as_mut().expect("only taken during a job or after the loop")
     }
 
-    fn run(&mut self, mut work: Work<M>) -> Result<Option<Work<M>>, Self::Error> {
+    fn run(&mut self, mut work: Work) -> Result<Option<Work>, Self::Error> {
         self.run_unlocked(|is_overdue| work.run_slice(is_overdue))?;
         Ok(Some(work))
     }
 }
 
-fn run_loop<M: StateMachine>(
-    mut host: DriverLock<'_, impl BorrowMut<Driver<M>>>,
-    has_standby: bool,
-    control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
+fn run_loop(
+    mut host: DriverLock<'_>,
+    control: &mut dyn FnMut(&mut Driver) -> Option<Duration>,
 ) -> Result<(), Option<DriverError>> {
     let (driver, mut rung_at) = (host.driver(), None);
-    driver.replica.enable_external_jobs(true);
+    driver.replica.poll_background_threads();
     // A copy of the endpoint's descriptor, if the driver may run inline.
-    let readiness = driver.inbox.local.as_ref().map(|_| driver.endpoint.fd().try_clone_to_owned());
+    let readiness = driver.local.as_ref().map(|_| driver.endpoint.fd().try_clone_to_owned());
     let readiness = readiness.transpose().map_err(io_error("dup"))?;
     loop {
         let slot = host.slot();
@@ -140,9 +129,7 @@ fn run_loop<M: StateMachine>(
         }
         let Some(sleep_max) = control(driver) else { return Ok(()) };
         driver.poll_reload();
-        if has_standby {
-            driver.defer_short_write();
-        }
+        driver.defer_short_write();
         let sleep_plan = step(&mut host)?;
         if let Some(write) = host.driver().take_short_write() {
             host.run_unlocked(|_| write.run())?;
@@ -150,7 +137,7 @@ fn run_loop<M: StateMachine>(
         }
         let Some((timeout, wake_policy)) = sleep_plan else { continue };
         let driver = host.driver();
-        let (timeout, local) = (timeout.min(sleep_max), &mut driver.inbox.local);
+        let (timeout, local) = (timeout.min(sleep_max), &mut driver.local);
         if local.as_ref().is_some_and(|local| local.transport.was_rung()) {
             rung_at = Some(Instant::now());
         }
@@ -187,7 +174,7 @@ pub(super) fn sleep(readiness: &OwnedFd, timeout: Duration) -> Result<(), Driver
 }
 
 /// Runs a parked driver on this thread. Returns whether the driver's thread can stay parked.
-fn inline_turn<M: StateMachine>(slot: &mut Slot<Driver<M>>) -> bool {
+fn inline_turn(slot: &mut Slot) -> bool {
     let Slot { driver: Some(driver), parked_until: Some(until), inline_failure: None } = slot else {
         return false;
     };
@@ -198,10 +185,10 @@ fn inline_turn<M: StateMachine>(slot: &mut Slot<Driver<M>>) -> bool {
     false
 }
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     /// Makes the driver shareable, and lets client threads run it inline.
-    pub(super) fn share(self) -> Arc<Shared<Self>> {
-        let transport = self.inbox.local.as_ref().map(|local| local.transport.clone());
+    pub(super) fn share(self) -> Arc<Shared> {
+        let transport = self.local.as_ref().map(|local| local.transport.clone());
         let shared = Arc::new(Shared::new(self));
         if let Some(transport) = transport {
             let shared = Arc::clone(&shared);
@@ -230,48 +217,6 @@ impl<M: StateMachine> Driver<M> {
     }
 
     pub(super) fn unpark(&mut self) {
-        self.inbox.local.iter_mut().for_each(|local| local.consumer.unpark());
-    }
-
-    /// Runs until `stop` is set.
-    pub fn run(&mut self, stop: &Arc<AtomicBool>) -> Result<(), DriverError> {
-        self.run_until(stop, Duration::MAX, |_| false)
-    }
-
-    /// Like [`Self::run`], but threads that ring the local transport may run the driver inline.
-    pub fn run_shared(self, stop: &Arc<AtomicBool>) -> Result<Self, DriverError> {
-        let (shared, control) =
-            (self.share(), &mut |_: &mut Self| (!stop.load(Ordering::Relaxed)).then_some(Duration::MAX));
-        let (outcome, driver) =
-            (catch_unwind(AssertUnwindSafe(|| shared.run(false, control))), shared.take());
-        outcome.unwrap_or_else(|panic| resume_unwind(panic)).map(|()| driver)
-    }
-
-    /// Runs until `is_drained` returns true or `abort` is set, for at most a second.
-    pub fn serve_until(
-        &mut self,
-        is_drained: impl Fn() -> bool,
-        abort: &AtomicBool,
-    ) -> Result<(), DriverError> {
-        let start = Instant::now();
-        self.run_until(abort, POLL_INTERVAL, |_| is_drained() || start.elapsed() >= DRAIN_TIMEOUT)
-    }
-
-    /// Transfers leadership, unless `abort` is set, and closes the log.
-    pub fn shut_down(&mut self, abort: &AtomicBool) -> Result<(), DriverError> {
-        let mut shutdown = Shutdown::new(self);
-        self.run_until(abort, POLL_INTERVAL, |driver| shutdown.poll(driver))?;
-        self.close()
-    }
-
-    fn run_until(
-        &mut self,
-        stop: &AtomicBool,
-        sleep_max: Duration,
-        mut is_done: impl FnMut(&mut Self) -> bool,
-    ) -> Result<(), DriverError> {
-        Shared::new(self).run(false, &mut |driver| {
-            (!stop.load(Ordering::Relaxed) && !is_done(driver)).then_some(sleep_max)
-        })
+        self.local.iter_mut().for_each(|local| local.consumer.unpark());
     }
 }

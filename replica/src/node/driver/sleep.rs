@@ -39,7 +39,7 @@ pub(super) struct SleepPlanner {
 }
 
 impl SleepPlanner {
-    pub fn new(log_slots: u32) -> Self {
+    pub(crate) fn new(log_slots: u32) -> Self {
         Self { log_slots: log_slots.into(), idle_polls: 0 }
     }
 
@@ -54,7 +54,7 @@ impl SleepPlanner {
 
     /// Returns the sleep after a step with this many `events`, or `None` if the next step is due. `retry_at` is the next timer of
     /// the local calls.
-    pub fn plan(
+    pub(crate) fn plan(
         &mut self,
         endpoint: &Endpoint,
         replica: &Replica<impl StateMachine>,

@@ -6,25 +6,24 @@ use electrode::WakePolicy;
 
 use super::work::{Host, Work};
 use super::{Driver, DriverError, step};
-use crate::machine::StateMachine;
 
 /// The running job (a run of state machine calls), and the virtual time at which it ends.
-pub(super) type RunningJob<M> = Option<(Work<M>, u64)>;
+pub(super) type RunningJob = Option<(Work, u64)>;
 
-struct SlowHost<'a, M> {
-    driver: &'a mut Driver<M>,
+struct SlowHost<'a> {
+    driver: &'a mut Driver,
     calls: u32,
     job_ns: u64,
 }
 
-impl<M: StateMachine> Host<M> for SlowHost<'_, M> {
+impl Host for SlowHost<'_> {
     type Error = DriverError;
 
-    fn driver(&mut self) -> &mut Driver<M> {
+    fn driver(&mut self) -> &mut Driver {
         self.driver
     }
 
-    fn run(&mut self, mut work: Work<M>) -> Result<Option<Work<M>>, DriverError> {
+    fn run(&mut self, mut work: Work) -> Result<Option<Work>, DriverError> {
         let mut calls = 0..self.calls;
         work.job.run(&mut || calls.next().is_some());
         if self.job_ns == 0 {
@@ -35,10 +34,10 @@ impl<M: StateMachine> Host<M> for SlowHost<'_, M> {
     }
 }
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     /// Like [`Self::step`], but a job that starts now makes at most `calls` calls and takes `job_ns`. The replica must
     /// leave its jobs to the driver.
-    pub fn step_slowly(
+    pub(crate) fn step_slowly(
         &mut self,
         calls: u32,
         job_ns: u64,

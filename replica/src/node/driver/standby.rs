@@ -14,7 +14,6 @@ use std::time::Duration;
 use super::run::{Outcome, Shared, sleep};
 use super::{Driver, DriverError, io_error};
 use crate::client::queue::set_owner_thread;
-use crate::machine::StateMachine;
 use crate::node::app_thread::AppThread;
 use crate::node::clock::Clock;
 
@@ -24,14 +23,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(25);
 
 /// The result of the event loop, with the driver that ran it.
-pub(crate) struct LoopExit<M> {
-    pub driver: Driver<M>,
+pub(crate) struct LoopExit {
+    pub driver: Driver,
     pub outcome: Outcome,
     /// The loop's thread, which may still be in a job.
     pub(in crate::node) thread: Option<AppThread<Result<(), DriverError>>>,
 }
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     /// Runs the event loop on a new thread, with the calling thread as its standby. Returns `None` as soon as
     /// `should_abandon` returns true; the driver is then released in the background when the loop ends.
     pub(crate) fn run_with_standby(
@@ -39,7 +38,7 @@ impl<M: StateMachine> Driver<M> {
         clock: &dyn Clock,
         control: impl Fn(&mut Self) -> Option<Duration> + Clone + Send + 'static,
         should_abandon: &mut dyn FnMut() -> bool,
-    ) -> Option<LoopExit<M>> {
+    ) -> Option<LoopExit> {
         let config = self.replica.config();
         let name = format!("electrode-node-{}", config.me);
         let interval = Duration::from_nanos(config.heartbeat_ns / 2).clamp(POLL_INTERVAL, CHECK_INTERVAL_MAX);
@@ -48,7 +47,7 @@ impl<M: StateMachine> Driver<M> {
         let (loop_shared, mut loop_control) = (Arc::clone(&shared), control.clone());
         let run = move || {
             set_owner_thread(standby);
-            loop_shared.run(true, &mut loop_control)
+            loop_shared.run(&mut loop_control)
         };
         let (readiness, mut thread) = match readiness.and_then(|fd| Ok((fd, AppThread::spawn(name, run)?))) {
             Ok(started) => started,
@@ -92,7 +91,7 @@ impl<M: StateMachine> Driver<M> {
         control: &mut dyn FnMut(&mut Self) -> Option<Duration>,
     ) -> Result<Option<Duration>, DriverError> {
         // Consumes a late doorbell signal, which would keep the descriptor readable.
-        self.inbox.local.iter_mut().for_each(|local| _ = local.consumer.park());
+        self.local.iter_mut().for_each(|local| _ = local.consumer.park());
         self.unpark();
         self.persistence.defers_short_write = false;
         self.endpoint.wake_up();
@@ -105,12 +104,12 @@ impl<M: StateMachine> Driver<M> {
 }
 
 /// Runs the event loop until `job` ends. Returns the driver and the outcome if the loop stops first.
-fn drive_during_job<M: StateMachine>(
-    shared: &Shared<Driver<M>>,
+fn drive_during_job(
+    shared: &Shared,
     job: u64,
     readiness: &OwnedFd,
-    control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
-) -> Option<(Driver<M>, Outcome)> {
+    control: &mut dyn FnMut(&mut Driver) -> Option<Duration>,
+) -> Option<(Driver, Outcome)> {
     shared.overdue_job.store(job, Ordering::Relaxed);
     let is_running = || shared.running_job.load(Ordering::Relaxed) == job;
     // Use `try_lock`, because after the job the driver's thread may sleep while it holds the lock.

@@ -10,32 +10,36 @@ use crate::ambient;
 use crate::client::node_status::{AckStatus, GroupStatus, Node, NodeStatus};
 use crate::client::status_report::StatusReport;
 use crate::core::stages::Stages;
-use crate::machine::StateMachine;
-use crate::node::metrics::{Details, GroupDetails, Metrics, VolumeDetails};
+use crate::core::status::RoleName;
+use crate::node::metrics::{MemberSample, Sample, VolumeSample};
 use crate::storage::VolumeReport;
 use crate::util::lock;
 use crate::wire::progress::ProgressQuery;
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     pub(super) fn serve_status_requests(&mut self) -> Result<(), DriverError> {
         while let Some(StatusRequest { from, nonce, bytes_max }) = self.inbox.status_requests.pop_front() {
             let bytes_max = bytes_max.min(self.replica.config().payload_bytes_max);
             let unacked = self.unacked_ops(nonce);
-            let mut report = StatusReport::new(self.status()?, self.ack_status());
-            report.group = self.group_status();
-            report.volume = self.volume_fault();
+            let mut report = self.report()?;
             report.unacked = unacked;
-            report.removed = self.replica.addresses().removed().mask();
-            report.reached =
-                self.reachability.as_ref().map(|paths| paths.reached(self.timer.start_ns).mask());
-            report.unreached = self.unreached_voters().mask();
-            report.application = self.replica.application().map(String::from);
-            report.unwritable = self.volume_failure().is_some();
             if let Some(reply) = report.into_reply(nonce, bytes_max) {
                 self.endpoint.send_message(from, &reply)?;
             }
         }
         Ok(())
+    }
+
+    fn report(&self) -> Result<StatusReport, DriverError> {
+        let mut report = StatusReport::new(self.status()?, self.ack_status());
+        report.group = self.group_status();
+        report.volume = self.volume_fault();
+        report.removed = self.replica.addresses().removed().mask();
+        report.reached = Some(self.reachability.reached(self.timer.start_ns).mask());
+        report.unreached = self.unreached_voters().mask();
+        report.application = self.replica.application().map(String::from);
+        report.unwritable = self.volume_failure().is_some();
+        Ok(report)
     }
 
     /// Returns how many ops each lagging voter has not acknowledged, if this is the leader and the request asks for that.
@@ -76,10 +80,8 @@ impl<M: StateMachine> Driver<M> {
             incarnation: self.replica.config().incarnation,
             keys: self.reloader.key_ids(),
             leaving: *lock(&self.leaving),
-            // Whether this replica has lost contact with the leader.
             cut_off: self.replica.is_cut_off(),
-            // The peers behind a path MTU black hole.
-            narrow: self.inbox.path_mtu.black_holes().iter().collect(),
+            black_holes: self.inbox.path_mtu.black_holes().iter().collect(),
             reloads: self.reloader.status(self.endpoint.now_ns()),
             syscalls: counters.syscalls + self.cpu_yields,
             ..counters
@@ -88,6 +90,9 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn unready_reason(&self) -> Option<String> {
+        if self.replica.is_cut_off() && self.replica.status().role == RoleName::Follower {
+            return Some("no contact with the leader".into());
+        }
         if let failure @ Some(_) = self.volume_failure() {
             return failure;
         }
@@ -104,48 +109,37 @@ impl<M: StateMachine> Driver<M> {
     }
 
     pub(super) fn serve_monitor(&mut self) -> Result<(), DriverError> {
-        if self.monitor.take_request() {
-            self.count_acks();
-            let members = || (0..self.endpoint.members().len() as u8).map(ReplicaId);
+        if !self.monitor.take_request() {
+            return Ok(());
+        }
+        self.count_acks();
+        let member_sample = |member| {
+            let is_unreachable = self.replica.is_unreachable(member);
             // An unreachable learner may have been retired, and must not raise an alert.
-            let is_reported =
-                |member| self.replica.voters().has(member) || !self.replica.is_unreachable(member);
-            let metrics = Metrics {
-                status: self.status()?,
-                stages: Stages {
-                    sent: self.timer.sent,
-                    applied: self.timer.applied,
-                    ..*self.replica.latencies()
-                },
-                machine: self.replica.machine_load(),
-                answers: *self.replica.reply_counters(),
-                lag_ops: members()
-                    .map(|member| self.replica.lag_ops(member).filter(|_| is_reported(member)))
-                    .collect(),
-                // Whether each member is unreachable.
-                silent: members()
-                    .map(|member| self.replica.is_unreachable(member) && is_reported(member))
-                    .collect(),
-            };
-            let volume = self.volume.as_ref().map(|watch| VolumeDetails {
-                is_writable: watch.faults.failure.is_none(),
+            match is_unreachable && !self.replica.voters().has(member) {
+                true => MemberSample::default(),
+                false => MemberSample { lag_ops: self.replica.lag_ops(member), is_unreachable },
+            }
+        };
+        self.monitor.publish(Sample {
+            report: self.report()?,
+            stages: Stages {
+                sent: self.timer.sent,
+                applied: self.timer.applied,
+                ..*self.replica.latencies()
+            },
+            replies: *self.replica.reply_counters(),
+            machine: self.replica.machine_load(),
+            members: (0..self.endpoint.members().len() as u8).map(ReplicaId).map(member_sample).collect(),
+            voters: self.replica.voters().size() as u64,
+            has_quorum: self.replica.has_quorum(),
+            leader_failures: self.replica.leader_failures(),
+            unready_reason: self.unready_reason(),
+            volume: self.volume.as_ref().map(|watch| VolumeSample {
                 is_low: watch.is_low(),
                 report: VolumeReport { volatile: watch.faults.volatile, ..watch.report.clone() },
-            });
-            let group = GroupDetails {
-                status: self.group_status(),
-                voters: self.replica.voters().size() as u64,
-                has_quorum: self.replica.has_quorum(),
-                leader_failures: self.replica.leader_failures(),
-            };
-            let details = Details {
-                acks: self.ack_status(),
-                unready_reason: self.unready_reason(),
-                volume,
-                group: Some(group),
-            };
-            self.monitor.publish(metrics, details);
-        }
+            }),
+        });
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct LocalState<'a> {
 
 impl<'a> LocalState<'a> {
     /// Returns the application's state machine, or the state inside its adapter.
-    pub fn downcast<S: 'static>(self) -> Result<&'a S, Reason> {
+    pub(crate) fn downcast<S: 'static>(self) -> Result<&'a S, Reason> {
         let machine: &dyn Any = self.machine;
         let unboxed = machine.downcast_ref::<Box<dyn StateMachine>>().map(|inner| &**inner as &dyn Any);
         let mut candidates = [unboxed, Some(machine), self.machine.app_state()].into_iter().flatten();
@@ -44,26 +44,26 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    pub fn add(&mut self, task: Task, call: MachineCall) {
+    pub(crate) fn add(&mut self, task: Task, call: MachineCall) {
         self.new.push((task, call));
     }
 
     /// Takes back the tasks that have run and are still pending.
-    pub fn requeue(&mut self, tasks: &mut Vec<(Task, MachineCall)>) {
+    pub(crate) fn requeue(&mut self, tasks: &mut Vec<(Task, MachineCall)>) {
         self.waiting.append(tasks);
     }
 
     /// Decides whether the next slice runs tasks rather than a job of the replica.
-    pub fn take_turn(&mut self, state: (OpNumber, bool), has_job: bool) -> bool {
+    pub(crate) fn take_turn(&mut self, state: (OpNumber, bool), has_job: bool) -> bool {
         self.ran_last = self.are_due(state) && !(self.ran_last && has_job);
         self.ran_last
     }
 
-    pub fn are_due(&self, state: (OpNumber, bool)) -> bool {
+    pub(crate) fn are_due(&self, state: (OpNumber, bool)) -> bool {
         !self.new.is_empty() || (!self.waiting.is_empty() && self.seen != state)
     }
 
-    pub fn take_due(&mut self, state: (OpNumber, bool)) -> Vec<(Task, MachineCall)> {
+    pub(crate) fn take_due(&mut self, state: (OpNumber, bool)) -> Vec<(Task, MachineCall)> {
         self.added += self.new.len();
         if std::mem::replace(&mut self.seen, state) == state && 2 * self.added < self.waiting.len() {
             return std::mem::take(&mut self.new);

@@ -18,7 +18,12 @@ pub(super) struct StepTimer {
 
 impl StepTimer {
     /// Records the latencies of the current step. Call this after its packets were sent.
-    pub fn on_flush(&mut self, endpoint: &Endpoint, replica: &Replica<impl StateMachine>, has_sent: bool) {
+    pub(crate) fn on_flush(
+        &mut self,
+        endpoint: &Endpoint,
+        replica: &Replica<impl StateMachine>,
+        has_sent: bool,
+    ) {
         let has_applied = std::mem::replace(&mut self.applied_op, replica.applied()) < replica.applied();
         if !replica.is_leading() || !(has_sent || has_applied) {
             return;

@@ -52,7 +52,7 @@ impl VolumeFaults {
         ]
     }
 
-    pub fn summary(&self) -> Option<String> {
+    pub(crate) fn summary(&self) -> Option<String> {
         self.describe().into_iter().flatten().next().map(|fault| format!("the data directory {fault}"))
     }
 }
@@ -80,6 +80,36 @@ pub(super) struct VolumeWatch {
 }
 
 impl VolumeWatch {
+    /// `kernel_log_bytes` is how much the kernel can acknowledge before this process has written it.
+    pub(crate) fn new(
+        files: Arc<RestoringFiles>,
+        space: Option<LogSpace>,
+        kernel_log_bytes: u64,
+        replica: &mut Replica<impl StateMachine>,
+    ) -> Self {
+        files.create_ballast();
+        let room = space.as_ref().map_or_else(Room::default, |space| {
+            space.hold(kernel_log_bytes);
+            replica.set_log_claim(Arc::new(space.clone()));
+            Room::new(space.unit_bytes(), replica.config().second_ns())
+        });
+        Self {
+            files,
+            space,
+            running: None,
+            started_at: None,
+            slow_probes: 0,
+            room,
+            logged_bytes: 0,
+            snapshot_op: OpNumber(0),
+            counts_obsolete_files: false,
+            needed_bytes: METADATA_BYTES,
+            is_refusing: false,
+            report: VolumeReport::default(),
+            faults: VolumeFaults::default(),
+        }
+    }
+
     fn start_probe(&mut self, now: u64, state_dirs: Option<Arc<Directories>>) {
         let ((sender, result), files, space) = (channel(), Arc::clone(&self.files), self.space.clone());
         let thread = thread::Builder::new().name("volume-probe".into());
@@ -101,7 +131,7 @@ impl VolumeWatch {
     }
 
     /// Whether the volume reports little space, or has turned out to have little.
-    pub fn is_low(&self) -> bool {
+    pub(crate) fn is_low(&self) -> bool {
         self.faults.is_low || self.room.has_overflowed || self.is_log_low()
     }
 
@@ -243,34 +273,7 @@ impl Drop for VolumeWatch {
     }
 }
 
-impl<M: StateMachine> Driver<M> {
-    /// `kernel_log_bytes` is how much the kernel can acknowledge before this process has written it.
-    pub(in crate::node) fn watch_volume(&mut self, files: Arc<RestoringFiles>, kernel_log_bytes: u64) {
-        files.create_ballast();
-        let space = self.persistence.storage.log_space();
-        let room = space.as_ref().map_or_else(Room::default, |space| {
-            space.hold(kernel_log_bytes);
-            self.replica.set_log_claim(Arc::new(space.clone()));
-            Room::new(space.unit_bytes(), self.replica.config().second_ns())
-        });
-        self.volume = Some(Box::new(VolumeWatch {
-            files,
-            space,
-            running: None,
-            started_at: None,
-            slow_probes: 0,
-            room,
-            logged_bytes: 0,
-            snapshot_op: OpNumber(0),
-            counts_obsolete_files: false,
-            needed_bytes: METADATA_BYTES,
-            is_refusing: false,
-            report: VolumeReport::default(),
-            faults: VolumeFaults::default(),
-        }));
-        self.poll_log_space();
-    }
-
+impl Driver {
     /// Reacts to a log that runs out of space, without waiting for the next probe (D28).
     pub(super) fn poll_log_space(&mut self) {
         let Some(VolumeWatch { space: Some(space), room, report, .. }) = self.volume.as_deref_mut() else {
@@ -287,23 +290,21 @@ impl<M: StateMachine> Driver<M> {
 
     pub(super) fn poll_volume(&mut self) {
         self.poll_log_space();
-        let Self { volume: Some(watch), replica, inbox, timer, bugs, persistence, .. } = self else { return };
-        watch.poll_snapshot(timer.start_ns, replica, persistence, &mut inbox.events);
+        let Self { volume: Some(watch), replica, inbox, events, timer, bugs, persistence, .. } = self else {
+            return;
+        };
+        watch.poll_snapshot(timer.start_ns, replica, persistence, events);
         let (now, config) = (timer.start_ns, replica.config());
         let is_urgent = watch.room.is_outdated_by(replica.logged_bytes() - watch.logged_bytes)
             || inbox.status_requests.iter().any(|request| ProgressQuery::from_nonce(request.nonce).is_some());
         let interval = config.second_ns() / if is_urgent { URGENT_PROBES } else { 1 };
         let waited = watch.started_at.map_or(u64::MAX, |at| now.saturating_sub(at));
-        if watch.running.is_none() && waited >= interval && !bugs.has(PlantedBug::DeletedFilesNotRestored)
-        {
+        if watch.running.is_none() && waited >= interval && !bugs.has(PlantedBug::DeletedFilesNotRestored) {
             watch.logged_bytes = replica.logged_bytes();
             watch.counts_obsolete_files = persistence.storage.has_obsolete_files();
             watch.start_probe(
                 now,
-                persistence
-                    .state_dirs
-                    .clone()
-                    .filter(|_| !bugs.has(PlantedBug::AckDespiteMissingStateFiles)),
+                persistence.state_dirs.clone().filter(|_| !bugs.has(PlantedBug::AckDespiteMissingStateFiles)),
             );
         }
         let Some((result, _)) = &watch.running else { return };
@@ -318,14 +319,14 @@ impl<M: StateMachine> Driver<M> {
                 watch.manage_space(now, &report, replica, persistence);
                 let was_refusing = std::mem::replace(&mut watch.is_refusing, replica.refuses_new_data());
                 if was_refusing && !watch.is_refusing && replica.is_leading() {
-                    inbox.events.info("a quorum of voters has room again, so new data is accepted");
+                    events.info("a quorum of voters has room again, so new data is accepted");
                 }
             }
             if !report.restored.is_empty() || watch.faults.failure.is_some() && report.failure.is_none() {
                 // An acknowledgement may have been withheld meanwhile.
                 replica.repeat_ack();
             }
-            watch.on_report(report, keeps_log, &mut inbox.events);
+            watch.on_report(report, keeps_log, events);
         } else if watch.faults.failure.is_none() {
             let has_hung = watch.started_at.is_some_and(|at| now >= at + HUNG_SECONDS * config.second_ns());
             let failure = match watch.files.has_unlinked_files() {
@@ -333,10 +334,7 @@ impl<M: StateMachine> Driver<M> {
                 false if has_hung => format!("a sync has hung for {HUNG_SECONDS} s"),
                 false => return,
             };
-            watch.set_faults(
-                VolumeFaults { failure: Some(failure), ..watch.faults.clone() },
-                &mut inbox.events,
-            );
+            watch.set_faults(VolumeFaults { failure: Some(failure), ..watch.faults.clone() }, events);
         }
     }
 

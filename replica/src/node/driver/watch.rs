@@ -103,7 +103,7 @@ pub(crate) struct StatusPublisher {
 }
 
 impl StatusPublisher {
-    pub fn new(id: u8) -> (Self, Arc<watch::Sender<Status>>, Watch) {
+    pub(crate) fn new(id: u8) -> (Self, Arc<watch::Sender<Status>>, Watch) {
         let published @ (view, role, quorum, protocol_version, volumes_full) =
             (0, Role::Forming, false, 1, false);
         let first = Status {
@@ -131,7 +131,7 @@ impl StatusPublisher {
         )
     }
 
-    pub fn publish(&mut self, replica: &Replica<impl StateMachine>) {
+    pub(crate) fn publish(&mut self, replica: &Replica<impl StateMachine>) {
         self.applied.store(replica.applied().0, Ordering::Relaxed);
         let current = (
             replica.view().0,

@@ -22,36 +22,36 @@ const CALLS_PER_CHECK: u32 = 16;
 const JOBS_MAX: usize = 3;
 
 /// Provides access to a driver and runs its application work: directly, with the driver unlocked, or in simulated time.
-pub(super) trait Host<M> {
+pub(super) trait Host {
     type Error: From<DriverError>;
 
-    fn driver(&mut self) -> &mut Driver<M>;
+    fn driver(&mut self) -> &mut Driver;
 
     /// Runs `work` for one time slice and returns it. Returns `None` if the work is still running when this call returns.
-    fn run(&mut self, work: Work<M>) -> Result<Option<Work<M>>, Self::Error>;
+    fn run(&mut self, work: Work) -> Result<Option<Work>, Self::Error>;
 }
 
-impl<M: StateMachine> Host<M> for Driver<M> {
+impl Host for Driver {
     type Error = DriverError;
 
     fn driver(&mut self) -> &mut Self {
         self
     }
 
-    fn run(&mut self, mut work: Work<M>) -> Result<Option<Work<M>>, DriverError> {
+    fn run(&mut self, mut work: Work) -> Result<Option<Work>, DriverError> {
         work.run_slice(&|| false);
         Ok(Some(work))
     }
 }
 
 /// Runs pending work for one time slice. Returns whether the work used up the slice.
-pub(super) fn run_work<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<bool, H::Error> {
+pub(super) fn run_work<H: Host>(host: &mut H) -> Result<bool, H::Error> {
     let Some(work) = host.driver().start_work() else { return Ok(false) };
     Ok(host.run(work)?.is_some_and(|work| host.driver().finish_work(work)))
 }
 
 /// Runs the pending work, executes the replica's actions and sends.
-pub(super) fn work_and_send<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<(), H::Error> {
+pub(super) fn work_and_send<H: Host>(host: &mut H) -> Result<(), H::Error> {
     let driver = host.driver();
     if driver.waits_for_syncs() && driver.has_work() {
         // Start disk writes and send packets first, so that they overlap with applying ops.
@@ -69,8 +69,8 @@ pub(super) fn work_and_send<M: StateMachine, H: Host<M>>(host: &mut H) -> Result
 }
 
 /// A job of the replica, or tasks that borrow its state.
-pub(super) struct Work<M> {
-    pub job: Box<Job<M>>,
+pub(super) struct Work {
+    pub job: Box<Job<Box<dyn StateMachine>>>,
     tasks: Vec<(Task, MachineCall)>,
     is_loaded: bool,
     started_ns: u64,
@@ -80,10 +80,10 @@ pub(super) struct Work<M> {
     outcome: std::thread::Result<()>,
 }
 
-impl<M: StateMachine> Work<M> {
+impl Work {
     /// Runs the work for one time slice, and makes at least one call.
     #[inline(never)]
-    pub fn run_slice(&mut self, is_overdue: &dyn Fn() -> bool) {
+    pub(crate) fn run_slice(&mut self, is_overdue: &dyn Fn() -> bool) {
         let Self { job, tasks, is_loaded, cpu_yield, slice, .. } = self;
         let (mut calls, mut is_expired, start) = (0u32, false, ambient::now());
         let mut may_continue = || {
@@ -108,7 +108,7 @@ impl<M: StateMachine> Work<M> {
     }
 }
 
-impl<M: StateMachine> Driver<M> {
+impl Driver {
     pub(crate) fn add_task(&mut self, task: Task, call: MachineCall) {
         self.tasks.add(task, call);
     }
@@ -126,7 +126,7 @@ impl<M: StateMachine> Driver<M> {
             || (self.tasks.are_due(self.local_progress()) && !self.replica.is_job_running())
     }
 
-    pub(super) fn start_work(&mut self) -> Option<Work<M>> {
+    pub(super) fn start_work(&mut self) -> Option<Work> {
         if !self.has_work() {
             return None;
         }
@@ -145,7 +145,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Returns whether the work has used up its slice. Resumes a panic of the application.
-    pub(super) fn finish_work(&mut self, mut work: Work<M>) -> bool {
+    pub(super) fn finish_work(&mut self, mut work: Work) -> bool {
         let now = self.endpoint.now_ns();
         let was_slow = Duration::from_nanos(now - work.started_ns) >= work.slice;
         if was_slow {

@@ -1,10 +1,10 @@
 //! Chooses between OpenMetrics and Prometheus's text format, by the `Accept` header of a scrape.
 
-pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Returns the content type and the body for a request. `page` is OpenMetrics text.
-pub fn negotiate(page: String, accept: &str) -> (&'static str, String) {
+pub(crate) fn negotiate(page: String, accept: &str) -> (&'static str, String) {
     // A wildcard does not ask for OpenMetrics, because clients that send only that mostly expect the older format.
     let wanted = quality(accept, &["application/openmetrics-text"]);
     match wanted > 0.0 && wanted >= quality(accept, &["text/plain", "text/*", "*/*"]) {

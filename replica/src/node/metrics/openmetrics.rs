@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use super::{Details, GroupDetails, Metrics, VolumeDetails};
-use crate::client::node_status::{AckMode, AckStatus};
+use super::{Sample, VolumeSample};
+use crate::client::node_status::{AckMode, AckStatus, NodeStatus};
 use crate::core::MachineCall;
 use crate::core::reply_counters::Outcome;
 use crate::core::stages::Histogram;
@@ -65,38 +65,23 @@ fn outcome_label(outcome: Outcome) -> &'static str {
     }
 }
 
-impl Metrics {
-    /// Renders the metrics as OpenMetrics text. [`Probes::metrics`](crate::Probes::metrics) also shows how the member acknowledges.
-    ///
-    /// Each metric has a `# HELP` line. The label `event` of `electrode_events_total` has these values:
-    ///
-    /// | `event` | counts |
-    /// |---|---|
-    /// | `view_change` | view changes |
-    /// | `step_down` | times that this replica stepped down as leader without being asked to |
-    /// | `recovery` | completed recoveries of this replica |
-    /// | `catch_up` | snapshots installed because the leader had compacted the ops that this replica lacked |
-    /// | `resend` | batches sent again after a timeout |
-    /// | `repair` | batches sent to one follower that has lost them or lags |
-    /// | `snapshot_refused` | snapshots that could not be used, and were fetched again |
-    /// | `op_applied` | applied ops |
-    /// | `request_repeated` | clients' retries of a request that is still in flight |
-    /// | `answer_repeated` | clients' retries of a request that has completed |
-    /// | `read_by_lease` | reads that the leader served under its lease |
-    /// | `read_by_tails` | follower reads |
-    pub fn to_openmetrics(&self) -> String {
-        self.render(&Details::default())
+impl Sample {
+    pub(crate) fn to_openmetrics(&self) -> String {
+        let mut page = Page::default();
+        self.render_replica(&mut page);
+        self.render_group(&mut page);
+        self.render_storage(&mut page);
+        self.render_machine(&mut page);
+        self.render_requests(&mut page);
+        self.render_members(&mut page);
+        self.render_packets(&mut page);
+        page.text + "# EOF\n"
     }
 
-    pub(super) fn render(&self, details: &Details) -> String {
-        let Self { status, stages, answers: responses, lag_ops, silent: unreachable, machine } = self;
-        let (mut page, replica, node) = (Page::default(), &status.replica, &status.node);
+    fn render_replica(&self, page: &mut Page) {
+        let NodeStatus { replica, node } = &self.report.status;
         page.gauge("leads", "1 if this replica is the leader", replica.role == RoleName::Leader);
-        page.gauge(
-            "ready",
-            "1 if the group can rely on this replica",
-            self.is_ready() && details.unready_reason.is_none(),
-        );
+        page.gauge("ready", "1 if the group can rely on this replica", self.is_ready());
         page.gauge("view", "Current view number, which increases with each leader change", replica.view.0);
         page.gauge("log_last_op", "Last op in the log", replica.last_op.0);
         page.gauge("committed_op", "Last op known to be committed", replica.commit.0);
@@ -118,37 +103,34 @@ impl Metrics {
         page.gauge("diverged", "1 if this replica's state has diverged", replica.diverged.is_some());
         let help = "1 if acknowledgements and quorum counting are offloaded to the kernel";
         page.gauge("fast_path", help, node.has_programs() && node.bypassed.is_none());
-        page.gauge("votes", "1 if this replica is a voter, 0 if it is a learner", !replica.observes);
-        if let Some(GroupDetails { status, voters, has_quorum, leader_failures }) = &details.group {
-            page.gauge("voters", "Number of voters in the group", *voters);
-            page.gauge(
-                "quorum",
-                "1 if this replica leads and hears a quorum, or hears its leader",
-                *has_quorum,
-            );
-            let is_needed = status.recovery.is_some_and(|pending| pending != PendingRecovery::Automatic);
-            page.gauge(
-                "needs_recovery",
-                "1 if too few logs are intact, so that the group waits for the operator",
-                is_needed,
-            );
-            if let Some(seconds) = status.auto_recovered_s {
-                page.gauge(
-                    "auto_recovery_age_seconds",
-                    "Time since the group recovered automatically",
-                    seconds,
-                );
-            }
-            let help = "Number of members that have another cluster ID or a conflicting history";
-            page.gauge("conflicting_members", help, status.conflicts.len() as u64);
-            page.family(
-                "counter",
-                "leader_failures",
-                "Views left because the leader failed or lost its quorum",
-            )
-            .sample("", *leader_failures);
+        page.gauge("votes", "1 if this replica is a voter, 0 if it is a learner", !replica.is_learner);
+    }
+
+    fn render_group(&self, page: &mut Page) {
+        let status = &self.report.group;
+        page.gauge("voters", "Number of voters in the group", self.voters);
+        page.gauge(
+            "quorum",
+            "1 if this replica leads and hears a quorum, or hears its leader",
+            self.has_quorum,
+        );
+        let is_needed = status.recovery.is_some_and(|pending| pending != PendingRecovery::Automatic);
+        page.gauge(
+            "needs_recovery",
+            "1 if too few logs are intact, so that the group waits for the operator",
+            is_needed,
+        );
+        if let Some(seconds) = status.auto_recovered_s {
+            page.gauge("auto_recovery_age_seconds", "Time since the group recovered automatically", seconds);
         }
-        if let Some(AckStatus { acks, unsynced_ms, .. }) = details.acks {
+        let help = "Number of members that have another cluster ID or a conflicting history";
+        page.gauge("conflicting_members", help, status.conflicts.len() as u64);
+        page.family("counter", "leader_failures", "Views left because the leader failed or lost its quorum")
+            .sample("", self.leader_failures);
+    }
+
+    fn render_storage(&self, page: &mut Page) {
+        if let Some(AckStatus { acks, unsynced_ms, .. }) = self.report.ack_status() {
             let help = "1 if this replica acknowledges writes after its sync, 0 if it acknowledges early";
             page.gauge("acks_after_sync", help, acks == AckMode::AfterSync);
             page.family(
@@ -158,11 +140,11 @@ impl Metrics {
             )
             .seconds(unsynced_ms * 1_000_000);
         }
-        if let Some(VolumeDetails { is_writable, is_low, report }) = &details.volume {
+        if let Some(VolumeSample { is_low, report }) = &self.volume {
             page.gauge(
                 "volume_writable",
                 "1 if the replica can write and sync its data directory",
-                *is_writable,
+                !self.report.unwritable,
             );
             page.gauge(
                 "volume_persistent",
@@ -180,11 +162,14 @@ impl Metrics {
             page.family("gauge", "volume_sync_seconds", "Duration of the last trial write and its sync")
                 .seconds(report.sync_time.as_nanos() as u64);
         }
-        if let Some(Transfer { bytes, of_bytes: total_bytes }) = replica.transfer {
+        if let Some(Transfer { bytes, of_bytes: total_bytes }) = self.report.status.replica.transfer {
             page.gauge("transfer_bytes", "Bytes received in the current state transfer", bytes);
             page.gauge("transfer_of_bytes", "Total bytes of the current state transfer", total_bytes);
         }
+    }
 
+    fn render_machine(&self, page: &mut Page) {
+        let machine = &self.machine;
         page.gauge(
             "machine_hung",
             "1 if a call of the state machine has run for ten leader timeouts",
@@ -198,9 +183,12 @@ impl Metrics {
             "State machine calls that took longer than a leader timeout",
         )
         .samples("call", MachineCall::ALL.into_iter().zip(machine.slow_calls));
+    }
 
+    fn render_requests(&self, page: &mut Page) {
+        let (replica, stages) = (&self.report.status.replica, &self.stages);
         page.family("counter", "requests", "Client requests by kind and outcome");
-        for (request_kind, outcome, count) in responses.iter() {
+        for (request_kind, outcome, count) in self.replies.iter() {
             let kind = if request_kind == RequestKind::Read { "read" } else { "write" };
             page.sample(&format!("{{kind=\"{kind}\",outcome=\"{}\"}}", outcome_label(outcome)), count);
         }
@@ -216,8 +204,7 @@ impl Metrics {
             ("request_repeated", replica.counters.requests_in_flight),
             ("answer_repeated", replica.counters.requests_cached),
             ("read_by_lease", replica.counters.reads_by_lease),
-            // Quorum reads, in which a follower asks a majority for their last op.
-            ("read_by_tails", replica.counters.reads_by_tails),
+            ("read_by_tails", replica.counters.quorum_reads),
         ];
         page.family("counter", "events", "Replica events by type").samples("event", events);
         page.family("histogram", "batch_seconds", "Batch latency at the leader, by stage");
@@ -225,17 +212,23 @@ impl Metrics {
         page.histogram("sent", &stages.sent);
         page.histogram("committed", &stages.committed);
         page.histogram("applied", &stages.applied);
+    }
 
+    fn render_members(&self, page: &mut Page) {
+        let members = || self.members.iter().enumerate();
         page.family("gauge", "member_lag_ops", "Replication lag of a follower in ops, as seen by the leader")
-            .samples("member", lag_ops.iter().enumerate().filter_map(|(id, lag)| Some((id, (*lag)?))));
+            .samples("member", members().filter_map(|(id, member)| Some((id, member.lag_ops?))));
         page.family("gauge", "member_silent", "1 if the member does not respond to this replica")
-            .samples("member", unreachable.iter().copied().map(u64::from).enumerate());
-        // `narrow` lists the peers behind a path MTU black hole.
-        let black_holes =
-            (0..unreachable.len()).map(|id| node.narrow.iter().any(|member| member.index() == id));
+            .samples("member", members().map(|(id, member)| (id, member.is_unreachable.into())));
+        let is_black_hole =
+            |id| self.report.status.node.black_holes.iter().any(|member| member.index() == id);
         let help = "1 if only large packets to the member are lost (path MTU black hole)";
-        page.family("gauge", "member_narrow", help).samples("member", black_holes.map(u64::from).enumerate());
+        page.family("gauge", "member_narrow", help)
+            .samples("member", members().map(|(id, _)| (id, is_black_hole(id).into())));
+    }
 
+    fn render_packets(&self, page: &mut Page) {
+        let node = &self.report.status.node;
         page.family("counter", "kernel_packets", "Packets handled by the kernel programs, by verdict")
             .samples("verdict", node.verdicts.clone());
         // An alert needs the zero before the first drop.
@@ -246,6 +239,5 @@ impl Metrics {
         page.family("counter", "endpoint", "User-space packet counters").samples("what", endpoint);
         page.family("counter", "system_calls", "System calls to send, receive and wait")
             .sample("", node.syscalls);
-        page.text + "# EOF\n"
     }
 }

@@ -12,7 +12,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::core::MachineCall;
-use crate::machine::{Image, StateMachine, panic_message};
+use crate::machine::{Image, panic_message};
 use crate::machine_id;
 use crate::node::driver::Driver;
 use crate::platform::lower_thread_priority;
@@ -47,13 +47,13 @@ pub(crate) enum Outcome {
 }
 
 impl SnapshotProbe {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::Waiting { until_op: FIRST_OP }
     }
 
     /// Advances the current trial. Returns a warning if it failed, after which no more trials run.
     #[inline]
-    pub fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<String> {
+    pub(crate) fn poll(&mut self, driver: &mut Driver) -> Option<String> {
         let applied = driver.replica().applied().0;
         let is_due = match self {
             Self::Waiting { until_op } => applied >= *until_op,
@@ -66,7 +66,7 @@ impl SnapshotProbe {
     }
 
     #[cold]
-    fn advance<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<String> {
+    fn advance(&mut self, driver: &mut Driver) -> Option<String> {
         let (applied, replica) = (driver.replica().applied().0, driver.replica());
         let later = Self::Waiting { until_op: applied + applied.min(INTERVAL_OPS_MAX) };
         let is_skipped = replica.status().state_bytes > IMAGE_BYTES_MAX as u64

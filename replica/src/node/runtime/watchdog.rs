@@ -38,12 +38,12 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    pub fn new(clock: Arc<dyn Clock>, timeout: Duration) -> Self {
+    pub(crate) fn new(clock: Arc<dyn Clock>, timeout: Duration) -> Self {
         Self { clock, timeout, reads: Mutex::default(), is_stopping: false.into() }
     }
 
     /// Applies the node's timeout to `call`. The timeout no longer applies once `is_exempt` returns true.
-    pub fn with_timeout<T: 'static>(
+    pub(crate) fn with_timeout<T: 'static>(
         self: Arc<Self>,
         mut call: Call<T, Reason>,
         is_exempt: impl Fn() -> bool + Send + 'static,
@@ -79,7 +79,7 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    pub fn new(
+    pub(crate) fn new(
         replica: u8,
         local: &Local,
         timers: Arc<Timers>,
@@ -100,13 +100,13 @@ impl Watchdog {
         }
     }
 
-    pub fn clock(&self) -> Arc<dyn Clock> {
+    pub(crate) fn clock(&self) -> Arc<dyn Clock> {
         Arc::clone(&self.timers.clock)
     }
 
     /// Fires timeouts and warns about a blocked event loop. Returns true if a requested shutdown should stop
     /// waiting for the loop.
-    pub fn check(&mut self, hang_timeout: Duration) -> bool {
+    pub(crate) fn check(&mut self, hang_timeout: Duration) -> bool {
         let blocked = self.fire_timeouts();
         if blocked >= hang_timeout.max(BLOCKED_AFTER) && !std::mem::replace(&mut self.has_warned, true) {
             self.warn(&format!(
@@ -119,7 +119,7 @@ impl Watchdog {
     }
 
     /// Fails the calls that have timed out, and returns how long the event loop has been blocked.
-    pub fn fire_timeouts(&mut self) -> Duration {
+    pub(crate) fn fire_timeouts(&mut self) -> Duration {
         let (now, polls) = (self.timers.clock.now(), self.polls.load(Relaxed));
         let is_expired = |(start, timer): &mut (Instant, oneshot::Sender<()>)| {
             timer.is_closed() || now - *start >= self.timers.timeout
@@ -142,19 +142,19 @@ impl Watchdog {
         self.blocked
     }
 
-    pub fn warn(&mut self, text: &str) {
+    pub(crate) fn warn(&mut self, text: &str) {
         tracing::warn!(replica = self.replica, "{text}");
         self.notices.iter_mut().for_each(|notify| notify(Notice::Warning(text)));
     }
 
-    pub fn report_stop(&mut self, cause: &Stopped) {
+    pub(crate) fn report_stop(&mut self, cause: &Stopped) {
         let text = format!("this node has stopped: {cause}");
         tracing::error!(name: "stopped", replica = self.replica, "{text}");
         self.notices.iter_mut().for_each(|notify| notify(Notice::Warning(&text)));
     }
 
     /// Fails all current and future calls.
-    pub fn close(&self, reason: &str) {
+    pub(crate) fn close(&self, reason: &str) {
         self.queue.close(reason);
         lock(&self.calls).stop(reason);
     }

@@ -33,7 +33,7 @@ pub(super) struct BootstrapProbeDriver {
 }
 
 impl BootstrapProbeDriver {
-    pub fn open(
+    pub(crate) fn open(
         environment: &dyn Environment,
         mut own: SocketAddr,
         config: &ReplicaConfig,
@@ -53,7 +53,7 @@ impl BootstrapProbeDriver {
     }
 
     /// Sends the requests that are due, handles the datagrams that have arrived, and returns the result so far.
-    pub fn poll(&mut self, group: &Group) -> io::Result<BootstrapProbeResult> {
+    pub(crate) fn poll(&mut self, group: &Group) -> io::Result<BootstrapProbeResult> {
         let (mut out, mut buffer, now) = (Vec::new(), [0; 2048], ambient::now());
         let (members, elapsed_ns) = (group.members().len(), (now - self.started_at).as_nanos() as u64);
         if now >= self.send_at {

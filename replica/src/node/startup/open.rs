@@ -15,14 +15,14 @@ use crate::backup::{BackupError, Restore};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{ClusterConfig, ConfigError, Durability, Unprotected, slot_bytes};
+use crate::config::{ConfigError, Durability, Unprotected};
 use crate::core::service::Service;
 use crate::core::snapshot::encoded::ReadChunks;
 use crate::core::{ReplicaConfig, StartError};
 use crate::machine::on_disk::{CHECKPOINT_BYTES, Lifetime, MachineError};
 use crate::machine::{Factory, StateMachine};
 use crate::node::addresses;
-use crate::node::driver::{Driver, DriverError};
+use crate::node::driver::{Driver, DriverError, MemberParts, NodeParts};
 use crate::node::environment::{self, Environment};
 use crate::node::key_source::KeySource;
 use crate::node::memory;
@@ -159,7 +159,7 @@ impl OpenOptions {
         self.loss_window.or(self.group.loss_window).unwrap_or(storage::LOSS_WINDOW_DEFAULT)
     }
 
-    pub fn new(group: Group, id: u8) -> Self {
+    pub(crate) fn new(group: Group, id: u8) -> Self {
         Self {
             environment: environment::system(),
             group,
@@ -181,19 +181,17 @@ impl OpenOptions {
     }
 
     /// Sets the source of the keys, and returns the group of this member's clients, which follows those keys.
-    pub fn attach_clients(&mut self) -> session::Group {
+    pub(crate) fn attach_clients(&mut self) -> session::Group {
         let reads_at = self.group.follower_reads.then_some(self.id.into());
         let clients = session::Group::new(&self.group).reading_at(reads_at);
         // Clients get the key even if this member requires none, because others may require it already.
-        let source = |file| {
-            KeySource::in_environment(Arc::clone(&self.environment), file).with_clients(clients.clone())
-        };
+        let source = |file| KeySource::new(Arc::clone(&self.environment), file).with_clients(clients.clone());
         self.keys = self.group.key_file.clone().map(source);
         clients
     }
 
     /// Opens the directory and the endpoint, in this thread's network namespace. Nothing after this needs privileges.
-    pub fn open(mut self) -> Result<Opened, OpenError> {
+    pub(crate) fn open(mut self) -> Result<Opened, OpenError> {
         let (members, id) = (self.group.replicas.len(), ReplicaId(self.id));
         if id.index() >= members {
             return Err(OpenError::NoSuchMember { id: self.id, members });
@@ -255,8 +253,8 @@ impl OpenOptions {
         }
         if let Some(restore) = &restore {
             restore.claim(&mut stored)?;
-        } else if stored.first_life && stored.meta().is_restored() {
-            // The metadata records a restore, but the member has not completed its first start (`first_life`).
+        } else if stored.is_first_start && stored.meta().is_restored() {
+            // The metadata records a restore, but the member has not completed its first start (`is_first_start`).
             return Err(BackupError::Unfinished(self.data_dir.unwrap_or_default()).into());
         }
         let mut config = endpoint_config(&self.group, id, bound, self.read_cache);
@@ -300,7 +298,7 @@ impl OpenOptions {
 }
 
 /// A member whose directory is locked and whose endpoint is open. It needs no more privileges.
-pub struct Opened {
+pub(crate) struct Opened {
     pub(crate) options: OpenOptions,
     pub(crate) sharing: memory::Sharing,
     /// Whether the state limit is derived from the memory.
@@ -313,44 +311,47 @@ pub struct Opened {
 
 impl Opened {
     /// Returns a line for each repair of the data directory, and for each setting that has no effect.
-    pub fn warnings(&self) -> &[String] {
+    pub(crate) fn warnings(&self) -> &[String] {
         &self.stored.warnings
     }
 
     /// Returns the endpoint.
-    pub fn endpoint(&self) -> &Endpoint {
+    pub(crate) fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
     /// Returns the chosen backend, and the reason.
-    pub fn choice(&self) -> &Choice {
+    pub(crate) fn choice(&self) -> &Choice {
         self.endpoint.choice()
     }
 
     /// Returns the key source.
-    pub fn keys(&self) -> Option<&KeySource> {
+    pub(crate) fn keys(&self) -> Option<&KeySource> {
         self.options.keys.as_ref()
     }
 
     /// Loads the stored state, and creates the driver.
-    pub fn into_driver<M: StateMachine>(self, factory: Factory<M>) -> Result<Driver<M>, OpenError> {
+    pub(in crate::node) fn into_driver(
+        self,
+        factory: Factory<Box<dyn StateMachine>>,
+        node: NodeParts,
+    ) -> Result<Driver, OpenError> {
         let Self { options, files, mut stored, restore, mut endpoint, .. } = self;
         let loss_window = options.loss_window();
         let OpenOptions { environment, group, id, waits_for_all, state_bytes_max, keys, data_dir, .. } =
             options;
         let mut config = replica_config(&group, ReplicaId(id), stored.persisted.incarnation);
-        config.begins_with_all = waits_for_all;
+        config.waits_for_all = waits_for_all;
         config.payload_bytes_max = group.payload_bytes_max as usize;
         config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
-        // Tell the core whether the endpoint has a kernel read cache (`kernel_answers`) and supports GSO (`takes_trains`).
-        config.kernel_answers = endpoint.read_cache().is_some();
-        config.takes_trains = endpoint.supports_gso();
+        config.has_read_cache = endpoint.read_cache().is_some();
+        config.supports_gso = endpoint.supports_gso();
         config.follower_reads = group.follower_reads;
         config.recover_at_ns = endpoint.previous_incarnation_expiry_ns();
         environment.adjust_replica(&mut config);
 
         let mut machine = factory.make();
-        if let Some(files) = files.as_ref().filter(|_| !stored.first_life) {
+        if let Some(files) = files.as_ref().filter(|_| !stored.is_first_start) {
             let mut batches = stored.storage.stored_batches();
             let sample = stored.log.iter().take(storage::machine_file::SAMPLE_COMMANDS);
             let sample: Result<Vec<_>, _> =
@@ -396,26 +397,31 @@ impl Opened {
         )?;
         replica.set_read_leases(group.read_leases);
         if group.durability == Durability::Process {
-            replica.require_version(crate::wire::info::Version::RECONFIGURATION);
             replica.configure_syncs(group.adaptive_sync, group.auto_recover);
         }
         if let Some(bytes) = state_bytes_max {
             replica.set_state_bytes_max(bytes);
         }
-        let slots = if endpoint.is_log_pinned() && endpoint.logs_in_kernel() { group.log_slots } else { 0 };
-        let kernel_log_bytes = u64::from(slots) * slot_bytes(group.prepare_bytes_max());
-        let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
-        if let Some(Err(error)) =
-            files.as_ref().map(|files| storage::machine_file::record(&**files, machine_id))
-        {
+        replica.set_request_timeout(group.timeouts.request_timeout_ms);
+        let recorded = files.as_ref().map(|files| storage::machine_file::record(&**files, machine_id));
+        let (storage, pinned_log, encoder) = (stored.storage, stored.kernel_log, environment.encoder());
+        let member = MemberParts {
+            group,
+            endpoint,
+            replica,
+            storage,
+            files,
+            pinned_log,
+            state_dirs,
+            keys,
+            loss_window,
+            encoder,
+        };
+        let mut driver = Driver::new(member, node)?;
+        if let Some(Err(error)) = recorded {
             // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
-        driver.init_addresses(&group);
-        files.into_iter().for_each(|files| driver.watch_volume(files, kernel_log_bytes));
-        driver.set_loss_window(loss_window);
-        driver.set_key_source(keys);
-        driver.manage_files(stored.kernel_log, state_dirs);
         Ok(driver)
     }
 }
@@ -459,8 +465,8 @@ impl Group {
         }
         let bound = self.bind_address(member).map_err(OpenError::listen(self, member))?;
         // The choice does not depend on the keys, so they are not read.
-        let config =
-            EndpointConfig { protected: false, ..endpoint_config(self, ReplicaId(member), bound, true) };
+        let mut config = endpoint_config(self, ReplicaId(member), bound, true);
+        config.protected = false;
         Ok(Endpoint::predict_choice(&config)?)
     }
 }
@@ -496,14 +502,13 @@ fn endpoint_config(group: &Group, id: ReplicaId, bound: SocketAddr, read_cache: 
     endpoint
 }
 
-pub(crate) fn replica_config(group: &ClusterConfig, me: ReplicaId, incarnation: u32) -> ReplicaConfig {
+pub(crate) fn replica_config(group: &Group, me: ReplicaId, incarnation: u32) -> ReplicaConfig {
     let mut replica = ReplicaConfig::new(me, group.voters(), incarnation, group.config_hash());
-    // `observers` is the number of learners.
-    replica.observers = group.observers;
+    replica.learners = group.observers;
     replica.window_ops = group.window_ops();
     replica.durable = group.durability != Durability::Memory;
     apply_timing(&mut replica, group);
     // The duration of a lease grant. It does not depend on `read_leases`, because the leader's setting may differ.
-    replica.vow_ns = replica.vow_ns_max.min(replica.leader_timeout_ns);
+    replica.lease_grant_ns = replica.lease_grant_ns_max.min(replica.leader_timeout_ns);
     replica
 }

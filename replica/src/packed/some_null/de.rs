@@ -30,12 +30,12 @@ enum Next {
 }
 
 impl<'a> Input<'a> {
-    pub fn new(reader: &'a mut dyn Read) -> Self {
+    pub(crate) fn new(reader: &'a mut dyn Read) -> Self {
         Self(RefCell::new(Lookahead { reader, ahead: Vec::new() }))
     }
 
     /// Wraps a deserializer that reads from this input.
-    pub fn wrap<'de, D: Deserializer<'de>>(&self, inner: D) -> impl Deserializer<'de> {
+    pub(crate) fn wrap<'de, D: Deserializer<'de>>(&self, inner: D) -> impl Deserializer<'de> {
         Exact { inner, input: self }
     }
 

@@ -13,13 +13,13 @@ pub(in crate::packed) struct Tracker {
 }
 
 impl Tracker {
-    pub fn new(is_exact: bool) -> Self {
+    pub(crate) fn new(is_exact: bool) -> Self {
         Self { is_exact, somes_around_nulls: Cell::new(0) }
     }
 
     /// Serialises `value`, and returns how many of its `Some`s hold a null.
     #[inline]
-    pub fn serialize<S: Serializer>(self, value: &impl Serialize, out: S) -> Result<u64, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(self, value: &impl Serialize, out: S) -> Result<u64, S::Error> {
         Tracked { inner: value, somes: Somes::default(), tracker: &self }.serialize(out)?;
         Ok(self.somes_around_nulls.get())
     }

@@ -7,7 +7,9 @@ use fastrand::Rng;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::packed::{SOME_NULL, SnapshotEncoding, pack_checked, pack_into, pack_json_checked, pack_state, unpack, unpack_slice};
+use crate::packed::{
+    SOME_NULL, SnapshotEncoding, pack_checked, pack_into, pack_json_checked, pack_state, unpack, unpack_slice,
+};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Unit;

@@ -3,15 +3,16 @@
 //! The gate is the shared word through which user space enables (opens) and freezes the kernel programs. Each
 //! opening starts an epoch.
 
+use electrode::GateState;
 use electrode::internal::model::Kernel;
 use electrode::internal::simulation::Opening;
 use electrode::types::{OpNumber, View};
-use electrode::GateState;
 
 use super::observed::batch_ops;
 use super::{Ack, Checked, Checker, Committed, LeaderLog};
 use crate::config::Durability;
 use crate::core::log::LogEntry;
+use crate::simulate::coverage::Case;
 use crate::wire::batch;
 
 impl Checker {
@@ -33,7 +34,7 @@ impl Checker {
         for entry in batch::open(payload).into_iter().flat_map(|(_, entries)| entries.flatten()) {
             match (entry.part, entry.parts) {
                 (0, 2) => self.bytes_before_split = offset,
-                (1, 2) if entry.command.len() <= bytes_before => self.split_commands += 1,
+                (1, 2) if entry.command.len() <= bytes_before => self.coverage[Case::SplitCommand] += 1,
                 _ => {}
             }
             offset += entry.encoded_bytes();
@@ -106,8 +107,8 @@ impl Checker {
         snapshot: Option<OpNumber>,
         entries: &[LogEntry],
     ) -> Checked {
-        self.coverage.installs += 1;
-        self.coverage.snapshots += u64::from(snapshot.is_some());
+        self.coverage[Case::LogInstall] += 1;
+        self.coverage[Case::SnapshotInstall] += u64::from(snapshot.is_some());
         let mut log = self.replicas[node].log.clone();
         match snapshot {
             // A snapshot holds committed ops only.
@@ -291,8 +292,7 @@ impl Checker {
                 }
                 None => {
                     self.committed.push(self.contents[&value].clone());
-                    // `elections` counts committed changes to the set of voters.
-                    self.coverage.elections += u64::from(self.voter_changes.contains_key(&value));
+                    self.coverage[Case::VoterChange] += u64::from(self.voter_changes.contains_key(&value));
                 }
             }
         }

@@ -41,10 +41,11 @@ use std::net::SocketAddr;
 
 use electrode::internal::abi::Kind;
 use electrode::internal::model::frame;
-use electrode::types::{OpNumber, ReplicaSet, View};
 use electrode::internal::wire;
+use electrode::types::{OpNumber, ReplicaSet, View};
 
 use crate::config::Durability;
+use crate::simulate::coverage::Coverage;
 use observed::ObservedReplica;
 
 /// A violated invariant.
@@ -121,40 +122,10 @@ pub struct Committed {
     pub parts: u16,
 }
 
-/// Counts rare events, so that tests can verify that the faults had an effect.
-#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Coverage {
-    /// Process starts.
-    pub lives: u64,
-    /// Views that a leader started.
-    pub views: u64,
-    /// Log replacements.
-    pub installs: u64,
-    /// Log replacements that included a snapshot.
-    pub snapshots: u64,
-    /// Replayed frames of earlier incarnations.
-    pub played_back: u64,
-    /// Committed changes to the set of voters.
-    pub elections: u64,
-}
-
-impl std::ops::AddAssign for Coverage {
-    fn add_assign(&mut self, other: Self) {
-        self.lives += other.lives;
-        self.views += other.views;
-        self.installs += other.installs;
-        self.snapshots += other.snapshots;
-        self.played_back += other.played_back;
-        self.elections += other.elections;
-    }
-}
-
 /// The observed history of the group.
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     pub coverage: Coverage,
-    /// Commands that fit one op, and that a leader split to fill a batch. The released [`Coverage`] cannot gain a field.
-    pub split_commands: u64,
     members: usize,
     /// The number of initial voters, which have the lowest indexes.
     initial_voters: usize,

@@ -38,7 +38,7 @@ pub(super) struct ObservedReplica {
 
 impl ObservedReplica {
     /// Returns the hash of `op` in the user-space log or the kernel log.
-    pub fn value(&self, op: OpNumber, kernel: &Kernel) -> Option<u64> {
+    pub(crate) fn value(&self, op: OpNumber, kernel: &Kernel) -> Option<u64> {
         if let Some(value) = self.log.get(op.0 as usize - 1) {
             return Some(*value);
         }

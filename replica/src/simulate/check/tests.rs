@@ -3,8 +3,8 @@
 //! Deliberately planted bugs trigger most checks (`simulate::tests` in `paxos-demo`). These tests cover the
 //! rest, for which an earlier check always catches the bug.
 
-use electrode::types::{OpNumber, View};
 use electrode::GateState;
+use electrode::types::{OpNumber, View};
 
 use super::super::volume::Confirmed;
 use super::{Ack, Checked, Checker};

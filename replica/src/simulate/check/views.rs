@@ -8,6 +8,7 @@ use super::{Checked, Checker, LeaderLog};
 use crate::config::Durability;
 use crate::core::LogState;
 use crate::core::log::LogEntry;
+use crate::simulate::coverage::Case;
 use crate::wire::peer::{PeerMessage, Vote};
 
 impl Checker {
@@ -192,7 +193,7 @@ impl Checker {
         (replica.view, replica.leads) = (view, leads);
         (replica.last_normal_view, replica.is_intact, replica.is_rolled_back) = (view, true, false);
         if leads {
-            self.coverage.views += 1;
+            self.coverage[Case::View] += 1;
             let values = replica.log.clone();
             let leader_log =
                 LeaderLog { leader: node, incarnation: replica.incarnation, inherited: values.len(), values };

@@ -48,7 +48,7 @@ impl Series {
         let mut rng = Rng::with_seed(seed);
         let faults = FaultProfile {
             // The future voters start as learners.
-            observers: replacements,
+            learners: replacements,
             clients: 1,
             fsync_ns_max: 500 * US,
             // Keep snapshots fast. The load never pauses, so a small log would be compacted past a slow

@@ -31,14 +31,14 @@ enum Call {
     Other,
 }
 
-pub struct Caller {
+pub(crate) struct Caller {
     pub queue: Arc<Queue>,
     pending: Vec<(Call, Receiver<Completion>)>,
     unsynced: Vec<Write>,
 }
 
 impl Caller {
-    pub fn new(queue: Arc<Queue>) -> Self {
+    pub(crate) fn new(queue: Arc<Queue>) -> Self {
         Self { queue, pending: Vec::new(), unsynced: Vec::new() }
     }
 
@@ -49,35 +49,35 @@ impl Caller {
         }
     }
 
-    pub fn write(&mut self, write: Write) {
+    pub(crate) fn write(&mut self, write: Write) {
         self.submit(Call::Write(write), RequestKind::Write, write.to_le_bytes().into(), Mode::Independent);
     }
 
-    pub fn read(&mut self) {
+    pub(crate) fn read(&mut self) {
         self.submit(Call::Other, RequestKind::Read, b"r".into(), Mode::Independent);
     }
 
-    pub fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         self.submit(Call::Sync(self.unsynced.clone()), RequestKind::Read, Vec::new(), Mode::Sync(None));
     }
 
-    pub fn has_unsynced_writes(&self) -> bool {
+    pub(crate) fn has_unsynced_writes(&self) -> bool {
         !self.unsynced.is_empty()
     }
 
-    pub fn has_written_since(&self, time: u64) -> bool {
+    pub(crate) fn has_written_since(&self, time: u64) -> bool {
         self.unsynced.iter().any(|write| *write > time)
     }
 
     /// Forgets the writes so far, as an application does after it has learnt that they may be lost.
-    pub fn reset_sync(&mut self) {
+    pub(crate) fn reset_sync(&mut self) {
         self.unsynced.clear();
         self.pending.clear();
         self.submit(Call::Other, RequestKind::Read, Vec::new(), Mode::ResetSync);
     }
 
     /// Collects the results of completed calls.
-    pub fn poll(&mut self, oracle: &mut Oracle, outcomes: &mut Outcomes) -> Checked {
+    pub(crate) fn poll(&mut self, oracle: &mut Oracle, outcomes: &mut Outcomes) -> Checked {
         let (mut has_failed_sync, mut not_applied) = (false, Vec::new());
         self.pending.retain_mut(|(call, receiver)| {
             match (call, receiver.try_recv()) {
@@ -104,7 +104,7 @@ impl Caller {
 }
 
 /// A client outside the group. It outlives the members, and always has the operator's current addresses.
-pub struct RemoteClient {
+pub(crate) struct RemoteClient {
     pub caller: Caller,
     pub host: usize,
     socket: Arc<SimSocket>,
@@ -114,19 +114,19 @@ pub struct RemoteClient {
 }
 
 impl RemoteClient {
-    pub fn new(host: usize, socket: Arc<SimSocket>, group: Group) -> Self {
+    pub(crate) fn new(host: usize, socket: Arc<SimSocket>, group: Group) -> Self {
         let consumer = Consumer::new(PENDING_MAX).expect("a descriptor is free");
         let (caller, calls) =
             (Caller::new(consumer.queue.clone()), Calls::new(group.clone(), 0, PENDING_MAX));
         Self { caller, host, socket, group, consumer, calls }
     }
 
-    pub fn follow_config(&self, world: &World) {
+    pub(crate) fn follow_config(&self, world: &World) {
         self.group.update_addresses(&world.config.replicas, &MemberAddresses::default());
     }
 
     /// Does the work of the client's thread.
-    pub fn step(&mut self, world: &mut World) {
+    pub(crate) fn step(&mut self, world: &mut World) {
         let now = ambient::now();
         for (datagram, _) in util::lock(&self.socket.shared().inbox).drain(..) {
             self.group.parse(&datagram).iter().for_each(|packet| _ = self.calls.on_packet(packet, now));

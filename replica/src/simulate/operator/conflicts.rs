@@ -21,7 +21,7 @@ impl Site {
 
 /// A lone voter that another group has stopped must not serve again before a recovery, because it would be stopped
 /// again and lose those writes too. `error` is the error with which the member has exited in this step.
-pub fn check_stays_stopped(member: usize, machine: &mut Machine, error: Option<&str>) -> Checked {
+pub(crate) fn check_stays_stopped(member: usize, machine: &mut Machine, error: Option<&str>) -> Checked {
     let serves_alone_in = machine
         .replica()
         .filter(|replica| replica.is_leading() && replica.has_quorum())

@@ -27,7 +27,7 @@ pub(super) fn files_in_use(files: &SimFiles, prefix: &str) -> Vec<String> {
 }
 
 /// Whatever a new process has found counts as synced, so it must be on the device.
-pub fn check_opened(member: usize, machine: &Machine) -> Checked {
+pub(crate) fn check_opened(member: usize, machine: &Machine) -> Checked {
     let files = &machine.volume.files;
     let mut names =
         [files_in_use(files, layout::SEGMENT_PREFIX), files_in_use(files, layout::SNAPSHOT_PREFIX)].concat();
@@ -39,7 +39,7 @@ pub fn check_opened(member: usize, machine: &Machine) -> Checked {
 
 /// Bootstraps a copy of a directory with a wrong configuration, after each change while its log is empty. That may reset only
 /// a directory on which nothing depends, and must leave any other as it is (C27).
-pub fn check_mistyped_bootstrap(member: usize, world: &mut World, host: usize) -> Checked {
+pub(crate) fn check_mistyped_bootstrap(member: usize, world: &mut World, host: usize) -> Checked {
     let (volume, mode) = (&mut world.nodes[host].volume, world.profile.durability);
     let operations = volume.files.operations();
     if volume.confirmed.durable.0 > 0

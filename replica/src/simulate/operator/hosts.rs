@@ -14,7 +14,7 @@ use crate::simulate::world::{PORT, SimEvent, World};
 use crate::storage::IfEmpty;
 
 /// The longest time for which a DNS cache keeps an old address.
-pub const DNS_LAG_MS_MAX: u64 = 10 * SECOND_MS;
+pub(crate) const DNS_LAG_MS_MAX: u64 = 10 * SECOND_MS;
 
 impl World {
     /// Starts the service on a host. The supervisor, if there is one, restarts it whenever it exits.
@@ -42,11 +42,11 @@ impl World {
 
 impl Site {
     /// Starts a member that is down. `if_empty` decides how an empty data directory is treated, unless the members use `--join`.
-    pub fn start(&mut self, world: &mut World, member: usize, if_empty: IfEmpty) {
+    pub(crate) fn start(&mut self, world: &mut World, member: usize, if_empty: IfEmpty) {
         self.start_with(world, member, if_empty, self.uses_join);
     }
 
-    pub fn start_with(&mut self, world: &mut World, member: usize, if_empty: IfEmpty, joins: bool) {
+    pub(crate) fn start_with(&mut self, world: &mut World, member: usize, if_empty: IfEmpty, joins: bool) {
         let seat = &mut self.seats[member];
         let machine = &mut world.nodes[seat.host];
         if !machine.is_dead() {
@@ -67,19 +67,19 @@ impl Site {
     }
 
     /// Kills a member, and keeps the supervisor from restarting it.
-    pub fn kill(&mut self, world: &mut World, member: usize) {
+    pub(crate) fn kill(&mut self, world: &mut World, member: usize) {
         world.kill_service(self.seats[member].host);
         self.seats[member].forget_process();
     }
 
-    pub fn cut_power(&mut self, world: &mut World, member: usize) {
+    pub(crate) fn cut_power(&mut self, world: &mut World, member: usize) {
         world.nodes[self.seats[member].host].restart = RestartMode::Never;
         world.cut_power(self.seats[member].host);
         self.kill(world, member);
     }
 
     /// Gives a member an empty volume, and starts it as a replacement.
-    pub fn replace(&mut self, world: &mut World, member: usize) {
+    pub(crate) fn replace(&mut self, world: &mut World, member: usize) {
         trace!(world, "> replace r{member}");
         self.kill(world, member);
         world.nodes[self.seats[member].host].mount(Volume::default());
@@ -87,14 +87,14 @@ impl Site {
         self.start(world, member, IfEmpty::Lost);
     }
 
-    pub fn heal(&mut self, world: &mut World) {
+    pub(crate) fn heal(&mut self, world: &mut World) {
         self.healed_at = world.now;
         world.links.iter_mut().flatten().for_each(|link| link.blocked = false);
     }
 
     /// Returns whether a member cannot reach another because of an address in its cluster.toml that the log has never
     /// recorded, and so does not override (M7). Only the operator can correct that.
-    pub fn lists_unlogged_address(&self, world: &World) -> bool {
+    pub(crate) fn lists_unlogged_address(&self, world: &World) -> bool {
         let members = self.members();
         let is_overridden = |member: usize, listed| {
             let logs = members.iter().filter_map(|other| self.replica(world, *other));
@@ -111,7 +111,7 @@ impl Site {
     }
 
     /// Gives every seat a current cluster.toml, and reloads it. Returns whether any file was outdated.
-    pub fn update_config_files(&mut self, world: &mut World) -> bool {
+    pub(crate) fn update_config_files(&mut self, world: &mut World) -> bool {
         let mut has_changed = false;
         for (member, Seat { host, needs_reload, .. }) in self.seats.iter_mut().enumerate() {
             let config = world.nodes[*host].config.replace(world.config.clone());
@@ -139,7 +139,7 @@ impl Site {
     }
 
     /// Adds a member to the operator's cluster.toml, and gives it a host.
-    pub fn add_seat(&mut self, world: &mut World) -> usize {
+    pub(crate) fn add_seat(&mut self, world: &mut World) -> usize {
         let member = self.seats.len();
         world.config.set_address(member, self.new_address());
         if world.profile.has_names {
@@ -165,7 +165,7 @@ impl Site {
     }
 
     /// Gives a stopped member's host another address. With host names, it may be one that another member has had.
-    pub fn change_address(&mut self, world: &mut World, member: usize) {
+    pub(crate) fn change_address(&mut self, world: &mut World, member: usize) {
         let reused = (world.profile.has_names && world.rng.u8(..4) == 0).then(|| self.free_addresses.pop());
         let address = reused.flatten().unwrap_or_else(|| self.new_address());
         let machine = &mut world.nodes[self.seats[member].host];
@@ -176,7 +176,7 @@ impl Site {
     }
 
     /// Unplugs a member's host, and gives the seat to a new one. Returns the old host, whose process keeps running.
-    pub fn abandon_host(&mut self, world: &mut World, member: usize) -> usize {
+    pub(crate) fn abandon_host(&mut self, world: &mut World, member: usize) -> usize {
         let old = self.seats[member].host;
         world.nodes[old].is_unplugged = true;
         self.strays.insert(old, Stray::Replaced);
@@ -190,7 +190,7 @@ impl Site {
 
     /// Starts snapshots of these members' volumes on test hosts. The copies find each other. They have the keys and
     /// the cluster.toml of production, and the other names either fail or lead there.
-    pub fn run_copies(&mut self, world: &mut World, members: &[usize]) {
+    pub(crate) fn run_copies(&mut self, world: &mut World, members: &[usize]) {
         let originals =
             members.iter().copied().filter(|member| self.machine(world, *member).volume.has_state());
         let originals: Vec<_> = originals.collect();
@@ -217,7 +217,7 @@ impl Site {
     }
 
     /// Bootstraps another cluster with the names of the initial voters, on hosts with their own DNS. Returns those hosts.
-    pub fn run_other_cluster(&mut self, world: &mut World, keeps_addresses: bool) -> Vec<usize> {
+    pub(crate) fn run_other_cluster(&mut self, world: &mut World, keeps_addresses: bool) -> Vec<usize> {
         let (mut config, voters) = (world.config.clone(), world.config.voters());
         config.replicas.truncate(voters);
         if !keeps_addresses {
@@ -238,7 +238,7 @@ impl Site {
         (0..voters).map(start).collect()
     }
 
-    pub fn switch_off_strays(&mut self, world: &mut World, kind: Stray) {
+    pub(crate) fn switch_off_strays(&mut self, world: &mut World, kind: Stray) {
         self.strays
             .iter()
             .filter(|(_, stray)| **stray == kind)

@@ -4,6 +4,7 @@
 use super::procedures::TIMEOUT_MS;
 use super::site::{Site, Stray};
 use super::{Operator, SECOND_MS};
+use crate::simulate::coverage::Case;
 use crate::simulate::fault_profile::{MS, Odds};
 use crate::simulate::machine::Defect;
 use crate::simulate::processes::RECOVER;
@@ -168,7 +169,11 @@ impl Operator {
         // The repair ends once the group serves, even if a follower cannot reach another follower.
         let has_updated =
             self.with(|site, world| site.lists_unlogged_address(world) && site.update_config_files(world));
-        if has_updated { self.repair() } else { Ok(()) }
+        if !has_updated {
+            return Ok(());
+        }
+        self.count(Case::OutdatedFollowerAddress);
+        self.repair()
     }
 
     /// Requires that everything which may fail during an incident works after the repair.

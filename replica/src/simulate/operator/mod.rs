@@ -62,6 +62,7 @@ use super::world::{Shared, SimEvent, World, lock};
 use super::{Checked, Outcome, Programs, Setting, Violation};
 use crate::config::Durability;
 use crate::machine::{Factory, StateMachine};
+use crate::simulate::coverage::Case;
 use site::Site;
 use writes::{Writes, WritesWorkload};
 
@@ -88,6 +89,10 @@ impl Operator {
     fn log(&self, text: std::fmt::Arguments<'_>) {
         let mut world = lock(&self.shared);
         trace!(world, "> {text}");
+    }
+
+    pub(super) fn count(&self, case: Case) {
+        lock(&self.shared).checker.coverage[case] += 1;
     }
 
     /// Lets time pass. Fails if a check has failed, now or earlier.

@@ -19,7 +19,7 @@ use crate::machine::{At, Factory, Image, RequestKind, StateMachine};
 use crate::storage::files::{FileId, FileWriter, Files, SimFiles};
 
 /// Returns a factory for machines that keep their state in `files`, and behave like `empty`.
-pub fn machines_on_disk(files: &SimFiles, empty: Writes) -> Factory<Box<dyn StateMachine>> {
+pub(crate) fn machines_on_disk(files: &SimFiles, empty: Writes) -> Factory<Box<dyn StateMachine>> {
     let (for_open, for_restore) = (files.clone(), files.clone());
     let restore = move |dir: &Path, version, snapshot: &mut dyn Read| {
         let mut state = Writes::default();

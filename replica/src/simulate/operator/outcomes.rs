@@ -8,9 +8,11 @@ use super::writes::{FROM_COPY, Write};
 use crate::simulate::{Checked, Violation};
 
 #[derive(Default)]
-pub struct Outcomes {
+pub(crate) struct Outcomes {
     /// The last time at which the group may have given up or revived ops. The results of earlier calls promise nothing.
     pub valid_since: u64,
+    /// The reads that missed such a write.
+    pub given_up_reads: u64,
     /// The client table is so small that a session's first write may be applied twice, as the manual says.
     evicts_sessions: bool,
     /// The index of each write in the state that has applied it last.
@@ -30,7 +32,7 @@ fn violation(member: usize, write: Write, what: &str) -> Checked {
 }
 
 impl Outcomes {
-    pub fn new(evicts_sessions: bool) -> Self {
+    pub(crate) fn new(evicts_sessions: bool) -> Self {
         Self { evicts_sessions, ..Self::default() }
     }
 
@@ -38,7 +40,7 @@ impl Outcomes {
         write > self.valid_since && write & FROM_COPY == 0
     }
 
-    pub fn on_not_applied(&mut self, write: Write) -> Checked {
+    pub(crate) fn on_not_applied(&mut self, write: Write) -> Checked {
         self.not_applied.insert(write);
         if self.is_binding(write) && self.positions.contains_key(&write) {
             return violation(0, write, "is reported as not applied, but it was");
@@ -47,15 +49,16 @@ impl Outcomes {
     }
 
     /// Checks a read of a write that had succeeded before.
-    pub fn on_read(&mut self, write: Write, is_found: bool) -> Checked {
+    pub(crate) fn on_read(&mut self, write: Write, is_found: bool) -> Checked {
         self.completed[0] += 1;
+        self.given_up_reads += u64::from(!is_found && write <= self.valid_since);
         if !is_found && self.is_binding(write) {
             return violation(0, write, "has succeeded, but a later read misses it");
         }
         Ok(())
     }
 
-    pub fn on_logged(&self, leader: usize, view: View, write: Write) -> Checked {
+    pub(crate) fn on_logged(&self, leader: usize, view: View, write: Write) -> Checked {
         match self.fences.get(&write) {
             Some(fence) if *fence != view => violation(leader, write, "is logged beyond its fence"),
             _ => Ok(()),
@@ -63,7 +66,7 @@ impl Outcomes {
     }
 
     /// Checks the writes that a member has just applied, which are those in `state` from the index `first`.
-    pub fn on_applied(&mut self, member: usize, state: &[Write], first: usize) -> Checked {
+    pub(crate) fn on_applied(&mut self, member: usize, state: &[Write], first: usize) -> Checked {
         for (index, &write) in state.iter().enumerate().skip(first) {
             let is_earlier =
                 |other| self.positions.get(&other).is_some_and(|at| *at < index && state[*at] == other);

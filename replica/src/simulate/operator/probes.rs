@@ -6,6 +6,7 @@ use super::disks::files_in_use;
 use super::{Operator, SECOND_MS};
 use crate::config::Durability;
 use crate::node::Health;
+use crate::simulate::coverage::Case;
 use crate::simulate::{Checked, Violation};
 use crate::storage::layout;
 
@@ -101,6 +102,7 @@ impl Operator {
 
     /// A state transfer has replaced the lost files, so the member may acknowledge again. A restart must find those ops.
     fn check_fetched_state(&mut self, member: usize) -> Checked {
+        self.count(Case::TransferOverLostFiles);
         self.log(format_args!("r{member} has fetched a new state, and restarts with it"));
         self.with(|site, world| site.kill(world, member));
         self.start(member);

@@ -11,6 +11,7 @@ use super::{Operator, SECOND_MS};
 use crate::client::membership::{Change, Membership, MembershipError};
 use crate::client::session;
 use crate::core::identity::{Coordinator, Recovery, RecoveryError};
+use crate::simulate::coverage::Case;
 use crate::simulate::dns::Record;
 use crate::simulate::fault_profile::{MS, Odds};
 use crate::simulate::machine::Process;
@@ -22,9 +23,9 @@ use crate::simulate::{Checked, Violation};
 use crate::storage::IfEmpty;
 
 /// The longest time by which the network delays a datagram.
-pub const DELAY_MS_MAX: u64 = 8;
+pub(crate) const DELAY_MS_MAX: u64 = 8;
 /// How long the operator repeats a request, and waits between the steps of a repair.
-pub const TIMEOUT_MS: u64 = 400;
+pub(crate) const TIMEOUT_MS: u64 = 400;
 const REPAIR_STEPS_MAX: usize = 16;
 /// A restored member opens its directory within the first time, and completes its handshakes within the second.
 const START_MS: u64 = 20;
@@ -66,8 +67,7 @@ impl Operator {
         change: impl FnOnce(&mut Membership) -> Result<Change, MembershipError>,
     ) -> Result<bool, Violation> {
         let is_done = self.command(TIMEOUT_MS, change)?.is_some();
-        // `elections` counts membership changes.
-        self.with(|_, world| world.checker.coverage.elections += u64::from(is_done));
+        self.with(|_, world| world.checker.coverage[Case::VoterChange] += u64::from(is_done));
         Ok(is_done)
     }
 

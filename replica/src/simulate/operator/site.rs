@@ -18,6 +18,7 @@ use crate::config::group::Group;
 use crate::core::status::RoleName;
 use crate::core::{Action, LogState, Voters};
 use crate::node::StartMode;
+use crate::simulate::coverage::Case;
 use crate::simulate::fault_profile::MS;
 use crate::simulate::machine::{Defect, Machine, Output, Process, Replica};
 use crate::simulate::transport::SimSocket;
@@ -40,7 +41,7 @@ const SYNC_INTERVAL_MS: u64 = 40;
 
 /// The strongest kind of recovery that may give up writes.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Allowed {
+pub(crate) enum Allowed {
     Nothing,
     Automatic,
     Operator,
@@ -48,7 +49,7 @@ pub enum Allowed {
 
 /// A member, on the host where the operator wants it to run.
 #[derive(Default)]
-pub struct Seat {
+pub(crate) struct Seat {
     pub host: usize,
     /// The real volume while it is not mounted. The replica then runs on the empty mount point.
     pub unmounted: Option<Volume>,
@@ -76,29 +77,29 @@ pub struct Seat {
 }
 
 impl Seat {
-    pub fn on(host: usize) -> Self {
+    pub(crate) fn on(host: usize) -> Self {
         Self { host, ..Self::default() }
     }
 
-    pub fn has_logged(&self, text: &str) -> bool {
+    pub(crate) fn has_logged(&self, text: &str) -> bool {
         self.messages.iter().chain(&self.error).any(|message| message.contains(text))
     }
 
-    pub fn forget_process(&mut self) {
+    pub(crate) fn forget_process(&mut self) {
         (self.applied, self.applied_at_sync, self.messages) = Default::default();
     }
 }
 
 /// A host that runs a member without holding its seat.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Stray {
+pub(crate) enum Stray {
     /// It runs a copy of the member's volume, for a test.
     Copy,
     /// It has lost its seat to a replacement.
     Replaced,
 }
 
-pub struct Site {
+pub(crate) struct Site {
     /// By member.
     pub seats: Vec<Seat>,
     /// By host.
@@ -133,12 +134,12 @@ pub struct Site {
     pub healed_at: u64,
 }
 
-pub fn id(member: usize) -> ReplicaId {
+pub(crate) fn id(member: usize) -> ReplicaId {
     ReplicaId(member as u8)
 }
 
 impl Site {
-    pub fn new(shared: &Shared, uses_join: bool) -> Self {
+    pub(crate) fn new(shared: &Shared, uses_join: bool) -> Self {
         let mut world = lock(shared);
         let config = world.config.clone();
         world.nodes.iter_mut().for_each(|machine| machine.config = Some(config.clone()));
@@ -173,26 +174,26 @@ impl Site {
         }
     }
 
-    pub fn members(&self) -> Vec<usize> {
+    pub(crate) fn members(&self) -> Vec<usize> {
         (0..self.seats.len()).filter(|member| !self.seats[*member].is_retired).collect()
     }
 
-    pub fn machine<'a>(&self, world: &'a World, member: usize) -> &'a Machine {
+    pub(crate) fn machine<'a>(&self, world: &'a World, member: usize) -> &'a Machine {
         &world.nodes[self.seats[member].host]
     }
 
-    pub fn replica<'a>(&self, world: &'a World, member: usize) -> Option<&'a Replica> {
+    pub(crate) fn replica<'a>(&self, world: &'a World, member: usize) -> Option<&'a Replica> {
         self.machine(world, member).replica()
     }
 
-    pub fn leader(&self, world: &World) -> Option<usize> {
+    pub(crate) fn leader(&self, world: &World) -> Option<usize> {
         let view =
             |member| self.replica(world, member).filter(|it| it.is_leading()).map(|it| (it.view(), member));
         self.members().into_iter().filter_map(view).max().map(|(_, member)| member)
     }
 
     /// Returns the voters according to the most advanced log.
-    pub fn voters(&self, world: &World) -> Vec<usize> {
+    pub(crate) fn voters(&self, world: &World) -> Vec<usize> {
         self.voters_with(world, None)
     }
 
@@ -205,18 +206,22 @@ impl Site {
     }
 
     /// Returns the writes that these members have in their states and logs.
-    pub fn stored_writes(&self, world: &World, members: impl Iterator<Item = usize>) -> BTreeSet<Write> {
+    pub(crate) fn stored_writes(
+        &self,
+        world: &World,
+        members: impl Iterator<Item = usize>,
+    ) -> BTreeSet<Write> {
         members.filter_map(|member| self.replica(world, member)).flat_map(Writes::stored_by).collect()
     }
 
-    pub fn new_address(&mut self) -> SocketAddr {
+    pub(crate) fn new_address(&mut self) -> SocketAddr {
         self.addresses_used += 1;
         let [high, low] = self.addresses_used.to_be_bytes();
         ([10, 0, high, low], PORT).into()
     }
 
     /// Returns whether both members run and are connected, and `from` knows the address of `to`.
-    pub fn reaches(&self, world: &World, from: usize, to: usize) -> bool {
+    pub(crate) fn reaches(&self, world: &World, from: usize, to: usize) -> bool {
         let runs = |machine: &Machine| !machine.is_dead() && machine.paused_until <= world.now;
         let (source, target) = (self.machine(world, from), self.machine(world, to));
         let knows_address = matches!(&source.process, Process::Asleep(driver) if driver.member_addresses().get(to) == Some(&target.addr));
@@ -226,7 +231,7 @@ impl Site {
             && !world.links[self.seats[from].host][self.seats[to].host].blocked
     }
 
-    pub fn reset_callers(&mut self) {
+    pub(crate) fn reset_callers(&mut self) {
         self.callers.values_mut().for_each(|(_, caller)| caller.reset_sync());
         self.client.caller.reset_sync();
     }
@@ -253,7 +258,7 @@ impl Site {
                 self.on_auto_recovery(world, member)?;
             }
             self.seats[member].needs_reload |= message.ends_with("All settings are unchanged");
-            world.checker.coverage.views += u64::from(message.starts_with("leads view"));
+            world.checker.coverage[Case::View] += u64::from(message.starts_with("leads view"));
             if message.starts_with("leads view") || message.starts_with("follows") {
                 self.seats[member].messages.retain(|earlier| earlier.contains("does not respond"));
             }
@@ -391,6 +396,7 @@ impl Site {
     fn on_auto_recovery(&mut self, world: &mut World, coordinator: usize) -> Checked {
         // The coordinator may have died in this step, and be the only member that knows of a change of the voters.
         let voters = self.voters_with(world, self.seats[coordinator].last_log);
+        world.checker.coverage[Case::RecoveryByDeadCoordinator] += u64::from(voters != self.voters(world));
         // A disk can be lost after its member has responded to the coordinator, which waits for up to a leader timeout.
         let responded_at = world.now - 2 * world.profile.times.leader_timeout_ns;
         let has_lost_disk = |voter: &usize| {
@@ -485,6 +491,7 @@ impl Watcher for Site {
             writes || reads || syncs
         };
         self.outcomes.valid_since = self.outcomes.valid_since.max(self.oracle.uncertain_until(now));
+        world.checker.coverage[Case::ReadOfGivenUpWrite] = self.outcomes.given_up_reads;
         for host in 0..world.nodes.len() {
             if world.profile.tests_applications {
                 let checked = self.run_other_threads(world, host);

@@ -17,7 +17,7 @@ const COMMAND_INTERVAL_MS: u64 = 5;
 /// This exceeds the longest pause between two attempts to store a snapshot.
 const PATIENCE_MS: u64 = 80 * SECOND_MS;
 
-pub fn check_exit(member: usize, error: Option<&str>) -> Checked {
+pub(crate) fn check_exit(member: usize, error: Option<&str>) -> Checked {
     match error
         .filter(|error| error.contains(&ErrorKind::StorageFull.to_string()) || error.contains("does not fit"))
     {

@@ -30,7 +30,7 @@ struct Report {
 
 /// It stays on its host when the process restarts, because it stores its ticket.
 #[derive(Default)]
-pub struct TypedCaller {
+pub(crate) struct TypedCaller {
     sequence: Option<Call<Report, ()>>,
     /// The serialised ticket, and the write that it is in use for.
     stored: Option<(String, Option<Write>)>,
@@ -40,7 +40,7 @@ pub struct TypedCaller {
 
 impl TypedCaller {
     /// Starts a writer, unless one is at work. The IDs of its writes follow `id`.
-    pub fn write_in_order(
+    pub(crate) fn write_in_order(
         &mut self,
         queue: &Arc<Queue>,
         id: Write,
@@ -59,7 +59,7 @@ impl TypedCaller {
     }
 
     /// Opens a session, repeats the write whose outcome is unknown, or begins a new one.
-    pub fn write_with_ticket(&mut self, queue: &Arc<Queue>, id: Write, outcomes: &mut Outcomes) {
+    pub(crate) fn write_with_ticket(&mut self, queue: &Arc<Queue>, id: Write, outcomes: &mut Outcomes) {
         let queue = without_busy_poll(queue);
         self.ticket_call.get_or_insert_with(|| {
             let Some((ticket, write)) = &mut self.stored else {
@@ -74,7 +74,7 @@ impl TypedCaller {
     }
 
     /// Advances the calls, and checks the results of those that complete.
-    pub fn poll(&mut self, oracle: &mut Oracle, outcomes: &mut Outcomes) -> Checked {
+    pub(crate) fn poll(&mut self, oracle: &mut Oracle, outcomes: &mut Outcomes) -> Checked {
         let write = self.stored.as_ref().and_then(|(_, write)| *write);
         match poll(&mut self.ticket_call) {
             Some(Ok((next, response))) => {

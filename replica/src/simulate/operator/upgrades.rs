@@ -9,6 +9,7 @@ use super::{Operator, SECOND_MS};
 use crate::client::WriteError;
 use crate::client::queue::Mode;
 use crate::machine::RequestKind;
+use crate::simulate::coverage::Case;
 use crate::simulate::fault_profile::{MS, Odds};
 use crate::simulate::world::World;
 use crate::simulate::{Checked, Violation};
@@ -30,8 +31,10 @@ impl Operator {
             })
         };
         if self.with(|site, world| site.has_changed_bit || awaits_retired(site, world)) {
+            self.count(Case::SkippedApplicationUpgrade);
             return Ok(());
         }
+        self.count(Case::ApplicationUpgrade);
         let odds = Odds([0, 33][self.rng.usize(..2)]);
         self.with(|site, world| {
             [Stray::Copy, Stray::Replaced].into_iter().for_each(|kind| site.switch_off_strays(world, kind));

@@ -16,22 +16,22 @@ use crate::util::lock;
 use crate::wire::batch;
 
 /// A write, identified by the time at which the client sent it.
-pub type Write = u64;
+pub(crate) type Write = u64;
 
 /// Marks the writes of an application that runs beside a copy of a member.
-pub const FROM_COPY: Write = 1 << 62;
+pub(crate) const FROM_COPY: Write = 1 << 62;
 
 /// Marks the writes that only a build of feature level 1 knows. The first one switches the feature on.
-pub const NEW_FEATURE: Write = 1 << 61;
+pub(crate) const NEW_FEATURE: Write = 1 << 61;
 
 /// The prefixes of the commands that add their own length to the bulk data, delete all of it, and leave it unchanged.
-pub const ADD_DATA: &[u8] = b"add the data";
-pub const DELETE_DATA: &[u8] = b"delete the data";
-pub const TOUCH_DATA: &[u8] = b"touch the data";
+pub(crate) const ADD_DATA: &[u8] = b"add the data";
+pub(crate) const DELETE_DATA: &[u8] = b"delete the data";
+pub(crate) const TOUCH_DATA: &[u8] = b"touch the data";
 
 /// The applied writes, in order. A command is a write's eight bytes, or has the format of the [`Api`].
 #[derive(Clone, Debug, Default)]
-pub struct Writes {
+pub(crate) struct Writes {
     pub applied: Vec<Write>,
     /// The size of the bulk data, which only takes space in snapshots.
     pub data_bytes: u32,
@@ -50,19 +50,19 @@ impl Api for Writes {
 }
 
 impl Writes {
-    pub fn applied_by(replica: &Replica) -> &Vec<Write> {
+    pub(crate) fn applied_by(replica: &Replica) -> &Vec<Write> {
         let machine = &**replica.service().machine();
         let machine = machine.app_state().unwrap_or(machine as &dyn Any);
         &machine.downcast_ref::<Self>().expect("every member has this machine").applied
     }
 
-    pub fn is_replaying(replica: &Replica) -> bool {
+    pub(crate) fn is_replaying(replica: &Replica) -> bool {
         let machine: &dyn Any = &**replica.service().machine();
         machine.downcast_ref().is_some_and(OnDisk::is_replaying)
     }
 
     /// Returns the writes in a replica's state and its log.
-    pub fn stored_by(replica: &Replica) -> impl Iterator<Item = Write> {
+    pub(crate) fn stored_by(replica: &Replica) -> impl Iterator<Item = Write> {
         let batches = replica.log().entries_from(replica.applied().next());
         let mut stored = replica.stored_batches();
         let readable = batches.map_while(move |batch| stored.load(batch).ok());
@@ -70,7 +70,7 @@ impl Writes {
         logged.chain(Self::applied_by(replica).iter().copied())
     }
 
-    pub fn in_batch(payload: &[u8]) -> impl Iterator<Item = Write> {
+    pub(crate) fn in_batch(payload: &[u8]) -> impl Iterator<Item = Write> {
         let ops = batch::open(payload).expect("a leader wrote it").1.flatten();
         ops.filter_map(|op| Self::parse_command(op.command))
     }
@@ -83,7 +83,7 @@ impl Writes {
     }
 
     /// Returns the write and the op in the result of a write, and whether that has the format of the [`Api`].
-    pub fn parse_result(result: &[u8]) -> Option<(Write, u64, bool)> {
+    pub(crate) fn parse_result(result: &[u8]) -> Option<(Write, u64, bool)> {
         if let Some((b'w' | b'W', rest)) = result.split_first()
             && let ([write, op], []) = rest.as_chunks()
         {
@@ -200,7 +200,7 @@ impl StateMachine for Writes {
 }
 
 /// The requests come from the callers, and each host has its own machines, so this supplies only the state limit.
-pub struct WritesWorkload {
+pub(crate) struct WritesWorkload {
     pub has_limit: bool,
 }
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use electrode::internal::model::{Run, frame};
-use electrode::types::ReplicaId;
 use electrode::internal::wire;
+use electrode::types::ReplicaId;
 use zerocopy::IntoBytes;
 
 use super::super::fault_profile::US;

@@ -80,8 +80,7 @@ pub(super) fn run(
     let failure =
         capture_panics(|| Runner { shared: simulator.shared.clone(), line: 0 }.run(&scenario.lines)).err();
     let trace = lock(&simulator.shared).trace.take_lines();
-    // `spoiled` holds the failure, if any.
-    ScenarioResult { spoiled: failure, trace }
+    ScenarioResult { failure, trace }
 }
 
 struct Runner {
@@ -319,8 +318,8 @@ impl World {
                 (found == *answered, if found { "it was answered" } else { "it is open" }.to_owned())
             }
             Expect::Voter { node, votes } => {
-                // `observes` marks a learner.
-                let found = !self.status(*node)?.observes;
+                // `is_learner` marks a learner.
+                let found = !self.status(*node)?.is_learner;
                 (found == *votes, if found { "it is a voter" } else { "it is a learner" }.to_owned())
             }
             Expect::CommittedOnce { name } => {

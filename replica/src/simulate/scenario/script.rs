@@ -17,7 +17,7 @@ const KINDS: [&str; 22] = [
     "Refused",
     "NeedPrepares",
     "Stable",
-    "Suspect",
+    "PreVote",
     "StartViewChange",
     "DoViewChange",
     "StartView",
@@ -293,7 +293,10 @@ mod tests {
             "# words\nplant: B1\nreplicas 5\n\nhold 0 -> * Prepare a # late\npropose 0 a\nexpect a open",
         );
         let scenario = scenario.unwrap();
-        assert_eq!((scenario.planted_bug, scenario.replicas, scenario.lines.len()), (PlantedBug::ViewFromLastEntry, 5, 3));
+        assert_eq!(
+            (scenario.planted_bug, scenario.replicas, scenario.lines.len()),
+            (PlantedBug::ViewFromLastEntry, 5, 3)
+        );
         let filter = PacketFilter { kind: Some("Prepare"), request: Some("a".into()) };
         let link = Link { from: Some(0), to: None };
         assert_eq!(scenario.lines[0].command, Command::Hold { link, filter });

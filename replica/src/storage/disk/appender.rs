@@ -44,7 +44,7 @@ pub(super) struct Appender {
     /// Length of the file, with its padding.
     allocated: u64,
     /// How much of the file has its blocks, if the log allocates them before it writes (D28).
-    held: Option<u64>,
+    held: u64,
     /// Whether the file has old contents after the padding.
     is_recycled: bool,
 }
@@ -62,7 +62,7 @@ impl Appender {
             written: end,
             committed: end,
             allocated: end,
-            held: options.holds_space.then_some(end),
+            held: end,
             is_recycled: false,
         };
         appender.buffer_last_block(contents);
@@ -78,7 +78,7 @@ impl Appender {
         is_recycled: bool,
     ) {
         let end = header.len() as u64;
-        self.held = self.held.map(|_| held);
+        self.held = held;
         (self.file, self.is_recycled) = (file, is_recycled);
         (self.written, self.committed, self.allocated) = (end, end, end);
         self.buffer_last_block(header);
@@ -101,14 +101,14 @@ impl Appender {
 
     /// Returns how many bytes of records the segment still takes without further space.
     pub(super) fn tail_bytes(&self) -> u64 {
-        self.held.unwrap_or(0).min(self.options.segment_bytes_max).saturating_sub(self.end())
+        self.held.min(self.options.segment_bytes_max).saturating_sub(self.end())
     }
 
     /// Returns the length that further records of this size give the file, if it lacks the blocks for that.
     pub(super) fn missing_length(&self, bytes: u64) -> Option<u64> {
         let length =
             if self.is_recycled { segment::padding_end(self.end() + bytes) } else { self.end() + bytes };
-        self.held.filter(|held| *held < length).map(|_| length)
+        (self.held < length).then_some(length)
     }
 
     /// Allocates the blocks for this length with `allocate`. If the file system cannot do that, the write has to show.
@@ -117,9 +117,9 @@ impl Appender {
         length: u64,
         allocate: impl FnOnce(&mut dyn FileWriter, Range<u64>) -> io::Result<()>,
     ) -> io::Result<()> {
-        match allocate(&mut *self.file, self.held.unwrap_or(0)..length) {
+        match allocate(&mut *self.file, self.held..length) {
             Err(error) if is_out_of_space(&error) => return Err(error),
-            _ => self.held = Some(length),
+            _ => self.held = length,
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ impl Appender {
     /// Ends the group of written records, with a sync in `disk` mode. Returns whether there were any.
     pub(super) fn commit(&mut self) -> io::Result<bool> {
         let has_records = self.committed < self.written;
-        if has_records && self.is_full() && (self.is_recycled || self.held > Some(self.written)) {
+        if has_records && self.is_full() && (self.is_recycled || self.held > self.written) {
             // Every release rejects a full segment that has bytes after its records. All full segments end in about
             // the same block, so this rarely frees one.
             self.truncate()?;
@@ -184,7 +184,7 @@ impl Appender {
     }
 
     fn truncate(&mut self) -> io::Result<()> {
-        self.held = self.held.map(|_| self.written);
+        self.held = self.written;
         self.file.truncate(self.written)
     }
 
@@ -210,7 +210,7 @@ impl Appender {
         let preallocates = end > self.allocated && end - self.committed <= SMALL_GROUP_BYTES;
         let wanted = if preallocates { end + PREALLOCATE_BYTES } else { end };
         // Padding stops at the size limit, because every release rejects a full segment that has padding.
-        let limit = self.options.segment_bytes_max.min(self.held.unwrap_or(u64::MAX));
+        let limit = self.options.segment_bytes_max.min(self.held);
         wanted.next_multiple_of(BLOCK_BYTES as u64).min(limit).max(end)
     }
 

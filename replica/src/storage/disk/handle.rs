@@ -13,7 +13,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::history::{HistoryFile, HistoryRecord};
 use super::journal::Journal;
 use super::queue::{Command, InstallRequest, QUEUED_BYTES_MAX, Queue, Shared};
-use super::snapshot_file::{self, SnapshotRef, Source};
+use super::snapshot_file::{self, SnapshotRef};
 use super::space::LogSpace;
 use super::staging::StagingArea;
 use super::sync_mark::SyncMarkFile;
@@ -283,23 +283,9 @@ impl DiskStorage {
         }
     }
 
-    fn queue_snapshot(&self, snapshot: Source) -> Result<(), StorageError> {
-        let mut queue = self.shared.lock();
-        if let Some(error) = &queue.failed {
-            return Err(error.clone());
-        }
-        queue.snapshot = Some(snapshot);
-        if !queue.can_start_snapshot() {
-            queue.backlog.delays_snapshot = true;
-            self.shared.syncer_wakeup.notify_one();
-        }
-        self.shared.housekeeper_wakeup.notify_one();
-        Ok(())
-    }
-
-    /// Fails the storage, unless a node can repeat the write. Each attempt writes a whole new file (D5).
+    /// Fails the storage, unless the driver can repeat the write. Each attempt writes a whole new file (D5).
     fn on_metadata_error(&self, error: &StorageError) {
-        if !error.is_out_of_space() || self.space.unit_bytes() == 0 {
+        if !error.is_out_of_space() {
             self.shared.fail(error.clone());
         }
     }
@@ -322,8 +308,7 @@ impl Storage for DiskStorage {
         self.state.save_peer(&*self.files, peer, storage_id).inspect_err(|e| self.on_metadata_error(e))
     }
 
-    /// Stores the metadata for rollback detection.
-    fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
+    fn save_meta(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         self.wait(|_| true)?;
         if self.workers.writes_on_poll {
             // Sync the log first, so that a power loss cannot keep the cluster ID, voters or addresses but lose the ops that set them.
@@ -336,10 +321,6 @@ impl Storage for DiskStorage {
         let mut queue = self.shared.lock();
         self.must_wake |= queue.commands.is_empty();
         queue.push(Command::History { record: record.clone(), sync });
-    }
-
-    fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        self.enqueue(entry).map(|()| self.start_writing())
     }
 
     fn start_writing(&mut self) {
@@ -410,12 +391,18 @@ impl Storage for DiskStorage {
         self.staging.staging(&self.files, &self.shared)
     }
 
-    fn snapshot(&mut self, op: OpNumber, bytes: Bytes) -> Result<(), StorageError> {
-        self.queue_snapshot(Source::Encoded(op, bytes))
-    }
-
-    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<Option<Box<Snapshot>>, StorageError> {
-        self.queue_snapshot(Source::State(snapshot)).map(|()| None)
+    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<(), StorageError> {
+        let mut queue = self.shared.lock();
+        if let Some(error) = &queue.failed {
+            return Err(error.clone());
+        }
+        queue.snapshot = Some(snapshot);
+        if !queue.can_start_snapshot() {
+            queue.backlog.delays_snapshot = true;
+            self.shared.syncer_wakeup.notify_one();
+        }
+        self.shared.housekeeper_wakeup.notify_one();
+        Ok(())
     }
 
     fn snapshot_failure(&mut self) -> Option<String> {
@@ -432,7 +419,7 @@ impl Storage for DiskStorage {
     }
 
     fn log_space(&self) -> Option<LogSpace> {
-        Some(self.space.clone()).filter(|space| space.unit_bytes() > 0)
+        Some(self.space.clone())
     }
 
     fn set_space_low(&mut self, is_low: bool) {

@@ -262,9 +262,8 @@ impl Journal {
         let (name, is_synced) = (layout::segment_name(number), self.options.mode == Durability::Disk);
         // D23: counting up from a random salt gives a recycled file another one than its old records have.
         // The planted bug keeps the salt.
-        self.salt = self
-            .salt
-            .wrapping_add((!self.options.plants.has(PlantedBug::RecycledSegmentKeepsSalt)).into());
+        self.salt =
+            self.salt.wrapping_add((!self.options.plants.has(PlantedBug::RecycledSegmentKeepsSalt)).into());
         let free =
             self.space.take(&*self.files, if is_synced { Access::Direct } else { Access::Buffered })?;
         let (held, is_recycled) = free.as_ref().map_or((0, false), |free| (free.bytes, free.is_recycled));

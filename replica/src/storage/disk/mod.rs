@@ -72,11 +72,12 @@ use electrode::types::{OpNumber, ReplicaId};
 
 #[cfg(feature = "simulation")]
 pub(crate) use handle::SHORT_WRITE_TIME_MAX;
-pub use handle::{ShortWrite, Stepper};
-pub use history::HistoryRecord;
+pub(crate) use handle::ShortWrite;
+pub use handle::Stepper;
+pub(crate) use history::HistoryRecord;
 pub(super) use open::{FoundLog, open};
 #[doc(hidden)]
-pub use space::LogSpace;
+pub(crate) use space::LogSpace;
 pub(crate) use space::{POOL_UNITS, SEGMENT_UNITS};
 pub(super) use sync_mark::SyncMark;
 
@@ -137,16 +138,12 @@ pub(super) struct Options {
     pub(super) stepped: bool,
     /// The segment size at which the writer starts a new segment.
     pub(super) segment_bytes_max: u64,
-    /// Whether the log allocates its space in advance (D28).
-    pub(super) holds_space: bool,
     /// How long a write may stay unsynced.
     pub(super) loss_window: Duration,
     /// Whether, in `process` mode, the host restarted while the log had unsynced writes. Any recent segment may then be damaged.
     pub(super) lost_power: bool,
     /// Whether, in `process` mode, the replica starts by acknowledging after its sync (D19).
     pub(super) acks_after_sync: bool,
-    /// Whether the caller reads the snapshot and the payloads in full segments when it needs them, instead of getting them in memory.
-    pub(super) leaves_data_on_disk: bool,
     pub(super) entropy: Entropy,
     pub(super) plants: PlantedBugs,
 }
@@ -157,11 +154,9 @@ impl Options {
             mode,
             stepped: false,
             segment_bytes_max: SEGMENT_UNITS * UNIT_BYTES,
-            holds_space: false,
             loss_window: LOSS_WINDOW_DEFAULT,
             lost_power: false,
             acks_after_sync: false,
-            leaves_data_on_disk: false,
             entropy: super::state_file::host_entropy(),
             plants: PlantedBugs::NONE,
         }

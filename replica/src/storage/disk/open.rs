@@ -129,7 +129,7 @@ pub(in crate::storage) fn open(
     let mut meta = meta_file::read(&*files)?;
     let last_incarnation = stored.as_ref().map_or(0, |stored| stored.persisted().incarnation);
     let FoundLog { replayed, newer_snapshot, state: log_state, mut warnings } = if stored.is_some() {
-        FoundLog::read(&*files, owner, last_incarnation, options.lost_power, options.leaves_data_on_disk)?
+        FoundLog::read(&*files, owner, last_incarnation, options.lost_power, true)?
     } else {
         // An interrupted first start may have left an empty log.
         let replayed = replay::replay(&*files, owner, false)?;
@@ -182,10 +182,7 @@ pub(in crate::storage) fn open(
     }
     let stored_batches = stored_batches::open(&files, &replayed, options.plants)?;
     let installed_view = replayed.installed_view;
-    let mut snapshot = match options.leaves_data_on_disk {
-        true => replayed.snapshot.map(|(snapshot, _)| (snapshot.op, Bytes::new())),
-        false => replayed.read_snapshot(&*files, owner)?,
-    };
+    let mut snapshot = replayed.snapshot.map(|(snapshot, _)| (snapshot.op, Bytes::new()));
     let current = replayed.snapshot.map(|(snapshot, _)| snapshot.number);
     let numbers = FileNumbers::after(
         list(&*files)?.iter().filter_map(|name| layout::snapshot_number(name)).max().unwrap_or(0),

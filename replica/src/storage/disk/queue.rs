@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use electrode::types::{OpNumber, View};
 
-use super::snapshot_file::{SnapshotRef, Source};
+use super::snapshot_file::SnapshotRef;
 use super::staging::Incoming;
 use super::syncer::Backlog;
 use crate::core::log::LogEntry;
+use crate::core::snapshot::Snapshot;
 use crate::platform::EventFd;
 use crate::storage::{Progress, StorageError, SyncStatus};
 
@@ -52,7 +53,7 @@ pub(super) struct Queue {
     pub(super) is_snapshot_premature: bool,
     pub(super) failed: Option<StorageError>,
     /// The next snapshot to write. A newer one replaces it.
-    pub(super) snapshot: Option<Source>,
+    pub(super) snapshot: Option<Box<Snapshot>>,
     /// Why the last snapshot could not be written, until that is reported.
     pub(super) snapshot_error: Option<String>,
     /// Whether a snapshot did not fit, until that is reported.

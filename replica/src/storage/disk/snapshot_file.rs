@@ -42,13 +42,6 @@ pub(super) struct SnapshotRef {
     pub(super) crc: u32,
 }
 
-/// A snapshot to write.
-pub(super) enum Source {
-    Encoded(OpNumber, Bytes),
-    /// A state that is encoded while it is written.
-    State(Box<Snapshot>),
-}
-
 /// Why a snapshot was not written.
 pub(super) enum SnapshotWriteError {
     /// Encoding failed or was cancelled. The storage remains usable.
@@ -316,7 +309,6 @@ mod tests {
             let written = write_state(&files, owner, 1, snapshot(), || Ok(()));
             assert_eq!(matches!(written, Err(SnapshotWriteError::State(_))), decoded_bytes != BYTES);
             assert_eq!(dir.path().join(layout::snapshot_name(1)).exists(), decoded_bytes == BYTES);
-            assert_eq!(snapshot().encode_verified().is_ok(), decoded_bytes == BYTES);
         }
     }
 }

@@ -95,7 +95,7 @@ impl LogSpace {
         Self(Arc::new(Shared {
             files: Arc::downgrade(files),
             segment_bytes: options.segment_bytes_max.max(1),
-            unit_bytes: if options.holds_space { files.space_unit_bytes() } else { 0 },
+            unit_bytes: files.space_unit_bytes(),
             first_recyclable,
             pool: Mutex::default(),
             allocations: Mutex::default(),

@@ -22,7 +22,7 @@ pub(in crate::storage) struct SyncMark {
 
 impl SyncMark {
     /// Reads the mark of `incarnation`. There is none if the file is damaged, or if that incarnation ran an older release.
-    pub fn read(files: &dyn Files, incarnation: u32) -> Result<Option<Self>, StorageError> {
+    pub(crate) fn read(files: &dyn Files, incarnation: u32) -> Result<Option<Self>, StorageError> {
         Ok(Self::read_any(files)?.filter(|mark| mark.incarnations.contains(&incarnation)))
     }
 
@@ -47,12 +47,12 @@ pub(super) struct SyncMarkFile {
 }
 
 impl SyncMarkFile {
-    pub fn create(files: &dyn Files, mark: SyncMark) -> Result<Self, StorageError> {
+    pub(crate) fn create(files: &dyn Files, mark: SyncMark) -> Result<Self, StorageError> {
         Ok(Self { file: write_atomic(files, SYNC_MARK_FILE, &[&mark.encode()])?, mark })
     }
 
     /// Replaces the mark durably.
-    pub fn write(
+    pub(crate) fn write(
         &mut self,
         files: &dyn Files,
         synced: Position,

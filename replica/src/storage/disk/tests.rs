@@ -34,8 +34,7 @@ fn install_persists_its_view() {
         opened.storage.append(&model::batch(op, op, op)).unwrap();
         stepper.write();
     }
-    let (op, bytes) = model::state_at(99, 1);
-    opened.storage.snapshot(op, bytes).unwrap();
+    opened.storage.write_snapshot(model::snapshot_at(99, 1)).unwrap();
     while stepper.run_housekeeping() || stepper.write() {}
     assert!(!files.list().unwrap().contains(&layout::segment_name(1)), "the record is still there");
     drop(opened);
@@ -50,7 +49,7 @@ fn a_snapshot_is_premature_until_the_log_outgrows_the_last_one() {
     let (mut opened, stepper) = model::open(&files).unwrap();
     assert!(!opened.storage.is_snapshot_premature());
     (1..=9).for_each(|op| opened.storage.append(&entry(op)).unwrap());
-    opened.storage.snapshot(OpNumber(8), vec![2; 25_000].into()).unwrap();
+    opened.storage.write_snapshot(crate::storage::whole::snapshot(OpNumber(8), vec![2; 25_000])).unwrap();
     while stepper.run_housekeeping() || stepper.write() {}
     assert!(opened.storage.is_snapshot_premature());
 

@@ -10,12 +10,13 @@ use std::time::Instant;
 use super::history::HistoryFile;
 use super::journal::Journal;
 use super::queue::{Command, Shared};
-use super::snapshot_file::{self, SnapshotRef, SnapshotWriteError, Source};
+use super::snapshot_file::{self, SnapshotRef, SnapshotWriteError};
 use super::space::LogSpace;
 use super::watermark::Watermark;
 use super::{FileNumbers, Owner};
 use crate::core::log::LogEntry;
 use crate::core::plant::{PlantedBug, PlantedBugs};
+use crate::core::snapshot::Snapshot;
 use crate::machine::panic_message;
 use crate::storage::files::Files;
 use crate::storage::{Durability, Progress, StorageError};
@@ -143,7 +144,7 @@ impl Housekeeper {
         self.shared.lock().garbage.drain(..garbage.len());
         let written = retired
             .map_err(SnapshotWriteError::from)
-            .and_then(|()| snapshot.map(|s| self.write(s)).transpose());
+            .and_then(|()| snapshot.map(|s| self.write(*s)).transpose());
         match written {
             Ok(Some(snapshot)) => {
                 let mut queue = self.shared.lock();
@@ -172,24 +173,17 @@ impl Housekeeper {
         }
     }
 
-    fn write(&self, snapshot: Source) -> Result<SnapshotRef, SnapshotWriteError> {
+    fn write(&self, state: Snapshot) -> Result<SnapshotRef, SnapshotWriteError> {
         let number = self.numbers.next();
-        let written = match snapshot {
-            Source::Encoded(op, bytes) => {
-                snapshot_file::write(&*self.files, self.owner, number, op, &bytes).map_err(Into::into)
-            }
-            Source::State(state) => {
-                // A shutdown cancels the snapshot, because the log still holds its ops.
-                let check_cancelled = || match self.shared.lock().closing {
-                    true => Err(io::ErrorKind::BrokenPipe.into()),
-                    false => Ok(()),
-                };
-                let write =
-                    || snapshot_file::write_state(&*self.files, self.owner, number, *state, check_cancelled);
-                catch_unwind(AssertUnwindSafe(write))
-                    .unwrap_or_else(|panic| Err(io::Error::other(panic_message(&*panic)).into()))
-            }
+
+        // A shutdown cancels the snapshot, because the log still holds its ops.
+        let check_cancelled = || match self.shared.lock().closing {
+            true => Err(io::ErrorKind::BrokenPipe.into()),
+            false => Ok(()),
         };
+        let write = || snapshot_file::write_state(&*self.files, self.owner, number, state, check_cancelled);
+        let written = catch_unwind(AssertUnwindSafe(write))
+            .unwrap_or_else(|panic| Err(io::Error::other(panic_message(&*panic)).into()));
         match &written {
             Err(SnapshotWriteError::Storage(error)) if !error.is_out_of_space() => {}
             Err(_) => snapshot_file::discard(&*self.files, number)?,

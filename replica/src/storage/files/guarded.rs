@@ -40,7 +40,7 @@ pub(crate) struct GuardedWriter {
 }
 
 impl GuardedWriter {
-    pub fn new(file: Box<dyn FileWriter>, files: Arc<dyn Files>) -> Self {
+    pub(crate) fn new(file: Box<dyn FileWriter>, files: Arc<dyn Files>) -> Self {
         Self { file, unit_bytes: files.space_unit_bytes(), files, appended: 0, allocated: 0 }
     }
 

@@ -8,8 +8,9 @@ mod unsynced;
 
 pub(crate) use guarded::{GuardedWriter, allocate_beside};
 pub use real::RealFiles;
+pub(crate) use sim::Fault;
 #[cfg(any(test, feature = "simulation"))]
-pub use sim::{Fault, SimFiles};
+pub use sim::SimFiles;
 pub(crate) use unsynced::Unsynced;
 
 use std::io;
@@ -22,7 +23,7 @@ use bytes::Bytes;
 use crate::platform::is_out_of_space;
 use crate::storage::{StorageError, VolumeReport};
 
-pub use crate::storage::layout::UNFINISHED;
+pub(crate) use crate::storage::layout::UNFINISHED;
 
 /// See [`Files::space_unit_bytes`].
 pub(crate) const UNIT_BYTES: u64 = 4 << 20;
@@ -44,7 +45,7 @@ pub enum Access {
 }
 
 /// The device and inode number of a file.
-pub type FileId = (u64, u64);
+pub(crate) type FileId = (u64, u64);
 
 /// A flat directory.
 pub trait Files: Send + Sync {
@@ -67,11 +68,6 @@ pub trait Files: Send + Sync {
     }
     /// Creates or truncates a file.
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>>;
-    /// Never called. Kept for implementations written against 0.1.5.
-    #[doc(hidden)]
-    fn create_unnamed(&self) -> io::Result<Box<dyn FileWriter>> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
     /// Identifies the file that a name leads to, like [`FileReader::id`].
     fn id(&self, name: &str) -> io::Result<FileId> {
         self.open_reader(name)?.id()

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use electrode::types::View;
+use electrode::types::{ReplicaId, View};
 
 use super::*;
 use crate::core::LogState;
+use crate::storage::files::RealFiles;
 use crate::storage::files::{Fault, SimFiles};
-use crate::storage::open_files;
+use crate::storage::{Durability, whole};
 
 const ID: ReplicaId = ReplicaId(1);
 const HASH: u64 = 0xfeed_0000_0000_0014;
@@ -22,7 +23,15 @@ impl Host {
     }
 
     fn start(&self, bootstrap: bool) -> Opened {
-        open(&self.0.path().join("data"), &self.0.path().join("logs"), ID, HASH, bootstrap).unwrap()
+        self.try_start(bootstrap).unwrap()
+    }
+
+    fn try_start(&self, bootstrap: bool) -> Result<Opened, StorageError> {
+        let files = Arc::new(RealFiles::open(&self.0.path().join("data"))?);
+        whole::load(
+            whole::settings(Durability::Process, ID, HASH, bootstrap)
+                .open(files, &self.0.path().join("logs"))?,
+        )
     }
 
     /// Starts a replica, and logs ops 1 to `last` in view 3.
@@ -65,8 +74,7 @@ fn process_crash_loses_nothing() {
     drop(host.run_until(3));
     let opened = host.start(false);
     assert_eq!(opened.log, (1..=3).map(|op| entry(OpNumber(op))).collect::<Vec<_>>());
-    // `first_life` is true at a first start.
-    assert!(!opened.meta().needs_recovery() && !opened.first_life && opened.warnings.is_empty());
+    assert!(!opened.meta().needs_recovery() && !opened.is_first_start && opened.warnings.is_empty());
 }
 
 #[test]
@@ -106,21 +114,13 @@ fn an_unreadable_log_is_set_aside_after_a_power_loss() {
     let host = Host::new();
     drop(host.run_until(3));
     host.damage_log();
-    let (data, logs) = (host.0.path().join("data"), host.0.path().join("logs"));
-    let error = open(&data, &logs, ID, HASH, false).err().expect("a process crash cannot explain the damage");
+    let error = host.try_start(false).err().expect("a process crash cannot explain the damage");
     assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
     host.reboot();
     let opened = host.start(false);
-    assert!(opened.meta().needs_recovery() && opened.log.is_empty() && !opened.first_life);
+    assert!(opened.meta().needs_recovery() && opened.log.is_empty() && !opened.is_first_start);
     assert_eq!(opened.persisted.last_normal_view, View(3), "views are synced");
     assert!(host.0.path().join("data/wal-000000000001.damaged-1").exists());
-}
-
-#[test]
-fn open_files_rejects_process_mode() {
-    let files: Arc<dyn Files> = Arc::new(RealFiles::open(&Host::new().0.path().join("data")).unwrap());
-    let error = open_files(files, Durability::Process, ID, HASH, true).err().expect("refused");
-    assert!(matches!(error, StorageError::Unsupported(Durability::Process)), "{error}");
 }
 
 fn open_simulated(files: &SimFiles) -> Result<(Opened, Stepper), StorageError> {
@@ -131,8 +131,7 @@ fn open_simulated(files: &SimFiles) -> Result<(Opened, Stepper), StorageError> {
         acks_after_sync: true,
         ..Options::new(Durability::Process)
     };
-    let owner = Owner { id: ID, config_hash: HASH };
-    super::open_files(Arc::new(files.clone()), &PathBuf::from("/dev/null/log"), owner, IfEmpty::New, options)
+    whole::open_with(Arc::new(files.clone()), ID, HASH, true, options)
         .map(|(opened, stepper)| (opened, stepper.unwrap()))
 }
 
@@ -163,7 +162,7 @@ fn power_loss_takes_no_acknowledged_op_unnoticed() {
         files.fault_at(files.operations() + rng.u64(..90), Fault::Stops);
         drop(open_simulated(&files));
         files.lose_power(&mut rng);
-        let Opened { past: meta, log, .. } = open_simulated(&files).unwrap().0;
+        let Opened { meta, log, .. } = open_simulated(&files).unwrap().0;
         let (end, state) = (last_op(None, &log), meta.log_state());
         assert!(end >= status.synced, "seed {seed}");
         match state {

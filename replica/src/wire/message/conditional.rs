@@ -1,16 +1,14 @@
 //! Conditional writes, which the leader appends to the log only in a given view or after a given earlier write (W1, W2).
 //!
-//! The conditions precede an ordinary request or fragment, and are not logged. Releases before 0.1.2 drop the whole datagram, so they
-//! never admit such a write unchecked.
+//! The conditions precede an ordinary request or fragment, and are not logged.
 
 use bytes::BufMut;
 use electrode::types::View;
 use zerocopy::byteorder::little_endian::U64;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::{ClientRequest, Fragment, Packet, READ};
-
-const TAG: u8 = 18;
+use super::{ClientRequest, Fragment, READ, TAG_CLIENT_REQUEST, TAG_CONDITIONAL, TAG_FRAGMENT};
+use crate::wire::fields::{MessageError, check_reserved, split};
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -23,8 +21,18 @@ struct Header {
     view: U64,
 }
 
+/// What follows the conditions.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum Write<'a> {
+    /// A whole request.
+    Request(ClientRequest<'a>),
+    /// A fragment of one.
+    Fragment(Fragment<'a>),
+}
+
+/// The conditions of a write.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Conditions {
+pub struct Conditions {
     /// Only the leader of this view may admit the write.
     pub view: Option<View>,
     /// The session and number of the write that must precede it.
@@ -32,24 +40,25 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    pub const BYTES: usize = size_of::<Header>();
+    pub(crate) const BYTES: usize = size_of::<Header>();
 
-    /// Returns the conditions with their request or fragment, or `None` for any other datagram.
-    pub fn parse(datagram: &[u8]) -> Option<(Self, Packet<'_>)> {
-        let (header, rest) = Header::ref_from_prefix(datagram).ok()?;
+    pub(super) fn parse(datagram: &[u8]) -> Result<(Self, Write<'_>), MessageError> {
+        let what = "conditional write";
+        let (header, rest) = split::<Header>(what, datagram)?;
         let conditions = Self {
             view: (header.has_view == 1).then(|| View(header.view.get())),
             after: (header.after_client != 0)
                 .then(|| (header.after_client.get(), header.after_request.get())),
         };
-        let packet = Packet::parse(rest).ok()?;
-        let (Packet::Request(ClientRequest { request, .. }) | Packet::Part(Fragment { request, .. })) =
-            packet
-        else {
-            return None;
+        let write = match *rest.first().ok_or(MessageError::Empty)? {
+            TAG_CLIENT_REQUEST => Write::Request(ClientRequest::parse(rest)?),
+            TAG_FRAGMENT => Write::Fragment(Fragment::parse(rest)?),
+            tag => return Err(MessageError::UnknownTag(tag)),
         };
-        let is_canonical = conditions.header().as_bytes() == header.as_bytes();
-        (is_canonical && request & READ == 0).then_some((conditions, packet))
+        let (Write::Request(ClientRequest { request, .. }) | Write::Fragment(Fragment { request, .. })) =
+            write;
+        check_reserved(what, conditions.header().as_bytes() == header.as_bytes() && request & READ == 0)?;
+        Ok((conditions, write))
     }
 
     /// Appends the conditions. The request or fragment follows.
@@ -60,7 +69,7 @@ impl Conditions {
     fn header(self) -> Header {
         let (client, request) = self.after.unwrap_or_default();
         Header {
-            tag: TAG,
+            tag: TAG_CONDITIONAL,
             has_view: self.view.is_some().into(),
             reserved: [0; 6],
             after_client: client.into(),
@@ -87,14 +96,13 @@ mod tests {
         for conditions in [none, both] {
             let bytes = encoded(conditions, 1);
             assert_eq!(Conditions::parse(&bytes).unwrap().0, conditions);
-            assert!(Packet::parse(&bytes).is_err(), "older releases drop it");
-            assert!((0..bytes.len()).all(|cut| Conditions::parse(&bytes[..cut]).is_none()));
-            assert_eq!(Conditions::parse(&encoded(conditions, READ | 1)), None);
+            assert!((0..bytes.len()).all(|cut| Conditions::parse(&bytes[..cut]).is_err()));
+            assert!(Conditions::parse(&encoded(conditions, READ | 1)).is_err());
         }
         for at in (0..8).chain(16..Conditions::BYTES) {
             let mut bytes = encoded(none, 1);
             bytes[at] = 2;
-            assert_eq!(Conditions::parse(&bytes), None, "byte {at}");
+            assert!(Conditions::parse(&bytes).is_err(), "byte {at}");
         }
     }
 }

@@ -203,7 +203,7 @@ mod tests {
             bytes: b"abc",
         };
         fragment.encode(&mut bytes);
-        assert_eq!(Packet::parse(&bytes), Ok(Packet::Part(fragment)));
+        assert_eq!(Packet::parse(&bytes), Ok(Packet::Fragment(fragment)));
         let corrupt = |at: usize, value: u8| {
             let mut bytes = bytes.clone();
             bytes[at] = value;
@@ -224,7 +224,7 @@ mod tests {
         let mut bytes = Vec::new();
         let ack = FragmentAck { client: 1, request: 2, have: 3 };
         ack.encode(&mut bytes);
-        assert_eq!(Packet::parse(&bytes), Ok(Packet::Have(ack)));
+        assert_eq!(Packet::parse(&bytes), Ok(Packet::FragmentAck(ack)));
         bytes[2] = 1;
         assert_eq!(Packet::parse(&bytes), Err(MessageError::Reserved("have")));
         bytes[2] = 0;
@@ -244,7 +244,7 @@ mod tests {
                     let mut bytes = Vec::new();
                     fragment.encode(&mut bytes);
                     prop_assert!(bytes.len() <= payload);
-                    prop_assert_eq!(Packet::parse(&bytes), Ok(Packet::Part(*fragment)));
+                    prop_assert_eq!(Packet::parse(&bytes), Ok(Packet::Fragment(*fragment)));
                     prop_assert_eq!(fragment.offset as usize, reassembled.len());
                     prop_assert_eq!(fragment.asks, index + 1 == fragments.len());
                     reassembled.extend_from_slice(fragment.bytes);

@@ -1,4 +1,4 @@
-//! The messages that list members and change their addresses. Requests are padded to prevent amplification.
+//! The messages that list members. Requests are padded to prevent amplification.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use electrode::types::{ReplicaId, ReplicaSet};
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::{TAG_CHANGE_ADDRESS, TAG_MEMBER_LIST};
+use super::{TAG_MEMBER_LIST, TAG_MEMBER_LIST_REQUEST};
 use crate::wire::address::Address;
 use crate::wire::fields::{MessageError, check_reserved, is_zero, split};
 
@@ -18,11 +18,8 @@ const REQUEST_BYTES: usize = size_of::<ListHeader>() + MEMBERS_MAX * size_of::<A
 #[repr(C)]
 struct RequestHeader {
     tag: u8,
-    member: u8,
-    dry_run: u8,
+    marker: [u8; 2],
     nonce: U64,
-    /// All zeros if there is no address.
-    to: Address,
 }
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -35,42 +32,32 @@ struct ListHeader {
     voters: U32,
 }
 
-/// A request to the leader to set a member's address, answered by a [`super::ChangeReply`]. Without an
-/// address, it asks any member for a [`MemberList`].
+/// A request to any member for a [`MemberList`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub struct ChangeAddress {
+pub struct MemberListRequest {
     /// Echoed in the response.
     pub nonce: u64,
-    /// An existing member, or the next unused ID.
-    pub member: ReplicaId,
-    /// The new address.
-    pub to: Option<SocketAddr>,
-    /// Whether this is a dry run, which only checks that the change is possible.
-    pub only_tries: bool,
 }
 
-impl ChangeAddress {
+impl MemberListRequest {
+    /// Release 0.1.6 takes a request with other bytes here for an address change.
+    const MARKER: [u8; 2] = [0, 1];
+
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, MessageError> {
-        let what = "member address request";
+        let what = "member list request";
         let (header, padding) = split::<RequestHeader>(what, datagram)?;
-        check_reserved(what, header.dry_run < 2 && datagram.len() == REQUEST_BYTES && is_zero(padding))?;
-        let to = (header.to != Address::default()).then(|| header.to.get());
-        Ok(Self {
-            nonce: header.nonce.get(),
-            member: ReplicaId(header.member),
-            to,
-            only_tries: header.dry_run == 1,
-        })
+        check_reserved(
+            what,
+            header.marker == Self::MARKER && datagram.len() == REQUEST_BYTES && is_zero(padding),
+        )?;
+        Ok(Self { nonce: header.nonce.get() })
     }
 
     /// Appends the datagram to `out`.
     pub fn encode(&self, out: &mut impl BufMut) {
-        let (member, dry_run, to) =
-            (self.member.0, self.only_tries.into(), self.to.map(Address::of).unwrap_or_default());
-        out.put_slice(
-            RequestHeader { tag: TAG_CHANGE_ADDRESS, member, dry_run, nonce: self.nonce.into(), to }
-                .as_bytes(),
-        );
+        let header =
+            RequestHeader { tag: TAG_MEMBER_LIST_REQUEST, marker: Self::MARKER, nonce: self.nonce.into() };
+        out.put_slice(header.as_bytes());
         out.put_bytes(0, REQUEST_BYTES - size_of::<RequestHeader>());
     }
 }

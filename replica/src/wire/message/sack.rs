@@ -19,11 +19,11 @@ pub(crate) struct Sack {
 impl Sack {
     /// A flag in [`Fragment::attempt`]. A client sets it to request selective acks, and the leader sets it on
     /// each such ack. Older releases only echo it.
-    pub const FLAG: u16 = 1 << 15;
-    pub const BYTES: usize = 37;
+    pub(crate) const FLAG: u16 = 1 << 15;
+    pub(crate) const BYTES: usize = 37;
 
     /// Returns the sender and the ack, if the fragment is one.
-    pub fn parse(fragment: &Fragment<'_>) -> Option<(ReplicaId, Self)> {
+    pub(crate) fn parse(fragment: &Fragment<'_>) -> Option<(ReplicaId, Self)> {
         let bytes: &[u8; Self::BYTES] =
             fragment.bytes.try_into().ok().filter(|_| fragment.attempt == Self::FLAG)?;
         let word = |index: usize| u32::from_le_bytes(std::array::from_fn(|byte| bytes[1 + 4 * index + byte]));
@@ -32,7 +32,7 @@ impl Sack {
     }
 
     /// Appends the ack for a request.
-    pub fn encode(&self, sender: ReplicaId, (client, request): (u64, u64), out: &mut impl BufMut) {
+    pub(crate) fn encode(&self, sender: ReplicaId, (client, request): (u64, u64), out: &mut impl BufMut) {
         let mut bytes = [0; Self::BYTES];
         let mut rest = &mut bytes[..];
         rest.put_u8(sender.0);

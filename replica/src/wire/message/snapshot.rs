@@ -115,7 +115,10 @@ mod tests {
             SnapshotRequest { nonce: 1, op: OpNumber(2), oldest: OpNumber(3), offset: 4, bytes: 100 };
         let mut request_bytes = Vec::new();
         request.encode(&mut request_bytes);
-        assert_eq!((request_bytes.len(), Packet::parse(&request_bytes)), (100, Ok(Packet::GetCopy(request))));
+        assert_eq!(
+            (request_bytes.len(), Packet::parse(&request_bytes)),
+            (100, Ok(Packet::SnapshotRequest(request)))
+        );
         request_bytes[99] = 1;
         assert!(matches!(Packet::parse(&request_bytes), Err(MessageError::Reserved(_))));
         assert!(matches!(Packet::parse(&request_bytes[..39]), Err(MessageError::Truncated { .. })));
@@ -123,7 +126,7 @@ mod tests {
         let chunk = SnapshotChunk { nonce: 1, op: OpNumber(2), total_bytes: 9, offset: 6, bytes: b"end" };
         let mut chunk_bytes = Vec::new();
         chunk.encode(&mut chunk_bytes);
-        assert_eq!(Packet::parse(&chunk_bytes), Ok(Packet::Copy(chunk)));
+        assert_eq!(Packet::parse(&chunk_bytes), Ok(Packet::SnapshotChunk(chunk)));
         chunk_bytes.push(0);
         assert!(matches!(Packet::parse(&chunk_bytes), Err(MessageError::Beyond { .. })));
     }

@@ -54,7 +54,7 @@ impl PeerMessage {
             | Self::Stable { view, .. }
             | Self::Sync { view, .. }
             | Self::Synced { view, .. }
-            | Self::Suspect { view }
+            | Self::PreVote { view }
             | Self::StartViewChange { view }
             | Self::DoViewChange { view, .. }
             | Self::DoViewChangeAmong { view, .. }
@@ -81,7 +81,7 @@ impl PeerMessage {
                 | Self::Synced { .. }
                 | Self::NeedPrepares { .. }
                 | Self::Nack { .. }
-                | Self::Suspect { .. }
+                | Self::PreVote { .. }
                 | Self::StartViewChange { .. }
                 | Self::DoViewChange { .. }
                 | Self::DoViewChangeAmong { .. }
@@ -100,26 +100,26 @@ impl PeerMessage {
             view_ok(&start.origin) && op_ok(&start.length) && op_ok(&start.last_op) && op_ok(&start.commit)
         };
         match self {
-            // These carry no view or op. `Reach` is the path MTU, `Vow` a lease grant, `Trains` GSO support,
-            // `Place(s)` member addresses, and `Founding` the cluster ID. `Met` and `Remembers` detect
-            // rollbacks.
+            // These carry no view or op.
             Self::Hello { .. }
             | Self::Welcome { .. }
             | Self::Refused { .. }
             | Self::NotNormal { .. }
-            | Self::Remembers { .. }
-            | Self::Host { .. }
-            | Self::Reach { .. }
-            | Self::Vow { .. }
-            | Self::Trains
-            | Self::Stopped
+            | Self::Unused1
+            | Self::Unused2
+            | Self::Unused3
+            | Self::Unused4
+            | Self::Unused5
+            | Self::Unused6
+            | Self::Unused7
+            | Self::Unused8
             | Self::Room { .. }
             | Self::LogLow { .. }
             | Self::FeatureLevel { .. }
             | Self::AutoRecovery(_)
             | Self::Challenge { .. }
-            | Self::Places { .. }
-            | Self::Founding { .. } => true,
+            | Self::AddressDigest { .. }
+            | Self::ClusterId { .. } => true,
             Self::Identity(identity) => identity.is_plausible(own),
             Self::Introduction(it) => {
                 it.identity.is_plausible(own)
@@ -128,15 +128,13 @@ impl PeerMessage {
                         .expects
                         .is_none_or(|it| view_ok(&it.view) && view_ok(&it.start.view) && op_ok(&it.held))
             }
-            Self::Place(entry) => op_ok(&entry.since) && entry.member.index() < electrode::MEMBERS_MAX,
+            Self::Address(entry) => op_ok(&entry.since) && entry.member.index() < electrode::MEMBERS_MAX,
             Self::SyncedLogReport { view, .. } if !view_ok(view) => false,
             Self::LogReport { log, .. } | Self::SyncedLogReport { log, .. } => {
                 view_ok(&log.view) && op_ok(&log.last_op) && op_ok(&log.voters.since)
             }
             Self::Info(info) => info.voters.is_none_or(|(voters, _)| op_ok(&voters.since)),
-            Self::Voters { who: voters, .. } => op_ok(&voters.since),
-            Self::Met { in_view, held, .. } => view_ok(in_view) && op_ok(held),
-            Self::Suspect { view }
+            Self::PreVote { view }
             | Self::StartViewChange { view }
             | Self::Fetching { view }
             | Self::AskStartView { view }
@@ -212,7 +210,7 @@ mod tests {
         let view_messages = |view: u64| {
             let view = View(view);
             [
-                PeerMessage::Suspect { view },
+                PeerMessage::PreVote { view },
                 PeerMessage::StartViewChange { view },
                 PeerMessage::Fetching { view },
                 PeerMessage::AskStartView { view },

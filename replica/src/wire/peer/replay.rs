@@ -11,10 +11,8 @@ use super::PeerMessage;
 impl PeerMessage {
     /// Returns whether the message is accepted only if it is the sender's newest.
     pub fn needs_replay_protection(&self) -> bool {
-        // In standard terms, `Reach` is the path MTU, `Vow` a lease grant, `Place(s)` member addresses,
-        // `Founding` the cluster ID (a request if `asks`), and `Trains` GSO support. `Met` and `Remembers` detect rollbacks.
         match self {
-            Self::Suspect { .. }
+            Self::PreVote { .. }
             | Self::StartViewChange { .. }
             | Self::Fetching { .. }
             | Self::StartView { .. }
@@ -40,11 +38,8 @@ impl PeerMessage {
             | Self::StateReport(_)
             | Self::Info(_)
             | Self::Identity(_)
-            | Self::Host { .. }
-            | Self::Reach { .. }
-            | Self::Vow { .. }
-            | Self::Places { .. }
-            | Self::Founding { asks: true, .. } => true,
+            | Self::AddressDigest { .. }
+            | Self::ClusterId { asks: true, .. } => true,
             // An empty chunk is a keepalive.
             Self::SnapshotChunk { total_bytes, .. } => *total_bytes == 0,
             Self::Hello { .. }
@@ -57,15 +52,18 @@ impl PeerMessage {
             | Self::NewState { .. }
             | Self::StateGone { .. }
             | Self::Fingerprint { .. }
-            | Self::Met { .. }
-            | Self::Remembers { .. }
-            | Self::Voters { .. }
-            | Self::Place(_)
-            | Self::Trains
-            | Self::Stopped
+            | Self::Address(_)
+            | Self::Unused1
+            | Self::Unused2
+            | Self::Unused3
+            | Self::Unused4
+            | Self::Unused5
+            | Self::Unused6
+            | Self::Unused7
+            | Self::Unused8
             | Self::Challenge { .. }
             | Self::Introduction(_)
-            | Self::Founding { asks: false, .. } => false,
+            | Self::ClusterId { asks: false, .. } => false,
         }
     }
 }

@@ -8,8 +8,8 @@ impl PeerMessage {
         match self {
             // Accept these from any member, because a removed member may know none of the current voters.
             Self::Refused { reason: Refusal::REMOVED | Refusal::REPEATED, .. } => [false; 2],
-            // Election messages. `Suspect` is a pre-vote, and `DoViewChangeAmong` a vote that also lists the voters.
-            Self::Suspect { .. }
+            // Election messages. `PreVote` is a pre-vote, and `DoViewChangeAmong` a vote that also lists the voters.
+            Self::PreVote { .. }
             | Self::StartViewChange { .. }
             | Self::DoViewChange { .. }
             | Self::DoViewChangeAmong { .. } => [true; 2],

@@ -6,9 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use electrode::types::ReplicaId;
-use electrode_replica::{ClusterConfig, Group};
-use electrode_replica::internal::core::Voters;
+use electrode_replica::Group;
 use electrode_replica::internal::config::create_config;
+use electrode_replica::internal::core::Voters;
 use electrode_replica::internal::wire::MemberAddresses;
 use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 
@@ -22,7 +22,7 @@ pub(super) struct Member {
 /// Returns the new members, voters first. Once the voters have changed, the state no longer distinguishes
 /// learners from removed members, so all non-voters except `survivor` are left out.
 pub(super) fn members(
-    old: &ClusterConfig,
+    old: &Group,
     applied_voters: Option<Voters>,
     addresses: &MemberAddresses,
     survivor: Option<usize>,
@@ -42,7 +42,7 @@ pub(super) fn members(
 
 /// Returns the member's address or host name from the old cluster.toml, unless a membership change in the log
 /// has given it a newer address.
-fn address(old: &ClusterConfig, addresses: &MemberAddresses, id: ReplicaId) -> Option<String> {
+fn address(old: &Group, addresses: &MemberAddresses, id: ReplicaId) -> Option<String> {
     let listed = old.replicas.get(id.index()).copied();
     let moved = addresses.get(id).filter(|record| {
         listed.is_none_or(|listed| {
@@ -64,12 +64,12 @@ pub(super) struct NextConfig<'a> {
 
 impl<'a> NextConfig<'a> {
     /// Fails early if the file's directory cannot be written.
-    pub fn create(path: &'a Path) -> io::Result<Self> {
+    pub(crate) fn create(path: &'a Path) -> io::Result<Self> {
         tempfile::tempfile_in(directory(path)?).map(|_| Self { path })
     }
 
     /// Writes the settings of the old file with these members, and prints their new indexes.
-    pub fn write(self, old_path: &Path, old: &ClusterConfig, members: &[Member]) -> io::Result<()> {
+    pub(crate) fn write(self, old_path: &Path, old: &Group, members: &[Member]) -> io::Result<()> {
         let mut document: DocumentMut =
             std::fs::read_to_string(old_path)?.parse().map_err(io::Error::other)?;
         document["group"] = value(i64::from(old.group.checked_add(1).unwrap_or(1)));
@@ -128,11 +128,16 @@ mod tests {
         let host = |host| SocketAddr::from(([127, 0, 0, host], 7100));
         let [old_dir, new_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [old_path, new_path] = [&old_dir, &new_dir].map(|dir| dir.path().join("cluster.toml"));
-        let initial = ClusterConfig::new(7, [1, 2, 3, 4].map(host).into());
-        ClusterConfig { key_file: Some("group.key".into()), is_memory_explicit: true, ..initial }
-            .save(&old_path)
-            .unwrap();
-        let old = ClusterConfig::load(&old_path).unwrap();
+        let initial = Group::new(7, [1, 2, 3, 4].map(host).into());
+        {
+            let mut config = initial;
+            config.key_file = Some("group.key".into());
+            config.set_durability(electrode_replica::Durability::Memory);
+            config
+        }
+        .save(&old_path)
+        .unwrap();
+        let old = Group::load_partial(&old_path).unwrap();
 
         let applied_voters = Some(Voters::new(OpNumber(9), ReplicaSet::from_mask(0b11100)));
         let mut addresses = MemberAddresses::default();
@@ -143,10 +148,12 @@ mod tests {
         let members = members(&old, applied_voters, &addresses, Some(1)).unwrap();
         NextConfig::create(&new_path).unwrap().write(&old_path, &old, &members).unwrap();
 
-        // The survivor becomes the only learner (`observers`).
-        let expected =
-            ClusterConfig { group: 8, replicas: [3, 40, 5, 2].map(host).into(), observers: 1, ..old };
-        assert_eq!(ClusterConfig::load(&new_path).unwrap(), expected);
+        // The survivor becomes the only learner (`learners`).
+        let mut expected = old;
+        expected.group = 8;
+        expected.replicas = [3, 40, 5, 2].map(host).into();
+        expected.observers = 1;
+        assert_eq!(Group::load_partial(&new_path).unwrap(), expected);
     }
 
     #[test]
@@ -156,7 +163,7 @@ mod tests {
         let text = "group = 1\ndurability = 'memory'\nreplicas = [{ index = 0, address = '192.0.2.1:7100' }, \
                     { index = 1, address = '192.0.2.2:7100', listen_address = '10.0.0.2:7200' }]";
         std::fs::write(&old_path, text).unwrap();
-        let old = ClusterConfig::load(&old_path).unwrap();
+        let old = Group::load_partial(&old_path).unwrap();
         let voters = Some(Voters::new(OpNumber(9), ReplicaSet::from_mask(0b10)));
         let members = members(&old, voters, &MemberAddresses::default(), Some(0)).unwrap();
         NextConfig::create(&new_path).unwrap().write(&old_path, &old, &members).unwrap();

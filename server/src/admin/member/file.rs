@@ -4,16 +4,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use electrode_replica::ClusterConfig;
+use electrode_replica::Group;
 use electrode_replica::internal::config::save_config;
 use toml_edit::{DocumentMut, Table, Value, value};
 
 /// Writes `addresses` into the file from which `config` was loaded.
-pub(super) fn save(path: &Path, config: &ClusterConfig, addresses: &[SocketAddr]) -> io::Result<()> {
+pub(super) fn save(path: &Path, config: &Group, addresses: &[SocketAddr]) -> io::Result<()> {
     save_config(path, &with_addresses(&std::fs::read_to_string(path)?, config, addresses)?)
 }
 
-fn with_addresses(text: &str, config: &ClusterConfig, addresses: &[SocketAddr]) -> io::Result<String> {
+fn with_addresses(text: &str, config: &Group, addresses: &[SocketAddr]) -> io::Result<String> {
     let changed = || io::Error::other("it was modified concurrently");
     let mut file: DocumentMut = text.parse().map_err(io::Error::other)?;
     let replicas = file.remove("replicas").and_then(|list| list.into_array_of_tables().ok());
@@ -47,8 +47,7 @@ fn with_addresses(text: &str, config: &ClusterConfig, addresses: &[SocketAddr]) 
     }
     file.insert("replicas", replicas.into());
     let text = file.to_string();
-    let is_same_group =
-        ClusterConfig::parse(&text).map_err(io::Error::other)?.config_hash() == config.config_hash();
+    let is_same_group = Group::parse(&text).map_err(io::Error::other)?.config_hash() == config.config_hash();
     is_same_group.then_some(text).ok_or_else(changed)
 }
 
@@ -58,8 +57,8 @@ mod tests {
 
     fn rewrite_addresses(text: &str) -> String {
         let addresses = [9, 2].map(|host| ([10, 0, 0, host], 7100).into());
-        let text = with_addresses(text, &ClusterConfig::parse(text).unwrap(), &addresses).unwrap();
-        assert_eq!(ClusterConfig::parse(&text).unwrap().replicas, addresses);
+        let text = with_addresses(text, &Group::parse(text).unwrap(), &addresses).unwrap();
+        assert_eq!(Group::parse(&text).unwrap().replicas, addresses);
         text
     }
 
@@ -97,7 +96,7 @@ mod tests {
                 // SAFETY: the call takes no pointers and affects only this thread.
                 unsafe { libc::setfsuid(NOBODY) };
             }
-            save(&path, &ClusterConfig::parse(text).unwrap(), &[([10, 0, 0, 9], 7100).into()]).unwrap();
+            save(&path, &Group::parse(text).unwrap(), &[([10, 0, 0, 9], 7100).into()]).unwrap();
             assert!(std::fs::read_to_string(path).unwrap().contains("10.0.0.9"));
         })
         .join()
@@ -108,14 +107,14 @@ mod tests {
     fn unknown_address_is_not_written() {
         let text = "group = 7\ndurability = 'memory'\nreplicas = [{ index = 0, address = '10.0.0.1:7100' }]";
         let addresses = [([10, 0, 0, 1], 7100).into(), ([0; 4], 917).into()];
-        let error = with_addresses(text, &ClusterConfig::parse(text).unwrap(), &addresses).unwrap_err();
+        let error = with_addresses(text, &Group::parse(text).unwrap(), &addresses).unwrap_err();
         assert!(error.to_string().contains("replica 1 is unknown"), "{error}");
     }
 
     #[test]
     fn unresolved_host_name_is_preserved() {
         let text = "group = 7\ndurability = 'memory'\n\n[[replicas]]\nindex = 0\naddress = 'db0:7100'\n";
-        let config = ClusterConfig::parse(text).unwrap();
+        let config = Group::parse(text).unwrap();
         assert_eq!(with_addresses(text, &config, &[([10, 0, 0, 9], 7100).into()]).unwrap(), text);
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use electrode_replica::RoleName;
 use electrode_replica::internal::client::{GroupStatus, NodeStatus};
 use electrode_replica::internal::core::PendingRecovery;
-use electrode_replica::RoleName;
 
 /// Returns one clause per finding, the most urgent first.
 pub(super) fn describe(

@@ -35,22 +35,22 @@ pub(super) async fn write_some(stream: &mut (impl AsyncWrite + Unpin), bytes: &[
 }
 
 impl ReadAhead {
-    pub fn new(budget: Arc<Semaphore>) -> Self {
+    pub(crate) fn new(budget: Arc<Semaphore>) -> Self {
         Self { budget: Some(budget), ..Self::default() }
     }
 
     /// Returns whether the memory budget has run out, so that the remaining requests must be refused.
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.is_exhausted
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.chunks.iter().all(|(chunk, _)| chunk.is_empty())
     }
 
     /// Writes like [`write_some`]. If `may_read` is set, also buffers incoming requests while the write
     /// blocks. Returns 0 once the budget is exhausted.
-    pub async fn write(
+    pub(crate) async fn write(
         &mut self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         bytes: &[u8],
@@ -91,7 +91,7 @@ impl ReadAhead {
     }
 
     /// Moves up to `limit` bytes to `input`. Returns `false` if nothing is buffered.
-    pub fn take(&mut self, input: &mut BytesMut, limit: usize) -> bool {
+    pub(crate) fn take(&mut self, input: &mut BytesMut, limit: usize) -> bool {
         let Some((chunk, _)) = self.chunks.front_mut() else { return false };
         input.put(Buf::take(&mut *chunk, limit));
         if chunk.is_empty() {

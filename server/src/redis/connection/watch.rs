@@ -18,7 +18,7 @@ pub(super) struct WatchState {
 
 impl WatchState {
     /// Records the outcome of a WATCH.
-    pub fn record(&mut self, succeeded: bool) {
+    pub(crate) fn record(&mut self, succeeded: bool) {
         self.last_failed = !succeeded;
         self.any_failed |= !succeeded;
     }
@@ -27,7 +27,7 @@ impl WatchState {
     ///
     /// The reply is an error if the latest WATCH failed. If only an earlier one failed, a retry is likely to
     /// succeed, so the reply is nil, which makes clients retry the transaction.
-    pub fn abort_reply(&self) -> Option<Result<Reply, Refusal>> {
+    pub(crate) fn abort_reply(&self) -> Option<Result<Reply, Refusal>> {
         if self.last_failed {
             return Some(Err(Refusal::Plain("EXECABORT Transaction discarded because WATCH failed.")));
         }

@@ -18,7 +18,7 @@ const SHORT_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// The step and time budget that all scripts of one request share.
 #[derive(Clone)]
-pub struct Budget(Rc<State>);
+pub(crate) struct Budget(Rc<State>);
 
 struct State {
     steps: Cell<u64>,
@@ -47,12 +47,12 @@ impl Budget {
 
     /// Returns the small budget for a request that is batched with others. A request that exceeds it runs
     /// again with the full budget.
-    pub fn short() -> Self {
+    pub(crate) fn short() -> Self {
         Self::new(SHORT_STEPS_MAX, SHORT_TIME_MAX)
     }
 
     /// Deducts `steps` from the budget, and fails if a limit is exceeded. After one failure, all further calls fail.
-    pub fn spend(&self, steps: u64) -> Result<(), Refusal> {
+    pub(crate) fn spend(&self, steps: u64) -> Result<(), Refusal> {
         self.0.steps.set(self.0.steps.get().saturating_add(steps));
         if self.remaining() == 0 {
             self.abort(Refusal::limit_exceeded(format_args!("take {STEPS_MAX} steps")));

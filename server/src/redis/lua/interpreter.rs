@@ -35,7 +35,7 @@ struct Interpreter {
     lua: Lua,
 }
 
-pub fn execute(
+pub(crate) fn execute(
     script: &Script,
     sandbox: &mut Sandbox,
     budget: &Budget,
@@ -87,7 +87,7 @@ impl Interpreter {
 
 /// How many scripts this thread's interpreter has compiled; 0 if it was discarded.
 #[cfg(test)]
-pub fn compiled_count() -> usize {
+pub(crate) fn compiled_count() -> usize {
     let idle = IDLE.take();
     let count = idle.as_ref().map_or(0, |interpreter| interpreter.compiled.len());
     IDLE.set(idle);

@@ -7,7 +7,7 @@ use super::values::{DEPTH_MAX, TEXT_BYTES_MAX, sequence, table_shape};
 
 /// The encoder settings that a script can change.
 #[derive(Copy, Clone)]
-pub struct Options {
+pub(crate) struct Options {
     /// The maximum nesting of tables.
     pub depth_max: usize,
     /// Whether to encode NaN and infinity, which JSON forbids.
@@ -17,7 +17,7 @@ pub struct Options {
 /// Invalid UTF-8 bytes pass through the parser as private-use characters, starting at this code point.
 const RAW_BYTE_BASE: u32 = 0x10_fe00;
 
-pub fn decode(lua: &Lua, text: &LuaString, depth_max: usize) -> Result<Value, String> {
+pub(crate) fn decode(lua: &Lua, text: &LuaString, depth_max: usize) -> Result<Value, String> {
     if text.as_bytes().len() > TEXT_BYTES_MAX {
         return Err(format!("JSON is limited to {TEXT_BYTES_MAX} bytes"));
     }
@@ -62,7 +62,7 @@ fn to_lua(lua: &Lua, value: &Json, depth_max: usize, has_raw_bytes: bool) -> mlu
     }
 }
 
-pub fn encode(value: &Value, options: Options) -> Result<Vec<u8>, String> {
+pub(crate) fn encode(value: &Value, options: Options) -> Result<Vec<u8>, String> {
     let mut json = Vec::new();
     write(value, 0, options, &mut json)?;
     Ok(json)

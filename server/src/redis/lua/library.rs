@@ -48,13 +48,13 @@ impl Builtin {
 
 /// The state of the running script.
 #[derive(Default)]
-pub struct Context {
+pub(crate) struct Context {
     pub sandbox: Sandbox,
     pub budget: Budget,
 }
 
 /// Loads the environment into `lua`, and returns the Lua function that runs a script.
-pub fn open(lua: &Lua, context: &Rc<RefCell<Context>>) -> mlua::Result<Function> {
+pub(crate) fn open(lua: &Lua, context: &Rc<RefCell<Context>>) -> mlua::Result<Function> {
     let context = Rc::clone(context);
     // The native function returns either an error message, or nil followed by the results. It does not raise
     // errors, because `pcall` would receive those as objects instead of strings.

@@ -8,7 +8,7 @@ use super::values::{DEPTH_MAX, TEXT_BYTES_MAX, table_shape};
 /// Deeper tables are encoded as nil, which also terminates cycles.
 const NESTING_MAX: usize = 16;
 
-pub fn encode(value: &Value) -> Result<Vec<u8>> {
+pub(crate) fn encode(value: &Value) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     write_value(value, 0, &mut bytes)?;
     Ok(bytes)
@@ -44,7 +44,7 @@ fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<()> {
 }
 
 /// Decodes the value at `offset`, and returns it with the offset of the next one.
-pub fn decode(lua: &Lua, bytes: &[u8], offset: usize) -> Result<(Value, usize)> {
+pub(crate) fn decode(lua: &Lua, bytes: &[u8], offset: usize) -> Result<(Value, usize)> {
     let mut rest = bytes.get(offset..).unwrap_or_default();
     let value = read_value(lua, &mut rest, 0)?;
     Ok((value, bytes.len() - rest.len()))

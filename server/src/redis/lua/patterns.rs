@@ -30,7 +30,7 @@ struct Search<'a> {
 }
 
 /// Finds the first match at or after `from`. Returns its 1-based start and end followed by its captures, or nil.
-pub fn find(
+pub(crate) fn find(
     lua: &Lua,
     budget: &Budget,
     (text, pattern, from, mode): (LuaString, LuaString, usize, String),

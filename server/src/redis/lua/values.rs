@@ -7,14 +7,14 @@ use crate::redis::wire::Reply;
 
 /// The size limit of a script's reply, which is the same as for the result of a read command. It also applies
 /// to JSON and MessagePack.
-pub const TEXT_BYTES_MAX: usize = 2 << 20;
+pub(crate) const TEXT_BYTES_MAX: usize = 2 << 20;
 /// The overhead that each reply item counts towards the limit.
 const ITEM_BYTES: usize = 64;
 /// The maximum nesting of tables.
-pub const DEPTH_MAX: usize = 100;
+pub(crate) const DEPTH_MAX: usize = 100;
 
 /// Converts a value into a command argument, as Redis does.
-pub fn to_argument(value: &Value) -> Option<Vec<u8>> {
+pub(crate) fn to_argument(value: &Value) -> Option<Vec<u8>> {
     Some(match value {
         Value::String(text) => text.as_bytes().to_vec(),
         Value::Integer(number) => number.to_string().into_bytes(),
@@ -26,7 +26,7 @@ pub fn to_argument(value: &Value) -> Option<Vec<u8>> {
 
 /// Builds a Lua array. It inserts each item as soon as it is converted, because Rust code can hold only a
 /// limited number of references to Lua values.
-pub fn sequence<T>(
+pub(crate) fn sequence<T>(
     lua: &Lua,
     items: &[T],
     value: impl Fn(&Lua, &T) -> mlua::Result<Value>,
@@ -38,11 +38,11 @@ pub fn sequence<T>(
     Ok(Value::Table(table))
 }
 
-pub fn text(lua: &Lua, bytes: &Vec<u8>) -> mlua::Result<Value> {
+pub(crate) fn text(lua: &Lua, bytes: &Vec<u8>) -> mlua::Result<Value> {
     lua.create_string(bytes).map(Value::String)
 }
 
-pub fn to_lua(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
+pub(crate) fn to_lua(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
     let table = |name: &str, text: &str| {
         let table = lua.create_table()?;
         table.raw_set(name, text)?;
@@ -61,7 +61,7 @@ pub fn to_lua(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
 }
 
 /// Converts a script's return value into a reply.
-pub fn from_lua(value: &Value) -> Result<Reply, Refusal> {
+pub(crate) fn from_lua(value: &Value) -> Result<Reply, Refusal> {
     reply(value, 0, &mut { TEXT_BYTES_MAX })
 }
 
@@ -119,7 +119,7 @@ fn from_table(table: &Table, depth: usize, remaining: &mut usize) -> Result<Repl
 }
 
 /// Returns a table's number of entries, and its highest key if all keys are positive integers.
-pub fn table_shape(table: &Table) -> mlua::Result<(usize, Option<usize>)> {
+pub(crate) fn table_shape(table: &Table) -> mlua::Result<(usize, Option<usize>)> {
     let (mut count, mut last) = (0, Some(0));
     table.for_each(|key, _: Value| {
         count += 1;

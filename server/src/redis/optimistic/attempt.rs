@@ -27,7 +27,7 @@ const ROUND_REPLIES_BYTES: usize = 1 << 20;
 
 /// A request, with the state that is carried from one attempt to the next.
 #[derive(Clone, Debug)]
-pub struct Attempt {
+pub(crate) struct Attempt {
     pub steps: Arc<[Step]>,
     pub has_script: bool,
     /// The keys that the client has watched with WATCH.
@@ -48,7 +48,7 @@ pub struct Attempt {
 
 /// The outcome of an attempt. `Done` and `Failed` are final. In the other cases nothing was applied, and the request is retried.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Done(Vec<Reply>),
     Failed(Refusal),
     /// The request accessed data that was not copied into the sandbox, which must be fetched first.
@@ -62,7 +62,7 @@ pub enum Verdict {
 }
 
 impl Attempt {
-    pub fn new(steps: Vec<Step>, watched: Watched, client: Presence) -> Self {
+    pub(crate) fn new(steps: Vec<Step>, watched: Watched, client: Presence) -> Self {
         // A request that follows a WATCH cannot be served by a read alone, so its round must begin with a replicated op.
         let mut needs = Needs { requires_op: !watched.is_empty(), ..Needs::default() };
         steps.iter().for_each(|step| step.declare_needs(&mut needs));
@@ -81,7 +81,7 @@ impl Attempt {
         }
     }
 
-    pub fn may_share_with(&self, other: &Self) -> bool {
+    pub(crate) fn may_share_with(&self, other: &Self) -> bool {
         let may_share = |attempt: &Self| {
             !attempt.runs_alone
                 && attempt.needs.listings.is_empty()
@@ -111,14 +111,14 @@ impl Attempt {
 }
 
 /// The result of running a round's attempts. A `Done` is final only once the effects are committed.
-pub struct RoundResult {
+pub(crate) struct RoundResult {
     pub verdicts: Vec<Verdict>,
     pub effects: Vec<Vec<u8>>,
 }
 
 /// Runs the attempts in order. Each sees the writes of the earlier successful attempts. The writes of
 /// unsuccessful attempts are rolled back.
-pub fn run_all(
+pub(crate) fn run_all(
     attempts: &[Arc<Attempt>],
     mut sandbox: Sandbox,
     seed: Option<u64>,

@@ -5,13 +5,13 @@ use crate::redis::pipeline::Pipeline;
 use crate::store::{COMMANDS_MAX, Command, KvStore, Outcome};
 
 /// The maximum number of keys per read request. A request has one command that reads the clock, and two commands per key.
-pub const KEYS_PER_READ: usize = (COMMANDS_MAX - 1) / 2;
+pub(crate) const KEYS_PER_READ: usize = (COMMANDS_MAX - 1) / 2;
 /// The size limit of all copied values.
 const BYTES_MAX: usize = 16 << 20;
 const UNREADABLE: Refusal = Refusal::Plain("ERR these keys cannot be read");
 
 /// Copies `keys` and the cluster time into a new store. Also returns whether a single, atomic read fetched all of them.
-pub async fn fetch(pipeline: &mut Pipeline, keys: &[&[u8]]) -> Result<(KvStore, bool), Refusal> {
+pub(crate) async fn fetch(pipeline: &mut Pipeline, keys: &[&[u8]]) -> Result<(KvStore, bool), Refusal> {
     let (mut store, mut rest, mut bytes) = (KvStore::default(), keys, 0);
     loop {
         let chunk = &rest[..rest.len().min(KEYS_PER_READ)];
@@ -38,14 +38,14 @@ pub async fn fetch(pipeline: &mut Pipeline, keys: &[&[u8]]) -> Result<(KvStore, 
 }
 
 /// Returns the parts of a compound result.
-pub fn outcomes(result: &[u8]) -> Result<impl Iterator<Item = Outcome<'_>>, Refusal> {
+pub(crate) fn outcomes(result: &[u8]) -> Result<impl Iterator<Item = Outcome<'_>>, Refusal> {
     let Outcome::Results(results) = Outcome::parse(result)? else { return Err(UNREADABLE) };
     Ok(results.iter().map_while(|result| Outcome::parse(result?).ok()))
 }
 
 /// Copies `results` into `store`. They hold the cluster time, followed by each key's value and expiry time.
 /// Returns how many keys they cover, and the total size of the values.
-pub fn insert<'a>(
+pub(crate) fn insert<'a>(
     store: &mut KvStore,
     keys: &[&[u8]],
     mut results: impl Iterator<Item = Outcome<'a>>,

@@ -23,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of waiting requests that are examined at once for inclusion in a round.
 const CANDIDATES_MAX: usize = 256;
 
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -37,10 +37,10 @@ struct Queue {
 type Entry = (Arc<Queue>, usize);
 
 #[derive(Default)]
-pub struct Queues(Mutex<HashMap<Vec<u8>, Entry>>);
+pub(crate) struct Queues(Mutex<HashMap<Vec<u8>, Entry>>);
 
 impl Queues {
-    pub fn enter<'a>(&'a self, attempt: &'a Arc<Attempt>) -> Ticket<'a> {
+    pub(crate) fn enter<'a>(&'a self, attempt: &'a Arc<Attempt>) -> Ticket<'a> {
         let mut by_key = lock(&self.0);
         let busiest = keys(attempt).filter_map(|key| by_key.get(key)).max_by_key(|(_, count)| *count);
         let queue = busiest.map_or_else(Arc::default, |(queue, _)| Arc::clone(queue));
@@ -58,7 +58,7 @@ fn keys(attempt: &Attempt) -> impl Iterator<Item = &Vec<u8>> {
 }
 
 /// An attempt's place in a queue.
-pub struct Ticket<'a> {
+pub(crate) struct Ticket<'a> {
     queues: &'a Queues,
     queue: Arc<Queue>,
     attempt: &'a Arc<Attempt>,
@@ -68,7 +68,7 @@ pub struct Ticket<'a> {
 impl Ticket<'_> {
     /// Waits in the queue. Returns the attempt's outcome if another request's round executed it, or `None` if
     /// the caller must lead a round.
-    pub async fn wait(&mut self) -> Option<Verdict> {
+    pub(crate) async fn wait(&mut self) -> Option<Verdict> {
         let (sender, mut verdict) = oneshot::channel();
         lock(&self.queue.waiting).push((Arc::clone(self.attempt), sender));
         let interrupted = |_| Verdict::Failed(Refusal::Plain("UNKNOWN the request was interrupted"));
@@ -90,14 +90,17 @@ impl Ticket<'_> {
     }
 
     /// Removes the waiting attempts for which `accept` returns true, and returns the channels for their outcomes.
-    pub fn take(&self, mut accept: impl FnMut(&Arc<Attempt>) -> bool) -> Vec<oneshot::Sender<Verdict>> {
+    pub(crate) fn take(
+        &self,
+        mut accept: impl FnMut(&Arc<Attempt>) -> bool,
+    ) -> Vec<oneshot::Sender<Verdict>> {
         let mut waiting = lock(&self.queue.waiting);
         let candidates = ..waiting.len().min(CANDIDATES_MAX);
         waiting.extract_if(candidates, |(attempt, _)| accept(attempt)).map(|(_, sender)| sender).collect()
     }
 
     /// Lets the next round start before this one ends.
-    pub fn release_round_lock(&mut self) {
+    pub(crate) fn release_round_lock(&mut self) {
         self.round_guard = None;
     }
 }

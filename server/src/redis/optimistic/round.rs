@@ -56,7 +56,7 @@ type Worker = SemaphorePermit<'static>;
 
 /// The state that a server's rounds share.
 #[derive(Default)]
-pub struct Scheduler {
+pub(crate) struct Scheduler {
     queues: Queues,
     /// Whether the group has protocol version 3, and when that was checked.
     has_version_3: Mutex<Option<(bool, Instant)>>,
@@ -397,7 +397,11 @@ impl Round<'_> {
 }
 
 /// Starts watching `keys` and adds them to `watched`. Returns the watch's sequence number.
-pub async fn watch(pipeline: &mut Pipeline, keys: &[&[u8]], watched: &mut Watched) -> Result<u64, Refusal> {
+pub(crate) async fn watch(
+    pipeline: &mut Pipeline,
+    keys: &[&[u8]],
+    watched: &mut Watched,
+) -> Result<u64, Refusal> {
     let watch_seq = pipeline.request(&Command::Watch { keys: Strings::new(keys) }).await?;
     let Ok(Outcome::Integer(watch_seq)) = Outcome::parse(&watch_seq) else {
         return Err(Refusal::Plain(UPGRADE_REQUIRED));
@@ -406,7 +410,7 @@ pub async fn watch(pipeline: &mut Pipeline, keys: &[&[u8]], watched: &mut Watche
     Ok(watch_seq as u64)
 }
 
-pub async fn is_unchanged(pipeline: &mut Pipeline, watched: &Watched) -> Result<bool, Refusal> {
+pub(crate) async fn is_unchanged(pipeline: &mut Pipeline, watched: &Watched) -> Result<bool, Refusal> {
     was_applied(
         &pipeline
             .request(&Command::IfUnchanged { watched: &watched.bytes(), commands: Strings::new(&[]) })

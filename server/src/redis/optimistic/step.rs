@@ -10,7 +10,7 @@ use crate::store::databases::prefixed_key;
 
 /// A part of a request that produces one reply.
 #[derive(Debug)]
-pub enum Step {
+pub(crate) enum Step {
     /// A reply that is already known.
     Answered(Reply),
     /// An encoded command of the store.
@@ -31,7 +31,7 @@ pub enum Step {
 }
 
 impl Step {
-    pub fn request(database: u8, entry: &'static Entry, args: Args<'_>) -> Self {
+    pub(crate) fn request(database: u8, entry: &'static Entry, args: Args<'_>) -> Self {
         Self::Request { database, entry, args: args.iter().map(|arg| arg.to_vec()).collect() }
     }
 

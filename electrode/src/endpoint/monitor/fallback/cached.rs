@@ -36,18 +36,18 @@ struct Client {
 impl CachedReplies {
     /// Records that the socket has answered the client at `index` of the allowlist. Returns whether the program may
     /// answer it from now on.
-    pub fn on_answered(&mut self, index: usize) -> bool {
+    pub(crate) fn on_answered(&mut self, index: usize) -> bool {
         self.clients.get_mut(&index).is_none_or(|client| {
             client.new_requests += 1;
             client.fallback.via() == Via::Program
         })
     }
 
-    pub fn have_failed(&self) -> bool {
+    pub(crate) fn have_failed(&self) -> bool {
         self.have_failed
     }
 
-    pub fn on_retry(&mut self, kernel: &mut dyn CacheTable, index: usize, fingerprint: u64) {
+    pub(crate) fn on_retry(&mut self, kernel: &mut dyn CacheTable, index: usize, fingerprint: u64) {
         let client = self.clients.entry(index).or_insert_with(|| {
             kernel.set_sample(index, SAMPLE_WANTED);
             Client::default()
@@ -63,7 +63,7 @@ impl CachedReplies {
         }
     }
 
-    pub fn on_check(&mut self, kernel: &mut dyn CacheTable) {
+    pub(crate) fn on_check(&mut self, kernel: &mut dyn CacheTable) {
         self.clients.retain(|index, client| {
             if client.new_requests > 0 {
                 client.new_requests = 0;

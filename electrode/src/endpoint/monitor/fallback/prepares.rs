@@ -47,22 +47,22 @@ struct CopySample {
 }
 
 impl Prepares {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns the followers that must get unicasts instead of copies. While the acks are in doubt, a lost copy would be
     /// mistaken for a lost ack.
-    pub fn without_copies(&self) -> ReplicaSet {
+    pub(crate) fn without_copies(&self) -> ReplicaSet {
         self.matching(|follower| follower.copies.via() == Via::Socket || !follower.acks.is_healthy())
     }
 
     /// Returns the followers that must acknowledge new Prepares from their sockets.
-    pub fn socket_acks(&self) -> ReplicaSet {
+    pub(crate) fn socket_acks(&self) -> ReplicaSet {
         self.matching(|follower| follower.acks.via() == Via::Socket)
     }
 
-    pub fn copies_have_failed(&self) -> bool {
+    pub(crate) fn copies_have_failed(&self) -> bool {
         self.0.values().any(|follower| follower.copies.has_failed())
     }
 
@@ -71,7 +71,7 @@ impl Prepares {
     }
 
     /// Reads the match indexes. Call this before each transmission, so that acks are attributed to the right one.
-    pub fn update(&mut self, epoch: Epoch, acked: impl Fn(ReplicaId) -> OpNumber) {
+    pub(crate) fn update(&mut self, epoch: Epoch, acked: impl Fn(ReplicaId) -> OpNumber) {
         self.0.retain(|id, follower| {
             if follower.ops.epoch != epoch {
                 follower.ops = Ops { epoch, ..Ops::default() };
@@ -82,14 +82,14 @@ impl Prepares {
     }
 
     /// Records the first transmission of `op` to `targets`, of which those in `copied` get a copy from the program.
-    pub fn on_broadcast(&mut self, op: OpNumber, targets: ReplicaSet, copied: ReplicaSet) {
+    pub(crate) fn on_broadcast(&mut self, op: OpNumber, targets: ReplicaSet, copied: ReplicaSet) {
         for (id, follower) in self.0.iter_mut().filter(|(id, _)| targets.contains(**id)) {
             follower.on_sent(op, copied.contains(*id));
         }
     }
 
     /// Records that the caller resends `op`. Returns whether to ask for an ack from the follower's socket.
-    pub fn on_resend(&mut self, id: ReplicaId, epoch: Epoch, acked: OpNumber, op: OpNumber) -> bool {
+    pub(crate) fn on_resend(&mut self, id: ReplicaId, epoch: Epoch, acked: OpNumber, op: OpNumber) -> bool {
         let ops = Ops { epoch, acked, sent: op, ..Ops::default() };
         let follower = self.0.entry(id).or_insert_with(|| Follower { ops, ..Follower::default() });
         // A follower that lags behind the broadcasts gets its first transmissions in this way too.
@@ -98,7 +98,7 @@ impl Prepares {
     }
 
     /// Advances the time, and forgets the members that are no longer among the `peers`.
-    pub fn on_check(&mut self, peers: ReplicaSet) {
+    pub(crate) fn on_check(&mut self, peers: ReplicaSet) {
         self.0.retain(|id, _| peers.contains(*id));
         for follower in self.0.values_mut() {
             follower.copies.on_check();

@@ -19,12 +19,12 @@ pub(in crate::endpoint) struct Replies {
 }
 
 impl Replies {
-    pub fn on_socket_request(&mut self, id: u64) {
+    pub(crate) fn on_socket_request(&mut self, id: u64) {
         self.by_socket += u64::from(std::mem::replace(&mut self.latest, id) != id);
     }
 
     /// Ends the interval, unless it has too few requests to judge by. `total` counts the program's replies.
-    pub fn on_check(&mut self, total: u64) {
+    pub(crate) fn on_check(&mut self, total: u64) {
         let (by_program, by_socket) = (total.saturating_sub(self.by_program), self.by_socket);
         self.checks_left = self.checks_left.saturating_sub(1);
         // Over a slow or broken link, the two take turns. The socket gets ahead only if its replies arrive.
@@ -38,7 +38,7 @@ impl Replies {
         (self.by_socket, self.by_program) = (0, total);
     }
 
-    pub fn have_failed(&self) -> bool {
+    pub(crate) fn have_failed(&self) -> bool {
         self.checks_left > 0
     }
 }

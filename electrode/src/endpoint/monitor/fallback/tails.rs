@@ -27,7 +27,7 @@ struct Sample {
 
 impl Tails {
     /// Records a request. Returns whether to ask for a Tail from the member's socket.
-    pub fn on_request(&mut self, to: ReplicaId, number: u64, now: u64) -> bool {
+    pub(crate) fn on_request(&mut self, to: ReplicaId, number: u64, now: u64) -> bool {
         let Member { fallback, latest, sample } = &mut self.0[to.index()];
         let lost = sample.take_if(|sample| sample.number == number || now >= sample.sent_at + TIMEOUT_NS);
         lost.iter().for_each(|lost| fallback.record(lost.via, false));
@@ -45,14 +45,14 @@ impl Tails {
         via == Via::Socket
     }
 
-    pub fn on_tail(&mut self, from: ReplicaId, number: u64) {
+    pub(crate) fn on_tail(&mut self, from: ReplicaId, number: u64) {
         let Member { fallback, sample, .. } = &mut self.0[from.index()];
         if let Some(sample) = sample.take_if(|sample| sample.number == number) {
             fallback.record(sample.via, true);
         }
     }
 
-    pub fn on_check(&mut self) {
+    pub(crate) fn on_check(&mut self) {
         self.0.iter_mut().for_each(|member| member.fallback.on_check());
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub fn new(cluster: &Cluster, load: Load, sockets: usize) -> Result<Self, BenchError> {
+    pub(crate) fn new(cluster: &Cluster, load: Load, sockets: usize) -> Result<Self, BenchError> {
         // The usual soft limit of 1024 descriptors is too low for a socket per client. If it stays, opening one reports that.
         let limit = getrlimit(Resource::Nofile);
         let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
@@ -66,7 +66,7 @@ impl Clients {
     }
 
     /// Starts requests for `duration`, and waits for all their responses. Fails if one is wrong or missing.
-    pub fn run_for(&mut self, duration: Duration, stop: &Stop) -> Result<(), BenchError> {
+    pub(crate) fn run_for(&mut self, duration: Duration, stop: &Stop) -> Result<(), BenchError> {
         let (mut command, mut buffer) = (Vec::new(), vec![0; usize::from(u16::MAX)]);
         let start = Instant::now();
         let (mut now, mut arrival, mut timers_at) = (start, start, start + TIMER_INTERVAL);
@@ -131,8 +131,8 @@ impl Clients {
     fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) -> io::Result<()> {
         let id = match packet {
             Packet::Reply(reply) => reply.client,
-            Packet::Have(ack) => ack.client,
-            Packet::Part(fragment) => fragment.client,
+            Packet::FragmentAck(ack) => ack.client,
+            Packet::Fragment(fragment) => fragment.client,
             _ => return Ok(()),
         };
         let Some(&index) = self.by_id.get(&id) else { return Ok(()) };

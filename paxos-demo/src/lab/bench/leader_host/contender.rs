@@ -43,7 +43,7 @@ pub(super) struct Contender<'a> {
 }
 
 impl<'a> Contender<'a> {
-    pub fn start(
+    pub(crate) fn start(
         spec: &'a RunSpec,
         variant: Variant<'a>,
         options: &BenchOptions,
@@ -91,7 +91,7 @@ impl<'a> Contender<'a> {
     }
 
     /// Moves the group to the shared CPU, and loads it until it is warm and the clients have written their keys.
-    pub fn warm_up(&mut self, stop: &Stop) -> Result<(), BenchError> {
+    pub(crate) fn warm_up(&mut self, stop: &Stop) -> Result<(), BenchError> {
         let processes = self.hosts().map(|[process, _]| process);
         processes
             .chain(self.network.napi_threads.concat())
@@ -108,7 +108,7 @@ impl<'a> Contender<'a> {
     }
 
     /// Starts the measurement.
-    pub fn begin(&mut self) -> Result<(), BenchError> {
+    pub(crate) fn begin(&mut self) -> Result<(), BenchError> {
         self.clients.outcome = Outcome { checked: self.clients.outcome.checked, ..Outcome::default() };
         (self.host_times, self.machine_time) =
             (self.hosts().map(|_| Default::default()).collect(), Duration::ZERO);
@@ -124,7 +124,7 @@ impl<'a> Contender<'a> {
         Ok((sample, self.network.leader_packets().map_err(failed)?))
     }
 
-    pub fn take_turn(&mut self, stop: &Stop) -> Result<(), BenchError> {
+    pub(crate) fn take_turn(&mut self, stop: &Stop) -> Result<(), BenchError> {
         let (before, machine_before) = self.clocks().map_err(failed)?;
         let loaded = self.clients.run_for(TURN, stop);
         stop.pause(SETTLE)?;
@@ -140,12 +140,12 @@ impl<'a> Contender<'a> {
     }
 
     /// Returns the total length of the measured turns.
-    pub fn loaded_for(&self) -> Duration {
+    pub(crate) fn loaded_for(&self) -> Duration {
         Duration::from_secs_f64(self.clients.outcome.seconds)
     }
 
     /// Checks the group and returns its results.
-    pub fn finish(&self, stop: &Stop) -> Result<(Measured, Traffic, HostCost), BenchError> {
+    pub(crate) fn finish(&self, stop: &Stop) -> Result<(Measured, Traffic, HostCost), BenchError> {
         let (before, packets_before) = self.before.as_ref().expect("the measurement has begun");
         let (after, packets_after) = self.sample()?;
         if self.variant == Variant::ClientPath

@@ -22,7 +22,7 @@ pub(super) struct Network {
 impl Network {
     /// Creates the hosts. The leader's host spends `added_cost` on each packet from a client.
     #[cfg_attr(not(feature = "ebpf"), expect(unused_variables))]
-    pub fn new(spec: &Spec, added_cost: Duration) -> Result<Self, FabricError> {
+    pub(crate) fn new(spec: &Spec, added_cost: Duration) -> Result<Self, FabricError> {
         let hosts = spec.replicas + 1;
         let config = FabricConfig { hosts, mtu: Some(spec.mtu), ..FabricConfig::default() };
         let fabric = Fabric::new(config)?.with_multicast_routes()?;
@@ -34,12 +34,12 @@ impl Network {
         })
     }
 
-    pub fn placement(&self) -> Placement {
+    pub(crate) fn placement(&self) -> Placement {
         Placement { fabric: Arc::clone(&self.fabric), number: 0, turn: 0 }
     }
 
     /// Loads firewall rules with connection tracking on the leader's host.
-    pub fn track_connections(&self) -> io::Result<()> {
+    pub(crate) fn track_connections(&self) -> io::Result<()> {
         let rules = tempfile::NamedTempFile::new()?;
         fs::write(&rules, include_str!("conntrack.nft"))?;
         match self.fabric.host(LEADER).netns().command("nft").arg("-f").arg(rules.path()).output() {
@@ -52,7 +52,7 @@ impl Network {
 
     /// Returns the packets that the leader's host has received and sent. They are counted before GRO merges them, and
     /// before GSO splits them.
-    pub fn leader_packets(&self) -> io::Result<[u64; 2]> {
+    pub(crate) fn leader_packets(&self) -> io::Result<[u64; 2]> {
         let host = self.fabric.host(LEADER);
         let table = host.netns().run(|| fs::read_to_string("/proc/thread-self/net/dev"));
         parse_packets(&table.map_err(io::Error::other)??, host.interface())

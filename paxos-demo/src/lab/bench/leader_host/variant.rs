@@ -23,7 +23,7 @@ pub(super) enum Variant<'a> {
 
 impl<'a> Variant<'a> {
     /// Returns [`Self::Plain`], followed by the variants that the options ask for.
-    pub fn requested(options: &'a BenchOptions, backend: BackendChoice) -> Vec<Self> {
+    pub(crate) fn requested(options: &'a BenchOptions, backend: BackendChoice) -> Vec<Self> {
         let mut variants = vec![Self::Plain];
         variants.extend((options.client_path && backend == BackendChoice::Ebpf).then_some(Self::ClientPath));
         variants.extend(options.control.then_some(Self::Control));
@@ -33,7 +33,7 @@ impl<'a> Variant<'a> {
     }
 
     /// Returns the name in the table and in the JSON report.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Plain => "plain",
             Self::ClientPath => "client_path",
@@ -43,13 +43,13 @@ impl<'a> Variant<'a> {
         }
     }
 
-    pub fn configure(self, cluster: &mut Spec) {
+    pub(crate) fn configure(self, cluster: &mut Spec) {
         if let Self::Against(program) = self {
             cluster.program = program.to_owned();
         }
     }
 
-    pub fn added_cost(self) -> Duration {
+    pub(crate) fn added_cost(self) -> Duration {
         if let Self::Added(cost) = self { cost } else { Duration::ZERO }
     }
 }

@@ -31,7 +31,7 @@ const X_LABEL_HEIGHT: u32 = 46;
 
 /// The scale of the y axis. The x axis is always linear from zero.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Scale {
+pub(crate) enum Scale {
     Linear,
     /// Logarithmic, for values in microseconds. Each tick names its unit.
     Latency,
@@ -39,7 +39,7 @@ pub enum Scale {
 
 /// A median with its quartiles.
 #[derive(Copy, Clone, Debug, PartialEq)]
-pub struct Point {
+pub(crate) struct Point {
     pub x: f64,
     pub y: f64,
     pub quartiles: [f64; 2],
@@ -47,7 +47,7 @@ pub struct Point {
 
 /// Points of one backend.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Curve {
+pub(crate) struct Curve {
     pub name: String,
     /// An index into the palette.
     pub colour: usize,
@@ -58,7 +58,7 @@ pub struct Curve {
 
 /// One bar of a bar chart.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Bar {
+pub(crate) struct Bar {
     /// The label, which may have several lines.
     pub name: String,
     /// An index into the palette.
@@ -74,7 +74,7 @@ enum Content {
 
 /// The data and labels of a chart.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Plot {
+pub(crate) struct Plot {
     title: String,
     y_label: String,
     /// Text appended to the footer.
@@ -94,7 +94,7 @@ fn error_text(error: impl std::fmt::Display) -> String {
 
 impl Plot {
     /// Creates a line chart. `labels` are those of the x and the y axis.
-    pub fn curves(title: String, labels: [&str; 2], scale: Scale, curves: Vec<Curve>) -> Self {
+    pub(crate) fn curves(title: String, labels: [&str; 2], scale: Scale, curves: Vec<Curve>) -> Self {
         let [x_label, y_label] = labels.map(str::to_owned);
         Self {
             title,
@@ -105,20 +105,20 @@ impl Plot {
         }
     }
 
-    pub fn bars(title: String, y_label: &str, bars: Vec<Bar>) -> Self {
+    pub(crate) fn bars(title: String, y_label: &str, bars: Vec<Bar>) -> Self {
         Self { title, y_label: y_label.to_owned(), note: "", content: Content::Bars(bars), runs: Vec::new() }
     }
 
-    pub fn with_note(self, note: &'static str) -> Self {
+    pub(crate) fn with_note(self, note: &'static str) -> Self {
         Self { note, ..self }
     }
 
-    pub fn with_runs<'r>(self, runs: impl Iterator<Item = &'r Run>) -> Self {
+    pub(crate) fn with_runs<'r>(self, runs: impl Iterator<Item = &'r Run>) -> Self {
         Self { runs: runs.cloned().collect(), ..self }
     }
 
     #[cfg(test)]
-    pub fn curve(&self, name: &str) -> Option<&Curve> {
+    pub(crate) fn curve(&self, name: &str) -> Option<&Curve> {
         match &self.content {
             Content::Curves { curves, .. } => curves.iter().find(|curve| curve.name == name),
             Content::Bars(_) => None,
@@ -126,7 +126,7 @@ impl Plot {
     }
 
     /// Returns the bars, or an empty slice for a line chart.
-    pub fn bars_drawn(&self) -> &[Bar] {
+    pub(crate) fn bars_drawn(&self) -> &[Bar] {
         match &self.content {
             Content::Bars(bars) => bars,
             Content::Curves { .. } => &[],
@@ -134,7 +134,7 @@ impl Plot {
     }
 
     /// Renders the chart, with a description of the host in the footer.
-    pub fn svg(&self, host: &str) -> DrawResult<String> {
+    pub(crate) fn svg(&self, host: &str) -> DrawResult<String> {
         let mut svg = String::new();
         {
             let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();

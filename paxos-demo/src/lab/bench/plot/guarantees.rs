@@ -6,10 +6,10 @@ use crate::lab::report::{Run, Series, Setting, series};
 use electrode_replica::Durability;
 
 /// Identifies this chart's varied parameter to [`describe_setting`].
-pub const VARIED_PARAMETER: &str = "guarantees";
+pub(crate) const VARIED_PARAMETER: &str = "guarantees";
 
 /// Draws the backends that ran both with and without a stronger guarantee.
-pub fn draw(runs: &[Run]) -> Option<Plot> {
+pub(crate) fn draw(runs: &[Run]) -> Option<Plot> {
     let all = series(runs);
     let base =
         without_guarantees(&all.iter().find(|data| has_guarantee(&data.setting)).map(|data| data.setting)?);

@@ -3,8 +3,8 @@
 use super::*;
 use crate::lab::fixtures::{host, run};
 use crate::lab::report::Batch;
-use electrode_replica::{Batching, Durability};
 use electrode_replica::internal::config::QUORUM_WINDOW_DEFAULT;
+use electrode_replica::{Batching, Durability};
 
 /// Returns three repetitions for each backend. `change` sets the varied parameter from a step number, 1 to 3.
 fn sweep_runs(change: impl Fn(&mut Run, usize)) -> Vec<Run> {

@@ -31,7 +31,7 @@ pub(super) struct RestartListener {
 
 impl RestartListener {
     /// Listens in `dir`. This process has locked the directory, so an existing socket is stale.
-    pub fn listen(dir: &Path) -> io::Result<Self> {
+    pub(crate) fn listen(dir: &Path) -> io::Result<Self> {
         let path = dir.join(SOCKET_NAME);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -44,7 +44,7 @@ impl RestartListener {
     }
 
     /// Accepts a pending request, without blocking.
-    pub fn accept(&self) -> Option<Requester> {
+    pub(crate) fn accept(&self) -> Option<Requester> {
         self.listener.accept().ok().map(|(stream, _)| Requester(stream))
     }
 }
@@ -61,7 +61,7 @@ pub(super) struct Requester(UnixStream);
 
 impl Requester {
     /// Fails if the requester has disconnected.
-    pub fn send(&mut self, event: &Event) -> io::Result<()> {
+    pub(crate) fn send(&mut self, event: &Event) -> io::Result<()> {
         writeln!(self.0, "{}", serde_json::to_string(event)?)
     }
 }

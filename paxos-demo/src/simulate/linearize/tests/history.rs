@@ -17,11 +17,11 @@ pub(super) struct Mix {
 }
 
 impl Mix {
-    pub fn small() -> Self {
+    pub(crate) fn small() -> Self {
         Self { clients: 4, operations: 10, lost_percent: 0, unique: false, del_percent: 100 }
     }
 
-    pub fn large() -> Self {
+    pub(crate) fn large() -> Self {
         Self { unique: true, del_percent: 10, ..Self::small() }
     }
 }
@@ -46,7 +46,7 @@ pub(super) struct GeneratedHistory {
 }
 
 impl GeneratedHistory {
-    pub fn new(seed: u64, mix: Mix) -> Self {
+    pub(crate) fn new(seed: u64, mix: Mix) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut operations: Vec<NumberOperation> = Vec::new();
         let mut client_ids: Vec<u64> = (0..mix.clients as u64).collect();
@@ -102,7 +102,7 @@ impl GeneratedHistory {
     }
 
     /// Replaces one response with a random one of the same type.
-    pub fn corrupt(&mut self) {
+    pub(crate) fn corrupt(&mut self) {
         let i = self.rng.usize(0..self.operations.len());
         let number = self.rng.i64(0..4);
         let operation = &mut self.operations[i];
@@ -117,11 +117,11 @@ impl GeneratedHistory {
         }
     }
 
-    pub fn operations(&self) -> Vec<NumberOperation> {
+    pub(crate) fn operations(&self) -> Vec<NumberOperation> {
         self.operations.clone()
     }
 
-    pub fn events(&self) -> Vec<Event> {
+    pub(crate) fn events(&self) -> Vec<Event> {
         let mut events = Vec::new();
         for (operation, client_id) in self.operations.iter().zip(&self.client_ids) {
             events.push((operation.called, Event::Call(*client_id, operation.request)));

@@ -13,12 +13,12 @@ fn start_upload(group: &Group, windows: usize) -> (Session, Vec<u8>, Instant) {
     (session, command, now)
 }
 
-/// Returns the offset of the first queued fragment (`Packet::Part`), and whether the last one ends the command.
+/// Returns the offset of the first queued fragment (`Packet::Fragment`), and whether the last one ends the command.
 fn window(group: &Group, session: &Session, command: &[u8]) -> (usize, bool) {
     let fragments: Vec<Fragment<'_>> = session
         .packets()
         .map(|packet| match group.parse(packet) {
-            Some(Packet::Part(fragment)) => fragment,
+            Some(Packet::Fragment(fragment)) => fragment,
             other => panic!("{other:?}"),
         })
         .collect();
@@ -34,7 +34,7 @@ fn window(group: &Group, session: &Session, command: &[u8]) -> (usize, bool) {
 
 /// Returns a cumulative ack (`Have`) for the given number of bytes.
 fn ack(session: &Session, ack: usize) -> Packet<'static> {
-    Packet::Have(FragmentAck { client: session.id(), request: session.request(), have: ack as u32 })
+    Packet::FragmentAck(FragmentAck { client: session.id(), request: session.request(), have: ack as u32 })
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn leader_without_sack_gets_one_window_per_ack() {
     for ignored in [5000, 0, 4999, command.len(), usize::MAX] {
         assert_eq!(session.on_packet(&group, &ack(&session, ignored), now), wait_step, "{ignored}");
     }
-    let unrelated = Packet::Have(FragmentAck { client: session.id() ^ 1, request: 1, have: 6000 });
+    let unrelated = Packet::FragmentAck(FragmentAck { client: session.id() ^ 1, request: 1, have: 6000 });
     assert_eq!(session.on_packet(&group, &unrelated, now), wait_step);
     // A timeout sends a probe, after which the leader's ack may move backwards.
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
@@ -159,13 +159,13 @@ fn download_resumes_and_never_mixes_results() {
     let announce = |session: &mut Session, bytes: &[u8]| announce(&group, session, bytes, now);
     // Returns the offset from which the session requests the result.
     let asks = |session: &Session| match group.parse(packet(session)) {
-        Some(Packet::Have(fragment_ack)) => fragment_ack.have as usize,
+        Some(Packet::FragmentAck(fragment_ack)) => fragment_ack.have as usize,
         other => panic!("{other:?}"),
     };
     let send = |session: &mut Session, whole: &[u8], from: usize, to: usize, asks: bool| {
         let (client, request) = (session.id(), session.request());
         let (total_bytes, offset) = (whole.len() as u32, from as u32);
-        let fragment = Packet::Part(Fragment {
+        let fragment = Packet::Fragment(Fragment {
             client,
             request,
             attempt: 0,
@@ -226,7 +226,7 @@ fn download_targets_announcing_member() {
     }
     assert_eq!(announce(&group, &mut session, &[7; 5000], later), Step::Send);
     assert_eq!(session.target(), 0);
-    assert!(matches!(group.parse(packet(&session)), Some(Packet::Have(_))));
+    assert!(matches!(group.parse(packet(&session)), Some(Packet::FragmentAck(_))));
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn command_is_fragmented_only_for_remote_members() {
     };
     let reassemble = |session: &Session| -> Vec<u8> {
         let fragment = |datagram| match group.parse(datagram) {
-            Some(Packet::Part(fragment)) => fragment.bytes,
+            Some(Packet::Fragment(fragment)) => fragment.bytes,
             other => panic!("{other:?}"),
         };
         session.packets().flat_map(fragment).copied().collect()
@@ -288,7 +288,7 @@ fn feed(events: Vec<(u8, u8, [u32; 3])>) {
             0 => announce(&group, &mut session, &data, now),
             1 => session.on_reply(&group, &reply_to(&session, request, ReplyStatus::NotLeader, member), now),
             2 => session.on_packet(&group, &ack(&session, offset as usize), now),
-            3..6 => session.on_packet(&group, &Packet::Part(fragment), now),
+            3..6 => session.on_packet(&group, &Packet::Fragment(fragment), now),
             6..12 => session.on_packet(&group, &Packet::parse(&sack).unwrap(), now),
             _ => {
                 now = now.max(session.resend_at());
@@ -313,7 +313,7 @@ fn reneged_fragments_are_resent() {
     let group = group();
     let (mut session, _, mut now) = start_upload(&group, 3);
     let first = |session: &Session| match group.parse(session.packets().next().unwrap()) {
-        Some(Packet::Part(fragment)) => fragment.offset..fragment.offset + fragment.bytes.len() as u32,
+        Some(Packet::Fragment(fragment)) => fragment.offset..fragment.offset + fragment.bytes.len() as u32,
         other => panic!("{other:?}"),
     };
     let block = 4 * first(&session).end;
@@ -333,7 +333,7 @@ fn lost_acks_do_not_inflate_the_round_trip_time() {
     let (mut session, _, mut now) = start_upload(&group, 40);
     let mut sack = Sack::default();
     for round in 0..8 {
-        if let Some(Packet::Part(last)) = group.parse(session.packets().last().unwrap()) {
+        if let Some(Packet::Fragment(last)) = group.parse(session.packets().last().unwrap()) {
             sack.received = last.offset + last.bytes.len() as u32;
         }
         if round > 0 {
@@ -359,7 +359,7 @@ fn fragments_have_one_length_and_reassemble() {
         let (mut buffers, mut added) = (ReassemblyBuffers::default(), Added::Have(0));
         for packet in session.packets() {
             assert_eq!(packet.len() * session.packets().count(), session.bytes(), "{length} bytes");
-            let Some(Packet::Part(fragment)) = group.parse(packet) else { panic!("{length} bytes") };
+            let Some(Packet::Fragment(fragment)) = group.parse(packet) else { panic!("{length} bytes") };
             added = buffers.add(0, &fragment);
         }
         assert_eq!((added, session.sends()), (Added::Whole(command), 1));

@@ -28,7 +28,7 @@ pub(super) struct ProgressCheck {
 
 impl ProgressCheck {
     /// Returns the next round's query for the leader.
-    pub fn query(&self) -> ProgressQuery {
+    pub(crate) fn query(&self) -> ProgressQuery {
         match self.target {
             Some(target) if ambient::elapsed(target.set_at) < TARGET_LIFETIME => ProgressQuery::Report,
             _ => ProgressQuery::Probe,
@@ -37,7 +37,7 @@ impl ProgressCheck {
 
     /// Processes the leader's response to `query`. Returns the voters that have not acknowledged the target
     /// op, or `None` if another round is needed.
-    pub fn stalled(
+    pub(crate) fn stalled(
         &mut self,
         query: ProgressQuery,
         view: View,
@@ -53,7 +53,7 @@ impl ProgressCheck {
     }
 
     /// Makes the next round start with a new probe.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.target = None;
     }
 }
@@ -68,8 +68,7 @@ mod tests {
         let mut check = ProgressCheck::default();
         let mut round = |query, view, last_op: u64| {
             // Voter 1 is always 5 ops behind, and voter 2 stays at op 9.
-            let json = serde_json::json!({ "last_op": last_op, "unacked": { "1": 5, "2": last_op - 9 } });
-            let report = ProgressReport::parse(json.to_string().as_bytes()).unwrap();
+            let report = ProgressReport::new(OpNumber(last_op), [(1, 5), (2, last_op - 9)].into());
             check.stalled(query, View(view), OpNumber(last_op), &report)
         };
         assert_eq!(round(Probe, 0, 10), None);

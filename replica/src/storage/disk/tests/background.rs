@@ -8,12 +8,13 @@ use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use rustix::event::{PollFd, PollFlags};
 
-use super::model::{HASH, ID, batch, snapshot_of, state_at};
+use super::model::{HASH, ID, batch, snapshot_at, snapshot_of};
 use crate::core::log::LogEntry;
 use crate::storage::Durability;
 use crate::storage::disk::queue::QUEUED_BYTES_MAX;
 use crate::storage::files::{FileWriter, Files, SimFiles};
-use crate::storage::{Opened, Progress, Storage, StorageError, open_files};
+use crate::storage::whole::open_files;
+use crate::storage::{Opened, Progress, Storage, StorageError};
 
 fn open(files: impl Files + 'static) -> Opened {
     open_files(Arc::new(files), Durability::Disk, ID, HASH, true).unwrap()
@@ -37,9 +38,8 @@ fn descriptor_signals_durable_batches() {
     let mut polled = [PollFd::new(&fd, PollFlags::IN)];
     let zero = rustix::event::Timespec { tv_sec: 0, tv_nsec: 0 };
     assert_eq!(rustix::event::poll(&mut polled, Some(&zero)).unwrap(), 0, "not readable without progress");
-    let (op, bytes) = state_at(30, 1);
-    storage.snapshot(op, bytes).unwrap();
-    while wait_for_progress(storage).unwrap().snapshot < op {}
+    storage.write_snapshot(snapshot_at(30, 1)).unwrap();
+    while wait_for_progress(storage).unwrap().snapshot.0 < 30 {}
 }
 
 #[test]

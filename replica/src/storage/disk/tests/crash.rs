@@ -5,7 +5,7 @@ use electrode::types::{OpNumber, View};
 use fastrand::Rng;
 use proptest::prelude::*;
 
-use super::model::{LogModel, batch, open, snapshot_of, state_at};
+use super::model::{LogModel, batch, open, snapshot_at, state_at};
 use crate::core::LogState;
 use crate::storage::Opened;
 use crate::storage::disk::Stepper;
@@ -58,16 +58,8 @@ impl Run {
             }
             14 | 15 => self.commit = self.current().boundary(rng.u64(self.commit..=end)).max(self.commit),
             16 if self.commit > 0 => {
-                let (op, bytes) = state_at(self.commit, self.nonce);
-                let result = if rng.bool() {
-                    self.local_snapshots.push((op, bytes.clone()));
-                    storage.snapshot(op, bytes)
-                } else {
-                    let state = snapshot_of(op.0, move |out| out.write_all(&bytes));
-                    self.local_snapshots.push((op, state.encode()));
-                    storage.write_snapshot(state).map(|returned| assert_eq!(returned, None))
-                };
-                if result.is_err() {
+                self.local_snapshots.push(state_at(self.commit, self.nonce));
+                if storage.write_snapshot(snapshot_at(self.commit, self.nonce)).is_err() {
                     return false;
                 }
             }

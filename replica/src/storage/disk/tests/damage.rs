@@ -6,16 +6,17 @@ use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use proptest::prelude::*;
 
-use super::model::{HASH, ID, batch, open, state_at, unpadded};
+use super::model::{HASH, ID, batch, open, snapshot_at, unpadded};
 use crate::core::LogState;
 use crate::core::log::LogEntry;
 use crate::storage::Durability;
+use crate::storage::StorageError;
 use crate::storage::disk::record::{self, Install};
 use crate::storage::disk::snapshot_file::SnapshotRef;
 use crate::storage::disk::{Owner, segment};
 use crate::storage::files::{Files, SimFiles};
 use crate::storage::layout;
-use crate::storage::{StorageError, open_files};
+use crate::storage::whole::open_files;
 
 type Directory = BTreeMap<String, Vec<u8>>;
 
@@ -42,8 +43,7 @@ fn example() -> (Directory, Vec<LogEntry>, usize) {
         log.push(batch);
         stepper.write();
         if op == 8 {
-            let (op, bytes) = state_at(3, 1);
-            opened.storage.snapshot(op, bytes).unwrap();
+            opened.storage.write_snapshot(snapshot_at(3, 1)).unwrap();
             stepper.run_housekeeping();
         }
     }

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use electrode::types::{OpNumber, View};
 use fastrand::Rng;
 
-use super::model::{HASH, ID, LogModel, SEGMENT_BYTES, batch, open, state_at};
+use super::model::{HASH, ID, LogModel, SEGMENT_BYTES, batch, open, snapshot_at, state_at};
 use crate::core::LogState;
 use crate::core::plant::PlantedBugs;
 use crate::storage::files::{Access, FileReader, FileWriter, Files, SimFiles};
-use crate::storage::{RestoringFiles, StorageError, open_stepped};
+use crate::storage::whole::open_stepped;
+use crate::storage::{RestoringFiles, StorageError};
 
 const OTHER: &[u8] = b"another file";
 
@@ -101,9 +102,9 @@ fn run_with_deletion(change: i64, replaces: bool) -> Result<bool, StorageError> 
             model.append(batch(op, op, op));
             stepper.write();
         }
-        let (end, (op, bytes)) = (model.end(), state_at(model.end() - 2, view));
-        snapshots.push((op, bytes.clone()));
-        storage.snapshot(op, bytes)?;
+        let end = model.end();
+        snapshots.push(state_at(end - 2, view));
+        storage.write_snapshot(snapshot_at(end - 2, view))?;
         while stepper.run_housekeeping() || stepper.write() {}
         stepper.sync_background();
         storage.save_state(View(view), View(view - 1))?;
@@ -149,8 +150,7 @@ fn retired_segments_that_return_are_set_aside() {
         (1..=9).for_each(|op| _ = append(op));
         let (copy, end) = (files.fork(), 9 + more_ops);
         (10..=end).for_each(|op| _ = append(op));
-        let (op, bytes) = state_at(end, 1);
-        opened.storage.snapshot(op, bytes).unwrap();
+        opened.storage.write_snapshot(snapshot_at(end, 1)).unwrap();
         while stepper.run_housekeeping() || stepper.write() {}
         opened.storage.save_state(View(1), View(1)).unwrap();
         drop(opened);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use electrode::types::{OpNumber, View};
 use fastrand::Rng;
 
-use super::model::{LogModel, batch, open, snapshot_of, state_at};
+use super::model::{LogModel, batch, open, snapshot_at, snapshot_of, state_at};
 use crate::storage::files::{Fault, SimFiles};
 use crate::storage::{Opened, Progress, StorageError};
 
@@ -101,7 +101,7 @@ fn failed_fsync_is_permanent_and_its_data_is_rewritten() {
         assert!(!stepper.write());
         assert!(opened.storage.append(&batch(11, 11, 11)).is_err());
         assert!(opened.storage.save_state(View(9), View(9)).is_err());
-        assert!(opened.storage.snapshot(OpNumber(1), bytes::Bytes::new()).is_err());
+        assert!(opened.storage.write_snapshot(snapshot_at(1, 0)).is_err());
         assert!(opened.storage.poll().is_err());
     }
     drop(opened);
@@ -124,14 +124,14 @@ fn interrupted_first_start_can_be_repeated() {
         for seed in 0..8 {
             let files = SimFiles::new();
             files.fault_at(step, Fault::Stops);
-            // Every start counts as the first (`first_life`) until one has saved a view.
+            // Every start counts as the first (`is_first_start`) until one has saved a view.
             let first = open(&files).and_then(|(mut opened, _)| opened.storage.save_state(View(0), View(0)));
             operations = files.operations();
             files.lose_power(&mut Rng::with_seed(seed));
             let (opened, _) = open(&files).unwrap();
             assert!(opened.log.is_empty() && opened.snapshot.is_none());
-            assert!(opened.first_life || step > 0);
-            assert!(!opened.first_life || first.is_err(), "a completed start was forgotten");
+            assert!(opened.is_first_start || step > 0);
+            assert!(!opened.is_first_start || first.is_err(), "a completed start was forgotten");
         }
         if step > operations {
             break;
@@ -148,8 +148,7 @@ fn snapshots_keep_the_directory_small() {
         opened.storage.append(&batch(op, op, op)).unwrap();
         stepper.write();
         if op % 20 == 0 {
-            let (op, bytes) = state_at(op - 5, op);
-            opened.storage.snapshot(op, bytes).unwrap();
+            opened.storage.write_snapshot(snapshot_at(op - 5, op)).unwrap();
         }
         stepper.run_housekeeping();
         max_files = max_files.max(crate::storage::files::Files::list(&files).unwrap().len());

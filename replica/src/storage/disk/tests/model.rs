@@ -12,7 +12,8 @@ use crate::core::snapshot::Snapshot;
 use crate::machine::Image;
 use crate::storage::disk::{Stepper, segment};
 use crate::storage::files::SimFiles;
-use crate::storage::{Opened, StorageError, open_stepped};
+use crate::storage::whole::{self, open_stepped};
+use crate::storage::{Opened, StorageError};
 use crate::test_store::Store;
 
 pub(super) const ID: ReplicaId = ReplicaId(2);
@@ -37,9 +38,14 @@ pub(super) fn batch(first: u64, last: u64, nonce: u64) -> LogEntry {
     LogEntry { view: View(nonce % 7), first: OpNumber(first), last: OpNumber(last), payload }
 }
 
-/// Returns an encoded snapshot at `op`.
+/// Returns a snapshot at `op` whose contents depend on `nonce`.
+pub(super) fn snapshot_at(op: u64, nonce: u64) -> Box<Snapshot> {
+    whole::snapshot(OpNumber(op), format!("state {nonce} at {op} ").repeat(20).into())
+}
+
+/// Returns that snapshot's op and bytes.
 pub(super) fn state_at(op: u64, nonce: u64) -> (OpNumber, Bytes) {
-    (OpNumber(op), Bytes::from(format!("state {nonce} at {op} ").repeat(20)))
+    (OpNumber(op), snapshot_at(op, nonce).encode())
 }
 
 /// Returns a snapshot at `op` that `write` encodes.

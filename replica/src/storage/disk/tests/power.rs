@@ -10,13 +10,13 @@ use electrode::types::{OpNumber, View};
 use electrode_testkit::seeds;
 use fastrand::Rng;
 
-use super::model::{self, HASH, ID, SEGMENT_BYTES, batch, state_at, unpadded};
+use super::model::{self, HASH, ID, SEGMENT_BYTES, batch, snapshot_at, state_at, unpadded};
 use crate::core::LogState;
 use crate::storage::disk::watermark::Position;
-use crate::storage::disk::{Options, Owner, Stepper, segment};
+use crate::storage::disk::{Options, Stepper, segment};
 use crate::storage::files::{Fault, FileWriter, Files, SimFiles};
 use crate::storage::layout;
-use crate::storage::{Durability, IfEmpty, Opened, StorageError, checked, process};
+use crate::storage::{Durability, Opened, StorageError, checked, whole};
 
 fn open_process(files: Arc<dyn Files>, loss_window: Duration) -> Result<(Opened, Stepper), StorageError> {
     let options = Options {
@@ -25,9 +25,7 @@ fn open_process(files: Arc<dyn Files>, loss_window: Duration) -> Result<(Opened,
         loss_window,
         ..Options::new(Durability::Process)
     };
-    let owner = Owner { id: ID, config_hash: HASH };
-    let (mut opened, stepper) =
-        process::open_files(files, &std::path::PathBuf::from("no-pinned-log"), owner, IfEmpty::New, options)?;
+    let (mut opened, stepper) = whole::open_with(files, ID, HASH, true, options)?;
     opened.storage.save_state(View(0), View(0))?;
     Ok((opened, stepper.unwrap()))
 }
@@ -125,8 +123,9 @@ fn survives(seed: u64, wrap: fn(SimFiles) -> Arc<dyn Files>) -> bool {
                         (end, synced) = (next, next);
                     }
                     2 | 3 if end > 0 => {
-                        let (op, bytes) = state_at(end.saturating_sub(rng.u64(..4)).max(1), 0);
-                        opened.storage.snapshot(op, bytes)?;
+                        opened
+                            .storage
+                            .write_snapshot(snapshot_at(end.saturating_sub(rng.u64(..4)).max(1), 0))?;
                     }
                     4..8 => drop(stepper.run_housekeeping()),
                     _ => {
@@ -161,8 +160,7 @@ fn a_kill_loses_nothing_and_a_power_loss_only_unsynced_writes() {
 fn obsolete_files_stay_until_the_snapshot_record_is_synced() {
     let files = killed_after(30, Durability::Process);
     let (mut opened, stepper) = open(&files, Durability::Process);
-    let (op, bytes) = state_at(30, 0);
-    opened.storage.snapshot(op, bytes).unwrap();
+    opened.storage.write_snapshot(snapshot_at(30, 0)).unwrap();
     while stepper.run_housekeeping() || stepper.write() {}
     assert!(files.read(&layout::segment_name(1)).is_ok());
     stepper.sync_background();
@@ -270,7 +268,7 @@ fn snapshot_waits_for_the_space_of_obsolete_files() {
     let snapshots = || files.list().unwrap().iter().filter(|name| name.starts_with("snapshot-")).count();
     for op in 1..=3 {
         storage.append(&batch(op, op, op)).unwrap();
-        storage.snapshot(OpNumber(op), state_at(op, 0).1).unwrap();
+        storage.write_snapshot(snapshot_at(op, 0)).unwrap();
         while stepper.write() || stepper.run_housekeeping() {}
     }
     assert_eq!((storage.poll().unwrap().snapshot, snapshots()), (OpNumber(2), 2));

@@ -14,7 +14,8 @@ use crate::storage::disk::segment::{self, PADDING};
 use crate::storage::disk::{Stepper, record};
 use crate::storage::files::{BLOCK_BYTES, Fault, Files, RealFiles, SimFiles};
 use crate::storage::layout;
-use crate::storage::{Opened, StorageError, open_stepped};
+use crate::storage::whole::open_stepped;
+use crate::storage::{Opened, StorageError};
 
 const SEGMENT_BYTES: u64 = 2 * PREALLOCATE_BYTES;
 

@@ -9,14 +9,14 @@ use electrode::types::View;
 use electrode_testkit::{by_tier, is_search, seeds};
 use fastrand::Rng;
 
-use super::model::{HASH, ID, batch, state_at};
+use super::model::{HASH, ID, batch, snapshot_at};
 use crate::core::log::LogEntry;
 use crate::core::plant::{PlantedBug, PlantedBugs};
 use crate::core::{LogState, SyncPolicy};
 use crate::storage::disk::{self, Options, Owner, Stepper, record, segment};
 use crate::storage::files::{BLOCK_BYTES, Fault, Files, RealFiles, SimFiles, UNFINISHED};
 use crate::storage::layout;
-use crate::storage::{Durability, IfEmpty, Opened, StorageError, process};
+use crate::storage::{Durability, IfEmpty, Opened, StorageError, whole};
 
 const OWNER: Owner = Owner { id: ID, config_hash: HASH };
 const SEGMENT_BYTES: u64 = 4 * BLOCK_BYTES as u64;
@@ -48,16 +48,7 @@ fn open(
         plants,
         ..Options::new(mode)
     };
-    let (mut opened, stepper) = match mode {
-        Durability::Disk => disk::open(Arc::new(files), OWNER, IfEmpty::New, options)?,
-        _ => process::open_files(
-            Arc::new(files),
-            &std::path::PathBuf::from("no-pinned-log"),
-            OWNER,
-            IfEmpty::New,
-            options,
-        )?,
-    };
+    let (mut opened, stepper) = whole::open_with(Arc::new(files), ID, HASH, true, options)?;
     opened.storage.save_state(View(0), View(0))?;
     Ok((opened, stepper))
 }
@@ -87,8 +78,7 @@ impl Wal {
 
     /// Replaces the log with a snapshot, and retires the old segments.
     fn compact(&mut self) -> Result<(), StorageError> {
-        let (op, bytes) = state_at(self.last_op, 0);
-        self.opened.storage.snapshot(op, bytes)?;
+        self.opened.storage.write_snapshot(snapshot_at(self.last_op, 0))?;
         self.stepper.run_housekeeping();
         self.commit(&[])?;
         self.stepper.run_housekeeping();
@@ -165,8 +155,7 @@ fn clean_stop_removes_old_contents_for_older_releases() {
                 std::thread::yield_now();
             }
             if op % 48 == 0 {
-                let (op, bytes) = state_at(op, 0);
-                storage.snapshot(op, bytes).unwrap();
+                storage.write_snapshot(snapshot_at(op, 0)).unwrap();
             }
         };
         // In a new file, only padding follows the records.
@@ -299,12 +288,8 @@ fn batches_left_on_disk_outlive_their_segments() {
     let dir = tempfile::tempdir().unwrap();
     let files = || RealFiles::open(dir.path()).unwrap();
     Wal::open(files(), Durability::Disk, PlantedBugs::NONE).unwrap().fill(5);
-    let options = Options {
-        stepped: true,
-        segment_bytes_max: SEGMENT_BYTES,
-        leaves_data_on_disk: true,
-        ..Options::new(Durability::Disk)
-    };
+    let options =
+        Options { stepped: true, segment_bytes_max: SEGMENT_BYTES, ..Options::new(Durability::Disk) };
     let (opened, stepper) = disk::open(Arc::new(files()), OWNER, IfEmpty::New, options).unwrap();
     let mut wal = Wal { last_op: opened.log.len() as u64, opened, stepper: stepper.unwrap() };
     assert!(crate::core::stored_batches::is_placeholder(&wal.opened.log[0]));

@@ -1,6 +1,5 @@
 //! Tests of the space that the log holds in advance (D28).
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use electrode::types::{OpNumber, View};
@@ -10,10 +9,10 @@ use fastrand::Rng;
 use super::model::{HASH, ID, batch};
 use crate::core::log::LogEntry;
 use crate::core::{LogClaim, LogState};
-use crate::storage::disk::{self, LogSpace, Options, Owner, POOL_UNITS, SEGMENT_UNITS, Stepper};
+use crate::storage::disk::{LogSpace, Options, POOL_UNITS, SEGMENT_UNITS, Stepper};
 use crate::storage::files::{Fault, Files, SimFiles, UNFINISHED};
 use crate::storage::layout;
-use crate::storage::{Durability, IfEmpty, Opened, StorageError, ballast, process};
+use crate::storage::{Durability, Opened, StorageError, ballast, whole};
 
 struct Wal {
     /// The tests add each appended entry to `opened.log`, which is thus the expected log.
@@ -27,15 +26,10 @@ impl Wal {
         let options = Options {
             stepped: true,
             segment_bytes_max: SEGMENT_UNITS * files.space_unit_bytes(),
-            holds_space: true,
             acks_after_sync: true,
             ..Options::new(mode)
         };
-        let (shared, owner) = (Arc::new(files.clone()), Owner { id: ID, config_hash: HASH });
-        let (mut opened, stepper) = match mode {
-            Durability::Disk => disk::open(shared, owner, IfEmpty::New, options)?,
-            _ => process::open_files(shared, &PathBuf::from("no-pinned-log"), owner, IfEmpty::New, options)?,
-        };
+        let (mut opened, stepper) = whole::open_with(Arc::new(files.clone()), ID, HASH, true, options)?;
         opened.storage.save_state(View(0), View(0))?;
         let space = opened.storage.log_space().unwrap();
         ballast::create(files);
