@@ -25,6 +25,7 @@ pub const ACK_EPOCH_SHIFT: u32 = 51;
 /// The valid bit of a MAC address word: `{valid:16, mac:48}`.
 pub const MAC_VALID: u64 = 1 << 48;
 /// The next hop of a peer that only the stack can reach: through another interface, a tunnel or IPsec.
+#[cfg(any(ebpf, test, feature = "simulation"))]
 pub(crate) const HOP_STACK_ONLY: u64 = 1 << 49;
 /// Set in a member's expected incarnation while its packets must pass through the stack (F15).
 pub const MEMBER_DIVERTED: u64 = 1 << 62;

@@ -58,7 +58,9 @@ pub mod simulate {
 
 pub mod storage {
     pub use crate::storage::disk::Stepper;
-    pub use crate::storage::files::{Files, RealFiles, SimFiles};
+    #[cfg(feature = "simulation")]
+    pub use crate::storage::files::SimFiles;
+    pub use crate::storage::files::{Files, RealFiles};
     pub use crate::storage::whole::{open, open_stepped, snapshot};
     pub use crate::storage::{KernelLog, Opened, STATE_FILE, VolumeReport};
 }

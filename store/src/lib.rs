@@ -50,7 +50,7 @@ pub use command::{
 };
 pub use databases::DATABASES;
 pub use execute::{READ_RESULT_BYTES_MAX, SHORT_COMMANDS_MAX, WRITE_RESULT_BYTES_MAX, integer};
-pub use outcome::{Failure, Outcome, enforce_size_limit};
+pub use outcome::{Failure, Outcome};
 pub use pairs::{KvStore, PAIR_MEMORY_BYTES, Pair, Pairs};
 pub use scan::SCAN_KEYS_MAX;
 pub use strings::Strings;

@@ -186,9 +186,3 @@ fn next_value<'a>(fields: &mut Fields<'a>) -> Result<Option<&'a [u8]>, CommandEr
         length => fields.bytes(length).map(Some),
     }
 }
-
-/// Returns `result` if it fits `bytes_max`, and an encoded [`Failure::ResultTooLong`] otherwise.
-pub fn enforce_size_limit(result: &[u8], bytes_max: usize) -> &[u8] {
-    const TOO_LONG: [u8; 2] = [FAILURE, Failure::ResultTooLong as u8];
-    if result.len() <= bytes_max { result } else { &TOO_LONG }
-}

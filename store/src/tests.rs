@@ -265,13 +265,6 @@ fn memory_is_bounded() {
 }
 
 #[test]
-fn oversized_result_becomes_failure() {
-    assert_eq!(enforce_size_limit(&[2, 7, 7], 3), [2, 7, 7]);
-    let replacement = Outcome::parse(enforce_size_limit(&[2, 7, 7], 2));
-    assert_eq!(replacement, Ok(Outcome::Failure(Failure::ResultTooLong)));
-}
-
-#[test]
 fn several_commands_are_executed_in_order() {
     let mut store = KvStore::default();
     let commands = [

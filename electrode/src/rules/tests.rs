@@ -1,7 +1,9 @@
 //! Unit tests of the fast path's rules. The packet fixtures cover the admission checks.
 
 use super::*;
+use crate::types::ReplicaSet;
 use crate::wire::{Batch, Origin};
+use crate::words::{self, GateWord};
 use proptest::prelude::*;
 
 fn ack(sender: u8, last: u64, round_tag: u64) -> Header {

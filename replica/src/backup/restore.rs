@@ -53,8 +53,8 @@ impl Restore {
 
     /// Repeats the check now that the directory is locked, and marks it as restored.
     pub(crate) fn claim(&self, stored: &mut Opened) -> Result<(), BackupError> {
-        self.check_unused(stored.is_first_start, stored.meta())?;
-        stored.meta_mut().mark_restored();
+        self.check_unused(stored.is_first_start, &stored.meta)?;
+        stored.meta.mark_restored();
         Ok(stored.save_meta()?)
     }
 
@@ -68,7 +68,7 @@ impl Restore {
         let Backup { path, file, summary } = &self.backup;
         let (mut service, op) = (self.backup.load_service(machine)?, OpNumber(summary.op));
         let (op, membership) = (service.skip_replay(op), service.take_membership());
-        stored.meta_mut().set_cluster_id(self.cluster_id());
+        stored.meta.set_cluster_id(self.cluster_id());
         stored.save_meta()?;
         if let Some(machine) = service.durable_machine() {
             machine.keep_files();

@@ -26,7 +26,7 @@ use crate::machine::{StateMachine, catch_app_panic};
 use crate::machine_id;
 use crate::storage;
 
-/// How long to wait for the members' current addresses. Release 0.1.0 never reports them.
+/// How long to wait for the members' current addresses.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Takes one backup: the state and the client sessions after one op.

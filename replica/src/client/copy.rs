@@ -31,10 +31,7 @@ const BLACK_HOLE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     /// The member does not respond.
-    #[error(
-        "replica {0} does not respond: check that it is running, is version 0.1.1 or later, and has not \
-         lost its state"
-    )]
+    #[error("replica {0} does not respond: check that it is running, and has not lost its state")]
     Silent(usize),
     /// The member's state machine failed or hung while encoding the snapshot.
     #[error("replica {0} cannot encode a snapshot: check its log. It tries again 10 s after a failure")]

@@ -34,7 +34,7 @@ pub enum AckMode {
     AfterSync,
 }
 
-/// Further fields of a status reply. Older releases and members with durability `memory` omit them.
+/// Further fields of a status reply. Members with durability `memory` omit them.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AckStatus {
@@ -43,7 +43,7 @@ pub struct AckStatus {
     /// The age of the oldest write that waits for the background sync, rounded up. Zero means that there is none.
     #[serde(default)]
     pub unsynced_ms: u64,
-    /// How often this process has synced its log. Older releases report 0.
+    /// How often this process has synced its log.
     #[serde(default)]
     pub log_syncs: u64,
 }

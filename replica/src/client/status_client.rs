@@ -54,7 +54,7 @@ impl StatusClient {
     }
 
     /// Returns how each member acknowledges, according to the last round. The entry is `None` for a member that
-    /// did not respond, runs an older release or has durability `memory`.
+    /// did not respond or has durability `memory`.
     pub fn last_acks(&self) -> Vec<Option<AckStatus>> {
         self.view_last(StatusReport::ack_status)
     }
@@ -64,7 +64,7 @@ impl StatusClient {
         self.view_last(|report| report.volume.clone())
     }
 
-    /// Returns what each member has said about the group in the last round. Older releases say nothing.
+    /// Returns what each member has said about the group in the last round.
     pub fn last_group_statuses(&self) -> Vec<GroupStatus> {
         self.view_last(|report| report.group.clone())
     }

@@ -1,6 +1,6 @@
 //! The JSON of a status reply. Replicas write it and clients read it through the one type [`StatusReport`].
 //!
-//! The released types [`NodeStatus`], [`AckStatus`], [`GroupStatus`] and [`ProgressReport`] are views of it. Add
+//! [`NodeStatus`], [`AckStatus`], [`GroupStatus`] and [`ProgressReport`] are its parts. Add
 //! new fields here, with a default that describes a release which omits them.
 
 #[cfg(test)]
@@ -41,7 +41,7 @@ pub(crate) struct StatusReport {
     /// The members that were removed for good.
     #[serde(default, skip_serializing_if = "is_default")]
     pub removed: u32,
-    /// The members that this one reaches. Releases before 0.1.4 do not report this.
+    /// The members that this one reaches.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reached: Option<u32>,
     /// The voters that this member does not reach, although its peers do.

@@ -18,8 +18,7 @@ use crate::util::lock;
 /// rejects further writes with [`Reason::EarlierWriteFailed`]; create a new one to continue.
 /// An error that your `apply` returns is an ordinary response, and does not stop the sequence.
 ///
-/// Creating a writer sends nothing, and it does not keep its node or client alive. Members older than 0.1.2 ignore its writes, which time
-/// out while such a member leads.
+/// Creating a writer sends nothing, and it does not keep its node or client alive.
 ///
 /// # Examples
 ///

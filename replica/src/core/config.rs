@@ -141,28 +141,7 @@ pub enum ReplicaConfigError {
 /// The headers plus a minimal useful command.
 const PAYLOAD_BYTES_MIN: usize = COMMAND_OVERHEAD + 70;
 
-// The fields `storage_id`, `met` and `past` keep their released names. Other code uses these methods.
 impl ReplicaConfig {
-    /// Returns the storage ID of the data directory (D6).
-    pub fn storage_id(&self) -> u32 {
-        self.storage_id
-    }
-
-    /// Returns the storage ID of each peer, by index. 0 or a missing element means that the peer is unknown.
-    pub fn peer_storage_ids(&self) -> &[u32] {
-        &self.peer_storage_ids
-    }
-
-    /// Returns the stored metadata, which includes the incarnation history (D7).
-    pub fn meta(&self) -> &ReplicaMeta {
-        &self.meta
-    }
-
-    #[cfg(test)]
-    pub(crate) fn meta_mut(&mut self) -> &mut ReplicaMeta {
-        &mut self.meta
-    }
-
     #[cfg(test)]
     pub(crate) fn with_storage_id(self, storage_id: u32) -> Self {
         Self { storage_id, ..self }

@@ -63,9 +63,9 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(now: u64, config: ReplicaConfig) -> Self {
         let (counters, responses, payloads, output) = Default::default();
-        let removed = config.meta().addresses.removed().without(config.me);
+        let removed = config.meta.addresses.removed().without(config.me);
         Self {
-            start_id: config.meta().starts.current(),
+            start_id: config.meta.starts.current(),
             admitted: ReplicaSet::EMPTY,
             awaits_peers_until: None,
             uses_lease: config.lease_grant_ns > 0,
@@ -139,7 +139,7 @@ impl Context {
         let MemberAddress { member, address, .. } = *entry;
         !self.admitted.with(self.config.me).contains(member)
             && !self.removed.contains(member)
-            && self.config.meta().addresses.get(member).is_some_and(|stored| stored.address == address)
+            && self.config.meta.addresses.get(member).is_some_and(|stored| stored.address == address)
             && !self.planted(PlantedBug::AllStoredAddressesAdvertised)
     }
 
@@ -164,7 +164,7 @@ impl Context {
     /// Sends a Hello with the configuration hash and storage ID. It also serves as a ping, and makes
     /// the peer resend its info message.
     pub(crate) fn send_hello(&mut self, to: ReplicaId) {
-        self.send(to, PeerMessage::hello(self.config.config_hash, self.config.storage_id()));
+        self.send(to, PeerMessage::hello(self.config.config_hash, self.config.storage_id));
     }
 
     /// Queues a datagram of at most `bytes_max` for a client.

@@ -126,6 +126,7 @@ impl Log {
     }
 
     /// Removes all batches that end at or before `op`.
+    #[cfg(test)]
     pub fn truncate_prefix(&mut self, op: OpNumber) {
         self.drop_oldest(op, |_| true);
     }

@@ -99,7 +99,7 @@ impl<M: StateMachine> Replica<M> {
         stored: StoredState,
         factory: Factory<M>,
     ) -> Result<Self, StartError> {
-        if config.meta().starts.current() == 0 {
+        if config.meta.starts.current() == 0 {
             let random = config.incarnation.into();
             config.meta.starts.record_start(super::identity::Entropy { unix_ms: 0, random });
         }
@@ -125,14 +125,14 @@ impl<M: StateMachine> Replica<M> {
             | StoredState::Log { view, last_normal_view, .. } => Some((view, last_normal_view)),
             // If the metadata requires recovery, this replica replaces a lost data directory, which
             // counts as a restart (D9).
-            StoredState::Nothing => (config.meta().needs_recovery()
+            StoredState::Nothing => (config.meta.needs_recovery()
                 && !config.plants.has(PlantedBug::ReplacementTreatedAsNew))
             .then(Default::default),
         };
         let state = State::new(
             &config,
             views.map(|(view, normal)| {
-                (config.meta().recovery_view(view).max(config.meta().timeline.view), normal)
+                (config.meta.recovery_view(view).max(config.meta.timeline.view), normal)
             }),
         );
         let mut ctx = Context::new(now, config);

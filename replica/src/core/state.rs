@@ -83,8 +83,8 @@ impl State {
             load_target: views.is_none().then_some(OpNumber(0)),
             committed_voters: None,
             reported_voters: None,
-            meta: config.meta().clone(),
-            history: History::clone(&config.meta().history),
+            meta: config.meta.clone(),
+            history: History::clone(&config.meta.history),
         }
     }
 

@@ -51,11 +51,6 @@ pub struct StoredBatches {
     cache: Vec<LogEntry>,
 }
 
-// The first release's `Replica` was unwind safe. A panic cannot leave a source in a harmful state, because every
-// batch is verified when it is read.
-impl std::panic::UnwindSafe for StoredBatches {}
-impl std::panic::RefUnwindSafe for StoredBatches {}
-
 impl StoredBatches {
     pub(crate) fn new(source: Arc<dyn BatchSource>, end: OpNumber, closed_end: OpNumber) -> Self {
         Self { source: Some(source), end, closed_end, ..Self::default() }

@@ -6,8 +6,7 @@ use std::sync::{Arc, Mutex};
 /// A factory for state machines in their initial state.
 pub struct Factory<M>(Arc<dyn Fn() -> M + Send + Sync>);
 
-// `Replica` holds a factory and must stay unwind safe for compatibility. This is sound, because each call
-// makes a new state machine.
+// A panic leaves nothing behind in a factory, because each call makes a new state machine.
 impl<M> std::panic::UnwindSafe for Factory<M> {}
 impl<M> std::panic::RefUnwindSafe for Factory<M> {}
 

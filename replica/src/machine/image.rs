@@ -42,8 +42,7 @@ pub struct Image {
     pub(crate) verifier: Option<Arc<VerifyImage>>,
 }
 
-// Public types that hold an image must stay unwind safe for compatibility. This is sound, because writing an
-// image does not change it.
+// A panic leaves nothing behind in an image, because writing it does not change it.
 impl std::panic::UnwindSafe for Image {}
 impl std::panic::RefUnwindSafe for Image {}
 

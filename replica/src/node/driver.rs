@@ -49,6 +49,7 @@ pub(super) use self::events::Hints;
 pub(crate) use self::events::NoticeCallback;
 pub use self::events::{Notice, Remedy};
 use self::inbox::Inbox;
+#[cfg(feature = "simulation")]
 pub(crate) use self::inbox::Observer;
 use self::leadership_transfer::RemoteTransfer;
 use self::local::Local;
@@ -306,6 +307,7 @@ impl Driver {
         &self.replica
     }
 
+    #[cfg(feature = "simulation")]
     pub(crate) fn replica_mut(&mut self) -> &mut Replica<Box<dyn StateMachine>> {
         &mut self.replica
     }
@@ -316,6 +318,7 @@ impl Driver {
     }
 
     /// Passes all of the replica's events and actions to `observer`.
+    #[cfg(feature = "simulation")]
     pub(crate) fn observe(&mut self, observer: Box<dyn Observer>) {
         self.inbox.observer = Some(observer);
     }

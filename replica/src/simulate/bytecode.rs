@@ -64,23 +64,23 @@ mod stub {
     pub(in super::super) type TestRunError = std::convert::Infallible;
 
     impl Object {
-        pub fn run(&mut self, _: &mut Kernel, _: &[u8], _: u64) -> Result<Outcome, TestRunError> {
+        pub(crate) fn run(&mut self, _: &mut Kernel, _: &[u8], _: u64) -> Result<Outcome, TestRunError> {
             match *self {}
         }
 
-        pub fn fetch(&self, _: &mut Kernel) {
+        pub(crate) fn fetch(&self, _: &mut Kernel) {
             match *self {}
         }
 
-        pub fn resolve_all(&self) {
+        pub(crate) fn resolve_all(&self) {
             match *self {}
         }
 
-        pub fn count_template(&self) {
+        pub(crate) fn count_template(&self) {
             match *self {}
         }
 
-        pub fn record_missed(&self, _: OpNumber, _: View, _: usize) {
+        pub(crate) fn record_missed(&self, _: OpNumber, _: View, _: usize) {
             match *self {}
         }
     }

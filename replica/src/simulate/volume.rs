@@ -39,7 +39,7 @@ impl Confirmed {
         Self {
             incarnation: persisted.incarnation,
             views: (!opened.is_first_start).then_some((persisted.view, persisted.last_normal_view)),
-            meta: opened.meta().clone(),
+            meta: opened.meta.clone(),
             peer_storage_ids: persisted.peer_storage_ids.to_vec(),
             durable: opened.log.last().map(|entry| entry.last).max(snapshot).unwrap_or_default(),
             ack_limit: None,

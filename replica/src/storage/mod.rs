@@ -257,15 +257,6 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// Returns the stored metadata, which includes the incarnation history (D7).
-    pub fn meta(&self) -> &ReplicaMeta {
-        &self.meta
-    }
-
-    pub(crate) fn meta_mut(&mut self) -> &mut ReplicaMeta {
-        &mut self.meta
-    }
-
     /// Makes the metadata durable.
     pub(crate) fn save_meta(&mut self) -> Result<(), StorageError> {
         self.storage.save_meta(&self.meta)

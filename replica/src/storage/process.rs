@@ -171,7 +171,7 @@ pub(super) fn open(
     match read_tail(&*files, pinned_log, end, opened.persisted.last_normal_view)? {
         // The metadata marks the WAL as damaged. Ignore the pinned log, because its entries may
         // belong to a later view than the end of that WAL.
-        Some(_) if opened.meta().needs_recovery() => {}
+        Some(_) if opened.meta.needs_recovery() => {}
         Some(tail) => {
             tail.iter().try_for_each(|entry| opened.storage.append(entry))?;
             opened.storage.poll()?;
@@ -182,10 +182,10 @@ pub(super) fn open(
         None if mark.is_some_and(|mark| mark.acks_after_sync) => {}
         None => {
             if mark.is_some() {
-                meta_file::record_unsynced_loss(&*files, opened.meta_mut())?;
+                meta_file::record_unsynced_loss(&*files, &mut opened.meta)?;
             } else {
-                opened.meta_mut().mark_log_incomplete();
-                meta_file::write(&*files, opened.meta())?;
+                opened.meta.mark_log_incomplete();
+                meta_file::write(&*files, &opened.meta)?;
             }
             opened.warnings.push(lost_tail_warning(&dir));
         }

@@ -260,7 +260,7 @@ mod tests {
                 drop(first);
 
                 let second = start(if_empty);
-                assert!(second.meta().needs_recovery() && !second.is_first_start);
+                assert!(second.meta.needs_recovery() && !second.is_first_start);
                 assert_eq!(
                     (second.persisted.storage_id, second.persisted.last_normal_view),
                     (storage_id, view)
@@ -280,7 +280,7 @@ mod tests {
             let second = start(7, IfEmpty::Lost);
             assert!(
                 second.is_first_start
-                    && second.meta().needs_recovery()
+                    && second.meta.needs_recovery()
                     && is_replacement(second.persisted.storage_id)
             );
         }

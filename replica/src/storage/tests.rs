@@ -118,6 +118,6 @@ fn interrupted_replacement_still_recovers() {
         drop(open(dir.path(), mode, ID, HASH, IfEmpty::Lost).unwrap());
         std::fs::remove_file(dir.path().join(layout::META_FILE)).unwrap();
         // Restart normally (`Wrong` rejects an empty directory). The stored metadata must still require a recovery.
-        assert!(open(dir.path(), mode, ID, HASH, IfEmpty::Wrong).unwrap().meta().needs_recovery(), "{mode}");
+        assert!(open(dir.path(), mode, ID, HASH, IfEmpty::Wrong).unwrap().meta.needs_recovery(), "{mode}");
     }
 }

@@ -235,13 +235,7 @@ fn cluster_time_ms(client: &RawClient) -> Result<u64, RestoreError> {
 
 /// Returns the number of keys in all databases.
 fn count_keys(client: &RawClient) -> Result<i64, RestoreError> {
-    // A leader of version 0.1.0 has one database and refuses `DbSizes`.
-    let response = match client.read(Command::DbSizes.encoded()?).wait() {
-        Ok(response) => response,
-        Err(_) => client.read(Command::DbSize.encoded()?).wait()?,
-    };
-    match Outcome::parse(&response) {
-        Ok(Outcome::Integer(keys)) => Ok(keys),
+    match Outcome::parse(&client.read(Command::DbSizes.encoded()?).wait()?) {
         Ok(Outcome::Values(sizes)) => {
             let keys = sizes.iter().flatten().filter_map(|size| size.first_chunk());
             Ok(keys.map(|keys| i64::from_le_bytes(*keys)).sum())

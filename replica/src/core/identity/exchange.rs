@@ -74,7 +74,7 @@ impl Exchange {
             ctx.awaits_peers_until = Some(ctx.now + STARTUP_WAIT * ctx.config.leader_timeout_ns);
         }
         Self {
-            was_incomplete: ctx.config.meta().needs_recovery(),
+            was_incomplete: ctx.config.meta.needs_recovery(),
             resumed_timeline: 0,
             best_log_seen: Default::default(),
             unlisted_contact: (NEVER, 0),
@@ -119,8 +119,8 @@ impl<M: StateMachine> Replica<M> {
         Identity {
             member: ctx.config.me,
             start_id: ctx.start_id,
-            storage_id: ctx.config.storage_id(),
-            is_replacement: is_replacement(ctx.config.storage_id()),
+            storage_id: ctx.config.storage_id,
+            is_replacement: is_replacement(ctx.config.storage_id),
             is_from_backup: state.meta().is_restored(),
             cluster_id: state.meta().cluster_id(),
             timeline: *state.meta().timeline,
@@ -389,7 +389,7 @@ impl<M: StateMachine> Replica<M> {
         self.exchange.conflict_since[theirs.member.index()] = None;
         self.exchange.conflict_at[theirs.member.index()] = NEVER;
         self.exchange.reported_conflicts = self.exchange.reported_conflicts.without(theirs.member);
-        let bug = if is_replacement(self.ctx.config.storage_id()) {
+        let bug = if is_replacement(self.ctx.config.storage_id) {
             PlantedBug::ReplacementTreatedAsNew
         } else {
             PlantedBug::RollbackAccepted

@@ -220,7 +220,7 @@ impl<M: StateMachine> Replica<M> {
             // A peer that never met this replica has no evidence of a rollback. A replacement, which is recognised
             // by its storage ID, still needs that peer's view until it has a log of its own.
             None if start.incarnation == 0
-                && !(meta.may_lack_synced_ops() && is_replacement(ctx.config.storage_id())) =>
+                && !(meta.may_lack_synced_ops() && is_replacement(ctx.config.storage_id)) =>
             {
                 return None;
             }

@@ -100,7 +100,7 @@ impl Peer {
     fn new(ctx: &Context, index: usize) -> Self {
         let mut peer = Self {
             admission: handshake::Admission::new(
-                ctx.config.peer_storage_ids().get(index).copied().unwrap_or(0),
+                ctx.config.peer_storage_ids.get(index).copied().unwrap_or(0),
             ),
             liveness: liveness::Liveness::new(ctx.now),
             is_removed: ctx.removed.iter().any(|member| member.index() == index),

@@ -169,12 +169,9 @@ fn restored_member_rejects_leader_without_backup() {
     {
         let restored = |me| {
             let mut config = ReplicaConfig { plants: planted_bugs, ..config(me, 3) };
-            config.meta_mut().mark_restored();
-            config.meta_mut().set_cluster_id(77);
-            config
-                .meta_mut()
-                .starts
-                .record_start(crate::core::identity::Entropy { unix_ms: 0, random: me.into() });
+            config.meta.mark_restored();
+            config.meta.set_cluster_id(77);
+            config.meta.starts.record_start(crate::core::identity::Entropy { unix_ms: 0, random: me.into() });
             let loaded = Some((service::Service::new(8), op(9)));
             Replica::start_loaded(
                 0,

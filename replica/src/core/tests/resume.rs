@@ -224,7 +224,7 @@ fn after_power_cut(logs: [(LogState, u64); 3], damaged: &[u8], plants: PlantedBu
     let mut group = Group::new(&logs, 1);
     for (me, replica) in (0..).zip(&mut group.replicas) {
         let mut config = ReplicaConfig { plants, ..replica.config().clone() };
-        config.meta_mut().starts.lost_only_unsynced = !damaged.contains(&me);
+        config.meta.starts.lost_only_unsynced = !damaged.contains(&me);
         *replica = Replica::start(0, config, stored_log(4, entries(4, logs[usize::from(me)].1))).unwrap();
         replica.configure_syncs(true, false);
         replica.on_sync_status(SyncStatus { is_power_safe: true, ..SyncStatus::default() });

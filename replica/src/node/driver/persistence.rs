@@ -106,7 +106,7 @@ impl Persistence {
             pending: None,
             has_warned: false,
             history: HistoryRecord::default(),
-            stored_timeline: replica.config().meta().timeline.id,
+            stored_timeline: replica.config().meta.timeline.id,
             next_history_write_at: 0,
             snapshot_bytes_min: replica.config().snapshot_bytes,
             suspends_snapshots: false,

@@ -253,7 +253,7 @@ impl OpenOptions {
         }
         if let Some(restore) = &restore {
             restore.claim(&mut stored)?;
-        } else if stored.is_first_start && stored.meta().is_restored() {
+        } else if stored.is_first_start && stored.meta.is_restored() {
             // The metadata records a restore, but the member has not completed its first start (`is_first_start`).
             return Err(BackupError::Unfinished(self.data_dir.unwrap_or_default()).into());
         }

@@ -8,6 +8,7 @@ mod unsynced;
 
 pub(crate) use guarded::{GuardedWriter, allocate_beside};
 pub use real::RealFiles;
+#[cfg(any(test, feature = "simulation"))]
 pub(crate) use sim::Fault;
 #[cfg(any(test, feature = "simulation"))]
 pub use sim::SimFiles;

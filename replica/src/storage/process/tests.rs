@@ -74,7 +74,7 @@ fn process_crash_loses_nothing() {
     drop(host.run_until(3));
     let opened = host.start(false);
     assert_eq!(opened.log, (1..=3).map(|op| entry(OpNumber(op))).collect::<Vec<_>>());
-    assert!(!opened.meta().needs_recovery() && !opened.is_first_start && opened.warnings.is_empty());
+    assert!(!opened.meta.needs_recovery() && !opened.is_first_start && opened.warnings.is_empty());
 }
 
 #[test]
@@ -83,11 +83,11 @@ fn reboot_marks_log_incomplete() {
     drop(host.run_until(3));
     host.reboot();
     let opened = host.start(false);
-    assert!(opened.meta().needs_recovery());
+    assert!(opened.meta.needs_recovery());
     assert!(opened.warnings[0].contains("the host rebooted"), "{:?}", opened.warnings);
     assert_eq!(opened.log.len(), 3, "the remaining entries are kept");
     drop(opened);
-    assert!(host.start(false).meta().needs_recovery(), "the mark stays until recovery");
+    assert!(host.start(false).meta.needs_recovery(), "the mark stays until recovery");
 }
 
 #[test]
@@ -96,17 +96,17 @@ fn clean_shutdown_survives_reboot() {
     host.run_until(3).kernel_log.unwrap().close().unwrap();
     host.reboot();
     let opened = host.start(false);
-    assert!(!opened.meta().needs_recovery() && opened.log.len() == 3);
+    assert!(!opened.meta.needs_recovery() && opened.log.len() == 3);
     drop(opened);
     host.reboot();
-    assert!(host.start(false).meta().needs_recovery(), "a start clears the clean shutdown");
+    assert!(host.start(false).meta.needs_recovery(), "a start clears the clean shutdown");
 }
 
 #[test]
 fn missing_pinned_log_marks_log_incomplete() {
     let host = Host::new();
     host.run_until(3).kernel_log.unwrap().mark_in_use().unwrap();
-    assert!(host.start(false).meta().needs_recovery());
+    assert!(host.start(false).meta.needs_recovery());
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn an_unreadable_log_is_set_aside_after_a_power_loss() {
     assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
     host.reboot();
     let opened = host.start(false);
-    assert!(opened.meta().needs_recovery() && opened.log.is_empty() && !opened.is_first_start);
+    assert!(opened.meta.needs_recovery() && opened.log.is_empty() && !opened.is_first_start);
     assert_eq!(opened.persisted.last_normal_view, View(3), "views are synced");
     assert!(host.0.path().join("data/wal-000000000001.damaged-1").exists());
 }
@@ -191,7 +191,7 @@ fn damage_or_an_outdated_mark_is_no_mere_power_loss() {
         files.put(&name, old);
         // The verdict must outlast a further start.
         for _ in 0..2 {
-            let meta = open_simulated(&files).unwrap().0.meta().clone();
+            let meta = open_simulated(&files).unwrap().0.meta.clone();
             assert_eq!(
                 (meta.log_state(), meta.lost_only_unsynced()),
                 (LogState::Incomplete, false),

@@ -125,7 +125,7 @@ impl Run {
 /// Opens the directory, and checks its contents against the previous run.
 fn restart(files: &SimFiles, before: Option<&Run>) -> Run {
     let (opened, stepper) = open(files).expect("the storage opens after any crash");
-    assert_ne!(opened.meta().log_state(), LogState::Incomplete, "a crash alone never needs the operator");
+    assert_ne!(opened.meta.log_state(), LogState::Incomplete, "a crash alone never needs the operator");
     let mut run = Run {
         states: Vec::new(),
         durable: 0,

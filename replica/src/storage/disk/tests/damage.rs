@@ -90,14 +90,14 @@ fn bit_flips_before_last_group_are_rejected() {
                 let (opened, _) = open(&directory(&bad)).unwrap();
                 assert_eq!(opened.log, log[..opened.log.len()], "{name} {at}");
                 assert!((log.len() - 2..log.len()).contains(&opened.log.len()), "{name} {at}");
-                assert_eq!(opened.meta().log_state(), LogState::Incomplete, "{name} {at}");
+                assert_eq!(opened.meta.log_state(), LogState::Incomplete, "{name} {at}");
                 repairs += 1;
             } else if name == "history" {
                 let (opened, _) = open(&directory(&bad)).unwrap();
                 assert_eq!((&opened.log, opened.warnings.len()), (&log, 1), "{at}");
             } else if name == "watermark" {
                 let (opened, _) = open(&directory(&bad)).unwrap();
-                assert_eq!((&opened.log, opened.meta().log_state()), (&log, LogState::Uncertain), "{at}");
+                assert_eq!((&opened.log, opened.meta.log_state()), (&log, LogState::Uncertain), "{at}");
             } else {
                 let error = open_error(&bad);
                 assert!(matches!(&error, StorageError::Damaged { .. }), "{name} {at}: {error}");
@@ -144,14 +144,14 @@ fn damage_below_watermark_marks_log_incomplete() {
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
     let length = good[&last].len();
     let intact = directory(&good);
-    assert!(!open(&intact).unwrap().0.meta().needs_recovery());
+    assert!(!open(&intact).unwrap().0.meta.needs_recovery());
     for at in last_group..length {
         let (mut damaged, mut shorter) = (good.clone(), good.clone());
         damaged.get_mut(&last).unwrap()[at] ^= 1;
         shorter.get_mut(&last).unwrap().truncate(at);
         for files in [damaged, shorter] {
             let (opened, _) = open(&directory(&files)).unwrap();
-            assert!(opened.meta().needs_recovery(), "{at}");
+            assert!(opened.meta.needs_recovery(), "{at}");
             assert!(opened.log.len() < log.len());
             assert!(opened.warnings[0].contains("acknowledged entries after it"));
         }

@@ -122,7 +122,7 @@ fn run_with_deletion(change: i64, replaces: bool) -> Result<bool, StorageError> 
     let (found, _) = open(&after_power_cut)?;
     assert!(model.matches(&found, &snapshots), "change {change}");
     assert_eq!(found.persisted.view, View(3), "change {change}");
-    assert_ne!(found.meta().log_state(), LogState::Incomplete, "change {change}");
+    assert_ne!(found.meta.log_state(), LogState::Incomplete, "change {change}");
     let names = after_power_cut.list().unwrap();
     let kept = names.iter().filter(|name| after_power_cut.read(name).unwrap() == OTHER).count();
     // No check can save the one file that appears in the very moment in which its name is changed.
@@ -160,7 +160,7 @@ fn retired_segments_that_return_are_set_aside() {
             files.put(name, copy.read(name).unwrap());
         }
         let (found, _) = open(&files.fork()).unwrap();
-        assert_eq!((found.meta().log_state(), found.snapshot), (LogState::Intact, Some(state_at(end, 1))));
+        assert_eq!((found.meta.log_state(), found.snapshot), (LogState::Intact, Some(state_at(end, 1))));
         if !found.warnings.is_empty() {
             files.put("watermark", copy.read("watermark").unwrap());
             assert!(

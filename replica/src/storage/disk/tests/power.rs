@@ -213,7 +213,7 @@ fn commits_wait_while_a_sync_is_overdue() {
 fn truncation_is_detected_despite_interrupted_repair() {
     for mode in [Durability::Disk, Durability::Process] {
         let (good, last) = (killed_after(11, mode), layout::segment_name(2));
-        assert_eq!(open(&good.fork(), mode).0.meta().log_state(), LogState::Intact);
+        assert_eq!(open(&good.fork(), mode).0.meta.log_state(), LogState::Intact);
         let bytes = good.read(&last).unwrap();
         for length in segment::HEADER_BYTES - 1..unpadded(&bytes).len() {
             let files = good.fork();
@@ -226,11 +226,7 @@ fn truncation_is_detected_despite_interrupted_repair() {
                 drop(model::open(&files));
                 files.kill();
             }
-            assert_eq!(
-                open(&files, mode).0.meta().log_state(),
-                LogState::Incomplete,
-                "{mode}, {length} bytes"
-            );
+            assert_eq!(open(&files, mode).0.meta.log_state(), LogState::Incomplete, "{mode}, {length} bytes");
         }
     }
 }
@@ -239,7 +235,7 @@ fn truncation_is_detected_despite_interrupted_repair() {
 fn a_torn_tail_is_harmless_after_a_kill_and_uncertain_after_a_power_loss() {
     let (files, name) = (killed_after(3, Durability::Disk), layout::segment_name(1));
     let torn = [files.read(&name).unwrap(), vec![7; 20]].concat();
-    let state = |files: &SimFiles| open(files, Durability::Disk).0.meta().log_state();
+    let state = |files: &SimFiles| open(files, Durability::Disk).0.meta.log_state();
     let killed = files.fork();
     killed.put(&name, torn.clone());
     assert_eq!(state(&killed), LogState::Intact);
@@ -257,7 +253,7 @@ fn legacy_watermark_is_honoured() {
     for (bytes, state) in [(length, LogState::Intact), (length + 1, LogState::Incomplete)] {
         let files = files.fork();
         checked::write(&files, layout::LEGACY_WATERMARK_FILE, 1, &Position { segment: 1, bytes }).unwrap();
-        assert_eq!(open(&files, Durability::Disk).0.meta().log_state(), state);
+        assert_eq!(open(&files, Durability::Disk).0.meta.log_state(), state);
     }
 }
 

@@ -85,7 +85,7 @@ fn padding_does_not_hide_lost_records() {
         let from = segment::HEADER_BYTES + record * RECORD_BYTES;
         bytes[from..].iter_mut().take(length).for_each(|old| *old = byte);
         files.put(&name, bytes);
-        Wal::open(files).map(|wal| wal.opened.meta().log_state())
+        Wal::open(files).map(|wal| wal.opened.meta.log_state())
     };
     assert_eq!(state_with(1, RECORD_BYTES, PADDING).unwrap(), LogState::Incomplete);
 
@@ -131,7 +131,7 @@ fn survive_faults(directory: fn() -> SimFiles) {
                 wal.opened.log.len() >= committed && appended.starts_with(&wal.opened.log),
                 "seed {seed}"
             );
-            assert_ne!(wal.opened.meta().log_state(), LogState::Incomplete, "seed {seed}");
+            assert_ne!(wal.opened.meta.log_state(), LogState::Incomplete, "seed {seed}");
         }
     }
 }

@@ -121,7 +121,7 @@ fn ends_cleanly(mode: Durability, plants: PlantedBugs) -> bool {
             let cut = files.fork();
             cut.lose_power(&mut rng);
             let is_clean = Wal::open(cut, mode, PlantedBugs::NONE).is_ok_and(|found| {
-                (found.last_op, found.opened.meta().log_state()) == (wal.last_op, LogState::Intact)
+                (found.last_op, found.opened.meta.log_state()) == (wal.last_op, LogState::Intact)
                     && found.opened.warnings.is_empty()
             });
             wal.commit(&[if seed == 0 { UNIFORM_PAYLOAD_BYTES } else { rng.usize(..2000) }]).unwrap();
@@ -185,7 +185,7 @@ fn old_contents_do_not_hide_damage() {
         let mut bytes = files.read(&name).unwrap();
         bytes[from..].iter_mut().take(length).for_each(|old| *old = byte);
         files.put(&name, bytes);
-        Wal::open(files, Durability::Disk, PlantedBugs::NONE).map(|wal| wal.opened.meta().log_state())
+        Wal::open(files, Durability::Disk, PlantedBugs::NONE).map(|wal| wal.opened.meta.log_state())
     };
     assert_eq!(state_with(2, RECORD_BYTES, segment::PADDING).unwrap(), LogState::Incomplete);
 
@@ -226,7 +226,7 @@ fn synced_groups_survive_faults_at_every_step_of_recycling() {
             let appended = wal.last_op;
             wal = Wal::open(files.clone(), mode, PlantedBugs::NONE).unwrap();
             assert!((synced..=appended).contains(&wal.last_op), "seed {seed}");
-            assert!(mode == Durability::Process || wal.opened.meta().log_state() != LogState::Incomplete);
+            assert!(mode == Durability::Process || wal.opened.meta.log_state() != LogState::Incomplete);
         }
     }
     assert!(recycling_runs > 300 || is_search(), "{recycling_runs}");

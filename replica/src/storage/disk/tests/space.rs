@@ -96,7 +96,7 @@ fn log_on_a_full_volume_takes_what_it_holds_and_survives_a_crash() {
         files.set_free_bytes(None);
         let found = Wal::open(&files, mode).unwrap().opened;
         assert!(found.log.len() >= committed && wal.opened.log.starts_with(&found.log), "seed {seed}");
-        assert!(mode == Durability::Process || found.meta().log_state() != LogState::Incomplete);
+        assert!(mode == Durability::Process || found.meta.log_state() != LogState::Incomplete);
     }
 }
 
