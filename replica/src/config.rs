@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::durability::Durability;
 pub use self::durable_file::{create_config, save_config};
-use self::group::Group;
+pub(crate) use self::group::Group;
 pub(crate) use self::hosts::HostNames;
 pub use self::init::InitError;
 pub use self::protection::Unprotected;

@@ -163,7 +163,7 @@ fn child_fills_the_disk() {
             opened.storage.append(&batch(op)).err()
         })
         .unwrap();
-    assert!(matches!(error, StorageError::Io { what: "writing", .. }), "{error}");
+    assert!(matches!(error, StorageError::Io { what: "allocating", .. }), "{error}");
     assert!(error.to_string().contains("is the disk full"), "{error}");
     for _ in 0..3 {
         assert!(opened.storage.poll().is_err() && opened.storage.save_state(View(1), View(1)).is_err());

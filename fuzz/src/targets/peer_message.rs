@@ -39,10 +39,18 @@ fn run(input: &[u8]) {
     let Ok(Packet::Peer(body)) = Packet::parse(&written) else { panic!("not a peer message") };
     assert_eq!(codec::decode(body).expect("the encoding is valid"), message);
     assert!(body.len() <= input.len(), "the encoding is minimal");
-    for cut in [body.len() / 2, body.len() - 1] {
+    // An introduction ends with the application's name, which has no length field.
+    let name_bytes = match &message {
+        PeerMessage::Introduction(introduction) => {
+            introduction.application.as_ref().map_or(0, |name| name.len())
+        }
+        _ => 0,
+    };
+    let fixed_bytes = body.len() - name_bytes;
+    for cut in [fixed_bytes / 2, fixed_bytes - 1] {
         assert!(codec::decode(&body[..cut]).is_err(), "cut to {cut} bytes");
     }
-    assert!(codec::decode(&[body, &[0]].concat()).is_err(), "trailing bytes are rejected");
+    assert!(codec::decode(&[body, &[0xff]].concat()).is_err(), "trailing bytes are rejected");
 
     // A message that passes the sanity check in one view also passes it in all later views.
     let plausible: Vec<bool> =

@@ -194,7 +194,7 @@ pub struct LoadArgs {
     pub start_at: Option<u64>,
     /// Merge these reports of concurrent generators instead of generating load.
     #[arg(long = "merge", value_name = "REPORT", num_args = 1..,
-          conflicts_with_all = ["netns", "rate", "reads", "apart", "start_at"])]
+          conflicts_with_all = ["netns", "rate", "reads", "no_gso", "start_at"])]
     pub join: Vec<PathBuf>,
     /// Write the report to this file, with the histogram of each run's latencies.
     #[arg(long, value_name = "FILE")]

@@ -281,7 +281,7 @@ impl fmt::Debug for BackupSource {
 }
 
 /// Asks the members for their addresses, because the configuration may be outdated.
-fn discover(config: &crate::Group) -> Result<Group, BackupError> {
+fn discover(config: &crate::config::Group) -> Result<Group, BackupError> {
     let mut members = Membership::connect(config).map_err(BackupError::io("connect to the group"))?;
     members.list_within(DISCOVERY_TIMEOUT).map_err(BackupError::io("query the replicas"))?;
     Ok(members.group().clone())

@@ -153,8 +153,11 @@ mod tests {
 
     #[test]
     fn blocking_call_on_tokio_thread_completes() {
-        let node =
-            crate::RawNode::builder(crate::Group::loopback(1).unwrap(), 0, crate::test_store::Store::default);
+        let node = crate::RawNode::builder(
+            crate::config::Group::loopback(1).unwrap(),
+            0,
+            crate::test_store::Store::default,
+        );
         let (node, runtime) =
             (node.start().unwrap(), tokio::runtime::Builder::new_current_thread().build().unwrap());
         runtime.block_on(async { node.write(crate::core::tests::set("v")).wait() }).unwrap();

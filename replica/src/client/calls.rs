@@ -514,7 +514,7 @@ mod tests {
 
     #[test]
     fn queueing_counts_towards_the_timeout() {
-        let group = Group::new(&crate::Group::loopback(3).unwrap());
+        let group = Group::new(&crate::config::Group::loopback(3).unwrap());
         for (queued, is_sent) in [(group.timeout() / 2, true), (group.timeout(), false)] {
             let (mut calls, mut consumer) = (Calls::new(group.clone(), 0, 1), Consumer::new(1).unwrap());
             let mut context = Context::from_waker(Waker::noop());
@@ -541,7 +541,7 @@ mod tests {
     #[test]
     fn session_of_refused_ordered_write_is_not_reused() {
         let (mut calls, now) =
-            (Calls::new(Group::new(&crate::Group::loopback(3).unwrap()), 0, 2), Instant::now());
+            (Calls::new(Group::new(&crate::config::Group::loopback(3).unwrap()), 0, 2), Instant::now());
         let mut consumer = Consumer::new(2).unwrap();
         calls.in_process = Some(0);
         let writer = crate::Writer::raw(&consumer.queue);
@@ -560,7 +560,7 @@ mod tests {
     #[test]
     fn idle_writer_does_not_continue_in_another_cluster() {
         let (mut calls, now) =
-            (Calls::new(Group::new(&crate::Group::loopback(3).unwrap()), 0, 2), Instant::now());
+            (Calls::new(Group::new(&crate::config::Group::loopback(3).unwrap()), 0, 2), Instant::now());
         let mut consumer = Consumer::new(2).unwrap();
         let writer = crate::Writer::raw(&consumer.queue);
         for expected in [Ok(vec![]), Err(WriteError::NotApplied(Reason::OtherCluster))] {
@@ -576,7 +576,7 @@ mod tests {
     /// A ticket's next write may run in another slot while its previous slot is reused.
     #[test]
     fn reused_ticket_receives_response() {
-        let group = Group::new(&crate::Group::loopback(3).unwrap());
+        let group = Group::new(&crate::config::Group::loopback(3).unwrap());
         let (mut calls, now) = (Calls::new(group, 0, 10), Instant::now());
         let mut consumer = Consumer::new(10).unwrap();
         let ticket = Ticket { session: 7, number: 1 };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::session;
 use super::socket::{Socket, SocketSet, open_socket};
 use super::status_client::{RESPONSE_TIMEOUT, StatusClient};
-use crate::Group;
+use crate::config::Group;
 
 /// The members whose listen address belongs to this host.
 pub(super) struct Candidates {

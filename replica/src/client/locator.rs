@@ -103,7 +103,7 @@ pub(crate) struct Locator {
 
 impl Locator {
     /// Returns `None` if no member has a host name, and no sync needs the cluster ID.
-    pub(crate) fn new(config: &crate::Group, bugs: PlantedBugs, now: Instant) -> Option<Self> {
+    pub(crate) fn new(config: &crate::config::Group, bugs: PlantedBugs, now: Instant) -> Option<Self> {
         let names = &config.host_names.addresses;
         let member = |(index, address): (usize, &SocketAddr)| Member {
             host: names.get(&index).map(|name| hosts::split(name).0.to_owned()),

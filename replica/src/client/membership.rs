@@ -125,7 +125,7 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the socket cannot be opened or the key file cannot be loaded.
-    pub fn connect(config: &crate::Group) -> io::Result<Self> {
+    pub fn connect(config: &crate::config::Group) -> io::Result<Self> {
         let group = Group::with_key_of(config).map_err(io::Error::other)?;
         let socket = Arc::new(SocketSet::new(open_socket(&group)?));
         Ok(Self { listeners: Candidates::of(config).map(Box::new), ..Self::with_socket(socket, group) })

@@ -236,7 +236,7 @@ mod tests {
             let text = format!(
                 "group = 1\ndurability = 'memory'\nreplicas = [{{ index = 0, address = '{host}:7100' }}]"
             );
-            crate::Group::parse(&text).unwrap().config_hash()
+            crate::config::Group::parse(&text).unwrap().config_hash()
         };
         assert_eq!(hash("db0.test."), hash("db0.test"));
         let file = "10.0.0.1 a DB0.test\n10.0.0.2 b # db0.test\n\n10.0.0.3 db0.test.example";

@@ -370,6 +370,13 @@ impl Driver {
         self.replica.read_by_lease(self.endpoint.now_ns());
     }
 
+    fn update_read_cache(&mut self, now: u64) {
+        // The planted bug delays this update until the replies have been sent.
+        if !self.bugs.has(PlantedBug::ReplyBeforeCacheInvalidation) {
+            self.read_cache.update(&mut self.endpoint, &mut self.replica, now);
+        }
+    }
+
     fn begin_step(&mut self) -> u64 {
         self.timer.start_ns = self.endpoint.now_ns();
         self.read_clocks();

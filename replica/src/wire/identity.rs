@@ -107,7 +107,7 @@ pub struct Introduction {
     pub(crate) expects: Option<Expectation>,
     /// The name of the sender's application (M18). The codec appends it, so it is sent only to a peer that is known to read it.
     #[serde(skip)]
-    pub(crate) application: Option<String>,
+    pub application: Option<String>,
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn a_placeholder_is_no_address() {
         let host = |number| SocketAddr::from(([10, 0, 0, number], 7100));
-        let mut probe = MemberProbe::new(&Group::new(&crate::Group::new(1, vec![host(1), host(2)])));
+        let mut probe = MemberProbe::new(&Group::new(&crate::config::Group::new(1, vec![host(1), host(2)])));
         let packed = MemberList::pack(&[host(1), placeholder(host(1), 1), placeholder(host(1), 2)]);
         let list = MemberList {
             nonce: probe.nonce,

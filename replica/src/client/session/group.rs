@@ -68,7 +68,7 @@ pub struct CommandTooLong {
 
 impl Group {
     /// Creates a group without a client key.
-    pub fn new(config: &crate::Group) -> Self {
+    pub fn new(config: &crate::config::Group) -> Self {
         Self {
             origin: Origin {
                 group: config.group,
@@ -104,7 +104,7 @@ impl Group {
     }
 
     /// Creates a group, and loads the client key if the configuration names one.
-    pub fn with_key_of(config: &crate::Group) -> Result<Self, KeyFileError> {
+    pub fn with_key_of(config: &crate::config::Group) -> Result<Self, KeyFileError> {
         let group = Self::new(config);
         if let Some(path) = &config.client_key_file {
             group.set_key(KeyFile::load(path)?.keys().sends_with());
@@ -160,7 +160,7 @@ impl Group {
     /// Sets whether the members authenticate each other. Clients do not hold that key, but the configuration
     /// hash covers its presence.
     #[must_use]
-    pub fn with_keys(mut self, config: &crate::Group, has_keys: bool) -> Self {
+    pub fn with_keys(mut self, config: &crate::config::Group, has_keys: bool) -> Self {
         self.origin.config_hash = auth::config_hash(config.config_hash(), has_keys);
         self
     }

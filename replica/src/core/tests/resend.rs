@@ -129,27 +129,21 @@ fn late_member_gets_whole_log() {
 fn catch_up_uses_small_frequent_bursts() {
     const OPS: u64 = 1000;
     let mut leader = with_prepared(3, OPS, |_| ());
-    let mut replica = following(3);
-    replica.on_gap(0, op(0), op(OPS - 1));
+    // The follower acknowledges the batches that its window admitted. The leader has not sent it the others.
+    let was_sent = |number: &u64| leader.peers[id(1)].activity.progress.was_sent(op(*number));
+    let mut acked = (1..=OPS).take_while(was_sent).last().unwrap();
+    assert!(acked < OPS / 2);
     let mut now = 0;
-    while replica.status().last_op < op(OPS - 3) && now < 20 * MS {
-        let actions = match sent(&drain(&mut replica), 0).first() {
-            Some(&request) => deliver(&mut leader, now, 1, request.clone()),
-            None => {
-                now += 100_000;
-                leader.on_tick(now);
-                drain(&mut leader)
-            }
-        };
-        assert!(resends(&actions).len() <= 32, "{} at once", resends(&actions).len());
-        for action in actions {
-            if let Action::Resend { first, last, commit, payload, .. } = action
-                && first > replica.status().last_op
-            {
-                replica.on_logged(now, View(0), first, last, commit, &payload);
-                leader.on_acked(id(1), last);
-            }
+    while acked < OPS && now < 20 * MS {
+        now += 100_000;
+        leader.on_tick(now);
+        let burst = resends(&drain(&mut leader));
+        assert!(burst.len() <= 32, "{} at once", burst.len());
+        for resend in burst {
+            assert_eq!(resend.0, acked + 1);
+            acked += 1;
         }
+        leader.on_acked(id(1), op(acked));
     }
     assert!(now <= 4 * MS, "{now} ns");
 }

@@ -52,10 +52,7 @@ impl Driver {
             if !follows_batch {
                 self.send_calls()?;
             }
-            // The planted bug delays this update until the replies have been sent.
-            if !self.bugs.has(PlantedBug::ReplyBeforeCacheInvalidation) {
-                self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
-            }
+            self.update_read_cache(self.timer.start_ns);
             let Self { replica, endpoint, inbox: Inbox { observer, .. }, local, .. } = self;
             let mut has_replied = false;
             // Sending a reply does not change the replica, so the steps above need not run between replies.

@@ -157,7 +157,7 @@ impl Driver {
         work.outcome.unwrap_or_else(|panic| resume_unwind(panic));
         // Invalidate the read cache now, because the next job takes the state and its pending invalidations
         // out of the core (L14).
-        self.read_cache.update(&mut self.endpoint, &mut self.replica, now);
+        self.update_read_cache(now);
         self.serve_reads();
         was_slow
     }

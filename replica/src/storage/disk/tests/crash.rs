@@ -5,7 +5,7 @@ use electrode::types::{OpNumber, View};
 use fastrand::Rng;
 use proptest::prelude::*;
 
-use super::model::{LogModel, batch, open, snapshot_at, state_at};
+use super::model::{LogModel, batch, is_state_file_error, open, snapshot_at, state_at};
 use crate::core::LogState;
 use crate::storage::Opened;
 use crate::storage::disk::Stepper;
@@ -66,8 +66,8 @@ impl Run {
             17 => {
                 let views = (self.views.0 + rng.u64(0..3), self.views.1 + rng.u64(0..2));
                 // The views may reach the disk even if the call fails.
-                if storage.save_state(View(views.0), View(views.1)).is_err() {
-                    return false;
+                if let Err(error) = storage.save_state(View(views.0), View(views.1)) {
+                    return is_state_file_error(&error) && self.poll();
                 }
                 self.views = views;
                 self.durable = self.states.len() - 1;

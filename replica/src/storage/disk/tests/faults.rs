@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use electrode::types::{OpNumber, View};
 use fastrand::Rng;
 
-use super::model::{LogModel, batch, open, snapshot_at, snapshot_of, state_at};
+use super::model::{LogModel, batch, is_state_file_error, open, snapshot_at, snapshot_of, state_at};
 use crate::storage::files::{Fault, SimFiles};
 use crate::storage::{Opened, Progress, StorageError};
 
@@ -59,6 +59,8 @@ fn install_is_atomic() {
                     let result = install(&mut opened);
                     if result.is_ok() {
                         operations = files.operations() - start;
+                    } else if result.as_ref().is_err_and(is_state_file_error) {
+                        assert!(opened.storage.poll().is_ok(), "the driver can repeat that write");
                     } else {
                         assert!(opened.storage.poll().is_err(), "D5");
                         assert!(install(&mut opened).is_err(), "D5");

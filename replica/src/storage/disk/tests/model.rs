@@ -103,3 +103,9 @@ impl LogModel {
         snapshot_known && base.0 <= self.end() && suffix == found.log.iter().collect::<Vec<_>>()
     }
 }
+
+/// Whether the state file did not fit. Unlike any other error, that leaves the storage usable.
+pub(super) fn is_state_file_error(error: &StorageError) -> bool {
+    let is_state_file = |path: &std::path::Path| path.to_string_lossy().contains(crate::storage::STATE_FILE);
+    error.is_out_of_space() && matches!(error, StorageError::Io { path, .. } if is_state_file(path))
+}
