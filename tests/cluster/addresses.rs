@@ -86,7 +86,7 @@ impl Testbed {
 
     fn assert_written(&self, written: u32) {
         let mut client =
-            self.client(&electrode_replica::Group::load_partial(&self.file("cluster.toml")).unwrap());
+            self.client(&electrode_replica::Group::load_partial(self.file("cluster.toml")).unwrap());
         client.put(b"last", b"written").unwrap();
         assert_keys(&mut client, written);
     }
@@ -171,7 +171,7 @@ fn stale_config_does_not_confuse_replicas() {
         testbed.client(&testbed.initial_config).statuses(std::time::Duration::from_millis(300)).unwrap();
     assert!(statuses[2].is_none(), "replica 1 now has the old address of replica 2");
     wait_for("the file", || testbed.run_member_command("save --config host-0.toml").ok());
-    let saved = electrode_replica::Group::load_partial(&testbed.file("host-0.toml")).unwrap();
+    let saved = electrode_replica::Group::load_partial(testbed.file("host-0.toml")).unwrap();
     assert_eq!(saved.replicas, [0, 2, 3].map(|host| testbed.address(host)));
     assert_eq!(saved.config_hash(), testbed.initial_config.config_hash());
 }

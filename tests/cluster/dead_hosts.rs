@@ -34,7 +34,7 @@ fn full_socket(cluster: &Cluster) -> std::net::UdpSocket {
 fn library_client(cluster: &Cluster) {
     let mut config = cluster.config().clone();
     config.timeouts.request_timeout_ms = 30_000;
-    let client = RawClient::connect(&config.into()).unwrap();
+    let client = RawClient::connect(&config).unwrap();
     let results = pollster::block_on(join_all((0..500).map(|_| client.write(set(1000)))));
     assert_eq!(results.into_iter().find_map(Result::err), None);
 }

@@ -209,7 +209,7 @@ fn concurrent_reads_share_packets() {
     }
     let cluster = start_ebpf_cluster(true);
     let client_netns = host_netns(&cluster, 3);
-    let reader = client_netns.run(|| RawClient::connect(&cluster.config().clone().into())).unwrap().unwrap();
+    let reader = client_netns.run(|| RawClient::connect(&cluster.config().clone())).unwrap().unwrap();
     let (mut writer, mut values) = (cluster.client().unwrap(), Vec::new());
     for key in 0..40 {
         values.push(vec![key; key.into()]);

@@ -367,7 +367,7 @@ fn check_validates_config_for_this_host() {
     let socket =
         std::net::UdpSocket::bind(if is_connected { local } else { "127.0.0.1:0".parse().unwrap() }).unwrap();
     let members = vec![socket.local_addr().unwrap(), remote.parse().unwrap()];
-    let mut group = electrode_replica::Group::from(unprotected(Durability::Memory, members));
+    let mut group = unprotected(Durability::Memory, members);
     group.key_file = Some("keys.toml".into());
     group.save(&file).unwrap();
     let check = || run(&["check", file.to_str().unwrap()]);

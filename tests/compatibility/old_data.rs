@@ -75,7 +75,7 @@ impl Fixture {
         for replica in ["r0", "r1", "r2", "r3"].iter().filter(|replica| from.join(replica).exists()) {
             copy_files(&from.join(replica), &dir.path().join(replica));
         }
-        let config = electrode_replica::Group::load_partial(&dir.path().join("cluster.toml")).unwrap();
+        let config = electrode_replica::Group::load_partial(dir.path().join("cluster.toml")).unwrap();
         Self { config, replicas: Vec::new(), dir, program: crate::common::program(), _address_lock: lock }
     }
 

@@ -69,7 +69,7 @@ impl Testbed {
         fabric.host(ALL.len()).netns().enter_current_thread().unwrap();
         let addresses = ALL.iter().map(|id| (fabric.host(*id).addr(), 7100).into()).collect();
         let config = unprotected(durability, addresses);
-        let (dir, mut group) = (tempfile::tempdir().unwrap(), config.clone().into());
+        let (dir, mut group) = (tempfile::tempdir().unwrap(), config.clone());
         configure(&mut group);
         group.save(&dir.path().join("cluster.toml")).unwrap();
         Self::bootstrap(dir, config, Some(fabric), backend)
@@ -95,7 +95,7 @@ impl Testbed {
         self.hosts.push(Host::new(self.dir.path().join(format!("host-{id}"))));
         electrode_replica::Membership::connect(&self.config).unwrap().move_to(id, address(id)).unwrap();
         self.succeed(0, &["member", "save"]);
-        self.config = electrode_replica::Group::load_partial(&self.dir.path().join("cluster.toml")).unwrap();
+        self.config = electrode_replica::Group::load_partial(self.dir.path().join("cluster.toml")).unwrap();
         self.start(&[id], &["--bootstrap"]);
         // The leader refuses while another voter lags, as the previous new one can on a busy machine.
         wait_until("the promotion", || {
@@ -264,7 +264,7 @@ impl Testbed {
     pub fn raw_client(&self) -> RawClient {
         let mut config = self.config.clone();
         config.timeouts.request_timeout_ms = 500;
-        RawClient::connect(&config.into()).unwrap()
+        RawClient::connect(&config).unwrap()
     }
 
     pub fn await_acks(&self, ids: &[usize], mode: AckMode) {

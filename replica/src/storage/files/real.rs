@@ -14,12 +14,12 @@ use rustix::process::{Resource, getrlimit};
 use super::{Access, BLOCK_BYTES, FileId, FileReader, FileWriter, Files};
 use crate::storage::{StorageError, VolumeReport};
 
-#[cfg(feature = "simulation")]
+#[cfg(feature = "sync-delay")]
 static SYNC_DELAY: std::sync::OnceLock<std::time::Duration> = std::sync::OnceLock::new();
 
 /// Sleeps for the emulated sync time, if a benchmark has set one.
 fn delay_sync() {
-    #[cfg(feature = "simulation")]
+    #[cfg(feature = "sync-delay")]
     if let Some(delay) = SYNC_DELAY.get() {
         // The default timer slack would add up to 50 us.
         #[cfg(target_os = "linux")]
@@ -54,7 +54,7 @@ impl RealFiles {
     }
 
     /// Makes every sync through [`Files`] in this process take `delay` longer, for benchmarks. Only the first call counts.
-    #[cfg(feature = "simulation")]
+    #[cfg(feature = "sync-delay")]
     #[doc(hidden)]
     pub fn delay_syncs(delay: std::time::Duration) {
         let _ = SYNC_DELAY.set(delay);
