@@ -28,7 +28,7 @@ pub(crate) fn name_of(id: &str) -> Option<String> {
 pub(crate) fn abbreviate(name: &str) -> Option<String> {
     match name.len() {
         0 => None,
-        ..=NAME_BYTES_MAX => Some(name.into()),
+        1..=NAME_BYTES_MAX => Some(name.into()),
         _ => {
             let start: String = name.chars().take(NAME_BYTES_MAX / 4 - 3).collect();
             Some(format!("{start}~{:08x}", crc32c::crc32c(name.as_bytes())))

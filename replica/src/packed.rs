@@ -78,7 +78,8 @@ impl SnapshotEncoding {
     pub(crate) fn is_exact_for<T: Serialize + DeserializeOwned>(&self, state: &T) -> io::Result<bool> {
         let restores = |is_exact| {
             let encode = |state: &T, out: &mut Vec<u8>| pack_into(state, out, is_exact);
-            check_somes(state, &mut Vec::new(), encode, |mut bytes| unpack(&mut bytes).ok()).is_ok()
+            let count = |state: &T| pack_into(state, io::sink(), is_exact);
+            check_somes(state, &mut Vec::new(), encode, count, |mut bytes| unpack(&mut bytes).ok()).is_ok()
         };
         if pack_into(state, io::sink(), false)? == 0 || restores(false) {
             return Ok(false);
@@ -100,7 +101,13 @@ pub(crate) fn pack_into(value: &impl Serialize, out: impl Write, is_exact: bool)
 #[inline]
 pub(crate) fn pack_checked<T: Serialize + DeserializeOwned>(value: &T, out: &mut Vec<u8>) -> io::Result<()> {
     let encode = |value: &T, out: &mut Vec<u8>| pack_into(value, out, false);
-    check_somes(value, out, encode, |bytes| unpack_slice(bytes).ok())
+    check_somes(
+        value,
+        out,
+        encode,
+        |value| pack_into(value, io::sink(), false),
+        |bytes| unpack_slice(bytes).ok(),
+    )
 }
 
 /// Like [`pack_checked`], in JSON.
@@ -111,7 +118,13 @@ pub(crate) fn pack_json_checked<T: Serialize + DeserializeOwned>(
     let encode = |value: &T, out: &mut Vec<u8>| {
         Ok(Tracker::new(false).serialize(value, &mut serde_json::Serializer::new(out))?)
     };
-    check_somes(value, out, encode, |bytes| serde_json::from_slice(bytes).ok())
+    check_somes(
+        value,
+        out,
+        encode,
+        |value| encode(value, &mut Vec::new()),
+        |bytes| serde_json::from_slice(bytes).ok(),
+    )
 }
 
 /// A null inside `Some` survives if the type's own deserializer restores that `Some`, so such a value is decoded to find out.
@@ -120,11 +133,12 @@ fn check_somes<T>(
     value: &T,
     out: &mut Vec<u8>,
     encode: impl Fn(&T, &mut Vec<u8>) -> io::Result<u64>,
+    count: impl Fn(&T) -> io::Result<u64>,
     decode: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<()> {
     let start = out.len();
     let somes = encode(value, out)?;
-    let is_restored = |decoded| encode(&decoded, &mut Vec::new()).is_ok_and(|restored| restored == somes);
+    let is_restored = |decoded| count(&decoded).is_ok_and(|restored| restored == somes);
     match somes == 0 || decode(&out[start..]).is_some_and(is_restored) {
         true => Ok(()),
         false => Err(io::Error::other(SOME_NULL)),

@@ -48,7 +48,7 @@ fn concurrent_generators_join_reports_and_clean_up() {
     wait_until("the keys to be deleted", || statuses(&cluster).iter().all(|status| status.replica.keys == 1));
 
     // No generator may start before `--start-at`. Scheduling delays each by a different amount, so align
-    // their measurement windows before `--join` merges the reports.
+    // their measurement windows before `--merge` merges the reports.
     for path in ["a.json", "b.json"].map(file) {
         let mut part = read(&path);
         assert!(part.windows[0].began_ms >= start_at * 1000);
@@ -57,7 +57,7 @@ fn concurrent_generators_join_reports_and_clean_up() {
     }
     let joined = file("all.json");
     let names = ["a.json", "b.json", "all.json"].map(|name| file(name).to_str().unwrap().to_owned());
-    let output = run(&["load", "--join", &names[0], &names[1], "--json", &names[2]]);
+    let output = run(&["load", "--merge", &names[0], &names[1], "--json", &names[2]]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let (parts, all) = ([read(&file("a.json")), read(&file("b.json"))], read(&joined));
     let run_of = |part: &LoadReport| part.report.runs[0].clone();
@@ -68,7 +68,7 @@ fn concurrent_generators_join_reports_and_clean_up() {
     assert_eq!(count(&all), parts.iter().map(count).sum::<u64>());
 
     // Joining a report with one of its own inputs, as the glob `*.json` would, must be rejected.
-    let output = run(&["load", "--join", &names[0], &names[2]]);
+    let output = run(&["load", "--merge", &names[0], &names[2]]);
     assert_exit(&output, 1, "already included in another report");
 }
 
@@ -128,10 +128,10 @@ fn errors_give_advice() {
     let text = stderr_of(&cluster, "--payload-bytes 64,2000000 --seconds 0.1", 1);
     assert!(text.contains("--payload-bytes") && text.contains("shorter"), "{text}");
     assert!(stderr_of(&cluster, "--start-at 5", 2).contains("takes a Unix time"));
-    let missing = stderr_of(&cluster, "--join no.json", 1);
+    let missing = stderr_of(&cluster, "--merge no.json", 1);
     assert!(missing.contains("cannot read no.json"), "{missing}");
     let toml = cluster.config_path();
-    let text = stderr_of(&cluster, &format!("--join {}", toml.display()), 1);
+    let text = stderr_of(&cluster, &format!("--merge {}", toml.display()), 1);
     assert!(text.contains("cluster.toml: not a `bench --json` or `load --json` report"), "{text}");
     cluster.kill(0).unwrap();
     let text = stderr_of(&cluster, "", 1);

@@ -161,12 +161,16 @@ impl Membership {
         Self { on_progress: Box::new(on_progress), ..self }
     }
 
-    /// From now on, contacts the members on this host at their listen addresses, whatever the members report.
-    fn use_listen_addresses(&mut self) {
-        if let Some(listeners) = &self.listeners {
-            self.local_addresses = listeners.confirm(Arc::clone(&self.socket));
-            self.set_addresses(self.group.members().to_vec());
-        }
+    /// During `work`, contacts the members on this host at their listen addresses, whatever the members report.
+    fn with_listen_addresses<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let Some(listeners) = &self.listeners else { return work(self) };
+        let advertised = self.group.members().to_vec();
+        self.local_addresses = listeners.confirm(Arc::clone(&self.socket));
+        self.set_addresses(advertised.clone());
+        let result = work(self);
+        self.local_addresses.clear();
+        self.set_addresses(advertised);
+        result
     }
 
     fn set_addresses(&self, mut addresses: Vec<SocketAddr>) {

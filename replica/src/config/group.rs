@@ -252,6 +252,32 @@ impl Group {
         )
     }
 
+    /// Takes from `other` the settings that have no public field, such as `loss_window_ms`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_tuning_of(self, other: Self) -> Self {
+        let Self {
+            state_bytes_max,
+            loss_window,
+            client_path,
+            adaptive_sync,
+            auto_recover,
+            auto_bootstrap,
+            listen_addresses,
+            ..
+        } = other;
+        Self {
+            state_bytes_max,
+            loss_window,
+            client_path,
+            adaptive_sync,
+            auto_recover,
+            auto_bootstrap,
+            listen_addresses,
+            ..self
+        }
+    }
+
     /// Returns the `listen_address` of a member behind NAT.
     pub fn listen_address(&self, member: u8) -> Option<SocketAddr> {
         self.listen_addresses.get(&member).copied()

@@ -62,13 +62,18 @@ impl<M: StateMachine> Replica<M> {
         let is_admitted = peers[from].incarnation() == Some(incarnation);
         match message {
             // These were meant for an earlier incarnation of this replica.
-            PeerMessage::Welcome { incarnation, .. } | PeerMessage::Refused { incarnation, .. }
+            PeerMessage::Welcome { incarnation, .. }
+            | PeerMessage::WelcomeBack { incarnation, .. }
+            | PeerMessage::Refused { incarnation, .. }
                 if incarnation != ctx.config.incarnation =>
             {
                 ctx.ignore()
             }
-            // A refusal would stop the peer, whose log the group may need after its upgrade.
-            PeerMessage::Welcome { .. } => {
+            // A refusal would stop the peer, whose log the group may need after its upgrade. Only the old handshake
+            // asks for the cluster ID of a member while it has one itself.
+            PeerMessage::Welcome { .. }
+            | PeerMessage::WelcomeBack { .. }
+            | PeerMessage::ClusterId { number: 1.., asks: true, .. } => {
                 self.report_outdated(from, ReplicaEvent::UsesOldHandshake { member: from })
             }
             PeerMessage::Challenge { nonce } => self.on_challenge(from, incarnation, nonce),

@@ -28,7 +28,7 @@ pub enum Case {
     ApplicationUpgrade,
     /// The operator skips that upgrade, because an earlier incident could block it.
     SkippedApplicationUpgrade,
-    /// The coordinator of an automatic recovery dies in the same step, and no running member knows its voters.
+    /// The coordinator of an automatic recovery dies in the same step, so the checker has to remember its voters.
     RecoveryByDeadCoordinator,
     /// A read misses a write that succeeded before the group gave up its ops or was created again.
     ReadOfGivenUpWrite,

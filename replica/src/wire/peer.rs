@@ -182,8 +182,13 @@ pub enum PeerMessage {
         /// The op.
         op: OpNumber,
     },
-    /// Never sent.
-    Unused1,
+    /// How a release before 0.1.3 responds to a Hello from a member that it has met before. It is handled like `Welcome`.
+    WelcomeBack {
+        /// The receiver's incarnation, so that a response to an earlier one is ignored.
+        incarnation: u32,
+        /// The incarnation, view and op that the sender remembers of the receiver.
+        remembered: (u32, View, OpNumber),
+    },
     /// Never sent.
     Unused2,
     /// Never sent.

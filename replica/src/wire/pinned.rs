@@ -99,6 +99,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         PeerMessage::SnapshotChunk { view, op, total_bytes: 9, offset: 4, bytes: bytes.clone() },
         Fingerprint { op: LAST, fingerprint: 1, oldest: op },
         AskFingerprint { op },
+        WelcomeBack { incarnation: 2, remembered: (3, view, op) },
         ClusterId { number: 1, answers: 2, asks: true },
         DoViewChangeAmong { view, vote, who: voters },
         AddressDigest { sum: 1 },

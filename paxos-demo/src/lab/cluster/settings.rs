@@ -28,15 +28,17 @@ pub(super) struct ConfigFiles {
 }
 
 impl ConfigFiles {
-    /// Writes the files. An equivalent cluster.toml is left untouched.
+    /// Writes the files. An equivalent cluster.toml is left untouched, and any other keeps the settings that no flag controls.
     pub(crate) fn write(dir: &Path, config: &Group, fabric: Option<&Fabric>) -> Result<Self, ClusterError> {
         let path = dir.join(CONFIG_FILE);
         let files = [path.clone(), dir.join(network::NAME)];
         let previous = files.map(|path| (path.clone(), fs::read(path).ok())).into();
         let mut config_files = Self { previous, replaced: false };
+        let found = Group::load_partial(&path).ok();
+        let config = &found.clone().into_iter().fold(config.clone(), Group::with_tuning_of);
         let mut expected = config.clone();
         expected.key_file = expected.key_file.map(|file| dir.join(file));
-        if Group::load_partial(&path).ok() != Some(expected) {
+        if found != Some(expected) {
             config.save(&path)?;
             config_files.replaced = config_files.previous[0].1.is_some();
         }
@@ -93,4 +95,23 @@ fn record_network(dir: &Path, config: &Group, fabric: Option<&Fabric>) -> Result
     let network = Network { schema: 1, addresses: config.replicas.clone(), client_netns, namespaces };
     let text = serde_json::to_string(&network).map_err(std::io::Error::from);
     text.and_then(|text| write_atomically(&path, &text)).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_without_a_flag_survive_a_restart() {
+        let (dir, mut config) = (tempfile::tempdir().unwrap(), Group::loopback(1).unwrap());
+        let path = dir.path().join(CONFIG_FILE);
+        fs::write(&path, format!("loss_window_ms = 10\n{}", config.to_toml())).unwrap();
+        for changes in [false, true] {
+            config.read_leases = changes;
+            let mut files = ConfigFiles::write(dir.path(), &config, None).unwrap();
+            files.commit();
+            assert_eq!(files.replaced, changes);
+            assert!(fs::read_to_string(&path).unwrap().contains("loss_window_ms = 10"));
+        }
+    }
 }

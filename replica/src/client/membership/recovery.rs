@@ -21,13 +21,14 @@ impl Membership {
     /// Nothing has changed, except after [`RecoveryError::TimedOut`] and [`RecoveryError::Io`]. The call can be repeated.
     #[doc(alias = "disaster recovery")]
     pub fn recover(&mut self, without_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
-        self.use_listen_addresses();
-        let mut coordinator = self.collect_logs()?;
-        let recovery = coordinator.plan(without_missing)?;
-        if recovery.is_some() && !self.dry_run {
-            self.resume_group(&mut coordinator)?;
-        }
-        Ok(recovery)
+        self.with_listen_addresses(|group| {
+            let mut coordinator = group.collect_logs()?;
+            let recovery = coordinator.plan(without_missing)?;
+            if recovery.is_some() && !group.dry_run {
+                group.resume_group(&mut coordinator)?;
+            }
+            Ok(recovery)
+        })
     }
 
     /// Returns a coordinator that has the reports of all running members.

@@ -222,16 +222,21 @@ fn aborted_first_start_can_be_repeated() {
 /// A refusal would stop the peer.
 #[test]
 fn peer_with_the_old_handshake_is_reported_once_and_not_refused() {
-    let mut replica = bootstrapping(config(0, 3));
-    let welcome = PeerMessage::Welcome {
-        config_hash: HASH,
-        incarnation: incarnation_of(0),
-        storage_id: incarnation_of(1),
-    };
-    (0..20).for_each(|_| receive(&mut replica, 0, 1, welcome.clone()));
-    assert_eq!(drain_all(&mut replica), [Action::Report(ReplicaEvent::UsesOldHandshake { member: id(1) })]);
-    complete_handshake(&mut replica, 0, 1);
-    assert!(replica.peers[id(1)].is_admitted(), "it joins after its upgrade");
+    let incarnation = incarnation_of(0);
+    for welcome in [
+        PeerMessage::Welcome { config_hash: HASH, incarnation, storage_id: incarnation_of(1) },
+        PeerMessage::WelcomeBack { incarnation, remembered: (1, View(0), op(0)) },
+        PeerMessage::ClusterId { number: 7, answers: 0, asks: true },
+    ] {
+        let mut replica = bootstrapping(config(0, 3));
+        (0..20).for_each(|_| receive(&mut replica, 0, 1, welcome.clone()));
+        assert_eq!(
+            drain_all(&mut replica),
+            [Action::Report(ReplicaEvent::UsesOldHandshake { member: id(1) })]
+        );
+        complete_handshake(&mut replica, 0, 1);
+        assert!(replica.peers[id(1)].is_admitted(), "it joins after its upgrade");
+    }
 }
 
 #[test]

@@ -396,7 +396,8 @@ impl Site {
     fn on_auto_recovery(&mut self, world: &mut World, coordinator: usize) -> Checked {
         // The coordinator may have died in this step, and be the only member that knows of a change of the voters.
         let voters = self.voters_with(world, self.seats[coordinator].last_log);
-        world.checker.coverage[Case::RecoveryByDeadCoordinator] += u64::from(voters != self.voters(world));
+        world.checker.coverage[Case::RecoveryByDeadCoordinator] +=
+            u64::from(self.replica(world, coordinator).is_none());
         // A disk can be lost after its member has responded to the coordinator, which waits for up to a leader timeout.
         let responded_at = world.now - 2 * world.profile.times.leader_timeout_ns;
         let has_lost_disk = |voter: &usize| {

@@ -304,6 +304,10 @@ impl World {
                 let status = self.status(*node)?;
                 (status.role == *role, format!("it is {:?} in view {}", status.role, status.view))
             }
+            Expect::Ignores { node, peer } => {
+                let admitted = self.nodes[*node].replica().ok_or("it does not run")?.admitted();
+                (!admitted.iter().any(|member| member.index() == *peer), "it has admitted that peer".into())
+            }
             Expect::View { node, view } => {
                 let status = self.status(*node)?;
                 (status.view.0 == *view, format!("it is {:?} in view {}", status.role, status.view))

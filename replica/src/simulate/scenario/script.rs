@@ -81,6 +81,7 @@ pub(super) enum Command {
 pub(super) enum Expect {
     Role { node: usize, role: Role },
     View { node: usize, view: u64 },
+    Ignores { node: usize, peer: usize },
     Holds { node: usize, name: String, holds: bool },
     Answered { name: String, answered: bool },
     CommittedOnce { name: String },
@@ -233,6 +234,7 @@ impl LineParser<'_> {
             [node, "forms"] => role(node, Role::Forming),
             [node, "recovers"] => role(node, Role::Recovering),
             [node, "changes", "view"] => role(node, Role::ViewChange),
+            [node, "ignores", peer] => Ok(Expect::Ignores { node: self.node(node)?, peer: self.node(peer)? }),
             [node, "view", view] => {
                 let view = number(view).ok_or_else(|| format!("`{view}` is not a view number"))?;
                 Ok(Expect::View { node: self.node(node)?, view })

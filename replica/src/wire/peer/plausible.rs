@@ -105,7 +105,7 @@ impl PeerMessage {
             | Self::Welcome { .. }
             | Self::Refused { .. }
             | Self::NotNormal { .. }
-            | Self::Unused1
+            | Self::WelcomeBack { .. }
             | Self::Unused2
             | Self::Unused3
             | Self::Unused4

@@ -53,7 +53,7 @@ impl PeerMessage {
             | Self::StateGone { .. }
             | Self::Fingerprint { .. }
             | Self::Address(_)
-            | Self::Unused1
+            | Self::WelcomeBack { .. }
             | Self::Unused2
             | Self::Unused3
             | Self::Unused4
