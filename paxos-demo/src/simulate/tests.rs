@@ -207,7 +207,7 @@ fn operator_loses_no_write_and_repairs_group() {
 #[test]
 fn operator_passes_rare_histories() {
     for (case, seed, first) in [
-        (Case::RecoveryByDeadCoordinator, 3_942_272_637_027, 0),
+        (Case::RecoveryByDeadCoordinator, 3_942_272_637_027, 36),
         (Case::ReadOfGivenUpWrite, 139_999_281_096, 16),
         (Case::OutdatedFollowerAddress, 406_139_420_078, 1),
         (Case::TransferOverLostFiles, 2_746_490_680_088, 1),
