@@ -101,8 +101,8 @@ fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn run(input: &[u8]) {
-    // Only the messages with the tags from 24 on allocate.
-    let bytes_max = if input.first() >= Some(&24) { 4096 } else { 0 };
+    // Only the messages that bincode decodes allocate, for a list or for the text of an error.
+    let bytes_max = if matches!(input.first(), Some(16 | 17 | 24..=26)) { 4096 } else { 0 };
     let Ok(packet) = bounded(bytes_max, || Packet::parse(input)) else { return };
     let mut written = Vec::new();
     match packet {

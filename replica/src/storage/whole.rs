@@ -29,7 +29,7 @@ pub(super) fn settings(
     }
 }
 
-/// Opens the data directory `dir` for the next incarnation of replica `id`. For `if_empty`, `true` means [`IfEmpty::New`].
+/// Opens the data directory `dir` for the next incarnation of replica `id`. For `if_empty`, `true` means `IfEmpty::New`.
 pub fn open(
     dir: &Path,
     mode: Durability,

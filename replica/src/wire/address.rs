@@ -117,7 +117,7 @@ impl MemberAddress {
     }
 }
 
-/// The latest [`MemberAddress`] of each member that has one, by index.
+/// The latest `MemberAddress` of each member that has one, by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberAddresses(Vec<MemberAddress>);
 

@@ -6,14 +6,14 @@
 //! numbers: entry i of the batch `first..=last` is op `first + i`.
 //!
 //! A command that does not fit one batch is split into `parts` consecutive ops, numbered by `part` from 0
-//! ([`crate::core::large`]). Both fields are 0 for an unfragmented command.
+//! (`core::large`). Both fields are 0 for an unfragmented command.
 //!
 //! Entries of client 0 belong to the protocol:
 //!
 //! - An empty command is a no-op, by which a leader gets an op of its own view into the log. It changes only
 //!   the history hash and the clock.
 //! - A four-byte command is the bitmap of the new voters, and is alone in its batch.
-//! - An encoded [`MemberAddress`] sets a member's address.
+//! - An encoded `MemberAddress` sets a member's address.
 //! - A fragment cancels a write.
 
 use super::address::MemberAddress;

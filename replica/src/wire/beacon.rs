@@ -6,10 +6,8 @@ use electrode::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 use serde::{Deserialize, Serialize};
 
+use super::fields::at_most;
 use super::message::TAG_BEACON as TAG;
-
-/// Bounds what a decoder allocates.
-const DECODED_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beacon {
@@ -21,6 +19,7 @@ pub struct Beacon {
     /// How many responses may still follow, in turns.
     pub responses: u8,
     /// The members that the sender reaches steadily.
+    #[serde(deserialize_with = "at_most::<MEMBERS_MAX, _, _>")]
     pub peers: Vec<(ReplicaId, SocketAddr)>,
 }
 
@@ -30,11 +29,10 @@ impl Beacon {
     }
 
     pub(super) fn parse(datagram: &[u8]) -> Option<Self> {
-        let (body, config) = (datagram.strip_prefix(&[TAG])?, bincode::config::legacy());
-        let (beacon, _): (Self, _) =
-            bincode::serde::decode_from_slice(body, config.with_limit::<DECODED_BYTES_MAX>()).ok()?;
-        let is_valid =
-            beacon.peers.len() <= MEMBERS_MAX && beacon.peers.iter().all(|(id, _)| id.index() < MEMBERS_MAX);
+        let body = datagram.strip_prefix(&[TAG])?;
+        let (beacon, length): (Self, _) =
+            bincode::serde::decode_from_slice(body, bincode::config::legacy()).ok()?;
+        let is_valid = length == body.len() && beacon.peers.iter().all(|(id, _)| id.index() < MEMBERS_MAX);
         is_valid.then_some(beacon)
     }
 }

@@ -1,8 +1,17 @@
 //! Parsing helpers for fixed headers, length fields and reserved bytes, and their error type.
 
+use arrayvec::ArrayVec;
+use serde::{Deserialize, Deserializer};
 use thiserror::Error;
 use zerocopy::byteorder::little_endian::U16;
 use zerocopy::{FromBytes, Immutable, KnownLayout, Unaligned};
+
+/// Deserializes a list of at most `N` items. A plain `Vec` would reserve up to 1 MiB for the length that a datagram claims.
+pub(super) fn at_most<'de, const N: usize, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<T>, D::Error> {
+    ArrayVec::<T, N>::deserialize(deserializer).map(Vec::from_iter)
+}
 
 /// An error from parsing or encoding a datagram or a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -3,6 +3,8 @@
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
+use super::fields::at_most;
+
 /// The number of view starts that a history keeps, so that it fits a disk sector and a small datagram.
 pub(crate) const VIEWS_MAX: usize = 16;
 
@@ -38,6 +40,7 @@ pub(crate) struct History {
     /// An op that every member has had in its log.
     pub stable: OpNumber,
     /// View starts, in order.
+    #[serde(deserialize_with = "at_most::<VIEWS_MAX, _, _>")]
     pub views: Vec<StartedView>,
 }
 

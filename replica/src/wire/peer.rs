@@ -168,7 +168,7 @@ pub enum PeerMessage {
         bytes: Bytes,
     },
     /// The leader's fingerprint (a hash of its history and state) after an op. A follower with a different
-    /// one has [diverged](crate::core::Warning::Diverged).
+    /// one has diverged (`Warning::Diverged`).
     Fingerprint {
         /// The op.
         op: OpNumber,

@@ -69,7 +69,7 @@ pub trait Files: Send + Sync {
     }
     /// Creates or truncates a file.
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>>;
-    /// Identifies the file that a name leads to, like [`FileReader::id`].
+    /// Identifies the file that a name leads to, like `FileReader::id`.
     fn id(&self, name: &str) -> io::Result<FileId> {
         self.open_reader(name)?.id()
     }
@@ -82,7 +82,7 @@ pub trait Files: Send + Sync {
     fn space_unit_bytes(&self) -> u64 {
         UNIT_BYTES
     }
-    /// Opens an existing file to overwrite it with [`FileWriter::write_at`] and [`FileWriter::truncate`]. If this
+    /// Opens an existing file to overwrite it with `FileWriter::write_at` and `FileWriter::truncate`. If this
     /// is unsupported, as by default, the storage removes the file and creates another.
     fn reopen(&self, _name: &str, _access: Access) -> io::Result<Box<dyn FileWriter>> {
         Err(io::ErrorKind::Unsupported.into())

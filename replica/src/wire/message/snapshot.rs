@@ -29,7 +29,7 @@ fn put_header(tag: u8, fields: [u64; 4], out: &mut impl BufMut) {
     out.put_slice(Header { tag, reserved: [0; 7], nonce, op, oldest_or_total, offset }.as_bytes());
 }
 
-/// A request to any member for a chunk of its snapshot, encoded as in [`crate::core::snapshot`].
+/// A request to any member for a chunk of its snapshot, encoded as in `core::snapshot`.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotRequest {
     /// Echoed in the response.

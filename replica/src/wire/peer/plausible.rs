@@ -4,7 +4,7 @@
 //! leave no room for progress.
 
 use super::{Identity, PeerMessage, ViewStart};
-use crate::wire::history::{Position, Timeline, VIEWS_MAX};
+use crate::wire::history::{Position, Timeline};
 use electrode::types::{OpNumber, View};
 
 /// More views than a group will ever go through. Each replacement skips 2^20 views, so this allows for 2^32 of them.
@@ -39,7 +39,6 @@ impl Identity {
         self.member.index() < electrode::MEMBERS_MAX
             && self.start_id != 0
             && self.timeline.is_plausible(own)
-            && starts.len() <= VIEWS_MAX
             && starts.chain(others).all(|position| position.is_plausible(own))
     }
 }
