@@ -183,13 +183,18 @@ pub(super) fn runs_replica(address: SocketAddr) -> bool {
 
 /// Returns whether the process owns the UDP socket with this address in its network namespace.
 fn has_socket(process: &Path, address: SocketAddr) -> io::Result<bool> {
-    let table = fs::read_to_string(process.join(if address.is_ipv4() { "net/udp" } else { "net/udp6" }))?;
+    let path = process.join(if address.is_ipv4() { "net/udp" } else { "net/udp6" });
     let address = SocketAddr::new(address.ip(), address.port());
-    let inode = table.lines().find_map(|line| {
-        let mut columns = line.split_whitespace();
-        columns.nth(1).filter(|local| parse_address(local) == Some(address)).and_then(|_| columns.nth(7))
-    });
-    let Some(inode) = inode else { return Ok(false) };
+    let find_inode = |table: String| {
+        table.lines().find_map(|line| {
+            let mut columns = line.split_whitespace();
+            columns.nth(1).filter(|local| parse_address(local) == Some(address))?;
+            columns.nth(7).map(String::from)
+        })
+    };
+    // The kernel lists the table in pieces, and can skip a line if another socket closes in between.
+    let inode = (0..3).find_map(|_| fs::read_to_string(&path).map(find_inode).transpose());
+    let Some(inode) = inode.transpose()? else { return Ok(false) };
     let socket = PathBuf::from(format!("socket:[{inode}]"));
     // A descriptor may be closed during the scan.
     let is_socket = |entry: fs::DirEntry| fs::read_link(entry.path()).is_ok_and(|target| target == socket);
