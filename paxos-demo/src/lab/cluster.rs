@@ -23,6 +23,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -76,6 +77,7 @@ pub struct Cluster {
     /// The emulated sync time.
     sync_us: Option<u32>,
     _xdp_ports: XdpPorts,
+    _port_reservations: Vec<UnixDatagram>,
     topology: Topology,
     kernel_logs: KernelLogs,
     settings: ConfigFiles,
@@ -135,6 +137,7 @@ impl Cluster {
             check_ports(first, spec.replicas)?;
         }
         let topology = create_topology(&spec)?;
+        let mut port_reservations = Vec::new();
         let addresses = match &topology {
             Topology::Fabric(fabric) => {
                 let address = |id| (fabric.host(spec.host_of(id)).addr(), PORT + spec.group_index()).into();
@@ -142,7 +145,7 @@ impl Cluster {
             }
             Topology::Loopback { .. } => match previous_addresses(&spec) {
                 Some(addresses) => addresses,
-                None => loopback_addresses(spec.replicas)
+                None => loopback_addresses(spec.replicas, &mut port_reservations)
                     .map_err(ClusterError::system("find free ports on 127.0.0.1"))?,
             },
         };
@@ -208,6 +211,7 @@ impl Cluster {
             links: None,
             sync_us,
             _xdp_ports: xdp_ports,
+            _port_reservations: port_reservations,
             topology,
             kernel_logs,
             settings,

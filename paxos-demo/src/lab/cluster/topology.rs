@@ -2,6 +2,8 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self as unix, UnixDatagram};
 use std::sync::Arc;
 
 use electrode::fabric::{Fabric, FabricConfig};
@@ -57,7 +59,12 @@ pub(super) fn create_topology(spec: &Spec) -> Result<Topology, ClusterError> {
 
 /// Returns free UDP addresses outside the ephemeral port range, so that a killed replica finds its port still
 /// free. If another program takes it anyway, the replica reports that.
-pub(super) fn loopback_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
+///
+/// The ports are unbound until the replicas start, so `reservations` gets sockets that keep other clusters from choosing them.
+pub(super) fn loopback_addresses(
+    count: usize,
+    reservations: &mut Vec<UnixDatagram>,
+) -> io::Result<Vec<SocketAddr>> {
     let _spawn_guard = lock_spawning();
     let ephemeral = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let candidates = non_ephemeral_ports(&ephemeral);
@@ -66,7 +73,12 @@ pub(super) fn loopback_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
         if sockets.len() == count {
             break;
         }
-        sockets.extend(UdpSocket::bind((Ipv4Addr::LOCALHOST, fastrand::u16(candidates.clone()))));
+        let port = fastrand::u16(candidates.clone());
+        let name = unix::SocketAddr::from_abstract_name(format!("paxos-demo-port-{port}"))?;
+        if let Ok(reservation) = UnixDatagram::bind_addr(&name) {
+            reservations.push(reservation);
+            sockets.extend(UdpSocket::bind((Ipv4Addr::LOCALHOST, port)));
+        }
     }
     while sockets.len() < count {
         sockets.push(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
@@ -114,7 +126,8 @@ mod tests {
 
     #[test]
     fn loopback_ports_are_distinct() {
-        let mut addresses = loopback_addresses(16).unwrap();
+        let mut reservations = Vec::new();
+        let mut addresses = [(); 2].map(|()| loopback_addresses(8, &mut reservations).unwrap()).concat();
         addresses.sort_unstable();
         addresses.dedup();
         assert_eq!(addresses.len(), 16);
